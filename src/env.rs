@@ -7,6 +7,7 @@
 pub mod bugs;
 #[cfg(feature = "cli")]
 pub(crate) mod ordered;
+pub mod rare_paths;
 
 use std::future::Future;
 use std::pin::{Pin, pin};

@@ -43,3 +43,19 @@ impl crate::causality::RecentRequests {
         self.trim(greatest, window)
     }
 }
+
+#[doc(hidden)]
+impl crate::causality::Supersedes {
+    pub fn by_put(
+        context: Option<crate::causality::VersionVector>,
+        blind: crate::causality::BlindWrites,
+    ) -> Result<Self, crate::causality::ContextRequired> {
+        Self::for_put(context, blind)
+    }
+    pub fn by_delete(
+        context: Option<crate::causality::VersionVector>,
+        blind: crate::causality::BlindWrites,
+    ) -> Result<Self, crate::causality::ContextRequired> {
+        Self::for_delete(context, blind)
+    }
+}

@@ -104,7 +104,7 @@ pub struct ContextRequired;
 
 impl Supersedes {
     /// Selects the rule for a PUT. An empty context, as returned with a 404, supersedes nothing but is not blind.
-    pub fn by_put(context: Option<VersionVector>, blind: BlindWrites) -> Result<Self, ContextRequired> {
+    pub fn for_put(context: Option<VersionVector>, blind: BlindWrites) -> Result<Self, ContextRequired> {
         match (context, blind) {
             (Some(context), _) => Ok(Self::Covered(context)),
             (None, BlindWrites::Sibling) => Ok(Self::Tombstones),
@@ -114,7 +114,7 @@ impl Supersedes {
     }
 
     /// Selects the rule for a DELETE. Without a context, it removes all siblings visible to the coordinator.
-    pub fn by_delete(context: Option<VersionVector>, blind: BlindWrites) -> Result<Self, ContextRequired> {
+    pub fn for_delete(context: Option<VersionVector>, blind: BlindWrites) -> Result<Self, ContextRequired> {
         match (context, blind) {
             (Some(context), _) => Ok(Self::Covered(context)),
             (None, BlindWrites::Reject) => Err(ContextRequired),

@@ -59,7 +59,7 @@ async fn compact_node(client: &Client) -> Result<Compacted, Failure> {
     let bytes_before = store_size(client).await?;
     // A run in progress may have passed data that was deleted since it began.
     let idle = wait_for_worker(client, |worker| worker.state == "idle").await?;
-    client.steer(WORKER, WorkerCommand::Run).await.map_err(|error| Failure::from_read_error(&error))?;
+    client.control_worker(WORKER, WorkerCommand::Run).await.map_err(|error| Failure::from_read_error(&error))?;
     let ended = wait_for_worker(client, |worker| worker.runs != idle.runs).await?;
     match ended.error.filter(|_| ended.error_at != idle.error_at) {
         Some(error) => Err(Failure::new(Exit::Failed, error, "fix the cause, then retry")),

@@ -4,7 +4,7 @@ use comfy_table::Cell;
 
 use super::args::{AdminArgs, Format};
 use super::connect::admin_client;
-use super::layout::waits_line;
+use super::layout::describe_blockers;
 use super::output::{Failure, OutputStyle, format_timestamp, json, print, shows_regions, state_cell, table};
 use crate::kv::admin::{ChangeView, Status};
 
@@ -94,7 +94,7 @@ fn change_line(change: &ChangeView, paint: OutputStyle) -> String {
         change.since.as_ref().map_or_else(String::new, |since| format!(" since {}", format_timestamp(Some(since))));
     let state = match change.complete {
         true => "complete".to_owned(),
-        false => format!("{} of {} steps, {}", change.done, change.total, waits_line(&change.waits_for)),
+        false => format!("{} of {} steps, {}", change.done, change.total, describe_blockers(&change.waits_for)),
     };
     paint.wrapped(&format!("layout {}{since}: {what}; {state}", change.layout), 0)
 }

@@ -185,7 +185,7 @@ fn scrub_line(scrub: &ScrubView) -> String {
 async fn control_worker(args: ControlArgs, command: WorkerCommand) -> Result<(), Failure> {
     let ControlArgs { name, targets } = args;
     let clients = targets.clients().await?;
-    let result = join_all(clients.iter().map(async |(_, client)| client.steer(&name, command).await)).await;
+    let result = join_all(clients.iter().map(async |(_, client)| client.control_worker(&name, command).await)).await;
     let mut responses: Vec<NodeResponse<WorkerView>> = Vec::new();
     let mut failed = None;
     for ((node, _), result) in clients.iter().zip(result) {

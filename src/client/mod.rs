@@ -46,6 +46,7 @@ mod batch;
 mod buckets;
 pub(crate) mod builder;
 mod cache;
+mod compat;
 mod handle;
 mod health;
 mod identity;
@@ -301,7 +302,7 @@ impl Client {
     }
 
     /// Pauses, resumes or triggers a worker on the first admin endpoint that responds.
-    pub async fn steer(&self, name: &str, command: WorkerCommand) -> Result<WorkerView, Error> {
+    pub async fn control_worker(&self, name: &str, command: WorkerCommand) -> Result<WorkerView, Error> {
         let name = utf8_percent_encode(name, &PATH_SEGMENT_ESCAPES);
         let request = self.admin_request(Method::POST, &format!("/admin/workers/{name}/{}", command.as_str()))?;
         self.fetch_json(&self.0.admin, request).await

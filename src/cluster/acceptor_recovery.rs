@@ -1,6 +1,6 @@
 //! Recovery of this node's Paxos acceptor after a data directory rollback.
 //!
-//! A rolled-back store may have lost promises and pledges, so it stops voting and stops advancing `sync_ack`. It asks
+//! A rolled-back store may have lost promises and fences, so it stops voting and stops advancing `sync_ack`. It asks
 //! every member of the newest layout to abort its proposals for the next layout, and retries until all have done so
 //! (`paxos::AcceptorRecovery`). The replies also show that no later layout exists, so the store cannot have voted in an
 //! instance it does not know. It then resumes voting, attests the highest `sync_ack` it could have reached, and never
@@ -51,7 +51,7 @@ impl LayoutManager {
 
     /// Returns whether this store may act as a Paxos acceptor.
     pub(super) fn may_vote(&self) -> Result<bool, ReplicaError> {
-        let barred = self.inner.replica.identity().barred();
+        let barred = self.inner.replica.identity().write_block_reason();
         Ok(!matches!(
             barred,
             Some(WriteBlockReason::Starting | WriteBlockReason::Impostor | WriteBlockReason::WentBack)
@@ -61,13 +61,13 @@ impl LayoutManager {
     /// Returns whether a rollback may have erased this store's Paxos promises.
     fn needs_acceptor_recovery(&self) -> Result<bool, ReplicaError> {
         let breaks = self.inner.env.buggify.breaks(bugs::SKIP_ACCEPTOR_RECOVERY);
-        Ok(!breaks && self.inner.replica.went_back()?)
+        Ok(!breaks && self.inner.replica.needs_rollback_recovery()?)
     }
 
     /// Returns the lowest version this node may `sync_ack`, given the layouts it accepted or may have accepted before a
     /// rollback. The caller holds the progress lock.
     pub(super) fn min_sync_ack_version(&self, progress: &LocalProgress, newest: &Layout) -> Result<u64, ReplicaError> {
-        Ok(if self.needs_acceptor_recovery()? { newest.version() + 1 } else { progress.pledged })
+        Ok(if self.needs_acceptor_recovery()? { newest.version() + 1 } else { progress.sync_ack_fence })
     }
 
     /// Returns the highest `sync_ack` this store may ever have reported, for the data loss check when members are
@@ -140,10 +140,10 @@ impl LayoutManager {
         let regained =
             recovery.as_ref().and_then(|acceptor| acceptor.record(inner.replica.identity().node(), attested));
         let Some(record) = regained else { return Ok(Some(newest)) };
-        // The store may have accepted the newest layout, and so pledged not to `sync_ack` older ones.
-        let pledged = progress.pledged.max(newest.version());
-        inner.replica.persist_meta(vec![record_entry(decision, &record), Self::pledge_entry(pledged)]).await?;
-        self.set_pledged(&mut progress, pledged);
+        // The store may have accepted the newest layout, and so promised not to `sync_ack` older ones.
+        let pledged = progress.sync_ack_fence.max(newest.version());
+        inner.replica.persist_meta(vec![record_entry(decision, &record), Self::sync_ack_fence_entry(pledged)]).await?;
+        self.set_sync_ack_fence(&mut progress, pledged);
         inner.replica.clear_rollback_flag().await?;
         inner.voting_suspended.store(false, Ordering::Release);
         drop(progress);

@@ -64,7 +64,7 @@ impl AutoLayout {
 
     /// Returns the nodes that cannot be admitted automatically, with reasons.
     #[must_use]
-    pub fn declined(&self) -> Vec<JoinDeclined> {
+    pub fn declined_joins(&self) -> Vec<JoinDeclined> {
         self.inner.declined.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -170,7 +170,7 @@ impl AutoLayout {
         let applicants: Vec<Member> = applicants.map(|joiner| joiner.member).collect();
         let down_for = |store| down.get(&store).map(|since| now.since(*since));
         let recovering = self.members_needing_recovery();
-        let (joiners, auto_join, pledged) = (&applicants[..], auto_join.get(), manager.pledged());
+        let (joiners, auto_join, pledged) = (&applicants[..], auto_join.get(), manager.sync_ack_fence());
         let seen = AutoChangeInputs { joiners, auto_join, in_doubt: &recovering, pledged, down_for: &down_for };
         let (proposal, mut rejected) = next_auto_change(snapshot.view(), &seen);
         if let Some((AutoChangeReason::Skip(_, names) | AutoChangeReason::GiveUp(names), _)) = &proposal {
@@ -183,7 +183,7 @@ impl AutoLayout {
         proposal
     }
 
-    /// Returns whether the members missing from `next` can be removed without losing acknowledged writes. Pledges not
+    /// Returns whether the members missing from `next` can be removed without losing acknowledged writes. Promises not
     /// to advance this node's `sync_ack` in the existing layouts, so that the result stays valid.
     async fn can_remove_without_data_loss(&self, reason: &AutoChangeReason, next: &Layout) -> bool {
         let (recovering, none_skipped) = (self.members_needing_recovery(), BTreeSet::new());
@@ -201,12 +201,12 @@ impl AutoLayout {
                 }
             })
         };
-        // A pledge stops the newest layout from completing, so only pledge if the removal would be allowed.
+        // The fence stops the newest layout from completing, so only set it if the removal would be allowed.
         let now = snapshot.as_ref().map_or(u64::MAX, |snapshot| snapshot.view().own().sync_ack);
         if !allowed((self.inner.replica.identity().store(), now)) {
             return false;
         }
-        let pledge = match self.inner.manager.pledge().await {
+        let pledge = match self.inner.manager.fence_sync_acks().await {
             Ok(pledge) => pledge,
             Err(error) => {
                 warn!(fault = %error, "failed to store this node's layout progress; postponing the automatic member removal");

@@ -310,7 +310,7 @@ impl BucketSettingsManager {
     }
 
     /// Reads the settings from a majority of members, so that this node has every acknowledged update.
-    pub async fn gather(&self, timeout: Duration) -> Result<(), SettingsUpdateError> {
+    pub async fn read_from_majority(&self, timeout: Duration) -> Result<(), SettingsUpdateError> {
         let deadline = self.inner.env.clock.now() + timeout;
         match self.send_to_majority(&[], deadline).await? {
             (answered, needed, members) if answered < needed => {
@@ -320,7 +320,8 @@ impl BucketSettingsManager {
         }
     }
 
-    /// Updates a bucket's request defaults and waits until a majority has flushed them. Call [`Self::gather`] first.
+    /// Updates a bucket's request defaults and waits until a majority has flushed them. Call
+    /// [`Self::read_from_majority`] first.
     ///
     /// The update is written even if the local values are equal, because it must supersede any earlier update that
     /// timed out and has not arrived here yet. `precondition` checks the current settings, atomically with the local
@@ -373,7 +374,11 @@ impl BucketSettingsManager {
 
     /// Starts a task that fetches the table of any peer advertising a different hash. `gossip` returns the gossip
     /// snapshot, and `news` signals changes to it.
-    pub fn follow(&self, gossip: impl Fn() -> Arc<GossipSnapshot> + Send + 'static, mut news: watch::Receiver<u64>) {
+    pub fn start_sync(
+        &self,
+        gossip: impl Fn() -> Arc<GossipSnapshot> + Send + 'static,
+        mut news: watch::Receiver<u64>,
+    ) {
         let this = self.clone();
         self.inner.env.tasks.spawn(async move {
             let (mut layouts, mut own) = (this.inner.manager.changes(), this.inner.changes.subscribe());

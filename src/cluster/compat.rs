@@ -33,6 +33,9 @@ impl crate::cluster::Gossiper {
 
 #[doc(hidden)]
 impl crate::cluster::InFlightOps {
+    pub fn last_begun(&self, partition: crate::types::PartitionId) -> u64 {
+        self.latest_sequence(partition)
+    }
     pub fn counting(&self, partition: crate::types::PartitionId) -> crate::cluster::QuorumGuard {
         self.begin_quorum(partition)
     }
@@ -43,6 +46,12 @@ impl crate::cluster::InFlightOps {
 
 #[doc(hidden)]
 impl crate::cluster::LayoutSnapshot {
+    pub fn agreed(&self, named: crate::ring::validation::RequestLayouts<'_>) -> Option<&crate::ring::Layout> {
+        self.agreed_layout(named)
+    }
+    pub fn coordinates(&self, partition: crate::types::PartitionId, bucket: &crate::types::Bucket) -> bool {
+        self.can_coordinate(partition, bucket)
+    }
     pub fn judge_write(
         &self,
         named: crate::ring::validation::RequestLayouts<'_>,
@@ -72,6 +81,15 @@ impl crate::cluster::LayoutSnapshot {
 
 #[doc(hidden)]
 impl crate::cluster::LayoutManager {
+    pub async fn learn(&self, other: &crate::ring::Chain) -> Result<bool, crate::cluster::AdoptChainError> {
+        self.merge_chain(other).await
+    }
+    pub async fn pledge(&self) -> Result<(crate::types::StoreId, u64), crate::replica::ReplicaError> {
+        self.fence_sync_acks().await
+    }
+    pub fn pledged(&self) -> u64 {
+        self.sync_ack_fence()
+    }
     pub fn known(&self) -> Option<std::sync::Arc<crate::cluster::LayoutSnapshot>> {
         self.snapshot()
     }
@@ -109,5 +127,26 @@ impl crate::cluster::LayoutManager {
 impl crate::cluster::LayoutManager {
     pub fn is_silent(&self) -> bool {
         self.is_voting_suspended()
+    }
+}
+
+#[doc(hidden)]
+impl crate::cluster::AutoLayout {
+    pub fn declined(&self) -> Vec<crate::ring::auto::JoinDeclined> {
+        self.declined_joins()
+    }
+}
+
+#[doc(hidden)]
+impl crate::cluster::BucketSettingsManager {
+    pub async fn gather(&self, timeout: std::time::Duration) -> Result<(), crate::cluster::SettingsUpdateError> {
+        self.read_from_majority(timeout).await
+    }
+    pub fn follow(
+        &self,
+        gossip: impl Fn() -> std::sync::Arc<crate::cluster::GossipSnapshot> + Send + 'static,
+        news: tokio::sync::watch::Receiver<u64>,
+    ) {
+        self.start_sync(gossip, news)
     }
 }

@@ -106,10 +106,10 @@ impl LayoutManager {
             AcceptorStep::Flush(unflushed) => {
                 let mut entries = vec![record_entry(decision, unflushed.record())];
                 let accepts = if matches!(request, Request::Accept(_)) { parent.version() + 1 } else { 0 };
-                let pledged = progress.pledged.max(accepts);
-                entries.push(Self::pledge_entry(pledged));
+                let pledged = progress.sync_ack_fence.max(accepts);
+                entries.push(Self::sync_ack_fence_entry(pledged));
                 // Update memory first: the flush completes even if this future is cancelled.
-                self.set_pledged(&mut progress, pledged);
+                self.set_sync_ack_fence(&mut progress, pledged);
                 inner.replica.persist_meta(entries).await?;
                 Ok(unflushed.flushed().1)
             }
@@ -151,14 +151,14 @@ impl LayoutManager {
             }
             let mut pending: FuturesUnordered<BoxFuture<'static, (StoreId, Option<Reply>)>> = FuturesUnordered::new();
             if let Some(request) = &request {
-                pending.extend(stores.iter().map(|store| self.ask_acceptor(*store, request.clone())));
+                pending.extend(stores.iter().map(|store| self.call_acceptor(*store, request.clone())));
             }
             let mut over = None;
             while let Some((from, reply)) = pending.next().await {
                 match reply.map_or(ProposerStep::Wait, |reply| proposer.on_reply(from, reply)) {
                     ProposerStep::Wait => {}
                     ProposerStep::Send(request) => {
-                        pending.extend(stores.iter().map(|store| self.ask_acceptor(*store, request.clone())));
+                        pending.extend(stores.iter().map(|store| self.call_acceptor(*store, request.clone())));
                     }
                     ProposerStep::Beaten { .. } => break,
                     ProposerStep::Over(outcome) => {
@@ -225,7 +225,7 @@ impl LayoutManager {
         let mut chain: Chain = (*snapshot.chain).clone();
         let not_applied = |reason: String| ProposeError::Untaken(reason);
         chain.push(layout).map_err(|error| not_applied(error.to_string()))?;
-        self.learn(&chain).await.map(|_| ()).map_err(|reason| not_applied(reason.to_string()))
+        self.merge_chain(&chain).await.map(|_| ()).map_err(|reason| not_applied(reason.to_string()))
     }
 
     /// Notifies all members of the new layout version. Members that miss this learn it from heartbeats.
@@ -240,7 +240,7 @@ impl LayoutManager {
         }
     }
 
-    fn ask_acceptor(&self, store: StoreId, request: Request) -> BoxFuture<'static, (StoreId, Option<Reply>)> {
+    fn call_acceptor(&self, store: StoreId, request: Request) -> BoxFuture<'static, (StoreId, Option<Reply>)> {
         let this = self.clone();
         Box::pin(async move {
             if store == this.inner.me {

@@ -75,7 +75,7 @@ impl GossipSnapshot {
     /// Builds a snapshot of `view`, sharing unchanged entries with `before`.
     fn from_view(before: &Self, view: &GossipView) -> Self {
         let describe = |(node, state): (NodeId, &crate::membership::GossipState)| {
-            let (life, version) = (state.life(), state.version());
+            let (life, version) = (state.process_run(), state.version());
             let known =
                 before.nodes.get(&node).filter(|candidate| (candidate.life, candidate.version) == (life, version));
             let entry = known.map_or_else(
@@ -118,7 +118,7 @@ struct Inner {
     seeds: ArcSwap<Vec<String>>,
     started_at: Wall,
     view: Mutex<Option<GossipView>>,
-    heard: ArcSwap<GossipSnapshot>,
+    snapshot: ArcSwap<GossipSnapshot>,
     changes: watch::Sender<u64>,
     /// Set while a detected rollback of the local data directory is being handled.
     handling_rollback: AtomicBool,
@@ -155,7 +155,7 @@ impl Gossiper {
                 seeds: ArcSwap::from_pointee(seeds),
                 started_at,
                 view,
-                heard,
+                snapshot: heard,
                 changes,
                 handling_rollback: raising,
             }),
@@ -190,7 +190,7 @@ impl Gossiper {
     /// Returns the current snapshot of all nodes' metadata.
     #[must_use]
     pub fn snapshot(&self) -> Arc<GossipSnapshot> {
-        self.inner.heard.load_full()
+        self.inner.snapshot.load_full()
     }
 
     /// Subscribes to changes of the gossip snapshot.
@@ -205,9 +205,9 @@ impl Gossiper {
         let mut view = self.inner.view.lock().unwrap_or_else(PoisonError::into_inner);
         let view = view.as_mut()?;
         let result = what(view);
-        let before = self.inner.heard.load();
+        let before = self.inner.snapshot.load();
         if before.hash != Some(view.hash()) {
-            self.inner.heard.store(Arc::new(GossipSnapshot::from_view(&before, view)));
+            self.inner.snapshot.store(Arc::new(GossipSnapshot::from_view(&before, view)));
             self.inner.metrics.gossip.nodes.set(i64::try_from(view.states().len()).unwrap_or(i64::MAX));
             self.inner.changes.send_modify(|count| *count += 1);
         }
@@ -234,7 +234,7 @@ impl Gossiper {
         let (hello, health, snapshot) = (peers.hello(), replica.health(), manager.snapshot());
         let disk = match () {
             () if health.is_read_only() => DiskState::ReadOnly,
-            () if health.room().is_short() => DiskState::DeletesOnly,
+            () if health.disk_space().is_below_reserve() => DiskState::DeletesOnly,
             () => DiskState::Ok,
         };
         NodeMetadata {
@@ -250,7 +250,7 @@ impl Gossiper {
             buckets: Some(self.inner.buckets.hash()),
             protocol: Some(hello.protocol),
             software: Some(env!("CARGO_PKG_VERSION").to_owned()),
-            used_bytes: health.room().space().map(|(space, _)| rounded_used_bytes(space.free, space.total)),
+            used_bytes: health.disk_space().space().map(|(space, _)| rounded_used_bytes(space.free, space.total)),
             disk: Some(disk),
             started_at: Some(*started_at),
         }

@@ -137,7 +137,7 @@ impl InFlightOps {
 
     /// Returns the latest operation sequence number in the partition's lock shard.
     #[must_use]
-    pub fn last_begun(&self, partition: PartitionId) -> u64 {
+    pub fn latest_sequence(&self, partition: PartitionId) -> u64 {
         self.votes.lock_shard(partition).next
     }
 
@@ -204,7 +204,7 @@ mod tests {
     #[tokio::test]
     async fn wait_covers_open_quorums_but_not_later_ones() {
         let in_flight = InFlightOps::default();
-        in_flight.wait_for_quorums(PartitionId(1), in_flight.last_begun(PartitionId(1))).await;
+        in_flight.wait_for_quorums(PartitionId(1), in_flight.latest_sequence(PartitionId(1))).await;
         let (first, second) = (in_flight.begin_quorum(PartitionId(1)), in_flight.begin_quorum(PartitionId(1)));
         let _elsewhere = in_flight.begin_quorum(PartitionId(2));
         let mut counted = waiting(in_flight.clone());
@@ -220,7 +220,7 @@ mod tests {
     struct Waiting(std::pin::Pin<Box<dyn Future<Output = ()>>>);
 
     fn waiting(in_flight: InFlightOps) -> Waiting {
-        let until = in_flight.last_begun(PartitionId(1));
+        let until = in_flight.latest_sequence(PartitionId(1));
         Waiting(Box::pin(async move { in_flight.wait_for_quorums(PartitionId(1), until).await }))
     }
 

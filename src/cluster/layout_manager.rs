@@ -25,7 +25,7 @@ use crate::metrics::Metrics;
 use crate::paxos::Proposals;
 use crate::peers::Peers;
 use crate::replica::{Replica, ReplicaError};
-use crate::ring::live::holders;
+use crate::ring::live::replicas_of;
 use crate::ring::sync::{FinishedTransfers, must_clear_partition, placements};
 use crate::ring::trackers::{OwnTracker, TrackerUpdate};
 use crate::ring::{Chain, ChainError, Layout, Tracker, Trackers};
@@ -37,7 +37,7 @@ use crate::types::{Bucket, Mono, PartitionId, StoreId};
 
 pub(super) const CHAIN: &[u8] = b"layout/chain";
 pub(super) const TRACKER: &[u8] = b"layout/tracker";
-const PLEDGED: &[u8] = b"layout/pledged";
+const SYNC_ACK_FENCE: &[u8] = b"layout/pledged";
 
 /// Interval at which layout progress is checked in the absence of events.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -51,8 +51,8 @@ const FORGET_AFTER: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(super) struct LocalProgress {
     pub(super) own: OwnTracker,
-    /// Newest layout version that this store has accepted in Paxos or pledged for.
-    pub(super) pledged: u64,
+    /// This store has promised not to `sync_ack` a layout older than this version. Accepting in Paxos raises it.
+    pub(super) sync_ack_fence: u64,
 }
 
 /// Owner of this node's layout state. Clones share state.
@@ -72,8 +72,8 @@ pub(super) struct Inner {
     publishing: Mutex<()>,
     pub(super) progress: tokio::sync::Mutex<LocalProgress>,
     in_flight: InFlightOps,
-    /// Copy of `LocalProgress::pledged` for lock-free reads.
-    pledged: AtomicU64,
+    /// Copy of `LocalProgress::sync_ack_fence` for lock-free reads.
+    sync_ack_fence: AtomicU64,
     /// Whether Paxos voting is suspended after a rollback; cached for lock-free reads.
     pub(super) voting_suspended: AtomicBool,
     /// This node's running layout proposals.
@@ -129,7 +129,7 @@ impl LayoutManager {
             publishing: Mutex::default(),
             progress: tokio::sync::Mutex::default(),
             in_flight: InFlightOps::default(),
-            pledged: AtomicU64::new(0),
+            sync_ack_fence: AtomicU64::new(0),
             voting_suspended: AtomicBool::new(false),
             proposals: Mutex::default(),
             join_state: watch::channel(JoinState::Starting).0,
@@ -159,7 +159,7 @@ impl LayoutManager {
         replica.persist_meta(vec![(Bytes::from_static(CHAIN), chain.encode()), since]).await
     }
 
-    /// Activates a flushed layout history, loading the stored tracker, pledge and transfer checkpoints.
+    /// Activates a flushed layout history, loading the stored tracker, `sync_ack` fence and transfer checkpoints.
     pub async fn begin(&self, chain: Chain) -> Result<(), ReplicaError> {
         let inner = &self.inner;
         let mut progress = inner.progress.lock().await;
@@ -175,8 +175,8 @@ impl LayoutManager {
             }
             None => Tracker::default(),
         };
-        let pledged = match storage.get(Keyspace::Meta, PLEDGED)? {
-            Some(bytes) => u64::from_be_bytes(bytes.as_ref().try_into().map_err(|_| bad("pledge"))?),
+        let pledged = match storage.get(Keyspace::Meta, SYNC_ACK_FENCE)? {
+            Some(bytes) => u64::from_be_bytes(bytes.as_ref().try_into().map_err(|_| bad("sync_ack fence"))?),
             None => 0,
         };
         let mut merged = FinishedTransfers::default();
@@ -185,8 +185,8 @@ impl LayoutManager {
         }
         let mut trackers = Trackers::default();
         trackers.set_own(inner.me, &own);
-        *progress = LocalProgress { own: OwnTracker::stored(own), pledged };
-        inner.pledged.store(pledged, Ordering::Release);
+        *progress = LocalProgress { own: OwnTracker::stored(own), sync_ack_fence: pledged };
+        inner.sync_ack_fence.store(pledged, Ordering::Release);
         self.publish(|_| LayoutSnapshot::new(Arc::new(chain), Arc::new(trackers), Arc::new(merged), inner.me));
         Ok(())
     }
@@ -258,7 +258,7 @@ impl LayoutManager {
         let same = inner.snapshot.load().as_ref().is_some_and(|before| Arc::ptr_eq(&before.chain, &next.chain));
         if !same {
             // Update the peers first, so that every member in the snapshot can be called.
-            inner.peers.follow(Arc::clone(&next.chain));
+            inner.peers.set_members(Arc::clone(&next.chain));
         }
         inner.metrics.layout.newest.set(i64::try_from(head).unwrap_or(i64::MAX));
         inner.metrics.layout.live.set(i64::try_from(next.chain.live().len()).unwrap_or(i64::MAX));
@@ -398,7 +398,7 @@ impl LayoutManager {
         let newest = snapshot.newest();
         let leaves = newest.leaving().any(|member| member.store == self.inner.me);
         let waits = !self.inner.env.buggify.breaks(bugs::LEAVE_WITH_PENDING_HINTS);
-        leaves && waits && self.inner.replica.hints().owed() > 0
+        leaves && waits && self.inner.replica.hints().quorum_counted() > 0
     }
 
     /// Adopts a layout history that extends the local one. The caller holds the progress lock.
@@ -439,7 +439,7 @@ impl LayoutManager {
             inner.replica.close_rounds(chain.newest().version()).await?;
         }
         if !fresh.is_empty() {
-            inner.replica.new_tenures(fresh.iter().copied().collect()).await?;
+            inner.replica.renew_ownership_ids(fresh.iter().copied().collect()).await?;
             let (previous, next) = (Arc::new(snapshot.clone()), Arc::new(chain.clone()));
             for partition in &fresh {
                 let (previous, next, partition) = (Arc::clone(&previous), Arc::clone(&next), *partition);
@@ -499,7 +499,7 @@ impl LayoutManager {
     }
 
     /// Merges a peer's layout history into the local one. Returns whether anything changed.
-    pub async fn learn(&self, other: &Chain) -> Result<bool, AdoptChainError> {
+    pub async fn merge_chain(&self, other: &Chain) -> Result<bool, AdoptChainError> {
         let _progress = self.inner.progress.lock().await;
         let Some(snapshot) = self.snapshot() else { return Ok(false) };
         let mut chain = (*snapshot.chain).clone();
@@ -588,25 +588,25 @@ impl LayoutManager {
 
     /// Returns this node's `sync_ack` version and durably promises, as an acceptor would, not to `sync_ack` any layout
     /// older than the next one. The data loss check for skipping members relies on this.
-    pub async fn pledge(&self) -> Result<(StoreId, u64), ReplicaError> {
+    pub async fn fence_sync_acks(&self) -> Result<(StoreId, u64), ReplicaError> {
         let mut progress = self.inner.progress.lock().await;
         let Some(snapshot) = self.snapshot() else { return Ok((self.inner.me, u64::MAX)) };
-        let pledged = progress.pledged.max(snapshot.newest().version() + 1);
-        self.inner.replica.persist_meta(vec![Self::pledge_entry(pledged)]).await?;
-        self.set_pledged(&mut progress, pledged);
+        let pledged = progress.sync_ack_fence.max(snapshot.newest().version() + 1);
+        self.inner.replica.persist_meta(vec![Self::sync_ack_fence_entry(pledged)]).await?;
+        self.set_sync_ack_fence(&mut progress, pledged);
         Ok((self.inner.me, self.attested_sync_ack(&progress, snapshot.newest())?))
     }
 
-    /// Records a pledge in memory. Safe before the flush, because a pledge only restricts this node.
-    pub(super) fn set_pledged(&self, progress: &mut LocalProgress, version: u64) {
-        progress.pledged = version;
-        self.inner.pledged.store(version, Ordering::Release);
+    /// Sets the fence in memory. Safe before the flush, because it only restricts this node.
+    pub(super) fn set_sync_ack_fence(&self, progress: &mut LocalProgress, version: u64) {
+        progress.sync_ack_fence = version;
+        self.inner.sync_ack_fence.store(version, Ordering::Release);
     }
 
-    /// Returns the newest version this node has accepted or pledged for. It will not `sync_ack` an older layout.
+    /// Returns the layout version below which this node has promised not to `sync_ack`.
     #[must_use]
-    pub fn pledged(&self) -> u64 {
-        self.inner.pledged.load(Ordering::Acquire)
+    pub fn sync_ack_fence(&self) -> u64 {
+        self.inner.sync_ack_fence.load(Ordering::Acquire)
     }
 
     /// Records finished transfers as (partition, source) pairs, flushing the transferred data with the record. Each
@@ -685,15 +685,15 @@ impl LayoutManager {
         // Check this node's own tracker first, so that a rollback is detected before it votes under the new layouts.
         self.merge_trackers(reported.iter().filter(|(store, _)| *store == self.inner.me).cloned()).await;
         if let Some(chain) = &reply.chain {
-            self.learn(&Chain::decode(chain)?).await?;
+            self.merge_chain(&Chain::decode(chain)?).await?;
         }
         self.merge_trackers(reported).await;
         Ok(())
     }
 
-    /// Encodes a pledge as a metadata key and value.
-    pub(super) fn pledge_entry(version: u64) -> (Bytes, Bytes) {
-        (Bytes::from_static(PLEDGED), Bytes::copy_from_slice(&version.to_be_bytes()))
+    /// Encodes the fence as a metadata key and value.
+    pub(super) fn sync_ack_fence_entry(version: u64) -> (Bytes, Bytes) {
+        (Bytes::from_static(SYNC_ACK_FENCE), Bytes::copy_from_slice(&version.to_be_bytes()))
     }
 }
 
@@ -705,7 +705,7 @@ fn is_newly_assigned(
     partition: PartitionId,
     bucket: Option<&Bucket>,
 ) -> bool {
-    let owned = |layout: &Layout| holders(layout, partition, bucket).contains(snapshot.me);
+    let owned = |layout: &Layout| replicas_of(layout, partition, bucket).contains(snapshot.me);
     must_clear_partition(chain, snapshot.newest().version(), snapshot.me, partition, bucket)
         && !snapshot.chain.live().iter().any(owned)
 }
@@ -719,7 +719,7 @@ fn majority_of_owners_removed(
     bucket: &Bucket,
 ) -> bool {
     snapshot.chain.live().iter().any(|layout| {
-        let owners: Vec<StoreId> = holders(layout, partition, Some(bucket)).stores().collect();
+        let owners: Vec<StoreId> = replicas_of(layout, partition, Some(bucket)).stores().collect();
         2 * owners.iter().filter(|owner| chain.removed_stores().contains(owner)).count() > owners.len()
     })
 }

@@ -62,7 +62,7 @@ impl LayoutSnapshot {
     /// Returns the only live layout if the request uses just that one and comes from a member. This is the fast path of
     /// request validation.
     #[must_use]
-    pub fn agreed(&self, named: RequestLayouts<'_>) -> Option<&Layout> {
+    pub fn agreed_layout(&self, named: RequestLayouts<'_>) -> Option<&Layout> {
         let newest = self.newest();
         let alone = self.chain.live_from() == newest.version()
             && named.newest == newest.version()
@@ -82,7 +82,7 @@ impl LayoutSnapshot {
         partition: PartitionId,
         bucket: &Bucket,
     ) -> Result<Vec<u64>, LayoutRejection> {
-        match self.agreed(named) {
+        match self.agreed_layout(named) {
             Some(layout) if self.owns(layout, partition, layout.settings(bucket)) => Ok(vec![layout.version()]),
             _ => self.view().validate_write(named, partition, Some(bucket)),
         }
@@ -106,7 +106,7 @@ impl LayoutSnapshot {
         partition: PartitionId,
         bucket: &Bucket,
     ) -> Result<u64, LayoutRejection> {
-        match self.agreed(named) {
+        match self.agreed_layout(named) {
             Some(layout) if self.owns(layout, partition, layout.settings(bucket)) => Ok(layout.version()),
             _ if named.counted.len() != 1 => {
                 Err(LayoutRejection { why: LayoutRejectionReason::NotLive, live: self.live() })
@@ -117,7 +117,7 @@ impl LayoutSnapshot {
 
     /// Returns whether this node can coordinate requests for the partition: it is a synced owner in some live layout.
     #[must_use]
-    pub fn coordinates(&self, partition: PartitionId, bucket: &Bucket) -> bool {
+    pub fn can_coordinate(&self, partition: PartitionId, bucket: &Bucket) -> bool {
         let live = self.chain.live();
         if let [only] = live {
             return self.owns(only, partition, only.settings(bucket));

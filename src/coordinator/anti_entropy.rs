@@ -49,7 +49,7 @@ impl Coordinator {
         };
         while let Some(wanted) = answering.next_read() {
             let partition = wanted.partition;
-            let read: Option<MerkleReadResult> = match self.inner.replica.survey(wanted, &request.terms).await {
+            let read: Option<MerkleReadResult> = match self.inner.replica.merkle_scan(wanted, &request.terms).await {
                 Ok(read) => read,
                 Err(error @ (ReplicaError::Stopping | ReplicaError::Overloaded)) => {
                     return Reply::refused(error.refusal(), error.to_string());

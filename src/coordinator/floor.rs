@@ -45,7 +45,7 @@ impl Coordinator {
         let mut seen = floor.seen.clone();
         // Only an owner may remove garbage-collected entries from the floor: a fallback never saw those versions.
         if self.is_synced_owner(located) || self.inner.env.buggify.breaks(bugs::NON_OWNER_PRUNES_SESSION_TOKEN) {
-            self.inner.replica.forget_dropped(&located.place, &mut seen);
+            self.inner.replica.strip_collected_dots(&located.place, &mut seen);
         }
         Ok(Some(quorum::ReadFloor { seen, owners }))
     }
@@ -180,12 +180,12 @@ impl Coordinator {
         let (replica, place) = (&self.inner.replica, located.place.clone());
         let stored = match fallback_for {
             None => replica.read(place).await,
-            Some(_) => replica.kept(place, located.rules).await.map(|kept| kept.map(|(record, _)| record)),
+            Some(_) => replica.read_value_hints(place, located.rules).await.map(|kept| kept.map(|(record, _)| record)),
         };
         let head = stored.map_err(|fault| self.client_error(&fault))?.and_then(|record| decode_head(&record).ok());
         let mut seen = floor.seen.clone();
         if fallback_for.is_none() {
-            replica.forget_dropped(&located.place, &mut seen);
+            replica.strip_collected_dots(&located.place, &mut seen);
         }
         if head.map_or(seen.is_empty(), |head| head.context.covers_all(&seen)) {
             self.inner.metrics.sessions.at_once.inc();

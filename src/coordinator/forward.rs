@@ -61,8 +61,8 @@ impl Coordinator {
 
     /// Returns whether `level` means the same on `store` as on this node. `local_` levels differ between regions.
     pub(super) fn level_means_same_on(&self, located: &ObjectRoute, level: Level, store: StoreId) -> bool {
-        let member = located.known.chain.member(store);
-        member.is_some_and(|member| level.counts_alike(&self.inner.region, &member.region))
+        let member = located.snapshot.chain.member(store);
+        member.is_some_and(|member| level.selects_same_replicas(&self.inner.region, &member.region))
     }
 
     /// Returns the owners to forward to, nearest first. For a write, owners whose last heartbeat shows that they can
@@ -72,7 +72,7 @@ impl Coordinator {
         let mut hosts: Vec<_> = located
             .stores()
             .filter(|store| self.level_means_same_on(located, level, *store))
-            .filter_map(|store| located.known.chain.member(store))
+            .filter_map(|store| located.snapshot.chain.member(store))
             .filter(|member| member.store != self.inner.me && up.is_up(member.store))
             .map(|member| {
                 let accepts = |plan: &WritePlan| {
@@ -247,7 +247,7 @@ impl Coordinator {
 
     fn no_coordinator_error(&self, located: &ObjectRoute, level: Level, what: &str) -> Error {
         if located.stores().any(|store| store == self.inner.me)
-            && let Some(block_reason) = self.inner.replica.identity().barred()
+            && let Some(block_reason) = self.inner.replica.identity().write_block_reason()
         {
             return self.with_retry_after(not_applied_error(&ReplicaError::Barred(block_reason)));
         }

@@ -78,7 +78,7 @@ impl Coordinator {
             let located = self.locate(id)?.with_trace(options.trace.map(|trace| trace.id));
             // Reject an invalid consistency level before forwarding: every node would reject it.
             let requirements = self.plan_read(&located, options, floor)?;
-            let snapshot = Arc::clone(&located.known);
+            let snapshot = Arc::clone(&located.snapshot);
             let found = if let Err(behind) =
                 self.check_generation_known(&located, "floor", floor.map(|floor| floor.generation))
             {
@@ -119,7 +119,7 @@ impl Coordinator {
         deadline: Mono,
     ) -> Result<CoordinatedRead, Error> {
         loop {
-            let (snapshot, id) = (Arc::clone(&located.known), located.id.clone());
+            let (snapshot, id) = (Arc::clone(&located.snapshot), located.id.clone());
             let requirements = self.plan_read(&located, options, floor)?;
             let found = match self.check_read_available(&located, &requirements) {
                 Ok(()) => Box::pin(self.read_with_floor(located, requirements, options, began, deadline)).await,
@@ -230,8 +230,8 @@ impl Coordinator {
     fn announce_sealed_epoch(&self, located: &Arc<ObjectRoute>, sealed: Epoch) {
         let (this, located) = (self.clone(), Arc::clone(located));
         self.inner.env.tasks.spawn(async move {
-            let body = RequestBody::Collect(GcRequest::ask(located.place.partition.0, sealed));
-            let version = located.known.newest().version();
+            let body = RequestBody::Collect(GcRequest::status_query(located.place.partition.0, sealed));
+            let version = located.snapshot.newest().version();
             let others = located.route.stores.iter().filter(|store| **store != this.inner.me);
             join_all(others.map(|store| this.inner.peers.call(*store, body.clone(), version, SEAL_NOTIFY_TIMEOUT)))
                 .await;
@@ -260,8 +260,8 @@ impl Coordinator {
         let ReadRequirements { votes, hold, repair, floor } = requirements;
         // Register the open quorum before any replica responds. Only blocking read repair promises that replicas store
         // the result, so only it must delay replica recovery.
-        let counting =
-            (repair == RepairMode::Sync).then(|| self.inner.keeper.in_flight().begin_quorum(located.place.partition));
+        let counting = (repair == RepairMode::Sync)
+            .then(|| self.inner.layout_manager.in_flight().begin_quorum(located.place.partition));
         let core_hold = hold.clone();
         let plan = ReadPlan {
             hold,
@@ -286,7 +286,11 @@ impl Coordinator {
             explain: options.explain,
             explain_from,
             // A hint stored on an owner does not count as that owner's response.
-            kept: hints.each.into_iter().filter(|(store, ..)| !located.route.stores.contains(store)).collect(),
+            fallback_replies: hints
+                .each
+                .into_iter()
+                .filter(|(store, ..)| !located.route.stores.contains(store))
+                .collect(),
             answer: None,
             epochs: GcEpochs { epoch: hints.epoch, ..NO_EPOCHS },
             invalidated: false,
@@ -344,7 +348,7 @@ struct ReadAttempt {
     /// The time from which the response includes an explain trace.
     explain_from: Option<Mono>,
     /// Replies from fallbacks that may count in place of owners.
-    kept: Vec<(StoreId, ReplicaReply, Epoch)>,
+    fallback_replies: Vec<(StoreId, ReplicaReply, Epoch)>,
     answer: Option<Result<CoordinatedRead, Error>>,
     /// The combined GC epochs of the replies received.
     epochs: GcEpochs,
@@ -366,7 +370,7 @@ impl ReadAttempt {
     fn recover_if_rolled_back(&self, sealed: Epoch) {
         let (inner, partition) = (&self.coordinator.inner, self.located.place.partition);
         let owns = self.located.route.live.len() == 1 && self.located.route.stores.contains(&inner.me);
-        if owns && inner.replica.is_behind(partition, sealed) {
+        if owns && inner.replica.missed_sealed_epoch(partition, sealed) {
             let replica = inner.replica.clone();
             inner.env.tasks.spawn(async move {
                 // If the storage thread is busy, the next read detects the rollback again.
@@ -381,7 +385,7 @@ impl ReadAttempt {
     fn hedge_delay(&self, level: Level, timeout: Duration) -> Option<Duration> {
         let inner = &self.coordinator.inner;
         let mut hedges = inner.hedges.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        hedges.earn();
+        hedges.deposit();
         if matches!(level, Level::All) {
             return None;
         }
@@ -488,7 +492,7 @@ impl ReadAttempt {
         for action in actions {
             match action {
                 GetAction::Ask { to, have } => {
-                    if let Some((_, reply, _)) = self.kept.iter().find(|(store, ..)| *store == to) {
+                    if let Some((_, reply, _)) = self.fallback_replies.iter().find(|(store, ..)| *store == to) {
                         let actions = self.handle_event(now, Event::Replied(to, reply.clone(), NO_EPOCHS));
                         self.perform(now, actions);
                         continue;
@@ -509,7 +513,7 @@ impl ReadAttempt {
                     self.pending.push(call);
                 }
                 // Fallbacks store only hints and are not read-repaired.
-                GetAction::Repair { to, .. } if self.kept.iter().any(|(store, ..)| *store == to) => {}
+                GetAction::Repair { to, .. } if self.fallback_replies.iter().any(|(store, ..)| *store == to) => {}
                 GetAction::Repair { to, object, awaited } => {
                     self.coordinator.inner.metrics.quorum.read_repairs.inc();
                     let repaired = self.repair(to, &object, awaited);
@@ -611,7 +615,7 @@ impl ReadAttempt {
         let call = inner.peers.traced(self.located.trace).call(
             to,
             RequestBody::Read(read),
-            self.located.known.read_version(),
+            self.located.snapshot.read_version(),
             budget,
         );
         let coordinator = self.coordinator.clone();
@@ -642,10 +646,11 @@ impl ReadAttempt {
             let (coordinator, located) = (self.coordinator.clone(), Arc::clone(&self.located));
             let (counts, epoch) = (self.hold.layouts_of(to), self.epochs.epoch);
             return Box::pin(async move {
-                let Inner { keeper, replica, .. } = &*coordinator.inner;
+                let Inner { layout_manager, replica, .. } = &*coordinator.inner;
                 // Register as in flight before reading the layouts; see `InFlightOps`.
-                let _guard = keeper.in_flight().take();
-                let (Some(layouts), Some(snapshot)) = (coordinator.validate_local_write(&located), keeper.snapshot())
+                let _guard = layout_manager.in_flight().take();
+                let (Some(layouts), Some(snapshot)) =
+                    (coordinator.validate_local_write(&located), layout_manager.snapshot())
                 else {
                     return Event::Repaired(to, false);
                 };

@@ -26,7 +26,7 @@ pub(super) fn wrong_replica_sets(buggify: &Buggify, located: &ObjectRoute) -> Op
         () if buggify.breaks(bugs::WRITE_SKIPS_UNSYNCED_OWNERS) => {
             let mut counted = live.clone();
             for newer in counted.iter_mut().filter(|owners| owners.layout > oldest.layout) {
-                let synced = |owner: &StoreId| located.known.trackers.of(*owner).synced.contains(&newer.layout);
+                let synced = |owner: &StoreId| located.snapshot.trackers.of(*owner).synced.contains(&newer.layout);
                 newer.regions.iter_mut().for_each(|region| region.owners.retain(synced));
             }
             counted.retain(|owners| owners.n() > 0);

@@ -29,7 +29,7 @@ impl Coordinator {
     }
 
     fn is_member_arriving(&self, error: &Error) -> bool {
-        let Some(snapshot) = self.inner.keeper.snapshot() else { return false };
+        let Some(snapshot) = self.inner.layout_manager.snapshot() else { return false };
         if error.layout.is_some_and(|version| version > snapshot.newest().version()) {
             // The request was forwarded to an owner that learned of the change first.
             return true;

@@ -417,7 +417,7 @@ impl Coordinator {
         list: &List,
         budget: Duration,
     ) -> Result<ListKeysReply, NoVote> {
-        let now = self.inner.keeper.snapshot().ok_or(NoVote::Syncing)?;
+        let now = self.inner.layout_manager.snapshot().ok_or(NoVote::Syncing)?;
         let counted = [snapshot.read_version()];
         let named = RequestLayouts { sender: self.inner.me, newest: now.newest().version(), counted: &counted };
         self.scan_local_keys(&now, named, list, budget).await.map_err(|refused| match refused.tell {
@@ -500,10 +500,10 @@ impl Coordinator {
         let listing = replica.list(&partitions, &wanted, deadline).await;
         let listing = listing.map_err(|error| Reply::refused(error.refusal(), error.to_string()))?;
         // Check ownership again: data removed during the scan would be missing from the listing.
-        let now = self.inner.keeper.snapshot();
+        let now = self.inner.layout_manager.snapshot();
         let counts = |at: &PartitionId| {
             let owned = now.as_ref().is_some_and(|now| now.validate_read(named, *at, &wanted.bucket).is_ok());
-            owned && replica.has_vote(*at)
+            owned && replica.counts_toward_quorum(*at)
         };
         let gone = partitions.iter().filter(|at| !counts(at));
         unlisted.extend(gone.map(|at| UnlistedPartition { partition: at.0, why: RefusalCode::Syncing.into() }));

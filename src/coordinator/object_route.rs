@@ -22,7 +22,7 @@ const HEALTHY_STATES: [&str; 3] = ["ok", "up", "unsent"];
 /// An object's partition, replicas and merge rules in the live layouts.
 #[derive(Clone)]
 pub(super) struct ObjectRoute {
-    pub(super) known: Arc<LayoutSnapshot>,
+    pub(super) snapshot: Arc<LayoutSnapshot>,
     pub(super) id: ObjectId,
     pub(super) generation: u64,
     pub(super) place: Place,
@@ -51,21 +51,21 @@ impl ObjectRoute {
 
     /// Returns the newest layout version.
     pub(super) fn version(&self) -> u64 {
-        self.known.newest().version()
+        self.snapshot.newest().version()
     }
 
     /// Returns the versions of the older live layouts, newest first. A write needs a quorum in these too.
     pub(super) fn older_versions(&self) -> Vec<u64> {
-        let live = self.known.chain.live();
+        let live = self.snapshot.chain.live();
         live[..live.len() - 1].iter().rev().map(Layout::version).collect()
     }
 
     pub(super) fn name(&self, store: StoreId) -> String {
-        self.known.chain.name(store)
+        self.snapshot.chain.name(store)
     }
 
     pub(super) fn describe(&self, store: StoreId) -> ReplicaDescription {
-        let zone = self.known.chain.member(store).map(|member| member.zone.clone());
+        let zone = self.snapshot.chain.member(store).map(|member| member.zone.clone());
         let role = match () {
             () if self.route.reads_from(store) => Role::Owner,
             () if self.route.stores.contains(&store) => Role::Joining,
@@ -100,7 +100,7 @@ impl ObjectRoute {
     /// Returns every member that could have a hint for the object. Former fallbacks keep their hints until handoff, so
     /// this is all members.
     pub(super) fn possible_hint_holders(&self) -> Vec<StoreId> {
-        let chain = &self.known.chain;
+        let chain = &self.snapshot.chain;
         let members = chain.live().iter().flat_map(|layout| layout.members().iter().map(|member| member.store));
         let all: std::collections::BTreeSet<StoreId> =
             members.filter(|store| !chain.removed_stores().contains(store)).collect();
@@ -109,7 +109,7 @@ impl ObjectRoute {
 
     /// Returns the object's fallbacks by region, up or not. The result is not cached because owners are rarely down.
     pub(super) fn fallbacks(&self) -> Fallbacks {
-        let chain = &self.known.chain;
+        let chain = &self.snapshot.chain;
         let settings = chain.newest().settings(&self.id.bucket);
         let mut regions: Vec<(&str, Vec<StoreId>, Vec<StoreId>)> = Vec::new();
         for owners in self.route.live.iter().flat_map(|layout| &layout.regions) {

@@ -138,7 +138,7 @@ impl ReplicationClass {
 
 /// The route cache for one set of live layouts.
 pub(super) struct Routes {
-    known: Arc<LayoutSnapshot>,
+    snapshot: Arc<LayoutSnapshot>,
     home: String,
     classes: Vec<ReplicationClass>,
     /// The class of each bucket that was ever configured; all others are in the first.
@@ -164,12 +164,12 @@ impl Routes {
             let class = class_of(live.iter().map(|layout| layout.settings(bucket)).collect());
             of_bucket.insert(bucket.clone(), class);
         }
-        Self { known, home: home.to_owned(), classes, of_bucket }
+        Self { snapshot: known, home: home.to_owned(), classes, of_bucket }
     }
 
     /// Returns the layout snapshot that the routes are computed from.
     pub(super) fn layouts(&self) -> &Arc<LayoutSnapshot> {
-        &self.known
+        &self.snapshot
     }
 
     /// Returns the route for a bucket's objects in `partition`.
@@ -177,7 +177,7 @@ impl Routes {
         let class =
             &self.classes[if self.of_bucket.is_empty() { 0 } else { self.of_bucket.get(bucket).copied().unwrap_or(0) }];
         let make = || {
-            let (live, read) = (self.known.chain.live(), self.known.read_version());
+            let (live, read) = (self.snapshot.chain.live(), self.snapshot.read_version());
             class.intern(Route::new(live, read, &self.home, partition, &class.settings))
         };
         class.partitions[partition.0 as usize].get_or_init(make).clone()

@@ -56,11 +56,11 @@ impl Service for DataService {
         Box::pin(async move {
             let (budget, trace) = (Duration::from_micros(request.budget_us), request.trace());
             // If the sender has a newer layout, fetch it first.
-            this.inner.keeper.catch_up_with_sender(&from, request.head).await;
+            this.inner.layout_manager.catch_up_with_sender(&from, request.head).await;
             // Register as in flight before reading the layouts; see `InFlightOps`.
             let _guard =
                 matches!(request.ask, Some(RequestBody::Write(_) | RequestBody::Writes(_) | RequestBody::Keep(_)))
-                    .then(|| this.inner.keeper.in_flight().take());
+                    .then(|| this.inner.layout_manager.in_flight().take());
             let snapshot = match this.check_sender(&from) {
                 Ok(snapshot) => snapshot,
                 Err(refused) => return refusal_reply(refused),
@@ -145,8 +145,8 @@ impl Coordinator {
                 }
             }
             Some(RequestBody::Snapshot(request)) => {
-                let Inner { env, replica, keeper, .. } = &*self.inner;
-                Reply::new(ReplyBody::Snapshot(take_part(env, replica, keeper, request).await))
+                let Inner { env, replica, layout_manager, .. } = &*self.inner;
+                Reply::new(ReplyBody::Snapshot(take_part(env, replica, layout_manager, request).await))
             }
             Some(RequestBody::List(request)) => self.serve_list(snapshot, named, &request, budget).await,
             Some(RequestBody::HandedRead(read)) => self.serve_forwarded_read(from, read, budget, trace).await,
@@ -157,7 +157,7 @@ impl Coordinator {
 
     /// Returns the layout snapshot if the sender is a member of a live layout.
     fn check_sender(&self, from: &Hello) -> Result<Arc<LayoutSnapshot>, RefusalReply> {
-        let Some(snapshot) = self.inner.keeper.snapshot() else {
+        let Some(snapshot) = self.inner.layout_manager.snapshot() else {
             return Err(RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"));
         };
         if snapshot.chain.removed_stores().contains(&from.store) {
@@ -324,7 +324,7 @@ impl Coordinator {
 
     /// Waits for this node's open quorums on a partition, so that a replica that took part in them can start recovery.
     async fn serve_quorum_barrier(&self, settle: BarrierRequest, budget: Duration) -> Reply {
-        let (env, in_flight) = (&self.inner.env, self.inner.keeper.in_flight());
+        let (env, in_flight) = (&self.inner.env, self.inner.layout_manager.in_flight());
         let partition = PartitionId(settle.partition);
         let until = if settle.until == 0 { in_flight.last_begun(partition) } else { settle.until };
         // Leave time for the reply to reach the caller.
@@ -469,7 +469,7 @@ impl Coordinator {
     }
 
     async fn serve_expiring_write(self, caller: Caller, message: ExpiringWrite) -> Reply {
-        self.inner.keeper.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
+        self.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
         if let Err(refused) = self.check_sender(&caller.hello) {
             return refusal_reply(refused);
         }
@@ -507,7 +507,7 @@ impl Coordinator {
             Err(refused) => return refusal_reply(refused),
         };
         // Register as in flight before reading the layouts; see `InFlightOps`.
-        let guard = self.inner.keeper.in_flight().take();
+        let guard = self.inner.layout_manager.in_flight().take();
         let (located, owns) = match self.locate_as_owner(write.target.clone()) {
             Ok(located) => (located, true),
             Err(refused) if write.sloppy && refused.why() == RefusalCode::NotOwner => {
@@ -576,7 +576,7 @@ impl Coordinator {
     }
 
     fn locate_target(&self, target: Target) -> Result<ObjectRoute, RefusalReply> {
-        let Some(snapshot) = self.inner.keeper.snapshot() else {
+        let Some(snapshot) = self.inner.layout_manager.snapshot() else {
             return Err(RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"));
         };
         let found = self.resolve_target(snapshot.newest(), target)?;

@@ -151,7 +151,7 @@ impl Coordinator {
         if plan.is_blind_delete() {
             return Err(self.context_required_error(last));
         }
-        if let Some(block_reason) = self.inner.replica.identity().barred() {
+        if let Some(block_reason) = self.inner.replica.identity().write_block_reason() {
             return Err(self.client_error(&ReplicaError::Barred(block_reason)));
         }
         if self.inner.replica.hints().is_full() {
@@ -209,7 +209,7 @@ impl Coordinator {
     async fn read_hints_from(&self, located: &ObjectRoute, store: StoreId, timeout: Duration) -> (ReplicaReply, Epoch) {
         let nothing = Epoch(u64::MAX);
         if store == self.inner.me {
-            let found = self.inner.replica.kept(located.place.clone(), located.rules).await;
+            let found = self.inner.replica.read_value_hints(located.place.clone(), located.rules).await;
             let epoch = found.as_ref().ok().and_then(|kept| kept.as_ref()).map_or(nothing, |(_, epoch)| Epoch(*epoch));
             return (reply_of_read(found.map(|kept| kept.map(|(record, _)| record))), epoch);
         }
@@ -296,6 +296,6 @@ impl Coordinator {
         let (place, rules) = (located.place.clone(), located.rules);
         let sealed = self.inner.replica.highest_known_sealed(place.partition);
         let request = ValueHintRequest { place, owner, record, epoch, sealed, rules, flush, since: None };
-        self.inner.replica.keep_hint(request).await
+        self.inner.replica.store_value_hint(request).await
     }
 }

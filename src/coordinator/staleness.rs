@@ -51,7 +51,7 @@ impl Coordinator {
 
     async fn query_copy(&self, located: &ObjectRoute, store: StoreId, have: Option<Bytes>) -> ReplicaReply {
         let read = RequestBody::Read(Read { target: located.target(), have, to_mend: false });
-        let reply = self.inner.peers.call(store, read, located.known.read_version(), QUERY_TIMEOUT).await;
+        let reply = self.inner.peers.call(store, read, located.snapshot.read_version(), QUERY_TIMEOUT).await;
         reply_of_body(reply.ok().and_then(|reply| reply.tell))
     }
 }

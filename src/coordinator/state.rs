@@ -15,7 +15,7 @@ use super::relay_buffer::RelayBuffer;
 use super::route::Routes;
 use crate::causality::{MergeRules, RequestId};
 use crate::cluster::{LayoutManager, LayoutSnapshot};
-use crate::env::Env;
+use crate::env::{Env, rare_paths};
 use crate::kv::{Error, ErrorCode};
 use crate::metrics::Metrics;
 use crate::pacing::Budget;
@@ -53,7 +53,7 @@ pub(super) struct Inner {
     pub(super) env: Env,
     pub(super) replica: Replica,
     pub(super) peers: Peers,
-    pub(super) keeper: LayoutManager,
+    pub(super) layout_manager: LayoutManager,
     pub(super) routes: ArcSwapOption<Routes>,
     pub(super) me: StoreId,
     pub(super) region: String,
@@ -95,7 +95,7 @@ impl Coordinator {
         env: &Env,
         replica: Replica,
         peers: Peers,
-        keeper: LayoutManager,
+        layout_manager: LayoutManager,
         metrics: Arc<Metrics>,
         limits: CoordinatorLimits,
     ) -> Self {
@@ -106,7 +106,7 @@ impl Coordinator {
             me: replica.identity().store(),
             replica,
             peers,
-            keeper,
+            layout_manager,
             routes: ArcSwapOption::empty(),
             region,
             zone,
@@ -120,7 +120,11 @@ impl Coordinator {
             lists: AtomicUsize::new(0),
             requests: Mutex::default(),
             relay_buffer: Mutex::default(),
-            hedges: Mutex::new(if env.buggify.at("hedges run out") { Budget::new(50, 0) } else { Budget::hedging() }),
+            hedges: Mutex::new(if env.buggify.at(rare_paths::NO_HEDGE_BUDGET) {
+                Budget::new(50, 0)
+            } else {
+                Budget::hedging()
+            }),
             metrics,
         };
         Self { inner: Arc::new(inner) }
@@ -151,7 +155,8 @@ impl Coordinator {
     /// Returns an operation's explain recorder and the time from which its trace is included in the response.
     pub(super) fn recorder(&self, queried: bool, began: Mono) -> (Option<Recorder>, Option<Mono>) {
         let slow = Some(self.slow_threshold()).filter(|slow| !slow.is_zero());
-        let recorder = if queried { Some(Recorder::new(began)) } else { slow.map(|_| Recorder::brief(began)) };
+        let recorder =
+            if queried { Some(Recorder::new(began)) } else { slow.map(|_| Recorder::without_versions(began)) };
         (recorder, if queried { Some(began) } else { slow.map(|slow| began + slow) })
     }
 
@@ -216,12 +221,12 @@ impl Coordinator {
             last_write_wins: settings.mode == Mode::Lww,
             idempotency_window: self.inner.idempotency_window,
         };
-        Ok(ObjectRoute { known, id: id.clone(), generation, place, route, rules, class, trace: None })
+        Ok(ObjectRoute { snapshot: known, id: id.clone(), generation, place, route, rules, class, trace: None })
     }
 
     /// Returns the current layout snapshot and its route cache, or `None` before the node has a layout.
     pub(super) fn routes(&self) -> Option<(Arc<LayoutSnapshot>, Arc<Routes>)> {
-        let now = self.inner.keeper.borrow_snapshot();
+        let now = self.inner.layout_manager.borrow_snapshot();
         let now = now.as_ref()?;
         let kept = self.inner.routes.load();
         if let Some(kept) =
@@ -236,14 +241,14 @@ impl Coordinator {
 
     /// Returns whether routing has changed since the snapshot `snapshot` was taken.
     pub(super) fn layouts_changed(&self, snapshot: &LayoutSnapshot) -> bool {
-        self.inner.keeper.borrow_snapshot().as_ref().is_some_and(|now| !now.routes_like(snapshot))
+        self.inner.layout_manager.borrow_snapshot().as_ref().is_some_and(|now| !now.routes_like(snapshot))
     }
 
     /// Checks that the local copy may count towards R, by the same layout rules as for a peer's request.
     pub(super) fn validate_local_read(&self, located: &ObjectRoute) -> Result<(), ReplicaError> {
-        let now = self.inner.keeper.borrow_snapshot();
+        let now = self.inner.layout_manager.borrow_snapshot();
         let Some(now) = now.as_ref() else { return Err(ReplicaError::Syncing) };
-        let counted = [located.known.read_version()];
+        let counted = [located.snapshot.read_version()];
         let named = RequestLayouts { sender: self.inner.me, newest: now.newest().version(), counted: &counted };
         let validation = now.validate_read(named, located.place.partition, &located.id.bucket);
         validation.map(|_| ()).map_err(|_| ReplicaError::Syncing)
@@ -256,7 +261,7 @@ impl Coordinator {
             return;
         }
         // The peer may have a newer layout or only newer sync progress; fetch either.
-        if let Err(reason) = Box::pin(self.inner.keeper.catch_up(store, 0)).await {
+        if let Err(reason) = Box::pin(self.inner.layout_manager.catch_up(store, 0)).await {
             debug!(%store, why = %reason, "could not fetch layout state from a peer that rejected a request");
         }
     }
@@ -279,7 +284,7 @@ impl Coordinator {
 
     /// Returns the live layouts in which this node may accept the write now, or `None` if it is not an owner.
     pub(super) fn validate_local_write(&self, located: &ObjectRoute) -> Option<Vec<u64>> {
-        let snapshot = self.inner.keeper.snapshot()?;
+        let snapshot = self.inner.layout_manager.snapshot()?;
         let counted = snapshot.live();
         let named = RequestLayouts { sender: self.inner.me, newest: snapshot.newest().version(), counted: &counted };
         snapshot.validate_write(named, located.place.partition, &located.id.bucket).ok()
@@ -333,12 +338,12 @@ impl Coordinator {
             return self.inner.peers.up().accepts_writes(store, grows);
         }
         let health = self.inner.replica.health();
-        !(health.is_read_only() || grows && health.room().is_short())
+        !(health.is_read_only() || grows && health.disk_space().is_below_reserve())
     }
 
     /// Returns whether this node is a fully synced owner of the object in a live layout, and so may coordinate.
     pub(super) fn is_synced_owner(&self, located: &ObjectRoute) -> bool {
-        located.known.coordinates(located.place.partition, &located.id.bucket)
+        located.snapshot.can_coordinate(located.place.partition, &located.id.bucket)
             && self.inner.replica.health().is_synced(located.place.partition)
     }
 
@@ -346,7 +351,7 @@ impl Coordinator {
     pub(super) fn should_force_forward(&self, located: &ObjectRoute) -> bool {
         let up = self.inner.peers.up();
         located.stores().any(|store| store != self.inner.me && up.is_up(store))
-            && self.inner.env.buggify.at("an owner hands over")
+            && self.inner.env.buggify.at(rare_paths::OWNER_FORWARDS)
     }
 
     pub(super) fn claim_idempotency_key(&self, id: RequestId) -> Result<IdempotencyClaim, Error> {

@@ -10,6 +10,9 @@ pub use crate::gc::{
 
 #[doc(hidden)]
 impl crate::gc::GcState {
+    pub fn listed(&self, id: crate::gc::GcRoundId) -> impl Iterator<Item = &bytes::Bytes> {
+        self.candidate_keys(id)
+    }
     pub fn judge(&self, read: crate::gc::Epoch) -> Result<(), crate::gc::StaleEpochError> {
         self.check_epoch(read)
     }
@@ -54,5 +57,26 @@ impl crate::gc::GcState {
     }
     pub fn learn(&mut self, arg1: crate::gc::GcStateTransfer) {
         self.apply_transfer(arg1)
+    }
+}
+
+#[doc(hidden)]
+impl crate::gc::GcDriver {
+    pub const fn waits(&self) -> &std::collections::BTreeSet<crate::types::StoreId> {
+        self.pending_stores()
+    }
+}
+
+#[doc(hidden)]
+impl crate::gc::Epoch {
+    pub fn next_under(self, layout: u64) -> Option<Self> {
+        self.next_in_layout(layout)
+    }
+}
+
+#[doc(hidden)]
+impl crate::gc::GcRound {
+    pub fn listed(&self) -> &[crate::gc::GcCandidate] {
+        self.candidates()
     }
 }

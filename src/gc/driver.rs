@@ -41,7 +41,7 @@ pub fn plan(owners: &[GcStatus], layout: u64) -> GcPlan {
         }
     }
     let greatest = owners.iter().map(|owner| owner.epoch).max().unwrap_or_default();
-    greatest.next_under(layout).map_or(GcPlan::Exhausted, |epoch| GcPlan::Begin { epoch, after })
+    greatest.next_in_layout(layout).map_or(GcPlan::Exhausted, |epoch| GcPlan::Begin { epoch, after })
 }
 
 /// Step of a GC round.
@@ -64,7 +64,7 @@ pub struct GcDriver {
     owners: BTreeSet<StoreId>,
     holders: BTreeSet<StoreId>,
     step: Option<GcStep>,
-    waits: BTreeSet<StoreId>,
+    pending_stores: BTreeSet<StoreId>,
 }
 
 impl GcDriver {
@@ -72,13 +72,13 @@ impl GcDriver {
     #[must_use]
     pub fn begin(round: GcRoundId, owners: BTreeSet<StoreId>, holders: BTreeSet<StoreId>) -> Self {
         let waits = owners.clone();
-        Self { round, owners, holders, step: Some(GcStep::Mark), waits }
+        Self { round, owners, holders, step: Some(GcStep::Mark), pending_stores: waits }
     }
 
     /// Resumes a round that all owners have marked, as reported by [`plan`].
     #[must_use]
     pub fn resume(round: GcRoundId, owners: BTreeSet<StoreId>, holders: BTreeSet<StoreId>) -> Self {
-        let mut drive = Self { round, owners, holders, step: Some(GcStep::Mark), waits: BTreeSet::new() };
+        let mut drive = Self { round, owners, holders, step: Some(GcStep::Mark), pending_stores: BTreeSet::new() };
         drive.advance();
         drive
     }
@@ -88,7 +88,7 @@ impl GcDriver {
     #[must_use]
     pub fn finish(round: GcRoundId, owners: BTreeSet<StoreId>) -> Self {
         let waits = owners.clone();
-        Self { round, owners, holders: BTreeSet::new(), step: Some(GcStep::Seal), waits }
+        Self { round, owners, holders: BTreeSet::new(), step: Some(GcStep::Seal), pending_stores: waits }
     }
 
     /// Returns the round's ID.
@@ -105,20 +105,20 @@ impl GcDriver {
 
     /// Returns the stores that have not completed the current step.
     #[must_use]
-    pub const fn waits(&self) -> &BTreeSet<StoreId> {
-        &self.waits
+    pub const fn pending_stores(&self) -> &BTreeSet<StoreId> {
+        &self.pending_stores
     }
 
     /// Records that `from` has durably completed `step`. Replies to earlier steps are ignored.
     pub fn done(&mut self, from: StoreId, step: GcStep) {
         if self.step == Some(step) {
-            self.waits.remove(&from);
+            self.pending_stores.remove(&from);
             self.advance();
         }
     }
 
     fn advance(&mut self) {
-        while self.waits.is_empty() {
+        while self.pending_stores.is_empty() {
             let (step, targets) = match self.step {
                 Some(GcStep::Mark) => (GcStep::Drain, &self.holders),
                 Some(GcStep::Drain) => (GcStep::Seal, &self.owners),
@@ -128,7 +128,7 @@ impl GcDriver {
                     return;
                 }
             };
-            (self.step, self.waits) = (Some(step), targets.clone());
+            (self.step, self.pending_stores) = (Some(step), targets.clone());
         }
     }
 }

@@ -13,7 +13,7 @@ impl Epoch {
 
     /// Returns the next epoch in `layout`, or `None` if the layout is older than this epoch or either half overflows.
     #[must_use]
-    pub fn next_under(self, layout: u64) -> Option<Self> {
+    pub fn next_in_layout(self, layout: u64) -> Option<Self> {
         let min = u64::from(u32::try_from(layout).ok()?) << 32;
         let next = self.0.max(min).checked_add(1)?;
         (next >> 32 == layout).then_some(Self(next))

@@ -71,7 +71,7 @@ impl GcRound {
 
     /// Returns the round's candidates.
     #[must_use]
-    pub fn listed(&self) -> &[GcCandidate] {
+    pub fn candidates(&self) -> &[GcCandidate] {
         &self.listed
     }
 

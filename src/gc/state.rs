@@ -236,15 +236,15 @@ impl GcState {
         if id.epoch <= self.epoch {
             return Err(GcMarkError::Behind(self.epoch));
         }
-        if self.rounds.len() >= MAX_GC_ROUNDS || round.listed().len() > MAX_KEYS_PER_ROUND {
+        if self.rounds.len() >= MAX_GC_ROUNDS || round.candidates().len() > MAX_KEYS_PER_ROUND {
             return Err(GcMarkError::TooMany(self.rounds.len()));
         }
         let differs: Vec<Bytes> =
-            round.listed().iter().filter(|listed| !agrees(listed)).map(|listed| listed.stored.clone()).collect();
+            round.candidates().iter().filter(|listed| !agrees(listed)).map(|listed| listed.stored.clone()).collect();
         if !differs.is_empty() {
             return Err(GcMarkError::Differs(differs));
         }
-        let listed = round.listed().iter().map(|listed| (listed.stored.clone(), listed.dots.clone())).collect();
+        let listed = round.candidates().iter().map(|listed| (listed.stored.clone(), listed.dots.clone())).collect();
         self.epoch = id.epoch;
         self.rounds.insert(id, RoundRecord { stage: GcStage::Marked, listed, after: round.after().to_vec() });
         Ok(())
@@ -302,7 +302,7 @@ impl GcState {
     }
 
     /// Returns the candidate keys of a recorded round.
-    pub fn listed(&self, id: GcRoundId) -> impl Iterator<Item = &Bytes> {
+    pub fn candidate_keys(&self, id: GcRoundId) -> impl Iterator<Item = &Bytes> {
         self.rounds.get(&id).into_iter().flat_map(|round| round.listed.keys())
     }
 

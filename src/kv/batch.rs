@@ -211,7 +211,7 @@ mod tests {
     async fn results_are_independent_and_in_request_order() {
         let kv = MockKv::default();
         run(&kv, vec![put("a", "1"), put("b", "2")]).await;
-        kv.fail_next_after_doing_it(write_timeout());
+        kv.fail_next_after_applying(write_timeout());
         let done = run(&kv, vec![put("a", "3"), get("b"), Operation::Delete(id("b"), WriteOptions::default())]).await;
         let [BatchResult::Wrote(Err(failed)), BatchResult::Read(Ok(read)), BatchResult::Wrote(Ok(deleted))] = &done[..]
         else {
@@ -235,7 +235,7 @@ mod tests {
 
     #[tokio::test]
     async fn session_runs_operations_on_one_object_in_order() {
-        let session = Session::new(MockKv::default()).keeping_contexts();
+        let session = Session::new(MockKv::default()).with_context_tracking();
         let done = run(&session, vec![put("a", "1"), put("a", "2"), get("a")]).await;
         let BatchResult::Read(Ok(read)) = &done[2] else { panic!("{done:?}") };
         assert_eq!(read.siblings.len(), 1, "the second put supersedes the first");

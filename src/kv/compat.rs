@@ -31,7 +31,9 @@ pub(super) mod admin_plans_aliases {
 
 pub(super) mod admin_progress_aliases {
     #[doc(hidden)]
-    pub use crate::kv::admin::progress::{LocalObservations as Beside, stage_name as stage_word};
+    pub use crate::kv::admin::progress::{
+        LocalObservations as Beside, blocker_views as waits, stage_name as stage_word,
+    };
 }
 
 pub(super) mod batch_aliases {
@@ -83,4 +85,38 @@ impl<K> crate::Session<K> {
 #[doc(hidden)]
 impl crate::kv::admin::plans::PlanCache {
     pub const MOST: usize = Self::CAPACITY;
+}
+
+#[doc(hidden)]
+impl crate::kv::admin::BucketSpec {
+    pub fn wanted(
+        &self,
+        now: &crate::ring::BucketSettings,
+        default: &crate::ring::BucketSettings,
+    ) -> Result<crate::ring::buckets::BucketLayoutSpec, crate::kv::Error> {
+        self.layout_settings(now, default)
+    }
+}
+
+#[doc(hidden)]
+impl crate::kv::mock::MockKv {
+    pub fn fail_next_after_doing_it(&self, error: crate::kv::Error) {
+        self.fail_next_after_applying(error)
+    }
+}
+
+#[doc(hidden)]
+impl<K> crate::kv::Session<K> {
+    pub fn timed_by(self, clock: std::sync::Arc<dyn crate::env::Clock>) -> Self {
+        self.with_clock(clock)
+    }
+    pub fn remembering(self, capacity: usize) -> Self {
+        self.with_capacity(capacity)
+    }
+    pub fn keeping_contexts(self) -> Self {
+        self.with_context_tracking()
+    }
+    pub fn forgotten(&self) -> u64 {
+        self.evictions()
+    }
 }

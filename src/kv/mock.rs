@@ -118,7 +118,7 @@ impl MockKv {
     }
 
     /// Queues an error that is returned after the write is applied, simulating a lost acknowledgement.
-    pub fn fail_next_after_doing_it(&self, error: Error) {
+    pub fn fail_next_after_applying(&self, error: Error) {
         self.state().failures.push_back((error, true));
     }
 
@@ -636,7 +636,7 @@ mod tests {
     fn scripted_failures_are_returned_in_order() {
         let kv = MockKv::default();
         kv.fail_next(write_timeout());
-        kv.fail_next_after_doing_it(write_timeout());
+        kv.fail_next_after_applying(write_timeout());
         assert!(put(&kv, "1", None).is_err() && kv.is_empty());
         assert!(put(&kv, "2", None).is_err());
         assert_eq!(kv.object(&id("k")).siblings().len(), 1);
@@ -645,7 +645,7 @@ mod tests {
         // A scripted failure also applies to a deduplicated retry.
         let again = WriteOptions { idempotency_key: Some("again".into()), ..WriteOptions::default() };
         assert!(kv.write(&id("k"), Some("4".into()), &again).is_ok());
-        kv.fail_next_after_doing_it(write_timeout());
+        kv.fail_next_after_applying(write_timeout());
         assert!(kv.write(&id("k"), Some("4".into()), &again).is_err());
         assert!(kv.write(&id("k"), Some("4".into()), &again).unwrap().replayed);
         kv.advance(Duration::from_secs(601));

@@ -85,7 +85,7 @@ impl NearCache {
     pub fn with_clock(kv: impl Kv + 'static, max_bytes: u64, max_staleness: Duration, clock: Arc<dyn Clock>) -> Self {
         let expected_entries = (max_bytes / TYPICAL_ENTRY_BYTES).clamp(16, 1 << 20) as usize;
         Self(Arc::new(Inner {
-            source: Session::new(Arc::new(kv) as Arc<dyn Kv>).timed_by(Arc::clone(&clock)),
+            source: Session::new(Arc::new(kv) as Arc<dyn Kv>).with_clock(Arc::clone(&clock)),
             entries: Cache::with_weighter(expected_entries, max_bytes, EntryBytes),
             max_staleness,
             clock,

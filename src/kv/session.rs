@@ -10,10 +10,10 @@
 //! Queueing counts against the timeout; an operation that times out in the queue is not applied. Operations on
 //! different objects run concurrently, with no guarantee between them.
 //!
-//! With [`Session::keeping_contexts`], a write without a context supersedes exactly what the session last saw.
+//! With [`Session::with_context_tracking`], a write without a context supersedes exactly what the session last saw.
 //!
 //! A session tracks [`Session::DEFAULT_CAPACITY`] objects by default. Beyond that it evicts the least recently used,
-//! whose reads may then return older data. [`Session::forgotten`] counts evictions.
+//! whose reads may then return older data. [`Session::evictions`] counts evictions.
 //!
 //! ```
 //! use quorate::kv::mock::MockKv;
@@ -121,14 +121,14 @@ impl<K> Session<K> {
 
     /// Uses `clock` instead of the system clock.
     #[must_use]
-    pub fn timed_by(mut self, clock: Arc<dyn Clock>) -> Self {
+    pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
         self
     }
 
     /// Sets the maximum number of tracked objects (at least one).
     #[must_use]
-    pub fn remembering(mut self, capacity: usize) -> Self {
+    pub fn with_capacity(mut self, capacity: usize) -> Self {
         self.capacity = capacity.max(1);
         self
     }
@@ -141,7 +141,7 @@ impl<K> Session<K> {
     /// fails with [`ErrorCode::ContextRequired`], because it would remove unseen values. Use [`Session::inner`] for a
     /// deliberate blind delete.
     #[must_use]
-    pub fn keeping_contexts(mut self) -> Self {
+    pub fn with_context_tracking(mut self) -> Self {
         self.keeps_contexts = true;
         self
     }
@@ -167,7 +167,7 @@ impl<K> Session<K> {
     }
 
     /// Returns the number of objects evicted because the session was at capacity.
-    pub fn forgotten(&self) -> u64 {
+    pub fn evictions(&self) -> u64 {
         self.objects().forgotten
     }
 
@@ -392,7 +392,7 @@ mod tests {
     async fn failed_write_does_not_advance_the_floor() {
         let kv = lagging();
         let mine = Session::new(Arc::clone(&kv));
-        kv.fail_next_after_doing_it(write_timeout());
+        kv.fail_next_after_applying(write_timeout());
         assert!(mine.put(id("a"), "1".into(), WriteOptions::default()).await.is_err());
         assert_eq!(mine.floor(&id("a")).await, None);
         assert_eq!(values(&mine, "a").await, 0, "an unacknowledged write need not be visible");
@@ -400,15 +400,15 @@ mod tests {
 
     #[tokio::test]
     async fn least_recently_used_object_is_evicted() {
-        let mine = Session::new(lagging()).remembering(2);
+        let mine = Session::new(lagging()).with_capacity(2);
         put(&mine, "a", "1").await;
         put(&mine, "b", "1").await;
         assert_eq!(values(&mine, "a").await, 1, "used again");
         put(&mine, "c", "1").await;
-        assert_eq!(mine.forgotten(), 1);
+        assert_eq!(mine.evictions(), 1);
         assert_eq!((values(&mine, "a").await, values(&mine, "c").await), (1, 1));
         assert_eq!(values(&mine, "b").await, 0);
-        assert_eq!(mine.forgotten(), 2, "reading the evicted key evicts another");
+        assert_eq!(mine.evictions(), 2, "reading the evicted key evicts another");
         let objects = mine.objects();
         assert_eq!((objects.entries.len(), objects.by_use.len()), (2, 2));
     }
@@ -416,7 +416,7 @@ mod tests {
     #[tokio::test]
     async fn a_session_that_keeps_contexts_replaces_what_it_read() {
         let kv = Arc::new(MockKv::default());
-        let (plain, keeping) = (Session::new(Arc::clone(&kv)), Session::new(Arc::clone(&kv)).keeping_contexts());
+        let (plain, keeping) = (Session::new(Arc::clone(&kv)), Session::new(Arc::clone(&kv)).with_context_tracking());
         put(&plain, "a", "1").await;
         put(&plain, "a", "2").await;
         assert_eq!(values(&keeping, "a").await, 2);
@@ -435,12 +435,12 @@ mod tests {
     #[tokio::test]
     async fn context_keeping_session_rejects_blind_deletes() {
         let kv = Arc::new(MockKv::default());
-        let (plain, keeping) = (Session::new(Arc::clone(&kv)), Session::new(Arc::clone(&kv)).keeping_contexts());
+        let (plain, keeping) = (Session::new(Arc::clone(&kv)), Session::new(Arc::clone(&kv)).with_context_tracking());
         put(&plain, "a", "1").await;
         let refused = keeping.delete(id("a"), WriteOptions::default()).await.unwrap_err();
         assert_eq!((refused.code, refused.outcome), (ErrorCode::ContextRequired, Outcome::NotApplied));
         // The same applies after eviction.
-        let forgetful = Session::new(Arc::clone(&kv)).keeping_contexts().remembering(1);
+        let forgetful = Session::new(Arc::clone(&kv)).with_context_tracking().with_capacity(1);
         assert_eq!((values(&forgetful, "a").await, values(&forgetful, "b").await), (1, 0));
         let refused = forgetful.delete(id("a"), WriteOptions::default()).await.unwrap_err();
         assert_eq!(refused.code, ErrorCode::ContextRequired);

@@ -140,7 +140,7 @@ impl<P: Platform> Target for LabCluster<'_, P> {
 }
 
 fn health_problem(node: &Node) -> Option<String> {
-    let problem = match (node.join_state(), node.replica().identity().barred()) {
+    let problem = match (node.join_state(), node.replica().identity().write_block_reason()) {
         (JoinState::Serving, None) => node.status().attention.into_iter().next()?.text,
         (JoinState::Serving, Some(reason)) => reason.to_string(),
         (state, _) => format!("{state:?}"),

@@ -21,6 +21,9 @@ impl crate::membership::FailureDetector {
 
 #[doc(hidden)]
 impl crate::membership::GossipView {
+    pub fn life(&self) -> crate::membership::ProcessRun {
+        self.process_run()
+    }
     pub fn reborn(&mut self, generation: u64) {
         self.start_new_run(generation)
     }
@@ -30,5 +33,12 @@ impl crate::membership::GossipView {
         now: crate::types::Mono,
     ) -> Vec<crate::types::NodeId> {
         self.expire_non_members(members, now)
+    }
+}
+
+#[doc(hidden)]
+impl crate::membership::GossipState {
+    pub const fn life(&self) -> crate::membership::ProcessRun {
+        self.process_run()
     }
 }

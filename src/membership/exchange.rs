@@ -16,7 +16,7 @@ const HEADER: usize = 48;
 /// The newest version of one node's state that a view contains. A zero run and version mean the node is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct DigestEntry {
-    /// The node.
+    /// The node whose gossip state this describes.
     pub node: NodeId,
     /// The node's newest known process run.
     pub life: ProcessRun,
@@ -30,7 +30,7 @@ impl DigestEntry {
     }
 
     pub(super) const fn of(node: NodeId, state: &GossipState) -> Self {
-        Self { node, life: state.life(), version: state.version() }
+        Self { node, life: state.process_run(), version: state.version() }
     }
 
     pub(super) const fn position(&self) -> (ProcessRun, u64) {
@@ -71,7 +71,7 @@ pub struct Digest {
 /// Changes to one node's state after version `base`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct NodeDelta {
-    /// The node.
+    /// The node whose gossip state this describes.
     pub node: NodeId,
     /// The process run that made the changes.
     pub life: ProcessRun,
@@ -153,7 +153,8 @@ pub(super) fn pack_delta(mut missing: Vec<MissingState<'_>>, removed: Vec<NodeId
             continue;
         }
         left -= weight;
-        let mut delta = NodeDelta { node: lack.node, life: lack.state.life(), base: lack.base, age: lack.age, entries };
+        let mut delta =
+            NodeDelta { node: lack.node, life: lack.state.process_run(), base: lack.base, age: lack.age, entries };
         if let Some((first, rest)) = changes.split_first() {
             delta.entries.push(first.clone());
             open.push((nodes.len(), rest));

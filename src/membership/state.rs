@@ -77,7 +77,7 @@ pub enum SetValueError {
 /// The values one node has published, up to some version of one process run.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct GossipState {
-    life: ProcessRun,
+    process_run: ProcessRun,
     /// Ascending by version; each name once.
     entries: Vec<Entry>,
     version: u64,
@@ -85,13 +85,13 @@ pub struct GossipState {
 
 impl GossipState {
     pub(super) const fn new(life: ProcessRun) -> Self {
-        Self { life, entries: Vec::new(), version: 0 }
+        Self { process_run: life, entries: Vec::new(), version: 0 }
     }
 
     /// Returns the process run that published this state.
     #[must_use]
-    pub const fn life(&self) -> ProcessRun {
-        self.life
+    pub const fn process_run(&self) -> ProcessRun {
+        self.process_run
     }
 
     /// Returns the version up to which all changes are included.
@@ -135,7 +135,7 @@ impl GossipState {
 
     /// Moves the state to a new run, keeping the values and renumbering them from 1.
     pub(super) fn start_new_run(&mut self, run: ProcessRun) {
-        self.life = run;
+        self.process_run = run;
         self.version = 0;
         for entry in &mut self.entries {
             self.version += 1;
@@ -164,7 +164,7 @@ impl GossipState {
     pub(super) fn fingerprint(&self, node: NodeId) -> u128 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(b"state").update(node.as_bytes());
-        for number in [self.life.generation, self.life.boot, self.version] {
+        for number in [self.process_run.generation, self.process_run.boot, self.version] {
             hasher.update(&number.to_be_bytes());
         }
         finalize_u128(&hasher)

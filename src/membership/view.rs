@@ -128,8 +128,8 @@ impl GossipView {
 
     /// Returns the local node's process run.
     #[must_use]
-    pub fn life(&self) -> ProcessRun {
-        self.get(self.me).map(GossipState::life).unwrap_or_default()
+    pub fn process_run(&self) -> ProcessRun {
+        self.get(self.me).map(GossipState::process_run).unwrap_or_default()
     }
 
     /// Publishes a value for the local node. Returns `false` if it is unchanged.
@@ -145,8 +145,8 @@ impl GossipView {
     /// Republishes the local values under a higher generation, after [`GossipEvent::Surpassed`]. Flush the generation
     /// first: reusing it after a crash would look like a copied data directory.
     pub fn start_new_run(&mut self, generation: u64) {
-        let run = ProcessRun { generation, ..self.life() };
-        if let Some(mut state) = self.get(self.me).cloned().filter(|state| state.life() < run) {
+        let run = ProcessRun { generation, ..self.process_run() };
+        if let Some(mut state) = self.get(self.me).cloned().filter(|state| state.process_run() < run) {
             state.start_new_run(run);
             self.put(self.me, state, Mono::default(), Duration::ZERO);
         }
@@ -258,7 +258,7 @@ impl GossipView {
 
     fn apply_node(&mut self, delta: &NodeDelta, now: Mono, events: &mut Vec<GossipEvent>) {
         let (node, run) = (delta.node, delta.life);
-        let known = self.get(node).map(|state| (state.life(), state.version()));
+        let known = self.get(node).map(|state| (state.process_run(), state.version()));
         if node == self.me {
             let version = delta.entries.last().map_or(delta.base, |entry| entry.version);
             events.extend(self.check_for_own_rollback(run, version));
@@ -294,7 +294,7 @@ impl GossipView {
     }
 
     fn check_for_own_rollback(&self, heard: ProcessRun, version: u64) -> Vec<GossipEvent> {
-        let mine = self.life();
+        let mine = self.process_run();
         let mut events = Vec::new();
         if heard.generation >= GENERATION_MAX {
             return vec![GossipEvent::Malformed(self.me)];
@@ -319,7 +319,7 @@ impl GossipView {
         now: Mono,
     ) -> Option<MissingState<'a>> {
         let age = if node == self.me { Duration::ZERO } else { entry.age(now) };
-        let base = if known.life == entry.state.life() { known.version } else { 0 };
+        let base = if known.life == entry.state.process_run() { known.version } else { 0 };
         (!self.is_expired(node, age)).then_some(MissingState { node, state: &entry.state, base, age })
     }
 

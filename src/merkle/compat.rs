@@ -6,7 +6,7 @@ pub use crate::merkle::{
     KeyFingerprint as Print, MAX_SCAN_BYTES as LISTED_MAX, MerkleAnswer as Answer, MerkleEntry as Entry,
     MerkleNode as Node, MerkleQuery as Question, MerkleReadPlan as Wanted, MerkleReadResult as Read,
     MerkleReply as Reply, MerkleRequest as Request, MerkleResponder as Answering, MerkleScan as Survey,
-    NO_EXPIRY_HOUR as MAIN,
+    NO_EXPIRY_HOUR as MAIN, first_retained_hour as first_kept,
 };
 
 #[doc(hidden)]
@@ -25,6 +25,12 @@ impl crate::merkle::CompareParams {
 
 #[doc(hidden)]
 impl crate::merkle::Walk {
+    pub const fn terms(&self) -> &crate::merkle::CompareParams {
+        self.params()
+    }
+    pub fn give_up(&mut self) {
+        self.abort()
+    }
     pub fn wanted(&mut self, first: u32) -> Vec<crate::merkle::MerkleReadPlan> {
         self.next_reads(first)
     }
@@ -49,5 +55,12 @@ impl crate::merkle::Walk {
 impl crate::merkle::MerkleReadPlan {
     pub fn survey(&self, terms: &crate::merkle::CompareParams) -> crate::merkle::MerkleScan {
         self.start_scan(terms)
+    }
+}
+
+#[doc(hidden)]
+impl crate::merkle::MerkleScan {
+    pub const fn wants(&self, leaf: u8) -> bool {
+        self.needs_leaf(leaf)
     }
 }

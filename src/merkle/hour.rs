@@ -4,7 +4,7 @@
 //! clock:
 //!
 //! - an hour is **excluded** from comparisons once it ends ([`first_hour`]);
-//! - its objects are **dropped** no earlier than `max_clock_drift` after that ([`first_kept`]).
+//! - its objects are **dropped** no earlier than `max_clock_drift` after that ([`first_retained_hour`]).
 //!
 //! Both replicas compare from the *later* of their first hours: a responder with a later one reports it, and the
 //! initiator retries. They therefore sum the same hours, and none that either has started to drop. The delay before
@@ -40,7 +40,7 @@ pub fn first_hour(now: Wall) -> u32 {
 /// Returns the earliest expiry hour whose objects must be kept at `now`. Earlier hours ended at least `linger` ago,
 /// which must be at least `max_clock_drift`. The result is always below [`NO_EXPIRY_HOUR`].
 #[must_use]
-pub fn first_kept(now: Wall, linger: Duration) -> u32 {
+pub fn first_retained_hour(now: Wall, linger: Duration) -> u32 {
     let linger = u64::try_from(linger.as_millis()).unwrap_or(u64::MAX);
     first_hour(Wall(now.0.saturating_sub(linger))).min(NO_EXPIRY_HOUR - 1)
 }
@@ -59,11 +59,14 @@ mod tests {
     #[test]
     fn an_hour_is_kept_until_every_clock_has_passed_it() {
         let drift = Duration::from_millis(500);
-        assert_eq!([0, 100, HOUR, HOUR + 499, HOUR + 500].map(|now| first_kept(Wall(now), drift)), [0, 0, 0, 0, 1]);
-        assert_eq!([7_200_499, 7_200_500].map(|now| first_kept(Wall(now), drift)), [1, 2]);
-        assert_eq!(first_kept(Wall(10 * HOUR), Duration::ZERO), 10);
         assert_eq!(
-            first_kept(Wall(u64::MAX), drift),
+            [0, 100, HOUR, HOUR + 499, HOUR + 500].map(|now| first_retained_hour(Wall(now), drift)),
+            [0, 0, 0, 0, 1]
+        );
+        assert_eq!([7_200_499, 7_200_500].map(|now| first_retained_hour(Wall(now), drift)), [1, 2]);
+        assert_eq!(first_retained_hour(Wall(10 * HOUR), Duration::ZERO), 10);
+        assert_eq!(
+            first_retained_hour(Wall(u64::MAX), drift),
             NO_EXPIRY_HOUR - 1,
             "objects without a TTL must never be dropped"
         );
@@ -76,7 +79,7 @@ mod tests {
         fn droppable_hours_are_excluded_by_both_replicas(horizon in 0..20 * HOUR, now in 0..20 * HOUR, drift in 0..5000_u64, apart in -5000..=5000_i64) {
             let other = now.saturating_add_signed(apart.clamp(-(drift as i64), drift as i64));
             let hour = hour_of(Horizon(horizon));
-            let dropped = hour < first_kept(Wall(now), Duration::from_millis(drift));
+            let dropped = hour < first_retained_hour(Wall(now), Duration::from_millis(drift));
             prop_assert!(!dropped || (hour < first_hour(Wall(now)) && hour < first_hour(Wall(other))));
             prop_assert!(!dropped || now > horizon + drift, "never before horizon + drift");
         }

@@ -145,14 +145,14 @@ pub struct KeyFingerprint {
 pub enum MerkleQuery {
     /// Compares the sums of the node's children.
     Children {
-        /// The node.
+        /// The Merkle tree node.
         node: MerkleNode,
         /// Fingerprints of the children's sums.
         sums: [u64; 4],
     },
     /// Compares the node's keys. Valid only at or below the leaves.
     Keys {
-        /// The node.
+        /// The Merkle tree node.
         node: MerkleNode,
         /// Fingerprints of all the sender's keys in the node.
         prints: Vec<KeyFingerprint>,

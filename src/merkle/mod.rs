@@ -42,7 +42,7 @@ mod walk;
 #[cfg(test)]
 mod tests;
 
-pub use hour::{NO_EXPIRY_HOUR, first_hour, first_kept, hour_of};
+pub use hour::{NO_EXPIRY_HOUR, first_hour, first_retained_hour, hour_of};
 pub use leaf::{LEAVES, leaf_element, leaf_of};
 pub use messages::{
     CompareParams, KeyComparison, KeyFingerprint, MerkleAnswer, MerkleQuery, MerkleReply, MerkleRequest, NODES_MAX,

@@ -113,13 +113,13 @@ impl MerkleScan {
 
     /// Returns whether the scan needs keys from this leaf. The caller may skip other leaves.
     #[must_use]
-    pub const fn wants(&self, leaf: u8) -> bool {
+    pub const fn needs_leaf(&self, leaf: u8) -> bool {
         self.leaves[leaf as usize]
     }
 
     /// Adds a key if the comparison includes it and it belongs to a selected node.
     pub fn offer(&mut self, entry: &MerkleEntry) {
-        if !self.wants(entry.leaf) || !self.terms.includes(entry.class, entry.hour) {
+        if !self.needs_leaf(entry.leaf) || !self.terms.includes(entry.class, entry.hour) {
             return;
         }
         let element = leaf_element(&entry.stored, &entry.digest);

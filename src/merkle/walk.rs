@@ -71,7 +71,7 @@ struct SentQuery {
 /// State machine that descends the Merkle trees of differing partitions to find the differing keys.
 #[derive(Debug)]
 pub struct Walk {
-    terms: CompareParams,
+    params: CompareParams,
     salt: Salt,
     open: Vec<PendingNode>,
     /// Nodes being read for the next request.
@@ -88,13 +88,13 @@ impl Walk {
         let mut open: Vec<PendingNode> = differ.into_iter().map(open).collect();
         open.reverse();
         let salt = terms.salt();
-        Self { terms, salt, open, taken: Vec::new(), sent: Vec::new(), unfinished: BTreeSet::new() }
+        Self { params: terms, salt, open, taken: Vec::new(), sent: Vec::new(), unfinished: BTreeSet::new() }
     }
 
     /// Returns the comparison parameters.
     #[must_use]
-    pub const fn terms(&self) -> &CompareParams {
-        &self.terms
+    pub const fn params(&self) -> &CompareParams {
+        &self.params
     }
 
     /// Returns the partitions that may have undiscovered differences.
@@ -107,8 +107,8 @@ impl Walk {
     /// `first`, the earliest compared expiry hour, has advanced, because expired objects may then legitimately differ.
     pub fn next_reads(&mut self, first: u32) -> Vec<MerkleReadPlan> {
         self.requeue();
-        if first > self.terms.first {
-            self.give_up();
+        if first > self.params.first {
+            self.abort();
         }
         let from = self.open.len().saturating_sub(NODES_MAX);
         self.taken = self.open.split_off(from);
@@ -133,7 +133,7 @@ impl Walk {
     /// Builds the next request from the data read. Partitions missing from `read` are marked unfinished. If it returns
     /// `None`, continue with [`Walk::next_reads`].
     pub fn build_request(&mut self, read: &BTreeMap<PartitionId, MerkleReadResult>) -> Option<MerkleRequest> {
-        let mut request = MerkleRequest { terms: self.terms.clone(), parts: Vec::new() };
+        let mut request = MerkleRequest { terms: self.params.clone(), parts: Vec::new() };
         let mut capacity = REQUEST_MAX - REQUEST_OVERHEAD;
         for open in std::mem::take(&mut self.taken) {
             let Some((question, keys)) = read.get(&open.partition).and_then(|read| self.build_query(&open, read))
@@ -142,7 +142,7 @@ impl Walk {
                 continue;
             };
             let first = request.parts.last().is_none_or(|(partition, _)| *partition != open.partition);
-            let Some(left) = capacity.checked_sub(question.size(self.terms.width)) else {
+            let Some(left) = capacity.checked_sub(question.size(self.params.width)) else {
                 self.open.push(open);
                 continue;
             };
@@ -181,8 +181,8 @@ impl Walk {
         let partitions: BTreeSet<PartitionId> = self.sent.iter().map(|query| query.open.partition).collect();
         let found = match reply {
             MerkleReply::Answers(parts) => self.process_answers(parts),
-            MerkleReply::Later(first) if first > self.terms.first => {
-                self.give_up();
+            MerkleReply::Later(first) if first > self.params.first => {
+                self.abort();
                 return Ok(Vec::new());
             }
             MerkleReply::Later(_) => {
@@ -192,7 +192,7 @@ impl Walk {
         };
         if found.is_err() {
             self.unfinished.extend(partitions);
-            self.give_up();
+            self.abort();
         }
         found
     }
@@ -209,7 +209,7 @@ impl Walk {
     }
 
     /// Aborts the walk and marks all pending partitions unfinished.
-    pub fn give_up(&mut self) {
+    pub fn abort(&mut self) {
         self.requeue();
         self.unfinished.extend(self.open.drain(..).map(|open| open.partition));
     }

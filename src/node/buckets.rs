@@ -143,7 +143,8 @@ impl Node {
 
     /// Returns whether a layout change is in progress and all members that it waits for are up.
     fn is_change_progressing(&self) -> bool {
-        let waits = self.inner.layout_manager.snapshot().map_or_else(Vec::new, |snapshot| snapshot.view().waits_for());
+        let waits =
+            self.inner.layout_manager.snapshot().map_or_else(Vec::new, |snapshot| snapshot.view().pending_steps());
         let up = self.inner.peers.up();
         !waits.is_empty() && waits.iter().all(|(store, _)| up.is_up(*store))
     }
@@ -154,7 +155,7 @@ impl Node {
         while clock.now() < deadline {
             let Some(snapshot) = layout_manager.snapshot() else { return };
             let up = peers.up();
-            let mut waits = snapshot.view().waits_for().into_iter();
+            let mut waits = snapshot.view().pending_steps().into_iter();
             if !waits.any(|(store, awaited)| awaited == PendingStep::Ack && (store == snapshot.me || up.is_up(store))) {
                 return;
             }
@@ -172,7 +173,7 @@ impl Node {
         self.ensure_serving()?;
         let deadline = self.inner.env.clock.now() + timeout;
         let left = || deadline.since(self.inner.env.clock.now());
-        self.inner.buckets.gather(left()).await.map_err(|unset| settings_error(&unset))?;
+        self.inner.buckets.read_from_majority(left()).await.map_err(|unset| settings_error(&unset))?;
         let before = self.newest_layout()?;
         let created = !before.settings(&bucket).is_configured();
         // The ETag also covers the gossiped settings, which layout consensus does not protect.
@@ -184,7 +185,7 @@ impl Node {
         let decided = self.propose_bucket_change(deadline, |newest| {
             let now = newest.settings(&bucket);
             guard.check(&bucket, self.bucket_etag(&bucket, now).as_deref(), true)?;
-            let wanted = spec.wanted(now, &newest.spec().default_bucket)?;
+            let wanted = spec.layout_settings(now, &newest.spec().default_bucket)?;
             let next = set(newest, &bucket, &wanted).map_err(|error| bucket_error(&error))?;
             let after = next.as_ref().unwrap_or(newest);
             let chained = after.settings(&bucket);
@@ -235,7 +236,7 @@ impl Node {
         let deadline = self.inner.env.clock.now() + timeout;
         if guard.matches.is_some() {
             let left = deadline.since(self.inner.env.clock.now());
-            self.inner.buckets.gather(left).await.map_err(|unset| settings_error(&unset))?;
+            self.inner.buckets.read_from_majority(left).await.map_err(|unset| settings_error(&unset))?;
         }
         let make = |newest: &Layout| {
             guard.check(&bucket, self.bucket_etag(&bucket, newest.settings(&bucket)).as_deref(), false)?;
@@ -331,7 +332,7 @@ fn settings_etag(bucket: &Bucket, chained: &BucketSettings, own: Option<&Gossipe
 
 /// Returns the names of the members that block the layout change, excluding those that are only waiting for others.
 fn blocking_members(snapshot: &LayoutSnapshot) -> Vec<String> {
-    let waits = snapshot.view().waits_for();
+    let waits = snapshot.view().pending_steps();
     let is_blocking = waits.iter().any(|(_, awaited)| *awaited != PendingStep::SyncAck);
     let name = |store| {
         let newest = snapshot.newest();

@@ -25,7 +25,7 @@ impl Node {
         timeout: Duration,
     ) -> Result<Option<CacheSettings>, Error> {
         let current = layout.settings(bucket);
-        let role = spec.wanted(current, &layout.spec().default_bucket)?.role;
+        let role = spec.layout_settings(current, &layout.spec().default_bucket)?.role;
         if current.is_configured() && current.role != role {
             // The layout change reports that the role is fixed.
             return Ok(None);
@@ -46,7 +46,7 @@ impl Node {
             Some(existing) if existing.source != Source::Unknown && existing.settings.backing != settings.backing => {
                 let now = existing.settings.backing.as_deref().unwrap_or("none");
                 return Err(invalid(format!(
-                    "backing is fixed when a cache is created, and that of {bucket} is {now}; delete the cache first"
+                    "cannot change the backing bucket of cache {bucket} (currently {now}); delete the cache first"
                 )));
             }
             Some(_) => {}

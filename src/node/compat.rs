@@ -35,3 +35,10 @@ impl crate::Node {
         self.auto_layout()
     }
 }
+
+#[doc(hidden)]
+impl crate::node::ConfigError {
+    pub fn against(self, entry: &'static str) -> Self {
+        self.conflicting_with(entry)
+    }
+}

@@ -195,7 +195,7 @@ impl ConfigError {
 
     /// Adds the setting with which the invalid one conflicts.
     #[must_use]
-    pub fn against(self, entry: &'static str) -> Self {
+    pub fn conflicting_with(self, entry: &'static str) -> Self {
         Self { against: Some(entry), ..self }
     }
 }
@@ -263,7 +263,7 @@ impl ClusterConfig {
         ensure((1..=16).contains(&max), "cluster.replicas_max", || format!("must be 1 to 16, got {max}"))?;
         if !(1..=max).contains(&n) {
             let problem = format!("must be 1 to cluster.replicas_max ({max}), got {n}");
-            return Err(ConfigError::new("cluster.n", problem).against("cluster.replicas_max"));
+            return Err(ConfigError::new("cluster.n", problem).conflicting_with("cluster.replicas_max"));
         }
         for (entry, level) in [("cluster.r", self.r), ("cluster.w", self.w)] {
             ensure(level != Level::Any, entry, || {
@@ -273,7 +273,7 @@ impl ClusterConfig {
             })?;
             if level.number().is_some_and(|count| count == 0 || count > usize::from(n)) {
                 let problem = format!("must be 1 to cluster.n ({n}), or quorum or all, got {level}");
-                return Err(ConfigError::new(entry, problem).against("cluster.n"));
+                return Err(ConfigError::new(entry, problem).conflicting_with("cluster.n"));
             }
         }
         check_duration("cluster.max_clock_drift", self.max_clock_drift, &CLOCK_DRIFT_RANGE)?;
@@ -319,7 +319,7 @@ impl NodeConfig {
         })?;
         if object < value {
             let problem = format!("must be at least node.limits.max_value ({value}B), got {object}B");
-            return Err(ConfigError::new("node.limits.max_object", problem).against("node.limits.max_value"));
+            return Err(ConfigError::new("node.limits.max_object", problem).conflicting_with("node.limits.max_value"));
         }
         check_duration("node.repair.interval", self.repair_interval, &REPAIR_INTERVAL_RANGE)?;
         check_duration("node.scrub.interval", self.scrub_interval, &SCRUB_INTERVAL_RANGE)?;
@@ -342,7 +342,7 @@ impl NodeConfig {
         match self.bootstrap_expect {
             Some(expect) if expect == 0 || expect > seeds.max(1) => {
                 let problem = format!("must be 1 to the number of node.seeds ({seeds}), got {expect}");
-                Err(ConfigError::new("node.bootstrap_expect", problem).against("node.seeds"))
+                Err(ConfigError::new("node.bootstrap_expect", problem).conflicting_with("node.seeds"))
             }
             _ => Ok(()),
         }

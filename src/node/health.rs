@@ -66,9 +66,9 @@ impl Node {
         let version = newest.version();
         let now = self.inner.env.clock.wall();
         let mut slow = Vec::new();
-        for (store, awaited) in view.waits_for() {
+        for (store, awaited) in view.pending_steps() {
             let Some(member) = newest.member_by_store(store).map(|index| newest.member(index)) else { continue };
-            let since = self.layout_admin_state().waits_since(store).unwrap_or(now);
+            let since = self.layout_admin_state().blocking_since(store).unwrap_or(now);
             if is_up(store) {
                 let waited = Duration::from_millis(now.0.saturating_sub(since.0));
                 slow.extend(
@@ -95,7 +95,7 @@ impl Node {
                 format!("layout {version} has waited over a minute for members that are up: {}", slow.join(", "));
             list.add_with_command("change_is_slow", text, "quorate layout show");
         }
-        if view.is_complete() && self.inner.layout_manager.pledged() > version {
+        if view.is_complete() && self.inner.layout_manager.sync_ack_fence() > version {
             let text = format!(
                 "layout {} was proposed but not decided; it will be applied or discarded within 30 seconds once \
                  a majority of voting members is up",
@@ -114,7 +114,7 @@ impl Node {
         for (joiner, problem) in self.inner.joiners.unreachable() {
             list.add("joiner_unreachable", format!("{} cannot join: {problem}", joiner.name));
         }
-        for declined in self.auto_layout().map(|auto_layout| auto_layout.declined()).unwrap_or_default() {
+        for declined in self.auto_layout().map(|auto_layout| auto_layout.declined_joins()).unwrap_or_default() {
             list.add_with_command("not_taken_in", declined.to_string(), "quorate layout show");
         }
         if view.is_complete() && !self.inner.current_config.load().node.auto_join {
@@ -127,7 +127,7 @@ impl Node {
             }
         }
         let health = self.inner.replica.health();
-        let mine = !health.is_read_only() && !health.room().is_short() && health.unsynced().is_empty();
+        let mine = !health.is_read_only() && !health.disk_space().is_below_reserve() && health.unsynced().is_empty();
         // Heartbeats do not report which partitions a peer is recovering, so exclude it from all.
         let counts = |store| match store == snapshot.me {
             true => mine,
@@ -230,7 +230,7 @@ impl Node {
                 "this node is read-only because a disk write failed; check the disk and restart the node",
             );
         }
-        if let Some((space, reserve)) = health.room().space().filter(|_| health.room().is_short()) {
+        if let Some((space, reserve)) = health.disk_space().space().filter(|_| health.disk_space().is_below_reserve()) {
             let mib = |bytes: u64| bytes >> 20;
             let text = format!(
                 "the disk has {} MiB free of {} MiB, and {} MiB are reserved (node.disk_reserve), so this node \
@@ -242,7 +242,7 @@ impl Node {
             list.add("deletes_only", text);
         }
         if let Some(block_reason) =
-            self.inner.replica.identity().barred().filter(|_| self.join_state() == JoinState::Serving)
+            self.inner.replica.identity().write_block_reason().filter(|_| self.join_state() == JoinState::Serving)
         {
             list.add("coordinates_nothing", format!("this node cannot coordinate writes: {block_reason}"));
         }
@@ -290,7 +290,7 @@ impl Node {
     /// Warns about unreadable hints, and about hints that keep this node from leaving the cluster.
     fn check_hints(&self, list: &mut Warnings) {
         let hints = self.inner.replica.hints();
-        let (owed, unreadable) = (hints.owed(), hints.unreadable());
+        let (owed, unreadable) = (hints.quorum_counted(), hints.unreadable());
         if unreadable > 0 {
             let text = format!(
                 "{unreadable} hints or ranges of hints were unreadable at startup, because the disk is damaged \

@@ -203,8 +203,8 @@ impl Node {
         let request =
             options.idempotency_key.as_ref().map(|key| request_of(key, id, value.as_ref(), lifetime, context.as_ref()));
         let supersedes = match value {
-            Some(_) => Supersedes::by_put(context, rules.blind_writes),
-            None => Supersedes::by_delete(context, rules.blind_writes),
+            Some(_) => Supersedes::for_put(context, rules.blind_writes),
+            None => Supersedes::for_delete(context, rules.blind_writes),
         };
         let supersedes = supersedes.map_err(|error| Error::refused(ErrorCode::ContextRequired, error.to_string()))?;
         let trace = options.trace;

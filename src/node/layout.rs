@@ -63,7 +63,7 @@ struct ObservedLayout {
     summary: LayoutSummary,
     at: Mono,
     /// The final stage, or `None` while the change is in progress.
-    ended: Option<LayoutChangeStage>,
+    final_stage: Option<LayoutChangeStage>,
 }
 
 /// Time within which a change in a peer's heartbeat flags reaches this node.
@@ -78,13 +78,13 @@ impl LayoutAdminState {
             // Layouts that predate startup have no known start time.
             let since = (!is_first).then(|| date::rfc3339(wall));
             let summary = summary(view.chain.get(layout.version() - 1), layout, since);
-            self.history.push_back(ObservedLayout { layout: layout.clone(), summary, at: now, ended: None });
+            self.history.push_back(ObservedLayout { layout: layout.clone(), summary, at: now, final_stage: None });
         }
         while self.history.len() > MAX_HISTORY {
             self.history.pop_front();
         }
         let aborted = self.aborted_version(view.chain);
-        for seen in self.history.iter_mut().filter(|seen| seen.ended.is_none()) {
+        for seen in self.history.iter_mut().filter(|seen| seen.final_stage.is_none()) {
             let version = seen.layout.version();
             let now = match stage(view, version, Some(seen.layout.hash())) {
                 _ if aborted == Some(version) => LayoutChangeStage::Superseded(version + 1),
@@ -92,11 +92,11 @@ impl LayoutAdminState {
                 LayoutChangeStage::Forgotten if version <= last => LayoutChangeStage::Done,
                 now => now,
             };
-            seen.ended = (!matches!(now, LayoutChangeStage::Unheard | LayoutChangeStage::Running)).then_some(now);
+            seen.final_stage = (!matches!(now, LayoutChangeStage::Unheard | LayoutChangeStage::Running)).then_some(now);
         }
         self.previous_chain = Some(view.chain.clone());
         let version = view.chain.newest().version();
-        let waits = view.waits_for().into_iter().map(|(store, awaited)| {
+        let waits = view.pending_steps().into_iter().map(|(store, awaited)| {
             let since = match self.waiting.get(&store) {
                 Some((candidate, _, since)) if *candidate == version => *since,
                 _ => wall,
@@ -120,21 +120,21 @@ impl LayoutAdminState {
     fn stage_of(&self, id: &str, at: LayoutChangeStage) -> (LayoutChangeStage, Option<Mono>) {
         let version = parse_operation(id).map(|(version, _)| version);
         match self.history.iter().find(|seen| Some(seen.layout.version()) == version) {
-            Some(seen) if operation_id(&seen.layout) == id => (seen.ended.unwrap_or(at), Some(seen.at)),
+            Some(seen) if operation_id(&seen.layout) == id => (seen.final_stage.unwrap_or(at), Some(seen.at)),
             Some(_) => (LayoutChangeStage::Lost, None),
             None => (at, None),
         }
     }
 
     /// Returns when the newest layout started waiting for `store`.
-    pub(super) fn waits_since(&self, store: StoreId) -> Option<Wall> {
+    pub(super) fn blocking_since(&self, store: StoreId) -> Option<Wall> {
         self.waiting.get(&store).map(|(.., since)| *since)
     }
 
     /// Returns the summary of the last layout that changed anything, and whether it has finished.
     fn last_change(&self) -> Option<(LayoutSummary, bool)> {
         let changed = self.history.iter().rev().find(|seen| !seen.summary.changes.is_empty())?;
-        Some((changed.summary.clone(), changed.ended.is_some()))
+        Some((changed.summary.clone(), changed.final_stage.is_some()))
     }
 
     fn known_since(&self, version: u64) -> Option<String> {
@@ -308,7 +308,7 @@ impl Node {
         snapshot: &LayoutSnapshot,
         operation: impl FnOnce(ChainView<'_>, LocalObservations<'_>) -> T,
     ) -> T {
-        let since = |store| self.layout_admin_state().waits_since(store).map(date::rfc3339);
+        let since = |store| self.layout_admin_state().blocking_since(store).map(date::rfc3339);
         // Only local transfer progress is known. Other members report when they have finished.
         let copied = self.transfers().map(|transfers| transfers.now());
         let copied = copied.filter(|progress| progress.layout == snapshot.newest().version());
@@ -393,7 +393,7 @@ impl Node {
         let mut chain = (*snapshot.chain).clone();
         let conflicts = |reason: String| Error::refused(ErrorCode::LayoutConflict, reason);
         chain.push(next.clone()).map_err(|reason| conflicts(reason.to_string()))?;
-        self.inner.layout_manager.learn(&chain).await.map_err(|reason| conflicts(reason.to_string()))?;
+        self.inner.layout_manager.merge_chain(&chain).await.map_err(|reason| conflicts(reason.to_string()))?;
         info!(version = next.version(), "applied the forced layout; it will propagate to the other members");
         Ok(change_started(&next))
     }

@@ -357,7 +357,7 @@ impl Node {
         inner.layout_manager.drive();
         inner.gossiper.begin();
         let gossiper = inner.gossiper.clone();
-        inner.buckets.follow(move || gossiper.snapshot(), inner.gossiper.watch());
+        inner.buckets.start_sync(move || gossiper.snapshot(), inner.gossiper.watch());
         let window = inner.config.cluster.idempotency_window;
         let Inner { env, layout_manager, replica, peers, metrics, config, worker_registry, .. } = &**inner;
         let rate = config.node.transfer_rate as u64;
@@ -467,10 +467,10 @@ impl Node {
         let inner = &self.inner;
         let read_only = inner.replica.health().is_read_only();
         let draining = inner.draining.load(Ordering::Acquire);
-        let mints_not = inner.replica.identity().barred().is_some();
+        let mints_not = inner.replica.identity().write_block_reason().is_some();
         let Config { node, .. } = &inner.config;
         let seedless = seedless(&node.seeds, &node.peer_address);
-        let deletes_only = inner.replica.health().room().is_short();
+        let deletes_only = inner.replica.health().disk_space().is_below_reserve();
         let in_doubt = !inner.replica.health().unsynced().is_empty();
         let pauses = inner.worker_registry.all().iter().any(repair::Worker::is_paused);
         let hints_full = inner.replica.hints().is_full();

@@ -59,7 +59,7 @@ impl Node {
         }
         inner.coordinator.set_max_in_flight(node.max_operations);
         inner.coordinator.set_slow_threshold(node.slow);
-        inner.replica.health().room().set_reserve(node.disk_reserve);
+        inner.replica.health().disk_space().set_reserve(node.disk_reserve);
         inner.replica.hints().bound(node.max_hint_bytes as u64, node.max_object as u64 + MAX_HINT_OVERHEAD);
         inner.auto_join.set(node.auto_join);
         self.configure_workers();

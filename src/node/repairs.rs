@@ -41,7 +41,7 @@ struct State {
     done: Repaired,
     given_up: u64,
     /// `None` while running, `Some(None)` on success, or the reason that the repair is incomplete.
-    ended: Option<Option<String>>,
+    outcome: Option<Option<String>>,
 }
 
 impl RepairOperation {
@@ -81,13 +81,13 @@ impl RepairAdmin for Node {
         });
         {
             let mut repairs = self.repairs();
-            let running = repairs.iter().filter(|repair| repair.state().ended.is_none()).count();
+            let running = repairs.iter().filter(|repair| repair.state().outcome.is_none()).count();
             if running >= MAX_CONCURRENT {
                 let detail = format!("{running} repairs are already running on this node; wait for one to finish");
                 return Err(Error::refused(ErrorCode::Overloaded, detail));
             }
             if repairs.len() >= MAX_HISTORY {
-                let oldest = repairs.iter().position(|repair| repair.state().ended.is_some());
+                let oldest = repairs.iter().position(|repair| repair.state().outcome.is_some());
                 oldest.map(|oldest| repairs.remove(oldest));
             }
             repairs.push_back(Arc::clone(&operation));
@@ -150,7 +150,7 @@ impl Node {
             (0, 0) => None,
         };
         let reason: Vec<String> = left.into_iter().chain(compared).collect();
-        state.ended = Some((!reason.is_empty()).then(|| reason.join("; ")));
+        state.outcome = Some((!reason.is_empty()).then(|| reason.join("; ")));
     }
 
     /// Has the recovery worker discard a partition's quarantined keys that no owner can supply. Returns the number
@@ -202,13 +202,13 @@ impl Node {
         let state = operation.state();
         let Repaired { compared, differed, keys, repaired, failed, bytes, unfinished } = state.done;
         let total = operation.total;
-        let label = match &state.ended {
+        let label = match &state.outcome {
             None => "running",
             Some(None) => "done",
             Some(Some(_)) => "incomplete",
         };
         let paused = self.is_anti_entropy_paused();
-        let error = match &state.ended {
+        let error = match &state.outcome {
             Some(reason) => reason.clone(),
             None => paused
                 .then(|| "anti-entropy is paused on this node; the repair continues when it is resumed".to_owned()),

@@ -49,7 +49,7 @@ impl Node {
         let buckets: Vec<Bucket> = layout.spec().buckets.keys().take(MAX_BUCKET_SERIES).cloned().collect();
         let (this, partitions) = (self.clone(), layout.grid().q());
         self.inner.env.tasks.spawn(async move {
-            let weighed = this.inner.replica.weigh(partitions, buckets.clone()).await;
+            let weighed = this.inner.replica.estimate_sizes(partitions, buckets.clone()).await;
             let ended = clock.now();
             let next = ended + MEASURE_INTERVAL.max(100 * ended.since(began));
             this.inner.next_size_refresh.store(next.0, Ordering::Relaxed);

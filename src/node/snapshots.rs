@@ -35,7 +35,7 @@ pub(super) struct SnapshotOperation {
 #[derive(Debug, Default)]
 struct State {
     progress: Option<SnapshotRoundProgress>,
-    ended: Option<Result<Manifest, String>>,
+    outcome: Option<Result<Manifest, String>>,
 }
 
 impl SnapshotOperation {
@@ -46,7 +46,7 @@ impl SnapshotOperation {
     fn view(&self) -> OperationView {
         let state = self.state();
         let (id, base) = (self.id.clone(), OperationView::default());
-        match &state.ended {
+        match &state.outcome {
             Some(Ok(manifest)) => {
                 let all = manifest.members.iter().map(|member| member.name.clone()).collect();
                 let (state, total) = ("done".to_owned(), STEPS * manifest.members.len() as u64);
@@ -120,7 +120,7 @@ impl SnapshotAdmin for Node {
         let operation = Arc::new(SnapshotOperation { id, name, state: Mutex::default() });
         {
             let mut history = self.snapshot_history();
-            if let Some(other) = history.iter().find(|other| other.state().ended.is_none()) {
+            if let Some(other) = history.iter().find(|other| other.state().outcome.is_none()) {
                 let detail = format!("snapshot {} is in progress on this node; wait for it to finish", other.name);
                 return Err(Error::refused(ErrorCode::Overloaded, detail));
             }
@@ -133,7 +133,7 @@ impl SnapshotAdmin for Node {
         inner.env.tasks.spawn(async move {
             let report_progress = |made: SnapshotRoundProgress| operation.state().progress = Some(made);
             let ended = snapshots.make(&operation.name, &report_progress).await;
-            operation.state().ended = Some(ended);
+            operation.state().outcome = Some(ended);
         });
         Ok(SnapshotBegun { id, name, node: inner.config.node.name.clone() })
     }

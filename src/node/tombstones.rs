@@ -14,7 +14,7 @@ impl TombstoneAdmin for Node {
         let Some(reaper) = self.inner.workers.get().map(|workers| &workers.reaper) else {
             return TombstonesView { node, ..TombstonesView::default() };
         };
-        let waits = reaper.waits();
+        let waits = reaper.backlog();
         let sum = |select: fn(&GcBacklog) -> u64| waits.values().map(select).sum();
         let mut holders: BTreeMap<StoreId, GcBlocker> = BTreeMap::new();
         for one in waits.values() {
@@ -33,7 +33,7 @@ impl TombstoneAdmin for Node {
             waiting: sum(|waits| waits.deletions),
             ripe: sum(|waits| waits.ripe),
             partitions: waits.values().filter(|waits| waits.deletions > 0).count() as u64,
-            linger_s: reaper.linger().as_secs(),
+            linger_s: reaper.grace_period().as_secs(),
             collected: metrics.dropped.get(),
             rounds: metrics.rounds.get(),
             held_up_by: holders.into_values().collect(),

@@ -48,7 +48,7 @@ impl NodeView for Node {
                 .into_iter()
                 .map(view)
                 .collect(),
-            actor: self.inner.replica.identity().acts_as(partition).to_string(),
+            actor: self.inner.replica.identity().actor_id(partition).to_string(),
         })
     }
 
@@ -163,7 +163,7 @@ impl NodeView for Node {
             .set(count(self.inner.worker_registry.all().iter().filter(|worker| worker.is_paused()).count()));
         metrics.replica.quarantined.set(count(health.quarantined().len()));
         metrics.replica.unsynced.set(count(health.unsynced().len()));
-        if let Some((space, reserve)) = health.room().space() {
+        if let Some((space, reserve)) = health.disk_space().space() {
             let bytes = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
             metrics.replica.disk_free.set(bytes(space.free));
             metrics.replica.disk_size.set(bytes(space.total));
@@ -174,10 +174,10 @@ impl NodeView for Node {
         self.update_security_metrics();
         metrics.replica.queue.set(count(self.inner.replica.queued()));
         metrics.replica.read_only.set(i64::from(health.is_read_only()));
-        metrics.replica.deletes_only.set(i64::from(health.room().is_short()));
+        metrics.replica.deletes_only.set(i64::from(health.disk_space().is_below_reserve()));
         let (keys, bytes) = self.inner.replica.hints().total();
         metrics.hints.waiting.set(i64::try_from(keys).unwrap_or(i64::MAX));
-        metrics.hints.owed.set(i64::try_from(self.inner.replica.hints().owed()).unwrap_or(i64::MAX));
+        metrics.hints.owed.set(i64::try_from(self.inner.replica.hints().quorum_counted()).unwrap_or(i64::MAX));
         metrics.hints.waiting_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
         let layout = self.inner.layout_manager.newest();
         metrics.peers.members.set(count(layout.as_ref().map_or(0, |layout| layout.members().len())));

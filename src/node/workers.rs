@@ -52,7 +52,7 @@ fn view(worker: &Worker) -> WorkerView {
     let WorkerStatus { progress, runs, ended, error, .. } = worker.log();
     WorkerView {
         name: worker.name().into(),
-        about: worker.about().into(),
+        about: worker.description().into(),
         state: worker.state().into(),
         done: progress.map(|(done, _)| done),
         total: progress.map(|(_, total)| total),

@@ -25,7 +25,7 @@ impl Budget {
     }
 
     /// Credits the budget for one regular request.
-    pub fn earn(&mut self) {
+    pub fn deposit(&mut self) {
         self.saved = (self.saved + self.per_mille).min(self.reserve.max(1000));
     }
 
@@ -50,7 +50,7 @@ mod tests {
         let mut budget = Budget::hedging();
         let mut spent = 0;
         for _ in 0..1000 {
-            budget.earn();
+            budget.deposit();
             spent += u32::from(budget.spend());
         }
         assert_eq!(spent, 10 + 49, "expected the initial reserve plus one in twenty");
@@ -67,7 +67,7 @@ mod tests {
                 if extra {
                     spent += u64::from(budget.spend());
                 } else {
-                    budget.earn();
+                    budget.deposit();
                     earned += 1;
                 }
                 prop_assert!(spent * 1000 <= u64::from(reserve) * 1000 + earned * u64::from(per_mille));
@@ -77,7 +77,7 @@ mod tests {
         #[test]
         fn unused_credit_is_capped_at_the_reserve(reserve in 1u32..20, quiet in 0u32..10_000) {
             let mut budget = Budget::new(100, reserve);
-            (0..quiet).for_each(|_| budget.earn());
+            (0..quiet).for_each(|_| budget.deposit());
             prop_assert_eq!((0..100).filter(|_| budget.spend()).count(), reserve as usize);
         }
     }

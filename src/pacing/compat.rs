@@ -15,3 +15,10 @@ impl crate::pacing::ConcurrencyLimit {
         self.on_sample(seen, time)
     }
 }
+
+#[doc(hidden)]
+impl crate::pacing::Budget {
+    pub fn earn(&mut self) {
+        self.deposit()
+    }
+}

@@ -3,6 +3,7 @@
 #[doc(hidden)]
 pub use crate::paxos::{
     AcceptorRecovery as Recovery, AcceptorStep as Step, ProposalId as Ticket, ProposerStep as Progress,
+    successor_voters as deciders,
 };
 
 #[doc(hidden)]

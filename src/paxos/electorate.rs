@@ -47,7 +47,7 @@ impl Electorate {
 ///
 /// Falls back to all the layout's stores if there is no parent or no overlap. Returns `None` for an empty layout.
 #[must_use]
-pub fn deciders(
+pub fn successor_voters(
     layout: impl IntoIterator<Item = StoreId>,
     parent: Option<impl IntoIterator<Item = StoreId>>,
 ) -> Option<Electorate> {

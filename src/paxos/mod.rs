@@ -32,7 +32,7 @@ mod recovery;
 mod tests;
 
 pub use acceptor::{Acceptor, AcceptorStep, Unflushed};
-pub use electorate::{Electorate, deciders};
+pub use electorate::{Electorate, successor_voters};
 pub use messages::{Accept, Accepted, Ballot, Decided, DecisionId, Prepare, Reply, Request, Value, ValueHash};
 pub use proposer::{Outcome, Proposer, ProposerStep};
 pub use record::{Record, RecordError};

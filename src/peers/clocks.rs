@@ -86,7 +86,7 @@ pub(super) fn start(peers: &Peers) {
                 let confirmed = 2 * clocks.agreeing() > members && drift == Drift::InTime;
                 identity.confirm_clock(confirmed.then_some(clocks.limit()));
                 // Only a confirmed clock can show that the previous process run's clock was ahead.
-                (drift, identity.clock_is_right() && identity.began_ahead(clocks.limit()))
+                (drift, identity.is_clock_confirmed() && identity.clock_started_ahead(clocks.limit()))
             };
             match drift {
                 Drift::InTime => {

@@ -13,6 +13,9 @@ pub(super) mod trace_aliases {
 
 #[doc(hidden)]
 impl crate::peers::Peers {
+    pub fn follow(&self, chain: std::sync::Arc<crate::ring::Chain>) {
+        self.set_members(chain)
+    }
     pub async fn settle(
         &self,
         members: &[crate::types::StoreId],

@@ -126,7 +126,7 @@ async fn on_heartbeat_reply(
         && refused.why() == RefusalCode::Ended
     {
         // The member knows this store at another address.
-        peers.note_refusal(store, true);
+        peers.record_refusal(store, true);
         explain_unreached(peers, store, &refused.detail);
     }
     let Some(ReplyBody::Alive(beat)) = &answer.reply.tell else { return };

@@ -23,13 +23,13 @@ struct PeerRecord {
     memory: PeerRunRecord,
     progress: u64,
     /// Whether the peer has durably recorded the current process run.
-    kept: bool,
+    is_recorded: bool,
 }
 
 impl From<&LastRunReply> for PeerRecord {
     fn from(reply: &LastRunReply) -> Self {
         let memory = PeerRunRecord { latest: reply.known.then_some((reply.generation, reply.boot)), alive: false };
-        Self { memory, progress: reply.progress, kept: reply.kept }
+        Self { memory, progress: reply.progress, is_recorded: reply.kept }
     }
 }
 
@@ -89,7 +89,7 @@ fn proves_rollback(peers: &Peers, run: PreviousRun, remembered: PeerRecord) -> b
     let progress = if mine { identity.progress() } else { identity.known_progress() };
     on_start(run, &[memory]) == StartupDecision::RolledBack
         || seen > progress
-        || memory.latest.is_some_and(|(generation, boot)| identity.disowns(generation, boot))
+        || memory.latest.is_some_and(|(generation, boot)| identity.is_foreign_run(generation, boot))
 }
 
 /// Returns whether a peer's record shows a later state of this store than the data directory has.
@@ -134,7 +134,7 @@ impl Peers {
             return Ok(refusal);
         }
         let identity = self.inner.replica.identity();
-        let last = identity.last_life();
+        let last = identity.previous_run();
         let peer_records: Vec<PeerRunRecord> = answers.iter().map(|remembered| remembered.memory).collect();
         let mut start = if answers.iter().any(|record| proves_rollback(self, last, *record)) {
             StartupDecision::RolledBack
@@ -154,11 +154,11 @@ impl Peers {
         }
         // Majorities intersect, so some responder knows the last run that kept its incarnation.
         let majority = members.len() / 2 + 1;
-        let kept = remembered.iter().filter(|record| record.kept).count();
+        let kept = remembered.iter().filter(|record| record.is_recorded).count();
         if start == StartupDecision::SameIncarnation && answers.len().min(kept) < majority {
             start = StartupDecision::NewIncarnation;
         }
-        identity.settle(start)?;
+        identity.apply_startup_decision(start)?;
         let incarnation = identity.incarnation();
         self.update_hello(|hello| hello.incarnation = incarnation);
         identity.unblock_writes(WriteBlockReason::Starting);
@@ -202,11 +202,11 @@ pub(super) async fn check_identity_with(peers: &Peers, store: StoreId) -> bool {
         }
         CheckReply::Refuses(reason) => {
             error!(why = reason, "a member rejects this node's identity");
-            peers.note_refusal(store, true);
+            peers.record_refusal(store, true);
             false
         }
         CheckReply::Remembers(remembered) => {
-            peers.note_refusal(store, false);
+            peers.record_refusal(store, false);
             if proves_rollback(peers, current_run(peers), remembered)
                 && let Err(error) = peers.handle_rollback_evidence(&[remembered]).await
             {

@@ -327,7 +327,7 @@ impl Peers {
     }
 
     /// Sets the callable peers to the members of the live layouts, and starts or stops heartbeats accordingly.
-    pub fn follow(&self, chain: Arc<Chain>) {
+    pub fn set_members(&self, chain: Arc<Chain>) {
         self.inner.chain.store(Some(chain));
         if self.inner.watching.load(Ordering::Acquire) {
             self.update_heartbeat_targets();
@@ -580,7 +580,7 @@ impl Peers {
             }
             answer.map(|answer| {
                 if !waits {
-                    this.note_latency(store, now.since(sent));
+                    this.record_latency(store, now.since(sent));
                 }
                 this.record_peer_layout_version(store, answer.reply.head);
                 answer.reply
@@ -588,7 +588,7 @@ impl Peers {
         }
     }
 
-    fn note_latency(&self, store: StoreId, took: Duration) {
+    fn record_latency(&self, store: StoreId, took: Duration) {
         let mut latencies = self.inner.latencies.lock().unwrap_or_else(PoisonError::into_inner);
         latencies.entry(store).or_default().record(took);
     }
@@ -668,7 +668,7 @@ impl Handler for Peers {
                     let tasks = this.inner.env.tasks.clone();
                     tasks.spawn(async move {
                         // Disk failures are reported elsewhere, and the next heartbeat repeats the value.
-                        let _ = this.inner.seen.note_progress(&this.inner.replica, &from, progress).await;
+                        let _ = this.inner.seen.record_progress(&this.inner.replica, &from, progress).await;
                     });
                 }
                 Box::pin(async move { Reply::new(ReplyBody::Alive(beat)) })
@@ -738,7 +738,7 @@ impl Peers {
 
     /// Records whether a member rejects this node's identity. While one does and no peer is up, this node neither votes
     /// nor assigns versions.
-    fn note_refusal(&self, store: StoreId, refuses: bool) {
+    fn record_refusal(&self, store: StoreId, refuses: bool) {
         let mut refusing = self.inner.refusing.lock().unwrap_or_else(PoisonError::into_inner);
         if refuses {
             refusing.insert(store);

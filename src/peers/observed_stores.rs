@@ -85,7 +85,7 @@ impl ObservedStores {
 
     /// Durably records a store's progress. Skipped while another flush runs, since the next heartbeat repeats the
     /// value.
-    pub(super) async fn note_progress(
+    pub(super) async fn record_progress(
         &self,
         replica: &Replica,
         hello: &Hello,

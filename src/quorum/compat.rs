@@ -14,6 +14,21 @@ pub(super) mod list_aliases {
 
 #[doc(hidden)]
 impl crate::quorum::PutCore {
+    pub fn note_hinted(&mut self, owners: &[crate::types::StoreId]) {
+        self.record_hinted(owners)
+    }
+    pub fn others_flush(&self, me: crate::types::StoreId) -> bool {
+        self.needs_remote_flush(me)
+    }
+    pub fn acked_in_part(&self, owner: crate::types::StoreId) -> bool {
+        self.is_partially_acked(owner)
+    }
+    pub fn hinted_in_part(&self, fallback: crate::types::StoreId) -> bool {
+        self.is_partially_hinted(fallback)
+    }
+    pub fn is_settled(&self) -> bool {
+        self.is_finished()
+    }
     pub fn stands_for(&self, fallback: crate::types::StoreId) -> Option<crate::types::StoreId> {
         self.owner_replaced_by(fallback)
     }
@@ -41,6 +56,21 @@ impl crate::quorum::Requirement {
 
 #[doc(hidden)]
 impl crate::quorum::Tally {
+    pub fn carried_into(&self, requirement: crate::quorum::Requirement) -> Self {
+        self.with_requirement(requirement)
+    }
+    pub fn yes(&mut self, member: crate::types::StoreId) {
+        self.record_success(member)
+    }
+    pub fn is_hopeless(&self) -> bool {
+        self.is_unsatisfiable()
+    }
+    pub fn wants(&self, member: crate::types::StoreId, pending: impl Fn(crate::types::StoreId) -> bool) -> bool {
+        self.needs_response_from(member, pending)
+    }
+    pub fn needs_flushes_beside(&self, member: crate::types::StoreId) -> bool {
+        self.needs_other_flushes(member)
+    }
     pub fn has_all_of(&self, member: crate::types::StoreId) -> bool {
         self.is_fully_acked(member)
     }
@@ -50,5 +80,26 @@ impl crate::quorum::Tally {
 impl<T> crate::quorum::list::Merge<T> {
     pub fn whole_to(&self, at: usize) -> Option<&bytes::Bytes> {
         self.complete_up_to(at)
+    }
+}
+
+#[doc(hidden)]
+impl crate::quorum::Recorder {
+    pub fn brief(began: crate::types::Mono) -> Self {
+        Self::without_versions(began)
+    }
+}
+
+#[doc(hidden)]
+impl crate::quorum::Level {
+    pub fn counts_alike(self, one: &str, other: &str) -> bool {
+        self.selects_same_replicas(one, other)
+    }
+}
+
+#[doc(hidden)]
+impl crate::quorum::GetCore {
+    pub fn is_settled(&self) -> bool {
+        self.is_finished()
     }
 }

@@ -143,7 +143,7 @@ mod tests {
                 prop_assert_eq!(distinct.len(), disks.len());
             }
             let up = ids(0..4).into_iter().filter(|owner| !down.contains(owner));
-            up.chain(assignments.iter().map(|(owner, _)| *owner)).for_each(|owner| tally.yes(owner));
+            up.chain(assignments.iter().map(|(owner, _)| *owner)).for_each(|owner| tally.record_success(owner));
             let accepts = |owner| !down.contains(&owner) || assignments.iter().any(|(replaced, _)| *replaced == owner);
             prop_assert_eq!(tally.is_met(), requirement.feasible(accepts).is_ok());
         }

@@ -289,7 +289,9 @@ impl GetCore {
                 self.query_until_quorum(now, true, &mut actions);
             }
             Phase::Querying => {
-                let spare = |m: &Member| matches!(m.state, QueryState::NotSent) && self.tally.wants(m.id, |_| false);
+                let spare = |m: &Member| {
+                    matches!(m.state, QueryState::NotSent) && self.tally.needs_response_from(m.id, |_| false)
+                };
                 if let Some(index) = self.members.iter().position(spare) {
                     self.query(index, now, true, &mut actions);
                 }
@@ -297,7 +299,7 @@ impl GetCore {
             Phase::Repairing { result, hold, .. } => {
                 let result = result.clone();
                 // Avoid replicas with an outstanding read: they are the slow ones.
-                let spare = |m: &Member| m.sent.is_none() && hold.wants(m.id, |_| false);
+                let spare = |m: &Member| m.sent.is_none() && hold.needs_response_from(m.id, |_| false);
                 let silent = |m: &Member| matches!(m.state, QueryState::Sent { .. });
                 let other = self.members.iter().position(|m| spare(m) && !silent(m));
                 if let Some(index) = other.or_else(|| self.members.iter().position(spare)) {
@@ -316,7 +318,7 @@ impl GetCore {
         self.members[index].repairs -= 1;
         if let Phase::Repairing { hold, .. } = &mut self.phase {
             if ok {
-                hold.yes(from)
+                hold.record_success(from)
             } else {
                 hold.failed(from)
             }
@@ -346,7 +348,7 @@ impl GetCore {
 
     /// Returns whether the read is decided and has no outstanding requests or repairs.
     #[must_use]
-    pub fn is_settled(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.is_decided() && self.members.iter().all(|m| m.repairs == 0 && !matches!(m.state, QueryState::Sent { .. }))
     }
 
@@ -392,7 +394,7 @@ impl GetCore {
 
     /// Counts a successful response and merges its object.
     fn record_response(&mut self, index: usize, stored: Option<Arc<Object>>, digest: Option<Digest>) {
-        self.tally.yes(self.members[index].id);
+        self.tally.record_success(self.members[index].id);
         if let Some(object) = &stored {
             if self.base.is_none() {
                 self.base = Some((object.clone(), digest.unwrap_or_else(|| (self.digest)(object))));
@@ -445,7 +447,9 @@ impl GetCore {
         }
         for index in 0..self.members.len() {
             let member = &self.members[index];
-            if matches!(member.state, QueryState::NotSent) && self.tally.wants(member.id, |id| pending.contains(&id)) {
+            if matches!(member.state, QueryState::NotSent)
+                && self.tally.needs_response_from(member.id, |id| pending.contains(&id))
+            {
                 pending.push(member.id);
                 self.query(index, now, hedged, actions);
             }
@@ -466,12 +470,12 @@ impl GetCore {
     ) {
         let mut hold = Tally::new(self.hold.clone());
         let voted = self.members.iter().filter(|member| matches!(member.state, QueryState::Responded(_)));
-        voted.for_each(|member| hold.yes(member.id));
+        voted.for_each(|member| hold.record_success(member.id));
         for index in 0..self.members.len() {
             let member = &self.members[index];
             let votes =
                 matches!(member.state, QueryState::NotSent) && self.tally.requirement().members().contains(&member.id);
-            if votes && hold.wants(member.id, |id| pending.contains(&id)) {
+            if votes && hold.needs_response_from(member.id, |id| pending.contains(&id)) {
                 pending.push(member.id);
                 self.query(index, now, hedged, actions);
             }
@@ -517,7 +521,7 @@ impl GetCore {
             }
             Some(result) if self.repair == Repair::Sync => {
                 let mut hold = Tally::new(self.hold.clone());
-                self.members.iter().filter(|m| m.holds(&result, &self.rules)).for_each(|m| hold.yes(m.id));
+                self.members.iter().filter(|m| m.holds(&result, &self.rules)).for_each(|m| hold.record_success(m.id));
                 self.phase = Phase::Repairing { result, hold, divergent };
             }
             result => self.answer(now, result, divergent, actions),
@@ -527,7 +531,7 @@ impl GetCore {
     /// Repairs stale replicas, and others as needed, and responds once enough of them store the result.
     fn advance_blocking_repair(&mut self, now: Mono, actions: &mut Vec<GetAction>) {
         let Phase::Repairing { result, hold, divergent } = &mut self.phase else { return };
-        self.members.iter().filter(|m| m.holds(result, &self.rules)).for_each(|m| hold.yes(m.id));
+        self.members.iter().filter(|m| m.holds(result, &self.rules)).for_each(|m| hold.record_success(m.id));
         let (result, divergent) = (result.clone(), *divergent);
         match hold.verdict() {
             QuorumVerdict::Met => self.answer(now, Some(result), divergent, actions),
@@ -549,7 +553,7 @@ impl GetCore {
                     for index in 0..self.members.len() {
                         let member = &self.members[index];
                         let untried = member.sent.is_none() && last_resort(member) == last;
-                        if untried && hold.wants(member.id, |id| pending.contains(&id)) {
+                        if untried && hold.needs_response_from(member.id, |id| pending.contains(&id)) {
                             pending.push(member.id);
                             self.send_repair(index, &result, true, actions);
                         }

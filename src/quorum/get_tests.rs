@@ -96,7 +96,7 @@ fn equal_copies_are_answered_after_one_conditional_read() {
     let mut core = started(Level::Quorum, Repair::Sync);
     assert_eq!(core.on_reply(NOW, A, has(&x)), [ask(B, Some(&x))]);
     assert_eq!(core.on_reply(NOW, B, ReplicaReply::Same), [answer(Some(&x), 2, 2, false)]);
-    assert!(core.is_settled());
+    assert!(core.is_finished());
     assert_eq!(core.on_reply(NOW, B, ReplicaReply::Same), []);
     assert_eq!(core.on_deadline(NOW), []);
 }
@@ -173,9 +173,9 @@ fn read_fails_if_blocking_repair_times_out() {
     assert_eq!(core.on_hedge(NOW), [read_repair(C, &x, true)], "a slow repair is hedged, too");
     assert_eq!(core.on_deadline(NOW), [fail(GetFailure::NotMended, 1, 2)]);
     assert_eq!(core.on_repair_ack(NOW, A, true), []);
-    assert!(!core.is_settled());
+    assert!(!core.is_finished());
     core.on_repair_ack(NOW, C, true);
-    assert!(core.is_settled());
+    assert!(core.is_finished());
 }
 
 #[test]
@@ -220,10 +220,10 @@ fn hedge_queries_another_replica_and_late_stale_reply_is_repaired() {
     assert_eq!(core.on_hedge(NOW), [ask(C, Some(&new))]);
     assert_eq!(core.on_hedge(NOW), [], "all replicas have been queried");
     assert_eq!(core.on_reply(NOW, C, ReplicaReply::Same), [answer(Some(&new), 2, 2, false)]);
-    assert!(!core.is_settled());
+    assert!(!core.is_finished());
     assert_eq!(core.on_reply(Mono(99), B, has(&old)), [read_repair(B, &new, false)]);
     core.on_repair_ack(NOW, B, true);
-    assert!(core.is_settled());
+    assert!(core.is_finished());
     let describe = |id: StoreId| ReplicaDescription { node: id.to_string(), zone: String::new(), role: Role::Owner };
     let explain = core.recorder().unwrap().explain(describe);
     assert_eq!((explain.late, explain.repaired), (vec![B.to_string()], vec![B.to_string()]));
@@ -296,7 +296,7 @@ fn read_during_layout_change_queries_shared_owners_instead_of_repairing() {
     assert_eq!(core.on_reply(NOW, A, has(&x)), [ask(B, Some(&x)), ask(C, Some(&x))]);
     assert_eq!(core.on_reply(NOW, B, ReplicaReply::Same), [], "2 have voted; layout 2 has one of two");
     assert_eq!(core.on_reply(NOW, C, ReplicaReply::Same), [answer(Some(&x), 3, 2, false)]);
-    assert!(core.is_settled());
+    assert!(core.is_finished());
 }
 
 #[test]

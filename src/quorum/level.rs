@@ -110,7 +110,7 @@ impl Level {
     /// Returns whether the level selects the same replicas from regions `one` and `other`. False only for a `local_`
     /// level and different regions.
     #[must_use]
-    pub fn counts_alike(self, one: &str, other: &str) -> bool {
+    pub fn selects_same_replicas(self, one: &str, other: &str) -> bool {
         one == other || !matches!(self, Self::LocalOne | Self::LocalQuorum)
     }
 

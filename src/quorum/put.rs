@@ -274,7 +274,7 @@ impl PutCore {
         if self.decided {
             return Vec::new();
         }
-        self.tally = self.tally.carried_into(requirement);
+        self.tally = self.tally.with_requirement(requirement);
         self.assignments.retain(|assignment| fallbacks.stores().any(|store| store == assignment.fallback));
         let queried = &self.used_fallbacks;
         self.fallbacks = fallbacks.only(|store| !queried.contains(&store));
@@ -354,7 +354,7 @@ impl PutCore {
 
     /// Records in the explain trace that the coordinator stored hints for these owners. Such hints do not count towards
     /// W.
-    pub fn note_hinted(&mut self, owners: &[StoreId]) {
+    pub fn record_hinted(&mut self, owners: &[StoreId]) {
         if let Some(recorder) = &mut self.recorder {
             owners.iter().for_each(|owner| recorder.hinted(*owner));
         }
@@ -393,21 +393,21 @@ impl PutCore {
     /// Returns whether replicas other than the coordinator `me` must flush. They must if `durable` exceeds one, or if
     /// it is one and `me` does not count in some live layout.
     #[must_use]
-    pub fn others_flush(&self, me: StoreId) -> bool {
-        self.tally.needs_flushes_beside(self.owner_replaced_by(me).unwrap_or(me))
+    pub fn needs_remote_flush(&self, me: StoreId) -> bool {
+        self.tally.needs_other_flushes(self.owner_replaced_by(me).unwrap_or(me))
     }
 
     /// Returns whether `owner` acknowledged an undecided write in only some of its layouts, because it has dropped one
     /// that is still live here. No further ack will come, so the caller should fetch its layout state.
     #[must_use]
-    pub fn acked_in_part(&self, owner: StoreId) -> bool {
+    pub fn is_partially_acked(&self, owner: StoreId) -> bool {
         let acked = self.owners.contains(&(owner, AckState::Acked));
         !self.decided && acked && !self.tally.is_fully_acked(owner)
     }
 
-    /// Like [`Self::acked_in_part`], for a fallback.
+    /// Like [`Self::is_partially_acked`], for a fallback.
     #[must_use]
-    pub fn hinted_in_part(&self, fallback: StoreId) -> bool {
+    pub fn is_partially_hinted(&self, fallback: StoreId) -> bool {
         let acked = self
             .assignments
             .iter()
@@ -423,7 +423,7 @@ impl PutCore {
 
     /// Returns whether every owner and fallback has responded or failed.
     #[must_use]
-    pub fn is_settled(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.owners.iter().all(|(_, copy)| *copy != AckState::Sent) && self.pending_fallbacks().next().is_none()
     }
 

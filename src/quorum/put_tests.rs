@@ -28,10 +28,10 @@ fn write_succeeds_at_w_acks_and_records_late_acks() {
     assert_eq!(core.on_ack(NOW, StoreId::from_bits(9), &[1], false), None, "a non-owner must not count");
     assert_eq!(core.on_ack(NOW, B, &[1], true), Some(PutAction::Answer(counted(2, 2))));
     assert_eq!(core.missed().collect::<Vec<_>>(), [C]);
-    assert!(!core.is_settled());
+    assert!(!core.is_finished());
     assert_eq!(core.on_ack(Mono(90), C, &[1], false), None, "answered once");
     assert_eq!(core.missed().count(), 0);
-    assert!(core.is_settled());
+    assert!(core.is_finished());
     let explain = core.recorder().unwrap().explain(|id| ReplicaDescription {
         node: id.bits().to_string(),
         zone: String::new(),
@@ -84,14 +84,14 @@ fn durable_waits_for_a_flush_beyond_w() {
 
 #[test]
 fn others_flush_where_the_coordinators_own_copy_is_not_enough() {
-    let others = |requirement, durable| PutCore::new(requirement, [], durable, Some(A), None).others_flush(A);
+    let others = |requirement, durable| PutCore::new(requirement, [], durable, Some(A), None).needs_remote_flush(A);
     assert_eq!([0, 1, 2].map(|durable| others(one_layout(Level::Two, 3), durable)), [false, false, true]);
     // Layout 1 owned by 0..3, layout 2 by 1..4: A does not count in layout 2.
     assert_eq!([0, 1].map(|durable| others(two_layouts(Level::Two), durable)), [false, true]);
     let mut core = PutCore::new(two_layouts(Level::Two), [], 1, Some(B), None);
-    assert!(!core.others_flush(B), "it counts in both");
+    assert!(!core.needs_remote_flush(B), "it counts in both");
     core = core.sloppy(Fallbacks::new([(ids(0..4), ids([7]))]), Some((A, store(7))));
-    assert!(core.others_flush(store(7)), "it counts where A does");
+    assert!(core.needs_remote_flush(store(7)), "it counts where A does");
 }
 
 #[test]
@@ -116,15 +116,15 @@ fn partial_ack_is_detected_and_resolved_by_newer_layouts() {
         core.start(NOW);
         for from in [B, C] {
             assert_eq!(core.on_ack(NOW, from, &[2], true), None);
-            assert!(core.acked_in_part(from));
+            assert!(core.is_partially_acked(from));
         }
-        assert!(!core.acked_in_part(A), "it has not acknowledged at all");
+        assert!(!core.is_partially_acked(A), "it has not acknowledged at all");
         core
     };
     let mut learnt = write();
     let actions = learnt.on_layouts(NOW, two_layouts(Level::Quorum).in_layout(2).unwrap(), [], Fallbacks::default());
     assert!(matches!(actions[..], [PutAction::Answer(_)]), "the acks for layout 2 form a quorum");
-    assert!(!learnt.acked_in_part(B));
+    assert!(!learnt.is_partially_acked(B));
     // Without a newer layout, the write must still terminate.
     let mut ends = write();
     assert_eq!(ends.on_failed(NOW, B, NoVote::Refused), None, "A and C may make layout 1's quorum");
@@ -279,12 +279,12 @@ fn partial_fallback_ack_is_detected_and_can_fail_the_write() {
         assert_eq!(core.on_ack(NOW, owner, layouts, true), None);
     }
     core.on_failed(NOW, B, NoVote::Unreachable);
-    assert!(!core.hinted_in_part(store(7)), "the fallback has not responded");
+    assert!(!core.is_partially_hinted(store(7)), "the fallback has not responded");
     assert_eq!(core.on_hinted(NOW, store(7), &[2], true), None);
-    assert!(core.hinted_in_part(store(7)), "layout 1 still lacks an ack for B");
+    assert!(core.is_partially_hinted(store(7)), "layout 1 still lacks an ack for B");
     let undecided = core.on_hint_failed(NOW, store(7), NoVote::Refused);
     assert!(matches!(undecided, Some(PutAction::Fail { .. })), "{undecided:?}");
-    assert!(!core.hinted_in_part(store(7)));
+    assert!(!core.is_partially_hinted(store(7)));
 }
 
 #[test]

@@ -379,8 +379,8 @@ mod tests {
         fn counts_alike_matches_equality_of_requirements(level in any_level(), n in 1usize..6, us in 1u128..6) {
             let live = [owners(2, &[("eu", n, 0..5), ("us", n, 100..100 + us)]), owners(1, &[("eu", n, 0..5)])];
             let same = requirement(level, &live, "eu") == requirement(level, &live, "us");
-            prop_assert_eq!(level.counts_alike("eu", "us"), same, "{}", level);
-            prop_assert!(level.counts_alike("eu", "eu"));
+            prop_assert_eq!(level.selects_same_replicas("eu", "us"), same, "{}", level);
+            prop_assert!(level.selects_same_replicas("eu", "eu"));
         }
 
         #[test]

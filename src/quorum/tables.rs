@@ -148,11 +148,11 @@ fn tally_matches_reference_for_all_levels_and_responses() {
                         match vote {
                             0 => {}
                             1 => tally.failed(*id),
-                            _ => tally.yes(*id),
+                            _ => tally.record_success(*id),
                         }
                     }
                     assert_eq!(tally.verdict(), reference_verdict(&requirement, &votes), "{requirement:?} {votes:?}");
-                    assert!(!(tally.is_met() && tally.is_hopeless()));
+                    assert!(!(tally.is_met() && tally.is_unsatisfiable()));
                     cases += 1;
                 }
             }
@@ -182,12 +182,12 @@ proptest! {
         let mut previous = (false, 0);
         for vote in &votes {
             record(&mut tally, *vote);
-            prop_assert!(!(tally.is_met() && tally.is_hopeless()));
+            prop_assert!(!(tally.is_met() && tally.is_unsatisfiable()));
             prop_assert!(tally.is_met() || !previous.0, "a met quorum became unmet");
             if vote.1 == 1 {
-                prop_assert!(previous.1 != 2 || tally.is_hopeless(), "a failure reopened an impossible quorum");
+                prop_assert!(previous.1 != 2 || tally.is_unsatisfiable(), "a failure reopened an impossible quorum");
             }
-            previous = (tally.is_met(), if tally.is_hopeless() { 2 } else { 0 });
+            previous = (tally.is_met(), if tally.is_unsatisfiable() { 2 } else { 0 });
         }
         let mut again = Tally::durable(requirement, durable);
         votes.iter().rev().chain(&votes).for_each(|vote| record(&mut again, *vote));

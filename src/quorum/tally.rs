@@ -76,7 +76,7 @@ impl Tally {
 
     /// Returns a tally for a new requirement. Acks are kept for the layouts that they named, and failures are reset.
     #[must_use]
-    pub fn carried_into(&self, requirement: Requirement) -> Self {
+    pub fn with_requirement(&self, requirement: Requirement) -> Self {
         let mut carried = Self::durable(requirement, self.durable);
         let prior_vote = |layout: u64, member: StoreId| {
             let groups = self.groups().filter(|(group, _)| group.layout == layout);
@@ -96,7 +96,7 @@ impl Tally {
     }
 
     /// Counts a successful response from `member` in all of its layouts.
-    pub fn yes(&mut self, member: StoreId) {
+    pub fn record_success(&mut self, member: StoreId) {
         self.raise(member, Vote::Yes, |_| true);
     }
 
@@ -130,7 +130,7 @@ impl Tally {
 
     /// Returns whether the outstanding responses can no longer meet the requirement.
     #[must_use]
-    pub fn is_hopeless(&self) -> bool {
+    pub fn is_unsatisfiable(&self) -> bool {
         let possible = |votes: &[Vote]| votes.iter().filter(|vote| **vote != Vote::Failed).count();
         let out = |votes: &[Vote]| votes.iter().filter(|vote| **vote == Vote::Waiting).count();
         self.groups().any(|(group, votes)| possible(votes) < group.need)
@@ -144,7 +144,7 @@ impl Tally {
     /// Returns whether the quorum is met, impossible or still open.
     #[must_use]
     pub fn verdict(&self) -> QuorumVerdict {
-        match (self.is_met(), self.is_hopeless()) {
+        match (self.is_met(), self.is_unsatisfiable()) {
             (true, _) => QuorumVerdict::Met,
             (false, true) => QuorumVerdict::Hopeless,
             (false, false) => QuorumVerdict::Open,
@@ -162,7 +162,7 @@ impl Tally {
     /// Returns whether querying `member` would help: it has not responded, and one of its groups is short even if all
     /// `pending` members succeed.
     #[must_use]
-    pub fn wants(&self, member: StoreId, pending: impl Fn(StoreId) -> bool) -> bool {
+    pub fn needs_response_from(&self, member: StoreId, pending: impl Fn(StoreId) -> bool) -> bool {
         self.groups().any(|(group, votes)| {
             let mut open = false;
             let mut coming = 0;
@@ -178,7 +178,7 @@ impl Tally {
 
     /// Returns whether a flush by `member` alone is not enough to meet `durable` in every layout.
     #[must_use]
-    pub fn needs_flushes_beside(&self, member: StoreId) -> bool {
+    pub fn needs_other_flushes(&self, member: StoreId) -> bool {
         let counts = |layout| self.groups_in(layout).any(|(group, _)| group.members.contains(&member));
         self.durable > 0 && self.layouts().any(|layout| self.flushes_needed(layout) > usize::from(counts(layout)))
     }

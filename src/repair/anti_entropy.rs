@@ -35,7 +35,7 @@ use crate::merkle::{
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::replica::{MergeCause, Place, Replica, ReplicaError, name_of};
-use crate::ring::live::holders;
+use crate::ring::live::replicas_of;
 use crate::ring::{BucketSettings, Layout};
 use crate::transport::messages::gc::GcRequest;
 use crate::transport::messages::merkle::{CompareRoots, Descend};
@@ -247,7 +247,7 @@ impl AntiEntropy {
         let marked = self.marks().due_partitions(&self.inner.replica.hints().marked(), now);
         let mut marked = marked.into_iter();
         let all_up = |partition: PartitionId| {
-            let mut owners = holders(snapshot.newest(), partition, None).stores().collect::<Vec<_>>().into_iter();
+            let mut owners = replicas_of(snapshot.newest(), partition, None).stores().collect::<Vec<_>>().into_iter();
             owners.all(|owner| owner == snapshot.me || up.is_up(owner))
         };
         let Some((partition, mark_count)) = marked.find(|(partition, _)| all_up(*partition)) else { return };
@@ -496,7 +496,7 @@ impl AntiEntropy {
             let mut read: BTreeMap<PartitionId, Surveyed> = BTreeMap::new();
             for item in wanted {
                 let partition = item.partition;
-                match self.retry_if_overloaded(|| replica.survey(item.clone(), walk.terms())).await {
+                match self.retry_if_overloaded(|| replica.merkle_scan(item.clone(), walk.params())).await {
                     Ok(Some(found)) => drop(read.insert(partition, found)),
                     Ok(None) => {}
                     // Continue with the other partitions; this one stays unfinished.
@@ -559,9 +559,9 @@ impl AntiEntropy {
     /// data.
     async fn exchange_gc_epochs(&self, snapshot: &LayoutSnapshot, peer: StoreId, partition: PartitionId) {
         let replica = &self.inner.replica;
-        let request = GcRequest::ask(partition.0, replica.sealed(partition));
+        let request = GcRequest::status_query(partition.0, replica.sealed(partition));
         if let Ok(ReplyBody::Collected(status)) = self.call_peer(snapshot, peer, RequestBody::Collect(request)).await
-            && replica.is_behind(partition, Epoch(status.sealed))
+            && replica.missed_sealed_epoch(partition, Epoch(status.sealed))
             && let Err(error) = replica.flag_rollback(partition).await
         {
             debug!(%partition, fault = %error, "cannot flag a rollback; the next comparison will detect it again");

@@ -22,7 +22,7 @@ use crate::cluster::{LayoutManager, LayoutSnapshot};
 use crate::env::Env;
 use crate::peers::Peers;
 use crate::replica::{Place, Replica, name_of};
-use crate::ring::live::holders;
+use crate::ring::live::replicas_of;
 use crate::ring::sync::placements;
 use crate::storage::Keyspace;
 use crate::transport::messages::layouts::ListDigests;
@@ -131,7 +131,7 @@ impl CleanupWorker {
                 let covered = self.ensure_replicated(snapshot, partition, &after, left).await?;
                 let sure = covered.len() as u64;
                 if !started {
-                    self.replica.new_tenures(vec![partition]).await?;
+                    self.replica.renew_ownership_ids(vec![partition]).await?;
                     started = true;
                 }
                 let (layout_manager, replica) = (self.layout_manager.clone(), self.replica.clone());
@@ -141,7 +141,7 @@ impl CleanupWorker {
                             !is_layout_stable(&now) || !now.view().may_delete(partition, Some(bucket))
                         })
                 };
-                let done = self.replica.forget_covered(partition, covered, Arc::new(spared));
+                let done = self.replica.delete_if_unchanged(partition, covered, Arc::new(spared));
                 let done = done.await?;
                 changed |= done < sure;
                 deleted += done;
@@ -168,7 +168,7 @@ impl CleanupWorker {
         let to = wanted.last().cloned().unwrap_or_default();
         let buckets: BTreeSet<Bucket> = left.iter().filter_map(|(stored, _)| Some(name_of(stored)?.0.bucket)).collect();
         let owners_of = |bucket: &Bucket| -> Vec<StoreId> {
-            holders(snapshot.newest(), partition, Some(bucket)).stores().collect()
+            replicas_of(snapshot.newest(), partition, Some(bucket)).stores().collect()
         };
         let owners: BTreeSet<StoreId> = buckets.iter().flat_map(owners_of).collect();
         let lists =
@@ -190,7 +190,7 @@ impl CleanupWorker {
             }
             let place = Place::of(snapshot.newest().grid(), &id, generation);
             // Take the GC epoch before reading the record.
-            let epoch = self.replica.leftover_epoch(partition).0;
+            let epoch = self.replica.unowned_epoch(partition).0;
             let record = self.replica.storage().get(Keyspace::Objects, &place.stored);
             let record = match record {
                 Ok(Some(record)) => record,

@@ -87,7 +87,7 @@ impl Compactor {
 
     /// Returns the free disk space and the reserve.
     fn space(&self) -> (u64, u64) {
-        self.replica.health().room().space().map_or((u64::MAX, 0), |(space, reserve)| (space.free, reserve))
+        self.replica.health().disk_space().space().map_or((u64::MAX, 0), |(space, reserve)| (space.free, reserve))
     }
 
     async fn is_due(&mut self) -> bool {

@@ -4,7 +4,7 @@
 pub use crate::repair::{
     DataLossPermit as Accepted, GcBacklog as Waits, GcBlockingNode as HeldUp, HandoffStage as Stage,
     RecoveryState as Mending, SnapshotRoundProgress as Made, SnapshotWaitReason as Before, StoredSnapshots as Kept,
-    WorkerRegistry as Roster, WorkerStatus as Log,
+    WorkerRegistry as Roster, WorkerStatus as Log, execute_gc_step as take_step, handle_snapshot_request as take_part,
 };
 
 #[doc(hidden)]
@@ -20,7 +20,27 @@ impl crate::repair::AntiEntropy {
 
 #[doc(hidden)]
 impl crate::repair::Worker {
+    pub fn about(&self) -> &'static str {
+        self.description()
+    }
     pub fn allow(&self, rate: u64) {
         self.set_rate(rate)
+    }
+}
+
+#[doc(hidden)]
+impl crate::repair::Reaper {
+    pub fn linger(&self) -> std::time::Duration {
+        self.grace_period()
+    }
+    pub fn waits(&self) -> std::collections::BTreeMap<crate::types::PartitionId, crate::repair::GcBacklog> {
+        self.backlog()
+    }
+}
+
+#[doc(hidden)]
+impl crate::repair::Hints {
+    pub fn carried(&self) -> u64 {
+        self.bytes_in_flight()
     }
 }

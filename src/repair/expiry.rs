@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::failures::Failures;
 use super::worker::WorkerRegistry;
@@ -47,7 +47,7 @@ pub fn start(env: &Env, replica: Replica, layout_manager: LayoutManager, registr
                     }
                 }
             }
-            failures.log("cannot remove expired objects; will retry");
+            log_failures(failures);
             if dropped > 0 {
                 info!(dropped, "removed expired objects");
             }
@@ -72,5 +72,15 @@ impl Expiry {
             }
             self.env.clock.sleep(CHUNK_PAUSE).await;
         }
+    }
+}
+
+/// Like [`Failures::log`], but with the log target and field names that this warning was released with.
+fn log_failures(failures: Failures) {
+    for (reason, partition, count) in failures.reasons {
+        warn!(%partition, count, fault = reason, "cannot remove expired objects; will retry");
+    }
+    if failures.others > 0 {
+        warn!(count = failures.others, "cannot remove expired objects; will retry (other reasons)");
     }
 }

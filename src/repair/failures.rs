@@ -11,8 +11,9 @@ const REASONS: usize = 4;
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     /// Each reason with its first partition and its count.
-    reasons: Vec<(String, PartitionId, u64)>,
-    others: u64,
+    pub(super) reasons: Vec<(String, PartitionId, u64)>,
+    /// Number of failures with further reasons.
+    pub(super) others: u64,
 }
 
 impl Failures {

@@ -26,7 +26,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tracing::{debug, info};
 
-pub use step::take_step;
+pub use step::execute_gc_step;
 
 use super::worker::{Worker, WorkerRegistry};
 use crate::cluster::{LayoutManager, LayoutSnapshot};
@@ -39,7 +39,7 @@ use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::replica::{BucketFn, GcCandidates, Replica, ReplicaError, UNUSED};
 use crate::ring::Layout;
-use crate::ring::live::{holders, settings_of};
+use crate::ring::live::{replicas_of, settings_of};
 use crate::ring::sync::placements;
 use crate::transport::messages::gc::{GcReply, GcRequest, GcRequestStep};
 use crate::transport::messages::{ReplyBody, RequestBody};
@@ -96,7 +96,7 @@ struct PassState {
     layout: u64,
     /// For each member, the partitions that it has confirmed it neither stores nor accepts.
     confirmed_empty: BTreeMap<StoreId, BTreeSet<PartitionId>>,
-    waits: BTreeMap<PartitionId, GcBacklog>,
+    backlog: BTreeMap<PartitionId, GcBacklog>,
     /// The time of each partition's next scan.
     due: BTreeMap<PartitionId, Mono>,
     /// Dropped rounds whose dot filter awaits another coordinator's next round, and since when.
@@ -115,7 +115,7 @@ struct Inner {
     peers: Peers,
     layout_manager: LayoutManager,
     metrics: Arc<Metrics>,
-    linger: Duration,
+    grace_period: Duration,
     worker: Worker,
     memory: Mutex<PassState>,
     /// Partitions with GC work in progress.
@@ -124,7 +124,7 @@ struct Inner {
 
 impl std::fmt::Debug for Reaper {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Reaper").field("linger", &self.inner.linger).finish_non_exhaustive()
+        f.debug_struct("Reaper").field("linger", &self.inner.grace_period).finish_non_exhaustive()
     }
 }
 
@@ -145,7 +145,7 @@ impl Reaper {
         let ReaperOptions { linger, idempotency_window, max_clock_drift } = options;
         let linger = linger.max(idempotency_window).max(max_clock_drift);
         let (env, memory, busy) = (env.clone(), Mutex::default(), Mutex::default());
-        let inner = Inner { env, replica, peers, layout_manager, metrics, linger, worker, memory, busy };
+        let inner = Inner { env, replica, peers, layout_manager, metrics, grace_period: linger, worker, memory, busy };
         let this = Self { inner: Arc::new(inner) };
         this.inner.env.tasks.spawn(this.clone().run());
         this
@@ -153,14 +153,14 @@ impl Reaper {
 
     /// Returns the effective GC grace period.
     #[must_use]
-    pub fn linger(&self) -> Duration {
-        self.inner.linger
+    pub fn grace_period(&self) -> Duration {
+        self.inner.grace_period
     }
 
     /// Returns the GC backlog of the partitions this node coordinates, as of their last scans.
     #[must_use]
-    pub fn waits(&self) -> BTreeMap<PartitionId, GcBacklog> {
-        self.lock_state().waits.clone()
+    pub fn backlog(&self) -> BTreeMap<PartitionId, GcBacklog> {
+        self.lock_state().backlog.clone()
     }
 
     fn lock_state(&self) -> MutexGuard<'_, PassState> {
@@ -184,7 +184,7 @@ impl Reaper {
     }
 
     fn pass_interval(&self) -> Duration {
-        (self.inner.linger / 4).min(MAX_PASS_INTERVAL)
+        (self.inner.grace_period / 4).min(MAX_PASS_INTERVAL)
     }
 
     async fn pass(&self, snapshot: &LayoutSnapshot, triggered: bool) {
@@ -209,7 +209,7 @@ impl Reaper {
             if memory.layout != layout.version() {
                 *memory = PassState { layout: layout.version(), ..PassState::default() };
             }
-            memory.waits.retain(|at, _| mine.contains(at));
+            memory.backlog.retain(|at, _| mine.contains(at));
             let due = |at: &PartitionId| triggered || memory.due.get(at).is_none_or(|due| *due <= now);
             mine.into_iter().filter(|at| self.has_work(*at) && due(at)).collect()
         };
@@ -252,7 +252,10 @@ impl Reaper {
         // A newer round shows that the coordinator is active.
         memory.awaiting_next_round.retain(|at, (id, _)| left.get(at) == Some(id));
         let mut since = |at: PartitionId, id: GcRoundId| memory.awaiting_next_round.entry(at).or_insert((id, now)).1;
-        left.into_iter().filter(|(at, id)| now.since(since(*at, *id)) > self.inner.linger).map(|(at, _)| at).collect()
+        left.into_iter()
+            .filter(|(at, id)| now.since(since(*at, *id)) > self.inner.grace_period)
+            .map(|(at, _)| at)
+            .collect()
     }
 
     /// Returns whether the partition may need a GC scan or round.
@@ -263,8 +266,8 @@ impl Reaper {
 
     fn update_gauges(&self) {
         let memory = self.lock_state();
-        let sum: u64 = memory.waits.values().map(|waits| waits.deletions).sum();
-        let held_up = memory.waits.values().filter(|waits| waits.held_up.is_some()).count();
+        let sum: u64 = memory.backlog.values().map(|waits| waits.deletions).sum();
+        let held_up = memory.backlog.values().filter(|waits| waits.held_up.is_some()).count();
         let metrics = &self.inner.metrics.collect;
         metrics.waiting.set(i64::try_from(sum).unwrap_or(i64::MAX));
         metrics.held_up.set(i64::try_from(held_up).unwrap_or(i64::MAX));
@@ -291,12 +294,12 @@ impl Reaper {
         // Retry soon if eligible work remains. Recent tombstones can wait longer.
         let replica = &self.inner.replica;
         let soon = waits.ripe > 0 || ended.is_err() && (waits.deletions > 0 || replica.still_filters_dots(partition));
-        let pause = if soon { self.pass_interval() } else { self.inner.linger / 4 };
+        let pause = if soon { self.pass_interval() } else { self.inner.grace_period / 4 };
         let mut memory = self.lock_state();
         memory.due.insert(partition, env.clock.now() + pause);
         match waits == GcBacklog::default() {
-            true => drop(memory.waits.remove(&partition)),
-            false => drop(memory.waits.insert(partition, waits)),
+            true => drop(memory.backlog.remove(&partition)),
+            false => drop(memory.backlog.insert(partition, waits)),
         }
         collected
     }
@@ -315,9 +318,9 @@ impl Reaper {
         waits: &mut GcBacklog,
         collected: &mut u64,
     ) -> Result<(), GcError> {
-        let Inner { env, replica, linger, .. } = &*self.inner;
+        let Inner { env, replica, grace_period: linger, .. } = &*self.inner;
         // A wrong clock could make any tombstone look old enough.
-        if !replica.identity().clock_is_right() {
+        if !replica.identity().is_clock_confirmed() {
             let why = "its clock has not been confirmed against the other members".to_owned();
             return Err(GcError::HeldUp(GcBlockingNode { by: snapshot.me, why }));
         }
@@ -422,7 +425,7 @@ impl Reaper {
                 return Ok(round.deletions());
             }
             // Retry without the keys that differ between replicas.
-            listed = round.listed().to_vec();
+            listed = round.candidates().to_vec();
             listed.retain(|listed| !differs.contains(&listed.stored));
         }
         Ok(0)
@@ -438,7 +441,7 @@ impl Reaper {
         let mut differs = BTreeSet::new();
         // Mark locally last, so that a peer's refusal leaves nothing to undo here.
         let (mine, others): (Vec<StoreId>, Vec<StoreId>) =
-            drive.waits().iter().copied().partition(|owner| *owner == snapshot.me);
+            drive.pending_stores().iter().copied().partition(|owner| *owner == snapshot.me);
         for some in [others, mine] {
             if !differs.is_empty() {
                 break;
@@ -473,11 +476,11 @@ impl Reaper {
                 GcStep::Drop => GcRequestStep::Drop,
             };
             if step == GcStep::Drain && self.inner.env.buggify.breaks(bugs::SEAL_WITHOUT_HINT_DRAIN) {
-                drive.waits().clone().into_iter().for_each(|store| drive.done(store, step));
+                drive.pending_stores().clone().into_iter().for_each(|store| drive.done(store, step));
                 continue;
             }
             let request = GcRequest::of_round(partition.0, sealed, wire_step, drive.round());
-            let some: Vec<StoreId> = drive.waits().iter().copied().collect();
+            let some: Vec<StoreId> = drive.pending_stores().iter().copied().collect();
             let response =
                 join_all(some.iter().map(|store| self.request_step(snapshot, *store, request.clone()))).await;
             for (store, response) in some.into_iter().zip(response) {
@@ -517,7 +520,7 @@ impl Reaper {
         // Repeat if a higher sealed epoch turns up, so that rolled-back replicas notice.
         for _ in 0..2 {
             let (sealed, before) = (all.sealed, std::mem::take(&mut all.current));
-            let request = GcRequest::ask(partition.0, sealed);
+            let request = GcRequest::status_query(partition.0, sealed);
             let targets = owners.iter().filter(|owner| before.get(owner).is_none_or(|status| status.sealed < sealed));
             let targets: Vec<StoreId> = targets.copied().collect();
             let response =
@@ -639,8 +642,9 @@ impl Reaper {
             let members = layout.members().iter().map(|member| member.store);
             members.filter(|store| !owners.contains(store) && !clear(store)).collect()
         };
-        let requests =
-            others.iter().map(|store| self.request_step(snapshot, *store, GcRequest::ask(partition.0, Epoch::FIRST)));
+        let requests = others
+            .iter()
+            .map(|store| self.request_step(snapshot, *store, GcRequest::status_query(partition.0, Epoch::FIRST)));
         for (store, response) in others.iter().zip(join_all(requests).await) {
             let response = response?;
             let reason = match () {
@@ -668,7 +672,7 @@ impl Reaper {
         let Inner { replica, peers, .. } = &*self.inner;
         if store == snapshot.me {
             let up = peers.up();
-            return Ok(take_step(replica, snapshot, |store| up.is_up(store), request).await?);
+            return Ok(execute_gc_step(replica, snapshot, |store| up.is_up(store), request).await?);
         }
         let why = match peers.call(store, RequestBody::Collect(request), snapshot.newest().version(), RPC_TIMEOUT).await
         {
@@ -750,7 +754,10 @@ fn chunks(mut listed: Vec<GcCandidate>) -> Vec<Vec<GcCandidate>> {
 /// Returns the replicas of a partition across all buckets.
 fn owners(layout: &Layout, partition: PartitionId) -> BTreeSet<StoreId> {
     let buckets = placements(std::slice::from_ref(layout));
-    buckets.iter().flat_map(|bucket| holders(layout, partition, bucket.as_ref()).stores().collect::<Vec<_>>()).collect()
+    buckets
+        .iter()
+        .flat_map(|bucket| replicas_of(layout, partition, bucket.as_ref()).stores().collect::<Vec<_>>())
+        .collect()
 }
 
 /// Returns the GC coordinator of a bucket in a partition: its first live replica, so that the backlog is counted even
@@ -761,7 +768,7 @@ fn gc_coordinator(
     bucket: Option<&Bucket>,
     is_up: impl Fn(StoreId) -> bool,
 ) -> Option<StoreId> {
-    holders(layout, partition, bucket).stores().find(|store| is_up(*store))
+    replicas_of(layout, partition, bucket).stores().find(|store| is_up(*store))
 }
 
 /// Returns the nodes that may store hints for a partition: its replicas and their fallbacks.

@@ -46,7 +46,7 @@ use crate::replica::{
     Hint, HintEnd, HintPage, MergeCause, MergeRequest, Place, Replica, ReplicaError, ValueHintRequest, name_of,
 };
 use crate::ring::Mode;
-use crate::ring::live::holders;
+use crate::ring::live::replicas_of;
 use crate::transport::messages::{RefusalCode, ReplyBody, Target, Write};
 use crate::types::{Mono, ObjectId, PartitionId, Setting, StoreId, Wall};
 
@@ -149,7 +149,7 @@ struct Inner {
     /// Limits the number of objects in memory across all targets.
     permits: Semaphore,
     /// Bytes of value hints in flight. Tracked separately, because they are loaded before a permit is taken.
-    carried: AtomicU64,
+    bytes_in_flight: AtomicU64,
 }
 
 const MAX_OBJECTS_IN_FLIGHT: usize = 32;
@@ -243,7 +243,7 @@ impl Hints {
             worker,
             targets,
             permits,
-            carried: AtomicU64::new(0),
+            bytes_in_flight: AtomicU64::new(0),
         };
         let this = Self { inner: Arc::new(inner) };
         env.tasks.spawn(this.clone().run());
@@ -267,8 +267,8 @@ impl Hints {
 
     /// Returns the bytes of value hints in flight.
     #[must_use]
-    pub fn carried(&self) -> u64 {
-        self.inner.carried.load(Ordering::Relaxed)
+    pub fn bytes_in_flight(&self) -> u64 {
+        self.inner.bytes_in_flight.load(Ordering::Relaxed)
     }
 
     /// Keeps a delivery task running for each target with pending hints.
@@ -459,7 +459,7 @@ impl Hints {
             while can_refill
                 && sending.len() < window.size()
                 && unsent.is_none()
-                && (sending.is_empty() || self.carried() < HINTS_CARRIED)
+                && (sending.is_empty() || self.bytes_in_flight() < HINTS_CARRIED)
             {
                 let Some((stored, hint)) = queue.pop_front() else {
                     if last {
@@ -480,7 +480,7 @@ impl Hints {
                     }
                     continue;
                 };
-                let carried = InFlightBytes::new(&self.inner.carried, &hint);
+                let carried = InFlightBytes::new(&self.inner.bytes_in_flight, &hint);
                 sending.push(self.send_one(bundles, target, stored, hint, carried));
             }
             let Some(sent) = bundles.drive(&mut sending, &mut calls).await else { break };
@@ -549,7 +549,7 @@ impl Hints {
             |error: ReplicaError| DeliveryError::Key(format!("cannot access a hinted key on this node: {error}"));
         let end = async |reason: HintEnd| {
             let ended =
-                self.retry_if_overloaded(|| replica.end_hint(target, stored.clone(), hint.revision, reason)).await;
+                self.retry_if_overloaded(|| replica.remove_hint(target, stored.clone(), hint.revision, reason)).await;
             ended.map_err(local_error)
         };
         if hint.kept.is_some() && replica.snapshot_in_progress() {
@@ -578,7 +578,7 @@ impl Hints {
             .snapshot()
             .is_some_and(|snapshot| !layouts_owning(&snapshot, partition, &id, snapshot.me).is_empty());
         let whole = owns || env.buggify.breaks(bugs::REPLAY_UNOWNED_DATA_AT_CURRENT_EPOCH);
-        let read = if whole { replica.epoch(partition).0 } else { replica.leftover_epoch(partition).0 };
+        let read = if whole { replica.epoch(partition).0 } else { replica.unowned_epoch(partition).0 };
         let own = match &hint {
             Hint { kept: Some(_), refers: false, .. } => None,
             Hint { kept: Some(_), .. } if env.buggify.breaks(bugs::REPLAY_OMITS_LOCAL_OBJECT) => None,
@@ -617,14 +617,15 @@ impl Hints {
                 let (place, record, epoch) = (place.clone(), record.clone(), write.epoch);
                 let (sealed, since) = (replica.highest_known_sealed(partition), Some(hint.since));
                 let keep = ValueHintRequest { place, owner, record, epoch, sealed, rules, flush, since };
-                self.retry_if_overloaded(|| replica.keep_hint(keep.clone())).await.map_err(local_store_error)?;
+                self.retry_if_overloaded(|| replica.store_value_hint(keep.clone())).await.map_err(local_store_error)?;
             }
             None
         } else if !owns {
             let missed = self.send_to_owners(bundles, &snapshot, partition, &id, target, &write).await;
             if !missed.is_empty() {
                 let digest = digest_of_record(&record);
-                let leave = || replica.leave_hints_since(place.clone(), digest, missed.clone(), Some(hint.since));
+                let leave =
+                    || replica.store_reference_hints_since(place.clone(), digest, missed.clone(), Some(hint.since));
                 self.retry_if_overloaded(leave).await.map_err(local_error)?;
             }
             None
@@ -683,7 +684,8 @@ impl Hints {
         write: &Write,
     ) -> Vec<StoreId> {
         let live = snapshot.chain.live().iter();
-        let owners = live.flat_map(|layout| holders(layout, partition, Some(&id.bucket)).stores().collect::<Vec<_>>());
+        let owners =
+            live.flat_map(|layout| replicas_of(layout, partition, Some(&id.bucket)).stores().collect::<Vec<_>>());
         let all = self.inner.env.buggify.breaks(bugs::HINT_REMOVED_STORES);
         let ended = |owner: &StoreId| !all && snapshot.chain.removed_stores().contains(owner);
         let mut owners: Vec<StoreId> =
@@ -739,7 +741,7 @@ impl Hints {
     /// Returns whether a reference hint has outlived the hint window. Always false while the clock is unconfirmed.
     fn is_too_old(&self, hint: &Hint) -> bool {
         let Inner { env, replica, window, .. } = &*self.inner;
-        !hint.owed && hint.since + window.get() < env.clock.wall() && replica.identity().clock_is_right()
+        !hint.owed && hint.since + window.get() < env.clock.wall() && replica.identity().is_clock_confirmed()
     }
 
     /// Drops a target's expired hints, whether or not it is up.
@@ -760,8 +762,9 @@ impl Hints {
             let Ok(page) = self.page(target, &after).await else { return };
             for (stored, hint) in page.entries.into_iter().filter(|(_, hint)| self.is_too_old(hint)) {
                 let reason = HintEnd::Dropped(HintDropReason::TooOld);
-                let ended =
-                    self.retry_if_overloaded(|| replica.end_hint(target, stored.clone(), hint.revision, reason)).await;
+                let ended = self
+                    .retry_if_overloaded(|| replica.remove_hint(target, stored.clone(), hint.revision, reason))
+                    .await;
                 if ended.is_err() {
                     return;
                 }
@@ -780,7 +783,7 @@ pub async fn wait_for(env: &Env, replica: &Replica, until: Wall, timeout: Durati
     let give_up = env.clock.now() + timeout;
     loop {
         let targets = replica.hints().targets().into_keys();
-        let left = targets.map(|target| (target, replica.hints().left_by(target, until)));
+        let left = targets.map(|target| (target, replica.hints().count_created_until(target, until)));
         let left: BTreeMap<StoreId, u64> = left.filter(|(_, count)| *count > 0).collect();
         let now = env.clock.now();
         if left.is_empty() || now >= give_up {
@@ -807,6 +810,6 @@ fn layouts_owning(snapshot: &LayoutSnapshot, partition: PartitionId, id: &Object
     if snapshot.chain.removed_stores().contains(&store) {
         return Vec::new();
     }
-    let owns = |layout: &&crate::ring::Layout| holders(layout, partition, Some(&id.bucket)).contains(store);
+    let owns = |layout: &&crate::ring::Layout| replicas_of(layout, partition, Some(&id.bucket)).contains(store);
     snapshot.chain.live().iter().filter(owns).map(crate::ring::Layout::version).collect()
 }

@@ -35,12 +35,14 @@ pub use anti_entropy::{AntiEntropy, Repaired, Scope};
 pub use cleanup::start as clear_leftovers;
 pub(crate) use compaction::start as start_compaction;
 pub use expiry::start as start_expiry;
-pub use gc::{GcBacklog, GcBlockingNode, Reaper, ReaperOptions, take_step};
+pub use gc::{GcBacklog, GcBlockingNode, Reaper, ReaperOptions, execute_gc_step};
 pub use hints::{HINTS_CARRIED, HandoffStage, HintOptions, Hints, Replaying, wait_for as wait_for_hints};
 pub use purge::start as start_purging;
 pub use recovery::{DataLossPermit, RecoveryState, start};
 pub use scrub::{Report, Scrub, ScrubOptions};
-pub use snapshot::{GIVES_UP_AFTER, SnapshotRoundProgress, SnapshotWaitReason, Snapshots, StoredSnapshots, take_part};
+pub use snapshot::{
+    GIVES_UP_AFTER, SnapshotRoundProgress, SnapshotWaitReason, Snapshots, StoredSnapshots, handle_snapshot_request,
+};
 pub use transfer::{Progress, Transfers};
 pub use worker::{Worker, WorkerRegistry, WorkerStatus};
 

@@ -35,7 +35,7 @@ use crate::env::{Env, bugs};
 use crate::gc::Epoch;
 use crate::peers::Peers;
 use crate::replica::{MergeCause, MergeRequest, Place, Replica, ReplicaError, name_of};
-use crate::ring::live::holders;
+use crate::ring::live::replicas_of;
 use crate::ring::sync::placements;
 use crate::ring::{Layout, Mode};
 use crate::transport::messages::{
@@ -180,7 +180,7 @@ impl RecoveryWorker {
             changes.mark_unchanged();
             let before = (self.done.keys.load(Ordering::Relaxed), self.done.partitions.load(Ordering::Relaxed));
             {
-                let _run = (!self.replica.health().is_well()).then(|| self.worker.begin());
+                let _run = (!self.replica.health().is_healthy()).then(|| self.worker.begin());
                 self.round().await;
             }
             let after = (self.done.keys.load(Ordering::Relaxed), self.done.partitions.load(Ordering::Relaxed));
@@ -191,7 +191,7 @@ impl RecoveryWorker {
                     "finished recovering keys and partitions"
                 );
             }
-            if self.replica.health().is_well() {
+            if self.replica.health().is_healthy() {
                 again = MIN_RETRY_DELAY;
                 // The replica outlives this task, so the sender is never gone while it waits.
                 if changes.changed().await.is_err() {
@@ -246,7 +246,7 @@ impl RecoveryWorker {
         let others = self.other_replicas(partition);
         if !self.env.buggify.breaks(bugs::RECOVERY_SKIPS_LOCAL_BARRIER) {
             let in_flight = self.layout_manager.in_flight();
-            in_flight.wait_for_quorums(partition, in_flight.last_begun(partition)).await;
+            in_flight.wait_for_quorums(partition, in_flight.latest_sequence(partition)).await;
         }
         if self.env.buggify.breaks(bugs::RECOVERY_SKIPS_PEER_BARRIER) {
             return others.into_iter().map(|store| (store, Ok(()))).collect();
@@ -277,7 +277,7 @@ impl RecoveryWorker {
         let Some(snapshot) = self.layout_manager.snapshot() else { return Vec::new() };
         let mut others = BTreeSet::new();
         for bucket in placements(snapshot.chain.live()) {
-            let lists = snapshot.chain.live().iter().map(|layout| holders(layout, partition, bucket.as_ref()));
+            let lists = snapshot.chain.live().iter().map(|layout| replicas_of(layout, partition, bucket.as_ref()));
             let owners: BTreeSet<StoreId> = lists.flat_map(|list| list.stores().collect::<Vec<_>>()).collect();
             if owners.contains(&snapshot.me) {
                 others.extend(owners);
@@ -290,7 +290,7 @@ impl RecoveryWorker {
     /// Returns a bucket's replicas in a partition, across all live layouts.
     fn owners(&self, partition: PartitionId, bucket: &Bucket) -> BTreeSet<StoreId> {
         let Some(snapshot) = self.layout_manager.snapshot() else { return BTreeSet::new() };
-        let lists = snapshot.chain.live().iter().map(|layout| holders(layout, partition, Some(bucket)));
+        let lists = snapshot.chain.live().iter().map(|layout| replicas_of(layout, partition, Some(bucket)));
         lists.flat_map(|list| list.stores().collect::<Vec<_>>()).collect()
     }
 
@@ -299,7 +299,7 @@ impl RecoveryWorker {
     fn established_replicas(&self, partition: PartitionId, bucket: &Bucket) -> BTreeSet<StoreId> {
         let Some(snapshot) = self.layout_manager.snapshot() else { return BTreeSet::new() };
         let mut owners: BTreeSet<StoreId> =
-            holders(&snapshot.chain.live()[0], partition, Some(bucket)).stores().collect();
+            replicas_of(&snapshot.chain.live()[0], partition, Some(bucket)).stores().collect();
         owners.retain(|store| *store != snapshot.me && !snapshot.chain.removed_stores().contains(store));
         owners
     }
@@ -391,7 +391,7 @@ impl RecoveryWorker {
             // Register as in flight, which delays acknowledging newer layouts.
             let _guard = self.layout_manager.in_flight().take();
             let page = self.page(partition, from, after).await?;
-            if self.replica.is_behind(partition, Epoch(page.sealed)) {
+            if self.replica.missed_sealed_epoch(partition, Epoch(page.sealed)) {
                 return Err(RepairError::RolledBack);
             }
             if !page.unreadable.is_empty() {
@@ -500,7 +500,7 @@ impl RecoveryWorker {
             }
         }
         if min < sealed && !self.env.buggify.breaks(bugs::RECOVERY_SPANS_SEAL) {
-            if self.replica.is_behind(partition, sealed) {
+            if self.replica.missed_sealed_epoch(partition, sealed) {
                 self.replica.flag_rollback(partition).await?;
             }
             // A copy predates a sealed GC round, so merging it could resurrect deleted data.

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use error::{AttemptError, RequestError};
 use participant::clear_unfinished;
-pub use participant::{GIVES_UP_AFTER, take_part};
+pub use participant::{GIVES_UP_AFTER, handle_snapshot_request};
 
 use crate::cluster::{LayoutManager, LayoutSnapshot};
 use crate::env::Env;
@@ -205,7 +205,7 @@ impl Snapshots {
                 return Ok(layouts);
             }
             if self.env.clock.now() >= until {
-                let waits = layouts.view().waits_for();
+                let waits = layouts.view().pending_steps();
                 let names = waits.iter().filter_map(|(store, _)| member(&layouts, *store)).map(|member| &*member.name);
                 return Err(AttemptError::LayoutChanging { waiting_for: names.map(str::to_owned).collect() });
             }
@@ -233,16 +233,18 @@ impl Snapshots {
         let (mut poll_interval, began) = (MIN_POLL_INTERVAL, self.env.clock.now());
         while let Some(step) = drive.step() {
             if step <= SnapshotStep::Copy && self.env.clock.now().since(began) >= COPY_TIMEOUT {
-                let slow = members.iter().filter(|member| drive.waits().contains(&member.store));
+                let slow = members.iter().filter(|member| drive.pending_stores().contains(&member.store));
                 let members = slow.map(|member| member.name.clone()).collect();
                 return Err(AttemptError::CopyTimeout { members, timeout: COPY_TIMEOUT });
             }
-            let done = members.len() - drive.waits().len();
+            let done = members.len() - drive.pending_stores().len();
             report_progress(SnapshotRoundProgress { step: Ok(step), done: done as u64, members: members.len() as u64 });
             let request = SnapshotStepRequest::of_round(step.into(), round, &manifest.name, manifest.layout);
             // Poll finished members too, so that they do not time out.
             let targets = || {
-                members.iter().filter(|member| step != SnapshotStep::Finish || drive.waits().contains(&member.store))
+                members
+                    .iter()
+                    .filter(|member| step != SnapshotStep::Finish || drive.pending_stores().contains(&member.store))
             };
             let requests = targets().map(|member| {
                 let own = Manifest { member: member.name.clone(), ..manifest.clone() };
@@ -266,7 +268,7 @@ impl Snapshots {
                             manifest.newest = manifest.newest.max(newest);
                         }
                         // Record each member once. The step may advance within this loop, which refills `waits`.
-                        let first = drive.step() == Some(step) && drive.waits().contains(&member.store);
+                        let first = drive.step() == Some(step) && drive.pending_stores().contains(&member.store);
                         if step == SnapshotStep::Weigh && first {
                             let (name, store) = (member.name.clone(), member.store.to_string());
                             manifest.members.push(MemberCopy { name, store, bytes, new_bytes });
@@ -357,7 +359,7 @@ impl Snapshots {
         request: SnapshotStepRequest,
     ) -> Result<SnapshotStepReply, RequestError> {
         if store == layouts.me {
-            return Ok(take_part(&self.env, &self.replica, &self.layout_manager, request).await);
+            return Ok(handle_snapshot_request(&self.env, &self.replica, &self.layout_manager, request).await);
         }
         let reply =
             self.peers.call(store, RequestBody::Snapshot(request), layouts.newest().version(), RPC_TIMEOUT).await?;

@@ -371,7 +371,9 @@ impl Transfers {
             return Err(TransferError::NotYet);
         }
         // Check before importing the GC state, which would hide a rollback. Recovery must discard the local copy first.
-        if replica.is_behind(partition, Epoch(sealed)) && !env.buggify.breaks(bugs::STALE_REPLICA_ADOPTS_GC_STATE) {
+        if replica.missed_sealed_epoch(partition, Epoch(sealed))
+            && !env.buggify.breaks(bugs::STALE_REPLICA_ADOPTS_GC_STATE)
+        {
             replica.flag_rollback(partition).await.map_err(|error| failed(error.to_string()))?;
             return Err(failed(
                 "this data directory was rolled back to before a tombstone GC round and must resync first".into(),

@@ -40,7 +40,7 @@ impl WorkerRegistry {
     pub(super) fn register(&self, name: &'static str, about: &'static str, rate: Option<u64>) -> Worker {
         let (clock, orders, log) = (Arc::clone(&self.clock), watch::Sender::default(), Mutex::default());
         let rate = rate.map(Setting::from);
-        let worker = Worker { inner: Arc::new(Inner { name, about, rate, clock, control: orders, log }) };
+        let worker = Worker { inner: Arc::new(Inner { name, description: about, rate, clock, control: orders, log }) };
         self.workers.lock().unwrap_or_else(PoisonError::into_inner).push(worker.clone());
         worker
     }
@@ -89,7 +89,7 @@ pub struct Worker {
 
 struct Inner {
     name: &'static str,
-    about: &'static str,
+    description: &'static str,
     rate: Option<Setting<u64>>,
     clock: Arc<dyn Clock>,
     control: watch::Sender<WorkerControl>,
@@ -112,8 +112,8 @@ impl Worker {
 
     /// Returns a one-sentence description of the worker.
     #[must_use]
-    pub fn about(&self) -> &'static str {
-        self.inner.about
+    pub fn description(&self) -> &'static str {
+        self.inner.description
     }
 
     /// Returns the rate limit in bytes per second (0 is unlimited), or `None` if the worker does not support one.

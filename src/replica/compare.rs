@@ -57,7 +57,7 @@ impl Replica {
 
     /// Reads the tree and keys that one anti-entropy step needs, or `None` if the partition is unsynced. Works in
     /// chunks so that client requests can interleave.
-    pub async fn survey(
+    pub async fn merkle_scan(
         &self,
         wanted: MerkleReadPlan,
         params: &CompareParams,
@@ -74,7 +74,8 @@ impl Replica {
         if !wanted.nodes.is_empty() {
             let (mut survey, mut after) = (wanted.start_scan(params), Some(Bytes::new()));
             while let Some(from) = after {
-                (survey, after) = self.run(partition, move |shard| shard.survey(partition, survey, &from)).await??;
+                (survey, after) =
+                    self.run(partition, move |shard| shard.merkle_scan(partition, survey, &from)).await??;
             }
             read.survey = Some(survey);
         }
@@ -113,7 +114,7 @@ impl Shard {
     }
 
     /// Adds one chunk of a partition's keys to `survey` and returns the key to resume after.
-    fn survey(
+    fn merkle_scan(
         &self,
         partition: PartitionId,
         mut survey: MerkleScan,
@@ -131,7 +132,7 @@ impl Shard {
                 continue;
             };
             let leaf = Place::of(grid, &id, generation).leaf;
-            if survey.wants(leaf) {
+            if survey.needs_leaf(leaf) {
                 let class = self.classes.of(&bucket_prefix_of(&stored));
                 let is_fresh = self.was_written_recently(now, &stored);
                 survey.offer(&MerkleEntry { stored, digest, leaf, class, hour, is_fresh });

@@ -10,6 +10,12 @@ pub use crate::replica::{
 
 #[doc(hidden)]
 impl crate::replica::Health {
+    pub fn is_well(&self) -> bool {
+        self.is_healthy()
+    }
+    pub fn room(&self) -> &crate::replica::DiskSpaceTracker {
+        self.disk_space()
+    }
     pub fn doubt(&self, partition: crate::types::PartitionId) -> Option<u64> {
         self.resync_token(partition)
     }
@@ -20,6 +26,33 @@ impl crate::replica::Health {
 
 #[doc(hidden)]
 impl crate::replica::Identity {
+    pub const fn last_life(&self) -> crate::causality::PreviousRun {
+        self.previous_run()
+    }
+    pub fn barred(&self) -> Option<crate::replica::WriteBlockReason> {
+        self.write_block_reason()
+    }
+    pub fn clock_is_right(&self) -> bool {
+        self.is_clock_confirmed()
+    }
+    pub fn began_ahead(&self, apart: std::time::Duration) -> bool {
+        self.clock_started_ahead(apart)
+    }
+    pub fn disowns(&self, generation: u64, boot: u64) -> bool {
+        self.is_foreign_run(generation, boot)
+    }
+    pub fn settle(&self, start: crate::causality::StartupDecision) -> Result<(), crate::storage::StorageError> {
+        self.apply_startup_decision(start)
+    }
+    pub fn new_tenure(&self, partition: crate::types::PartitionId) -> Result<(), crate::storage::StorageError> {
+        self.renew_ownership_id(partition)
+    }
+    pub fn new_tenures(&self, partitions: &[crate::types::PartitionId]) -> Result<(), crate::storage::StorageError> {
+        self.renew_ownership_ids(partitions)
+    }
+    pub fn acts_as(&self, partition: crate::types::PartitionId) -> crate::types::ActorId {
+        self.actor_id(partition)
+    }
     pub fn bar(&self, why: crate::replica::WriteBlockReason) -> bool {
         self.block_writes(why)
     }
@@ -30,6 +63,105 @@ impl crate::replica::Identity {
 
 #[doc(hidden)]
 impl crate::replica::Replica {
+    pub async fn settle_threads(&self) -> Result<(), crate::replica::ReplicaError> {
+        self.wait_for_queued_operations().await
+    }
+    pub async fn weigh(&self, partitions: u32, buckets: Vec<crate::types::Bucket>) -> Option<(u64, Vec<u64>)> {
+        self.estimate_sizes(partitions, buckets).await
+    }
+    pub fn mint(
+        &self,
+        request: crate::replica::MintRequest,
+    ) -> Result<crate::replica::PendingWrite, crate::replica::ReplicaError> {
+        self.submit_write(request)
+    }
+    pub async fn keep_hint(
+        &self,
+        request: crate::replica::ValueHintRequest,
+    ) -> Result<bool, crate::replica::ReplicaError> {
+        self.store_value_hint(request).await
+    }
+    pub async fn kept(
+        &self,
+        place: crate::replica::Place,
+        rules: crate::causality::MergeRules,
+    ) -> Result<Option<(bytes::Bytes, u64)>, crate::replica::ReplicaError> {
+        self.read_value_hints(place, rules).await
+    }
+    pub async fn end_hint(
+        &self,
+        target: crate::types::StoreId,
+        stored: bytes::Bytes,
+        revision: crate::types::Digest,
+        why: crate::replica::HintEnd,
+    ) -> Result<(), crate::replica::ReplicaError> {
+        self.remove_hint(target, stored, revision, why).await
+    }
+    pub async fn leave_hints(
+        &self,
+        place: crate::replica::Place,
+        revision: crate::types::Digest,
+        targets: Vec<crate::types::StoreId>,
+    ) -> Result<(), crate::replica::ReplicaError> {
+        self.store_reference_hints(place, revision, targets).await
+    }
+    pub async fn leave_hints_since(
+        &self,
+        place: crate::replica::Place,
+        revision: crate::types::Digest,
+        targets: Vec<crate::types::StoreId>,
+        since: Option<crate::types::Wall>,
+    ) -> Result<(), crate::replica::ReplicaError> {
+        self.store_reference_hints_since(place, revision, targets, since).await
+    }
+    pub fn leftover_epoch(&self, partition: crate::types::PartitionId) -> crate::gc::Epoch {
+        self.unowned_epoch(partition)
+    }
+    pub fn forget_dropped(&self, place: &crate::replica::Place, shown: &mut crate::causality::VersionVector) {
+        self.strip_collected_dots(place, shown)
+    }
+    pub fn has_vote(&self, partition: crate::types::PartitionId) -> bool {
+        self.counts_toward_quorum(partition)
+    }
+    pub fn is_behind(&self, partition: crate::types::PartitionId, sealed: crate::gc::Epoch) -> bool {
+        self.missed_sealed_epoch(partition, sealed)
+    }
+    pub async fn start_over(
+        &self,
+        partition: crate::types::PartitionId,
+        transfer: crate::gc::GcStateTransfer,
+        sealed: crate::gc::Epoch,
+        shared: crate::replica::BucketFn<bool>,
+    ) -> Result<u64, crate::replica::ReplicaError> {
+        self.reset_partition(partition, transfer, sealed, shared).await
+    }
+    pub fn holds_nothing(&self, partition: crate::types::PartitionId) -> Result<bool, crate::replica::ReplicaError> {
+        self.is_partition_empty(partition)
+    }
+    pub async fn new_tenures(
+        &self,
+        partitions: Vec<crate::types::PartitionId>,
+    ) -> Result<(), crate::replica::ReplicaError> {
+        self.renew_ownership_ids(partitions).await
+    }
+    pub async fn forget_covered(
+        &self,
+        partition: crate::types::PartitionId,
+        covered: Vec<(bytes::Bytes, crate::types::Digest)>,
+        spared: crate::replica::BucketFn<bool>,
+    ) -> Result<u64, crate::replica::ReplicaError> {
+        self.delete_if_unchanged(partition, covered, spared).await
+    }
+    pub fn went_back(&self) -> Result<bool, crate::replica::ReplicaError> {
+        self.needs_rollback_recovery()
+    }
+    pub async fn survey(
+        &self,
+        wanted: crate::merkle::MerkleReadPlan,
+        params: &crate::merkle::CompareParams,
+    ) -> Result<Option<crate::merkle::MerkleReadResult>, crate::replica::ReplicaError> {
+        self.merkle_scan(wanted, params).await
+    }
     pub async fn hung_elsewhere(
         &self,
         partition: crate::types::PartitionId,
@@ -144,6 +276,9 @@ impl crate::replica::Replica {
 
 #[doc(hidden)]
 impl crate::replica::DiskSpaceTracker {
+    pub fn is_short(&self) -> bool {
+        self.is_below_reserve()
+    }
     pub fn keep_back(&self, reserve: crate::replica::Reserve) {
         self.set_reserve(reserve)
     }
@@ -157,5 +292,22 @@ impl crate::replica::Replica {
         mark_count: u64,
     ) -> Result<(), crate::replica::ReplicaError> {
         self.clear_mark_if_unchanged(partition, mark_count).await
+    }
+}
+
+#[doc(hidden)]
+impl crate::replica::HintStats {
+    pub fn owed(&self) -> u64 {
+        self.quorum_counted()
+    }
+    pub fn left_by(&self, target: crate::types::StoreId, at: crate::types::Wall) -> u64 {
+        self.count_created_until(target, at)
+    }
+}
+
+#[doc(hidden)]
+impl crate::replica::PendingWrite {
+    pub async fn minted(&mut self) -> Result<crate::replica::VersionedWrite, crate::replica::ReplicaError> {
+        self.versioned().await
     }
 }

@@ -39,9 +39,9 @@ pub struct DigestPage {
 impl Replica {
     /// Assigns new ownership IDs, and thus actor IDs, to partitions in one flush. Dots of the old actors may then be
     /// deleted safely.
-    pub async fn new_tenures(&self, partitions: Vec<PartitionId>) -> Result<(), ReplicaError> {
+    pub async fn renew_ownership_ids(&self, partitions: Vec<PartitionId>) -> Result<(), ReplicaError> {
         self.run(PartitionId(0), move |shard| {
-            shard.identity.new_tenures(&partitions).map_err(|error| {
+            shard.identity.renew_ownership_ids(&partitions).map_err(|error| {
                 shard.enter_read_only(&error);
                 ReplicaError::ReadOnly(error.to_string())
             })
@@ -72,7 +72,7 @@ impl Replica {
 
     /// Deletes the listed objects whose digests are unchanged, except in buckets selected by `spared`. Both checks run
     /// on the storage thread, so they cannot race with writes.
-    pub async fn forget_covered(
+    pub async fn delete_if_unchanged(
         &self,
         partition: PartitionId,
         covered: Vec<(Bytes, Digest)>,
@@ -154,7 +154,7 @@ impl Replica {
     }
 
     /// Returns whether a rollback was detected and the promises it may have erased still need recovery.
-    pub fn went_back(&self) -> Result<bool, ReplicaError> {
+    pub fn needs_rollback_recovery(&self) -> Result<bool, ReplicaError> {
         Ok(self.storage().get(Keyspace::Meta, ROLLBACK_PENDING)?.is_some())
     }
 

@@ -84,7 +84,7 @@ impl DiskSpaceTracker {
     pub(super) fn record_measurement(&self, space: Option<Space>) {
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = space;
         // Hysteresis of 5% of the reserve prevents flapping.
-        let was_short = self.is_short();
+        let was_short = self.is_below_reserve();
         let kept = |space: Space| self.reserve.get().of(space.total);
         let edge = |space: Space| if was_short { kept(space) + kept(space) / 20 } else { kept(space) };
         let short = space.is_some_and(|space| space.free < edge(space));
@@ -128,7 +128,7 @@ impl DiskSpaceTracker {
 
     /// Returns whether free space is below the reserve, so that new values are rejected.
     #[must_use]
-    pub fn is_short(&self) -> bool {
+    pub fn is_below_reserve(&self) -> bool {
         self.short.load(Ordering::Acquire)
     }
 
@@ -142,7 +142,7 @@ impl DiskSpaceTracker {
     /// Returns whether there is enough space to merge `incoming` into `local`.
     pub(super) fn admits(&self, local: &Object, incoming: &Object, cause: MergeCause) -> bool {
         let free = match cause {
-            MergeCause::Written => !self.is_short(),
+            MergeCause::Written => !self.is_below_reserve(),
             MergeCause::Repair | MergeCause::Anew => !self.below_half_reserve.load(Ordering::Acquire),
             MergeCause::Mend => true,
         };
@@ -171,30 +171,30 @@ mod tests {
         for (free, short) in steps.chain(edge) {
             let space = Space { free, total: 100_000 };
             tracker.record_measurement(Some(space));
-            assert_eq!((tracker.is_short(), tracker.space()), (short, Some((space, 5_000))), "{free}");
+            assert_eq!((tracker.is_below_reserve(), tracker.space()), (short, Some((space, 5_000))), "{free}");
         }
         tracker.record_measurement(Some(Space { free: 0, total: 100 }));
         tracker.record_measurement(None);
-        assert!(!tracker.is_short() && tracker.space().is_none());
+        assert!(!tracker.is_below_reserve() && tracker.space().is_none());
     }
 
     #[test]
     fn a_fast_writer_is_stopped_before_the_next_measurement() {
         let tracker = DiskSpaceTracker::new(Reserve::Bytes(100));
         tracker.charge(usize::MAX);
-        assert!(!tracker.is_short(), "nothing was measured yet");
+        assert!(!tracker.is_below_reserve(), "nothing was measured yet");
         tracker.record_measurement(Some(Space { free: 120, total: 1000 }));
         tracker.charge(10);
-        assert!(!tracker.is_short());
+        assert!(!tracker.is_below_reserve());
         tracker.charge(1);
-        assert!(tracker.is_short());
+        assert!(tracker.is_below_reserve());
         tracker.record_measurement(Some(Space { free: 104, total: 1000 }));
-        assert!(tracker.is_short());
+        assert!(tracker.is_below_reserve());
         tracker.record_measurement(Some(Space { free: 110, total: 1000 }));
-        assert!(!tracker.is_short());
+        assert!(!tracker.is_below_reserve());
         tracker.record_measurement(None);
         tracker.charge(usize::MAX);
-        assert!(!tracker.is_short(), "no reserve applies without a measurement");
+        assert!(!tracker.is_below_reserve(), "no reserve applies without a measurement");
     }
 
     #[test]

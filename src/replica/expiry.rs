@@ -20,7 +20,7 @@ use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::causality::{RecordHead, decode_head};
 use crate::env::bugs;
-use crate::merkle::{first_kept, hour_of};
+use crate::merkle::{first_retained_hour, hour_of};
 use crate::storage::{Batch, Durability, Keyspace};
 use crate::types::{PartitionId, Stamp};
 
@@ -33,10 +33,10 @@ impl Replica {
     /// Durably removes one chunk of expired objects after key `after`. Returns the number removed and the key to resume
     /// after. Does nothing while this node's clock is unconfirmed.
     pub async fn expire(&self, partition: PartitionId, after: Bytes) -> Result<(u64, Option<Bytes>), ReplicaError> {
-        if !self.inner.identity.clock_is_right() {
+        if !self.inner.identity.is_clock_confirmed() {
             return Ok((0, None));
         }
-        let kept = first_kept(self.now(), self.inner.expiry_grace);
+        let kept = first_retained_hour(self.now(), self.inner.expiry_grace);
         self.run(partition, move |shard| shard.expire(partition, kept, &after)).await?
     }
 }

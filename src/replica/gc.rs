@@ -278,7 +278,7 @@ impl Replica {
     /// Returns the read epoch for a partition no longer owned. Ignores newer layouts, because such data gets no
     /// rollback check.
     #[must_use]
-    pub fn leftover_epoch(&self, partition: PartitionId) -> Epoch {
+    pub fn unowned_epoch(&self, partition: PartitionId) -> Epoch {
         self.inner.gc_states.marked_epoch(partition)
     }
 
@@ -328,7 +328,7 @@ impl Replica {
 
     /// Removes garbage-collected dots from a client's context or session token. Reads need not wait for them, and no
     /// replica still stores a value they superseded.
-    pub fn forget_dropped(&self, place: &Place, shown: &mut VersionVector) {
+    pub fn strip_collected_dots(&self, place: &Place, shown: &mut VersionVector) {
         self.inner.gc_states.strip_context(place, shown);
     }
 
@@ -382,7 +382,7 @@ impl Replica {
 
     /// Returns whether this node's replies for a partition count toward quorums.
     #[must_use]
-    pub fn has_vote(&self, partition: PartitionId) -> bool {
+    pub fn counts_toward_quorum(&self, partition: PartitionId) -> bool {
         self.can_serve_partition(partition)
     }
 
@@ -428,7 +428,7 @@ impl Replica {
                 if !shard.health.is_synced(partition) {
                     return Err(ReplicaError::Syncing);
                 }
-                if gc_state.listed(id).any(|stored| shard.health.is_quarantined(stored)) {
+                if gc_state.candidate_keys(id).any(|stored| shard.health.is_quarantined(stored)) {
                     return Err(ReplicaError::Damaged);
                 }
             }
@@ -462,7 +462,7 @@ impl Replica {
     /// rollback, marks the partition rolled back and fails instead, since applying it would make the stale data look
     /// current.
     pub async fn import_gc_state(&self, partition: PartitionId, transfer: GcStateTransfer) -> Result<(), ReplicaError> {
-        if self.is_behind(partition, transfer.sealed())
+        if self.missed_sealed_epoch(partition, transfer.sealed())
             && !self.inner.buggify.breaks(bugs::STALE_REPLICA_ADOPTS_GC_STATE)
         {
             self.flag_rollback(partition).await?;
@@ -474,7 +474,7 @@ impl Replica {
     /// Returns whether this store has no record of marking an epoch that another replica has sealed, which proves a
     /// rollback.
     #[must_use]
-    pub fn is_behind(&self, partition: PartitionId, sealed: Epoch) -> bool {
+    pub fn missed_sealed_epoch(&self, partition: PartitionId, sealed: Epoch) -> bool {
         sealed > self.inner.gc_states.marked_epoch(partition)
     }
 
@@ -491,9 +491,9 @@ impl Replica {
     }
 
     /// Starts rejecting data read before an epoch that another replica has sealed. Does nothing if this store missed
-    /// that epoch; it needs [`Self::start_over`] instead.
+    /// that epoch; it needs [`Self::reset_partition`] instead.
     pub async fn refuse_before(&self, partition: PartitionId, sealed: Epoch) -> Result<(), ReplicaError> {
-        if sealed <= self.sealed(partition) || self.is_behind(partition, sealed) {
+        if sealed <= self.sealed(partition) || self.missed_sealed_epoch(partition, sealed) {
             return Ok(());
         }
         self.update_gc_state(partition, move |_, gc_state| gc_state.refuse_before(sealed)).await
@@ -512,7 +512,7 @@ impl Replica {
     ///
     /// `sealed` is the highest epoch any replica is known to have sealed. Any resync restarts, because the data merged
     /// so far is deleted too. After a crash midway, the rollback is detected again.
-    pub async fn start_over(
+    pub async fn reset_partition(
         &self,
         partition: PartitionId,
         transfer: GcStateTransfer,
@@ -526,7 +526,7 @@ impl Replica {
             let sealed = sealed.max(transfer.sealed());
             self.update_gc_state(partition, move |_, gc_state| gc_state.refuse_before(sealed)).await?;
         }
-        self.new_tenures(vec![partition]).await?;
+        self.renew_ownership_ids(vec![partition]).await?;
         let deleted = self.forget(partition, shared).await?;
         self.update_gc_state(partition, move |_, gc_state| gc_state.apply_transfer(transfer)).await?;
         Ok(deleted)
@@ -543,7 +543,7 @@ impl Replica {
     }
 
     /// Returns whether the partition has no local objects.
-    pub fn holds_nothing(&self, partition: PartitionId) -> Result<bool, ReplicaError> {
+    pub fn is_partition_empty(&self, partition: PartitionId) -> Result<bool, ReplicaError> {
         let (first, end) = range_of(partition);
         let to = end.as_ref().map_or(Unbounded, |end| Excluded(&end[..]));
         match self.inner.storage.scan(Keyspace::Index, Included(&first[..]), to).next() {
@@ -640,7 +640,7 @@ impl Shard {
         }
         match self.read(&place) {
             // Pruning rewrites whole records, and reclaiming the old ones by compaction also needs disk space.
-            Ok(Some(_)) if listed.digest.is_none() && self.health.room().is_short() => false,
+            Ok(Some(_)) if listed.digest.is_none() && self.health.disk_space().is_below_reserve() => false,
             Ok(Some(record)) if listed.digest.is_none() => {
                 let unused = |object: Object| {
                     let unused: Vec<Dot> = object.unused_entries().collect();
@@ -661,7 +661,7 @@ impl Shard {
     fn gc_entry(&self, stored: Bytes, record: &Bytes) -> Option<(GcCandidate, Wall)> {
         let RecordHead { siblings, context, .. } = decode_head(record).ok()?;
         let now = self.env.clock.wall();
-        let expired = |at: Wall| self.identity.clock_is_right() && Horizon(at.0).is_past(now, self.drift);
+        let expired = |at: Wall| self.identity.is_clock_confirmed() && Horizon(at.0).is_past(now, self.drift);
         let gone = siblings.iter().all(|sibling| sibling.is_tombstone || sibling.expires_at.is_some_and(expired));
         if !gone {
             return None;
@@ -763,7 +763,7 @@ impl Shard {
                 false => retired += (entry.object.context().len() - left.context().len()) as u64,
             }
             let class = self.classes.of(&bucket_prefix_of(stored));
-            self.health.room().charge(entry.put(left, &place, class));
+            self.health.disk_space().charge(entry.put(left, &place, class));
         }
         if gc_state == *before {
             return Ok(Ok(0));

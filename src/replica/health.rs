@@ -78,26 +78,26 @@ impl Health {
 
     /// Returns whether no partition is unsynced and no key is quarantined. Takes no lock.
     #[must_use]
-    pub fn is_well(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }
 
     /// Whether the partition has been completely synced.
     #[must_use]
     pub fn is_synced(&self, partition: PartitionId) -> bool {
-        self.is_well() || !self.lock_problems().unsynced.contains_key(&partition)
+        self.is_healthy() || !self.lock_problems().unsynced.contains_key(&partition)
     }
 
     /// Whether the key is quarantined.
     #[must_use]
     pub fn is_quarantined(&self, stored: &Bytes) -> bool {
-        !self.is_well() && self.lock_problems().quarantined.contains_key(stored)
+        !self.is_healthy() && self.lock_problems().quarantined.contains_key(stored)
     }
 
     /// Whether any key of the partition is quarantined.
     #[must_use]
     pub fn is_damaged(&self, partition: PartitionId) -> bool {
-        !self.is_well() && self.lock_problems().quarantined.values().any(|at| *at == partition)
+        !self.is_healthy() && self.lock_problems().quarantined.values().any(|at| *at == partition)
     }
 
     /// Returns whether a failed commit has made the node read-only until restart.
@@ -108,7 +108,7 @@ impl Health {
 
     /// Returns the disk space tracker.
     #[must_use]
-    pub fn room(&self) -> &DiskSpaceTracker {
+    pub fn disk_space(&self) -> &DiskSpaceTracker {
         &self.disk_space
     }
 
@@ -128,7 +128,7 @@ impl Health {
     /// data read before a tombstone GC round.
     #[must_use]
     pub fn is_rolled_back(&self, partition: PartitionId) -> bool {
-        !self.is_well() && self.lock_problems().rolled_back.contains(&partition)
+        !self.is_healthy() && self.lock_problems().rolled_back.contains(&partition)
     }
 
     /// Returns the quarantined keys with their partitions.

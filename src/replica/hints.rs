@@ -155,7 +155,7 @@ impl Shard {
             HintOp::Keep { request, answer } => (self.merge_value_hint(work, &request), answer),
             HintOp::End { target, stored, revision, why, answer } => {
                 let writable = self.check_writable();
-                (writable.and_then(|()| self.end_hint(work, target, &stored, revision, why)), answer)
+                (writable.and_then(|()| self.remove_hint(work, target, &stored, revision, why)), answer)
             }
         };
         match done {
@@ -211,7 +211,7 @@ impl Shard {
         let new = known.is_none();
         if new {
             let full = self.hints.total().1 + grows + bytes > self.hints.max_bytes();
-            let short = self.health.room().is_short();
+            let short = self.health.disk_space().is_below_reserve();
             if full || short {
                 let reason = if full { HintDropReason::Full } else { HintDropReason::NoRoom };
                 self.metrics.hints.dropped(reason).inc();
@@ -225,11 +225,11 @@ impl Shard {
         self.metrics.hints.left.inc();
         if new {
             work.added_bytes += bytes;
-            self.health.room().charge(usize::try_from(bytes).unwrap_or(usize::MAX));
+            self.health.disk_space().charge(usize::try_from(bytes).unwrap_or(usize::MAX));
         }
     }
 
-    fn end_hint(
+    fn remove_hint(
         &self,
         work: &mut HintWork,
         target: StoreId,
@@ -302,13 +302,18 @@ impl Replica {
 
     /// Stores reference hints for replicas that missed `revision`. The local store must have that version or a newer
     /// one.
-    pub async fn leave_hints(&self, place: Place, revision: Digest, targets: Vec<StoreId>) -> Result<(), ReplicaError> {
-        self.leave_hints_since(place, revision, targets, None).await
+    pub async fn store_reference_hints(
+        &self,
+        place: Place,
+        revision: Digest,
+        targets: Vec<StoreId>,
+    ) -> Result<(), ReplicaError> {
+        self.store_reference_hints_since(place, revision, targets, None).await
     }
 
-    /// Like [`Self::leave_hints`], but backdates the hints to `since`. Used when redirecting a hint, so that a sync
-    /// point still waits for it.
-    pub async fn leave_hints_since(
+    /// Like [`Self::store_reference_hints`], but backdates the hints to `since`. Used when redirecting a hint, so that
+    /// a sync point still waits for it.
+    pub async fn store_reference_hints_since(
         &self,
         place: Place,
         revision: Digest,
@@ -323,7 +328,7 @@ impl Replica {
     }
 
     /// Removes a hint if it still has `revision`. Read the revision before reading the object to send.
-    pub async fn end_hint(
+    pub async fn remove_hint(
         &self,
         target: StoreId,
         stored: Bytes,

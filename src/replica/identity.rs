@@ -106,7 +106,7 @@ pub struct Opened {
 #[derive(Debug)]
 struct ActorState {
     incarnation: Incarnation,
-    tenures: BTreeMap<PartitionId, OwnershipId>,
+    ownership_ids: BTreeMap<PartitionId, OwnershipId>,
     floors: BTreeMap<PartitionId, Stamp>,
     lease: TimestampLease,
     /// Number of clock resets in this process. A storage thread restarts its hybrid logical clock when this changes.
@@ -165,7 +165,7 @@ fn fixed_bytes<const N: usize>(bytes: &Bytes) -> Result<[u8; N], StorageError> {
 
 impl Identity {
     /// Loads or creates a data directory's identity. Durably increments the generation and removes the clean-shutdown
-    /// marker before any other write. No version may be assigned before [`Identity::settle`].
+    /// marker before any other write. No version may be assigned before [`Identity::apply_startup_decision`].
     pub fn open(storage: Arc<dyn Storage>, env: &Env) -> Result<Self, StorageError> {
         let meta = |key: &[u8]| storage.get(Keyspace::Meta, key);
         let known = match (meta(NODE)?, meta(STORE)?) {
@@ -214,7 +214,7 @@ impl Identity {
             opened,
             current: RwLock::new(ActorState {
                 incarnation: Incarnation(incarnation.unwrap_or(0)),
-                tenures,
+                ownership_ids: tenures,
                 floors,
                 lease: TimestampLease { until: Stamp(leased) },
                 era: 0,
@@ -258,7 +258,7 @@ impl Identity {
 
     /// Returns the stored record of the previous process run.
     #[must_use]
-    pub const fn last_life(&self) -> PreviousRun {
+    pub const fn previous_run(&self) -> PreviousRun {
         self.previous_run
     }
 
@@ -276,7 +276,7 @@ impl Identity {
 
     /// Returns the reason this node cannot assign versions, if any.
     #[must_use]
-    pub fn barred(&self) -> Option<WriteBlockReason> {
+    pub fn write_block_reason(&self) -> Option<WriteBlockReason> {
         let block_reasons = self.write_blocks.load(Ordering::Acquire);
         WriteBlockReason::ALL.into_iter().find(|block_reason| block_reasons & *block_reason as u8 != 0)
     }
@@ -296,14 +296,14 @@ impl Identity {
 
     /// Returns whether the wall clock was recently confirmed and may be used to expire data.
     #[must_use]
-    pub fn clock_is_right(&self) -> bool {
+    pub fn is_clock_confirmed(&self) -> bool {
         self.clock_status.is_confirmed(self.env.clock.now(), self.env.clock.wall())
     }
 
     /// Returns whether the hybrid logical clock started further ahead of the wall clock than the lease plus the drift
     /// `apart` explain. This happens when a fast clock is corrected while the node is stopped.
     #[must_use]
-    pub fn began_ahead(&self, apart: Duration) -> bool {
+    pub fn clock_started_ahead(&self, apart: Duration) -> bool {
         self.read().clock_base.wall() > self.env.clock.wall() + TimestampLease::AHEAD + apart
     }
 
@@ -341,13 +341,13 @@ impl Identity {
     /// Returns whether this directory ran `generation` with a different boot nonce, so that the run a peer saw belongs
     /// to a copy.
     #[must_use]
-    pub fn disowns(&self, generation: u64, boot: u64) -> bool {
+    pub fn is_foreign_run(&self, generation: u64, boot: u64) -> bool {
         self.history.get(&generation).is_some_and(|own| *own != boot)
     }
 
     /// Applies the decision of [`on_start`](crate::causality::on_start) to keep or replace the incarnation. Writes
     /// begin once [`WriteBlockReason::Starting`] is lifted.
-    pub fn settle(&self, start: StartupDecision) -> Result<(), StorageError> {
+    pub fn apply_startup_decision(&self, start: StartupDecision) -> Result<(), StorageError> {
         match start {
             StartupDecision::SameIncarnation => {
                 info!(incarnation = %self.label(), "keeping the incarnation: the shutdown was clean and a peer confirmed the previous run");
@@ -391,12 +391,12 @@ impl Identity {
     }
 
     /// Generates and flushes a new ownership ID for a partition, which changes its actor ID.
-    pub fn new_tenure(&self, partition: PartitionId) -> Result<(), StorageError> {
-        self.new_tenures(&[partition])
+    pub fn renew_ownership_id(&self, partition: PartitionId) -> Result<(), StorageError> {
+        self.renew_ownership_ids(&[partition])
     }
 
     /// Generates new ownership IDs for several partitions in one flush.
-    pub fn new_tenures(&self, partitions: &[PartitionId]) -> Result<(), StorageError> {
+    pub fn renew_ownership_ids(&self, partitions: &[PartitionId]) -> Result<(), StorageError> {
         let _changing = self.lock_for_update();
         let tenures: Vec<_> = partitions.iter().map(|at| (*at, OwnershipId(self.env.entropy.u64()))).collect();
         let mut batch = Batch::new();
@@ -404,7 +404,7 @@ impl Identity {
             batch.put(Keyspace::Meta, partition_key(TENURE, *partition), tenure.0.to_be_bytes().to_vec());
         }
         self.storage.commit(batch, Durability::Flush)?;
-        self.write().tenures.extend(tenures);
+        self.write().ownership_ids.extend(tenures);
         Ok(())
     }
 
@@ -456,7 +456,7 @@ impl Identity {
 
     /// Returns the state for assigning a dot in `partition`, unless writes are blocked.
     pub(super) fn dot_source(&self, partition: PartitionId) -> Result<DotSource, WriteBlockReason> {
-        if let Some(reason) = self.barred() {
+        if let Some(reason) = self.write_block_reason() {
             return Err(reason);
         }
         let current = self.read();
@@ -477,7 +477,7 @@ impl Identity {
 
     /// Returns the actor ID for writes to the value hint with ownership ID `tenure`. It is specific to this process run
     /// and incarnation.
-    pub(super) fn actor_on_hint(&self, partition: PartitionId, tenure: u64) -> ActorId {
+    pub(super) fn hint_actor(&self, partition: PartitionId, tenure: u64) -> ActorId {
         actor_of(self.incarnation(), partition, OwnershipId(tenure ^ self.boot))
     }
 
@@ -488,7 +488,7 @@ impl Identity {
     }
 
     /// Returns the actor ID of this node's writes in `partition`.
-    pub fn acts_as(&self, partition: PartitionId) -> ActorId {
+    pub fn actor_id(&self, partition: PartitionId) -> ActorId {
         self.actor(partition).0
     }
 
@@ -551,7 +551,7 @@ impl Identity {
 
 impl ActorState {
     fn actor(&self, partition: PartitionId) -> ActorId {
-        actor_of(self.incarnation, partition, self.tenures.get(&partition).copied().unwrap_or_default())
+        actor_of(self.incarnation, partition, self.ownership_ids.get(&partition).copied().unwrap_or_default())
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) enum ListVisibility {
 }
 
 /// Packs an object's sibling count with its listing and GC flags.
-fn siblings_word(object: &Object) -> u32 {
+fn pack_count_and_flags(object: &Object) -> u32 {
     let payloads = || object.siblings().iter().flat_map(|sibling| &sibling.payloads);
     let count = u32::try_from(payloads().count()).unwrap_or(COUNT_MASK).min(COUNT_MASK);
     let shown = match () {
@@ -59,13 +59,13 @@ pub(super) fn index_visibility(entry: &[u8]) -> Option<(Digest, ListVisibility)>
     Some((digest, shown))
 }
 
-/// Encodes an index entry: version (u8) | digest (16) | [`siblings_word`] (u32) | maximum expiry time (u64), big
+/// Encodes an index entry: version (u8) | digest (16) | [`pack_count_and_flags`] (u32) | maximum expiry time (u64), big
 /// endian.
 pub(super) fn index_entry(digest: &Digest, object: &Object) -> Bytes {
     let mut entry = BytesMut::with_capacity(29);
     entry.put_u8(2);
     entry.put_slice(&digest.0);
-    entry.put_u32(siblings_word(object));
+    entry.put_u32(pack_count_and_flags(object));
     entry.put_u64(object.horizon().0);
     entry.freeze()
 }

@@ -165,7 +165,7 @@ impl Replica {
         if !self.inner.identity.may_vote() || !health.is_synced(partition) {
             return Some(ReplicaError::Syncing);
         }
-        if health.is_well() {
+        if health.is_healthy() {
             return None;
         }
         let prefix = query_prefix(partition, wanted);

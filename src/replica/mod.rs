@@ -64,7 +64,7 @@ pub use restored::{clear_meta, copied_from, restore};
 pub use scrub::{Leaves, Scrubbed};
 pub use shard::{MergeCause, MergeRequest, MintRequest, VersionedWrite};
 
-use crate::env::{Blocking, Buggify, Clock, Env};
+use crate::env::{Blocking, Buggify, Clock, Env, rare_paths};
 use crate::metrics::Metrics;
 use crate::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::types::PartitionId;
@@ -137,7 +137,7 @@ pub struct PendingWrite {
 
 impl PendingWrite {
     /// Waits until the write has been assigned its dot. Call once, before [`Self::durable`].
-    pub async fn minted(&mut self) -> Result<VersionedWrite, ReplicaError> {
+    pub async fn versioned(&mut self) -> Result<VersionedWrite, ReplicaError> {
         (&mut self.early).await.unwrap_or(Err(ReplicaError::Stopping))
     }
 
@@ -245,10 +245,11 @@ impl Replica {
     pub async fn measure(&self) {
         if self.inner.blocking == Blocking::Threads {
             // Skip this measurement if the queue is full or closed.
-            let _ =
-                self.run(PartitionId(0), |shard| shard.health.room().record_measurement(shard.storage.space())).await;
+            let _ = self
+                .run(PartitionId(0), |shard| shard.health.disk_space().record_measurement(shard.storage.space()))
+                .await;
         } else {
-            self.inner.health.room().record_measurement(self.inner.storage.space());
+            self.inner.health.disk_space().record_measurement(self.inner.storage.space());
         }
     }
 
@@ -261,7 +262,7 @@ impl Replica {
     }
 
     /// Queues a client write to be assigned a dot and committed. It proceeds even if the returned handle is dropped.
-    pub fn mint(&self, request: MintRequest) -> Result<PendingWrite, ReplicaError> {
+    pub fn submit_write(&self, request: MintRequest) -> Result<PendingWrite, ReplicaError> {
         self.inject_overload()?;
         let ((early, early_answer), (done, done_answer)) = (oneshot::channel(), oneshot::channel());
         self.send(request.place.partition, Op::Mint { request: Box::new(request), early, done })?;
@@ -348,7 +349,7 @@ impl Replica {
 
     /// Simulates a full storage queue when fault injection is enabled.
     fn inject_overload(&self) -> Result<(), ReplicaError> {
-        if self.inner.buggify.at("a storage queue is full") { Err(ReplicaError::Overloaded) } else { Ok(()) }
+        if self.inner.buggify.at(rare_paths::STORAGE_QUEUE_FULL) { Err(ReplicaError::Overloaded) } else { Ok(()) }
     }
 
     async fn run<T: Send + 'static>(

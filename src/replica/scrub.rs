@@ -412,7 +412,7 @@ impl Shard {
 
     /// Assigns a new ownership ID, because dots may be lost (I-MINT), and marks the partition for anti-entropy.
     fn handle_possible_loss(&self, partition: PartitionId, batch: &mut Batch) -> Result<(), ReplicaError> {
-        self.identity.new_tenure(partition).map_err(|failed| self.commit_failed(&failed))?;
+        self.identity.renew_ownership_id(partition).map_err(|failed| self.commit_failed(&failed))?;
         self.mark_for_comparison(partition, batch);
         Ok(())
     }

@@ -379,7 +379,7 @@ impl Shard {
     /// Gives a partition a new ownership ID after keys were quarantined.
     pub(super) fn renew_ownership_id(&self, partition: PartitionId) {
         if !self.env.buggify.breaks(bugs::QUARANTINE_KEEPS_ACTOR)
-            && let Err(error) = self.identity.new_tenure(partition)
+            && let Err(error) = self.identity.renew_ownership_id(partition)
         {
             self.enter_read_only(&error);
         }
@@ -503,25 +503,25 @@ impl Shard {
         if !first {
             self.check_rollback(place, &entry.object, incoming.context())?;
         }
-        if !self.health.room().admits(&entry.object, &incoming, request.cause) {
+        if !self.health.disk_space().admits(&entry.object, &incoming, request.cause) {
             return Err(self.reject_for_disk_space());
         }
         let merged = entry.object.merge(&incoming, &request.rules);
-        self.count_clashes(place.partition, &merged);
+        self.count_dot_collisions(place.partition, &merged);
         if is_recovery && entry.object.is_empty() {
             let (partition, class, leaf) = (place.partition, request.class, place.leaf);
             entry.dirty = Some(Dirty { record: None, partition, class, leaf });
         } else if merged.changed || (is_recovery && entry.dirty.is_none()) {
             let record =
                 if whole && entry.object == incoming { request.record.clone() } else { encode_object(&entry.object) };
-            self.health.room().charge(record.len());
+            self.health.disk_space().charge(record.len());
             entry.set_dirty(digest_of_record(&record), record, place, request.class);
         }
         Ok(())
     }
 
     /// Counts and logs dots that appeared with two different values.
-    pub(super) fn count_clashes(&self, partition: PartitionId, merged: &causality::Merged) {
+    pub(super) fn count_dot_collisions(&self, partition: PartitionId, merged: &causality::Merged) {
         if merged.clashes > 0 {
             self.metrics.replica.dot_clashes.inc_by(merged.clashes as u64);
             error!(%partition, "one dot has two different values, so two nodes are writing under the same actor ID; both values \
@@ -541,7 +541,7 @@ impl Shard {
         }
         match request.stands_for {
             None => self.write_as_owner(loaded, request),
-            Some(owner) => self.mint_on_hint(hints, request, owner),
+            Some(owner) => self.write_as_fallback(hints, request, owner),
         }
     }
 
@@ -566,7 +566,7 @@ impl Shard {
         if !minted.replayed {
             entry.object = minted.object.clone();
             entry.set_dirty(minted.digest, minted.record.clone(), place, *class);
-            self.health.room().charge(minted.record.len());
+            self.health.disk_space().charge(minted.record.len());
         }
         Ok(minted)
     }
@@ -588,7 +588,7 @@ impl Shard {
                 return replay(local, found, fingerprint, epoch);
             }
         }
-        if write.payload.value.is_some() && self.health.room().is_short() {
+        if write.payload.value.is_some() && self.health.disk_space().is_below_reserve() {
             return Err(self.reject_for_disk_space());
         }
         // Check for write blocks before advancing the clock: an issued dot must be committed.
@@ -610,9 +610,9 @@ impl Shard {
             return Err(ReplicaError::Barred(WriteBlockReason::ClockDrift));
         }
         // Expired values are invisible to readers, so do not keep them as siblings.
-        let shed = local.without_expired(wall, self.drift).filter(|_| self.identity.clock_is_right());
+        let shed = local.without_expired(wall, self.drift).filter(|_| self.identity.is_clock_confirmed());
         let base = shed.as_ref().unwrap_or(local);
-        let actor = on_hint.map_or(minter.actor, |tenure| self.identity.actor_on_hint(place.partition, tenure));
+        let actor = on_hint.map_or(minter.actor, |tenure| self.identity.hint_actor(place.partition, tenure));
         let (mut write, mut floor) = (write.clone(), minter.floor);
         if let causality::Supersedes::Covered(context) = &mut write.supersedes {
             // The new timestamp must exceed the client's whole context. The GC watermark covers collected dots only on

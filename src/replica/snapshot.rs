@@ -75,7 +75,7 @@ impl Replica {
     }
 
     /// Waits for all queued storage operations, including deletions that passed their check before a snapshot began.
-    pub async fn settle_threads(&self) -> Result<(), ReplicaError> {
+    pub async fn wait_for_queued_operations(&self) -> Result<(), ReplicaError> {
         for thread in 0..self.inner.queues.len() {
             self.run(PartitionId(u32::try_from(thread).unwrap_or_default()), |_| ()).await?;
         }
@@ -99,7 +99,7 @@ impl Replica {
     }
 
     /// Estimates the size of all records and of each bucket's records, if the store supports it.
-    pub async fn weigh(&self, partitions: u32, buckets: Vec<Bucket>) -> Option<(u64, Vec<u64>)> {
+    pub async fn estimate_sizes(&self, partitions: u32, buckets: Vec<Bucket>) -> Option<(u64, Vec<u64>)> {
         let storage = std::sync::Arc::clone(&self.inner.storage);
         let work = move || {
             let size = |ranges: &[(Bytes, Bytes)]| Some(storage.sizes(Keyspace::Objects, ranges)?.iter().sum::<u64>());

@@ -59,7 +59,7 @@ fn start_in_env(
     hints: u64,
 ) -> TestReplica {
     let node = start_unverified(env, disk, durability, machine_boot, hints);
-    node.settle(on_start(node.replica.identity().last_life(), answers));
+    node.settle(on_start(node.replica.identity().previous_run(), answers));
     node
 }
 
@@ -103,7 +103,7 @@ pub(super) fn place(key: &str) -> Place {
 
 impl TestReplica {
     fn settle(&self, start: StartupDecision) {
-        self.replica.identity().settle(start).unwrap();
+        self.replica.identity().apply_startup_decision(start).unwrap();
         self.replica.identity().unblock_writes(WriteBlockReason::Starting);
     }
 
@@ -126,8 +126,8 @@ impl TestReplica {
         &self,
         request: MintRequest,
     ) -> Result<(VersionedWrite, Result<bool, ReplicaError>), ReplicaError> {
-        let mut minting = self.replica.mint(request)?;
-        let coordinated = minting.minted().await?;
+        let mut minting = self.replica.submit_write(request)?;
+        let coordinated = minting.versioned().await?;
         Ok((coordinated, minting.durable().await))
     }
 
@@ -175,7 +175,7 @@ async fn clean_restart_keeps_incarnation_only_if_a_peer_confirms_the_last_run() 
     drop(first);
     let second = start_with_peers(&disk, Durability::Flush, &[memory], "boot");
     assert_eq!(second.replica.identity().incarnation(), incarnation);
-    let last = second.replica.identity().last_life();
+    let last = second.replica.identity().previous_run();
     assert_eq!(last, PreviousRun { ended_clean: true, generation, boot });
     second.replica.shutdown(true).await.unwrap();
     drop(second);
@@ -217,7 +217,11 @@ async fn below_disk_reserve_new_values_are_rejected_and_deletes_accepted() {
     for (percent_used, short) in [(90, false), (96, true)] {
         disk.set_faults(Faults { capacity: Some(used * 100 / percent_used), ..Faults::default() });
         node.replica.measure().await;
-        assert_eq!(node.replica.health().room().is_short(), short, "{percent_used}% of the disk are used");
+        assert_eq!(
+            node.replica.health().disk_space().is_below_reserve(),
+            short,
+            "{percent_used}% of the disk are used"
+        );
     }
     // Lift the disk's own limit, so that only the reserve can reject writes.
     disk.set_faults(Faults::default());
@@ -277,9 +281,9 @@ async fn unreadable_key_stays_quarantined_until_recovered() {
     assert_eq!(node.replica.read(place("k")).await, Err(ReplicaError::Damaged), "it stays in quarantine");
     assert_eq!(node.mint(node.request("k", "w")).await.unwrap_err(), ReplicaError::Damaged);
     assert_eq!(node.merge("k", &written.object, MergeCause::Written).await, Err(ReplicaError::Damaged));
-    assert!(!node.replica.health().is_well());
+    assert!(!node.replica.health().is_healthy());
     assert_eq!(node.merge("k", &written.object, MergeCause::Mend).await, Ok(true));
-    assert!(node.replica.health().is_well());
+    assert!(node.replica.health().is_healthy());
     assert_eq!(node.object("k").await, Some(written.object));
     let next = node.put("k", "w").await;
     assert_ne!(next.dot.actor, written.dot.actor, "the actor must change, because dots may have been lost");
@@ -328,7 +332,7 @@ async fn scrub_rebuilds_a_mismatched_index_entry_from_the_record() {
     let scrubbed = node.replica.scrub(partition, Bytes::new()).await.unwrap();
     assert_eq!((scrubbed.keys, scrubbed.disagreed, scrubbed.index_mended, scrubbed.gap), (1, 1, 0, false));
     assert_eq!((scrubbed.damaged.len(), scrubbed.leaves_mended), (0, 1));
-    assert!(node.replica.health().is_well(), "the key is not quarantined");
+    assert!(node.replica.health().is_healthy(), "the key is not quarantined");
     assert_eq!(node.object("k").await, Some(written));
     assert_eq!(audit(&**node.replica.storage(), grid).unwrap().wrong, [""; 0]);
     assert!(node.replica.hints().marked().contains_key(&partition), "the partition is marked for anti-entropy");
@@ -470,12 +474,12 @@ async fn unknown_own_dot_after_a_crash_does_not_prove_a_rollback() {
         let next = start_unverified(Env::real(), &disk, Durability::Flush, "boot", 300);
         next.merge("k", &sent, MergeCause::Written).await.unwrap();
         assert_eq!(
-            next.replica.health().is_well(),
+            next.replica.health().is_healthy(),
             !clean,
             "clean={clean}: an unknown dot proves a rollback only after a clean shutdown"
         );
-        next.settle(on_start(next.replica.identity().last_life(), &[]));
-        assert_eq!(next.replica.health().is_well(), !clean, "clean: {clean}");
+        next.settle(on_start(next.replica.identity().previous_run(), &[]));
+        assert_eq!(next.replica.health().is_healthy(), !clean, "clean: {clean}");
     }
 }
 
@@ -556,7 +560,7 @@ async fn timestamps_increase_across_restart_with_wall_clock_behind() {
     let storage = Arc::new(disk.open().unwrap());
     let env = Env::real();
     let identity = Identity::open(storage, &env).unwrap();
-    identity.settle(StartupDecision::SameIncarnation).unwrap();
+    identity.apply_startup_decision(StartupDecision::SameIncarnation).unwrap();
     identity.unblock_writes(WriteBlockReason::Starting);
     let minter = identity.dot_source(place("k").partition).unwrap();
     let mut clock = crate::causality::NodeClock::starting_after(minter.clock_base);

@@ -24,7 +24,7 @@ pub struct AutoChangeInputs<'a> {
     pub auto_join: bool,
     /// Members with partitions that need recovery. The data loss check treats them as lost.
     pub in_doubt: &'a BTreeSet<StoreId>,
-    /// Newest layout version this node has accepted in Paxos or pledged for, or 0. It will not `sync_ack` an older one.
+    /// Newest layout version this node has accepted in Paxos or fenced at, or 0. It will not `sync_ack` an older one.
     pub pledged: u64,
     /// Returns how long a member has been down, or `None` if it is up.
     pub down_for: &'a dyn Fn(StoreId) -> Option<Duration>,

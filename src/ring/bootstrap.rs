@@ -271,7 +271,7 @@ impl Bootstrap {
         let BootstrapParams { cluster_name, grid, replicas_max, default_bucket, .. } = &self.params;
         match planner::initial_layout(cluster_name, *grid, *replicas_max, default_bucket.clone(), members) {
             Ok(layout) => {
-                let chain = Chain::founded(layout);
+                let chain = Chain::bootstrapped(layout);
                 self.begin_flush(chain.clone(), BootstrapStep::Found(chain))
             }
             Err(error) => BootstrapStep::Wait { why: format!("cannot create a cluster from these nodes: {error}") },
@@ -430,8 +430,8 @@ mod tests {
         let layout = chain.newest().clone();
         assert_eq!(layout.members(), [member(1)]);
         assert_eq!(node.on_probe("n2:1"), ProbeAnswer::Busy, "the layout is not sent before it is flushed");
-        assert_eq!(node.on_flushed(), BootstrapStep::Serve(Chain::founded(layout.clone())));
-        assert_eq!(node.on_probe("n2:1"), ProbeAnswer::Ring(Chain::founded(layout.clone())));
+        assert_eq!(node.on_flushed(), BootstrapStep::Serve(Chain::bootstrapped(layout.clone())));
+        assert_eq!(node.on_probe("n2:1"), ProbeAnswer::Ring(Chain::bootstrapped(layout.clone())));
         assert!(
             single_node_warning(&layout, &[]).is_some() && single_node_warning(&layout, &["n1:1".into()]).is_none()
         );
@@ -511,27 +511,27 @@ mod tests {
         .unwrap();
         let (mut node, _) = Bootstrap::start(member(3), terms(ALL), DirectoryContents::Fresh);
         assert_eq!(
-            node.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::founded(layout.clone()))),
-            BootstrapStep::Adopt(Chain::founded(layout.clone()))
+            node.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::bootstrapped(layout.clone()))),
+            BootstrapStep::Adopt(Chain::bootstrapped(layout.clone()))
         );
-        assert_eq!(node.on_flushed(), BootstrapStep::Serve(Chain::founded(layout.clone())));
+        assert_eq!(node.on_flushed(), BootstrapStep::Serve(Chain::bootstrapped(layout.clone())));
 
         // A wiped first seed must not bootstrap again, even though all seeds answer.
         let wiped = Member { node: NodeId::from_bits(77), store: StoreId::from_bits(78), ..member(1) };
         let (mut node, _) = Bootstrap::start(wiped.clone(), terms(ALL), DirectoryContents::Fresh);
         assert_reason(
-            &node.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::founded(layout.clone()))),
+            &node.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::bootstrapped(layout.clone()))),
             "The node cannot serve",
         );
         assert_reason(&node.on_probe_result(1, "n3:1", fresh(3, ALL)), "The node cannot serve");
         assert_reason(
-            &Bootstrap::start(wiped, terms(ALL), DirectoryContents::Ring(Chain::founded(layout.clone()))).1,
+            &Bootstrap::start(wiped, terms(ALL), DirectoryContents::Ring(Chain::bootstrapped(layout.clone()))).1,
             "The node cannot serve",
         );
 
         let (mut non_member, _) = Bootstrap::start(member(9), terms(ALL), DirectoryContents::Fresh);
         assert_reason(
-            &non_member.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::founded(layout))),
+            &non_member.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::bootstrapped(layout))),
             "this node joins automatically",
         );
     }

@@ -22,7 +22,7 @@ pub struct Chain {
     /// Contiguous, the oldest first; begins with layout 1 or holds at least two, so that the newest's parent is known.
     layouts: Vec<Layout>,
     live_from: u64,
-    ended: BTreeSet<StoreId>,
+    removed_stores: BTreeSet<StoreId>,
 }
 
 /// Error from validating or extending a layout history.
@@ -78,9 +78,9 @@ impl Chain {
     /// # Panics
     /// If `first` is not layout 1.
     #[must_use]
-    pub fn founded(first: Layout) -> Self {
-        assert_eq!(first.version(), 1, "a chain begins with layout 1");
-        Self { layouts: vec![first], live_from: 1, ended: BTreeSet::new() }
+    pub fn bootstrapped(first: Layout) -> Self {
+        assert_eq!(first.version(), 1, "a layout history must begin with layout 1");
+        Self { layouts: vec![first], live_from: 1, removed_stores: BTreeSet::new() }
     }
 
     /// Builds a history, checking every link and that the newest layout lists no removed store.
@@ -88,7 +88,7 @@ impl Chain {
         let mut layouts = layouts.into_iter();
         let first = layouts.next().ok_or(ChainError::Unsound("it has no layout"))?;
         let oldest = first.version();
-        let mut chain = Self { layouts: vec![first], live_from: oldest, ended: BTreeSet::new() };
+        let mut chain = Self { layouts: vec![first], live_from: oldest, removed_stores: BTreeSet::new() };
         for layout in layouts {
             chain.push(layout)?;
         }
@@ -101,10 +101,10 @@ impl Chain {
         if let Some(member) = chain.newest().members().iter().find(|member| ended.contains(&member.store)) {
             return Err(ChainError::Ended { version: chain.newest().version(), store: member.store });
         }
-        if !chain.ended.is_subset(&ended) {
+        if !chain.removed_stores.is_subset(&ended) {
             return Err(ChainError::Unsound("a store dropped by its layouts is not recorded as removed"));
         }
-        (chain.live_from, chain.ended) = (live_from, ended);
+        (chain.live_from, chain.removed_stores) = (live_from, ended);
         Ok(chain)
     }
 
@@ -174,7 +174,7 @@ impl Chain {
     /// Returns the store ids of former members, which may never rejoin.
     #[must_use]
     pub const fn removed_stores(&self) -> &BTreeSet<StoreId> {
-        &self.ended
+        &self.removed_stores
     }
 
     /// Returns the Paxos voters on the next layout: the members of both the newest layout and its parent. A new store
@@ -210,7 +210,7 @@ impl Chain {
             return refused("the partition count and replicas_max are fixed when a cluster is created".into());
         }
         for member in next.members() {
-            if self.ended.contains(&member.store) {
+            if self.removed_stores.contains(&member.store) {
                 return Err(ChainError::Ended { version, store: member.store });
             }
             if newest.member_by_store(member.store).is_some_and(|before| newest.member(before).node != member.node) {
@@ -240,7 +240,7 @@ impl Chain {
         self.check_successor(&next)?;
         let stores = self.newest().members().iter().map(|member| member.store);
         let gone: Vec<_> = stores.filter(|store| next.member_by_store(*store).is_none()).collect();
-        self.ended.extend(gone);
+        self.removed_stores.extend(gone);
         self.layouts.push(next);
         Ok(())
     }
@@ -260,7 +260,7 @@ impl Chain {
             }
         }
         if merged.newest().version() == other.newest().version() {
-            merged.ended.extend(&other.ended);
+            merged.removed_stores.extend(&other.removed_stores);
         }
         merged.drop_before(other.live_from);
         let news = merged != *self;

@@ -48,6 +48,7 @@ pub(super) mod live_aliases {
     #[doc(hidden)]
     pub use crate::ring::live::{
         ChainView as View, LayoutReplicaSet as LayoutHolders, PendingStep as Awaited, RegionReplicaSet as HoldersIn,
+        replicas_of as holders,
     };
 }
 
@@ -113,6 +114,9 @@ impl crate::ring::BucketSettings {
 
 #[doc(hidden)]
 impl crate::ring::Chain {
+    pub fn founded(first: crate::ring::Layout) -> Self {
+        Self::bootstrapped(first)
+    }
     pub const fn ended(&self) -> &std::collections::BTreeSet<crate::types::StoreId> {
         self.removed_stores()
     }
@@ -189,6 +193,9 @@ impl crate::ring::ChainView<'_> {
 
 #[doc(hidden)]
 impl<'a> crate::ring::ChainView<'a> {
+    pub fn waits_for(&self) -> Vec<(crate::types::StoreId, crate::ring::live::PendingStep)> {
+        self.pending_steps()
+    }
     pub fn written_to(
         &self,
         partition: crate::types::PartitionId,

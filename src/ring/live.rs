@@ -69,7 +69,7 @@ pub fn settings_of<'a>(layout: &'a Layout, bucket: Option<&Bucket>) -> &'a Bucke
 /// # Panics
 /// If the grid has no such partition.
 #[must_use]
-pub fn holders<'a>(layout: &'a Layout, partition: PartitionId, bucket: Option<&Bucket>) -> LayoutReplicaSet<'a> {
+pub fn replicas_of<'a>(layout: &'a Layout, partition: PartitionId, bucket: Option<&Bucket>) -> LayoutReplicaSet<'a> {
     let settings = settings_of(layout, bucket);
     let regions = layout.owners(partition, settings).map(|(region, owners)| RegionReplicaSet {
         region,
@@ -106,7 +106,7 @@ impl<'a> ChainView<'a> {
     /// serve reads without the write.
     #[must_use]
     pub fn write_replica_sets(&self, partition: PartitionId, bucket: Option<&Bucket>) -> Vec<LayoutReplicaSet<'a>> {
-        self.chain.live().iter().rev().map(|layout| holders(layout, partition, bucket)).collect()
+        self.chain.live().iter().rev().map(|layout| replicas_of(layout, partition, bucket)).collect()
     }
 
     /// Returns the layout for reads: the newest live one to which all its members have synced, or else the oldest,
@@ -170,7 +170,7 @@ impl<'a> ChainView<'a> {
     /// Returns the members and steps that the current change is waiting for, as shown by `status`. A down member is
     /// listed until it returns or is skipped.
     #[must_use]
-    pub fn waits_for(&self) -> Vec<(StoreId, PendingStep)> {
+    pub fn pending_steps(&self) -> Vec<(StoreId, PendingStep)> {
         if self.is_complete() {
             return Vec::new();
         }

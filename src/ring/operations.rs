@@ -329,7 +329,7 @@ fn build_plan(
 
 /// Computes the risks of `next` from this node's current state.
 ///
-/// Only the local `sync_ack` is used to rule out layouts that writes may have switched to. It is the one pledge known
+/// Only the local `sync_ack` is used to rule out layouts that writes may have switched to. It is the one promise known
 /// in advance, because this node will accept or learn the successor and then stop advancing it.
 #[must_use]
 pub fn risks(view: ChainView<'_>, facts: &PlanInputs<'_>, next: &Layout) -> Risks {

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::live::{RegionReplicaSet, holders};
+use super::live::{RegionReplicaSet, replicas_of};
 use super::sync::placements;
 use super::{Chain, Layout};
 use crate::types::{Bucket, PartitionId, StoreId};
@@ -71,7 +71,8 @@ pub type Pledge = (StoreId, u64);
 /// requires `--accept-data-loss`.
 ///
 /// Stores removed since the last complete layout also count as lost. A layout is ignored if a surviving acceptor's
-/// pledge shows that it had not sent `sync_ack` for it, because no write can then have used only that layout.
+/// entry in `pledges`, the `sync_ack` version that it reported when it set its fence, is older. No write can then have
+/// used only that layout.
 #[must_use]
 pub fn data_loss_risks(
     chain: &Chain,
@@ -97,7 +98,7 @@ fn find_shortfalls(
     let mut found: Vec<ReplicaShortfall> = Vec::new();
     for bucket in placements(std::slice::from_ref(layout)) {
         for partition in layout.grid().partitions() {
-            let lists = holders(layout, partition, bucket.as_ref());
+            let lists = replicas_of(layout, partition, bucket.as_ref());
             let count = |sets: &[&RegionReplicaSet<'_>]| {
                 let all = sets.iter().flat_map(|region| &region.owners);
                 (all.clone().filter(|owner| left(**owner)).count(), all.count())

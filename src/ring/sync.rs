@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::live::{ChainView, LayoutReplicaSet, holders};
+use super::live::{ChainView, LayoutReplicaSet, replicas_of};
 use super::{Chain, Layout};
 use crate::types::{Bucket, PartitionId, StoreId};
 
@@ -105,7 +105,7 @@ pub fn must_clear_partition(
     partition: PartitionId,
     bucket: Option<&Bucket>,
 ) -> bool {
-    let owned = |layout: &Layout| holders(layout, partition, bucket).contains(me);
+    let owned = |layout: &Layout| replicas_of(layout, partition, bucket).contains(me);
     let (older, newer): (Vec<_>, Vec<_>) = chain.live().iter().partition(|layout| layout.version() <= known);
     newer.into_iter().any(owned) && !older.into_iter().any(owned)
 }
@@ -115,7 +115,7 @@ impl ChainView<'_> {
     /// comparison shows that the newest layout's owners have every key.
     #[must_use]
     pub fn may_delete(&self, partition: PartitionId, bucket: Option<&Bucket>) -> bool {
-        !self.chain.live().iter().any(|layout| holders(layout, partition, bucket).contains(self.me))
+        !self.chain.live().iter().any(|layout| replicas_of(layout, partition, bucket).contains(self.me))
     }
 
     /// Returns the transfers still needed for the newest layout. Those only needed by an aborted layout are omitted.
@@ -163,7 +163,7 @@ impl ChainView<'_> {
         bucket: Option<&Bucket>,
     ) -> bool {
         let Some(index) = self.chain.live().iter().position(|layout| layout.version() == version) else { return false };
-        holders(&self.chain.live()[index], partition, bucket).contains(self.me)
+        replicas_of(&self.chain.live()[index], partition, bucket).contains(self.me)
             && self.missing_sources(merged, partition, bucket, index).is_empty()
     }
 
@@ -176,7 +176,8 @@ impl ChainView<'_> {
         upto: usize,
     ) -> BTreeSet<StoreId> {
         let live = &self.chain.live()[..=upto];
-        let lists: Vec<LayoutReplicaSet<'_>> = live.iter().map(|layout| holders(layout, partition, bucket)).collect();
+        let lists: Vec<LayoutReplicaSet<'_>> =
+            live.iter().map(|layout| replicas_of(layout, partition, bucket)).collect();
         let mut missing = BTreeSet::new();
         // The oldest live layout is complete and needs no transfers.
         for (index, list) in lists.iter().enumerate().skip(1) {

@@ -7,7 +7,7 @@
 //! An ack counts only in layouts that the request listed *and* that were live on the replica. For a later layout the
 //! coordinator must resend even to replicas that acked, since one may have lost the partition and regained it empty.
 
-use super::live::{ChainView, holders, settings_of};
+use super::live::{ChainView, replicas_of, settings_of};
 use super::sync::FinishedTransfers;
 use crate::types::{Bucket, PartitionId, StoreId};
 
@@ -63,7 +63,7 @@ impl ChainView<'_> {
         let mut live = self.validate_write_layouts(named)?;
         live.retain(|version| {
             let layout = self.chain.get(*version);
-            layout.is_some_and(|layout| holders(layout, partition, bucket).contains(self.me))
+            layout.is_some_and(|layout| replicas_of(layout, partition, bucket).contains(self.me))
         });
         if live.is_empty() { Err(self.rejection(LayoutRejectionReason::NotOwner)) } else { Ok(live) }
     }
@@ -86,13 +86,13 @@ impl ChainView<'_> {
         let mut live = self.validate_write_layouts(named)?;
         let settings = settings_of(self.chain.newest(), bucket);
         let is_fallback = self.chain.fallback_stores(partition, settings).any(|(_, store)| store == self.me);
-        let owns = self.chain.live().iter().any(|layout| holders(layout, partition, bucket).contains(self.me));
+        let owns = self.chain.live().iter().any(|layout| replicas_of(layout, partition, bucket).contains(self.me));
         if !is_fallback || owns {
             return Err(self.rejection(LayoutRejectionReason::NotFallback));
         }
         live.retain(|version| {
             let layout = self.chain.get(*version);
-            layout.is_some_and(|layout| holders(layout, partition, bucket).contains(owner))
+            layout.is_some_and(|layout| replicas_of(layout, partition, bucket).contains(owner))
         });
         if live.is_empty() { Err(self.rejection(LayoutRejectionReason::NotOwner)) } else { Ok(live) }
     }
@@ -113,7 +113,8 @@ impl ChainView<'_> {
         if version < self.own().sync_ack {
             return Err(self.rejection(LayoutRejectionReason::Superseded));
         }
-        let owner = self.chain.get(version).is_some_and(|layout| holders(layout, partition, bucket).contains(self.me));
+        let owner =
+            self.chain.get(version).is_some_and(|layout| replicas_of(layout, partition, bucket).contains(self.me));
         match (owner, self.is_synced_owner(merged, version, partition, bucket)) {
             (false, _) => Err(self.rejection(LayoutRejectionReason::NotOwner)),
             (true, false) => Err(self.rejection(LayoutRejectionReason::Syncing)),

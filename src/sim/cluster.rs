@@ -557,7 +557,7 @@ impl Cluster {
             if node.join_state() != JoinState::Serving {
                 problems.push(format!("n{machine}: {:?}", node.join_state()));
             }
-            if let Some(block_reason) = node.replica().identity().barred() {
+            if let Some(block_reason) = node.replica().identity().write_block_reason() {
                 problems.push(format!("n{machine}: {block_reason}"));
             }
             let missed = |text: &str| out.iter().any(|gone| text.starts_with(&format!("n{gone} at ")));

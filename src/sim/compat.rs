@@ -51,6 +51,9 @@ pub(super) mod tally_aliases {
 
 #[doc(hidden)]
 impl crate::sim::rollbacks::RollbackLog {
+    pub fn all_noticed(&self) -> bool {
+        self.all_detected()
+    }
     pub fn went_back(&self, machine: usize) {
         self.record_rollback(machine)
     }

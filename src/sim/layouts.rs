@@ -307,7 +307,7 @@ fn instability_reason(cluster: &Cluster) -> Option<String> {
         }
         let Some(snapshot) = node.layouts().snapshot() else { return Some(format!("n{machine} knows no layout")) };
         if snapshot.newest() != &newest || snapshot.chain.live().len() != 1 {
-            let waits = snapshot.view().waits_for();
+            let waits = snapshot.view().pending_steps();
             return Some(format!(
                 "n{machine} knows layout {} of {}, live {:?}, waits for {waits:?}",
                 snapshot.newest().version(),
@@ -318,7 +318,7 @@ fn instability_reason(cluster: &Cluster) -> Option<String> {
         if snapshot.chain.has_non_voters() || newest.leaving().next().is_some() {
             return Some(format!("layout {} still needs a follow-up change", newest.version()));
         }
-        if node.layouts().pledged() > newest.version() {
+        if node.layouts().sync_ack_fence() > newest.version() {
             return Some(format!("n{machine} accepted a successor of layout {} that is not decided", newest.version()));
         }
         if let Some(key) = find_unowned_key(&node, &snapshot) {
@@ -428,7 +428,7 @@ impl Churn {
             !abandoned && !readable
         });
         self.damaged.is_empty()
-            && self.rollback_log.all_noticed()
+            && self.rollback_log.all_detected()
             && newest.members().iter().all(|member| {
                 let node = Self::machine_of(member).and_then(|machine| self.cluster.node(machine));
                 node.is_some_and(|node| {
@@ -438,7 +438,7 @@ impl Churn {
                     && node.replica().health().unsynced().is_empty()
                     && !node.replica().health().is_read_only()
                     // A pending removal may still be committed, which would discard another replica.
-                    && node.layouts().pledged() <= newest.version()
+                    && node.layouts().sync_ack_fence() <= newest.version()
                     && snapshot.is_some_and(|snapshot| *snapshot.newest() == newest && snapshot.chain.live().len() == 1)
                 })
             })

@@ -5,28 +5,21 @@
 
 use std::collections::BTreeMap;
 
-use crate::env::Entropy;
+use crate::env::{Entropy, rare_paths};
 
 /// Rare path that delays the coordinator's local commit, so replicas learn a dot that the coordinator may still lose.
-pub const LAG: &str = "commit lags behind the mint";
+pub const LAG: &str = rare_paths::DELAY_LOCAL_COMMIT;
 
 /// Name and per-opportunity probability of every rare path except [`LAG`], whose probability is set per run.
 pub const PATHS: [(&str, f64); 8] = [
-    // Storage threads take one operation at a time.
-    ("a batch of one", 0.3),
-    // The write is refused before it gets a dot, or a replica's reply does not count towards the quorum.
-    ("a storage queue is full", 0.01),
-    // The read misses the cache and queues for a storage thread.
-    ("a record is not in memory", 0.3),
-    // An owner forwards a request that it could coordinate itself.
-    ("an owner hands over", 0.1),
-    // A conditional read whose digest matches is answered as if it did not.
-    ("sent whole though it is the same", 0.2),
-    // The ack arrives long after the coordinator has responded or timed out.
-    ("acknowledged late", 0.05),
-    ("only W owners are written to at once", 0.1),
-    // Decided once, at the start of a process.
-    ("hedges run out", 0.5),
+    (rare_paths::SINGLE_OPERATION_BATCH, 0.3),
+    (rare_paths::STORAGE_QUEUE_FULL, 0.01),
+    (rare_paths::RECORD_CACHE_MISS, 0.3),
+    (rare_paths::OWNER_FORWARDS, 0.1),
+    (rare_paths::IGNORE_MATCHING_DIGEST, 0.2),
+    (rare_paths::LATE_ACK, 0.05),
+    (rare_paths::STAGGER_REPLICA_WRITES, 0.1),
+    (rare_paths::NO_HEDGE_BUDGET, 0.5),
 ];
 
 /// Enabled rare paths and their probabilities.

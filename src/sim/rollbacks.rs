@@ -13,7 +13,7 @@ use crate::env::{Clock as _, Tasks};
 use crate::node::Node;
 use crate::replica::Place;
 use crate::ring::Layout;
-use crate::ring::live::holders;
+use crate::ring::live::replicas_of;
 use crate::types::StoreId;
 
 pub use crate::sim::compat::rollbacks_aliases::*;
@@ -122,7 +122,7 @@ impl RollbackLog {
 
     /// Returns whether every rollback has been detected.
     #[must_use]
-    pub fn all_noticed(&self) -> bool {
+    pub fn all_detected(&self) -> bool {
         self.state().entries.iter().all(|entry| entry.rollback.noticed.is_some())
     }
 
@@ -136,7 +136,7 @@ impl RollbackLog {
                 let id = runner.id(key);
                 entry.live.iter().chain(&now).any(|layout| {
                     let partition = Place::of(layout.grid(), &id, 0).partition;
-                    let owners = holders(layout, partition, Some(&id.bucket));
+                    let owners = replicas_of(layout, partition, Some(&id.bucket));
                     entry.store.is_some_and(|store| owners.contains(store))
                 })
             };

@@ -25,3 +25,10 @@ impl crate::snapshot::SnapshotParticipant {
         self.complete_step(round, step, how)
     }
 }
+
+#[doc(hidden)]
+impl crate::snapshot::SnapshotDriver {
+    pub const fn waits(&self) -> &std::collections::BTreeSet<crate::types::StoreId> {
+        self.pending_stores()
+    }
+}

@@ -61,7 +61,7 @@ struct ActiveRound {
     opening: u64,
     step: SnapshotStep,
     /// Result of the current step, or `None` while it is running.
-    ended: Option<Result<(), String>>,
+    step_result: Option<Result<(), String>>,
 }
 
 impl SnapshotParticipant {
@@ -75,7 +75,7 @@ impl SnapshotParticipant {
             if step != SnapshotStep::Open {
                 return SnapshotStepStatus::Lost;
             }
-            self.0 = Some(ActiveRound { round, opening, step, ended: None });
+            self.0 = Some(ActiveRound { round, opening, step, step_result: None });
             return SnapshotStepStatus::Begin;
         };
         if at.round != round {
@@ -84,13 +84,13 @@ impl SnapshotParticipant {
         if step != SnapshotStep::Open && at.opening != opening {
             return SnapshotStepStatus::Lost;
         }
-        match &at.ended {
+        match &at.step_result {
             Some(Err(reason)) => SnapshotStepStatus::Failed(reason.clone()),
             _ if step < at.step => SnapshotStepStatus::Done,
             None if step == at.step => SnapshotStepStatus::Working,
             Some(Ok(())) if step == at.step => SnapshotStepStatus::Done,
             Some(Ok(())) if at.step.next() == Some(step) => {
-                (at.step, at.ended) = (step, None);
+                (at.step, at.step_result) = (step, None);
                 SnapshotStepStatus::Begin
             }
             _ => SnapshotStepStatus::Lost,
@@ -105,7 +105,7 @@ impl SnapshotParticipant {
                 if step == SnapshotStep::Finish && result.is_ok() {
                     self.0 = None;
                 } else {
-                    at.ended = Some(result);
+                    at.step_result = Some(result);
                 }
                 true
             }
@@ -137,7 +137,7 @@ impl SnapshotParticipant {
     /// Returns whether a round is open, meaning that GC and cleanup must stay suspended.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.0.as_ref().is_some_and(|at| match at.ended {
+        self.0.as_ref().is_some_and(|at| match at.step_result {
             None => at.step <= SnapshotStep::Copy,
             Some(Ok(())) => at.step == SnapshotStep::Open,
             Some(Err(_)) => false,
@@ -150,14 +150,14 @@ impl SnapshotParticipant {
 pub struct SnapshotDriver {
     members: BTreeSet<StoreId>,
     step: Option<SnapshotStep>,
-    waits: BTreeSet<StoreId>,
+    pending_stores: BTreeSet<StoreId>,
 }
 
 impl SnapshotDriver {
     /// Starts a round with the given members.
     #[must_use]
     pub fn new(members: BTreeSet<StoreId>) -> Self {
-        Self { waits: members.clone(), members, step: Some(SnapshotStep::Open) }
+        Self { pending_stores: members.clone(), members, step: Some(SnapshotStep::Open) }
     }
 
     /// Returns the current step, or `None` once the snapshot is complete.
@@ -168,17 +168,17 @@ impl SnapshotDriver {
 
     /// Returns the members that have not completed the current step.
     #[must_use]
-    pub const fn waits(&self) -> &BTreeSet<StoreId> {
-        &self.waits
+    pub const fn pending_stores(&self) -> &BTreeSet<StoreId> {
+        &self.pending_stores
     }
 
     /// Records that `from` has completed `step`. Replies to earlier steps are ignored.
     pub fn done(&mut self, from: StoreId, step: SnapshotStep) {
         if self.step == Some(step) {
-            self.waits.remove(&from);
-            if self.waits.is_empty() {
+            self.pending_stores.remove(&from);
+            if self.pending_stores.is_empty() {
                 self.step = step.next();
-                self.waits = self.step.map(|_| self.members.clone()).unwrap_or_default();
+                self.pending_stores = self.step.map(|_| self.members.clone()).unwrap_or_default();
             }
         }
     }
@@ -262,9 +262,9 @@ mod tests {
             assert_eq!(drive.step(), Some(step));
             drive.done(one, step);
             drive.done(one, step);
-            assert_eq!((drive.step(), drive.waits()), (Some(step), &[other].into()));
+            assert_eq!((drive.step(), drive.pending_stores()), (Some(step), &[other].into()));
             drive.done(other, step);
         }
-        assert_eq!((drive.step(), drive.waits().len()), (None, 0));
+        assert_eq!((drive.step(), drive.pending_stores().len()), (None, 0));
     }
 }

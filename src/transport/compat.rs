@@ -96,3 +96,10 @@ impl crate::transport::messages::WriteOutcome {
         self.into_reply_body()
     }
 }
+
+#[doc(hidden)]
+impl crate::transport::messages::gc::GcRequest {
+    pub fn ask(partition: u32, sealed: crate::gc::Epoch) -> Self {
+        Self::status_query(partition, sealed)
+    }
+}

@@ -566,7 +566,7 @@ pub struct ReadDone {
     /// The merged object, or `None` if the key was not found.
     #[prost(bytes = "bytes", optional, tag = "1")]
     pub record: Option<Bytes>,
-    /// The quorum.
+    /// Numbers of replicas that responded and that were required.
     #[prost(message, required, tag = "2")]
     pub counted: QuorumCounts,
     /// The explanation, as JSON.
@@ -592,7 +592,7 @@ pub struct WriteDone {
     /// Whether the write had already been applied under the same Idempotency-Key.
     #[prost(bool, tag = "5")]
     pub replayed: bool,
-    /// The quorum.
+    /// Numbers of replicas that responded and that were required.
     #[prost(message, required, tag = "6")]
     pub counted: QuorumCounts,
     /// The explanation, as JSON.

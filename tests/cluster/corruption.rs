@@ -118,7 +118,7 @@ async fn corrupt_values_are_never_returned_and_scrub_repairs_them() {
         right += usize::from(reads_correctly(&client, key).await);
     }
     assert!(right > KEYS / 4, "{right} of {} could be answered", KEYS / 2);
-    client.steer("scrub", WorkerCommand::Run).await.unwrap();
+    client.control_worker("scrub", WorkerCommand::Run).await.unwrap();
     let mut scrub = None;
     for _ in 0..1200 {
         scrub = scrub_of(&client).await;

@@ -161,7 +161,7 @@ async fn failed_operation_does_not_affect_the_rest_of_the_batch() {
     assert_eq!(server.batch(json!([long])).await[0]["error"]["code"], "bad_context");
     let long = json!({"op": "delete", "bucket": "b", "key": "a", "context": "x".repeat((256 << 10) + 1)});
     assert_eq!(server.batch(json!([long])).await[0]["error"]["code"], "context_too_large");
-    server.kv.fail_next_after_doing_it(write_timeout());
+    server.kv.fail_next_after_applying(write_timeout());
     let unknown = &server.batch(json!([put("a", "2")])).await[0];
     assert_eq!((&unknown["status"], &unknown["outcome"]), (&json!(504), &json!("unknown")));
     assert_eq!(

@@ -236,7 +236,7 @@ async fn unknown_outcome_is_retried_only_with_an_idempotency_key() {
     let keyed = client(endpoints, |_| {});
     assert!(keyed.put(id(b"k"), "v".into(), WriteOptions::default()).await.is_ok());
     // A lost acknowledgement: the second attempt finds the first one's write.
-    node.kv.fail_next_after_doing_it(write_timeout());
+    node.kv.fail_next_after_applying(write_timeout());
     let again = keyed.put(id(b"j"), "v".into(), WriteOptions::default()).await.unwrap();
     assert!(again.replayed && node.kv.object(&id(b"j")).siblings().len() == 1);
     tasks.shutdown().await;

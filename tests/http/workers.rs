@@ -66,20 +66,20 @@ async fn workers_are_listed_paused_resumed_and_run() {
     let rate = view.workers.iter().find(|worker| worker.name == "anti-entropy").unwrap().rate;
     assert_eq!(rate, Some(16 << 20), "{view:?}");
 
-    let worker = client.steer("anti-entropy", WorkerCommand::Pause).await.unwrap();
+    let worker = client.control_worker("anti-entropy", WorkerCommand::Pause).await.unwrap();
     assert_eq!((worker.name.as_str(), worker.state.as_str()), ("anti-entropy", "paused"));
     let warnings = paused(&nodes[0]);
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert_eq!(warnings[0].command, "quorate workers resume anti-entropy");
-    assert_ne!(client.steer("anti-entropy", WorkerCommand::Resume).await.unwrap().state, "paused");
+    assert_ne!(client.control_worker("anti-entropy", WorkerCommand::Resume).await.unwrap().state, "paused");
     assert_eq!(paused(&nodes[0]), []);
 
     // The first scheduled run is at least 30 seconds after startup, so this run is the triggered one.
-    client.steer("expiry", WorkerCommand::Run).await.unwrap();
+    client.control_worker("expiry", WorkerCommand::Run).await.unwrap();
     let expiry = || nodes[0].workers_view().workers.into_iter().find(|worker| worker.name == "expiry").unwrap();
     until("it runs", || expiry().runs == 1 && expiry().ended.is_some()).await;
 
-    let refused = client.steer("nobody", WorkerCommand::Run).await.unwrap_err();
+    let refused = client.control_worker("nobody", WorkerCommand::Run).await.unwrap_err();
     assert!(refused.code == ErrorCode::NotKnown && refused.detail.contains("anti-entropy, hints"), "{refused:?}");
     let post = async |path: &str| raw_http::send(admin, "POST", path, &[], b"").await;
     let response = post("/admin/workers/hints/stop").await;

@@ -82,7 +82,7 @@ fn attribute_name() -> Name {
 
 fn published(view: &GossipView) -> Option<(ProcessRun, u64, Option<u8>)> {
     let state = view.get(node_id(NODE))?;
-    Some((state.life(), state.version(), state.get(&attribute_name()).and_then(|bytes| bytes.first().copied())))
+    Some((state.process_run(), state.version(), state.get(&attribute_name()).and_then(|bytes| bytes.first().copied())))
 }
 
 impl Generations {
@@ -127,7 +127,7 @@ impl Generations {
                     if self.bug == Bug::RaisedBeforeFlush {
                         state.unflushed = true;
                     } else {
-                        state.disk = state.disk.max(view.life().generation);
+                        state.disk = state.disk.max(view.process_run().generation);
                     }
                     Self::publish(state, view);
                 }
@@ -240,7 +240,7 @@ impl Model for Generations {
                 Self::publish_next_value(&mut next);
             }
             Action::Flush => {
-                (next.unflushed, next.disk) = (false, state.views[NODE].life().generation);
+                (next.unflushed, next.disk) = (false, state.views[NODE].process_run().generation);
             }
             Action::Exchange(a, b) => self.exchange(&mut next, a, b),
         }

@@ -220,7 +220,9 @@ impl Model for Snapshot {
             // A snapshot can start only while a single layout is live.
             None if state.moved.is_none() => actions.push(Action::Begin),
             Some(drive) if !state.dead && !is_copied(drive) => {
-                actions.extend((0..MEMBERS).filter(|member| drive.waits().contains(&store(*member))).map(Action::Ask));
+                actions.extend(
+                    (0..MEMBERS).filter(|member| drive.pending_stores().contains(&store(*member))).map(Action::Ask),
+                );
                 actions.push(Action::DriverDies);
             }
             _ => {}

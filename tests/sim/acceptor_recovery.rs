@@ -85,7 +85,7 @@ fn rolled_back_acceptors_vote_again_after_all_members_abort_proposals() {
                 "seed {seed}"
             );
             assert!(cluster.until(30 * SECOND, || !has_warning(&cluster, 2, "no_voice")).await, "seed {seed}");
-            let pledged = (0..2).all(|machine| cluster.node(machine).unwrap().layouts().pledged() >= 1);
+            let pledged = (0..2).all(|machine| cluster.node(machine).unwrap().layouts().sync_ack_fence() >= 1);
             assert!(pledged, "seed {seed}: recovered acceptors must restore their pledged layout version");
             let started = commit_weight(&cluster, 0, 200).await || cluster.node(0).unwrap().layout().reads_in > 1;
             assert!(started, "seed {seed}: still undecided");

@@ -184,7 +184,7 @@ fn recent_copy_does_not_hide_an_acknowledged_write() {
         let read = cluster.kv(2).unwrap().get(id("k"), ReadOptions::default()).await;
         assert!(read.is_err(), "only n1 has the write: {read:?}");
         cluster.start(1).await.unwrap();
-        assert!(cluster.until(60 * SECOND, || cluster.node(copy).unwrap().replica().health().is_well()).await);
+        assert!(cluster.until(60 * SECOND, || cluster.node(copy).unwrap().replica().health().is_healthy()).await);
         cluster.stop(1).await.unwrap();
         await_members(cluster, &[2, copy]).await;
         assert_stored(cluster, 2, "k").await;
@@ -198,7 +198,7 @@ fn write_block_of_a_detected_copy_cannot_be_lifted() {
         assert_stays_out(cluster, copy, "still runs").await;
         let node = cluster.node(copy).unwrap();
         node.replica().identity().unblock_writes(WriteBlockReason::Impostor);
-        assert_eq!(node.replica().identity().barred(), Some(WriteBlockReason::Impostor));
+        assert_eq!(node.replica().identity().write_block_reason(), Some(WriteBlockReason::Impostor));
     });
 }
 

@@ -206,7 +206,7 @@ fn manual_repair_reports_progress_and_respects_bucket_scope() {
         time.sleep(MINUTE).await;
         // Make the replica lose its data silently.
         let lost = cluster.node(2).unwrap();
-        lost.replica().new_tenures((0..16).map(PartitionId).collect()).await.unwrap();
+        lost.replica().renew_ownership_ids((0..16).map(PartitionId).collect()).await.unwrap();
         for partition in (0..16).map(PartitionId) {
             lost.replica().forget(partition, std::sync::Arc::new(|_: &Bucket| true)).await.unwrap();
         }

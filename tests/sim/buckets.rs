@@ -467,7 +467,7 @@ fn anti_entropy_covers_keys_written_under_different_n() {
         let owner = (0..5).find(|at| !cluster.audit(*at).records.is_empty()).unwrap();
         let loses = cluster.node(owner).unwrap();
         // Make the replica lose its data silently.
-        loses.replica().new_tenures((0..16).map(PartitionId).collect()).await.unwrap();
+        loses.replica().renew_ownership_ids((0..16).map(PartitionId).collect()).await.unwrap();
         for partition in (0..16).map(PartitionId) {
             loses.replica().forget(partition, Arc::new(|_: &Bucket| true)).await.unwrap();
         }

@@ -78,9 +78,9 @@ impl World {
     }
 
     fn serves(&self, node: usize) -> bool {
-        self.cluster
-            .node(node)
-            .is_some_and(|node| node.join_state() == JoinState::Serving && node.replica().identity().barred().is_none())
+        self.cluster.node(node).is_some_and(|node| {
+            node.join_state() == JoinState::Serving && node.replica().identity().write_block_reason().is_none()
+        })
     }
 
     /// Returns whether `node` considers `peer` up.
@@ -493,7 +493,7 @@ fn admitted_copy_gets_different_incarnation() {
                 time.sleep(Duration::from_micros(20)).await;
                 for node in [0, 3] {
                     let identity = Arc::clone(world.cluster.node(node).unwrap().replica().identity());
-                    if identity.barred().is_none() {
+                    if identity.write_block_reason().is_none() {
                         minters.entry(node).or_insert_with(|| identity.incarnation());
                     }
                 }

@@ -70,7 +70,10 @@ fn is_gc_blocker(cluster: &Cluster, machine: usize, reason: &str) -> bool {
 }
 
 fn quorum_hint_count(cluster: &Cluster) -> u64 {
-    (0..cluster.len()).filter_map(|machine| cluster.node(machine)).map(|node| node.replica().hints().owed()).sum()
+    (0..cluster.len())
+        .filter_map(|machine| cluster.node(machine))
+        .map(|node| node.replica().hints().quorum_counted())
+        .sum()
 }
 
 /// Returns the machine indexes sorted by store ID.
@@ -418,8 +421,9 @@ fn hint_restored_by_rollback_is_rejected_and_reported() {
             time.sleep(15 * SECOND).await;
             let all = WriteOptions { w: Level::All, sloppy: true, ..WriteOptions::default() };
             cluster.kv(owners[1]).unwrap().put(id("k"), "old".into(), all).await.unwrap();
-            let retains =
-                |machine: &usize| cluster.node(*machine).is_some_and(|node| node.replica().hints().owed() > 0);
+            let retains = |machine: &usize| {
+                cluster.node(*machine).is_some_and(|node| node.replica().hints().quorum_counted() > 0)
+            };
             let holder = (0..5).find(|at| !owners.contains(at) && retains(at)).unwrap();
             cluster.disk(holder, |disk| disk.keep_copy());
             restart(&cluster, &owners[..1]).await;

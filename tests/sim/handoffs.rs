@@ -72,7 +72,7 @@ fn rewritten_key_survives_old_hinted_tombstone() {
             let all = WriteOptions { w: Level::All, sloppy: true, ..WriteOptions::default() };
             cluster.kv(owners[1]).unwrap().delete(gc::id("k"), all).await.unwrap();
             let quorum_hint_count =
-                |machine: usize| cluster.node(machine).map_or(0, |node| node.replica().hints().owed());
+                |machine: usize| cluster.node(machine).map_or(0, |node| node.replica().hints().quorum_counted());
             let holder = (0..5)
                 .find(|at| !owners.contains(at) && quorum_hint_count(*at) > 0)
                 .expect("a fallback stores the hint");

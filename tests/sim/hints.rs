@@ -484,17 +484,17 @@ fn hinted_objects_in_memory_are_bounded_by_bytes() {
             }
         }
         let hints = || cluster.node(fallbacks[0]).unwrap();
-        assert_eq!(hints().replica().hints().owed(), 290);
+        assert_eq!(hints().replica().hints().quorum_counted(), 290);
         let max = Cell::new(0);
         cluster.start(owners[0]).await.unwrap();
         let sent = || {
-            max.set(max.get().max(hints().hints().map_or(0, |hints| hints.carried())));
-            hints().replica().hints().owed() == 0
+            max.set(max.get().max(hints().hints().map_or(0, |hints| hints.bytes_in_flight())));
+            hints().replica().hints().quorum_counted() == 0
         };
         assert!(cluster.until(120 * SECOND, sent).await, "{}", cluster.tally());
         let bound = HINTS_CARRIED + 2 * LARGE as u64;
         assert!((HINTS_CARRIED / 2..bound).contains(&max.get()), "{} bytes at once", max.get());
-        assert_eq!(hints().hints().unwrap().carried(), 0);
+        assert_eq!(hints().hints().unwrap().bytes_in_flight(), 0);
         cluster.end();
     });
 }

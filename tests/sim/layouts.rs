@@ -331,7 +331,7 @@ fn dead_member_is_reported_and_blocks_change_until_skipped() {
         cluster.start(machine).await.unwrap();
         assert!(cluster.until(30 * SECOND, || newest(&cluster, 0).members().len() == 4).await);
         put_with_retries(&cluster, 0, 30..40).await;
-        let waits = || cluster.node(0).unwrap().layouts().snapshot().unwrap().view().waits_for();
+        let waits = || cluster.node(0).unwrap().layouts().snapshot().unwrap().view().pending_steps();
         let dead = store_of(&cluster, "n2");
         assert!(waits().iter().any(|(store, _)| *store == dead), "{:?}", waits());
         // Act as the operator and run the command that status suggests.
@@ -467,7 +467,7 @@ fn store_of(cluster: &Cluster, name: &str) -> StoreId {
 async fn accept_loss(cluster: &Cluster) {
     let nodes = (0..cluster.len()).filter_map(|machine| cluster.node(machine));
     for node in nodes {
-        let declined = node.auto_layout().map(|auto_layout| auto_layout.declined()).unwrap_or_default();
+        let declined = node.auto_layout().map(|auto_layout| auto_layout.declined_joins()).unwrap_or_default();
         let Some(snapshot) = node.layouts().snapshot() else { continue };
         let lost = declined.into_iter().find_map(|declined| {
             let JoinDeclined::MayLose(name) = declined else { return None };

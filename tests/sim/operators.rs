@@ -94,7 +94,7 @@ fn transfer_backs_off_while_disk_is_full() {
         cluster.disk(3, |disk| disk.limit(Some(1 << 40)));
         cluster.configure(3, |config| config.node.disk_reserve = Reserve::Bytes(1 << 42));
         cluster.start(3).await.unwrap();
-        let is_short = || cluster.node(3).unwrap().replica().health().room().is_short();
+        let is_short = || cluster.node(3).unwrap().replica().health().disk_space().is_below_reserve();
         assert!(cluster.until(30 * SECOND, is_short).await, "{:?}", cluster.health_problems());
 
         let (node, leaver) = (cluster.node(0).unwrap(), cluster.node(1).unwrap().replica().identity().store());

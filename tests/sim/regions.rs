@@ -68,7 +68,7 @@ fn local_level_is_rejected_without_local_coordinator() {
             let (coordinator, near, rest) = eu_roles(&cluster);
             let owners = [near, rest[0], rest[1]];
             owners.iter().for_each(|at| cluster.clock(*at).jump(-5_000));
-            let barred = |machine: &usize| cluster.node(*machine).unwrap().replica().identity().barred();
+            let barred = |machine: &usize| cluster.node(*machine).unwrap().replica().identity().write_block_reason();
             let all = || owners.iter().all(|at| barred(at) == Some(WriteBlockReason::ClockDrift));
             assert!(cluster.until(10 * SECOND, all).await);
             for level in [Level::LocalOne, Level::LocalQuorum] {

@@ -684,7 +684,7 @@ fn node_with_skewed_clock_forwards_writes_until_corrected() {
     for millis in [5_000, -5_000] {
         sim(11, |time| async move {
             let cluster = start_three_nodes(time, 11).await;
-            let barred = || cluster.node(0).unwrap().replica().identity().barred();
+            let barred = || cluster.node(0).unwrap().replica().identity().write_block_reason();
             cluster.clock(0).jump(millis);
             assert!(cluster.until(5 * SECOND, || barred() == Some(WriteBlockReason::ClockDrift)).await);
             let minted = cluster.node(0).unwrap().metrics().replica.minted.get();
@@ -736,7 +736,7 @@ fn writes_are_rejected_when_all_owner_clocks_are_skewed() {
             cluster.clock(node).jump(400 * node as i64);
         }
         time.sleep(5 * SECOND).await;
-        let mints = |node: usize| cluster.node(node).unwrap().replica().identity().barred().is_none();
+        let mints = |node: usize| cluster.node(node).unwrap().replica().identity().write_block_reason().is_none();
         assert_eq!(
             (0..5).filter(|node| mints(*node)).collect::<Vec<_>>(),
             [2],

@@ -66,7 +66,7 @@ fn is_intact(cluster: &Cluster, machine: usize) -> bool {
         let storage = node.replica().storage();
         storage.scan(keyspace, std::ops::Bound::Unbounded, std::ops::Bound::Unbounded).all(|entry| entry.is_ok())
     };
-    node.replica().health().is_well() && Keyspace::ALL.into_iter().all(readable)
+    node.replica().health().is_healthy() && Keyspace::ALL.into_iter().all(readable)
 }
 
 fn assert_replicas_consistent(cluster: &Cluster) {

@@ -102,7 +102,10 @@ pub(crate) fn values(answer: &ReadAnswer) -> Vec<String> {
 
 /// Returns the number of quorum-counted hints on all running nodes.
 pub(crate) fn quorum_hint_count(cluster: &Cluster) -> u64 {
-    (0..cluster.len()).filter_map(|machine| cluster.node(machine)).map(|node| node.replica().hints().owed()).sum()
+    (0..cluster.len())
+        .filter_map(|machine| cluster.node(machine))
+        .map(|node| node.replica().hints().quorum_counted())
+        .sum()
 }
 
 /// Returns whether every key has three identical copies and no hints remain.
@@ -268,7 +271,7 @@ fn late_handoff_does_not_resurrect_old_value() {
                 cluster.start(*at).await.unwrap();
             }
             let is_serving = |machine: &usize| {
-                cluster.node(*machine).is_some_and(|node| node.replica().identity().barred().is_none())
+                cluster.node(*machine).is_some_and(|node| node.replica().identity().write_block_reason().is_none())
             };
             assert!(cluster.until(60 * SECOND, || owners.iter().all(is_serving)).await, "{names:?}");
             let mut wrote = None;

@@ -11,9 +11,9 @@ use quorate::gc::Epoch;
 use quorate::kv::admin::{BucketAdmin as _, BucketSpec, NodeView as _, Precondition, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{ErrorCode, Outcome, ReadOptions, WriteOptions};
 use quorate::quorum::{Level, Role};
-use quorate::repair::take_step;
+use quorate::repair::execute_gc_step;
 use quorate::replica::name_of;
-use quorate::ring::live::holders;
+use quorate::ring::live::replicas_of;
 use quorate::ring::{Layout, change};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::layouts::settled as await_stable_layout;
@@ -48,7 +48,7 @@ fn leaving(cluster: &Cluster, machine: usize, holder: StoreId) -> Layout {
 }
 
 fn quorum_hints_on(cluster: &Cluster, machine: usize) -> u64 {
-    cluster.node(machine).map_or(0, |node| node.replica().hints().owed())
+    cluster.node(machine).map_or(0, |node| node.replica().hints().quorum_counted())
 }
 
 /// Returns the number of live layouts on a node.
@@ -62,7 +62,7 @@ async fn all_up(cluster: &Cluster) {
         let node = cluster.node(machine).unwrap();
         let members = node.status().members;
         let replica = node.replica();
-        replica.identity().barred().is_none()
+        replica.identity().write_block_reason().is_none()
             && replica.health().unsynced().is_empty()
             && members.iter().all(|member| member.state == "up")
     };
@@ -174,8 +174,11 @@ fn joining_node_is_not_a_fallback() {
             for at in &lost {
                 cluster.start(*at).await.unwrap();
             }
-            let none =
-                || (0..5).all(|machine| cluster.node(machine).is_some_and(|node| node.replica().hints().owed() == 0));
+            let none = || {
+                (0..5).all(|machine| {
+                    cluster.node(machine).is_some_and(|node| node.replica().hints().quorum_counted() == 0)
+                })
+            };
             assert!(cluster.until(60 * SECOND, none).await);
             for key in taken {
                 let found = read(&cluster, up, key, Level::Quorum, false).await.unwrap();
@@ -192,11 +195,11 @@ async fn count_clear_partitions(cluster: &Cluster, machine: usize) -> (usize, us
     let (snapshot, me) = (node.layouts().snapshot().unwrap(), store(cluster, machine));
     let (mut clear, mut all) = (0, 0);
     for partition in snapshot.newest().grid().partitions() {
-        if holders(snapshot.newest(), partition, None).contains(me) {
+        if replicas_of(snapshot.newest(), partition, None).contains(me) {
             continue;
         }
-        let request = GcRequest::ask(partition.0, Epoch::FIRST);
-        let reported = take_step(node.replica(), &snapshot, |_| true, request).await.unwrap();
+        let request = GcRequest::status_query(partition.0, Epoch::FIRST);
+        let reported = execute_gc_step(node.replica(), &snapshot, |_| true, request).await.unwrap();
         (clear, all) = (clear + usize::from(!reported.leftover && !reported.keeps), all + 1);
     }
     (clear, all)

@@ -354,7 +354,7 @@ async fn restore_after_handoff(time: SimTime, broken: Option<&'static str>) -> V
     // Let direct writes to the owners time out and become hints.
     time.sleep(30 * SECOND).await;
     let quorum_hint_count =
-        |machine: usize| cluster.node(machine).is_some_and(|node| node.replica().hints().owed() > 0);
+        |machine: usize| cluster.node(machine).is_some_and(|node| node.replica().hints().quorum_counted() > 0);
     let holders: Vec<usize> = fallbacks.iter().copied().filter(|at| quorum_hint_count(*at)).collect();
     assert!(!holders.is_empty());
     // Prevent handoff before the snapshot starts.
@@ -380,7 +380,10 @@ async fn restore_after_handoff(time: SimTime, broken: Option<&'static str>) -> V
     assert!(cluster.until(MINUTE, handed_off).await, "hints must be deleted after the snapshot");
     let again = restore_cluster(time, &cluster, "s", 9).await.unwrap();
     assert!(
-        again.until(MINUTE, || (0..5).all(|machine| again.node(machine).unwrap().replica().hints().owed() == 0)).await
+        again
+            .until(MINUTE, || (0..5)
+                .all(|machine| again.node(machine).unwrap().replica().hints().quorum_counted() == 0))
+            .await
     );
     let read_back = read_values(&again, owners[0], "k").await;
     again.end();
@@ -528,7 +531,7 @@ fn a_restored_cluster_that_meets_the_old_one_stays_apart() {
         cluster.start_all().await;
         let is_serving = |machine: usize| {
             let node = cluster.node(machine).unwrap();
-            node.join_state() == quorate::cluster::JoinState::Serving && node.replica().health().is_well()
+            node.join_state() == quorate::cluster::JoinState::Serving && node.replica().health().is_healthy()
         };
         assert!(cluster.until(2 * MINUTE, || (0..6).all(is_serving)).await, "{:?}", cluster.health_problems());
         write(3, "since", "new").await;

@@ -144,10 +144,10 @@ fn blind_write_policy_selects_supersede_rule() {
         (BlindWrites::Reject, Err(ContextRequired), Err(ContextRequired)),
         (BlindWrites::Overwrite, Ok(Supersedes::Seen), Ok(Supersedes::Seen)),
     ] {
-        assert_eq!(Supersedes::by_put(None, blind), by_put);
-        assert_eq!(Supersedes::by_delete(None, blind), by_delete);
-        assert_eq!(Supersedes::by_put(context(), blind), covered);
-        assert_eq!(Supersedes::by_delete(context(), blind), covered);
+        assert_eq!(Supersedes::for_put(None, blind), by_put);
+        assert_eq!(Supersedes::for_delete(None, blind), by_delete);
+        assert_eq!(Supersedes::for_put(context(), blind), covered);
+        assert_eq!(Supersedes::for_delete(context(), blind), covered);
     }
 }
 

@@ -77,7 +77,7 @@ fn check_distinct_listeners(settings: &Settings) -> Result<(), ConfigError> {
                 && one == two
             {
                 let problem = format!("must differ from {other}, got {address} for both");
-                return Err(ConfigError::new(entry, problem).against(other));
+                return Err(ConfigError::new(entry, problem).conflicting_with(other));
             }
         }
     }

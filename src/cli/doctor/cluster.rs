@@ -110,7 +110,7 @@ fn check_endpoint(Endpoint { url, answers, status }: &Endpoint, cluster: Option<
             Finding::failed("endpoints", text, "remove it from --endpoint or QUORATE_ENDPOINTS")
         }
         (None, Some(status)) if status.health == "not_serving" => {
-            let text = format!("{url} is {}, which serves no clients now", status.node);
+            let text = format!("{url} is {}, which is not serving clients", status.node);
             Finding::failed("endpoints", text, format!("quorate status --endpoint {}", quoted(url)))
         }
         _ => Finding::ok("endpoints", format!("{url} answers")),
@@ -269,7 +269,7 @@ mod tests {
         let (verdict, text) = verdict_for(&endpoint_with("theirs", "ok"));
         assert!(verdict == Verdict::Failed && text.contains("another cluster, theirs;"), "{text}");
         let (verdict, text) = verdict_for(&endpoint_with("ours", "not_serving"));
-        assert!(verdict == Verdict::Failed && text.contains("n1, which serves no clients"), "{text}");
+        assert!(verdict == Verdict::Failed && text.contains("n1, which is not serving clients"), "{text}");
 
         let mine = env!("CARGO_PKG_VERSION");
         let mut three = ["n1", "n2", "n3"].map(|name| probe(name, mine, 0.0, &[]));

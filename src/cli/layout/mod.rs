@@ -10,7 +10,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 pub(super) use args::LayoutArgs;
 use args::{AbortArgs, CommitArgs, CommitFlags, ForceArgs, LayoutCommand, PlanArgs, SkipArgs};
-pub(super) use screens::{ring as ring_screen, waits_line};
+pub(super) use screens::{describe_blockers, ring as ring_screen};
 
 use super::args::{AdminArgs, Format};
 use super::connect::admin_client;

@@ -220,11 +220,11 @@ pub(super) fn describe_wait(operation: &OperationView) -> String {
     if operation.waits_for.is_empty() && operation.state != "running" {
         return operation.state.clone();
     }
-    waits_line(&operation.waits_for)
+    describe_blockers(&operation.waits_for)
 }
 
 /// Describes the members that a layout change is waiting for, naming at most four.
-pub(in crate::cli) fn waits_line(waits: &[WaitView]) -> String {
+pub(in crate::cli) fn describe_blockers(waits: &[WaitView]) -> String {
     if waits.is_empty() {
         return "waits for the next automatic step".into();
     }

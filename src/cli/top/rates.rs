@@ -55,7 +55,7 @@ pub(super) struct ClusterStats {
     pub(super) levels: Vec<LevelRates>,
     /// Writes per second that created siblings.
     pub(super) siblings: f64,
-    pub(super) attention: Vec<HealthWarning>,
+    pub(super) warnings: Vec<HealthWarning>,
 }
 
 const READS: &str = "quorate_read_duration_seconds";
@@ -149,7 +149,7 @@ pub(super) fn cluster_stats(
         nodes: now.iter().map(node).collect(),
         levels: levels.into_iter().map(level).filter(|level| level.reads + level.writes > 0.0).collect(),
         siblings: all("quorate_sibling_writes_total", &[]),
-        attention: status.map_or_else(Vec::new, |status| status.attention.clone()),
+        warnings: status.map_or_else(Vec::new, |status| status.attention.clone()),
     }
 }
 

@@ -100,7 +100,7 @@ fn time(seconds: Option<f64>) -> String {
 }
 
 pub(super) fn draw(frame: &mut Frame<'_>, view: &View) {
-    let ClusterStats { health, layout, nodes, levels, siblings, attention } = &view.picture;
+    let ClusterStats { health, layout, nodes, levels, siblings, warnings: attention } = &view.picture;
     let colour = |colour| if view.colour { Style::new().fg(colour) } else { Style::new() };
     let of_state = |state: &str| match state {
         "up" | "ok" => colour(Color::Green),
@@ -223,7 +223,7 @@ mod tests {
                 ..LevelRates::default()
             }],
             siblings: 0.0,
-            attention: vec![HealthWarning {
+            warnings: vec![HealthWarning {
                 code: "member_down".into(),
                 text: "n3 is down: it is silent".into(),
                 command: String::new(),

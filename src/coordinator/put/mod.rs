@@ -35,9 +35,9 @@ impl Coordinator {
         let mut floor_attempts = 0;
         loop {
             // Register as in flight before reading the layouts; see `InFlightOps`.
-            let guard = self.inner.keeper.in_flight().take();
+            let guard = self.inner.layout_manager.in_flight().take();
             let located = self.locate(id)?.with_trace(plan.trace);
-            let snapshot = Arc::clone(&located.known);
+            let snapshot = Arc::clone(&located.snapshot);
             if plan.shown_under.take_if(|shown| *shown < located.generation).is_some() {
                 // The bucket was emptied after the context was issued, so the context covers nothing in it.
                 plan.supersedes = Supersedes::Covered(VersionVector::new());
@@ -70,7 +70,8 @@ impl Coordinator {
         let accepts = whole
             && self.accepts_write(self.inner.me, plan.adds_value())
             && !self.should_forward_blind_delete(&located, plan);
-        let mints = accepts && self.is_synced_owner(&located) && self.inner.replica.identity().barred().is_none();
+        let mints =
+            accepts && self.is_synced_owner(&located) && self.inner.replica.identity().write_block_reason().is_none();
         if mints && !self.should_force_forward(&located) {
             self.coordinate_write(located, plan.clone(), None, began, deadline, guard).await
         } else if plan.sloppy {
@@ -158,11 +159,11 @@ impl Coordinator {
             supersedes: plan.supersedes.clone(),
             request: plan.request,
         };
-        let counting = self.inner.keeper.in_flight().begin_quorum(located.place.partition);
+        let counting = self.inner.layout_manager.in_flight().begin_quorum(located.place.partition);
         let minting = self
             .inner
             .replica
-            .mint(MintRequest {
+            .submit_write(MintRequest {
                 place: located.place.clone(),
                 write,
                 rules: located.rules,
@@ -185,7 +186,7 @@ impl Coordinator {
             coordinator,
             located,
             plan,
-            stands_for,
+            fallback_for: stands_for,
             began,
             deadline,
             answer,

@@ -10,7 +10,7 @@ use crate::coordinator::late_acks::{LateAckWait, MAX_LATE_ACK_WAIT};
 use crate::coordinator::pending::Pending;
 use crate::coordinator::replies::classify_replica_error;
 use crate::coordinator::state::time_left;
-use crate::env::BoxFuture;
+use crate::env::{BoxFuture, rare_paths};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::quorum::{Level, NoVote, PutAction, PutCore};
 use crate::replica::{PendingWrite, VersionedWrite};
@@ -72,12 +72,12 @@ impl WriteTask {
         let env = self.coordinator.inner.env.clone();
         // The storage thread assigns no version after the deadline, but it cannot report that if it hangs.
         let timeout = time_left(self.deadline, env.clock.now()) + Duration::from_millis(100);
-        let mut minted = env.timeout(timeout, minting.minted()).await;
+        let mut minted = env.timeout(timeout, minting.versioned()).await;
         if minted.is_err() {
             let detail = "the coordinator's disk did not accept the write in time; it may still be applied";
             self.respond(Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)));
             // A write that gets its version late must still be replicated.
-            minted = env.timeout(MAX_LATE_ACK_WAIT, minting.minted()).await;
+            minted = env.timeout(MAX_LATE_ACK_WAIT, minting.versioned()).await;
         }
         match minted.ok()? {
             Ok(coordinated) => Some(coordinated),
@@ -95,15 +95,15 @@ impl WriteTask {
         self.explain_from = explain_from;
         let (env, me) = (&self.coordinator.inner.env, self.coordinator.inner.me);
         // Simulation may delay the other sends, so that exactly W replicas have the write when it is acknowledged.
-        let immediate = if env.buggify.at("only W owners are written to at once") {
+        let immediate = if env.buggify.at(rare_paths::STAGGER_REPLICA_WRITES) {
             requirement.groups().iter().map(|group| group.need).sum::<usize>().saturating_sub(1)
         } else {
             usize::MAX
         };
-        let own = self.stands_for.is_none().then_some(me);
+        let own = self.fallback_for.is_none().then_some(me);
         let fallbacks = self.coordinator.fallbacks_for(&self.located, &self.plan);
         let mut core = PutCore::new(requirement, self.located.stores(), self.plan.durable as usize, own, recorder)
-            .sloppy(fallbacks, self.stands_for.map(|owner| (owner, me)));
+            .sloppy(fallbacks, self.fallback_for.map(|owner| (owner, me)));
         let mut pending = Pending::new();
         let now = env.clock.now();
         let relays = self.coordinator.plan_relays(&self.located, &coordinated, time_left(self.deadline, now));
@@ -125,7 +125,7 @@ impl WriteTask {
 
     /// Returns a future that reports the local commit as an owner's or a fallback's ack.
     fn local_commit(&self, minting: PendingWrite, core: &PutCore) -> BoxFuture<'static, Event> {
-        let (from, is_fallback) = (self.coordinator.inner.me, self.stands_for.is_some());
+        let (from, is_fallback) = (self.coordinator.inner.me, self.fallback_for.is_some());
         let layouts = core.layouts_of(core.owner_replaced_by(from).unwrap_or(from));
         Box::pin(async move {
             match minting.durable().await.map_err(|error| classify_replica_error(&error)) {
@@ -167,7 +167,7 @@ impl WriteTask {
             biased;
             event = pending.next() => match event? {
                 Event::Hinted(targets) => {
-                    core.note_hinted(&targets);
+                    core.record_hinted(&targets);
                     hints_finished.extend(targets);
                     Vec::new()
                 }
@@ -212,7 +212,7 @@ impl WriteTask {
         let failed: Vec<StoreId> =
             write.core.failed().filter(|owner| *owner != me && !write.hints_started.contains(owner)).collect();
         // These hints refer to the local copy, which a fallback does not have.
-        if failed.is_empty() || self.stands_for.is_some() {
+        if failed.is_empty() || self.fallback_for.is_some() {
             return;
         }
         write.hints_started.extend(&failed);
@@ -238,7 +238,7 @@ impl WriteTask {
     async fn hint_missed_owners(&self, core: &PutCore, coordinated: &VersionedWrite, hinted: &[StoreId]) {
         let me = self.coordinator.inner.me;
         let missed: Vec<StoreId> = core.missed().filter(|owner| *owner != me && !hinted.contains(owner)).collect();
-        if self.stands_for.is_none() {
+        if self.fallback_for.is_none() {
             return self.coordinator.clone().store_hints(self.located.place.clone(), coordinated.digest, missed).await;
         }
         for owner in missed.into_iter().filter(|owner| !core.is_hinted(*owner)) {
@@ -264,7 +264,7 @@ impl WriteTask {
                 if let Some((successor, layout)) = injected_bugs::wrongly_credited_owner(buggify, &self.located, from) {
                     decided = decided.or(core.on_ack(now, successor, &[layout], flushed));
                 }
-                if core.acked_in_part(from) {
+                if core.is_partially_acked(from) {
                     pending.push(self.sync_after_partial_ack(from));
                 }
                 decided.into_iter().collect()
@@ -277,7 +277,7 @@ impl WriteTask {
                 if let Some(other) = injected_bugs::double_counted_owner(buggify, core, from) {
                     decided = decided.or(core.on_ack(now, other, &layouts, flushed));
                 }
-                if core.hinted_in_part(from) {
+                if core.is_partially_hinted(from) {
                     let learns = self.sync_after_partial_ack(from);
                     pending.push(Box::pin(async move {
                         learns.await;
@@ -319,7 +319,7 @@ impl WriteTask {
 
     /// Switches the write to the current layouts. Returns `None` if they are unchanged or the write cannot switch.
     fn adopt_new_layouts(&mut self, now: Mono, core: &mut PutCore) -> Option<Vec<PutAction>> {
-        if core.is_decided() || !self.coordinator.layouts_changed(&self.located.known) {
+        if core.is_decided() || !self.coordinator.layouts_changed(&self.located.snapshot) {
             return None;
         }
         let located = self.coordinator.locate(&self.located.id).ok()?.with_trace(self.plan.trace);

@@ -135,7 +135,7 @@ impl WriteTask {
                 let replica = &coordinator.inner.replica;
                 let keep = |record, Epoch(epoch)| {
                     let (place, sealed) = (place.clone(), replica.highest_known_sealed(place.partition));
-                    replica.keep_hint(ValueHintRequest {
+                    replica.store_value_hint(ValueHintRequest {
                         place,
                         owner,
                         record,
@@ -206,7 +206,7 @@ impl WriteTask {
     /// Fetches layout state from a replica whose ack omitted a layout that is still live here. The coordinator then
     /// drops that layout too, or retries as after a layout mismatch.
     pub(super) fn sync_after_partial_ack(&self, from: StoreId) -> BoxFuture<'static, Event> {
-        let (coordinator, snapshot) = (self.coordinator.clone(), Arc::clone(&self.located.known));
+        let (coordinator, snapshot) = (self.coordinator.clone(), Arc::clone(&self.located.snapshot));
         Box::pin(async move {
             if !coordinator.layouts_changed(&snapshot) {
                 coordinator.sync_layouts_with(from).await;
@@ -218,7 +218,7 @@ impl WriteTask {
     /// Returns whether `to` must flush before acknowledging, regardless of its own flush policy.
     fn must_flush(&self, to: StoreId, core: &PutCore) -> bool {
         let me = self.coordinator.inner.me;
-        if to == me { self.plan.durable > 0 } else { core.others_flush(me) }
+        if to == me { self.plan.durable > 0 } else { core.needs_remote_flush(me) }
     }
 }
 
@@ -227,10 +227,10 @@ impl Coordinator {
     /// `None` unless the record covers `dot`: the commit may have failed, or the key may have been deleted and
     /// collected.
     async fn reread_for_resend(&self, place: &Place, dot: Dot) -> Option<(Bytes, Epoch)> {
-        let Inner { replica, keeper, .. } = &*self.inner;
-        let (id, snapshot) = (name_of(&place.stored)?.0, keeper.snapshot()?);
-        let owns = snapshot.coordinates(place.partition, &id.bucket);
-        let epoch = if owns { replica.epoch(place.partition) } else { replica.leftover_epoch(place.partition) };
+        let Inner { replica, layout_manager, .. } = &*self.inner;
+        let (id, snapshot) = (name_of(&place.stored)?.0, layout_manager.snapshot()?);
+        let owns = snapshot.can_coordinate(place.partition, &id.bucket);
+        let epoch = if owns { replica.epoch(place.partition) } else { replica.unowned_epoch(place.partition) };
         let record = replica.read_for_recovery(place.clone()).await.ok()??;
         let covers = decode_head(&record).is_ok_and(|head| head.context.covers(dot));
         covers.then_some((record, epoch))
@@ -242,7 +242,7 @@ impl Coordinator {
         let Inner { env, replica, .. } = &*self.inner;
         let mut attempt = 0;
         while !targets.is_empty() {
-            match replica.leave_hints(place.clone(), revision, targets.clone()).await {
+            match replica.store_reference_hints(place.clone(), revision, targets.clone()).await {
                 Err(ReplicaError::Overloaded) => env.clock.sleep(HINT_BACKOFF.delay(attempt, env.entropy.u64())).await,
                 Err(error) => {
                     return debug!(fault = %error, "could not store a hint for a replica; anti-entropy will repair it");

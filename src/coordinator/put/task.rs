@@ -53,7 +53,7 @@ pub(super) struct WriteTask {
     pub(super) located: ObjectRoute,
     pub(super) plan: WritePlan,
     /// The owner for which this node acts as fallback, if any.
-    pub(super) stands_for: Option<StoreId>,
+    pub(super) fallback_for: Option<StoreId>,
     pub(super) began: Mono,
     pub(super) deadline: Mono,
     /// The response channel, and a guard that registers the quorum as open until the response is sent.

@@ -17,18 +17,18 @@ fn epoch(number: u64) -> Epoch {
 
 #[test]
 fn epochs_of_a_later_layout_are_greater() {
-    let first = Epoch::FIRST.next_under(3).unwrap();
+    let first = Epoch::FIRST.next_in_layout(3).unwrap();
     assert_eq!((first.layout(), first.to_string()), (3, "3.1".into()));
-    assert!(Epoch::of_layout(3) < first && Epoch::of_layout(3) > Epoch::FIRST.next_under(2).unwrap());
-    let second = first.next_under(3).unwrap();
-    assert!(second > first && second.next_under(4).unwrap() > second);
+    assert!(Epoch::of_layout(3) < first && Epoch::of_layout(3) > Epoch::FIRST.next_in_layout(2).unwrap());
+    let second = first.next_in_layout(3).unwrap();
+    assert!(second > first && second.next_in_layout(4).unwrap() > second);
     assert_eq!(
-        Epoch(3 << 32 | u64::from(u32::MAX)).next_under(3),
+        Epoch(3 << 32 | u64::from(u32::MAX)).next_in_layout(3),
         None,
         "the counter must not overflow into the layout version"
     );
-    assert_eq!(second.next_under(2), None, "an older layout has no later epoch");
-    assert_eq!(Epoch::FIRST.next_under(1 << 32), None);
+    assert_eq!(second.next_in_layout(2), None, "an older layout has no later epoch");
+    assert_eq!(Epoch::FIRST.next_in_layout(1 << 32), None);
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn driver_waits_for_all_participants_at_each_step() {
     {
         for store in targets {
             assert_eq!(drive.step(), Some(step));
-            assert!(drive.waits().contains(store));
+            assert!(drive.pending_stores().contains(store));
             drive.done(*store, GcStep::Mark);
             drive.done(*store, step);
         }

@@ -210,7 +210,7 @@ impl World {
     fn drive(&mut self, driver: usize, target: usize) {
         let Some((mut drive, round)) = self.drives[driver].take() else { return self.plan_round(driver) };
         let Some(step) = drive.step() else { return };
-        let waits: Vec<StoreId> = drive.waits().iter().copied().collect();
+        let waits: Vec<StoreId> = drive.pending_stores().iter().copied().collect();
         let from = waits[target % waits.len()];
         let done = if from == fallback() {
             self.drain(round.id().epoch)
@@ -378,7 +378,7 @@ impl World {
             self.drive(0, 0);
             let idle = self.drives[0]
                 .as_ref()
-                .is_none_or(|(drive, round)| drive.step().is_none() && round.listed().is_empty());
+                .is_none_or(|(drive, round)| drive.step().is_none() && round.candidates().is_empty());
             quiet += usize::from(idle && self.owners.iter().all(|owner| owner.gc_state.status().rounds.len() <= 1));
             if quiet > 3 {
                 break;

@@ -280,7 +280,7 @@ fn one_of<T: Copy>(name: &str, text: &str, words: &[(&str, T)]) -> Result<T, Err
 impl BucketSpec {
     /// Returns the settings that are stored in the layout, given the bucket's current settings `now` and the cluster's
     /// `default`.
-    pub fn wanted(&self, now: &BucketSettings, default: &BucketSettings) -> Result<BucketLayoutSpec, Error> {
+    pub fn layout_settings(&self, now: &BucketSettings, default: &BucketSettings) -> Result<BucketLayoutSpec, Error> {
         let replicas = |name: &str, n: u32| {
             u8::try_from(n).map_err(|_| bad_parameter(format!("{name} is too large for a replica count, got {n}")))
         };
@@ -509,12 +509,12 @@ mod tests {
     #[test]
     fn omitted_settings_revert_to_defaults_except_mode_and_role() {
         let now = BucketSettings { id: 4, n: 5, mode: Mode::Lww, ..BucketSettings::default() };
-        let wanted = parse_spec("{}").unwrap().wanted(&now, &BucketSettings::default()).unwrap();
+        let wanted = parse_spec("{}").unwrap().layout_settings(&now, &BucketSettings::default()).unwrap();
         assert_eq!((wanted.n, wanted.mode, wanted.role), (3, Mode::Lww, Role::Store));
         let all = parse_spec(r#"{"n":2,"regions":{"eu":1},"mode":"siblings","role":"store"}"#).unwrap();
-        let wanted = all.wanted(&now, &BucketSettings::default()).unwrap();
+        let wanted = all.layout_settings(&now, &BucketSettings::default()).unwrap();
         assert_eq!((wanted.n, wanted.n_in_region, wanted.mode), (2, vec![("eu".into(), 1)], Mode::Siblings));
-        let code = |json: &str| parse_spec(json).unwrap().wanted(&now, &now).unwrap_err().code;
+        let code = |json: &str| parse_spec(json).unwrap().layout_settings(&now, &now).unwrap_err().code;
         assert_eq!(code(r#"{"role":"queue"}"#), ErrorCode::BadParameter);
         assert_eq!(code(r#"{"mode":"cas"}"#), ErrorCode::BadParameter);
         assert_eq!(code(r#"{"n":300}"#), ErrorCode::BadParameter);
@@ -536,7 +536,7 @@ mod tests {
         assert_eq!(view.defaults, ["r", "blind_writes", "max_value", "max_object"]);
         let mut json = serde_json::to_value(&view).unwrap();
         let decoded: BucketSpec = serde_json::from_value(json.clone()).unwrap();
-        assert_eq!(decoded.wanted(&chained, &BucketSettings::default()).unwrap().n, 2);
+        assert_eq!(decoded.layout_settings(&chained, &BucketSettings::default()).unwrap().n, 2);
         let members = json.as_object_mut().unwrap();
         READ_ONLY_FIELDS.iter().for_each(|name| assert!(members.remove(*name).is_some(), "{name}"));
         view.defaults.iter().for_each(|name| assert!(members.remove(name).is_some(), "{name}"));

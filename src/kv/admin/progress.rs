@@ -26,7 +26,7 @@ pub struct LocalObservations<'a> {
 
 /// Returns the members the current layout change is waiting for.
 #[must_use]
-pub fn waits(view: ChainView<'_>, observed: LocalObservations<'_>) -> Vec<WaitView> {
+pub fn blocker_views(view: ChainView<'_>, observed: LocalObservations<'_>) -> Vec<WaitView> {
     let newest = view.chain.newest();
     let wait = |(store, awaited)| {
         let member = newest.member(newest.member_by_store(store)?);
@@ -37,7 +37,7 @@ pub fn waits(view: ChainView<'_>, observed: LocalObservations<'_>) -> Vec<WaitVi
             since: (observed.waiting_since)(store),
         })
     };
-    view.waits_for().into_iter().filter_map(wait).collect()
+    view.pending_steps().into_iter().filter_map(wait).collect()
 }
 
 /// Builds the report of known layouts and each member's progress.
@@ -46,7 +46,7 @@ pub fn layout_view(view: ChainView<'_>, observed: LocalObservations<'_>, candida
     let chain = view.chain;
     let newest = chain.newest();
     let summarise = |layout: &Layout| summary(parent(chain, layout), layout, (observed.known_since)(layout.version()));
-    let awaited = view.waits_for();
+    let awaited = view.pending_steps();
     let tracker = |member: &Member| {
         let tracker = view.trackers.of(member.store);
         let synced = tracker.synced.iter().filter(|version| chain.is_live(**version));
@@ -82,7 +82,7 @@ pub fn layout_view(view: ChainView<'_>, observed: LocalObservations<'_>, candida
         reads_in: view.read_layout().version(),
         history: chain.layouts().iter().rev().map(summarise).collect(),
         trackers,
-        waits_for: waits(view, observed),
+        waits_for: blocker_views(view, observed),
         done,
         total,
         leaving: newest.leaving().map(|member| member.name.clone()).collect(),
@@ -165,7 +165,7 @@ pub fn operation_view(
         total,
         eta_s: eta.map(|seconds| seconds.ceil() as u64),
         error,
-        waits_for: if runs { waits(view, observed) } else { Vec::new() },
+        waits_for: if runs { blocker_views(view, observed) } else { Vec::new() },
         repair: None,
         snapshot: None,
     }

@@ -29,7 +29,7 @@ pub(super) struct MockBuckets(BTreeMap<Bucket, (BucketSettings, BucketValues)>);
 impl MockBuckets {
     pub(super) fn configure(&mut self, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {
         let (spec, (current, _)) = (parse_spec(settings)?, self.settings(&bucket));
-        let wanted = spec.wanted(&current, &BucketSettings::default())?;
+        let wanted = spec.layout_settings(&current, &BucketSettings::default())?;
         let values = spec.values(&CLUSTER_DEFAULTS, wanted.n.into())?;
         self.0.insert(bucket, (BucketSettings { role: wanted.role, ..current }, values));
         Ok(())

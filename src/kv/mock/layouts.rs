@@ -66,7 +66,7 @@ impl MockLayouts {
         let me = members.first().map_or(StoreId::from_bits(0), |member| member.store);
         let first = planner::initial_layout("mock", Grid::new(8)?, 5, BucketSettings::default(), members)?;
         Ok(Self(Mutex::new(MockLayoutState {
-            chain: Chain::founded(first),
+            chain: Chain::bootstrapped(first),
             trackers: Trackers::default(),
             me,
             down: BTreeSet::new(),

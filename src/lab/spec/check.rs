@@ -58,7 +58,7 @@ impl Spec {
             let overlaps = other.at.0 <= period.end && period.start <= other.period().end;
             overlaps && stops(fault) && stops(other) && other.nodes.iter().any(|node| fault.affects(node.0))
         });
-        ensure(!collides, &key("at"), "another crash or pause stops the same node then; leave a gap between them")
+        ensure(!collides, &key("at"), "overlaps another crash or pause of the same node; leave a gap between them")
     }
 }
 

@@ -71,7 +71,7 @@ impl World {
     /// Appends a node's new values to the reference history.
     fn record(&mut self, n: usize) {
         let state = self.views[n].get(node(n)).unwrap();
-        let published = self.history.entry((node(n), state.life())).or_default();
+        let published = self.history.entry((node(n), state.process_run())).or_default();
         let news = state.entries().iter().map(|entry| (entry.version, entry.name.clone(), entry.value.clone()));
         published.extend(
             news.filter(|(version, ..)| published.last().is_none_or(|last| *version > last.0)).collect::<Published>(),
@@ -160,7 +160,7 @@ impl World {
     /// Returns, for each view, the newest run and version of every node.
     fn known_versions(&self) -> Vec<BTreeMap<NodeId, (ProcessRun, u64)>> {
         let position =
-            |view: &GossipView| view.states().map(|(n, state)| (n, (state.life(), state.version()))).collect();
+            |view: &GossipView| view.states().map(|(n, state)| (n, (state.process_run(), state.version()))).collect();
         self.views.iter().map(position).collect()
     }
 
@@ -169,7 +169,7 @@ impl World {
         let view = &self.views[n];
         for (subject, state) in view.states() {
             assert!(subject == view.me() || !view.is_removed(subject), "a removed node is back");
-            let published = self.history.get(&(subject, state.life())).unwrap();
+            let published = self.history.get(&(subject, state.process_run())).unwrap();
             for known in NAMES.map(name) {
                 let upto: Vec<_> = published.iter().filter(|(v, n, _)| *v <= state.version() && *n == known).collect();
                 let later = published.iter().any(|(v, n, _)| *v > state.version() && *n == known);
@@ -219,18 +219,18 @@ proptest! {
         nodes in 2usize..6, steps in vec((any::<u8>(), any::<prop::sample::Index>(), any::<u64>()), 0..200),
     ) {
         let mut world = World::new(nodes);
-        let mut starts: Vec<ProcessRun> = world.views.iter().map(GossipView::life).collect();
+        let mut starts: Vec<ProcessRun> = world.views.iter().map(GossipView::process_run).collect();
         for (what, choice, random) in steps {
             let before = world.known_versions();
             world.step(what, choice, random);
             for (n, (previous, current)) in before.iter().zip(world.known_versions()).enumerate() {
                 // A restart legitimately clears the view.
-                if world.views[n].life().boot == starts[n].boot {
+                if world.views[n].process_run().boot == starts[n].boot {
                     let mut known = previous.iter().filter(|(subject, _)| !world.views[n].is_removed(**subject));
                     let back = known.find(|(subject, position)| current.get(*subject).is_none_or(|now| now < *position));
                     prop_assert!(back.is_none(), "{back:?} regressed in view {n}");
                 }
-                starts[n] = world.views[n].life();
+                starts[n] = world.views[n].process_run();
             }
         }
         world.converge();

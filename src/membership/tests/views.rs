@@ -78,7 +78,7 @@ fn rolled_back_node_detects_it_and_supersedes_its_old_state() {
     exchange(&mut restarted, &mut b, 0, Mono(0));
     assert_eq!(value_of(&b, 0, "x"), Some(value("now")));
     restarted.start_new_run(5);
-    assert_eq!(restarted.life(), life(8, 2), "the generation never decreases");
+    assert_eq!(restarted.process_run(), life(8, 2), "the generation never decreases");
 }
 
 #[test]
@@ -201,5 +201,5 @@ fn malformed_and_gapped_deltas_are_ignored() {
     assert_eq!(a.apply(&delta(1, 2, &[3, 4]), Mono(0)), [GossipEvent::Changed(node(5))], "overlaps");
     assert_eq!(a.apply(&delta(1, 0, &[1, 3, 4]), Mono(0)), [], "a late duplicate");
     assert_eq!(a.apply(&delta(2, 1, &[2]), Mono(0)), [], "a new run must start at version 0");
-    assert_eq!(a.get(node(5)).map(|state| (state.life(), state.version())), Some((life(1, 5), 4)));
+    assert_eq!(a.get(node(5)).map(|state| (state.process_run(), state.version())), Some((life(1, 5), 4)));
 }

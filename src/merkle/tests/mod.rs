@@ -112,7 +112,7 @@ pub(super) fn round(sides: &mut dyn Sides, partitions: u32, params: &ComparePara
             break;
         }
         sides.before_read();
-        let read = wanted.iter().filter_map(|w| Some((w.partition, sides.read(A, walk.terms(), w)?))).collect();
+        let read = wanted.iter().filter_map(|w| Some((w.partition, sides.read(A, walk.params(), w)?))).collect();
         let Some(request) = walk.build_request(&read) else { continue };
         sides.before_read();
         let reply = reply_of(sides, &request);

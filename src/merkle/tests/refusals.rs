@@ -74,7 +74,7 @@ fn started_walk() -> (Walk, MerkleRequest) {
     let maps = two_partitions();
     let mut walk = Walk::new(terms(3, FingerprintWidth::Short), [PartitionId(0), PartitionId(1)]);
     let wanted = walk.next_reads(0);
-    let read = wanted.iter().map(|w| (w.partition, maps.read(A, walk.terms(), w).unwrap())).collect();
+    let read = wanted.iter().map(|w| (w.partition, maps.read(A, walk.params(), w).unwrap())).collect();
     let request = walk.build_request(&read).unwrap();
     (walk, request)
 }
@@ -113,7 +113,7 @@ fn key_listed_by_both_sides_is_exchanged_both_ways() {
     let mut walk = Walk::new(terms(3, FingerprintWidth::Short), [PartitionId(0)]);
     let found = loop {
         let wanted = walk.next_reads(0);
-        let read = wanted.iter().map(|w| (w.partition, maps.read(A, walk.terms(), w).unwrap())).collect();
+        let read = wanted.iter().map(|w| (w.partition, maps.read(A, walk.params(), w).unwrap())).collect();
         let request = walk.build_request(&read).unwrap();
         let reply = match &request.parts[0].1[..] {
             [MerkleQuery::Keys { prints, .. }] => {
@@ -180,7 +180,7 @@ fn walk_terminates_on_random_answers() {
             if wanted.is_empty() {
                 break;
             }
-            let read = wanted.iter().map(|w| (w.partition, maps.read(A, walk.terms(), w).unwrap())).collect();
+            let read = wanted.iter().map(|w| (w.partition, maps.read(A, walk.params(), w).unwrap())).collect();
             let Some(request) = walk.build_request(&read) else { continue };
             assert!(request.size() <= REQUEST_MAX);
             let answers = request.parts.iter().map(|(_, questions)| {

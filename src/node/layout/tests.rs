@@ -21,7 +21,7 @@ fn member(number: u128) -> Member {
 
 fn initial_history(numbers: std::ops::Range<u128>) -> Chain {
     let (grid, settings) = (Grid::new(4).unwrap(), BucketSettings::default());
-    Chain::founded(planner::initial_layout("test", grid, 5, settings, numbers.map(member).collect()).unwrap())
+    Chain::bootstrapped(planner::initial_layout("test", grid, 5, settings, numbers.map(member).collect()).unwrap())
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn tracks_layout_outcomes_and_wait_start_times() {
     let joiner = StoreId::from_bits(104);
     observe(&mut layout_admin, &chain, &trackers, 1000);
     observe(&mut layout_admin, &chain, &trackers, 2000);
-    assert_eq!(layout_admin.waits_since(joiner), Some(Wall(1000)));
+    assert_eq!(layout_admin.blocking_since(joiner), Some(Wall(1000)));
     assert_eq!(layout_admin.known_since(2).as_deref(), Some("1970-01-01T00:00:01.000Z"));
     assert_eq!(layout_admin.history[1].summary.changes, ["n4 joins"]);
     chain.push(abort(&chain, &[joiner].into()).unwrap()).unwrap();
@@ -47,7 +47,7 @@ fn tracks_layout_outcomes_and_wait_start_times() {
     observe(&mut at_once, &until_then, &trackers, 2000);
     observe(&mut layout_admin, &chain, &trackers, 3000);
     assert_eq!(
-        (layout_admin.history[1].ended, layout_admin.waits_since(joiner)),
+        (layout_admin.history[1].final_stage, layout_admin.blocking_since(joiner)),
         (Some(LayoutChangeStage::Superseded(3)), None)
     );
     let done = Tracker { ack: 3, synced: [3].into(), sync_ack: 3 };
@@ -55,14 +55,14 @@ fn tracks_layout_outcomes_and_wait_start_times() {
     chain.drop_before(3);
     observe(&mut layout_admin, &chain, &trackers, 4000);
     assert_eq!(
-        layout_admin.history[1].ended,
+        layout_admin.history[1].final_stage,
         Some(LayoutChangeStage::Superseded(3)),
         "an aborted layout stays superseded after its successor completes"
     );
-    assert_eq!((layout_admin.history[2].ended, layout_admin.waiting.len()), (Some(LayoutChangeStage::Done), 0));
+    assert_eq!((layout_admin.history[2].final_stage, layout_admin.waiting.len()), (Some(LayoutChangeStage::Done), 0));
     observe(&mut at_once, &chain, &trackers, 4000);
     assert_eq!(
-        at_once.history[1].ended,
+        at_once.history[1].final_stage,
         Some(LayoutChangeStage::Superseded(3)),
         "the abort and its completion were observed together"
     );

@@ -114,7 +114,7 @@ fn stores_outside_the_electorate_cannot_vote() {
 #[test]
 fn voters_are_the_stores_shared_with_the_parent_layout() {
     let decide = |layout: std::ops::Range<usize>, parent: Option<std::ops::Range<usize>>| {
-        deciders(stores(layout), parent.map(stores)).map(|e| (e.stores().collect::<Vec<_>>(), e.majority()))
+        successor_voters(stores(layout), parent.map(stores)).map(|e| (e.stores().collect::<Vec<_>>(), e.majority()))
     };
     let all = |range| Some(stores(range).collect::<Vec<_>>());
     assert_eq!(decide(0..3, None), all(0..3).map(|e| (e, 2)), "layout 1: all");

@@ -8,7 +8,7 @@ use crate::cluster::LayoutSnapshot;
 use crate::gc::{Epoch, GcMarkError};
 use crate::replica::{Replica, ReplicaError};
 use crate::ring::Layout;
-use crate::ring::live::holders;
+use crate::ring::live::replicas_of;
 use crate::ring::sync::placements;
 use crate::transport::messages::gc::{GcReply, GcRequest, GcRequestStep, WireRoundId};
 use crate::types::{Bucket, PartitionId, StoreId};
@@ -16,7 +16,7 @@ use crate::types::{Bucket, PartitionId, StoreId};
 /// Durably executes one GC step and returns this node's GC status.
 ///
 /// `has_reported` returns whether this node has done its rollback check with a peer since startup.
-pub async fn take_step(
+pub async fn execute_gc_step(
     replica: &Replica,
     snapshot: &LayoutSnapshot,
     has_reported: impl Fn(StoreId) -> bool,
@@ -29,11 +29,11 @@ pub async fn take_step(
     let live = snapshot.chain.live();
     let buckets = placements(live);
     let owns = |layout: &Layout| {
-        buckets.iter().any(|bucket| holders(layout, partition, bucket.as_ref()).contains(snapshot.me))
+        buckets.iter().any(|bucket| replicas_of(layout, partition, bucket.as_ref()).contains(snapshot.me))
     };
     let owned = live.iter().any(owns);
     // Include the local sealed epoch, in case the node stopped during rollback recovery.
-    let behind = owned && replica.is_behind(partition, Epoch(request.sealed).max(replica.sealed(partition)));
+    let behind = owned && replica.missed_sealed_epoch(partition, Epoch(request.sealed).max(replica.sealed(partition)));
     if behind {
         // Report the rollback, and take no part in rounds until resynced.
         replica.flag_rollback(partition).await?;
@@ -45,11 +45,11 @@ pub async fn take_step(
     // The coordinator may already have dropped older layouts. Until this node has too, it still accepts data and hints
     // under them, so being empty now is no guarantee.
     let is_past = live.len() == 1;
-    let leftover = if owned { !is_past && !owns(snapshot.newest()) } else { !replica.holds_nothing(partition)? };
+    let leftover = if owned { !is_past && !owns(snapshot.newest()) } else { !replica.is_partition_empty(partition)? };
     let keeps = !owned && (!is_past || !replica.has_no_hinted_objects(partition).await?);
     let Refused { why, differs } = refused.clone().unwrap_or_default();
     let status = GcReply::new(&replica.rounds(partition));
-    let syncing = owned && !replica.has_vote(partition);
+    let syncing = owned && !replica.counts_toward_quorum(partition);
     let damaged = owned && replica.health().is_damaged(partition);
     Ok(GcReply { done: refused.is_none(), detail: why, differs, leftover, keeps, syncing, behind, damaged, ..status })
 }
@@ -94,7 +94,7 @@ async fn step(
             }
             let alone = if let [only] = snapshot.chain.live() { Some(only.version()) } else { None };
             let (layout, me) = (snapshot.newest().clone(), snapshot.me);
-            let owns = move |bucket: &Bucket| holders(&layout, partition, Some(bucket)).contains(me);
+            let owns = move |bucket: &Bucket| replicas_of(&layout, partition, Some(bucket)).contains(me);
             match replica.mark(partition, round, alone, Arc::new(owns)).await? {
                 Ok(()) => Ok(()),
                 Err(GcMarkError::Differs(differs)) => {

@@ -11,7 +11,7 @@ use tracing::error;
 use super::{PeerCopy, RPC_TIMEOUT, RecoveryWorker};
 use crate::gc::{Epoch, GcStateTransfer};
 use crate::repair::error::RepairError;
-use crate::ring::live::holders;
+use crate::ring::live::replicas_of;
 use crate::ring::sync::placements;
 use crate::transport::messages::gc::{GcReply, GcRequest};
 use crate::transport::messages::{ReplyBody, RequestBody};
@@ -25,7 +25,7 @@ impl RecoveryWorker {
         let Some(snapshot) = self.layout_manager.snapshot() else { return Err(RepairError::NotInCluster) };
         let mut groups: Vec<Vec<StoreId>> = Vec::new();
         for bucket in placements(snapshot.chain.live()) {
-            let lists = snapshot.chain.live().iter().map(|layout| holders(layout, partition, bucket.as_ref()));
+            let lists = snapshot.chain.live().iter().map(|layout| replicas_of(layout, partition, bucket.as_ref()));
             groups.extend(lists.map(|list| list.stores().collect()));
         }
         if groups.iter().any(|owners| owners.contains(&snapshot.me)) {
@@ -40,7 +40,7 @@ impl RecoveryWorker {
         for _ in 0..2 {
             // All replicas marked any drained epoch, so their minimum is an upper bound on it.
             (answered, epoch) = (BTreeSet::new(), Epoch(u64::MAX));
-            let body = RequestBody::Collect(GcRequest::ask(partition.0, sealed));
+            let body = RequestBody::Collect(GcRequest::status_query(partition.0, sealed));
             let response = all.iter().map(|store| self.peers.call(*store, body.clone(), version, RPC_TIMEOUT));
             for (store, response) in all.iter().zip(join_all(response).await) {
                 if let Ok(Some(ReplyBody::Collected(response))) = response.map(|reply| reply.tell) {
@@ -68,7 +68,7 @@ impl RecoveryWorker {
         sealed: Epoch,
     ) -> Result<Vec<(StoreId, GcReply)>, RepairError> {
         let version = self.newest()?.version();
-        let body = RequestBody::Collect(GcRequest::ask(partition.0, sealed));
+        let body = RequestBody::Collect(GcRequest::status_query(partition.0, sealed));
         let response =
             join_all(owners.iter().map(|store| self.peers.call(*store, body.clone(), version, RPC_TIMEOUT))).await;
         let response =
@@ -101,7 +101,7 @@ impl RecoveryWorker {
             response = self.fetch_gc_statuses(partition, others, sealed).await?;
             sealed = response.iter().map(|(_, response)| Epoch(response.sealed)).fold(sealed, Epoch::max);
         }
-        if self.replica.is_behind(partition, sealed) {
+        if self.replica.missed_sealed_epoch(partition, sealed) {
             let max = response.iter().map(|(_, response)| response.sealed).max();
             response.retain(|(_, response)| Some(response.sealed) == max);
             // A replica that is only unsynced can still provide GC state; a rolled-back one cannot.
@@ -155,7 +155,7 @@ impl RecoveryWorker {
         }
         let majority_affected = placements(snapshot.chain.live()).into_iter().any(|bucket| {
             snapshot.chain.live().iter().any(|layout| {
-                let list = holders(layout, partition, bucket.as_ref());
+                let list = replicas_of(layout, partition, bucket.as_ref());
                 // Also check each region with several replicas: a local quorum alone may have acknowledged a write.
                 let regions = list.regions.iter().map(|region| region.owners.clone()).filter(|owners| owners.len() > 1);
                 let mut groups: Vec<Vec<StoreId>> = regions.chain([list.stores().collect()]).collect();
@@ -174,10 +174,10 @@ impl RecoveryWorker {
             layout_manager.snapshot().is_some_and(|snapshot| {
                 let ended = snapshot.chain.removed_stores();
                 let other = |store: &StoreId| *store != me && !ended.contains(store);
-                holders(&snapshot.chain.live()[0], partition, Some(bucket)).stores().any(|store| other(&store))
+                replicas_of(&snapshot.chain.live()[0], partition, Some(bucket)).stores().any(|store| other(&store))
             })
         };
-        let deleted = self.replica.start_over(partition, transfer, sealed, Arc::new(shared)).await;
+        let deleted = self.replica.reset_partition(partition, transfer, sealed, Arc::new(shared)).await;
         let deleted = deleted?;
         // The data copied so far was deleted too.
         self.copied().completed_sources.remove(&partition);

@@ -54,7 +54,7 @@ pub(super) async fn clear_unfinished(replica: &Replica) -> Result<(), StorageErr
 }
 
 /// Handles a request to run a snapshot step, or to list or remove snapshots.
-pub async fn take_part(
+pub async fn handle_snapshot_request(
     env: &Env,
     replica: &Replica,
     layout_manager: &LayoutManager,
@@ -170,7 +170,7 @@ async fn open(
     layout_manager: &LayoutManager,
     request: &SnapshotStepRequest,
 ) -> Result<(), StepError> {
-    replica.settle_threads().await?;
+    replica.wait_for_queued_operations().await?;
     let layouts = layout_manager.snapshot().ok_or(StepError::NotInCluster)?;
     if layouts.live() != [request.layout] || layouts.newest().leaving().next().is_some() {
         return Err(StepError::LayoutChanging);
@@ -182,7 +182,7 @@ async fn open(
     if !health.unsynced().is_empty() {
         return Err(StepError::Unsynced);
     }
-    if health.room().is_short() {
+    if health.disk_space().is_below_reserve() {
         return Err(StepError::DiskFull);
     }
     let name = request.name.clone();

@@ -17,8 +17,8 @@ impl TestReplica {
     async fn delete(&self, key: &str) -> Object {
         let mut request = self.request(key, "");
         request.write = Write { payload: Payload::default(), supersedes: Supersedes::Seen, request: None };
-        let mut minting = self.replica.mint(request).unwrap();
-        let minted = minting.minted().await.unwrap().object;
+        let mut minting = self.replica.submit_write(request).unwrap();
+        let minted = minting.versioned().await.unwrap().object;
         minting.durable().await.unwrap();
         minted
     }
@@ -149,8 +149,8 @@ async fn write_after_mark_keeps_its_context_when_tombstone_is_dropped() {
     // A client that read "not found" writes without a context, creating a sibling of the tombstone.
     let mut request = node.request("k", "w");
     request.write.supersedes = Supersedes::Covered(crate::causality::VersionVector::new());
-    let mut minting = node.replica.mint(request).unwrap();
-    let concurrent = minting.minted().await.unwrap();
+    let mut minting = node.replica.submit_write(request).unwrap();
+    let concurrent = minting.versioned().await.unwrap();
     minting.durable().await.unwrap();
     assert_eq!(concurrent.object.siblings().len(), 2);
     node.replica.seal(partition, round.id()).await.unwrap().unwrap();
@@ -208,7 +208,7 @@ async fn write_after_gc_state_import_is_newer_than_client_context() {
     new.replica.import_gc_state(partition, old.replica.export_gc_state(partition).unwrap()).await.unwrap();
     let mut request = new.request("k", "again");
     request.write.supersedes = Supersedes::Covered(deleted.context().clone());
-    let minted = new.replica.mint(request).unwrap().minted().await.unwrap();
+    let minted = new.replica.submit_write(request).unwrap().versioned().await.unwrap();
     assert!(minted.dot.stamp > ahead, "{:?}", minted.dot);
 }
 
@@ -252,7 +252,9 @@ async fn rolled_back_replica_resets_its_partition() {
     whole.replica.seal(partition, round.id()).await.unwrap().unwrap();
     whole.replica.drop_round(partition, round.id()).await.unwrap().unwrap();
     let sealed = whole.replica.sealed(partition);
-    assert!(behind.replica.is_behind(partition, sealed) && !whole.replica.is_behind(partition, sealed));
+    assert!(
+        behind.replica.missed_sealed_epoch(partition, sealed) && !whole.replica.missed_sealed_epoch(partition, sealed)
+    );
     let actor = value.dot.actor;
     let transfer = whole.replica.export_gc_state(partition).unwrap();
     assert_eq!(
@@ -260,16 +262,16 @@ async fn rolled_back_replica_resets_its_partition() {
         Err(ReplicaError::Syncing),
         "importing would hide the rollback"
     );
-    assert!(behind.replica.is_behind(partition, sealed));
+    assert!(behind.replica.missed_sealed_epoch(partition, sealed));
     let before = behind.replica.health().resync_token(partition).expect("the partition is unsynced");
     assert_eq!(
         behind
             .replica
-            .start_over(partition, whole.replica.export_gc_state(partition).unwrap(), sealed, Arc::new(|_| true))
+            .reset_partition(partition, whole.replica.export_gc_state(partition).unwrap(), sealed, Arc::new(|_| true))
             .await,
         Ok(1)
     );
-    assert!(!behind.replica.health().is_synced(partition) && !behind.replica.is_behind(partition, sealed));
+    assert!(!behind.replica.health().is_synced(partition) && !behind.replica.missed_sealed_epoch(partition, sealed));
     assert!(
         !behind.replica.mark_synced(partition, before).await.unwrap(),
         "the reset invalidates earlier resync progress"
@@ -304,11 +306,11 @@ async fn reset_rejects_stale_epochs_before_deleting_data() {
         let seen = Arc::clone(&refused);
         // Called for each key just before it is deleted.
         let shared: BucketFn<bool> = Arc::new(move |_| {
-            assert!(replica.is_behind(partition, sealed), "the rollback must stay detectable after a crash");
+            assert!(replica.missed_sealed_epoch(partition, sealed), "the rollback must stay detectable after a crash");
             seen.store(replica.sealed(partition) == sealed, Ordering::Release);
             true
         });
-        assert_eq!(node.replica.start_over(partition, transfer, sealed, shared).await, Ok(1));
+        assert_eq!(node.replica.reset_partition(partition, transfer, sealed, shared).await, Ok(1));
         assert_eq!(refused.load(Ordering::Acquire), broken == "nothing");
         assert_eq!(node.replica.sealed(partition), sealed);
     }
@@ -320,14 +322,14 @@ async fn each_rollback_safeguard_is_necessary() {
     let node = start_with_bug(&disk(), bugs::STALE_REPLICA_ADOPTS_GC_STATE);
     let (transfer, sealed) = miss_gc_round(&node).await;
     node.replica.import_gc_state(partition, transfer).await.unwrap();
-    assert!(!node.replica.is_behind(partition, sealed), "the injected bug hides the rollback");
+    assert!(!node.replica.missed_sealed_epoch(partition, sealed), "the injected bug hides the rollback");
     assert!(node.object("k").await.is_some(), "the deleted value is readable");
 
     let node = start_with_bug(&disk(), bugs::RESET_KEEPS_RECOVERY_PROGRESS);
     let (transfer, _) = miss_gc_round(&node).await;
     node.replica.flag_rollback(partition).await.unwrap();
     let resync_token = node.replica.health().resync_token(partition).unwrap();
-    node.replica.start_over(partition, transfer, Epoch::FIRST, Arc::new(|_| true)).await.unwrap();
+    node.replica.reset_partition(partition, transfer, Epoch::FIRST, Arc::new(|_| true)).await.unwrap();
     assert!(
         node.replica.mark_synced(partition, resync_token).await.unwrap(),
         "the injected bug counts deleted data as resynced"
@@ -394,25 +396,25 @@ async fn rollback_detection_uses_ownership_start_not_newest_layout() {
     let sealed = Epoch(LAYOUT << 32 | 1);
     node.replica.follow_layout(LAYOUT + 1, BTreeSet::new());
     assert_eq!(node.replica.epoch(partition), Epoch::of_layout(LAYOUT + 1));
-    assert!(node.replica.is_behind(partition, sealed));
-    assert_eq!(node.replica.leftover_epoch(partition), Epoch::FIRST, "current owners must reject this data");
+    assert!(node.replica.missed_sealed_epoch(partition, sealed));
+    assert_eq!(node.replica.unowned_epoch(partition), Epoch::FIRST, "current owners must reject this data");
     node.replica.flag_rollback(partition).await.unwrap();
     assert_eq!(node.replica.epoch(partition), Epoch::FIRST);
     assert_eq!(node.replica.export_gc_state(partition), None, "a rolled-back replica is not a transfer source");
     node.replica.begin_ownership(partition, LAYOUT + 1).await.unwrap();
-    assert!(!node.replica.is_behind(partition, sealed), "ownership began after the seal");
+    assert!(!node.replica.missed_sealed_epoch(partition, sealed), "ownership began after the seal");
     let other = PartitionId((partition.0 + 1) % 8);
-    assert!(node.replica.is_behind(other, sealed));
+    assert!(node.replica.missed_sealed_epoch(other, sealed));
     let since = node.replica.set_first_layout(LAYOUT + 1);
     node.replica.persist_meta(vec![since]).await.unwrap();
-    assert!(!node.replica.is_behind(other, sealed), "nothing here is older than that layout");
+    assert!(!node.replica.missed_sealed_epoch(other, sealed), "nothing here is older than that layout");
     disk.crash(&Entropy::seeded(5));
     let node = start_replica(&disk);
     assert!(
-        !node.replica.is_behind(partition, sealed) && !node.replica.is_behind(other, sealed),
+        !node.replica.missed_sealed_epoch(partition, sealed) && !node.replica.missed_sealed_epoch(other, sealed),
         "the start of ownership is durable"
     );
-    assert!(node.replica.is_behind(partition, Epoch((LAYOUT + 1) << 32 | 1)));
+    assert!(node.replica.missed_sealed_epoch(partition, Epoch((LAYOUT + 1) << 32 | 1)));
 }
 
 #[tokio::test]

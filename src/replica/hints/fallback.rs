@@ -58,11 +58,11 @@ impl Shard {
         let known = slot.after.as_ref().and_then(|hint| hint.kept.clone());
         self.check_fallback_allowed(place.partition, known.as_ref().map(|existing| Epoch(existing.epoch)))?;
         let mut object = hinted_object(known.as_ref())?;
-        if !self.health.room().admits(&object, &incoming, MergeCause::Written) {
+        if !self.health.disk_space().admits(&object, &incoming, MergeCause::Written) {
             return Err(self.reject_for_disk_space());
         }
         let merged = object.merge(&incoming, rules);
-        self.count_clashes(place.partition, &merged);
+        self.count_dot_collisions(place.partition, &merged);
         if known.is_some() && !merged.changed {
             if let (Some(since), Some(hint)) = (since, &mut slot.after) {
                 hint.since = hint.since.min(*since);
@@ -75,7 +75,7 @@ impl Shard {
     }
 
     /// Assigns a version to a write and stores it in the value hint for `owner`.
-    pub(in crate::replica) fn mint_on_hint(
+    pub(in crate::replica) fn write_as_fallback(
         &mut self,
         work: &mut HintWork,
         request: &MintRequest,
@@ -127,7 +127,7 @@ impl Shard {
         });
         work.added_bytes += more;
         self.metrics.hints.kept.inc();
-        self.health.room().charge(usize::try_from(more).unwrap_or(usize::MAX));
+        self.health.disk_space().charge(usize::try_from(more).unwrap_or(usize::MAX));
         Ok(())
     }
 
@@ -175,7 +175,7 @@ impl Shard {
                 None => (one, all) = (Some(record), Some(object)),
                 Some(all) => {
                     let merged = all.merge(&object, rules);
-                    self.count_clashes(place.partition, &merged);
+                    self.count_dot_collisions(place.partition, &merged);
                     one = Some(encode_object(all));
                 }
             }
@@ -196,7 +196,7 @@ fn hinted_object(kept: Option<&HintedObject>) -> Result<Object, ReplicaError> {
 
 impl Replica {
     /// Merges an object into the value hint for a replica, waits for the commit and returns whether it was flushed.
-    pub async fn keep_hint(&self, request: ValueHintRequest) -> Result<bool, ReplicaError> {
+    pub async fn store_value_hint(&self, request: ValueHintRequest) -> Result<bool, ReplicaError> {
         self.inject_overload()?;
         let (answer, answered) = oneshot::channel();
         let partition = request.place.partition;
@@ -205,7 +205,11 @@ impl Replica {
     }
 
     /// Returns the merge of a key's value hints for all targets, with their lowest read epoch.
-    pub async fn kept(&self, place: Place, rules: MergeRules) -> Result<Option<(Bytes, u64)>, ReplicaError> {
+    pub async fn read_value_hints(
+        &self,
+        place: Place,
+        rules: MergeRules,
+    ) -> Result<Option<(Bytes, u64)>, ReplicaError> {
         let at: PartitionId = place.partition;
         self.run(at, move |shard| shard.merged_value_hints(&place, &rules)).await?
     }

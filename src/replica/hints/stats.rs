@@ -58,14 +58,14 @@ struct State {
     /// Partitions marked for anti-entropy, with the number of markings since startup.
     marked: BTreeMap<PartitionId, u64>,
     /// Number of value hints by partition and read epoch.
-    kept: BTreeMap<(PartitionId, u64), u64>,
+    value_hints: BTreeMap<(PartitionId, u64), u64>,
 }
 
 #[derive(Debug, Default)]
 struct Target {
     keys: u64,
     bytes: u64,
-    owed: u64,
+    quorum_counted: u64,
     /// Number of hints by creation second.
     ages: BTreeMap<u64, u64>,
 }
@@ -147,14 +147,14 @@ impl HintStats {
 
     /// Returns the number of pending quorum-counted hints, including unreadable hints.
     #[must_use]
-    pub fn owed(&self) -> u64 {
-        let owed: u64 = self.state().targets.values().map(|target| target.owed).sum();
+    pub fn quorum_counted(&self) -> u64 {
+        let owed: u64 = self.state().targets.values().map(|target| target.quorum_counted).sum();
         owed + self.unreadable()
     }
 
     /// Returns the number of value hints by partition and read epoch.
     pub(super) fn value_hints_by_epoch(&self) -> BTreeMap<(PartitionId, u64), u64> {
-        self.state().kept.clone()
+        self.state().value_hints.clone()
     }
 
     /// Returns the number of hints found unreadable at startup. An unreadable range counts as one.
@@ -195,7 +195,7 @@ impl HintStats {
 
     /// Counts the hints for `target` created up to and including the second of `at`.
     #[must_use]
-    pub fn left_by(&self, target: StoreId, at: Wall) -> u64 {
+    pub fn count_created_until(&self, target: StoreId, at: Wall) -> u64 {
         let state = self.state();
         let ages = state.targets.get(&target).map(|waiting| waiting.ages.range(..=second(at)));
         ages.map_or(0, |ages| ages.map(|(_, count)| count).sum())
@@ -254,20 +254,20 @@ impl State {
     fn apply_change(&mut self, target: StoreId, stored: &[u8], before: Option<&Hint>, after: Option<&Hint>) {
         let kept = |hint: Option<&Hint>| Some((partition_of(stored)?, hint?.kept.as_ref()?.epoch));
         if let Some(hinted) = kept(after) {
-            *self.kept.entry(hinted).or_default() += 1;
+            *self.value_hints.entry(hinted).or_default() += 1;
         }
         if let Some(hinted) = kept(before)
-            && let Some(count) = self.kept.get_mut(&hinted)
+            && let Some(count) = self.value_hints.get_mut(&hinted)
         {
             *count -= 1;
             if *count == 0 {
-                self.kept.remove(&hinted);
+                self.value_hints.remove(&hinted);
             }
         }
         let waiting = self.targets.entry(target).or_default();
         if let Some(before) = before {
             let bytes = hint_size(stored, before);
-            waiting.owed = waiting.owed.saturating_sub(before.owed.into());
+            waiting.quorum_counted = waiting.quorum_counted.saturating_sub(before.owed.into());
             if let Some(count) = waiting.ages.get_mut(&second(before.since)) {
                 *count -= 1;
                 if *count == 0 {
@@ -279,7 +279,7 @@ impl State {
         }
         if let Some(after) = after {
             let bytes = hint_size(stored, after);
-            waiting.owed += u64::from(after.owed);
+            waiting.quorum_counted += u64::from(after.owed);
             *waiting.ages.entry(second(after.since)).or_default() += 1;
             (waiting.keys, waiting.bytes) = (waiting.keys + 1, waiting.bytes + bytes);
             (self.keys, self.bytes) = (self.keys + 1, self.bytes + bytes);
@@ -293,7 +293,7 @@ impl State {
 impl Target {
     fn view(&self) -> TargetHintStats {
         let oldest = self.ages.keys().next().map_or(0, |second| second * 1000);
-        TargetHintStats { keys: self.keys, bytes: self.bytes, owed: self.owed, oldest: Wall(oldest) }
+        TargetHintStats { keys: self.keys, bytes: self.bytes, owed: self.quorum_counted, oldest: Wall(oldest) }
     }
 }
 

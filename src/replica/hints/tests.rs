@@ -12,11 +12,11 @@ const B: StoreId = StoreId::from_bits(u128::MAX);
 
 impl TestReplica {
     async fn add_hint(&self, key: &str, revision: u8, targets: &[StoreId]) {
-        self.replica.leave_hints(place(key), Digest([revision; 16]), targets.to_vec()).await.unwrap();
+        self.replica.store_reference_hints(place(key), Digest([revision; 16]), targets.to_vec()).await.unwrap();
     }
 
     async fn remove_hint(&self, key: &str, revision: Digest, reason: HintEnd) {
-        self.replica.end_hint(A, place(key).stored, revision, reason).await.unwrap();
+        self.replica.remove_hint(A, place(key).stored, revision, reason).await.unwrap();
     }
 
     async fn all_hints(&self, target: StoreId) -> Vec<(Bytes, Hint)> {
@@ -50,7 +50,7 @@ async fn hints_for_a_key_merge_and_ack_removes_only_the_sent_revision() {
     let disk = disk();
     let node = start_replica(&disk);
     let written = node.put("k", "v").await.digest;
-    node.replica.leave_hints(place("k"), written, vec![A, B]).await.unwrap();
+    node.replica.store_reference_hints(place("k"), written, vec![A, B]).await.unwrap();
     let [(stored, first)] = &node.all_hints(A).await[..] else { panic!("one hint") };
     assert_eq!((stored, first.revision, first.owed), (&place("k").stored, written, false));
     // A new write arrives while the first hint is being delivered.
@@ -58,7 +58,7 @@ async fn hints_for_a_key_merge_and_ack_removes_only_the_sent_revision() {
     node.remove_hint("k", written, HintEnd::Replayed).await;
     let [(_, second)] = &node.all_hints(A).await[..] else { panic!("one hint") };
     assert_eq!(second.since, first.since);
-    node.replica.leave_hints(place("k"), written, vec![A]).await.unwrap();
+    node.replica.store_reference_hints(place("k"), written, vec![A]).await.unwrap();
     node.remove_hint("k", written, HintEnd::Replayed).await;
     node.remove_hint("k", second.revision, HintEnd::Replayed).await;
     let [(_, third)] = &node.all_hints(A).await[..] else {
@@ -79,9 +79,9 @@ async fn hint_operations_in_one_batch_apply_in_order() {
     let node = start_replica(&disk);
     let revision = Digest([1; 16]);
     let (left, ended, again) = tokio::join!(
-        node.replica.leave_hints(place("k"), revision, vec![A]),
-        node.replica.end_hint(A, place("k").stored, revision, HintEnd::Replayed),
-        node.replica.leave_hints(place("k"), revision, vec![A]),
+        node.replica.store_reference_hints(place("k"), revision, vec![A]),
+        node.replica.remove_hint(A, place("k").stored, revision, HintEnd::Replayed),
+        node.replica.store_reference_hints(place("k"), revision, vec![A]),
     );
     left.and(ended).and(again).unwrap();
     assert_eq!(node.all_hints(A).await.len(), 1);
@@ -143,7 +143,13 @@ async fn dropped_hint_marks_partition_unless_purged_and_quorum_hint_never_expire
     node.assert_stats_match_disk().await;
     node.remove_hint("owed", owed.revision, HintEnd::Dropped(HintDropReason::TooOld)).await;
     assert_eq!(node.all_hints(A).await, [(place("owed").stored, owed.clone())]);
-    assert_eq!((node.replica.hints().left_by(A, Wall(4999)), node.replica.hints().left_by(A, Wall(5000))), (0, 1));
+    assert_eq!(
+        (
+            node.replica.hints().count_created_until(A, Wall(4999)),
+            node.replica.hints().count_created_until(A, Wall(5000))
+        ),
+        (0, 1)
+    );
     node.remove_hint("owed", owed.revision, HintEnd::Replayed).await;
     assert_eq!(node.all_hints(A).await, []);
     let newer = node.replica.storage().get(Keyspace::Hints, &hint_key(A, &place("newer").stored)).unwrap();
@@ -159,9 +165,9 @@ async fn reference_hint_forces_no_flush_and_never_precedes_its_object() {
     assert_eq!(disk.unsynced(), settled + 1, "it waits for the next flush");
     let written = node.put("k", "v").await;
     assert_eq!(disk.unsynced(), 0);
-    let mut minting = node.replica.mint(node.request("k", "w")).unwrap();
-    let left = node.replica.leave_hints(place("k"), written.digest, vec![B]);
-    let (_, left) = tokio::join!(minting.minted(), left);
+    let mut minting = node.replica.submit_write(node.request("k", "w")).unwrap();
+    let left = node.replica.store_reference_hints(place("k"), written.digest, vec![B]);
+    let (_, left) = tokio::join!(minting.versioned(), left);
     left.unwrap();
     disk.crash(&Entropy::seeded(3));
     let node = start_replica(&disk);
@@ -195,7 +201,7 @@ impl TestReplica {
     }
 
     async fn hinted_object(&self, key: &str) -> Option<Object> {
-        let record = self.replica.kept(place(key), MergeRules::default()).await.unwrap();
+        let record = self.replica.read_value_hints(place(key), MergeRules::default()).await.unwrap();
         record.map(|(record, _)| decode_object(record).unwrap())
     }
 }
@@ -213,7 +219,7 @@ async fn value_hints_merge_and_survive_stale_acks_and_crashes() {
     let disk = disk();
     let node = start_with_large_hint_limit(&disk);
     assert_eq!(
-        node.replica.keep_hint(node.hint_request("k", A, &record(1, 3))).await,
+        node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await,
         Ok(true),
         "as durable as any write"
     );
@@ -221,14 +227,17 @@ async fn value_hints_merge_and_survive_stale_acks_and_crashes() {
     let [(_, first)] = &node.all_hints(A).await[..] else { panic!("one hint") };
     assert!(first.owed && first.kept.as_ref().is_some_and(|kept| kept.record == record(1, 3) && kept.epoch == 4));
     // A new write arrives while the first hint is being delivered.
-    node.replica.keep_hint(ValueHintRequest { epoch: 2, ..node.hint_request("k", A, &record(2, 3)) }).await.unwrap();
+    node.replica
+        .store_value_hint(ValueHintRequest { epoch: 2, ..node.hint_request("k", A, &record(2, 3)) })
+        .await
+        .unwrap();
     node.remove_hint("k", first.revision, HintEnd::Replayed).await;
     let [(_, second)] = &node.all_hints(A).await[..] else { panic!("one hint") };
     assert_eq!((second.kept.as_ref().unwrap().epoch, second.since), (2, first.since));
     assert_eq!(node.hinted_object("k").await.unwrap().siblings().len(), 2);
-    node.replica.keep_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
+    node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
     assert_eq!(node.all_hints(A).await, [(place("k").stored, second.clone())], "a duplicate changes nothing");
-    node.replica.keep_hint(node.hint_request("k", B, &record(3, 3))).await.unwrap();
+    node.replica.store_value_hint(node.hint_request("k", B, &record(3, 3))).await.unwrap();
     assert_eq!(node.hinted_object("k").await.unwrap().siblings().len(), 3, "hints for all targets are merged");
     assert_eq!(
         (node.hinted_object("other").await, node.object("k").await),
@@ -236,7 +245,7 @@ async fn value_hints_merge_and_survive_stale_acks_and_crashes() {
         "hints are separate from owned data"
     );
     node.assert_stats_match_disk().await;
-    assert_eq!(node.replica.hints().owed(), 2);
+    assert_eq!(node.replica.hints().quorum_counted(), 2);
     node.remove_hint("k", second.revision, HintEnd::Dropped(HintDropReason::TooOld)).await;
     node.add_hint("k", 9, &[A]).await;
     let [(_, third)] = &node.all_hints(A).await[..] else { panic!("one hint") };
@@ -257,14 +266,17 @@ async fn value_hint_over_the_limit_is_rejected_and_existing_hints_stay() {
     let disk = disk();
     let node = start_replica(&disk);
     // The limit is 300 bytes.
-    assert_eq!(node.replica.keep_hint(node.hint_request("k", A, &record(1, 10))).await, Ok(true));
+    assert_eq!(node.replica.store_value_hint(node.hint_request("k", A, &record(1, 10))).await, Ok(true));
     assert_eq!(
-        node.replica.keep_hint(node.hint_request("other", A, &record(1, 300))).await,
+        node.replica.store_value_hint(node.hint_request("other", A, &record(1, 300))).await,
         Err(ReplicaError::HintsFull)
     );
-    assert_eq!(node.replica.keep_hint(node.hint_request("k", A, &record(2, 300))).await, Err(ReplicaError::HintsFull));
+    assert_eq!(
+        node.replica.store_value_hint(node.hint_request("k", A, &record(2, 300))).await,
+        Err(ReplicaError::HintsFull)
+    );
     let request = MintRequest { stands_for: Some(A), ..node.request("k", &"v".repeat(300)) };
-    assert_eq!(node.replica.mint(request).unwrap().minted().await.unwrap_err(), ReplicaError::HintsFull);
+    assert_eq!(node.replica.submit_write(request).unwrap().versioned().await.unwrap_err(), ReplicaError::HintsFull);
     assert_eq!(node.hinted_object("k").await.unwrap().siblings().len(), 1);
     node.assert_stats_match_disk().await;
     let metrics = &node.replica.inner.metrics.hints;
@@ -272,10 +284,10 @@ async fn value_hint_over_the_limit_is_rejected_and_existing_hints_stay() {
     assert!(node.replica.hints().marked().is_empty());
     let total = node.replica.hints().total().1;
     assert!(total < 200 && !node.replica.hints().is_full(), "the largest object, of 100 bytes, fits beside {total}");
-    assert_eq!(node.replica.keep_hint(node.hint_request("k", A, &record(2, 90))).await, Ok(true));
+    assert_eq!(node.replica.store_value_hint(node.hint_request("k", A, &record(2, 90))).await, Ok(true));
     let total = node.replica.hints().total().1;
     assert!((201..300).contains(&total) && node.replica.hints().is_full(), "it does not fit beside {total}");
-    let damaged = node.replica.keep_hint(node.hint_request("k", A, &Bytes::from_static(b"x"))).await;
+    let damaged = node.replica.store_value_hint(node.hint_request("k", A, &Bytes::from_static(b"x"))).await;
     assert!(matches!(damaged, Err(ReplicaError::Malformed(_))));
 }
 
@@ -307,10 +319,11 @@ async fn fallback_actor_is_unique_to_hint_record_and_process_run() {
         "the actor changes after a restart"
     );
     // The second write in a batch sees the first.
-    let [one, other] = ["five", "six"]
-        .map(|value| node.replica.mint(MintRequest { stands_for: Some(A), ..node.request("b", value) }).unwrap());
+    let [one, other] = ["five", "six"].map(|value| {
+        node.replica.submit_write(MintRequest { stands_for: Some(A), ..node.request("b", value) }).unwrap()
+    });
     let (mut one, mut other) = (one, other);
-    let (one, other) = (one.minted().await.unwrap(), other.minted().await.unwrap());
+    let (one, other) = (one.versioned().await.unwrap(), other.versioned().await.unwrap());
     assert_eq!(one.dot.actor, other.dot.actor);
     assert!(other.object.context().covers(one.dot));
 }
@@ -325,9 +338,9 @@ async fn with_unreadable(disk: &MemoryDisk) -> (TestReplica, [String; 3]) {
     let newer = keys.into_iter().find(|key| place(key).partition == place(&good).partition && *key != good).unwrap();
     assert!(place(&bad).partition < place(&good).partition);
     for key in [&bad, &good] {
-        node.replica.keep_hint(node.hint_request(key, A, &record(1, 3))).await.unwrap();
+        node.replica.store_value_hint(node.hint_request(key, A, &record(1, 3))).await.unwrap();
     }
-    node.replica.keep_hint(node.hint_request(&good, B, &record(1, 3))).await.unwrap();
+    node.replica.store_value_hint(node.hint_request(&good, B, &record(1, 3))).await.unwrap();
     let mut batch = Batch::new();
     batch.put(Keyspace::Hints, hint_key(A, &place(&newer).stored), vec![2, 1, 0]);
     node.replica.storage().commit(batch, Durability::Flush).unwrap();
@@ -342,12 +355,21 @@ async fn unreadable_hint_is_never_overwritten() {
     let dropped = |node: &TestReplica| node.replica.inner.metrics.hints.dropped(HintDropReason::Unreadable).get();
     for key in [&bad, &newer] {
         let unreadable = Err(ReplicaError::HintUnreadable);
-        assert_eq!(node.replica.keep_hint(node.hint_request(key, A, &record(2, 3))).await, unreadable);
+        assert_eq!(node.replica.store_value_hint(node.hint_request(key, A, &record(2, 3))).await, unreadable);
         let request = MintRequest { stands_for: Some(A), ..node.request(key, "v") };
-        assert_eq!(node.replica.mint(request).unwrap().minted().await.unwrap_err(), ReplicaError::HintUnreadable);
-        assert_eq!(node.replica.kept(place(key), MergeRules::default()).await, Err(ReplicaError::HintUnreadable));
+        assert_eq!(
+            node.replica.submit_write(request).unwrap().versioned().await.unwrap_err(),
+            ReplicaError::HintUnreadable
+        );
+        assert_eq!(
+            node.replica.read_value_hints(place(key), MergeRules::default()).await,
+            Err(ReplicaError::HintUnreadable)
+        );
         let (stored, reason) = (place(key).stored, HintEnd::Dropped(HintDropReason::Purged));
-        assert_eq!(node.replica.end_hint(A, stored, Digest([0; 16]), reason).await, Err(ReplicaError::HintUnreadable));
+        assert_eq!(
+            node.replica.remove_hint(A, stored, Digest([0; 16]), reason).await,
+            Err(ReplicaError::HintUnreadable)
+        );
         let before = dropped(&node);
         node.add_hint(key, 1, &[A, B]).await;
         assert_eq!(dropped(&node), before + 1);
@@ -373,12 +395,12 @@ async fn unreadable_hint_is_never_overwritten() {
 async fn unreadable_hints_at_startup_are_counted_and_do_not_hide_others() {
     let disk = disk();
     let (node, [bad, good, newer]) = with_unreadable(&disk).await;
-    assert_eq!((node.replica.hints().owed(), node.replica.hints().unreadable()), (3, 0));
+    assert_eq!((node.replica.hints().quorum_counted(), node.replica.hints().unreadable()), (3, 0));
     drop(node);
     disk.kill();
     let node = start_with_large_hint_limit(&disk);
     assert_eq!(
-        (node.replica.hints().owed(), node.replica.hints().unreadable()),
+        (node.replica.hints().quorum_counted(), node.replica.hints().unreadable()),
         (4, 1),
         "the newer-format hint is counted"
     );
@@ -389,7 +411,7 @@ async fn unreadable_hints_at_startup_are_counted_and_do_not_hide_others() {
     disk.kill();
     let node = start_with_large_hint_limit(&disk);
     assert_eq!(
-        (node.replica.hints().owed(), node.replica.hints().unreadable()),
+        (node.replica.hints().quorum_counted(), node.replica.hints().unreadable()),
         (4, 2),
         "the unreadable range counts as one hint"
     );
@@ -397,7 +419,7 @@ async fn unreadable_hints_at_startup_are_counted_and_do_not_hide_others() {
     let waiting: Vec<u64> = [A, B].iter().map(|target| node.replica.hints().waiting(*target).unwrap().owed).collect();
     assert_eq!(waiting, [1, 1], "hints after the unreadable range are found");
     assert!(node.hinted_object(&good).await.is_some());
-    let other = node.replica.kept(place("other"), MergeRules::default()).await;
+    let other = node.replica.read_value_hints(place("other"), MergeRules::default()).await;
     assert_eq!(other, Err(ReplicaError::HintUnreadable), "an unreadable range rules out a not-found reply");
 }
 
@@ -408,17 +430,17 @@ async fn redirected_hint_keeps_its_creation_time() {
     let node = start_with_large_hint_limit(&disk);
     let (long_ago, stats) = (Wall(7_000), node.replica.hints());
     let written = node.put("k", "v").await.digest;
-    node.replica.leave_hints(place("k"), written, vec![A]).await.unwrap();
-    assert_eq!(stats.left_by(A, long_ago), 0);
-    node.replica.leave_hints_since(place("k"), written, vec![A, B], Some(long_ago)).await.unwrap();
-    assert_eq!((stats.left_by(A, long_ago), stats.left_by(B, long_ago)), (1, 1));
+    node.replica.store_reference_hints(place("k"), written, vec![A]).await.unwrap();
+    assert_eq!(stats.count_created_until(A, long_ago), 0);
+    node.replica.store_reference_hints_since(place("k"), written, vec![A, B], Some(long_ago)).await.unwrap();
+    assert_eq!((stats.count_created_until(A, long_ago), stats.count_created_until(B, long_ago)), (1, 1));
     let passed_on = |key: &str| ValueHintRequest { since: Some(long_ago), ..node.hint_request(key, A, &record(1, 3)) };
-    node.replica.keep_hint(passed_on("l")).await.unwrap();
-    assert_eq!(stats.left_by(A, long_ago), 2);
-    node.replica.keep_hint(node.hint_request("m", A, &record(1, 3))).await.unwrap();
-    assert_eq!(stats.left_by(A, long_ago), 2);
-    node.replica.keep_hint(passed_on("m")).await.unwrap();
-    assert_eq!(stats.left_by(A, long_ago), 3, "an identical existing hint is backdated too");
+    node.replica.store_value_hint(passed_on("l")).await.unwrap();
+    assert_eq!(stats.count_created_until(A, long_ago), 2);
+    node.replica.store_value_hint(node.hint_request("m", A, &record(1, 3))).await.unwrap();
+    assert_eq!(stats.count_created_until(A, long_ago), 2);
+    node.replica.store_value_hint(passed_on("m")).await.unwrap();
+    assert_eq!(stats.count_created_until(A, long_ago), 3, "an identical existing hint is backdated too");
     node.assert_stats_match_disk().await;
 }
 
@@ -427,11 +449,11 @@ async fn dot_clashes_are_counted_within_and_between_hints() {
     let disk = disk();
     let node = start_with_large_hint_limit(&disk);
     let clashes = || node.replica.inner.metrics.replica.dot_clashes.get();
-    node.replica.keep_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
+    node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
     assert_eq!(clashes(), 0);
-    node.replica.keep_hint(node.hint_request("k", A, &record(1, 4))).await.unwrap();
+    node.replica.store_value_hint(node.hint_request("k", A, &record(1, 4))).await.unwrap();
     assert_eq!(clashes(), 1, "in one record");
-    node.replica.keep_hint(node.hint_request("k", B, &record(1, 5))).await.unwrap();
+    node.replica.store_value_hint(node.hint_request("k", B, &record(1, 5))).await.unwrap();
     assert_eq!(clashes(), 1);
     assert!(node.hinted_object("k").await.is_some());
     assert_eq!(clashes(), 2, "between two");
@@ -443,12 +465,12 @@ async fn gc_drain_waits_for_older_hints_and_rejects_new_ones_of_old_epochs() {
     let disk = disk();
     let node = start_with_large_hint_limit(&disk);
     let partition = place("k").partition;
-    node.replica.keep_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
+    node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
     assert_eq!(node.replica.drain(partition, Epoch(4)).await, Ok(true), "read under its epoch");
     assert_eq!(node.replica.drain(partition, Epoch(5)).await, Ok(false));
-    let older = node.replica.keep_hint(node.hint_request("k", B, &record(2, 3))).await;
+    let older = node.replica.store_value_hint(node.hint_request("k", B, &record(2, 3))).await;
     assert!(matches!(older, Err(ReplicaError::TooOld(_))), "{older:?}");
-    let onto = node.replica.keep_hint(node.hint_request("k", A, &record(2, 3))).await;
+    let onto = node.replica.store_value_hint(node.hint_request("k", A, &record(2, 3))).await;
     assert!(matches!(onto, Err(ReplicaError::TooOld(_))), "{onto:?}");
     let minted = node.put_as_fallback("k", "w").await;
     assert_eq!(minted.epoch, Epoch(4), "the write inherits the hint's epoch");
@@ -461,7 +483,7 @@ async fn gc_drain_waits_for_older_hints_and_rejects_new_ones_of_old_epochs() {
     assert_eq!(node.replica.drain(partition, Epoch(5)).await, Ok(true), "it was handed off");
     assert_eq!(node.put_as_fallback("k", "x").await.epoch, Epoch(5), "a new hint uses the drained epoch");
     assert_eq!(node.replica.drain(partition, Epoch(5)).await, Ok(true));
-    let older = node.replica.keep_hint(node.hint_request("k", A, &record(2, 3))).await;
+    let older = node.replica.store_value_hint(node.hint_request("k", A, &record(2, 3))).await;
     assert!(matches!(older, Err(ReplicaError::TooOld(_))), "after a crash too: {older:?}");
 }
 
@@ -472,17 +494,20 @@ async fn rolled_back_node_is_no_fallback_until_it_learns_gc_epochs() {
     let disk = disk();
     let node = start_with_large_hint_limit(&disk);
     let partition = place("k").partition;
-    node.replica.keep_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
+    node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
     node.replica.roll_back().await.unwrap();
     let mint = async |node: &TestReplica| {
         let request = MintRequest { stands_for: Some(A), ..node.request("l", "v") };
         node.mint(request).await.map(|(coordinated, _)| coordinated)
     };
-    assert_eq!(node.replica.keep_hint(node.hint_request("l", A, &record(1, 3))).await, Err(ReplicaError::Syncing));
+    assert_eq!(
+        node.replica.store_value_hint(node.hint_request("l", A, &record(1, 3))).await,
+        Err(ReplicaError::Syncing)
+    );
     disk.crash(&Entropy::seeded(5));
     let node = start_with_large_hint_limit(&disk);
     assert_eq!(
-        node.replica.keep_hint(node.hint_request("l", A, &record(1, 3))).await,
+        node.replica.store_value_hint(node.hint_request("l", A, &record(1, 3))).await,
         Err(ReplicaError::Syncing),
         "it is remembered"
     );
@@ -491,14 +516,17 @@ async fn rolled_back_node_is_no_fallback_until_it_learns_gc_epochs() {
     let resync_token = node.replica.health().resync_token(partition).unwrap();
     assert!(node.replica.mark_synced(partition, resync_token).await.unwrap());
     let onto = ValueHintRequest { epoch: 7, ..node.hint_request("k", A, &record(2, 3)) };
-    let onto = node.replica.keep_hint(onto).await;
+    let onto = node.replica.store_value_hint(onto).await;
     assert!(matches!(onto, Err(ReplicaError::TooOld(_))), "replicas would reject the existing hint: {onto:?}");
     let request = MintRequest { stands_for: Some(A), ..node.request("k", "w") };
     assert!(node.mint(request).await.is_err());
     let older = ValueHintRequest { epoch: 5, ..node.hint_request("k", B, &record(2, 3)) };
-    assert!(matches!(node.replica.keep_hint(older).await, Err(ReplicaError::TooOld(_))), "it may have been drained");
+    assert!(
+        matches!(node.replica.store_value_hint(older).await, Err(ReplicaError::TooOld(_))),
+        "it may have been drained"
+    );
     let newer = ValueHintRequest { epoch: 6, ..node.hint_request("k", B, &record(2, 3)) };
-    assert!(node.replica.keep_hint(newer).await.is_ok());
+    assert!(node.replica.store_value_hint(newer).await.is_ok());
     assert_eq!(node.replica.drain(partition, Epoch(6)).await, Ok(false), "the old hint blocks the next GC round");
 }
 
@@ -508,11 +536,11 @@ async fn fallback_persists_the_sealed_epoch_reported_by_the_sender() {
     let node = start_with_large_hint_limit(&disk);
     let partition = place("k").partition;
     let request = ValueHintRequest { epoch: 9, sealed: Epoch(8), ..node.hint_request("k", A, &record(1, 3)) };
-    node.replica.keep_hint(request).await.unwrap();
+    node.replica.store_value_hint(request).await.unwrap();
     disk.crash(&Entropy::seeded(5));
     let node = start_with_large_hint_limit(&disk);
     assert_eq!(node.replica.highest_known_sealed(partition), Epoch(8));
-    let older = node.replica.keep_hint(node.hint_request("k", B, &record(2, 3))).await;
+    let older = node.replica.store_value_hint(node.hint_request("k", B, &record(2, 3))).await;
     assert!(matches!(older, Err(ReplicaError::TooOld(_))), "{older:?}");
     assert_eq!(node.replica.sealed(partition), Epoch::FIRST, "it has sealed nothing itself");
 }

@@ -20,7 +20,7 @@ pub(in crate::ring) fn store(number: u128) -> StoreId {
 
 pub(in crate::ring) fn founded(numbers: &[u128]) -> Chain {
     let (grid, settings) = (Grid::new(4).unwrap(), BucketSettings::default());
-    Chain::founded(planner::initial_layout("test", grid, 5, settings, members(numbers)).unwrap())
+    Chain::bootstrapped(planner::initial_layout("test", grid, 5, settings, members(numbers)).unwrap())
 }
 
 /// Builds a history with one layout per member list.
@@ -155,7 +155,7 @@ proptest! {
     fn a_node_catches_up_from_wherever_it_was(whole in histories(), behind in 1u64..6, live_from in 1u64..6) {
         let newest = whole.newest().version();
         let behind = behind.min(newest);
-        let mut node = Chain::founded(whole.layouts()[0].clone());
+        let mut node = Chain::bootstrapped(whole.layouts()[0].clone());
         for layout in &whole.layouts()[1..behind as usize] {
             node.push(layout.clone()).unwrap();
         }
@@ -168,7 +168,7 @@ proptest! {
         prop_assert_eq!((node.live(), node.removed_stores()), (advertised.live(), advertised.removed_stores()));
         prop_assert_eq!(node.merge(&advertised), Ok(false));
         let same = node.clone();
-        prop_assert_eq!(node.merge(&Chain::founded(whole.layouts()[0].clone())), Ok(false), "merging an older history changes nothing");
+        prop_assert_eq!(node.merge(&Chain::bootstrapped(whole.layouts()[0].clone())), Ok(false), "merging an older history changes nothing");
         prop_assert_eq!(node, same);
     }
 

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::ring::chain::tests::{chain, changed, founded, members, store};
-use crate::ring::live::{ChainView, holders};
+use crate::ring::live::{ChainView, replicas_of};
 use crate::ring::risk::data_loss_risks;
 use crate::ring::sync::FinishedTransfers;
 use crate::ring::{Tracker, Trackers};
@@ -17,7 +17,7 @@ fn stores(numbers: &[u128]) -> BTreeSet<StoreId> {
 }
 
 fn owners(layout: &Layout) -> Vec<Vec<StoreId>> {
-    layout.grid().partitions().map(|partition| holders(layout, partition, None).stores().collect()).collect()
+    layout.grid().partitions().map(|partition| replicas_of(layout, partition, None).stores().collect()).collect()
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn abort_restores_a_leaving_region() {
     let mut all = members(&[1, 2, 3, 4]);
     all[3].region = "us".into();
     let (grid, settings) = (crate::ring::Grid::new(4).unwrap(), BucketSettings::default());
-    let mut chain = Chain::founded(planner::initial_layout("test", grid, 5, settings, all).unwrap());
+    let mut chain = Chain::bootstrapped(planner::initial_layout("test", grid, 5, settings, all).unwrap());
     let next = leave(&chain, &stores(&[4])).unwrap();
     assert_eq!(next.regions().collect::<Vec<_>>(), ["home"]);
     chain.push(next).unwrap();

@@ -201,7 +201,7 @@ fn fallbacks_use_the_zones_evenly() {
     // Four zones of three members. Owner lists have five entries, leaving spare members in every zone.
     let zone = |number: u128| format!("z{}", number % 4);
     let layout = first_layout(64, (1..=12).map(|number| member(number, "home", &zone(number), 1)).collect());
-    let (settings, chain) = (BucketSettings::default(), Chain::founded(layout.clone()));
+    let (settings, chain) = (BucketSettings::default(), Chain::bootstrapped(layout.clone()));
     for partition in layout.grid().partitions() {
         let fallbacks = layout.fallbacks("home", partition, 3);
         let listed = layout.owners_in("home", partition, 5);
@@ -215,7 +215,7 @@ fn fallbacks_use_the_zones_evenly() {
         assert!(stores.iter().map(|(_, store)| *store).eq(fallbacks.iter().map(|at| layout.member(*at).store)));
     }
     let regions = two_regions();
-    let chain = Chain::founded(regions.clone());
+    let chain = Chain::bootstrapped(regions.clone());
     for partition in regions.grid().partitions() {
         let stores: Vec<_> = chain.fallback_stores(partition, &settings).collect();
         for (region, store) in stores {

@@ -89,8 +89,8 @@ fn change_reports_pending_members_and_steps() {
     let waits = |rows: &[(u128, Tracker)]| {
         let trackers = table(rows);
         let view = ChainView { chain: &chain, trackers: &trackers, me: store(1) };
-        assert_eq!(view.is_complete(), view.waits_for().is_empty());
-        view.waits_for()
+        assert_eq!(view.is_complete(), view.pending_steps().is_empty());
+        view.pending_steps()
     };
     let rows = [(1, done.clone()), (2, synced), (3, tracker(2, [], 0)), (4, done.clone())];
     let mut expected = vec![(store(2), PendingStep::SyncAck), (store(3), PendingStep::Synced)];

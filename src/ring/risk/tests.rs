@@ -76,7 +76,7 @@ proptest! {
         let counted = if all.iter().all(|number| skipped.contains(number)) { 2 } else { sync_acked };
         let lost = chain.layouts()[..counted as usize].iter().any(|layout| {
             layout.grid().partitions().any(|partition| {
-                let owners: Vec<_> = holders(layout, partition, None).stores().collect();
+                let owners: Vec<_> = replicas_of(layout, partition, None).stores().collect();
                 let left = owners.iter().filter(|owner| !gone.contains(owner) && !unsynced.contains(owner)).count();
                 // A write's majority may be exactly those that are gone.
                 owners.len() - left > owners.len() / 2

@@ -22,7 +22,7 @@ fn a_joiner_merges_from_every_owner_after_its_ack() {
     let view = ChainView { chain: &chain, trackers: &trackers, me: store(4) };
     let mut merged = FinishedTransfers::default();
     let gains = view.pending_transfers(&merged);
-    let owned = |partition| holders(chain.newest(), partition, None).contains(store(4));
+    let owned = |partition| replicas_of(chain.newest(), partition, None).contains(store(4));
     assert_eq!(gains.len(), chain.newest().grid().partitions().filter(|partition| owned(*partition)).count());
     assert!(!gains.is_empty());
     for gain in &gains {
@@ -67,7 +67,7 @@ fn aborted_joiner_stops_transfers_and_syncs_only_to_the_abort() {
     assert_eq!(view.pending_transfers(&FinishedTransfers::default()), []);
     assert_eq!(view.newly_synced_versions(&FinishedTransfers::default()), BTreeSet::from([3]), "to 3, not to 2");
     let gave_up =
-        chain.newest().grid().partitions().find(|p| !holders(&chain.layouts()[1], *p, None).contains(store(1)));
+        chain.newest().grid().partitions().find(|p| !replicas_of(&chain.layouts()[1], *p, None).contains(store(1)));
     if let Some(partition) = gave_up {
         let trackers = acked(1, 3);
         let view = ChainView { chain: &chain, trackers: &trackers, me: store(1) };
@@ -85,7 +85,7 @@ fn aborted_joiner_stops_transfers_and_syncs_only_to_the_abort() {
 fn remaining_owners_resync_when_n_shrinks() {
     let mut chain = founded(&[1, 2, 3]);
     chain.push(changed(&chain, |spec| spec.default_bucket.n = 1)).unwrap();
-    let first = holders(chain.newest(), P, None).stores().next().unwrap();
+    let first = replicas_of(chain.newest(), P, None).stores().next().unwrap();
     let mut trackers = Trackers::default();
     trackers.set_own(first, &Tracker { ack: 2, ..Tracker::default() });
     let view = ChainView { chain: &chain, trackers: &trackers, me: first };
@@ -107,12 +107,12 @@ fn owner_resyncs_after_changing_region() {
     };
     let grid = Grid::new(16).unwrap();
     let first = planner::initial_layout("test", grid, 5, BucketSettings::default(), members("eu")).unwrap();
-    let mut chain = Chain::founded(first);
+    let mut chain = Chain::bootstrapped(first);
     chain.push(planner::plan(chain.newest(), members("us")).unwrap()).unwrap();
     let (me, trackers) = (store(1), acked(1, 2));
     let view = ChainView { chain: &chain, trackers: &trackers, me };
     let gains = view.pending_transfers(&FinishedTransfers::default());
-    let lists = |partition| [0, 1].map(|index| holders(&chain.layouts()[index], partition, None));
+    let lists = |partition| [0, 1].map(|index| replicas_of(&chain.layouts()[index], partition, None));
     let stays = |partition: &PartitionId| lists(*partition).iter().all(|list| list.contains(me));
     let both: Vec<PartitionId> = grid.partitions().filter(stays).collect();
     assert!(!both.is_empty());

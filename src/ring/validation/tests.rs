@@ -110,7 +110,7 @@ fn only_fallbacks_accept_hints_which_count_in_the_owners_layouts() {
     assert_eq!(hint(&chain, 3, 4, &[4], 1), Err(LayoutRejectionReason::NotLive));
     // Two live layouts with identical owners.
     let chain = crate::ring::chain::tests::chain(&[&[1, 2, 3, 4, 5, 6], &[1, 2, 3, 4, 5, 6]]);
-    let (layout, owns) = (chain.newest(), |number: u128| holders(chain.newest(), P, None).contains(store(number)));
+    let (layout, owns) = (chain.newest(), |number: u128| replicas_of(chain.newest(), P, None).contains(store(number)));
     let is_fallback =
         |number: &u128| chain.fallback_stores(P, settings_of(layout, None)).any(|(_, one)| one == store(*number));
     let (me, owner) = ((1..=6).find(is_fallback).unwrap(), (1..=6).find(|number| owns(*number)).unwrap());
@@ -138,7 +138,7 @@ fn joiner_is_not_a_fallback_until_the_change_completes() {
         }
         let (trackers, counted) = (Trackers::default(), if complete { &[2][..] } else { &[1, 2] });
         for partition in &at {
-            let owner = holders(&newest, *partition, None).stores().next().unwrap();
+            let owner = replicas_of(&newest, *partition, None).stores().next().unwrap();
             let view = ChainView { chain: &chain, trackers: &trackers, me: store(5) };
             let named = RequestLayouts { sender: store(1), newest: 2, counted };
             let validation = view.validate_hint(named, *partition, None, owner).map_err(|refusal| refusal.why);

@@ -175,21 +175,21 @@ impl WireGcCandidate {
 impl GcRequest {
     /// Creates a GC status query.
     #[must_use]
-    pub fn ask(partition: u32, sealed: Epoch) -> Self {
+    pub fn status_query(partition: u32, sealed: Epoch) -> Self {
         Self { partition, sealed: sealed.0, ..Self::default() }
     }
 
     /// Creates a request for a step of an already marked round.
     #[must_use]
     pub fn of_round(partition: u32, sealed: Epoch, step: GcRequestStep, id: GcRoundId) -> Self {
-        Self { step: step.into(), round: Some(id.into()), ..Self::ask(partition, sealed) }
+        Self { step: step.into(), round: Some(id.into()), ..Self::status_query(partition, sealed) }
     }
 
     /// Creates a request to mark `round`.
     #[must_use]
     pub fn mark(partition: u32, sealed: Epoch, round: &GcRound) -> Self {
         Self {
-            listed: round.listed().iter().map(WireGcCandidate::from).collect(),
+            listed: round.candidates().iter().map(WireGcCandidate::from).collect(),
             after: round.after().iter().map(|id| WireRoundId::from(*id)).collect(),
             ..Self::of_round(partition, sealed, GcRequestStep::Mark, round.id())
         }

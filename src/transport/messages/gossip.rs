@@ -100,7 +100,7 @@ pub struct Entry {
     /// Attribute name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Opaque bytes.
+    /// Attribute value, which gossip does not interpret.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
     /// The originating node's update counter when the value was set.

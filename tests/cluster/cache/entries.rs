@@ -120,7 +120,7 @@ async fn invalid_settings_are_rejected_with_their_cause() {
     for (bucket, mut settings, cause) in [
         ("used", json!({}), "has stored data"),
         ("s", json!({}), "backing bucket of c"),
-        ("c", json!({}), "backing is fixed"),
+        ("c", json!({}), "cannot change the backing bucket"),
         ("x", json!({"backing": "c"}), "c is a cache"),
         ("x", json!({"backing": "x"}), "x is a cache"),
         ("x", json!({"backing": "s", "origin": "http://127.0.0.1/{key}"}), "one source"),

@@ -119,7 +119,7 @@ async fn failed_and_cancelled_writes_invalidate() {
     for wait in [LATENCY / 2, LATENCY * 2] {
         let (mock, near, cached) = set_up().await;
         read(&cached).await;
-        mock.fail_next_after_doing_it(write_timeout());
+        mock.fail_next_after_applying(write_timeout());
         let result = timeout(wait, near.delete(id("b", "k"), WriteOptions::default())).await;
         assert!(!matches!(result, Ok(Ok(_))));
         assert_eq!(read(&cached).await, "missing");

@@ -109,7 +109,7 @@ async fn expiry_frees_the_space_of_expired_values() {
     assert!(admin(server, &["fault", "skew", "n1", "--by", "1h"]).status.success());
     let client = server.client();
     until("the space is free", async || {
-        client.steer("expiry", WorkerCommand::Run).await.unwrap();
+        client.control_worker("expiry", WorkerCommand::Run).await.unwrap();
         disk_usage(server) < TOTAL / 4
     })
     .await;

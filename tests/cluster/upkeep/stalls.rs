@@ -71,7 +71,7 @@ async fn dropped_log_lines_are_counted_and_reported() {
     let (node, client) = (BlockedNode::start(server).await, server.client());
     for _ in 0..4200 {
         // Each command logs a line.
-        client.steer("expiry", WorkerCommand::Resume).await.unwrap();
+        client.control_worker("expiry", WorkerCommand::Resume).await.unwrap();
     }
     until("drops are counted", async || metric(server, "quorate_log_lines_dropped_total").await >= 100).await;
     node.log.set_read_timeout(Some(Duration::from_secs(60))).unwrap();

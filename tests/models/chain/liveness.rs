@@ -77,7 +77,7 @@ impl World {
                 let trackers = Rules::table(&state.nodes.map(|node| node.advertised));
                 let view =
                     ChainView { chain: self.rules.chain(node.base, node.head), trackers: &trackers, me: store(index) };
-                waits.extend(view.waits_for().into_iter().map(|(store, _)| store));
+                waits.extend(view.pending_steps().into_iter().map(|(store, _)| store));
             }
         }
         waits

@@ -94,7 +94,7 @@ fn one_leaves() -> Vec<Layout> {
 
 /// Builds a layout history in which only the first layout is complete.
 fn chain(layouts: &[Layout]) -> Chain {
-    let mut chain = Chain::founded(layouts[0].clone());
+    let mut chain = Chain::bootstrapped(layouts[0].clone());
     layouts[1..].iter().for_each(|next| chain.push(next.clone()).unwrap());
     chain
 }

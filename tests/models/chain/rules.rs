@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::quorum::{Level, OwnersIn, RegionOwners, Requirement, Tally, requirement};
-use quorate::ring::live::{ChainView, LayoutReplicaSet, holders};
+use quorate::ring::live::{ChainView, LayoutReplicaSet, replicas_of};
 use quorate::ring::sync::{FinishedTransfers, must_clear_partition};
 use quorate::ring::trackers::OwnTracker;
 use quorate::ring::validation::RequestLayouts;
@@ -94,7 +94,7 @@ pub(super) struct Rules {
 impl Rules {
     pub(super) fn new(layouts: Vec<Layout>, write: Level, read: Level) -> Self {
         let mut chains = BTreeMap::new();
-        let mut chain = Chain::founded(layouts[0].clone());
+        let mut chain = Chain::bootstrapped(layouts[0].clone());
         for head in 1..=layouts.len() as u8 {
             if head > 1 {
                 chain.push(layouts[usize::from(head) - 1].clone()).unwrap();
@@ -107,7 +107,7 @@ impl Rules {
         }
         let mut owners = vec![0];
         owners.extend(layouts.iter().map(|layout| {
-            let owners = holders(layout, ALL, None);
+            let owners = replicas_of(layout, ALL, None);
             (0..NODES).filter(|node| owners.contains(store(*node))).fold(0, |set, node| set | 1 << node)
         }));
         Self {
@@ -289,9 +289,9 @@ impl Rules {
         if let Some(enough) = self.read_by.borrow().get(&(layout, replied)) {
             return *enough;
         }
-        let lists = [holders(&self.layouts[usize::from(layout) - 1], ALL, None)];
+        let lists = [replicas_of(&self.layouts[usize::from(layout) - 1], ALL, None)];
         let mut tally = Tally::new(Self::requirement(&lists, self.read));
-        (0..NODES).filter(|node| has(replied, *node)).for_each(|node| tally.yes(store(node)));
+        (0..NODES).filter(|node| has(replied, *node)).for_each(|node| tally.record_success(store(node)));
         self.read_by.borrow_mut().insert((layout, replied), tally.is_met());
         tally.is_met()
     }

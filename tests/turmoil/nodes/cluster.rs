@@ -317,8 +317,9 @@ impl Cluster {
             if node.join_state() != JoinState::Serving {
                 health_problems.push(format!("n{number}: {:?}", node.join_state()));
             }
-            health_problems
-                .extend(node.replica().identity().barred().map(|block_reason| format!("n{number}: {block_reason}")));
+            health_problems.extend(
+                node.replica().identity().write_block_reason().map(|block_reason| format!("n{number}: {block_reason}")),
+            );
             health_problems
                 .extend(node.status().attention.iter().map(|warning| format!("n{number}: {}", warning.text)));
         }
