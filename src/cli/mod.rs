@@ -29,6 +29,7 @@ mod keys;
 mod lab;
 mod layout;
 mod levels;
+mod log_aliases;
 mod log_queue;
 mod logs;
 mod manual;
