@@ -21,7 +21,7 @@ const MAX_DEFERRALS: u32 = 20;
 const REST_FACTOR: u32 = 4;
 /// Least amount of deleted data that starts an automatic run.
 const MIN_GARBAGE: u64 = 1 << 20;
-/// Bytes that one step is expected to read at most. Their live part needs temporary space.
+/// Bytes that a step reads at most, unless more files overlap. Their live part needs temporary space.
 const STEP_INPUT: u64 = 512 << 20;
 
 #[derive(Debug, PartialEq, Eq, Error)]
@@ -102,13 +102,14 @@ impl Compactor {
 
     /// Fails if a run could fill the disk, which would make the node read-only.
     async fn check_space(&self, usage: Usage) -> Result<(), CompactionError> {
-        let shared = self.replica.maintain(|store| Ok(store.shared_bytes())).await?;
+        let (shared, overlapping) =
+            self.replica.maintain(|store| Ok((store.shared_bytes(), store.overlapping_bytes()))).await?;
         let ((free, reserve), live) = (self.space(), usage.total.saturating_sub(usage.garbage));
         // A run writes all live data and frees only the unshared files.
         if free.saturating_sub(reserve) < shared.saturating_sub(usage.garbage) {
             return Err(CompactionError::SharedWithSnapshots);
         }
-        let needed = live / usage.total.div_ceil(STEP_INPUT).max(1);
+        let needed = live / (usage.total / STEP_INPUT.max(overlapping)).max(1);
         if free < needed { Err(CompactionError::NoSpace(needed)) } else { Ok(()) }
     }
 

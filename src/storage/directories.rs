@@ -128,7 +128,7 @@ impl Directories {
         Ok(copies)
     }
 
-    pub(super) fn weigh(&self, name: &str) -> Result<CopySize, StorageError> {
+    pub(super) fn write_checksums(&self, name: &str) -> Result<CopySize, StorageError> {
         let path = self.path(name);
         let mut known: BTreeMap<FileId, Option<String>> = BTreeMap::new();
         for (other, _) in self.list()?.into_iter().filter(|(other, _)| other != name) {
@@ -162,7 +162,7 @@ impl Directories {
         Ok(weight)
     }
 
-    pub(super) fn note(&self, name: &str, note: &[u8]) -> Result<(), StorageError> {
+    pub(super) fn write_manifest(&self, name: &str, note: &[u8]) -> Result<(), StorageError> {
         let (part, whole) = (self.partial_path(name), self.root.join(name));
         write_durably(&part, NOTE, note)?;
         with_path(&whole, fs::rename(&part, &whole))?;
@@ -305,7 +305,7 @@ mod tests {
         let copies = Directories::new(temp_dir.path().join("snapshots"));
         assert_eq!(copies.list().unwrap(), []);
         copies.make("one", fill_with(&[("1.sst", "table"), ("LOG", "a")])).unwrap();
-        assert_eq!(copies.weigh("one").unwrap(), CopySize { bytes: 6, new_bytes: 6 });
+        assert_eq!(copies.write_checksums("one").unwrap(), CopySize { bytes: 6, new_bytes: 6 });
         let table = copies.path("one").join("store/1.sst");
         let shares = |path: &Path| {
             fill_with(&[("LOG", "bc")])(path)?;
@@ -313,8 +313,8 @@ mod tests {
             Ok(())
         };
         copies.make("two", shares).unwrap();
-        assert_eq!(copies.weigh("two").unwrap(), CopySize { bytes: 7, new_bytes: 2 });
-        copies.note("two", b"{}").unwrap();
+        assert_eq!(copies.write_checksums("two").unwrap(), CopySize { bytes: 7, new_bytes: 2 });
+        copies.write_manifest("two", b"{}").unwrap();
         assert_eq!(copies.list().unwrap(), [("one".into(), None), ("two".into(), Some("{}".into()))]);
 
         let two = copies.path("two");

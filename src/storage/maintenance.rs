@@ -19,6 +19,9 @@ pub trait Maintenance {
     /// Returns the size of the table files that snapshots share. Rewriting them frees no space.
     fn shared_bytes(&self) -> u64;
 
+    /// Returns the size of the files that overlap each other, so that one compaction step has to rewrite them all.
+    fn overlapping_bytes(&self) -> u64;
+
     /// Flushes the buffers and divides a full compaction into steps.
     fn begin_compaction(&self) -> Result<Vec<CompactionStep>, StorageError>;
 

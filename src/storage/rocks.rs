@@ -273,11 +273,7 @@ impl Storage for RocksStorage {
     }
 
     fn space(&self) -> Option<Space> {
-        let disk = rustix::fs::statvfs(&self.path).ok()?;
-        Some(Space {
-            free: disk.f_bavail.saturating_mul(disk.f_frsize),
-            total: disk.f_blocks.saturating_mul(disk.f_frsize),
-        })
+        disk_space(&self.path)
     }
 
     fn sizes(&self, keyspace: Keyspace, ranges: &[(Bytes, Bytes)]) -> Option<Vec<u64>> {
@@ -326,11 +322,11 @@ impl Copies for RocksStorage {
     }
 
     fn weigh(&self, name: &str) -> Result<CopySize, StorageError> {
-        self.copies.weigh(name)
+        self.copies.write_checksums(name)
     }
 
     fn note(&self, name: &str, note: &[u8]) -> Result<(), StorageError> {
-        self.copies.note(name, note)
+        self.copies.write_manifest(name, note)
     }
 
     fn list(&self) -> Result<Vec<(String, Option<Bytes>)>, StorageError> {
@@ -417,6 +413,14 @@ fn record_size(batch: &Batch) -> usize {
         Change::Add(_, key, _) => key.len() + 24,
     };
     12 + batch.changes().iter().map(size).sum::<usize>()
+}
+
+fn disk_space(path: &Path) -> Option<Space> {
+    let disk = rustix::fs::statvfs(path).ok()?;
+    Some(Space {
+        free: disk.f_bavail.saturating_mul(disk.f_frsize),
+        total: disk.f_blocks.saturating_mul(disk.f_frsize),
+    })
 }
 
 /// Creates a directory and syncs its parent, so that it survives a power loss.

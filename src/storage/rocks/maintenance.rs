@@ -50,6 +50,13 @@ impl Maintenance for RocksStorage {
             .sum()
     }
 
+    fn overlapping_bytes(&self) -> u64 {
+        let mut files = self.db.live_files().unwrap_or_default();
+        files.retain(|file| file.column_family_name == Keyspace::Objects.name());
+        let next_level = files.iter().map(|file| file.level).filter(|level| *level > 0).min().unwrap_or(0);
+        files.iter().filter(|file| file.level <= next_level).map(|file| file.size as u64).sum()
+    }
+
     fn begin_compaction(&self) -> Result<Vec<CompactionStep>, StorageError> {
         self.garbage.iter().for_each(|(_, garbage)| garbage.reset());
         self.flush_buffers()?;

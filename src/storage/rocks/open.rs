@@ -11,7 +11,7 @@ use super::garbage::Garbage;
 use super::lock::StoreLock;
 use super::tuning::{db_options, families};
 use super::watermark::SyncWatermark;
-use super::{COPIES, DIRECTORY, RocksOptions, RocksStorage, create_durably, open_error};
+use super::{COPIES, DIRECTORY, RocksOptions, RocksStorage, create_durably, disk_space, open_error};
 use crate::storage::directories::{self, Directories, with_path};
 use crate::storage::{Keyspace, StorageError};
 
@@ -34,8 +34,8 @@ impl RocksStorage {
         // The copy of an abandoned salvage becomes outdated now, and must not be installed if the store is reset later.
         directories::remove_if_present(&data_dir.join(directories::SALVAGED))?;
         let damage = DamageMarker::load(&path);
-        let db = DB::open_cf_descriptors(&db_options(options), &path, families(options, damage.get().is_none()))
-            .map_err(|error| open_error(&error))?;
+        let families = families(options, disk_space(&path).map_or(0, |disk| disk.total), damage.get().is_none());
+        let db = DB::open_cf_descriptors(&db_options(options), &path, families).map_err(|error| open_error(&error))?;
         let synced = SyncWatermark::create(&path, db.latest_sequence_number())?;
         Ok(Self { synced: Some(synced), damage: Some(damage), ..Self::new(db, lock, data_dir, options) })
     }
@@ -96,7 +96,7 @@ fn reject_snapshot(data_dir: &Path) -> Result<(), StorageError> {
 }
 
 fn open_read_only(path: &Path, db: &Options, options: &RocksOptions) -> Result<DB, StorageError> {
-    DB::open_cf_descriptors_read_only(db, path, families(options, false), false).map_err(|error| open_error(&error))
+    DB::open_cf_descriptors_read_only(db, path, families(options, 0, false), false).map_err(|error| open_error(&error))
 }
 
 /// Checks that the store has every synced write and that its node state is readable. Changes no file.

@@ -36,14 +36,50 @@ pub(super) fn db_options(options: &RocksOptions) -> Options {
     db
 }
 
-/// Describes all column families, which share one block cache.
-pub(super) fn families(options: &RocksOptions, auto_compaction: bool) -> impl Iterator<Item = ColumnFamilyDescriptor> {
+/// Describes all column families, which share one block cache. `disk_size` is 0 if it is unknown.
+pub(super) fn families(
+    options: &RocksOptions,
+    disk_size: u64,
+    auto_compaction: bool,
+) -> impl Iterator<Item = ColumnFamilyDescriptor> {
     let cache = Cache::new_hyper_clock_cache(options.block_cache, 0);
     Keyspace::ALL.into_iter().map(Some).chain([None]).map(move |keyspace| {
         let mut family = family_options(keyspace, options, &cache);
+        if keyspace == Some(Keyspace::Objects) {
+            Level0::of(options.write_buffers, disk_size).apply(&mut family);
+        }
         family.set_disable_auto_compactions(!auto_compaction);
         ColumnFamilyDescriptor::new(keyspace.map_or(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, Keyspace::name), family)
     })
+}
+
+/// The flushed files that the objects keyspace collects before it compacts them.
+///
+/// Keys are hashed, so each such compaction rewrites the whole next level. A larger level 0 makes that rarer.
+#[derive(Debug, PartialEq, Eq)]
+struct Level0 {
+    file_size: usize,
+    files: u8,
+}
+
+impl Level0 {
+    /// RocksDB's default size of the level after level 0.
+    const MIN_NEXT_LEVEL: u64 = 256 << 20;
+
+    fn of(write_buffers: usize, disk_size: u64) -> Self {
+        // One memtable fills while the other is flushed.
+        let file_size = (write_buffers / 2).max(1);
+        // The compaction needs twice the size of level 0, which should fit in half of the default disk reserve of 5 %.
+        let fitting = disk_size / 100 / file_size as u64;
+        Self { file_size, files: fitting.clamp(2, 8) as u8 }
+    }
+
+    fn apply(&self, family: &mut Options) {
+        let size = (self.file_size as u64).saturating_mul(self.files.into());
+        family.set_write_buffer_size(self.file_size);
+        family.set_level_zero_file_num_compaction_trigger(self.files.into());
+        family.set_max_bytes_for_level_base(size.max(Self::MIN_NEXT_LEVEL));
+    }
 }
 
 /// Returns options tuned to a keyspace's access pattern. `None` is RocksDB's mandatory, unused default column family.
@@ -91,4 +127,16 @@ fn family_options(keyspace: Option<Keyspace>, options: &RocksOptions, cache: &Ca
 fn add(_key: &[u8], stored: Option<&[u8]>, added: &MergeOperands) -> Option<Vec<u8>> {
     let total = added.iter().fold(sum(stored), |total, delta| total.wrapping_add(sum(Some(delta))));
     Some(total.to_le_bytes().to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn level_0_is_smaller_on_a_small_disk() {
+        for (disk_gib, files) in [(0, 2), (10, 2), (50, 4), (100, 8), (10_000, 8)] {
+            assert_eq!(Level0::of(256 << 20, disk_gib << 30), Level0 { file_size: 128 << 20, files });
+        }
+    }
 }
