@@ -25,10 +25,6 @@ impl crate::causality::Object {
     pub fn is_alone(&self, dot: crate::causality::Dot) -> bool {
         self.is_only_sibling(dot)
     }
-}
-
-#[doc(hidden)]
-impl crate::causality::Object {
     pub fn context_of_only(&self) -> Option<&crate::causality::VersionVector> {
         self.context_if_single_sibling()
     }

@@ -121,10 +121,6 @@ impl crate::cluster::LayoutManager {
     pub async fn level_with(&self, from: &crate::transport::Hello, head: u64) {
         self.catch_up_with_sender(from, head).await
     }
-}
-
-#[doc(hidden)]
-impl crate::cluster::LayoutManager {
     pub fn is_silent(&self) -> bool {
         self.is_voting_suspended()
     }

@@ -583,7 +583,7 @@ impl ReadAttempt {
         let (place, replica) = (&self.located.place, &inner.replica);
         // Order matters: take the epoch before reading the record, and the sealed epoch after.
         let epoch = replica.epoch(place.partition);
-        let found = replica.read_at_once(place)?;
+        let found = replica.read_cached(place)?;
         Some((found, GcEpochs { epoch, sealed: replica.sealed(place.partition) }))
     }
 
@@ -595,7 +595,7 @@ impl ReadAttempt {
             return Box::pin(async move {
                 let epoch = replica.epoch(place.partition);
                 let found = match validation {
-                    Ok(()) => replica.read(place.clone()).await,
+                    Ok(()) => replica.read_after_miss(place.clone()).await,
                     Err(error) => Err(error),
                 };
                 let under = GcEpochs { epoch, sealed: replica.sealed(place.partition) };

@@ -26,10 +26,6 @@ impl crate::peers::Peers {
     pub async fn went_back(&self, generation: u64, progress: u64) -> Result<(), crate::replica::ReplicaError> {
         self.handle_rollback(generation, progress).await
     }
-}
-
-#[doc(hidden)]
-impl crate::peers::Peers {
     pub fn introduce(&self, change: impl FnOnce(&mut crate::transport::Hello)) {
         self.update_hello(change)
     }

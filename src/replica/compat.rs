@@ -2,10 +2,11 @@
 
 #[doc(hidden)]
 pub use crate::replica::{
-    BucketFn as OfBucket, DiskSpaceTracker as Room, GcCandidates as Deletions, HintStats as HintBook,
-    HintedObject as Kept, InvalidInventory as NoInventory, LocalListEntry as Listed, LocalListQuery as ListWanted,
-    MergeCause as Cause, PendingWrite as Minting, ReplicaError as Fault, TargetHintStats as Waiting,
-    ValueHintRequest as KeepRequest, VersionedWrite as Coordinated, WriteBlockReason as Bar,
+    BucketFn as OfBucket, ClientWriteRequest as MintRequest, DiskSpaceTracker as Room, GcCandidates as Deletions,
+    HintStats as HintBook, HintedObject as Kept, InvalidInventory as NoInventory, LocalListEntry as Listed,
+    LocalListQuery as ListWanted, MergeCause as Cause, PendingWrite as Minting, ReplicaError as Fault,
+    TargetHintStats as Waiting, ValueHintRequest as KeepRequest, VersionedWrite as Coordinated,
+    WriteBlockReason as Bar,
 };
 
 #[doc(hidden)]
@@ -63,6 +64,12 @@ impl crate::replica::Identity {
 
 #[doc(hidden)]
 impl crate::replica::Replica {
+    pub fn read_at_once(
+        &self,
+        place: &crate::replica::Place,
+    ) -> Option<Result<Option<bytes::Bytes>, crate::replica::ReplicaError>> {
+        self.read_cached(place)
+    }
     pub async fn settle_threads(&self) -> Result<(), crate::replica::ReplicaError> {
         self.wait_for_queued_operations().await
     }
@@ -71,7 +78,7 @@ impl crate::replica::Replica {
     }
     pub fn mint(
         &self,
-        request: crate::replica::MintRequest,
+        request: crate::replica::ClientWriteRequest,
     ) -> Result<crate::replica::PendingWrite, crate::replica::ReplicaError> {
         self.submit_write(request)
     }
@@ -177,10 +184,6 @@ impl crate::replica::Replica {
     ) -> Result<(), crate::replica::ReplicaError> {
         self.reclassify(partition, bucket, class).await
     }
-}
-
-#[doc(hidden)]
-impl crate::replica::Replica {
     pub fn heard(&self, partition: crate::types::PartitionId) -> crate::gc::Epoch {
         self.highest_known_sealed(partition)
     }
@@ -230,20 +233,12 @@ impl crate::replica::Replica {
     pub fn keeps_deletions(&self, partition: crate::types::PartitionId) {
         self.request_gc_scan(partition)
     }
-}
-
-#[doc(hidden)]
-impl crate::replica::Replica {
     pub async fn unremember(&self, keys: Vec<bytes::Bytes>) -> Result<(), crate::replica::ReplicaError> {
         self.delete_meta(keys).await
     }
     pub async fn heeded_going_back(&self) -> Result<(), crate::replica::ReplicaError> {
         self.clear_rollback_flag().await
     }
-}
-
-#[doc(hidden)]
-impl crate::replica::Replica {
     pub fn takes_nothing_back(&self) -> bool {
         self.snapshot_in_progress()
     }
@@ -253,10 +248,6 @@ impl crate::replica::Replica {
     pub fn silence_of_snapshot(&self) -> std::time::Duration {
         self.time_since_snapshot_contact()
     }
-}
-
-#[doc(hidden)]
-impl crate::replica::Replica {
     pub async fn read_to_mend(
         &self,
         place: crate::replica::Place,
@@ -272,6 +263,13 @@ impl crate::replica::Replica {
     ) -> Result<(), crate::replica::ReplicaError> {
         self.persist_meta(entries).await
     }
+    pub async fn unmark(
+        &self,
+        partition: crate::types::PartitionId,
+        mark_count: u64,
+    ) -> Result<(), crate::replica::ReplicaError> {
+        self.clear_mark_if_unchanged(partition, mark_count).await
+    }
 }
 
 #[doc(hidden)]
@@ -281,17 +279,6 @@ impl crate::replica::DiskSpaceTracker {
     }
     pub fn keep_back(&self, reserve: crate::replica::Reserve) {
         self.set_reserve(reserve)
-    }
-}
-
-#[doc(hidden)]
-impl crate::replica::Replica {
-    pub async fn unmark(
-        &self,
-        partition: crate::types::PartitionId,
-        mark_count: u64,
-    ) -> Result<(), crate::replica::ReplicaError> {
-        self.clear_mark_if_unchanged(partition, mark_count).await
     }
 }
 

@@ -62,7 +62,7 @@ pub use place::{Place, name_of, range_of};
 pub(crate) use read::DigestRead;
 pub use restored::{clear_meta, copied_from, restore};
 pub use scrub::{Leaves, Scrubbed};
-pub use shard::{MergeCause, MergeRequest, MintRequest, VersionedWrite};
+pub use shard::{ClientWriteRequest, MergeCause, MergeRequest, VersionedWrite};
 
 use crate::env::{Blocking, Buggify, Clock, Env, rare_paths};
 use crate::metrics::Metrics;
@@ -262,7 +262,7 @@ impl Replica {
     }
 
     /// Queues a client write to be assigned a dot and committed. It proceeds even if the returned handle is dropped.
-    pub fn submit_write(&self, request: MintRequest) -> Result<PendingWrite, ReplicaError> {
+    pub fn submit_write(&self, request: ClientWriteRequest) -> Result<PendingWrite, ReplicaError> {
         self.inject_overload()?;
         let ((early, early_answer), (done, done_answer)) = (oneshot::channel(), oneshot::channel());
         self.send(request.place.partition, Op::Mint { request: Box::new(request), early, done })?;
@@ -316,10 +316,11 @@ impl Replica {
         .await?
     }
 
-    /// Returns the number of operations queued for the storage threads.
+    /// Returns the number of operations queued for the storage and reader threads.
     #[must_use]
     pub fn queued(&self) -> usize {
-        self.inner.queues.iter().map(|queue| queue.max_capacity() - queue.capacity()).sum()
+        self.inner.queues.iter().map(|queue| queue.max_capacity() - queue.capacity()).sum::<usize>()
+            + self.inner.readers.queued()
     }
 
     /// Drains the queues and stops the storage threads. If `clean` is set and no commit has failed, also flushes and

@@ -9,6 +9,7 @@ use super::index::{ListVisibility, index_visibility};
 use super::shard::Op;
 use super::{Place, Replica, ReplicaError};
 use crate::causality::{Horizon, horizon_of_record};
+use crate::env::rare_paths;
 use crate::storage::Keyspace;
 use crate::types::{Digest, PartitionId, Wall};
 
@@ -42,7 +43,7 @@ impl Replica {
         match horizon {
             None | Some(Horizon::INFINITE) => record,
             Some(horizon) => record.filter(|_| {
-                !self.inner.identity.clock_is_right() || !horizon.is_past(self.now(), self.inner.expiry_grace)
+                !self.inner.identity.is_clock_confirmed() || !horizon.is_past(self.now(), self.inner.expiry_grace)
             }),
         }
     }
@@ -63,15 +64,23 @@ impl Replica {
 
     /// Returns the result of [`Replica::read`] if it is available without disk I/O or a storage thread.
     #[must_use]
-    pub fn read_at_once(&self, place: &Place) -> Option<Result<Option<Bytes>, ReplicaError>> {
+    pub fn read_cached(&self, place: &Place) -> Option<Result<Option<Bytes>, ReplicaError>> {
         if !self.can_serve_key(place) {
             return Some(Err(ReplicaError::Syncing));
         }
         self.cached(place).map(|found| Ok(self.hide_if_expired(found)))
     }
 
+    /// Like [`Replica::read`], but does not search the caches again after [`Replica::read_cached`] has missed.
+    pub(crate) async fn read_after_miss(&self, place: Place) -> Result<Option<Bytes>, ReplicaError> {
+        if !self.can_serve_key(&place) {
+            return Err(ReplicaError::Syncing);
+        }
+        Ok(self.hide_if_expired(self.read_uncached(place).await?))
+    }
+
     fn cached(&self, place: &Place) -> Option<Option<Bytes>> {
-        if self.inner.health.is_quarantined(&place.stored) || self.inner.buggify.at("a record is not in memory") {
+        if self.inner.health.is_quarantined(&place.stored) || self.inner.buggify.at(rare_paths::RECORD_CACHE_MISS) {
             return None;
         }
         let found = self.inner.storage.get_cached(Keyspace::Objects, &place.stored)?.ok()?;
@@ -109,7 +118,7 @@ impl Replica {
 
     /// Like [`Replica::read`], but avoids loading or hashing a record whose digest is `expected`.
     pub(crate) async fn read_unless_digest(&self, place: Place, expected: Digest) -> Result<DigestRead, ReplicaError> {
-        let cached = self.read_at_once(&place).transpose()?;
+        let cached = self.read_cached(&place).transpose()?;
         let use_index = match &cached {
             Some(record) => record.as_ref().is_some_and(|record| record.len() >= LARGE_RECORD),
             None => !self.inner.digest_misses.fetch_add(1, Ordering::Relaxed).is_multiple_of(LOAD_EVERY),
@@ -119,7 +128,7 @@ impl Replica {
         }
         Ok(DigestRead::Loaded(match cached {
             Some(record) => record,
-            None => self.hide_if_expired(self.read_uncached(place).await?),
+            None => self.read_after_miss(place).await?,
         }))
     }
 

@@ -40,6 +40,11 @@ impl Readers {
         receiver.await.ok()
     }
 
+    /// Returns the number of reads waiting for a thread.
+    pub(super) fn queued(&self) -> usize {
+        self.0.iter().map(|queue| queue.max_capacity() - queue.capacity()).sum()
+    }
+
     /// Stops the threads after the reads already queued.
     pub(super) async fn stop(&self) {
         for queue in &self.0 {

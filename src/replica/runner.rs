@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use super::health::Health;
 use super::identity::{Identity, WriteBlockReason};
 use super::shard::{BATCH, Op, Shard};
+use crate::env::rare_paths;
 
 /// Guard that makes the replica read-only and prevents a clean-shutdown marker if a storage thread panics. The thread
 /// may have sent out a dot that it never committed.
@@ -45,14 +46,14 @@ pub(super) fn run_on_thread(mut shard: Shard, mut queue: mpsc::Receiver<Op>) {
 pub(super) async fn run_inline(mut shard: Shard, mut queue: mpsc::Receiver<Op>) {
     let mut ops = Vec::with_capacity(BATCH);
     loop {
-        let max = if shard.env.buggify.at("a batch of one") { 1 } else { BATCH };
+        let max = if shard.env.buggify.at(rare_paths::SINGLE_OPERATION_BATCH) { 1 } else { BATCH };
         if queue.recv_many(&mut ops, max).await == 0 {
             return;
         }
         let stop = ops.iter().any(|op| matches!(op, Op::Stop));
         while !ops.is_empty() {
             let prepared = shard.prepare(next_batch(&mut ops));
-            if shard.env.buggify.at("commit lags behind the mint") {
+            if shard.env.buggify.at(rare_paths::DELAY_LOCAL_COMMIT) {
                 // Let other replicas see the dot while a crash could still lose it here.
                 shard.env.clock.sleep(std::time::Duration::from_micros(shard.env.entropy.below(20_000))).await;
             }

@@ -46,7 +46,7 @@ pub(super) const BATCH: usize = 256;
 
 /// A client write that this node is to assign a version (dot) and store.
 #[derive(Clone, Debug)]
-pub struct MintRequest {
+pub struct ClientWriteRequest {
     /// The object's storage location.
     pub place: Place,
     /// The new value and the versions it supersedes.
@@ -129,7 +129,7 @@ pub(super) enum Op {
         answer: oneshot::Sender<Merged>,
     },
     Mint {
-        request: Box<MintRequest>,
+        request: Box<ClientWriteRequest>,
         early: oneshot::Sender<Result<VersionedWrite, ReplicaError>>,
         done: oneshot::Sender<Merged>,
     },
@@ -533,7 +533,7 @@ impl Shard {
         &mut self,
         loaded: &mut BTreeMap<Bytes, Loaded>,
         hints: &mut HintWork,
-        request: &MintRequest,
+        request: &ClientWriteRequest,
     ) -> Result<VersionedWrite, ReplicaError> {
         self.check_writable()?;
         if self.env.clock.now() >= request.deadline {
@@ -548,9 +548,9 @@ impl Shard {
     fn write_as_owner(
         &mut self,
         loaded: &mut BTreeMap<Bytes, Loaded>,
-        request: &MintRequest,
+        request: &ClientWriteRequest,
     ) -> Result<VersionedWrite, ReplicaError> {
-        let MintRequest { place, write, class, .. } = request;
+        let ClientWriteRequest { place, write, class, .. } = request;
         if !self.health.is_synced(place.partition) {
             return Err(ReplicaError::Syncing);
         }
@@ -576,10 +576,10 @@ impl Shard {
     pub(super) fn assign_version(
         &mut self,
         local: &Object,
-        request: &MintRequest,
+        request: &ClientWriteRequest,
         on_hint: Option<u64>,
     ) -> Result<VersionedWrite, ReplicaError> {
-        let MintRequest { place, write, rules, max_siblings, max_object, .. } = request;
+        let ClientWriteRequest { place, write, rules, max_siblings, max_object, .. } = request;
         let epoch = self.epoch(place.partition);
         if let Some((id, fingerprint)) = write.request {
             // Allow for the clock drift of the node that handled the original request.

@@ -107,9 +107,9 @@ impl TestReplica {
         self.replica.identity().unblock_writes(WriteBlockReason::Starting);
     }
 
-    pub(super) fn request(&self, key: &str, value: &str) -> MintRequest {
+    pub(super) fn request(&self, key: &str, value: &str) -> ClientWriteRequest {
         let payload = Payload { value: Some(value.to_owned().into()), ..Payload::default() };
-        MintRequest {
+        ClientWriteRequest {
             place: place(key),
             write: Write { payload, supersedes: Supersedes::Tombstones, request: None },
             rules: MergeRules::default(),
@@ -124,7 +124,7 @@ impl TestReplica {
 
     pub(super) async fn mint(
         &self,
-        request: MintRequest,
+        request: ClientWriteRequest,
     ) -> Result<(VersionedWrite, Result<bool, ReplicaError>), ReplicaError> {
         let mut minting = self.replica.submit_write(request)?;
         let coordinated = minting.versioned().await?;
@@ -425,11 +425,11 @@ async fn unsynced_partition_rejects_quorum_reads_and_client_writes() {
 async fn context_with_an_unknown_own_dot_proves_a_rollback() {
     let disk = disk();
     let node = start_replica(&disk);
-    let copy = disk.snapshot_platter();
+    let copy = disk.save_image();
     let written = node.put("k", "v").await;
     let incarnation = node.replica.identity().incarnation();
     disk.kill();
-    disk.restore_platter(&copy);
+    disk.restore_image(&copy);
     // Simulate peers that miss the rollback, so that the node keeps its incarnation.
     let again = start_unverified(Env::real(), &disk, Durability::Flush, "boot", 300);
     again.settle(StartupDecision::SameIncarnation);
@@ -523,7 +523,7 @@ async fn retry_after_the_idempotency_window_is_a_new_write() {
 async fn limits_apply_to_client_writes_but_not_merges() {
     let disk = disk();
     let node = start_replica(&disk);
-    let few = |value: &str| MintRequest { max_siblings: 2, ..node.request("k", value) };
+    let few = |value: &str| ClientWriteRequest { max_siblings: 2, ..node.request("k", value) };
     for value in ["1", "2"] {
         assert_eq!(node.mint(few(value)).await.unwrap().1, Ok(true));
     }
@@ -533,7 +533,7 @@ async fn limits_apply_to_client_writes_but_not_merges() {
     let mut all = few("all");
     all.write.supersedes = Supersedes::Covered(third.object.context().clone());
     assert_eq!(node.mint(all).await.unwrap().0.object.siblings().len(), 1, "a write that resolves is let in");
-    let small = MintRequest { max_object: 64, ..node.request("k", &"x".repeat(100)) };
+    let small = ClientWriteRequest { max_object: 64, ..node.request("k", &"x".repeat(100)) };
     assert!(matches!(node.mint(small).await, Err(ReplicaError::ObjectTooLarge { most: 64, .. })));
 }
 
@@ -541,7 +541,7 @@ async fn limits_apply_to_client_writes_but_not_merges() {
 async fn write_past_its_deadline_is_rejected() {
     let disk = disk();
     let node = start_replica(&disk);
-    let late = MintRequest { deadline: node.env.clock.now(), ..node.request("k", "v") };
+    let late = ClientWriteRequest { deadline: node.env.clock.now(), ..node.request("k", "v") };
     assert_eq!(node.mint(late).await.unwrap_err(), ReplicaError::TooLate);
     assert_eq!(node.object("k").await, None);
 }
@@ -554,9 +554,9 @@ async fn timestamps_increase_across_restart_with_wall_clock_behind() {
     let identity = node.replica.identity();
     let lease = identity.dot_source(place("k").partition).unwrap().lease;
     assert!(lease.covers(before.dot.stamp));
-    let on_disk = disk.snapshot_platter();
+    let on_disk = disk.save_image();
     disk.kill();
-    disk.restore_platter(&on_disk);
+    disk.restore_image(&on_disk);
     let storage = Arc::new(disk.open().unwrap());
     let env = Env::real();
     let identity = Identity::open(storage, &env).unwrap();

@@ -189,24 +189,6 @@ impl crate::ring::ChainView<'_> {
     pub fn behind(&self) -> crate::ring::validation::LayoutRejection {
         self.reject_outdated()
     }
-}
-
-#[doc(hidden)]
-impl<'a> crate::ring::ChainView<'a> {
-    pub fn waits_for(&self) -> Vec<(crate::types::StoreId, crate::ring::live::PendingStep)> {
-        self.pending_steps()
-    }
-    pub fn written_to(
-        &self,
-        partition: crate::types::PartitionId,
-        bucket: Option<&crate::Bucket>,
-    ) -> Vec<crate::ring::live::LayoutReplicaSet<'a>> {
-        self.write_replica_sets(partition, bucket)
-    }
-}
-
-#[doc(hidden)]
-impl crate::ring::ChainView<'_> {
     pub fn to_merge(&self, merged: &crate::ring::sync::FinishedTransfers) -> Vec<crate::ring::sync::PendingTransfer> {
         self.pending_transfers(merged)
     }
@@ -221,6 +203,20 @@ impl crate::ring::ChainView<'_> {
         bucket: Option<&crate::Bucket>,
     ) -> bool {
         self.is_synced_owner(merged, version, partition, bucket)
+    }
+}
+
+#[doc(hidden)]
+impl<'a> crate::ring::ChainView<'a> {
+    pub fn waits_for(&self) -> Vec<(crate::types::StoreId, crate::ring::live::PendingStep)> {
+        self.pending_steps()
+    }
+    pub fn written_to(
+        &self,
+        partition: crate::types::PartitionId,
+        bucket: Option<&crate::Bucket>,
+    ) -> Vec<crate::ring::live::LayoutReplicaSet<'a>> {
+        self.write_replica_sets(partition, bucket)
     }
 }
 

@@ -115,7 +115,7 @@ impl SimDisk {
     /// Returns an image of the data directory.
     #[must_use]
     pub fn snapshot(&self) -> DiskImage {
-        self.disk.snapshot_platter()
+        self.disk.save_image()
     }
 
     /// Takes a backup for [`SimDisk::roll_back`].
@@ -138,13 +138,13 @@ impl SimDisk {
     /// Restores the backup, if one was taken.
     pub fn roll_back(&self) {
         if let Some(copy) = &self.copy {
-            self.disk.restore_platter(copy);
+            self.disk.restore_image(copy);
         }
     }
 
     /// Replaces the data directory with the given image.
     pub fn become_copy(&self, image: &DiskImage) {
-        self.disk.restore_platter(image);
+        self.disk.restore_image(image);
     }
 
     /// Returns the number of batches that a power cut may lose.

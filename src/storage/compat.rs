@@ -13,3 +13,13 @@ pub(super) mod memory_aliases {
     #[doc(hidden)]
     pub use crate::storage::memory::DiskImage as Platter;
 }
+
+#[doc(hidden)]
+impl crate::storage::memory::MemoryDisk {
+    pub fn snapshot_platter(&self) -> crate::storage::memory::DiskImage {
+        self.save_image()
+    }
+    pub fn restore_platter(&self, image: &crate::storage::memory::DiskImage) {
+        self.restore_image(image);
+    }
+}

@@ -143,7 +143,7 @@ impl MemoryDisk {
     #[must_use]
     pub fn cloned_from(image: &DiskImage, entropy: Arc<Entropy>) -> Self {
         let disk = Self::new(entropy);
-        disk.restore_platter(image);
+        disk.restore_image(image);
         disk
     }
 
@@ -200,12 +200,12 @@ impl MemoryDisk {
 
     /// Returns an image of the current contents, including unsynced writes.
     #[must_use]
-    pub fn snapshot_platter(&self) -> DiskImage {
+    pub fn save_image(&self) -> DiskImage {
         DiskImage::new(self.drive.read().live.clone())
     }
 
     /// Durably replaces the contents with an image and invalidates open handles. Keeps the fault settings.
-    pub fn restore_platter(&self, image: &DiskImage) {
+    pub fn restore_image(&self, image: &DiskImage) {
         self.drive.write().reset_to(image.image().clone());
     }
 

@@ -20,7 +20,7 @@ use super::state::{Coordinator, time_left};
 use crate::causality::{self, Payload, Supersedes, VersionVector, encode_object};
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::quorum::Level;
-use crate::replica::{MergeCause, MergeRequest, MintRequest, ReplicaError};
+use crate::replica::{ClientWriteRequest, MergeCause, MergeRequest, ReplicaError};
 use crate::types::{Mono, ObjectId, StoreId, Trace};
 
 impl Coordinator {
@@ -163,7 +163,7 @@ impl Coordinator {
         let minting = self
             .inner
             .replica
-            .submit_write(MintRequest {
+            .submit_write(ClientWriteRequest {
                 place: located.place.clone(),
                 write,
                 rules: located.rules,
@@ -221,7 +221,7 @@ impl Coordinator {
         let Ok(found) = self.coordinate_read(again, &options, None, now, now + half).await else { return };
         let Some(object) = found.object else { return };
         let record = encode_object(&object);
-        if matches!(self.inner.replica.read_at_once(&located.place), Some(Ok(Some(local))) if local == record) {
+        if matches!(self.inner.replica.read_cached(&located.place), Some(Ok(Some(local))) if local == record) {
             // The merge would change nothing, but would wait for a whole commit.
             return;
         }

@@ -21,7 +21,7 @@ use crate::causality::{MergeRules, Object, decode_object, digest_of_record, enco
 use crate::env::bugs;
 use crate::gc::Epoch;
 use crate::replica::place::{Place, range_of};
-use crate::replica::shard::{MintRequest, Shard, VersionedWrite};
+use crate::replica::shard::{ClientWriteRequest, Shard, VersionedWrite};
 use crate::replica::{MergeCause, Replica, ReplicaError};
 use crate::storage::Keyspace;
 use crate::types::{PartitionId, StoreId, Wall};
@@ -78,7 +78,7 @@ impl Shard {
     pub(in crate::replica) fn write_as_fallback(
         &mut self,
         work: &mut HintWork,
-        request: &MintRequest,
+        request: &ClientWriteRequest,
         owner: StoreId,
     ) -> Result<VersionedWrite, ReplicaError> {
         self.check_writable()?;

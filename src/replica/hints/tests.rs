@@ -3,7 +3,7 @@ use crate::causality::{self, MergeRules, Object, Payload, Supersedes, decode_obj
 use crate::env::Entropy;
 use crate::gc::Epoch;
 use crate::replica::tests::{TestReplica, disk, place, start_replica, start_with_large_hint_limit};
-use crate::replica::{MintRequest, VersionedWrite};
+use crate::replica::{ClientWriteRequest, VersionedWrite};
 use crate::storage::memory::MemoryDisk;
 use crate::types::{ActorId, Stamp, Wall};
 
@@ -194,7 +194,7 @@ impl TestReplica {
 
     /// Coordinates a write as a fallback for `A`.
     async fn put_as_fallback(&self, key: &str, value: &str) -> VersionedWrite {
-        let request = MintRequest { stands_for: Some(A), ..self.request(key, value) };
+        let request = ClientWriteRequest { stands_for: Some(A), ..self.request(key, value) };
         let (coordinated, durable) = self.mint(request).await.unwrap();
         assert_eq!(durable, Ok(true));
         coordinated
@@ -275,7 +275,7 @@ async fn value_hint_over_the_limit_is_rejected_and_existing_hints_stay() {
         node.replica.store_value_hint(node.hint_request("k", A, &record(2, 300))).await,
         Err(ReplicaError::HintsFull)
     );
-    let request = MintRequest { stands_for: Some(A), ..node.request("k", &"v".repeat(300)) };
+    let request = ClientWriteRequest { stands_for: Some(A), ..node.request("k", &"v".repeat(300)) };
     assert_eq!(node.replica.submit_write(request).unwrap().versioned().await.unwrap_err(), ReplicaError::HintsFull);
     assert_eq!(node.hinted_object("k").await.unwrap().siblings().len(), 1);
     node.assert_stats_match_disk().await;
@@ -320,7 +320,7 @@ async fn fallback_actor_is_unique_to_hint_record_and_process_run() {
     );
     // The second write in a batch sees the first.
     let [one, other] = ["five", "six"].map(|value| {
-        node.replica.submit_write(MintRequest { stands_for: Some(A), ..node.request("b", value) }).unwrap()
+        node.replica.submit_write(ClientWriteRequest { stands_for: Some(A), ..node.request("b", value) }).unwrap()
     });
     let (mut one, mut other) = (one, other);
     let (one, other) = (one.versioned().await.unwrap(), other.versioned().await.unwrap());
@@ -356,7 +356,7 @@ async fn unreadable_hint_is_never_overwritten() {
     for key in [&bad, &newer] {
         let unreadable = Err(ReplicaError::HintUnreadable);
         assert_eq!(node.replica.store_value_hint(node.hint_request(key, A, &record(2, 3))).await, unreadable);
-        let request = MintRequest { stands_for: Some(A), ..node.request(key, "v") };
+        let request = ClientWriteRequest { stands_for: Some(A), ..node.request(key, "v") };
         assert_eq!(
             node.replica.submit_write(request).unwrap().versioned().await.unwrap_err(),
             ReplicaError::HintUnreadable
@@ -497,7 +497,7 @@ async fn rolled_back_node_is_no_fallback_until_it_learns_gc_epochs() {
     node.replica.store_value_hint(node.hint_request("k", A, &record(1, 3))).await.unwrap();
     node.replica.roll_back().await.unwrap();
     let mint = async |node: &TestReplica| {
-        let request = MintRequest { stands_for: Some(A), ..node.request("l", "v") };
+        let request = ClientWriteRequest { stands_for: Some(A), ..node.request("l", "v") };
         node.mint(request).await.map(|(coordinated, _)| coordinated)
     };
     assert_eq!(
@@ -518,7 +518,7 @@ async fn rolled_back_node_is_no_fallback_until_it_learns_gc_epochs() {
     let onto = ValueHintRequest { epoch: 7, ..node.hint_request("k", A, &record(2, 3)) };
     let onto = node.replica.store_value_hint(onto).await;
     assert!(matches!(onto, Err(ReplicaError::TooOld(_))), "replicas would reject the existing hint: {onto:?}");
-    let request = MintRequest { stands_for: Some(A), ..node.request("k", "w") };
+    let request = ClientWriteRequest { stands_for: Some(A), ..node.request("k", "w") };
     assert!(node.mint(request).await.is_err());
     let older = ValueHintRequest { epoch: 5, ..node.hint_request("k", B, &record(2, 3)) };
     assert!(

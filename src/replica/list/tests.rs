@@ -33,7 +33,7 @@ impl TestReplica {
 
     async fn remove(&self, key: &str) {
         let write = Write { payload: Payload::default(), supersedes: Supersedes::Seen, request: None };
-        self.mint(crate::replica::MintRequest { write, ..self.request(key, "") }).await.unwrap().1.unwrap();
+        self.mint(crate::replica::ClientWriteRequest { write, ..self.request(key, "") }).await.unwrap().1.unwrap();
     }
 }
 

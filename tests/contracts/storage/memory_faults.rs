@@ -223,12 +223,12 @@ fn directories_are_wiped_rolled_back_and_copied() {
     let disk = disk(1);
     let storage = disk.open().unwrap();
     fill(&storage, 0..3, Durability::Os);
-    let copied = disk.snapshot_platter();
+    let copied = disk.save_image();
     fill(&storage, 3..6, Durability::Flush);
     let clone = MemoryDisk::cloned_from(&copied, Arc::new(Entropy::seeded(2)));
     assert_eq!(committed_prefix(&clone.open().unwrap()), 3);
     assert_eq!(committed_prefix(&storage), 6, "a copy leaves the original alone");
-    disk.restore_platter(&copied);
+    disk.restore_image(&copied);
     assert!(storage.get(Keyspace::Objects, &[0; 4]).is_err(), "a rollback must invalidate open handles");
     assert_eq!(committed_prefix(&disk.open().unwrap()), 3);
     disk.wipe();
