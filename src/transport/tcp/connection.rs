@@ -2,8 +2,8 @@
 //!
 //! A single task does all of this so that, under load, one wakeup handles many frames.
 //!
-//! **Write coalescing.** Before writing, the task yields once. Anything that other tasks queue meanwhile goes out in
-//! the same write.
+//! **Write coalescing.** Before writing requests, the task yields once. Anything that other tasks queue meanwhile goes
+//! out in the same write. Replies need no yield, because only this task queues them.
 //!
 //! **Deadlines.** One timer is set to the earliest deadline. When it fires, the task scans all calls and resets it.
 //!
@@ -16,7 +16,7 @@
 
 use std::future::Future;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -88,6 +88,11 @@ impl Future for PendingReply {
         let reply = ready!(self.reply.as_mut().poll(cx));
         Poll::Ready((self.id, reply))
     }
+}
+
+/// Schedules the task behind the other ready tasks. Waking it directly would also wake an idle worker thread.
+fn poll_yield(cx: &mut Context<'_>) -> Poll<()> {
+    pin!(tokio::task::yield_now()).poll(cx)
 }
 
 /// State of a connection's task.
@@ -201,8 +206,7 @@ impl Connection {
             if !work.output {
                 return Ok(again);
             }
-            if !std::mem::replace(&mut self.yielded, true) {
-                cx.waker().wake_by_ref();
+            if self.handler.is_none() && !std::mem::replace(&mut self.yielded, true) && poll_yield(cx).is_pending() {
                 return Ok(false);
             }
         }
