@@ -1,6 +1,7 @@
 //! Server CPU per operation with TLS and tokens, relative to clear text, on kept-alive connections.
 //!
 //! Two three-node clusters take turns under `quorate bench`. The result is the round with the median ratio.
+//! `QUORATE_SERVER_BINARY` selects another binary by its absolute path.
 
 #[path = "../tests/support/ports.rs"]
 #[allow(dead_code, clippy::unwrap_used, reason = "shared with the tests")]
@@ -21,7 +22,8 @@ const SECURE_SERVER: &str = "--set node.tls.cert_file=certs/node.crt --set node.
 const SECURE_CLIENT: &str = "--ca-file certs/ca.crt --token-file token";
 
 fn quorate(dir: &Path, line: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let binary = std::env::var_os("QUORATE_SERVER_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into());
+    let mut command = Command::new(binary);
     command.args(line.split_whitespace()).current_dir(dir).env_clear();
     command
 }
@@ -64,7 +66,7 @@ impl<'a> Cluster<'a> {
     fn measure(&self, workload: &str) -> Result<f64, String> {
         let flags = &self.client_flags;
         let line = format!(
-            "bench --bucket bench --keys 100 --clients 48 --warmup 0s --duration 3s -o json {workload} {flags}"
+            "bench --bucket bench --keys 100 --clients 48 --warmup 0s --duration 2s -o json {workload} {flags}"
         );
         let pids: Vec<u32> = self.nodes.iter().map(Child::id).collect();
         let measured = support::cpu_per_operation(&pids, || {
@@ -86,7 +88,7 @@ impl Drop for Cluster<'_> {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let rounds = if std::env::args().any(|argument| argument == "--quick") { 1 } else { 3 };
+    let rounds = if std::env::args().any(|argument| argument == "--quick") { 1 } else { 11 };
     let scratch = support::scratch()?;
     let dir = scratch.path();
     run(dir, "cert ca")?;
@@ -94,7 +96,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     std::fs::write(dir.join("token"), run(dir, "token create bench --file tokens --read * --write * --manage *")?)?;
     let (clear, secure) = (Cluster::start(dir, "", "")?, Cluster::start(dir, SECURE_SERVER, SECURE_CLIENT)?);
     println!("CPU per operation on three nodes, 100-byte values; target: at most +{TARGET_PERCENT} %\n");
-    println!("| Operation | Clear text | TLS and tokens | Added | Target |\n|---|---|---|---|---|");
+    println!("| Operation | Clear text | TLS and tokens | Added | Quartiles | Target |\n|---|---|---|---|---|---|");
     for (name, workload) in WORKLOADS {
         let mut pairs = Vec::new();
         for _ in 0..rounds {
@@ -102,9 +104,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
         pairs.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
         let (without, with) = pairs[rounds / 2];
-        let added = (with / without - 1.0) * 100.0;
+        let [low, added, high] =
+            [1, 2, 3].map(|quarter| pairs[rounds * quarter / 4]).map(|(without, with)| (with / without - 1.0) * 100.0);
         let verdict = if added <= TARGET_PERCENT { "met" } else { "missed" };
-        println!("| {name} | {without:.1} us | {with:.1} us | {added:+.1} % | {verdict} |");
+        println!("| {name} | {without:.1} us | {with:.1} us | {added:+.1} % | {low:+.0} to {high:+.0} % | {verdict} |");
     }
     Ok(())
 }
