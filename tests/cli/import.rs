@@ -14,14 +14,11 @@ use tempfile::NamedTempFile;
 use crate::faults::{expect_exit, run, until, wait_for_n3};
 use crate::support::data::{read, write};
 use crate::support::dev::{dev_port, json};
+use crate::support::is_full_run;
 use crate::support::ports::free_base;
 use crate::support::process::{Process, quorate, stderr, stdout};
 use crate::support::server::{Server, start_all};
 use crate::support::skip::skip;
-
-fn is_full_run() -> bool {
-    std::env::var_os("QUORATE_FULL").is_some_and(|value| value == "1")
-}
 
 pub(crate) fn single_node() -> (Process, u16) {
     let base = free_base();

@@ -9,6 +9,7 @@ use tempfile::TempDir;
 
 use crate::support::cpu;
 use crate::support::dev::{dev_port, expect_exit, json};
+use crate::support::is_full_run;
 use crate::support::process::{Process, quorate, stderr, stdout};
 use crate::support::skip::skip;
 
@@ -60,10 +61,6 @@ impl Lab {
 
 fn number(setting: &Value, pointer: &str) -> f64 {
     setting.pointer(pointer).and_then(Value::as_f64).unwrap_or_else(|| panic!("no {pointer} in {setting}"))
-}
-
-fn is_full_run() -> bool {
-    std::env::var("QUORATE_FULL").is_ok_and(|value| value == "1")
 }
 
 fn overlaps(setting: &Value) -> bool {

@@ -10,9 +10,9 @@ use quorate::client::Client;
 use quorate::kv::{ErrorCode, Kv, Outcome};
 use quorate::quorum::Level;
 
-use crate::support::cpu;
 use crate::support::data::{for_each_concurrent, id, records, value, write};
 use crate::support::server::{Server, free_ports, pause, start_all};
+use crate::support::{cpu, is_full_run};
 
 fn median(mut times: Vec<Duration>) -> Duration {
     times.sort();
@@ -30,7 +30,10 @@ async fn real_records_through_three_nodes_survive_kill_nine() {
     let mut servers = Server::cluster(3, root.path());
     start_all(&mut servers).await;
     let clients: Vec<Client> = servers.iter().map(Server::client).collect();
-    let records = records();
+    let mut records = records();
+    if !is_full_run() {
+        records.truncate(3000);
+    }
 
     // Write at quorum, rotating over the three nodes.
     let began = clock();

@@ -362,8 +362,17 @@ fn debian_package_contains_the_files_the_unit_needs() {
     if tool("dpkg-deb", &["--version"], Path::new("/")).is_none() {
         return;
     }
-    let made =
-        tool("bash", &["scripts/deb", "--binary", env!("CARGO_BIN_EXE_quorate"), "--output", output], &root()).unwrap();
+    // Compressing the binary would take a minute.
+    let command = [
+        "DPKG_DEB_COMPRESSOR_TYPE=none",
+        "bash",
+        "scripts/deb",
+        "--binary",
+        env!("CARGO_BIN_EXE_quorate"),
+        "--output",
+        output,
+    ];
+    let made = tool("env", &command, &root()).unwrap();
     assert!(made.status.success(), "{}", output_text(&made));
     let package = String::from_utf8(made.stdout).unwrap().trim().to_owned();
     assert!(package.contains(&format!("quorate_{}_", env!("CARGO_PKG_VERSION"))), "{package}");

@@ -31,7 +31,17 @@ const SEEDS: u64 = 60;
 
 /// Asserts that some seed violates one of `rules` with the bug, and passes without it.
 fn assert_bug_caught(name: &str, wraps: &NodeWrappers, rules: &[&str], shape: impl Fn(&mut Options)) {
-    for seed in 1..=SEEDS {
+    assert_bug_caught_from(1, name, wraps, rules, shape);
+}
+
+fn assert_bug_caught_from(
+    first_seed: u64,
+    name: &str,
+    wraps: &NodeWrappers,
+    rules: &[&str],
+    shape: impl Fn(&mut Options),
+) {
+    for seed in crate::sweep::search_seeds(first_seed, SEEDS) {
         let mut options = Options::of(seed, Duration::from_secs(30));
         options.durability = Durability::Flush;
         options.wraps = wraps.clone();
@@ -304,7 +314,7 @@ fn unsynced_partition_replying_not_found_is_caught() {
 
 #[test]
 fn retrying_forwarded_write_elsewhere_is_caught() {
-    assert_bug_caught("hand over again", &bad_net(NetBug::ForwardTwice), &["dot-reused"], |options| {
+    assert_bug_caught_from(1, "forward twice", &bad_net(NetBug::ForwardTwice), &["dot-reused"], |options| {
         restrict_faults(options, &[SimFaultKind::Crash]);
         (options.nodes, options.profile.nodes) = (5, 5);
         (options.lag, options.think) = (0.9, Duration::from_millis(30));

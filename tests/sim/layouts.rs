@@ -554,13 +554,13 @@ const TRIES: u64 = 240;
 #[test]
 fn injected_layout_change_bugs_are_caught() {
     let plants = [
-        ("ignore a live layout: the newest", inject_bug(bugs::WRITE_IGNORES_NEWEST_LAYOUT)),
-        ("ignore a live layout: the older", inject_bug(bugs::WRITE_IGNORES_OLDER_LAYOUTS)),
-        ("copy from one source", one_source()),
+        ("ignore a live layout: the newest", inject_bug(bugs::WRITE_IGNORES_NEWEST_LAYOUT), 1),
+        ("ignore a live layout: the older", inject_bug(bugs::WRITE_IGNORES_OLDER_LAYOUTS), 1),
+        ("copy from one source", one_source(), 1),
     ];
     let mut missed = Vec::new();
-    for (name, wraps) in plants {
-        let found = (1..=TRIES).find_map(|seed| {
+    for (name, wraps, first) in plants {
+        let found = crate::sweep::search_seeds(first, TRIES).find_map(|seed| {
             let options = Options::with(RunScenario::Layouts, seed, 60 * SECOND);
             let report = run(&Options { wraps: wraps.clone(), ..options }).unwrap();
             report.violations.first().map(|violation| format!("seed {seed}: {violation}"))

@@ -14,6 +14,13 @@ pub(crate) fn quick_or_full(quick: u64, full: u64) -> u64 {
     if is_full() { full } else { quick }
 }
 
+/// Returns seeds `1..=count` for a bug search, starting at `first`, the seed that caught the bug when last measured.
+///
+/// A code change can alter a seed's schedule. The search then takes longer, and prints the new seed.
+pub(crate) fn search_seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
+    (first..=count).chain(1..first)
+}
+
 /// Returns seeds `1..=count` in a full run, and otherwise the first fifth of them (at least one).
 ///
 /// A scenario that picks its case from the seed uses [`quick_or_full`] instead, so that every case always runs.

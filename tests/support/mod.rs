@@ -15,3 +15,8 @@ pub(crate) mod process;
 pub(crate) mod server;
 pub(crate) mod skip;
 pub(crate) mod tmpfs;
+
+/// Returns whether `QUORATE_FULL=1` requests the full-size version of each test.
+pub(crate) fn is_full_run() -> bool {
+    std::env::var_os("QUORATE_FULL").is_some_and(|value| value == "1")
+}

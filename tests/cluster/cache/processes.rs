@@ -108,8 +108,7 @@ async fn remote_clients_share_one_load() {
 async fn cache_offered_ten_times_its_limit_grows_the_process_by_at_most_1_3_times() {
     const LIMIT: usize = 32 << 20;
     let _cpu = cpu::exclusive().await;
-    let is_full = std::env::var_os("QUORATE_FULL").is_some();
-    for &size in if is_full { &[1000, 8193, 16_384, 100_000][..] } else { &[16_384] } {
+    for &size in if crate::support::is_full_run() { &[1000, 8193, 16_384, 100_000][..] } else { &[16_384] } {
         let (_root, servers) = start(1, "node.cache.buckets", &format!("{LIMIT}B")).await;
         set_cache(&servers[0], &["ttl=1h"]);
         let resident = || {

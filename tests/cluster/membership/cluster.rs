@@ -11,6 +11,7 @@ use quorate::quorum::Level;
 use serde_json::Value;
 
 use crate::support::data::{for_each_concurrent, id, write};
+use crate::support::is_full_run;
 use crate::support::server::{Server, pause};
 
 /// Names of the initial nodes.
@@ -31,6 +32,7 @@ impl Cluster {
         let seeds = servers[0].seeds.clone();
         for (server, name) in servers.iter_mut().zip(NAMES) {
             server.set("node.name", name);
+            shrink_ring(server);
         }
         crate::support::server::start_all(&mut servers).await;
         Self { nodes: NAMES.into_iter().zip(servers).collect(), seeds, root }
@@ -50,7 +52,9 @@ impl Cluster {
 
     /// Adds an empty node with the cluster's seeds, without starting it.
     pub(crate) fn fresh(&mut self, name: &'static str) -> &mut Server {
-        self.nodes.push((name, Server::fresh(self.root.path(), name, &self.seeds)));
+        let mut server = Server::fresh(self.root.path(), name, &self.seeds);
+        shrink_ring(&mut server);
+        self.nodes.push((name, server));
         &mut self.nodes.last_mut().unwrap().1
     }
 
@@ -178,6 +182,13 @@ impl Cluster {
             }
         }
         panic!("{plan:?} was never committed: {refused}");
+    }
+}
+
+/// Uses fewer partitions, except in a full run. The duration of a small layout change grows with their number.
+fn shrink_ring(server: &mut Server) {
+    if !is_full_run() {
+        server.set("cluster.partitions", "128");
     }
 }
 

@@ -104,7 +104,7 @@ async fn list_skips_tombstones_in_batches_and_reports_no_false_gaps() {
     servers.iter_mut().for_each(|server| server.set("node.durability", "os"));
     start_all(&mut servers).await;
     let server = &servers[0];
-    let deleted = if std::env::var_os("QUORATE_FULL").is_some_and(|full| full == "1") { 30_000 } else { 1000 };
+    let deleted = if crate::support::is_full_run() { 30_000 } else { 1000 };
     let shares = || (0..8).map(|client| client * deleted / 8..(client + 1) * deleted / 8);
     join_all(shares().map(|keys| put(server, keys, 10))).await;
     join_all(shares().map(|keys| delete(server, keys))).await;

@@ -123,6 +123,30 @@ fn corrupt_table_never_returns_wrong_data() {
     assert!(partly >= 40, "most damage is to blocks, and spares the others: {partly} of 80, {refused} refused");
 }
 
+#[test]
+fn corrupt_bloom_filter_loses_no_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys = || (0..20_000_u32).map(u32::to_be_bytes);
+    let (storage, mut batch) = (open(dir.path()).unwrap(), Batch::new());
+    for key in keys() {
+        batch.put(Keyspace::Objects, key.to_vec(), &b"value"[..]);
+    }
+    storage.commit(batch, Durability::Flush).unwrap();
+    storage.compact().unwrap();
+    drop(storage);
+
+    let [table] = &files(dir.path(), "sst")[..] else { panic!("one table expected") };
+    let mut bytes = fs::read(table).unwrap();
+    // The filter takes about 25 KB. Only the index and the properties, of less than 5 KB, follow it.
+    let in_filter = bytes.len() - 15_000;
+    bytes[in_filter..][..100].fill(0);
+    fs::write(table, bytes).unwrap();
+    let storage = open(dir.path()).unwrap();
+    for key in keys().step_by(7) {
+        assert_eq!(storage.get(Keyspace::Objects, &key).unwrap().as_deref(), Some(&b"value"[..]));
+    }
+}
+
 /// Creates a store with `count` batches only in its write-ahead log, and returns the log's path.
 fn logged(dir: &Path, count: u32, durability: Durability) -> PathBuf {
     let storage = open(dir).unwrap();
