@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::faults::FaultInjection;
 use super::{Config, ConfigError, FaultHost, MemoryShares, Node, NodeOptions, ResourceOptions, StartError};
 use crate::env::{Clock, Env, SkewedClock};
+use crate::replica::Reserve;
 use crate::security::Security;
 use crate::storage::memory::MemoryStorage;
 use crate::storage::{Storage, StorageError};
@@ -26,6 +27,8 @@ pub struct Builder {
     transport: Option<Arc<dyn Transport>>,
     peer_listen: Option<String>,
     insecure: bool,
+    /// Whether [`Builder::cache_size`] was called.
+    fixed_cache_size: bool,
     /// Whether the advertised peer address is explicit. Otherwise it follows the listen address.
     pub(crate) fixed_peer_address: bool,
     /// The same for the advertised client address.
@@ -68,14 +71,15 @@ impl Builder {
 
     /// Divides a memory budget of at least 64 MiB among the caches and write buffers that still have their default
     /// sizes: 128 MiB in all for storage, and 256 MiB for cache buckets. Call it once, after [`Builder::config`] and
-    /// [`Builder::options`]. A later [`Builder::cache_size`] always wins.
+    /// [`Builder::options`]. [`Builder::cache_size`] always wins.
     #[must_use]
     pub fn memory(mut self, bytes: usize) -> Self {
         let (shares, node, options) = (MemoryShares::of(bytes), Config::default().node, NodeOptions::default());
+        let cache_size = if self.fixed_cache_size { self.options.cache.size } else { shares.cache_buckets };
         for (size, default, share) in [
             (&mut self.config.node.block_cache, node.block_cache, shares.blocks),
             (&mut self.config.node.record_cache, node.record_cache, shares.records),
-            (&mut self.options.cache.size, options.cache.size, shares.cache_buckets),
+            (&mut self.options.cache.size, options.cache.size, cache_size),
             (&mut self.options.resources.write_buffers, options.resources.write_buffers, shares.write_buffers),
         ] {
             if *size == default {
@@ -89,7 +93,7 @@ impl Builder {
     /// Sets the bytes of memory that all cache buckets share on this node. The default is 256 MiB.
     #[must_use]
     pub fn cache_size(mut self, bytes: usize) -> Self {
-        self.options.cache.size = bytes;
+        (self.options.cache.size, self.fixed_cache_size) = (bytes, true);
         self
     }
 
@@ -326,7 +330,8 @@ impl Builder {
             (None, Some(path)) => {
                 #[cfg(feature = "rocksdb")]
                 super::restore::ensure_no_partial_restore(&path)?;
-                open_storage(&path, self.config.node.block_cache, &self.options.resources, self.snapshots_dir)?
+                let node = &self.config.node;
+                open_storage(&path, node.block_cache, &self.options.resources, node.disk_reserve, self.snapshots_dir)?
             }
             (None, None) => Arc::new(MemoryStorage::ephemeral(Arc::clone(&env.entropy))),
         };
@@ -374,6 +379,7 @@ pub(super) fn open_storage(
     path: &std::path::Path,
     block_cache: usize,
     resources: &ResourceOptions,
+    reserve: Reserve,
     copies: Option<PathBuf>,
 ) -> Result<Arc<dyn Storage>, StorageError> {
     use crate::storage::rocks::{RocksOptions, RocksStorage};
@@ -385,7 +391,7 @@ pub(super) fn open_storage(
         accept_loss: false,
         copies,
     };
-    Ok(Arc::new(RocksStorage::open(path, &options)?))
+    Ok(Arc::new(RocksStorage::open_with_reserve(path, &options, |disk_size| reserve.of(disk_size))?))
 }
 
 /// Opens a damaged store read-only. Also returns the reason that a node cannot start on it, if any.
@@ -403,6 +409,7 @@ fn open_storage(
     path: &std::path::Path,
     _block_cache: usize,
     _resources: &ResourceOptions,
+    _reserve: Reserve,
     _copies: Option<PathBuf>,
 ) -> Result<Arc<dyn Storage>, StorageError> {
     let problem = format!("{} cannot be used: this build has no `rocksdb` feature", path.display());
@@ -412,6 +419,14 @@ fn open_storage(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn explicit_cache_size_wins_over_the_memory_budget() {
+        let (budget, default) = (1 << 30, NodeOptions::default().cache.size);
+        assert_eq!(Node::builder().memory(budget).options.cache.size, MemoryShares::of(budget).cache_buckets);
+        assert_eq!(Node::builder().cache_size(default).memory(budget).options.cache.size, default);
+        assert_eq!(Node::builder().memory(budget).cache_size(default).options.cache.size, default);
+    }
 
     #[tokio::test]
     async fn non_loopback_listener_requires_secret_or_insecure_flag() {

@@ -174,7 +174,13 @@ pub fn restore(options: &RestoreOptions) -> Result<RestoredNode, RestoreError> {
     }
     restore_copy(from, &part.join(STORE))?;
     let member = {
-        let storage = open_storage(&part, BLOCK_CACHE, &super::ResourceOptions::default(), None)?;
+        let storage = open_storage(
+            &part,
+            BLOCK_CACHE,
+            &super::ResourceOptions::default(),
+            crate::replica::Reserve::default(),
+            None,
+        )?;
         cluster::restore(&*storage, &restored_layouts)?
     };
     let store = data_dir.join(STORE);

@@ -90,7 +90,13 @@ fn build_copy(
     staging: &Path,
     finished: &Path,
 ) -> Result<SalvageCounts, StorageError> {
-    let target = open_storage(staging, BLOCK_CACHE, &super::ResourceOptions::default(), None)?;
+    let target = open_storage(
+        staging,
+        BLOCK_CACHE,
+        &super::ResourceOptions::default(),
+        crate::replica::Reserve::default(),
+        None,
+    )?;
     let counts = copy_readable(source, &*target, layout.grid())?;
     target.maintenance().map_or(Ok(()), Maintenance::flush_buffers)?;
     drop(target);

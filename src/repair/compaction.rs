@@ -104,12 +104,12 @@ impl Compactor {
     async fn check_space(&self, usage: Usage) -> Result<(), CompactionError> {
         let (shared, overlapping) =
             self.replica.maintain(|store| Ok((store.shared_bytes(), store.overlapping_bytes()))).await?;
-        let ((free, reserve), live) = (self.space(), usage.total.saturating_sub(usage.garbage));
+        let (free, reserve) = self.space();
         // A run writes all live data and frees only the unshared files.
         if free.saturating_sub(reserve) < shared.saturating_sub(usage.garbage) {
             return Err(CompactionError::SharedWithSnapshots);
         }
-        let needed = live / (usage.total / STEP_INPUT.max(overlapping)).max(1);
+        let needed = temporary_space(usage, overlapping);
         if free < needed { Err(CompactionError::NoSpace(needed)) } else { Ok(()) }
     }
 
@@ -129,5 +129,27 @@ impl Compactor {
         let after = self.usage().await?;
         info!(bytes_before = before.total, bytes_after = after.total, "compacted the store");
         Ok(())
+    }
+}
+
+/// Estimates the output of the largest compaction step, assuming that deleted data is spread evenly.
+fn temporary_space(Usage { total, garbage }: Usage, overlapping: u64) -> u64 {
+    let input = STEP_INPUT.max(overlapping).min(total);
+    let live_share = total.saturating_sub(garbage) as f64 / total.max(1) as f64;
+    (input as f64 * live_share) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn temporary_space_is_the_live_part_of_the_largest_step() {
+        for [total, garbage, overlapping, needed] in
+            [[0, 0, 0, 0], [100, 75, 100, 25], [1000, 250, 0, 384], [8000, 4000, 2000, 1000]]
+        {
+            let usage = Usage { total: total << 20, garbage: garbage << 20 };
+            assert_eq!(temporary_space(usage, overlapping << 20), needed << 20, "{usage:?}");
+        }
     }
 }

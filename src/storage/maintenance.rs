@@ -19,7 +19,7 @@ pub trait Maintenance {
     /// Returns the size of the table files that snapshots share. Rewriting them frees no space.
     fn shared_bytes(&self) -> u64;
 
-    /// Returns the size of the files that overlap each other, so that one compaction step has to rewrite them all.
+    /// Returns the size of the buffers and files that span all keys, and that one compaction step therefore rewrites.
     fn overlapping_bytes(&self) -> u64;
 
     /// Flushes the buffers and divides a full compaction into steps.

@@ -119,6 +119,8 @@ impl Server {
         }
         words.extend(self.flags.clone());
         let mut command = Command::new(&words[0]);
+        // Servers must work with the default stack size.
+        command.env_remove("RUST_MIN_STACK");
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("QUORATE_") {
                 command.env_remove(name);

@@ -54,7 +54,8 @@ impl Maintenance for RocksStorage {
         let mut files = self.db.live_files().unwrap_or_default();
         files.retain(|file| file.column_family_name == Keyspace::Objects.name());
         let next_level = files.iter().map(|file| file.level).filter(|level| *level > 0).min().unwrap_or(0);
-        files.iter().filter(|file| file.level <= next_level).map(|file| file.size as u64).sum()
+        let tables: u64 = files.iter().filter(|file| file.level <= next_level).map(|file| file.size as u64).sum();
+        tables + self.figures().map_or(0, |stats| stats.buffers)
     }
 
     fn begin_compaction(&self) -> Result<Vec<CompactionStep>, StorageError> {

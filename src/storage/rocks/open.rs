@@ -23,6 +23,15 @@ impl RocksStorage {
     /// synced writes were lost, and [`StorageError::Full`] or [`StorageError::Io`] otherwise. A corrupt store is left
     /// unchanged.
     pub fn open(data_dir: &Path, options: &RocksOptions) -> Result<Self, StorageError> {
+        Self::open_with_reserve(data_dir, options, |_| 0)
+    }
+
+    /// Opens the store of a node that keeps `reserve(disk size)` bytes free, which allows larger compactions.
+    pub(crate) fn open_with_reserve(
+        data_dir: &Path,
+        options: &RocksOptions,
+        reserve: impl FnOnce(u64) -> u64,
+    ) -> Result<Self, StorageError> {
         reject_snapshot(data_dir)?;
         let path = data_dir.join(DIRECTORY);
         directories::finish_salvage(data_dir)?;
@@ -34,7 +43,8 @@ impl RocksStorage {
         // The copy of an abandoned salvage becomes outdated now, and must not be installed if the store is reset later.
         directories::remove_if_present(&data_dir.join(directories::SALVAGED))?;
         let damage = DamageMarker::load(&path);
-        let families = families(options, disk_space(&path).map_or(0, |disk| disk.total), damage.get().is_none());
+        let families =
+            families(options, disk_space(&path).map_or(0, |disk| reserve(disk.total)), damage.get().is_none());
         let db = DB::open_cf_descriptors(&db_options(options), &path, families).map_err(|error| open_error(&error))?;
         let synced = SyncWatermark::create(&path, db.latest_sequence_number())?;
         Ok(Self { synced: Some(synced), damage: Some(damage), ..Self::new(db, lock, data_dir, options) })

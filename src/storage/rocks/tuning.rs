@@ -36,17 +36,17 @@ pub(super) fn db_options(options: &RocksOptions) -> Options {
     db
 }
 
-/// Describes all column families, which share one block cache. `disk_size` is 0 if it is unknown.
+/// Describes all column families, which share one block cache. `reserve` is the disk space kept free, in bytes.
 pub(super) fn families(
     options: &RocksOptions,
-    disk_size: u64,
+    reserve: u64,
     auto_compaction: bool,
 ) -> impl Iterator<Item = ColumnFamilyDescriptor> {
     let cache = Cache::new_hyper_clock_cache(options.block_cache, 0);
     Keyspace::ALL.into_iter().map(Some).chain([None]).map(move |keyspace| {
         let mut family = family_options(keyspace, options, &cache);
         if keyspace == Some(Keyspace::Objects) {
-            Level0::of(options.write_buffers, disk_size).apply(&mut family);
+            Level0::of(options.write_buffers, reserve).apply(&mut family);
         }
         family.set_disable_auto_compactions(!auto_compaction);
         ColumnFamilyDescriptor::new(keyspace.map_or(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, Keyspace::name), family)
@@ -63,15 +63,17 @@ struct Level0 {
 }
 
 impl Level0 {
+    /// The size that level 0 may reach even without a reserve.
+    const MIN_SIZE_LIMIT: usize = 64 << 20;
     /// RocksDB's default size of the level after level 0.
     const MIN_NEXT_LEVEL: u64 = 256 << 20;
 
-    fn of(write_buffers: usize, disk_size: u64) -> Self {
+    fn of(write_buffers: usize, reserve: u64) -> Self {
+        // A compaction needs twice the size of level 0, and repair may have used half of the reserve.
+        let max_size = usize::try_from(reserve / 5).unwrap_or(usize::MAX).max(Self::MIN_SIZE_LIMIT);
         // One memtable fills while the other is flushed.
-        let file_size = (write_buffers / 2).max(1);
-        // The compaction needs twice the size of level 0, which should fit in half of the default disk reserve of 5 %.
-        let fitting = disk_size / 100 / file_size as u64;
-        Self { file_size, files: fitting.clamp(2, 8) as u8 }
+        let file_size = (write_buffers.min(max_size) / 2).max(1);
+        Self { file_size, files: (max_size / file_size).min(8) as u8 }
     }
 
     fn apply(&self, family: &mut Options) {
@@ -86,7 +88,7 @@ impl Level0 {
 fn family_options(keyspace: Option<Keyspace>, options: &RocksOptions, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
-    // Indexes and filters count against the cache, so that memory has one bound.
+    // Indexes and filters count against the cache. Only pinned blocks can make it exceed its capacity.
     table.set_cache_index_and_filter_blocks(true);
     table.set_cache_index_and_filter_blocks_with_high_priority(true);
     // Partition the indexes, so that the cache holds only the parts in use however large the store grows.
@@ -134,9 +136,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn level_0_is_smaller_on_a_small_disk() {
-        for (disk_gib, files) in [(0, 2), (10, 2), (50, 4), (100, 8), (10_000, 8)] {
-            assert_eq!(Level0::of(256 << 20, disk_gib << 30), Level0 { file_size: 128 << 20, files });
+    fn level_0_shrinks_with_the_disk_reserve() {
+        for (reserve_mib, file_mib, files) in [(0, 32, 2), (1000, 100, 2), (2560, 128, 4), (100_000, 128, 8)] {
+            assert_eq!(Level0::of(256 << 20, reserve_mib << 20), Level0 { file_size: file_mib << 20, files });
         }
     }
 }
