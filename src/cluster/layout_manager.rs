@@ -603,7 +603,7 @@ impl LayoutManager {
         self.inner.sync_ack_fence.store(version, Ordering::Release);
     }
 
-    /// Returns the layout version below which this node has promised not to `sync_ack`.
+    /// Returns the oldest layout version for which this node may still confirm that all members are synced.
     #[must_use]
     pub fn sync_ack_fence(&self) -> u64 {
         self.inner.sync_ack_fence.load(Ordering::Acquire)

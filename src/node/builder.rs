@@ -31,7 +31,7 @@ pub struct Builder {
     fixed_cache_size: bool,
     /// Whether the advertised peer address is explicit. Otherwise it follows the listen address.
     pub(crate) fixed_peer_address: bool,
-    /// The same for the advertised client address.
+    /// Whether the advertised client address is explicit.
     #[cfg(feature = "http")]
     pub(crate) fixed_client_address: bool,
     #[cfg(feature = "http")]

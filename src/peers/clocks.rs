@@ -41,7 +41,7 @@ impl Clocks {
     }
 
     /// Counts the clocks that agree with the local one, including itself.
-    fn agreeing(&self) -> usize {
+    fn count_agreeing_clocks(&self) -> usize {
         let limit = i64::try_from(self.limit().as_millis()).unwrap_or(i64::MAX);
         let agrees =
             |reading: &&ClockSample| reading.ahead_ms.saturating_abs().saturating_sub(reading.error_ms) <= limit;
@@ -83,7 +83,7 @@ pub(super) fn start(peers: &Peers) {
                 let members =
                     peers.inner.chain.load().as_ref().map_or(usize::MAX, |chain| chain.newest().members().len());
                 // Require a majority of all members, because several clocks can be wrong in the same way.
-                let confirmed = 2 * clocks.agreeing() > members && drift == Drift::InTime;
+                let confirmed = 2 * clocks.count_agreeing_clocks() > members && drift == Drift::InTime;
                 identity.confirm_clock(confirmed.then_some(clocks.limit()));
                 // Only a confirmed clock can show that the previous process run's clock was ahead.
                 (drift, identity.is_clock_confirmed() && identity.clock_started_ahead(clocks.limit()))
