@@ -6,6 +6,7 @@
 //! have been admitted by the end.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use crate::kv::admin::{NodeView as _, TombstoneAdmin as _, WorkerAdmin as _};
 use crate::kv::{ReadOptions, WriteOptions};
 use crate::quorum::Level;
 use crate::replica::name_of;
+use crate::storage::Keyspace;
 use crate::types::{ObjectId, Stamp, Wall};
 
 /// Time allowed for each recovery step after the heal.
@@ -234,12 +236,30 @@ impl FinalChecks<'_> {
         )]
     }
 
-    /// Reads every object at R = all through the first member. Returns the number of failed reads.
+    /// Reads every object at R = all through the first member, and through each member with a corrupt record. Returns the
+    /// number of failed reads.
+    ///
+    /// Only a coordinator is sure to load its record. The other replicas may answer from their key index.
     async fn read_all(&self) -> usize {
         let mut unread = 0;
+        for (position, machine) in self.members().enumerate() {
+            if position == 0 || self.has_corrupt_record(machine) {
+                unread += self.read_all_through(machine).await;
+            }
+        }
+        unread
+    }
+
+    fn has_corrupt_record(&self, machine: usize) -> bool {
+        self.cluster.node(machine).is_some_and(|node| {
+            node.replica().storage().scan(Keyspace::Objects, Unbounded, Unbounded).any(|entry| entry.is_err())
+        })
+    }
+
+    async fn read_all_through(&self, machine: usize) -> usize {
+        let mut unread = 0;
         for key in self.runner.keys() {
-            let kv = self.members().next().and_then(|machine| self.cluster.kv(machine));
-            let Some(kv) = kv else { continue };
+            let Some(kv) = self.cluster.kv(machine) else { continue };
             let id = self.runner.id(&key);
             let r = Level::Count(self.remaining_owners(&id));
             let options = ReadOptions { r, timeout: Duration::from_secs(5), ..ReadOptions::default() };

@@ -148,6 +148,7 @@ fn regression_seeds_pass() {
             "the GC driver forgot a round, so another owner filtered that round's dots forever",
         ),
         (Members, 777_000_111_013, "anti-entropy kept repairing dots filtered by a forgotten GC round"),
+        (Members, 6_453_668_554_685, "digest reads from the key index left a corrupt record for the final audit"),
     ];
     for (variety, seed, what) in found {
         let report = run_variety(variety, seed, Duration::from_secs(60));
