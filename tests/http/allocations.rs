@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use crate::raw_http;
 use crate::support::{embedded, isolation, ports};
 
-// Keep each limit about 10 % above the measured count.
+// Keep each limit 5 to 10 % above the measured count.
 const PUT_LIMIT: usize = 142;
 const IDEMPOTENT_PUT_LIMIT: usize = 186;
 const GET_LIMIT: usize = 71;

@@ -31,13 +31,14 @@ use quorate::transport::messages::{Request, RequestBody};
 use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
 use quorate::types::StoreId;
 
-use crate::sweep::scenario_seeds;
+use crate::sweep::{scenario_seeds, search_seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Number of seeds per scenario without the bug, in a full run.
 const SEEDS: u64 = 8;
 /// Seeds searched for an injected bug. The rarest shows in about one of eight.
-const SEARCH_SEEDS: std::ops::RangeInclusive<u64> = 1..=64;
+const SEARCH_SEEDS: u64 = 64;
+const FIRST_SEARCH_SEED: u64 = 10;
 
 fn sim<F: Future<Output = Vec<Violation>>>(seed: u64, body: impl FnOnce(SimTime) -> F) -> Vec<Violation> {
     time::run(seed, body).unwrap()
@@ -57,11 +58,11 @@ fn assert_bug_caught(
     for seed in scenario_seeds(SEEDS) {
         assert_eq!(scenario(seed, NodeWrappers::default()), [], "{name}, seed {seed}: must pass without the bug");
     }
-    let found = SEARCH_SEEDS.into_iter().find_map(|seed| {
+    let found = search_seeds(FIRST_SEARCH_SEED, SEARCH_SEEDS).find_map(|seed| {
         let violations = scenario(seed, bug.clone());
         violations.into_iter().find(|violation| kinds.contains(&violation.rule)).map(|first| (seed, first))
     });
-    let Some((seed, first)) = found else { panic!("{name}: injected bug not caught in seeds {SEARCH_SEEDS:?}") };
+    let Some((seed, first)) = found else { panic!("{name}: injected bug not caught in {SEARCH_SEEDS} seeds") };
     eprintln!("{name}: caught by seed {seed}: {first}");
 }
 
