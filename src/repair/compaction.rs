@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::worker::{RunSignal, Worker, WorkerRegistry};
 use crate::env::Env;
 use crate::replica::Replica;
-use crate::storage::{StorageError, Usage};
+use crate::storage::{COMPACTION_INPUT, StorageError, Usage};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Maximum polls to wait for ongoing deletions to finish.
@@ -21,8 +21,6 @@ const MAX_DEFERRALS: u32 = 20;
 const REST_FACTOR: u32 = 4;
 /// Least amount of deleted data that starts an automatic run.
 const MIN_GARBAGE: u64 = 1 << 20;
-/// Bytes that a step reads at most, unless more files overlap. Their live part needs temporary space.
-const STEP_INPUT: u64 = 512 << 20;
 
 #[derive(Debug, PartialEq, Eq, Error)]
 enum CompactionError {
@@ -134,7 +132,7 @@ impl Compactor {
 
 /// Estimates the output of the largest compaction step, assuming that deleted data is spread evenly.
 fn temporary_space(Usage { total, garbage }: Usage, overlapping: u64) -> u64 {
-    let input = STEP_INPUT.max(overlapping).min(total);
+    let input = COMPACTION_INPUT.max(overlapping).min(total);
     let live_share = total.saturating_sub(garbage) as f64 / total.max(1) as f64;
     (input as f64 * live_share) as u64
 }

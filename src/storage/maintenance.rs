@@ -2,6 +2,9 @@
 
 use super::{Keyspace, StorageError};
 
+/// Bytes that one compaction reads at most, unless more files [overlap](Maintenance::overlapping_bytes).
+pub(crate) const COMPACTION_INPUT: u64 = 512 << 20;
+
 /// File-level operations of a store. All but [`Maintenance::damage`] may block on the disk for seconds.
 pub trait Maintenance {
     /// Moves all buffered writes into table files, so that no data depends on the write-ahead log.

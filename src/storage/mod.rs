@@ -23,6 +23,7 @@ pub mod records;
 pub mod rocks;
 
 pub use copies::{Copies, CopySize};
+pub(crate) use maintenance::COMPACTION_INPUT;
 pub use maintenance::{CompactionStep, Maintenance, Usage};
 
 pub use compat::*;

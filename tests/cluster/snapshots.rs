@@ -137,11 +137,13 @@ async fn snapshot_restores_as_an_independent_cluster() {
     }
     start_all(&mut servers).await;
     let client = servers[0].client();
+    // Late replica writes would add table files, and so could start a compaction between the two snapshots.
+    let all = || WriteOptions { w: Level::All, ..quorum() };
     for key in 0..KEYS {
-        client.put(id(key), value_of(key).into(), quorum()).await.unwrap();
+        client.put(id(key), value_of(key).into(), all()).await.unwrap();
     }
     for key in 0..10 {
-        client.delete(id(key), quorum()).await.unwrap();
+        client.delete(id(key), all()).await.unwrap();
     }
     interrupt_snapshot(&mut servers).await;
 

@@ -51,10 +51,16 @@ impl Maintenance for RocksStorage {
     }
 
     fn overlapping_bytes(&self) -> u64 {
-        let mut files = self.db.live_files().unwrap_or_default();
-        files.retain(|file| file.column_family_name == Keyspace::Objects.name());
-        let next_level = files.iter().map(|file| file.level).filter(|level| *level > 0).min().unwrap_or(0);
-        let tables: u64 = files.iter().filter(|file| file.level <= next_level).map(|file| file.size as u64).sum();
+        let files = self.db.live_files().unwrap_or_default();
+        // Level 0 is compacted into the base level, which is empty after a full compaction of a large store.
+        let base_level = self.family(Keyspace::Objects).ok().and_then(|family| {
+            i32::try_from(self.db.property_int_value_cf(family, properties::BASE_LEVEL).ok()??).ok()
+        });
+        let tables: u64 = files
+            .iter()
+            .filter(|file| file.column_family_name == Keyspace::Objects.name() && file.level <= base_level.unwrap_or(0))
+            .map(|file| file.size as u64)
+            .sum();
         tables + self.figures().map_or(0, |stats| stats.buffers)
     }
 
@@ -141,4 +147,50 @@ fn steps(keyspace: Keyspace, files: &[LiveFile]) -> Vec<CompactionStep> {
         CompactionStep { keyspace, first, last }
     })
     .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::Entropy;
+    use crate::storage::rocks::RocksOptions;
+    use crate::storage::{Copies, Durability};
+
+    /// Writes `count` incompressible values of 4 KiB under random keys.
+    fn write(store: &RocksStorage, entropy: &Entropy, count: usize) {
+        let mut batch = Batch::new();
+        for _ in 0..count {
+            let value: Vec<u8> = (0..512).flat_map(|_| entropy.u64().to_le_bytes()).collect();
+            batch.put(Keyspace::Objects, entropy.u64().to_be_bytes().to_vec(), value);
+        }
+        store.commit(batch, Durability::Os).unwrap();
+    }
+
+    #[test]
+    fn last_level_of_a_large_store_does_not_count_as_overlapping() {
+        let (dir, entropy) = (tempfile::tempdir().unwrap(), Entropy::seeded(1));
+        let store = RocksStorage::open(dir.path(), &RocksOptions::default()).unwrap();
+        // Scaled down, so that 8 MiB is a large store.
+        let objects = store.family(Keyspace::Objects).unwrap();
+        store.db.set_options_cf(objects, &[("max_bytes_for_level_base", "1048576")]).unwrap();
+        write(&store, &entropy, 2048);
+        store.flush_buffers().unwrap();
+        assert!(store.overlapping_bytes() > 8 << 20, "level 0 counts");
+        store.compact().unwrap();
+        write(&store, &entropy, 1);
+        store.flush_buffers().unwrap();
+        assert!((4096..1 << 20).contains(&store.overlapping_bytes()), "{}", store.overlapping_bytes());
+    }
+
+    #[test]
+    fn successive_snapshots_share_files_even_without_a_disk_reserve() {
+        let (dir, entropy) = (tempfile::tempdir().unwrap(), Entropy::seeded(1));
+        let store = RocksStorage::open(dir.path(), &RocksOptions::default()).unwrap();
+        for (number, values) in [256, 1, 1, 1, 1].into_iter().enumerate() {
+            write(&store, &entropy, values);
+            store.make(&number.to_string()).unwrap();
+            store.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
+            assert!(store.shared_bytes() > 1 << 20, "snapshot {number} started a compaction");
+        }
+    }
 }

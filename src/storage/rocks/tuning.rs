@@ -6,10 +6,10 @@ use rocksdb::{
 };
 
 use super::RocksOptions;
-use crate::storage::{Keyspace, sum};
+use crate::storage::{COMPACTION_INPUT, Keyspace, sum};
 
 /// Write stall thresholds: level-0 files per keyspace and pending compaction bytes. Both are RocksDB's defaults.
-const MAX_LEVEL0_FILES: i32 = 36;
+const MAX_LEVEL0_FILES: u8 = 36;
 const MAX_PENDING_COMPACTION_BYTES: usize = 256 << 30;
 
 pub(super) fn db_options(options: &RocksOptions) -> Options {
@@ -46,41 +46,45 @@ pub(super) fn families(
     Keyspace::ALL.into_iter().map(Some).chain([None]).map(move |keyspace| {
         let mut family = family_options(keyspace, options, &cache);
         if keyspace == Some(Keyspace::Objects) {
-            Level0::of(options.write_buffers, reserve).apply(&mut family);
+            TopLevels::of(options.write_buffers, reserve).apply(&mut family);
         }
         family.set_disable_auto_compactions(!auto_compaction);
         ColumnFamilyDescriptor::new(keyspace.map_or(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, Keyspace::name), family)
     })
 }
 
-/// The flushed files that the objects keyspace collects before it compacts them.
+/// Sizes of the two top levels of the objects keyspace, in bytes.
 ///
-/// Keys are hashed, so each such compaction rewrites the whole next level. A larger level 0 makes that rarer.
-#[derive(Debug, PartialEq, Eq)]
-struct Level0 {
-    file_size: usize,
-    files: u8,
+/// Keys are hashed, so a compaction of level 0 takes all its files and rewrites the whole next level. Larger files make
+/// that rarer, but need more free space.
+#[derive(Debug)]
+struct TopLevels {
+    level0_file: u64,
+    next_level: u64,
 }
 
-impl Level0 {
-    /// The size that level 0 may reach even without a reserve.
-    const MIN_SIZE_LIMIT: usize = 64 << 20;
+impl TopLevels {
+    /// Level-0 files that start a compaction. Every snapshot and restart flushes a file, however small, so with few
+    /// files successive snapshots would share little data.
+    const COMPACTION_TRIGGER: u8 = 8;
+    /// The file size that is allowed even without a reserve.
+    const MIN_FILE_LIMIT: u64 = 16 << 20;
     /// RocksDB's default size of the level after level 0.
     const MIN_NEXT_LEVEL: u64 = 256 << 20;
 
     fn of(write_buffers: usize, reserve: u64) -> Self {
-        // A compaction needs twice the size of level 0, and repair may have used half of the reserve.
-        let max_size = usize::try_from(reserve / 5).unwrap_or(usize::MAX).max(Self::MIN_SIZE_LIMIT);
+        // Repair may use half of the reserve. The rest must fit the next level and a level 0 that has stalled writes.
+        let files = u64::from(MAX_LEVEL0_FILES + Self::COMPACTION_TRIGGER);
+        let limit = ((reserve / 2).saturating_sub(Self::MIN_NEXT_LEVEL) / files).max(Self::MIN_FILE_LIMIT);
         // One memtable fills while the other is flushed.
-        let file_size = (write_buffers.min(max_size) / 2).max(1);
-        Self { file_size, files: (max_size / file_size).min(8) as u8 }
+        let level0_file = (write_buffers as u64 / 2).min(limit);
+        Self { level0_file, next_level: (level0_file * u64::from(Self::COMPACTION_TRIGGER)).max(Self::MIN_NEXT_LEVEL) }
     }
 
     fn apply(&self, family: &mut Options) {
-        let size = (self.file_size as u64).saturating_mul(self.files.into());
-        family.set_write_buffer_size(self.file_size);
-        family.set_level_zero_file_num_compaction_trigger(self.files.into());
-        family.set_max_bytes_for_level_base(size.max(Self::MIN_NEXT_LEVEL));
+        family.set_write_buffer_size(self.level0_file as usize);
+        family.set_level_zero_file_num_compaction_trigger(Self::COMPACTION_TRIGGER.into());
+        family.set_max_bytes_for_level_base(self.next_level);
     }
 }
 
@@ -101,12 +105,13 @@ fn family_options(keyspace: Option<Keyspace>, options: &RocksOptions, cache: &Ca
     table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
     let mut family = Options::default();
     family.set_write_buffer_size(options.write_buffers / 4);
+    family.set_max_compaction_bytes(COMPACTION_INPUT);
     family.set_compression_type(DBCompressionType::Lz4);
     family.set_merge_operator_associative("quorate.add128", add);
     // Disable write throttling by setting the slowdown thresholds to the stop thresholds. The throttle counts every
     // attempt as written bytes, so a large batch that is retried would never be admitted.
-    family.set_level_zero_slowdown_writes_trigger(MAX_LEVEL0_FILES);
-    family.set_level_zero_stop_writes_trigger(MAX_LEVEL0_FILES);
+    family.set_level_zero_slowdown_writes_trigger(MAX_LEVEL0_FILES.into());
+    family.set_level_zero_stop_writes_trigger(MAX_LEVEL0_FILES.into());
     family.set_soft_pending_compaction_bytes_limit(MAX_PENDING_COMPACTION_BYTES);
     family.set_hard_pending_compaction_bytes_limit(MAX_PENDING_COMPACTION_BYTES);
     match keyspace {
@@ -136,9 +141,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn level_0_shrinks_with_the_disk_reserve() {
-        for (reserve_mib, file_mib, files) in [(0, 32, 2), (1000, 100, 2), (2560, 128, 4), (100_000, 128, 8)] {
-            assert_eq!(Level0::of(256 << 20, reserve_mib << 20), Level0 { file_size: file_mib << 20, files });
+    fn level_0_files_shrink_with_the_disk_reserve() {
+        for (reserve_mib, file_mib) in [(0, 16), (1000, 16), (6144, 64), (100_000, 128)] {
+            assert_eq!(TopLevels::of(256 << 20, reserve_mib << 20).level0_file, file_mib << 20);
+        }
+    }
+
+    #[test]
+    fn compaction_of_a_full_level_0_fits_half_the_reserve_or_832_mib() {
+        for write_buffers in (18..30).map(|power| 3 << power) {
+            for reserve in (20..40).map(|power| 7 << power) {
+                let levels = TopLevels::of(write_buffers, reserve);
+                let needed = levels.level0_file * u64::from(MAX_LEVEL0_FILES) + levels.next_level;
+                assert!(needed <= (reserve / 2).max(832 << 20), "{write_buffers} {reserve} {levels:?}");
+            }
         }
     }
 }
