@@ -113,10 +113,11 @@ impl<'a> ChainView<'a> {
     /// which is always complete.
     ///
     /// Members removed since then must have synced too, because removing an unsynced owner does not complete a layout.
+    /// This node's own `sync_ack` is also proof, and outlasts the other members' trackers, which a restart discards.
     #[must_use]
     pub fn read_layout(&self) -> &'a Layout {
-        let live = self.chain.live();
-        live.iter().rev().find(|layout| self.all_synced(layout)).unwrap_or(&live[0])
+        let (live, sync_ack) = (self.chain.live(), self.own().sync_ack);
+        live.iter().rev().find(|layout| layout.version() == sync_ack || self.all_synced(layout)).unwrap_or(&live[0])
     }
 
     /// Returns whether all members of `layout` have reported syncing to it.

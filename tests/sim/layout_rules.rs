@@ -29,7 +29,8 @@ use quorate::sim::time::{self, SimTime};
 use quorate::sim::workload::{self, Action, Plan, Runner, Step};
 use quorate::transport::messages::{Request, RequestBody};
 use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::StoreId;
+use quorate::types::{Key, ObjectId, StoreId};
+use quorate::{ReadOptions, WriteOptions};
 
 use crate::sweep::{scenario_seeds, search_seeds};
 
@@ -38,6 +39,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const SEEDS: u64 = 8;
 /// Seeds searched for an injected bug. The rarest shows in about one of eight.
 const SEARCH_SEEDS: u64 = 64;
+/// The first seed to try; see [`search_seeds`].
 const FIRST_SEARCH_SEED: u64 = 10;
 
 fn sim<F: Future<Output = Vec<Violation>>>(seed: u64, body: impl FnOnce(SimTime) -> F) -> Vec<Violation> {
@@ -361,4 +363,41 @@ fn wiped(seed: u64, wraps: NodeWrappers) -> Vec<Violation> {
 fn new_store_must_sync_before_serving_reads() {
     let bug = inject_bug(bugs::CLAIM_SYNCED_BEFORE_TRANSFER);
     assert_bug_caught("let a wiped store vote", &bug, &["stale", "lost"], wiped);
+}
+
+/// Nodes keep the trackers of other members only in memory, so after a restart they lack those of a member that is down.
+#[test]
+fn nodes_that_restart_after_their_sync_ack_keep_serving_reads() {
+    for seed in scenario_seeds(SEEDS) {
+        sim(seed, |time| async move {
+            let world = World::bootstrap(time, Setup::new(seed, 3)).await;
+            let cluster = &world.cluster;
+            cluster.disable_rare_paths();
+            let id = ObjectId::new(world.runner.bucket.clone(), Key::new("k").unwrap());
+            cluster.kv(0).unwrap().put(id.clone(), "v".into(), WriteOptions::default()).await.unwrap();
+
+            // Node 2 syncs but withholds its `sync_ack`, so the old layout stays live.
+            cluster.crash(1, CrashKind::Killed);
+            world.change(|chain| with_weight(&world, chain, 0, 50)).await;
+            let version = world.newest(0).version();
+            world.until("node 2 has the layout", || world.newest(2).version() == version).await;
+            cluster.node(2).unwrap().layouts().fence_sync_acks().await.unwrap();
+            cluster.start(1).await.unwrap();
+            let snapshot = |machine| cluster.node(machine).unwrap().layouts().snapshot().unwrap();
+            world.until("two sync_acks", || (0..2).all(|node| snapshot(node).view().own().sync_ack == version)).await;
+
+            (0..3).for_each(|machine| cluster.crash(machine, CrashKind::Killed));
+            for machine in 0..2 {
+                cluster.start(machine).await.unwrap();
+            }
+            world.sleep(10).await;
+            for machine in 0..2 {
+                assert!(snapshot(machine).chain.live_from() < version, "seed {seed}: the old layout must be live");
+                let read = cluster.kv(machine).unwrap().get(id.clone(), ReadOptions::default()).await;
+                assert_eq!(read.unwrap_or_else(|error| panic!("seed {seed}: {error}")).siblings.len(), 1);
+            }
+            cluster.end();
+            Vec::new()
+        });
+    }
 }

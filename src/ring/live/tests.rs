@@ -28,6 +28,7 @@ fn reads_use_the_newest_layout_to_which_all_its_members_are_synced() {
     let synced = || tracker(2, [2], 0);
     assert_eq!(read_in(&[(1, synced()), (2, synced()), (3, synced())]), 1, "the joiner has not synced");
     assert_eq!(read_in(&[(1, synced()), (2, synced()), (3, synced()), (4, synced())]), 2);
+    assert_eq!(read_in(&[(1, tracker(2, [2], 2))]), 2, "a restarted node has only its own tracker");
 }
 
 #[test]
