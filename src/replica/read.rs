@@ -33,7 +33,13 @@ impl Replica {
         if !self.can_serve_key(&place) {
             return Err(ReplicaError::Syncing);
         }
-        Ok(self.hide_if_expired(self.read_for_recovery(place).await?))
+        let partition = place.partition;
+        self.finish_read(partition, self.read_for_recovery(place).await?)
+    }
+
+    /// Rejects a record if its partition started to resync during the read, since a resync can empty it first.
+    fn finish_read(&self, partition: PartitionId, record: Option<Bytes>) -> Result<Option<Bytes>, ReplicaError> {
+        if self.can_serve_partition(partition) { Ok(self.hide_if_expired(record)) } else { Err(ReplicaError::Syncing) }
     }
 
     /// Hides a record whose maximum expiry time and grace period have passed, to agree with replicas that have already
@@ -76,7 +82,8 @@ impl Replica {
         if !self.can_serve_key(&place) {
             return Err(ReplicaError::Syncing);
         }
-        Ok(self.hide_if_expired(self.read_uncached(place).await?))
+        let partition = place.partition;
+        self.finish_read(partition, self.read_uncached(place).await?)
     }
 
     fn cached(&self, place: &Place) -> Option<Option<Bytes>> {
@@ -143,6 +150,6 @@ impl Replica {
             None => self.inner.readers.get(Keyspace::Index, place).await?,
         };
         let (digest, ListVisibility::Lasts(_)) = index_visibility(&entry?)? else { return None };
-        self.is_served_as_stored(place).then_some(digest)
+        (self.is_served_as_stored(place) && self.can_serve_key(place)).then_some(digest)
     }
 }

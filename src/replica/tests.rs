@@ -422,6 +422,17 @@ async fn unsynced_partition_rejects_quorum_reads_and_client_writes() {
 }
 
 #[tokio::test]
+async fn read_that_overlaps_the_start_of_a_resync_is_rejected() {
+    let node = start_replica(&disk());
+    // The reader thread can finish before the first poll returns.
+    let mut reads = std::iter::repeat_with(|| Box::pin(node.replica.read_after_miss(place("k"))));
+    let in_flight =
+        reads.find_map(|mut read| futures_util::FutureExt::now_or_never(&mut read).is_none().then_some(read));
+    node.replica.flag_rollback(place("k").partition).await.unwrap();
+    assert_eq!(in_flight.unwrap().await, Err(ReplicaError::Syncing));
+}
+
+#[tokio::test]
 async fn context_with_an_unknown_own_dot_proves_a_rollback() {
     let disk = disk();
     let node = start_replica(&disk);
