@@ -155,8 +155,7 @@ async fn handle_object(
         let expires_at = query.get("expires_at").map(|text| params::expires_at(text, is_put())).transpose()?;
         let max = limits.max_value;
         // Boxed so that the write's state does not enlarge the future of every read, which is moved in memory.
-        return Box::pin(write(api, id, parts.method, parts.headers, (options, expires_at), (body, max), start.at))
-            .await;
+        return Box::pin(write(api, connection, id, parts, (options, expires_at), (body, max), start.at)).await;
     }
     let (mut options, latest) =
         (query.read_options(&parts.headers, &cache::read_limits(api, &id.bucket))?, query.resolve_latest()?);
@@ -194,22 +193,29 @@ async fn pace_rejection(api: &Api, connection: &Connection, parts: &Parts, body:
 
 async fn write(
     api: &Api,
+    connection: &Connection,
     id: ObjectId,
-    method: Method,
-    headers: HeaderMap,
+    parts: Parts,
     (options, expires_at): (WriteOptions, Option<Wall>),
     (body, max): (&mut Option<Incoming>, usize),
     started: Mono,
 ) -> Result<ObjectResponse, Problem> {
-    let wants_envelope = accepts_envelope(&headers);
-    let (value, _guard) = if method == Method::PUT {
-        refuse_encodings(&headers)?;
+    let wants_envelope = accepts_envelope(&parts.headers);
+    let (value, _guard) = if parts.method == Method::PUT {
+        refuse_encodings(&parts.headers)?;
         let body = body.take().map_or_else(Body::empty, Body::new);
-        let (bytes, reservation) = body::read_value(api, &headers, body, max).await?;
-        (Some(params::value(&headers, bytes)?), Some(reservation))
+        let (bytes, reservation) = body::read_value(api, &parts.headers, body, max).await?;
+        // While the body arrived, the token may have been revoked or the bucket may have become a cache of another.
+        let caller = Caller::authenticate(api, &parts, connection.remote, None)?;
+        caller.require(Right::Write, &id.bucket)?;
+        if options.return_body {
+            caller.require(Right::Read, &id.bucket)?;
+        }
+        (Some(params::value(&parts.headers, bytes)?), Some(reservation))
     } else {
         (None, None)
     };
+    let headers = parts.headers;
     if let Some(lease) = params::header_text(&headers, wire::cache::LEASE)? {
         cache::update_lease(api, id, lease, value, options.ttl).await?;
         return Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()));
