@@ -185,7 +185,8 @@ impl PemFiles {
         let (public, private) = (StagedFile::create(&self.certificate, 0o644)?, StagedFile::create(&self.key, 0o600)?);
         private.commit(&key.serialize_pem())?;
         public.commit(&certificate.pem())?;
-        note(&format!("wrote {} and {}, valid for {days} d", self.certificate.display(), self.key.display()));
+        let unit = if days == 1 { "day" } else { "days" };
+        note(&format!("wrote {} and {}, valid for {days} {unit}", self.certificate.display(), self.key.display()));
         Ok(())
     }
 }

@@ -12,11 +12,10 @@ use super::auth::{AdminToken, bearer_secret};
 use super::problem::Problem;
 use super::{browsers, codes};
 use crate::kv::{Error, ErrorCode};
+use crate::security::policy::AUDIT;
 use crate::security::tokens::{Grant, Right, Token};
 use crate::types::Bucket;
 
-/// Log target of audit lines.
-const AUDIT: &str = "quorate::audit";
 const MAX_LOGGED_PATH_BYTES: usize = 256;
 
 /// The permission that a route requires.
@@ -161,7 +160,7 @@ impl<'a> Caller<'a> {
 
     fn deny(&self, problem: Problem) -> Problem {
         self.api.metrics.security.denied.inc();
-        if let Some(suppressed) = self.api.denial_log.try_log(self.api.env.clock.now()) {
+        if let Some(suppressed) = self.api.security.denial_log.try_log(self.api.env.clock.now()) {
             let (token, remote, path) = (self.name(), self.remote.map(display), self.logged_path());
             let (method, reason) = (self.request.method.as_str(), problem.detail());
             tracing::warn!(target: AUDIT, token, remote, method, path, reason, suppressed, "access denied");

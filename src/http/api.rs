@@ -15,7 +15,6 @@ use crate::env::Env;
 use crate::kv::Kv;
 use crate::kv::admin::NodeView;
 use crate::metrics::Metrics;
-use crate::pacing::LogLimiter;
 use crate::security::Security;
 use crate::types::{Bucket, Mono, RequestName, Setting, Trace, TraceId};
 
@@ -53,7 +52,6 @@ pub struct Api {
     requests: AtomicU64,
     pub(super) bodies: BodyBudget,
     pub(super) security: Arc<Security>,
-    pub(super) denial_log: LogLimiter,
 }
 
 impl std::fmt::Debug for Api {
@@ -84,7 +82,6 @@ impl Api {
             requests: AtomicU64::new(0),
             bodies: BodyBudget::default(),
             security,
-            denial_log: LogLimiter::default(),
         }
     }
 

@@ -451,6 +451,7 @@ impl Node {
             self.observe_layouts();
             self.inner.cache.maintain();
             self.log_suppressed_slow_requests();
+            self.inner.security.log_suppressed(self.inner.env.clock.now());
             self.inner.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
         }
     }

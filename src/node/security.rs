@@ -13,7 +13,13 @@ impl From<InvalidSetting> for ConfigError {
 impl NodeOptions {
     /// Reads and validates the certificate, key, CA and token files.
     pub(crate) fn load_security(&self, config: &Config) -> Result<Policy, ConfigError> {
-        let peer_address = (!config.node.seeds.is_empty()).then_some(config.node.peer_address.as_str());
+        self.load_policy(config, false)
+    }
+
+    /// Loads the files, and checks that peers would accept the certificate if the node has seeds or other members.
+    fn load_policy(&self, config: &Config, has_other_members: bool) -> Result<Policy, ConfigError> {
+        let has_peers = has_other_members || !config.node.seeds.is_empty();
+        let peer_address = has_peers.then_some(config.node.peer_address.as_str());
         Ok(Policy::load(&self.tls, &self.access, peer_address)?)
     }
 }
@@ -27,7 +33,9 @@ impl Node {
 
     /// Loads the policy that `options` describe, and checks that a running node may switch to it.
     pub(crate) fn prepare_security(&self, options: &NodeOptions) -> Result<Policy, ConfigError> {
-        let next = options.load_security(&self.inner.config)?;
+        let layouts = self.inner.layout_manager.snapshot();
+        let has_other_members = layouts.is_some_and(|layouts| layouts.newest().members().len() > 1);
+        let next = options.load_policy(&self.inner.config, has_other_members)?;
         self.inner.security.policy().check_successor(&next)?;
         Ok(next)
     }

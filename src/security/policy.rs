@@ -15,6 +15,8 @@ use super::tokens::Tokens;
 use crate::pacing::LogLimiter;
 use crate::types::Mono;
 
+/// Log target of audit lines.
+pub(crate) const AUDIT: &str = "quorate::audit";
 const TOKENS_FILE: &str = "node.access.tokens_file";
 
 /// The validated contents of the security settings and their files.
@@ -85,6 +87,8 @@ pub struct Security {
     policy: ArcSwap<Policy>,
     tls_changed: watch::Sender<()>,
     handshake_log: LogLimiter,
+    /// Rate limit for the audit lines of denied requests.
+    pub(crate) denial_log: LogLimiter,
     pub(crate) handshake_failures: Counter,
 }
 
@@ -128,6 +132,16 @@ impl Security {
         self.handshake_failures.inc();
         if let Some(suppressed) = self.handshake_log.try_log(now) {
             warn!(remote, cause = cause.to_string(), suppressed, "TLS handshake failed");
+        }
+    }
+
+    /// Logs the number of denials and failed handshakes that rate limiting suppressed at the end of a burst.
+    pub(crate) fn log_suppressed(&self, now: Mono) {
+        if let Some(suppressed) = self.denial_log.take_suppressed(now) {
+            warn!(target: AUDIT, suppressed, "some denials were not logged because of rate limiting");
+        }
+        if let Some(suppressed) = self.handshake_log.take_suppressed(now) {
+            warn!(suppressed, "some failed TLS handshakes were not logged because of rate limiting");
         }
     }
 }

@@ -65,7 +65,7 @@ async fn run_handshake(
         send(&mut stream, FrameKind::Hello, &handshake.hello()).await?;
     }
     loop {
-        let frame = receive(inner, &mut stream, &mut input).await?;
+        let frame = receive(inner, dialled, &mut stream, &mut input).await?;
         match handshake.receive(frame.kind, &frame.body) {
             Ok(HandshakeStep::Send(kind, body)) => send(&mut stream, kind, &body).await?,
             Ok(HandshakeStep::Verified { peer, protocol: _, welcome }) => {
@@ -121,7 +121,13 @@ async fn send(stream: &mut Box<dyn Stream>, kind: FrameKind, body: &[u8]) -> Res
     written.await.map_err(|error| CallError::NotSent(format!("handshake: {error}")))
 }
 
-async fn receive(inner: &Inner, stream: &mut Box<dyn Stream>, input: &mut BytesMut) -> Result<Frame, CallError> {
+#[cfg_attr(not(feature = "tls"), allow(unused_variables, reason = "only TLS errors name the address"))]
+async fn receive(
+    inner: &Inner,
+    dialled: Option<&str>,
+    stream: &mut Box<dyn Stream>,
+    input: &mut BytesMut,
+) -> Result<Frame, CallError> {
     loop {
         match frame::decode(input, UNAUTHENTICATED_CAP) {
             Ok(Some(frame)) => return Ok(frame),
@@ -138,7 +144,7 @@ async fn receive(inner: &Inner, stream: &mut Box<dyn Stream>, input: &mut BytesM
             Ok(_) => {}
             // In TLS 1.3, the dialler learns from its first read that its certificate was rejected.
             #[cfg(feature = "tls")]
-            Err(error) => return Err(tls::io_failure(inner, None, &error)),
+            Err(error) => return Err(tls::io_failure(inner, dialled, &error)),
             #[cfg(not(feature = "tls"))]
             Err(error) => return Err(CallError::NotSent(format!("handshake: {error}"))),
         }

@@ -48,6 +48,7 @@ use super::handshake::Secrets;
 use super::messages::{Reply, Request};
 use super::{CallError, CallResponse, Handler, Hello, Transport};
 use crate::env::{BoxFuture, Env};
+use crate::pacing::LogLimiter;
 use crate::types::StoreId;
 
 /// Maximum number of connections on which to try queueing a call.
@@ -149,6 +150,8 @@ struct Inner {
     tracker: TaskTracker,
     counters: Arc<Counters>,
     hook: ArcSwapOption<Hook>,
+    /// Rate limit for logging failed inbound handshakes, which need no credentials.
+    handshake_log: LogLimiter,
 }
 
 /// The transport over TCP.
@@ -185,6 +188,7 @@ impl TcpTransport {
             tracker: TaskTracker::new(),
             counters: Arc::default(),
             hook: ArcSwapOption::empty(),
+            handshake_log: LogLimiter::default(),
         };
         Ok(Self { inner: Arc::new(inner), local_address })
     }
@@ -413,7 +417,9 @@ async fn serve_one(inner: Arc<Inner>, stream: Box<dyn Stream>) {
     let opened = match handshaking::open(&inner, None, &identity, stream).await {
         Ok(opened) => opened,
         Err(error) => {
-            tracing::info!(%error, "handshake with an inbound peer failed");
+            if let Some(suppressed) = inner.handshake_log.try_log(inner.env.clock.now()) {
+                tracing::info!(%error, suppressed, "handshake with an inbound peer failed");
+            }
             return;
         }
     };

@@ -9,6 +9,7 @@ use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
 
 use super::site::{Site, TLS, TOKENS, eventually, lacks, reload, wait_for_log};
 use crate::support::data::{id, value, write};
+use crate::support::server::Server;
 
 /// Replaces the site's certificates with a root, an intermediate CA and a node certificate whose keys are `$KEY`.
 const OPENSSL_CHAIN: &str = r#"
@@ -90,6 +91,26 @@ fn bad_files_are_rejected_with_the_cause() {
     site.assert_fails("quorate cert ca", "already exists");
     site.assert_fails("quorate cert node ca --force", "reserved");
     site.run(r"sed -i '1s/^/\xef\xbb\xbf/; s/$/ \r/' certs/*; quorate config check --config quorate.toml");
+}
+
+#[test]
+fn member_without_seeds_rejects_a_certificate_that_its_peers_would_refuse() {
+    let _cpu = crate::support::cpu::shared_blocking();
+    let mut site = with_bad_certificates(1).start();
+    let founder = format!("127.0.0.1:{}", site.nodes[0].ports.peer);
+    let mut joiner = Server::fresh(&site.path(""), "joiner", &[founder]);
+    joiner.flags.extend(site.nodes[0].flags.clone());
+    joiner.start();
+    wait_for_log(&joiner, "serves on", 1);
+    site.nodes.push(joiner);
+    let members = "quorate members --ca-file certs/ca.crt --timeout 20s";
+    assert!(eventually(|| site.try_run(members).1.contains("joiner")));
+
+    site.run("cp certs/misnamed.crt certs/node.crt; cp certs/misnamed.key certs/node.key");
+    site.nodes[0].signal("HUP");
+    wait_for_log(&site.nodes[0], "wrong name", 1);
+    wait_for_log(&site.nodes[0], "reload failed", 1);
+    site.assert_prints(members, "joiner");
 }
 
 #[test]

@@ -1,5 +1,8 @@
 //! Token rights on every route, revocation and the audit log.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
 use quorate::http::openapi;
 use serde_json::{Value, json};
 
@@ -11,6 +14,8 @@ fn start() -> Site {
     site.create_token("reader", "--read carts");
     site.create_token("writer", "--write carts");
     site.create_token("monitor", "--monitor");
+    site.create_token("manager", "--manage carts");
+    site.create_token("operator", "--admin");
     site.run("echo qrt_wrong > wrong.token");
     site.start()
 }
@@ -37,6 +42,8 @@ fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
         ("writer", "/v1/buckets/{bucket}") => reads,
         ("writer", _) => !reads && path.starts_with("/v1/kv"),
         ("monitor", _) => reads && !path.starts_with("/v1"),
+        ("manager", _) => matches!(path, "/v1/buckets/{bucket}" | "/v1/buckets/{bucket}/purge"),
+        ("operator", _) => !path.starts_with("/v1"),
         _ => false,
     };
     (!allowed).then_some(403)
@@ -56,7 +63,7 @@ async fn every_route_declares_and_enforces_a_right() {
                 let query =
                     if operation["operationId"].as_str().unwrap().contains("KeyB64") { "?key_b64=aw" } else { "" };
                 let line = format!("{method} {}{query}", path.replace("{bucket}", "carts").replace(['{', '}'], ""));
-                for token in ["none", "wrong", "other", "reader", "writer", "monitor", "root"] {
+                for token in ["none", "wrong", "other", "reader", "writer", "monitor", "manager", "operator", "root"] {
                     // The malformed body keeps most permitted changes from taking effect.
                     let (status, body) = send(&site, token, &line, "?").await;
                     let denial = Some(status).filter(|status| matches!(status, 401 | 403));
@@ -71,6 +78,7 @@ async fn every_route_declares_and_enforces_a_right() {
     let denied = metrics.lines().find_map(|line| line.strip_prefix("quorate_access_denied_total ")).unwrap();
     let logged = site.nodes[0].log().matches("access denied").count();
     assert!((10..denied.parse().unwrap()).contains(&logged), "{logged} of {denied} denials were logged");
+    wait_for_log(&site.nodes[0], "some denials were not logged", 1);
 }
 
 #[tokio::test]
@@ -110,6 +118,38 @@ async fn rights_cover_batches_returned_values_bucket_lists_and_backing_buckets()
 }
 
 #[tokio::test]
+async fn put_is_authorized_again_after_its_body_arrives() {
+    let _cpu = crate::support::cpu::shared().await;
+    let site = start();
+    let mut connection = TcpStream::connect(site.nodes[0].client_address()).unwrap();
+    let head = format!(
+        "PUT /v1/kv/other-cache/k HTTP/1.1\r\nhost: db\r\nauthorization: Bearer {}\r\ncontent-length: 1\r\n\
+         expect: 100-continue\r\nconnection: close\r\n\r\n",
+        site.secret("other")
+    );
+    connection.write_all(head.as_bytes()).unwrap();
+    let mut accepted = [0; 25];
+    connection.read_exact(&mut accepted).unwrap();
+    assert_eq!(&accepted, b"HTTP/1.1 100 Continue\r\n\r\n");
+
+    assert_eq!(send(&site, "root", "PUT /v1/buckets/carts", "{}").await.0, 201);
+    let cache = r#"{"role": "cache", "backing": "carts"}"#;
+    assert_eq!(send(&site, "root", "PUT /v1/buckets/other-cache", cache).await.0, 201);
+    connection.write_all(b"x").unwrap();
+    let response = std::io::read_to_string(connection).unwrap();
+    assert!(response.starts_with("HTTP/1.1 403") && response.contains("right on bucket carts"), "{response}");
+    assert_eq!(send(&site, "root", "GET /v1/kv/carts/k", "").await.0, 404);
+}
+
+#[test]
+fn read_with_a_lease_needs_the_write_right() {
+    let _cpu = crate::support::cpu::shared_blocking();
+    let read =
+        r#"curl -s -H "Authorization: Bearer $(cat reader.token)" -H 'Quorate-Lease: acquire' $CLIENT/v1/kv/carts/k"#;
+    start().assert_prints(read, "no write right on bucket carts");
+}
+
+#[tokio::test]
 async fn reload_revokes_tokens_and_never_opens_the_node() {
     let _cpu = crate::support::cpu::shared().await;
     let site = start();
@@ -121,7 +161,7 @@ async fn reload_revokes_tokens_and_never_opens_the_node() {
 
     site.run("cat root.token >> tokens");
     node.signal("HUP");
-    wait_for_log(node, "line 5: expected NAME", 1);
+    wait_for_log(node, "line 7: expected NAME", 1);
     site.configure(&[]);
     node.signal("HUP");
     wait_for_log(node, "cannot be removed by a reload", 1);

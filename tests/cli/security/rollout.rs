@@ -75,3 +75,15 @@ async fn enabling_tls_and_rotating_certificates_under_load_loses_nothing() {
     let refused = clear.delete(id("0"), write(Level::One)).await.unwrap_err();
     assert!(refused.detail.contains("clear text is refused"), "an old connection must be refused too: {refused}");
 }
+
+#[test]
+fn requiring_tls_closes_open_peer_connections_in_clear_text() {
+    let _cpu = crate::support::cpu::shared_blocking();
+    let site = Site::new(2, &[TLS, "tls.mode = 'allowed'"]).start();
+    let write = |flags: &str| site.try_run(&format!("quorate put b k v --blind -w all {flags}")).0;
+    assert!(eventually(|| write("--timeout 20s")));
+    site.configure(&[TLS]);
+    reload(&site.nodes[1]);
+    wait_for_log(&site.nodes[1], "clear text is refused", 1);
+    assert!(!write("--timeout 1s"), "the first node must not reach the second in clear text");
+}
