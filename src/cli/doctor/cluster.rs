@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use super::super::args::{AdminArgs, ConnectionArgs};
 use super::super::connect::{admin_client, client, target_clients};
 use super::super::series::Series;
-use super::finding::Finding;
+use super::finding::{Finding, Verdict};
 use super::security::{self, MemberSecurity};
 use crate::env::Env;
 use crate::kv::admin::Status;
@@ -151,8 +151,23 @@ fn check_members(probes: &[MemberProbe]) -> Vec<Finding> {
     findings.extend(check_health_warnings(&answered));
     findings.push(check_versions(&answered));
     findings.extend(check_clocks(&answered));
+    findings.extend(check_security(probes));
+    findings
+}
+
+/// Compares the members' certificates and token files.
+fn check_security(probes: &[MemberProbe]) -> Vec<Finding> {
     let reported: Vec<_> = probes.iter().filter_map(|probe| probe.security.as_ref()).collect();
-    findings.extend(security::check_members(&reported, Env::real().clock.wall()));
+    let mut findings = security::check_members(&reported, Env::real().clock.wall());
+    // A check cannot pass for a member that did not report.
+    findings.retain(|finding| reported.len() == probes.len() || finding.verdict != Verdict::Passed);
+    if !reported.is_empty() {
+        let rejecting = probes
+            .iter()
+            .filter(|probe| probe.status.as_ref().is_err_and(|error| error.code == ErrorCode::Unauthorized))
+            .map(|probe| probe.name.as_str());
+        findings.extend(security::check_token_accepted(&rejecting.collect::<Vec<_>>()));
+    }
     findings
 }
 

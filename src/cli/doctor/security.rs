@@ -12,6 +12,7 @@ use crate::types::Wall;
 const RENEW_DAYS: u64 = 30;
 const URGENT_DAYS: u64 = 7;
 const TOKENS_ADVICE: &str = "create tokens with `quorate token create`, and set node.access.tokens_file";
+const COPY_TOKENS_ADVICE: &str = "copy one node.access.tokens_file to every node, and send them SIGHUP";
 
 fn is_exposed(address: &str) -> bool {
     host_port(address).is_ok_and(|(host, _)| !is_loopback(host))
@@ -116,11 +117,7 @@ fn check_tokens(members: &[&MemberSecurity]) -> Option<Finding> {
             None => format!("none on {}", names.join(", ")),
         });
         let text = format!("the token files differ: {}", each.collect::<Vec<_>>().join("; "));
-        return Some(Finding::failed(
-            "tokens",
-            text,
-            "copy one node.access.tokens_file to every node, and send them SIGHUP",
-        ));
+        return Some(Finding::failed("tokens", text, COPY_TOKENS_ADVICE));
     }
     if members.first()?.tokens_checksum.is_some() {
         return Some(Finding::ok("tokens", "required, and the same on all members"));
@@ -131,6 +128,12 @@ fn check_tokens(members: &[&MemberSecurity]) -> Option<Finding> {
         format!("the client port is unauthenticated beyond loopback on {exposed}"),
         TOKENS_ADVICE,
     ))
+}
+
+/// Reports the members that reject doctor's token although others accept it.
+pub(super) fn check_token_accepted(rejecting: &[&str]) -> Option<Finding> {
+    let text = format!("the token files differ: this token is unknown only to {}", rejecting.join(", "));
+    (!rejecting.is_empty()).then(|| Finding::failed("tokens", text, COPY_TOKENS_ADVICE))
 }
 
 /// Lists the selected members, or returns `None` if there are none.

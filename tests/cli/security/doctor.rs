@@ -33,3 +33,13 @@ fn doctor_reports_expiring_certificates_and_differing_token_files() {
     site.assert_fails(doctor, "ERROR  tls");
     site.assert_fails(doctor, "the token files differ");
 }
+
+#[test]
+fn doctor_reports_a_token_that_only_some_members_know() {
+    let _cpu = crate::support::cpu::exclusive_blocking();
+    let site = Site::new(2, &[TOKENS]).start();
+    site.create_token("late", "--admin");
+    reload(&site.nodes[0]);
+    let (passed, output) = site.try_run("quorate doctor --token-file late.token --timeout 20s");
+    assert!(!passed && output.contains("the token files differ") && !output.contains("ok     tokens"), "{output}");
+}
