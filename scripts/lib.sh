@@ -140,6 +140,12 @@ need_promtool() {
     say "note: could not fetch promtool; the alert rule tests will be skipped"
 }
 
+# Chromium is a large download, so only CI and full runs install it.
+need_chromium() {
+  if have chromium || ! have apt-get || [ -z "${CI:-}${QUORATE_FULL:-}" ]; then return; fi
+  apt_get install "for the browser tests" chromium || say "note: could not install Chromium; the browser tests will be skipped"
+}
+
 # RUSTFLAGS silently replaces the flags in .cargo/config.toml, and the simulator needs tokio_unstable.
 keep_rustflags() {
   local unit=$'\x1f'
@@ -209,7 +215,7 @@ need_released_binary() {
     trap 'rm -rf "$sources"' EXIT
     git archive "$release" | tar -x -C "$sources"
     cd "$sources" || exit
-    # Sharing the target directory avoids a second RocksDB build. Each `prepare` removes the other checkout's artifacts.
+    # Sharing the target directory reuses unchanged dependencies. Each `prepare` removes the other checkout's artifacts.
     bash -ec '. scripts/lib.sh; prepare; cargo build --release --locked --bin quorate'
   )
   mkdir -p "$TOOLS"

@@ -7,8 +7,9 @@
 #     --from-file=tls.crt=certs/quorate.crt --from-file=tls.key=certs/quorate.key
 #   kubectl -n quorate apply -k packaging/kubernetes-tls
 #
-# The certificate names 16 pods, because a wildcard needs two labels after it. For a cluster that already runs, roll out
-# the modes allowed, preferred and required in turn. After changing the secret, restart the pods one at a time.
+# The certificate lists 16 pods, because TLS libraries reject a wildcard as short as *.quorate-peers. For a cluster that
+# already runs, roll out the modes allowed, preferred and required in turn. After changing the secret, restart the pods
+# one at a time.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -253,9 +253,12 @@ fn pods_are_unprivileged_and_run_as_the_image_user() {
 }
 
 #[test]
-fn kubectl_accepts_the_kustomization() {
-    if let Some(output) = tool("kubectl", &["kustomize", "packaging/kubernetes"], &root()) {
-        assert!(output.status.success(), "{}", output_text(&output));
+fn kubectl_accepts_the_kustomizations() {
+    for (directory, has_tls) in [("packaging/kubernetes", false), ("packaging/kubernetes-tls", true)] {
+        let Some(output) = tool("kubectl", &["kustomize", directory], &root()) else { return };
+        let text = output_text(&output);
+        assert!(output.status.success(), "{text}");
+        assert_eq!(text.contains("secretName: quorate-tls"), has_tls, "{text}");
     }
 }
 

@@ -553,13 +553,13 @@ const TRIES: u64 = 240;
 
 #[test]
 fn injected_layout_change_bugs_are_caught() {
-    let plants = [
+    let injected_bugs = [
         ("ignore a live layout: the newest", inject_bug(bugs::WRITE_IGNORES_NEWEST_LAYOUT), 17),
         ("ignore a live layout: the older", inject_bug(bugs::WRITE_IGNORES_OLDER_LAYOUTS), 45),
         ("copy from one source", one_source(), 3),
     ];
     let mut missed = Vec::new();
-    for (name, wraps, first) in plants {
+    for (name, wraps, first) in injected_bugs {
         let found = crate::sweep::search_seeds(first, TRIES).find_map(|seed| {
             let options = Options::with(RunScenario::Layouts, seed, 60 * SECOND);
             let report = run(&Options { wraps: wraps.clone(), ..options }).unwrap();

@@ -10,6 +10,8 @@ use super::ports::free_base;
 pub(crate) fn quorate<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(args).stdin(Stdio::null()).env("NO_COLOR", "1").env_remove("COLUMNS");
+    // Commands must work with the default stack size.
+    command.env_remove("RUST_MIN_STACK");
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("QUORATE_") {
             command.env_remove(name);
