@@ -197,7 +197,7 @@ group! {
         rollback_proofs: Counter = Counter::default(), "rollback_proofs",
             "Times this node found evidence that its data directory was rolled back";
         queue: Gauge = Gauge::default(), "storage_queue_depth",
-            "Requests that wait for a storage thread";
+            "Requests that wait for a storage or reader thread";
         serving: Gauge = Gauge::default(), "serving",
             "1 while this node serves clients; 0 while it starts, waits for peers, refuses to join or stops";
         read_only: Gauge = Gauge::default(), "read_only",
