@@ -172,7 +172,7 @@ impl ErrorCode {
 pub struct ReplicaReport {
     /// The node's name.
     pub node: String,
-    /// `ok`, `down`, `timeout`, `error`, `refused`, `syncing`, `unsent`.
+    /// The replica's result: `ok`, `down`, `timeout`, `error`, `refused`, `syncing`, or `unsent` if it was not queried.
     pub state: String,
 }
 

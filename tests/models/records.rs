@@ -37,7 +37,7 @@ enum Reader {
     Unmarked(u8),
     /// Reading from storage. The flag is set if the reader has a placeholder to fill.
     Asking(u8, bool),
-    /// Storage returned the version in the second field.
+    /// The storage read has returned. Fields: the newest version at the start, the version read, and the placeholder flag.
     Found(u8, u8, bool),
     /// Finished, with the newest version at the start and the version returned.
     Done(u8, u8),

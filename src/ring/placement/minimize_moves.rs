@@ -41,7 +41,7 @@ const MAX_PERTURBED_SIZE: usize = 2_000_000;
 enum Sweep {
     /// Paths that undo a move.
     UndoMoves,
-    /// Cost-neutral paths to escape a local optimum, seeded by the round number.
+    /// Paths that leave the number of moves unchanged, to escape a local optimum. The field seeds their random choice.
     Perturb(u32),
 }
 
