@@ -172,7 +172,8 @@ mod tests {
         let store = RocksStorage::open(dir.path(), &RocksOptions::default()).unwrap();
         // Scaled down, so that 8 MiB is a large store.
         let objects = store.family(Keyspace::Objects).unwrap();
-        store.db.set_options_cf(objects, &[("max_bytes_for_level_base", "1048576")]).unwrap();
+        let options = [("max_bytes_for_level_base", "1048576"), ("disable_auto_compactions", "true")];
+        store.db.set_options_cf(objects, &options).unwrap();
         write(&store, &entropy, 2048);
         store.flush_buffers().unwrap();
         assert!(store.overlapping_bytes() > 8 << 20, "level 0 counts");
