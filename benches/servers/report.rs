@@ -74,7 +74,7 @@ fn describe_setup(options: &Options) -> Result<String> {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo")?;
     let model = cpuinfo.lines().find_map(|line| Some(line.strip_prefix("model name")?.split_once(": ")?.1));
     Ok(format!(
-        "Measured with the current code ({}) on {} cores ({}).",
+        "Measured with a development build ({}) on {} cores ({}).",
         build.join(", "),
         std::thread::available_parallelism()?,
         model.unwrap_or(std::env::consts::ARCH)
