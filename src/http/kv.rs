@@ -205,7 +205,7 @@ async fn write(
         refuse_encodings(&parts.headers)?;
         let body = body.take().map_or_else(Body::empty, Body::new);
         let (bytes, reservation) = body::read_value(api, &parts.headers, body, max).await?;
-        // While the body arrived, the token may have been revoked or the bucket may have become a cache of another.
+        // Check again: during the upload, the token may have been revoked or the bucket may have got a backing bucket.
         let caller = Caller::authenticate(api, &parts, connection.remote, None)?;
         caller.require(Right::Write, &id.bucket)?;
         if options.return_body {

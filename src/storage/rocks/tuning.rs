@@ -73,7 +73,8 @@ impl TopLevels {
     const MIN_NEXT_LEVEL: u64 = 256 << 20;
 
     fn of(write_buffers: usize, reserve: u64) -> Self {
-        // Repair may use half of the reserve. The rest must fit the next level and a level 0 that has stalled writes.
+        // Repair may use half of the reserve. The other half should fit level 0 at its write-stall size, plus the next
+        // level, which is the larger of `COMPACTION_TRIGGER` files and `MIN_NEXT_LEVEL`.
         let files = u64::from(MAX_LEVEL0_FILES + Self::COMPACTION_TRIGGER);
         let limit = ((reserve / 2).saturating_sub(Self::MIN_NEXT_LEVEL) / files).max(Self::MIN_FILE_LIMIT);
         // One memtable fills while the other is flushed.
