@@ -2,7 +2,7 @@
 # Shared functions, sourced by the other scripts. Each script uses `set -euo pipefail` and prints its header comment for
 # --help.
 #
-# Except for packaging, scripts use the release profile and one target directory outside the checkout, so RocksDB is
+# Except for packaging, scripts use the release profile and a target directory outside the checkout, so dependencies are
 # built once for every clone and CI. See docs/decisions/0004-one-profile-one-target-directory.md.
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -164,11 +164,59 @@ keep_rustflags() {
   fi
 }
 
+# Prints the RocksDB version that librocksdb-sys bundles, such as 11.8.1.
+rocksdb_version() { sed -n '/^name = "librocksdb-sys"/{n;s/.*+\(.*\)"/\1/p;}' Cargo.lock; }
+
+# Checks that a program links against the RocksDB in directory $1 and starts.
+rocksdb_links() (
+  work=$(mktemp -d) || return
+  trap 'rm -rf "$work"' EXIT
+  echo 'unsafe extern "C" { safe fn rocksdb_options_create() -> *mut u8; }
+    fn main() { assert!(!rocksdb_options_create().is_null()); }' >"$work/check.rs"
+  rustc --edition 2024 "$work/check.rs" -o "$work/check" -L "native=$1" -l dylib=rocksdb -C "link-arg=-Wl,-rpath,$1" &&
+    "$work/check"
+)
+
+# Installs conda-forge's RocksDB $1 in the directory $2, unless it is there already.
+install_rocksdb() {
+  local conda
+  if compgen -G "$2/lib/librocksdb*$1*" >/dev/null; then return; fi
+  for conda in micromamba mamba conda; do
+    have "$conda" || continue
+    say "installing RocksDB $1 from conda-forge with $conda"
+    "$conda" create --yes --quiet --prefix "$2" --override-channels --channel conda-forge "rocksdb==$1" >&2 && return
+    say "note: $conda could not install RocksDB $1"
+  done
+  return 1
+}
+
+# Links conda-forge's RocksDB if it is available and works, unless QUORATE_ROCKSDB=bundled. That build gets its own
+# target directory, because a change of ROCKSDB_LIB_DIR would make cargo discard a compiled RocksDB.
+choose_rocksdb() {
+  case ${QUORATE_ROCKSDB:-} in
+    bundled) unset ROCKSDB_LIB_DIR; return ;;
+    "") ;;
+    *) die "QUORATE_ROCKSDB must be bundled or unset, not $QUORATE_ROCKSDB" ;;
+  esac
+  if [ -n "${ROCKSDB_LIB_DIR:-}" ]; then return; fi
+  local version prefix
+  version=$(rocksdb_version)
+  prefix="$TOOLS/rocksdb-$version"
+  install_rocksdb "$version" "$prefix" || return 0
+  if ! rocksdb_links "$prefix/lib" >"$prefix/link-check.log" 2>&1; then
+    say "note: conda-forge's RocksDB does not link or run here; see $prefix/link-check.log"
+    return
+  fi
+  say "using conda-forge's RocksDB $version (QUORATE_ROCKSDB=bundled compiles it instead)"
+  export ROCKSDB_LIB_DIR="$prefix/lib" CARGO_TARGET_DIR="$CARGO_TARGET_DIR/prebuilt"
+}
+
 # Warns about the long first build. $1: profile (default: release).
 # shellcheck disable=SC2120
 announce_build() {
+  if [ -n "${ROCKSDB_LIB_DIR:-}" ]; then return; fi
   if ! compgen -G "$CARGO_TARGET_DIR/${1:-release}/build/librocksdb-sys-*/out/librocksdb.a" >/dev/null; then
-    say "the first build compiles RocksDB and takes up to 31 minutes on two cores; later runs reuse"
+    say "the first build compiles RocksDB, which takes about half an hour on two cores; later runs reuse"
     say "  $CARGO_TARGET_DIR   (QUORATE_TARGET_DIR chooses another place)"
   fi
 }
@@ -182,6 +230,7 @@ take_over_target() {
     [ -d "$CARGO_TARGET_DIR/$profile" ] || continue
     cargo clean --profile "$profile" --package quorate >&2 || say "note: could not remove another checkout's build output"
   done
+  mkdir -p "$CARGO_TARGET_DIR"
   printf '%s\n' "$ROOT" >"$owner"
 }
 
@@ -191,6 +240,7 @@ prepare() {
   keep_rustflags
   need_native
   mkdir -p "$CARGO_TARGET_DIR" || die "cannot write to $CARGO_TARGET_DIR; set QUORATE_TARGET_DIR to a place that can be written"
+  choose_rocksdb
   take_over_target
 }
 
