@@ -103,7 +103,7 @@ impl Cache {
             allowed: &host.allowed_origins(),
             max_bytes: host.max_value(&target.bucket.name),
         };
-        self.origins.fetch(&self.env, &request).await
+        self.origins.fetch(&self.env, &request).await.map_err(|failure| failure.error)
     }
 
     fn loaded_entry(&self, target: &Target, mut record: CacheRecord) -> Arc<Entry> {

@@ -1,6 +1,6 @@
 //! Rejects origins in a build without an HTTP client.
 
-use super::OriginRequest;
+use super::{LoadError, OriginRequest};
 use crate::env::Env;
 use crate::kv::{Error, ErrorCode};
 use crate::transport::messages::cache::CacheRecord;
@@ -11,8 +11,8 @@ const UNSUPPORTED: &str = "this node cannot use HTTP origins; build it with the 
 pub(crate) struct Origins {}
 
 impl Origins {
-    pub(in crate::cache) async fn fetch(&self, _: &Env, _: &OriginRequest<'_>) -> Result<CacheRecord, Error> {
-        Err(Error::origin_failure(UNSUPPORTED))
+    pub(in crate::cache) async fn fetch(&self, _: &Env, _: &OriginRequest<'_>) -> Result<CacheRecord, LoadError> {
+        Err(Error::origin_failure(UNSUPPORTED).into())
     }
 }
 

@@ -6,9 +6,9 @@ use http::{StatusCode, header};
 use reqwest::{Client, Response, Url};
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::OriginRequest;
 use super::freshness::{self, header_text};
 use super::url::{UrlError, address, check_allowed, expand};
+use super::{LoadError, OriginRequest};
 use crate::cache::entry::record_of;
 use crate::env::Env;
 use crate::kv::{Error, ErrorCode, Value};
@@ -55,14 +55,18 @@ impl Default for Origins {
 }
 
 impl Origins {
-    pub(in crate::cache) async fn fetch(&self, env: &Env, request: &OriginRequest<'_>) -> Result<CacheRecord, Error> {
+    pub(in crate::cache) async fn fetch(
+        &self,
+        env: &Env,
+        request: &OriginRequest<'_>,
+    ) -> Result<CacheRecord, LoadError> {
         let url = expand(request.template, request.target.key.as_bytes())
             .map_err(|error| Error::refused(ErrorCode::BadParameter, error.to_string()))?;
         let (address, timeout) = (address(&url), request.target.bucket.load_timeout());
         let result = env.timeout(timeout, Box::pin(self.load(env, url, request))).await;
         result
             .unwrap_or(Err(FetchError::Timeout(timeout)))
-            .map_err(|error| Error::origin_failure(format!("{address}: {error}")))
+            .map_err(|error| Error::origin_failure(format!("{address}: {error}")).into())
     }
 
     async fn load(&self, env: &Env, url: Url, request: &OriginRequest<'_>) -> Result<CacheRecord, FetchError> {

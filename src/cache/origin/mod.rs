@@ -15,6 +15,7 @@ pub(crate) use disabled::{Origins, check_origin};
 pub(crate) use {fetch::Origins, url::check_origin};
 
 use super::catalog::Target;
+use crate::kv::Error;
 use crate::transport::messages::cache::CacheRecord;
 
 /// One key to load from an origin, and the limits that apply.
@@ -26,4 +27,19 @@ pub(super) struct OriginRequest<'a> {
     pub(super) previous: Option<&'a CacheRecord>,
     pub(super) allowed: &'a [String],
     pub(super) max_bytes: u64,
+}
+
+/// A failed load.
+#[derive(Debug)]
+pub(super) struct LoadError {
+    pub(super) error: Error,
+    /// Whether the source has withdrawn or replaced the previous value, which must then never be served again.
+    #[allow(dead_code, reason = "the cache does not drop withdrawn entries yet")]
+    pub(super) withdraws: bool,
+}
+
+impl From<Error> for LoadError {
+    fn from(error: Error) -> Self {
+        Self { error, withdraws: false }
+    }
 }
