@@ -29,8 +29,8 @@ pub(crate) trait CacheHost: Send + Sync {
     ) -> BoxFuture<'_, Result<ReadAnswer, Error>>;
     /// Returns the bucket's limit on value size.
     fn max_value(&self, bucket: &Bucket) -> u64;
-    /// Returns the current value of `node.origins.allow`.
-    fn allowed_origins(&self) -> Vec<String>;
+    /// Returns the node's current cache settings, which include the allowed origins and their request headers.
+    fn options(&self) -> super::CacheOptions;
 }
 
 /// Builds the record that an invalidation leaves behind. `floor` is `None` if the write's outcome is unknown.

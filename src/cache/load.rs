@@ -100,7 +100,7 @@ impl Cache {
             target,
             template,
             previous: previous.map(|entry| &entry.record),
-            allowed: &host.allowed_origins(),
+            options: &host.options(),
             max_bytes: host.max_value(&target.bucket.name),
         };
         self.origins.fetch(&self.env, &request).await.map_err(|failure| failure.error)

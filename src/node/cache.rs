@@ -196,7 +196,7 @@ impl CacheHost for WeakNode {
         self.upgrade().map_or(0, |node| node.rules_of(bucket).max_value)
     }
 
-    fn allowed_origins(&self) -> Vec<String> {
-        self.upgrade().map(|node| node.options().cache.allowed_origins.clone()).unwrap_or_default()
+    fn options(&self) -> crate::cache::CacheOptions {
+        self.upgrade().map(|node| node.options().cache.clone()).unwrap_or_default()
     }
 }

@@ -87,7 +87,7 @@ impl Origins {
     async fn follow_redirects(&self, mut url: Url, request: &OriginRequest<'_>) -> Result<Response, FetchError> {
         let validators = request.previous.and_then(|record| record.validators.as_deref());
         for _ in 0..=MAX_REDIRECTS {
-            check_allowed(&url, request.allowed)?;
+            check_allowed(&url, &request.options.allowed_origins)?;
             let mut get = self.client(&url).await?.get(url.clone()).header(header::ACCEPT_ENCODING, "identity");
             if let Some(etag) = validators.and_then(|validators| validators.etag.as_ref()) {
                 get = get.header(header::IF_NONE_MATCH, etag);

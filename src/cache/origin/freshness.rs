@@ -38,7 +38,7 @@ pub(super) fn apply(mut record: CacheRecord, headers: &HeaderMap, now: Wall) -> 
     let etag = header_text(headers, header::ETAG).or(stored.etag);
     let last_modified = header_text(headers, header::LAST_MODIFIED).or(stored.last_modified);
     if may_store && record.value.is_some() && (etag.is_some() || last_modified.is_some()) {
-        record.validators = Some(Box::new(Validators { etag, last_modified, cache_control }));
+        record.validators = Some(Box::new(Validators { etag, last_modified, cache_control, ..stored }));
     }
     record
 }

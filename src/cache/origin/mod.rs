@@ -14,6 +14,7 @@ pub(crate) use disabled::{Origins, check_origin};
 #[cfg(feature = "client")]
 pub(crate) use {fetch::Origins, url::check_origin};
 
+use super::CacheOptions;
 use super::catalog::Target;
 use crate::kv::Error;
 use crate::transport::messages::cache::CacheRecord;
@@ -25,7 +26,7 @@ pub(super) struct OriginRequest<'a> {
     pub(super) template: &'a str,
     /// The expired record to revalidate.
     pub(super) previous: Option<&'a CacheRecord>,
-    pub(super) allowed: &'a [String],
+    pub(super) options: &'a CacheOptions,
     pub(super) max_bytes: u64,
 }
 

@@ -57,6 +57,12 @@ pub(crate) struct Validators {
     pub(crate) last_modified: Option<String>,
     #[prost(string, tag = "3")]
     pub(crate) cache_control: String,
+    /// `Expires` in milliseconds since the Unix epoch, or zero if it was invalid.
+    #[prost(uint64, optional, tag = "4")]
+    pub(crate) expires: Option<u64>,
+    /// Hashes of the URLs to which the load was redirected, in order. The validators belong to the last one.
+    #[prost(fixed64, repeated, tag = "5")]
+    pub(crate) redirects: Vec<u64>,
 }
 
 /// The version in the backing bucket that a record refers to.
