@@ -322,7 +322,7 @@ fn unit() -> BTreeMap<String, Vec<String>> {
 fn systemd_unit_matches_the_server_and_is_sandboxed() {
     let unit = unit();
     let one = |key: &str| unit.get(key).unwrap_or_else(|| panic!("no {key}"))[0].as_str();
-    assert_eq!(one("Service.Type"), "notify", "the server reports readiness (src/cli/notify.rs)");
+    assert_eq!(one("Service.Type"), "notify", "the server reports readiness (src/cli/daemon/notify.rs)");
     assert!(seconds(one("Service.TimeoutStopSec")) > shutdown_seconds());
     assert_eq!(one("Service.RestartPreventExitStatus"), "2", "a wrong configuration is exit code 2");
     assert!(one("Service.ExecReload").contains("-HUP"));

@@ -22,7 +22,7 @@ use std::path::Path;
 
 use thiserror::Error;
 
-use super::text_file;
+use crate::cli::support::text_file;
 use crate::http::AdminToken;
 use crate::node::ConfigError;
 use crate::types::nearest;

@@ -1,0 +1,131 @@
+//! Arguments and help text of `quorate bucket`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::cli::config;
+use crate::cli::support::args::ConnectionArgs;
+
+pub(in crate::cli) const BUCKET: &str = "\
+Buckets do not have to be created: an unconfigured bucket uses the cluster's defaults. Any node can change any bucket.
+A change returns once it is committed and all live members have applied it.
+
+Examples:
+  quorate bucket list
+  quorate bucket show orders
+  quorate bucket set orders n=5 w=quorum              create or update
+  quorate bucket set sessions mode=lww max_value=64KiB
+  quorate bucket purge orders --yes                   permanently delete its data
+  quorate bucket delete orders --yes";
+
+const LIST: &str = "\
+Examples:
+  quorate bucket list
+  quorate bucket list -o json";
+
+const SHOW: &str = "\
+Examples:
+  quorate bucket show orders
+  quorate bucket show orders -o json                  same format as the HTTP API";
+
+const SET: &str = "\
+Settings: n, regions.REGION (replica counts); mode (siblings, lww; fixed at creation); r, w (default consistency
+levels); blind_writes (sibling, reject, overwrite); max_value, max_object (sizes such as 64KiB); max_siblings; ttl
+(60s, 7d, never); sloppy (true, false). The value `default` resets a setting. Omitted settings are unchanged.
+
+Caches: role=cache creates an in-memory cache. It can load misses from an origin (a URL with {key}) or a backing store
+bucket. Its other settings are stale_while_revalidate, stale_if_error, negative_ttl, origin_timeout (times) and
+ttl_jitter (percent). role and backing are fixed at creation.
+
+Changing n changes the layout: replicas are added or removed in the background while the cluster serves requests. The
+command fails without effect if another client changes the bucket concurrently.
+
+Examples:
+  quorate bucket set orders n=5
+  quorate bucket set orders w=all blind_writes=reject
+  quorate bucket set sessions mode=lww
+  quorate bucket set hot role=cache backing=orders ttl=60s
+  quorate bucket set orders w=default                 reset to the cluster's default";
+
+const PURGE: &str = "\
+Permanently deletes the bucket's existing data on every node. Its settings and later writes are kept.
+
+Examples:
+  quorate bucket purge orders
+  quorate bucket purge orders --yes                   skip the confirmation prompt";
+
+const DELETE: &str = "\
+Permanently deletes the bucket's settings and data. Later writes to the same name use the cluster's defaults, and the
+old data never reappears.
+
+Examples:
+  quorate bucket delete orders
+  quorate bucket delete orders --yes                  skip the confirmation prompt";
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct BucketArgs {
+    #[command(subcommand)]
+    pub(super) command: BucketCommand,
+}
+
+#[derive(Subcommand, Debug)]
+pub(super) enum BucketCommand {
+    /// List the buckets that have data or settings.
+    #[command(after_help = LIST)]
+    List(ListArgs),
+    /// Show a bucket's settings.
+    #[command(after_help = SHOW)]
+    Show(ShowArgs),
+    /// Create a bucket, or change one.
+    #[command(after_help = SET)]
+    Set(SetArgs),
+    /// Permanently delete all data in a bucket.
+    #[command(after_help = PURGE)]
+    Purge(PurgeOrDeleteArgs),
+    /// Delete a bucket and all its data.
+    #[command(after_help = DELETE)]
+    Delete(PurgeOrDeleteArgs),
+}
+
+#[derive(Args, Debug)]
+pub(super) struct ListArgs {
+    #[command(flatten)]
+    pub(super) reach: ConnectionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct ShowArgs {
+    /// The bucket.
+    pub(super) bucket: String,
+    #[command(flatten)]
+    pub(super) reach: ConnectionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct SetArgs {
+    /// The bucket.
+    pub(super) bucket: String,
+    /// Settings to change.
+    #[arg(value_name = "NAME=VALUE", required = true)]
+    pub(super) settings: Vec<String>,
+    /// Timeout for the change, including the wait for any layout change in progress.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = config::duration)]
+    pub(super) wait: Duration,
+    #[command(flatten)]
+    pub(super) reach: ConnectionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct PurgeOrDeleteArgs {
+    /// The bucket.
+    pub(super) bucket: String,
+    /// Skip the confirmation prompt.
+    #[arg(long)]
+    pub(super) yes: bool,
+    /// Timeout for the change, including the wait for any layout change in progress.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = config::duration)]
+    pub(super) wait: Duration,
+    #[command(flatten)]
+    pub(super) reach: ConnectionArgs,
+}

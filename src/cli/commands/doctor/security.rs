@@ -1,0 +1,144 @@
+//! Security checks: exposed listeners, certificate expiry and token files that differ between members.
+
+use std::collections::BTreeMap;
+
+use super::finding::Finding;
+use crate::cli::config::{Settings, host_port, is_loopback};
+use crate::cli::support::series::Series;
+use crate::security::tls::error::format_time;
+use crate::types::Wall;
+
+/// Days of remaining validity below which a certificate gets a note, and below which it fails the check.
+const RENEW_DAYS: u64 = 30;
+const URGENT_DAYS: u64 = 7;
+const TOKENS_ADVICE: &str = "create tokens with `quorate token create`, and set node.access.tokens_file";
+const COPY_TOKENS_ADVICE: &str = "copy one node.access.tokens_file to every node, and send them SIGHUP";
+
+fn is_exposed(address: &str) -> bool {
+    host_port(address).is_ok_and(|(host, _)| !is_loopback(host))
+}
+
+/// Checks the protection of each local listener that other machines can reach.
+pub(super) fn check_listeners(settings: &Settings) -> Vec<Finding> {
+    let Settings { client_listen, admin_listen, peer_listen, .. } = settings;
+    let Some(exposed) = [client_listen, admin_listen, peer_listen].into_iter().find(|address| is_exposed(address))
+    else {
+        return vec![Finding::ok("listeners", "on loopback: only this machine reaches them")];
+    };
+    let has_tokens = settings.options().access.tokens_file.is_some();
+    let insecure = |address: &str, missing: &str, setting: &str| {
+        let text =
+            format!("{address} is reachable from other machines, and node.insecure allows access without a {missing}");
+        Finding::failed("listeners", text, format!("set {setting}, and leave --insecure out"))
+    };
+    let mut findings = Vec::new();
+    if settings.config.cluster.secrets.is_empty() {
+        findings.push(insecure(exposed, "secret", "cluster.secret_file"));
+    }
+    if is_exposed(admin_listen) && settings.admin_token_file.is_none() && !has_tokens {
+        findings.push(insecure(admin_listen, "token", "node.admin_token_file"));
+    }
+    if findings.is_empty() {
+        findings
+            .push(Finding::ok("listeners", format!("{exposed} is reachable from other machines, and a secret is set")));
+    }
+    if is_exposed(client_listen) && !has_tokens {
+        let text = format!(
+            "the client port {client_listen} is unauthenticated: anyone who reaches it can read or purge every bucket"
+        );
+        findings.push(Finding::note("tokens", text, TOKENS_ADVICE));
+    }
+    if !settings.options().tls.is_enabled() {
+        let next = "create certificates with `quorate cert`, and set the files in [node.tls]";
+        findings.push(Finding::note("tls", format!("traffic to {exposed} is in clear text"), next));
+    }
+    findings
+}
+
+/// The security state that a member reports in its metrics.
+pub(super) struct MemberSecurity {
+    name: String,
+    exposed: bool,
+    /// Unix time at which its certificate expires.
+    expiry: Option<u64>,
+    requires_tls: bool,
+    tokens_checksum: Option<u64>,
+}
+
+impl MemberSecurity {
+    pub(super) fn new(name: &str, client_address: Option<&str>, metrics: &Series) -> Self {
+        let value = |name| metrics.sum(name, &[]).map(|value| value as u64).filter(|value| *value != 0);
+        Self {
+            name: name.to_owned(),
+            exposed: client_address.is_some_and(is_exposed),
+            expiry: value("quorate_tls_expiry_timestamp_seconds"),
+            requires_tls: value("quorate_tls_required").is_some(),
+            tokens_checksum: value("quorate_access_tokens_checksum"),
+        }
+    }
+}
+
+pub(super) fn check_members(members: &[&MemberSecurity], now: Wall) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = members.iter().filter_map(|member| check_expiry(member, now)).collect();
+    if let Some(first) = members.iter().filter_map(|member| member.expiry).min() {
+        if let Some(lenient) = names(members, |member| !member.requires_tls) {
+            let next = "move all nodes to node.tls.mode = preferred, then to required";
+            findings.push(Finding::note("tls", format!("clear text is still accepted by {lenient}"), next));
+        } else if findings.is_empty() {
+            findings
+                .push(Finding::ok("tls", format!("required; all certificates are valid until {}", format_time(first))));
+        }
+    }
+    findings.extend(check_tokens(members));
+    findings
+}
+
+fn check_expiry(member: &MemberSecurity, now: Wall) -> Option<Finding> {
+    let expiry = member.expiry?;
+    let left = expiry.saturating_sub(now.0 / 1000);
+    let verb = if left == 0 { "expired" } else { "expires" };
+    let text = format!("the certificate of {} or its CA {verb} at {}", member.name, format_time(expiry));
+    let next = "renew it (`quorate cert node --help`), then send the node SIGHUP";
+    match left / (24 * 3600) {
+        0..URGENT_DAYS => Some(Finding::failed("tls", text, next)),
+        URGENT_DAYS..RENEW_DAYS => Some(Finding::note("tls", text, next)),
+        _ => None,
+    }
+}
+
+fn check_tokens(members: &[&MemberSecurity]) -> Option<Finding> {
+    let mut groups: BTreeMap<Option<u64>, Vec<&str>> = BTreeMap::new();
+    for member in members {
+        groups.entry(member.tokens_checksum).or_default().push(&member.name);
+    }
+    if groups.len() > 1 {
+        let each = groups.iter().map(|(checksum, names)| match checksum {
+            Some(checksum) => format!("checksum {checksum} on {}", names.join(", ")),
+            None => format!("none on {}", names.join(", ")),
+        });
+        let text = format!("the token files differ: {}", each.collect::<Vec<_>>().join("; "));
+        return Some(Finding::failed("tokens", text, COPY_TOKENS_ADVICE));
+    }
+    if members.first()?.tokens_checksum.is_some() {
+        return Some(Finding::ok("tokens", "required, and the same on all members"));
+    }
+    let exposed = names(members, |member| member.exposed)?;
+    Some(Finding::note(
+        "tokens",
+        format!("the client port is unauthenticated beyond loopback on {exposed}"),
+        TOKENS_ADVICE,
+    ))
+}
+
+/// Reports the members that reject doctor's token although others accept it.
+pub(super) fn check_token_accepted(rejecting: &[&str]) -> Option<Finding> {
+    let text = format!("the token files differ: this token is unknown only to {}", rejecting.join(", "));
+    (!rejecting.is_empty()).then(|| Finding::failed("tokens", text, COPY_TOKENS_ADVICE))
+}
+
+/// Lists the selected members, or returns `None` if there are none.
+fn names(members: &[&MemberSecurity], select: impl Fn(&MemberSecurity) -> bool) -> Option<String> {
+    let selected: Vec<&str> =
+        members.iter().filter(|member| select(member)).map(|member| member.name.as_str()).collect();
+    (!selected.is_empty()).then(|| selected.join(", "))
+}

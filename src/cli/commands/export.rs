@@ -1,0 +1,95 @@
+//! `quorate export`: writes a bucket to stdout as JSON Lines, one page at a time.
+
+use clap::Args;
+
+use super::bucket::parse_bucket;
+use super::keys::gap_line;
+use crate::cli::support::args::ConnectionArgs;
+use crate::cli::support::connect::client;
+use crate::cli::support::export_format::{ExportedKey, INCOMPLETE_MARKER};
+use crate::cli::support::output::{Exit, Failure, note, print, print_if_open};
+use crate::client::Client;
+use crate::kv::{Error, KeyView, Kv, ListOptions, Pages, ReadOptions, SiblingView};
+use crate::quorum::Level;
+use crate::types::{Bucket, ObjectId};
+
+pub(super) const EXPORT: &str = "\
+Prints one JSON object per key, in byte order, with its siblings, content types, metadata and expiry times. `quorate
+import` restores it. If too few replicas respond for any partition, the export stops with exit code 4.
+
+Examples:
+  quorate export towns >towns.jsonl
+  quorate export towns --prefix JP/ -r all | gzip >japan.jsonl.gz
+  quorate export towns | quorate import towns - --endpoint other:7400";
+
+#[derive(Args, Debug)]
+pub(super) struct ExportArgs {
+    /// The bucket.
+    bucket: String,
+    /// Export only keys with this prefix.
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Replicas that must respond for each partition. Default: the bucket's setting.
+    #[arg(short, long = "consistency", value_name = "R")]
+    r: Option<Level>,
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
+    let (bucket, client) = (parse_bucket(&args.bucket)?, client(&args.reach, |_| {})?);
+    let exported = write_keys(&client, &bucket, args).await;
+    if exported.is_err() {
+        print(format!("{INCOMPLETE_MARKER}\n").as_bytes())?;
+    }
+    exported
+}
+
+async fn write_keys(client: &Client, bucket: &Bucket, args: ExportArgs) -> Result<(), Failure> {
+    let failed = |error: Error| Failure::from_read_error(&error);
+    let timeout = args.reach.timeout.max(ListOptions::default().timeout);
+    let r = match args.r {
+        Some(r) => r,
+        None => client.bucket(bucket, timeout).await.map_err(failed)?.r.parse().unwrap_or(Level::Quorum),
+    };
+    let prefix = args.prefix.unwrap_or_default().into();
+    let mut pages =
+        Pages::new(client, bucket.clone(), ListOptions { prefix, values: true, r, timeout, ..ListOptions::default() });
+    let read = ReadOptions { r, timeout, ..ReadOptions::default() };
+    let mut count = 0_u64;
+    while let Some(page) = pages.next().await.transpose().map_err(failed)? {
+        if let Some(gap) = page.gaps.first() {
+            let text = format!("the export is incomplete after {count} keys: {}", gap_line(gap));
+            return Err(Failure::new(Exit::Quorum, text, "check `quorate status` for down nodes, then export again"));
+        }
+        let mut lines = Vec::new();
+        for listed in page.keys {
+            let key = listed.key.clone();
+            let siblings = all_siblings(client, bucket, listed, &read).await.map_err(failed)?;
+            if !siblings.is_empty() {
+                serde_json::to_writer(&mut lines, &ExportedKey::new(&key, siblings))
+                    .expect("strings serialize to a Vec");
+                lines.push(b'\n');
+                count += 1;
+            }
+        }
+        if !print_if_open(&lines)? {
+            return Ok(());
+        }
+    }
+    note(&format!("{bucket}: {count} exported"));
+    Ok(())
+}
+
+/// Returns a key's siblings. A listing omits concurrent deletes, so a key that has one is read separately.
+async fn all_siblings(
+    client: &Client,
+    bucket: &Bucket,
+    listed: KeyView,
+    options: &ReadOptions,
+) -> Result<Vec<SiblingView>, Error> {
+    match listed.values {
+        Some(values) if values.len() == listed.siblings as usize => Ok(values),
+        _ => Ok(client.get(ObjectId::new(bucket.clone(), listed.key), options.clone()).await?.siblings),
+    }
+}

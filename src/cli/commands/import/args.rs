@@ -1,0 +1,104 @@
+//! Arguments and help text of `quorate import`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use encoding_rs::Encoding;
+
+use crate::cli::support::args::ConnectionArgs;
+use crate::kv::Lifetime;
+use crate::quorum::Level;
+use crate::types::parse;
+
+pub(in crate::cli) const IMPORT: &str = "\
+Stores each row as a JSON object, replacing the key's current value. CSV cells stay strings. The format, delimiter,
+gzip and UTF-16 are detected. Bad rows and duplicate keys are reported by line and skipped, and the exit code is then
+1. Importing again creates no siblings, but overwrites any newer writes to the keys in the file.
+
+Examples:
+  quorate import towns data/cities.tsv --key key
+  quorate import users users.csv.gz --key id --dry-run
+  quorate import towns towns.jsonl                        restore the output of `quorate export`";
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct ImportArgs {
+    /// The bucket.
+    pub(super) bucket: String,
+    #[command(flatten)]
+    pub(super) file: FileArgs,
+    /// Check the file and write nothing.
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Replicas that must acknowledge each write.
+    #[arg(short, value_name = "W")]
+    pub(super) w: Option<Level>,
+    /// Replicas that must respond to the read that precedes each write.
+    #[arg(short, value_name = "R")]
+    pub(super) r: Option<Level>,
+    /// Default for both -r and -w. Without it, the bucket's settings apply.
+    #[arg(long, value_name = "LEVEL")]
+    pub(super) consistency: Option<Level>,
+    /// Batches of up to 100 rows in flight.
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
+    pub(super) concurrency: u8,
+    /// Stop once a batch has made no progress for this long.
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse::duration)]
+    pub(super) retry_for: Duration,
+    #[command(flatten)]
+    pub(super) reach: ConnectionArgs,
+}
+
+/// The file and how to read it.
+#[derive(Args, Debug, Clone)]
+pub(super) struct FileArgs {
+    /// CSV, TSV, JSON Lines or a JSON array; `-` reads stdin.
+    #[arg(value_name = "FILE")]
+    pub(super) path: PathBuf,
+    /// The column or field that contains the key. Omit it to restore an export.
+    #[arg(long, value_name = "COLUMN")]
+    pub(super) key: Option<String>,
+    /// Time to live of every value. Default: the bucket's TTL, or the expiry recorded in an export.
+    #[arg(long, value_name = "TIME")]
+    pub(super) ttl: Option<Lifetime>,
+    /// The file's format. Default: detected.
+    #[arg(long, ignore_case = true)]
+    pub(super) format: Option<FileFormat>,
+    /// The character between cells, or `tab`. Default: detected.
+    #[arg(long, value_name = "CHAR", value_parser = delimiter)]
+    pub(super) delimiter: Option<u8>,
+    /// The file's encoding, such as windows-1252. Default: UTF-8 or UTF-16.
+    #[arg(long, value_name = "NAME", value_parser = encoding)]
+    pub(super) encoding: Option<&'static Encoding>,
+    /// Ignore this many lines at the start.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(super) skip_lines: u64,
+    /// Remove spaces around cells.
+    #[arg(long)]
+    pub(super) trim: bool,
+    /// Treat quotation marks in cells as ordinary characters.
+    #[arg(long)]
+    pub(super) no_quotes: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(super) enum FileFormat {
+    #[value(alias = "tsv")]
+    Csv,
+    #[value(alias = "ndjson")]
+    Jsonl,
+    Json,
+}
+
+fn delimiter(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        b"tab" | br"\t" => Ok(b'\t'),
+        [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
+        _ => Err("must be `tab` or one ASCII character other than a quotation mark"),
+    }
+}
+
+fn encoding(label: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(label.as_bytes())
+        .ok_or("must be an encoding such as utf-8, windows-1252 or shift_jis")
+}

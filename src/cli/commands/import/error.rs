@@ -1,0 +1,79 @@
+//! Errors in an imported file.
+
+use std::io;
+
+use thiserror::Error;
+
+use crate::cli::support::export_format::FieldError;
+use crate::types::InvalidKey;
+
+/// An error after which the rest of the file cannot be read.
+#[derive(Debug, Error)]
+pub(super) enum FileError {
+    #[error(transparent)]
+    Open(#[from] io::Error),
+    #[error("line {line}: {source}")]
+    Read { line: u64, source: io::Error },
+    #[error("this is {0}; unpack it or save it as CSV first")]
+    Unsupported(&'static str),
+    #[error("line {line}: {source}")]
+    Syntax { line: u64, source: RowError },
+    #[error("line {line}: expected {expected}")]
+    Expected { line: u64, expected: &'static str },
+    #[error("the file has no rows")]
+    Empty,
+    #[error("--key is required unless the file comes from `quorate export`; the file starts with {0:?}")]
+    KeyRequired(String),
+    #[error("the file comes from `quorate export`; omit --key to restore it, or add --format jsonl to store its lines")]
+    KeyForExport,
+    #[error("found no header with a column {key:?}; the columns seem to be {columns:?}; check --key and --delimiter")]
+    NoHeader { key: String, columns: Vec<String> },
+    #[error("the delimiter could be {0:?} or {1:?}; choose one with --delimiter")]
+    AmbiguousDelimiter(char, char),
+    #[error("line {line}: the header has two columns named {name:?}; rename one")]
+    DuplicateColumn { line: u64, name: String },
+    #[error("cannot use a temporary file to detect duplicate keys: {0}; set TMPDIR to a directory with free space")]
+    Scratch(io::Error),
+}
+
+/// The reason that one row is skipped.
+#[derive(Debug, Error)]
+pub(super) enum RowError {
+    #[error("the text is not valid {0}; name the file's encoding, such as --encoding windows-1252")]
+    Encoding(&'static str),
+    #[error("the header has {expected} columns, but this row has {got}")]
+    Width { expected: usize, got: usize },
+    #[error("a quotation mark is misplaced or not closed by line {0}; use --no-quotes if quotes are ordinary text")]
+    Quotes(u64),
+    #[error("the header is repeated")]
+    RepeatedHeader,
+    #[error("the key {0:?} has spaces around it; remove them with --trim")]
+    PaddedKey(String),
+    #[error("invalid JSON: {}", without_position(.0))]
+    Json(#[from] serde_json::Error),
+    #[error("the row must be a JSON object")]
+    NotObject,
+    #[error("the row has no field {key:?}; its fields include {fields:?}")]
+    NoKey { key: String, fields: Vec<String> },
+    #[error("the key must be a string or a number, got {0}")]
+    KeyType(String),
+    #[error(transparent)]
+    Key(#[from] InvalidKey),
+    #[error("duplicate key {key:?}; keeping the row on line {first}")]
+    Duplicate { key: String, first: u64 },
+    #[error("the value is {size} bytes, but the bucket's max_value is {max}")]
+    TooLarge { size: u64, max: u64 },
+    #[error("the siblings total {size} bytes, but the bucket's max_object is {max}")]
+    ObjectTooLarge { size: usize, max: u64 },
+    #[error("the key has {count} siblings, but the bucket keeps at most {max}")]
+    TooManySiblings { count: usize, max: usize },
+    #[error(transparent)]
+    Export(#[from] FieldError),
+    #[error("the export that wrote this file failed, so keys are missing; export again")]
+    IncompleteExport,
+}
+
+/// Removes serde's line and column, which count from the start of the row and not of the file.
+fn without_position(error: &serde_json::Error) -> String {
+    error.to_string().trim_end_matches(&format!(" at line {} column {}", error.line(), error.column())).to_owned()
+}

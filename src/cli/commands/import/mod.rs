@@ -1,0 +1,117 @@
+//! `quorate import`: one thread parses the file into batches, and a bounded number of them are stored concurrently.
+
+mod args;
+mod duplicates;
+mod error;
+mod header;
+mod input;
+mod json;
+mod loader;
+mod progress;
+mod row;
+mod source;
+mod table;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::sync::mpsc;
+
+use super::bucket::parse_bucket;
+use crate::cli::support::args::Format;
+use crate::cli::support::connect::client;
+use crate::cli::support::levels::Levels;
+use crate::cli::support::output::{self, Exit, Failure, note, print};
+use crate::client::Client;
+use crate::env::Env;
+use crate::kv::ErrorCode;
+use crate::types::Bucket;
+pub(super) use args::{IMPORT, ImportArgs};
+use loader::Loader;
+use progress::Progress;
+use source::Limits;
+
+/// Minimum timeout of a batch, which takes longer than the single request that `--timeout` is sized for.
+const MIN_TIMEOUT: Duration = Duration::from_secs(10);
+const REPEAT_WARNING: &str =
+    "note: the imported rows remain; importing them again overwrites any newer writes to their keys";
+
+pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
+    let levels = Levels::for_write(args.r, args.w, args.consistency, false);
+    let (bucket, client) = (parse_bucket(&args.bucket)?, levels.apply_to(&client(&args.reach, |_| {})?));
+    let timeout = args.reach.timeout.max(MIN_TIMEOUT);
+    let limits = fetch_limits(&client, &bucket, timeout, &args).await?;
+    let (env, progress) = (Env::real(), Arc::new(Progress::new(args.dry_run)));
+    let (read, write) = (levels.read_options(timeout), levels.write_options(timeout));
+    let loader = Loader { client, bucket, read, write, retry_for: args.retry_for, env: &env, progress: &progress };
+    let result = tokio::select! {
+        biased;
+        result = load_file(&args, limits, &loader, Arc::clone(&progress)) => result,
+        never = progress.show(&env) => match never {},
+    };
+    let totals = progress.finish();
+    match args.reach.output {
+        Some(Format::Json) => print(&output::json(&totals)?)?,
+        _ => note(&format!("{}: {totals}", args.bucket)),
+    }
+    if !args.dry_run && totals.imported > 0 && (result.is_err() || totals.rejected > 0) {
+        note(REPEAT_WARNING);
+    }
+    result?;
+    if totals.rejected > 0 {
+        return Err(Failure::new(
+            Exit::Failed,
+            "some rows were rejected",
+            "correct the lines above, then import again",
+        ));
+    }
+    Ok(())
+}
+
+async fn fetch_limits(
+    client: &Client,
+    bucket: &Bucket,
+    timeout: Duration,
+    args: &ImportArgs,
+) -> Result<Limits, Failure> {
+    match client.bucket(bucket, timeout).await {
+        Ok(view) => Ok(Limits::of(&view)),
+        Err(error) if args.dry_run && error.code == ErrorCode::Unreachable => {
+            note("note: no node is reachable; checking the file against the default limits");
+            Ok(Limits::default())
+        }
+        Err(error) => Err(Failure::from_read_error(&error)),
+    }
+}
+
+async fn load_file(
+    args: &ImportArgs,
+    limits: Limits,
+    loader: &Loader<'_>,
+    progress: Arc<Progress>,
+) -> Result<(), Failure> {
+    let (sender, mut batches) = mpsc::channel(1);
+    let file = args.file.clone();
+    let parser = tokio::task::spawn_blocking(move || source::read(&file, &limits, &progress, &sender));
+    let stored = stream::poll_fn(|context| batches.poll_recv(context)).map(Ok).try_for_each_concurrent(
+        usize::from(args.concurrency),
+        |batch| async move {
+            if args.dry_run {
+                loader.progress.add_imported(batch.len());
+                return Ok(());
+            }
+            loader.store(batch).await
+        },
+    );
+    stored.await.map_err(|error| {
+        // The outcome of the last write says nothing about the import as a whole.
+        let failure = Failure::from_read_error(&error);
+        Failure { text: format!("the import is incomplete: {}", failure.text), ..failure }
+    })?;
+    let parsed = parser.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+    let name = if args.file.path.as_os_str() == "-" { "stdin".into() } else { args.file.path.to_string_lossy() };
+    parsed.map_err(|error| {
+        Failure::new(Exit::Usage, format!("cannot read {name}: {error}"), "`quorate import --help` lists the options")
+    })
+}

@@ -1,0 +1,95 @@
+//! Counts rows, and reports progress and rejected rows on stderr.
+
+use std::convert::Infallible;
+use std::fmt::{self, Display};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use indicatif::{HumanCount, ProgressBar, ProgressFinish};
+use serde::Serialize;
+
+use crate::cli::support::output::note;
+use crate::env::Env;
+
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between progress lines if stderr is a file or pipe.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of rejected rows listed on a terminal. A file or pipe gets all of them.
+const MAX_LISTED: u64 = 20;
+
+#[derive(Clone, Copy, Default, Serialize)]
+pub(super) struct Totals {
+    /// Rows stored, or in a dry run the rows that would be.
+    pub(super) imported: u64,
+    pub(super) rejected: u64,
+    expired: u64,
+    retries: u64,
+    dry_run: bool,
+}
+
+impl Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", HumanCount(self.imported), if self.dry_run { "would be imported" } else { "imported" })?;
+        let others = [(self.rejected, "rejected"), (self.expired, "already expired"), (self.retries, "retried")];
+        others
+            .iter()
+            .filter(|(count, _)| *count > 0)
+            .try_for_each(|(count, what)| write!(f, ", {} {what}", HumanCount(*count)))
+    }
+}
+
+pub(super) struct Progress {
+    totals: Mutex<Totals>,
+    spinner: ProgressBar,
+}
+
+impl Progress {
+    pub(super) fn new(dry_run: bool) -> Self {
+        let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+        Self { totals: Mutex::new(Totals { dry_run, ..Totals::default() }), spinner }
+    }
+
+    fn totals(&self) -> MutexGuard<'_, Totals> {
+        self.totals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn add_imported(&self, rows: usize) {
+        self.totals().imported += rows as u64;
+    }
+
+    pub(super) fn add_retries(&self, rows: usize) {
+        self.totals().retries += rows as u64;
+    }
+
+    pub(super) fn add_expired(&self) {
+        self.totals().expired += 1;
+    }
+
+    pub(super) fn reject(&self, line: u64, reason: &dyn Display) {
+        let mut totals = self.totals();
+        if totals.rejected < MAX_LISTED || self.spinner.is_hidden() {
+            // The reason may quote the file, which must not control the terminal.
+            self.spinner.suspend(|| note(&format!("line {line}: {reason}").replace(char::is_control, " ")));
+        } else if totals.rejected == MAX_LISTED {
+            self.spinner.suspend(|| note("more rows were rejected; redirect stderr to a file to list them all"));
+        }
+        totals.rejected += 1;
+    }
+
+    /// Shows the totals periodically, until the future is dropped.
+    pub(super) async fn show(&self, env: &Env) -> Infallible {
+        let (start, is_log) = (env.clock.now(), self.spinner.is_hidden());
+        loop {
+            env.clock.sleep(if is_log { LOG_INTERVAL } else { TERMINAL_INTERVAL }).await;
+            let totals = *self.totals();
+            let text =
+                format!("{totals} ({:.0} rows/s)", totals.imported as f64 / env.clock.now().since(start).as_secs_f64());
+            if is_log { note(&text) } else { self.spinner.set_message(text) }
+        }
+    }
+
+    pub(super) fn finish(&self) -> Totals {
+        self.spinner.finish_and_clear();
+        *self.totals()
+    }
+}

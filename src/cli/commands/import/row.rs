@@ -1,0 +1,78 @@
+//! A parsed row: a key and the versions to store under it.
+
+use super::error::{FileError, RowError};
+use crate::cli::support::export_format::{ExportedKey, FieldError};
+use crate::http::check_header_safe;
+use crate::kv::{Error, Lifetime, Value, WriteOptions, check_expiry, check_write};
+use crate::types::{Key, Wall};
+
+pub(super) struct Row {
+    pub(super) key: Key,
+    /// Oldest first. Only an export has more than one.
+    pub(super) versions: Vec<Version>,
+}
+
+pub(super) struct Version {
+    /// `None` for a delete that was concurrent with a write.
+    pub(super) value: Option<Value>,
+    pub(super) expiry: Expiry,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Expiry {
+    After(Lifetime),
+    At(Wall),
+}
+
+/// The number of a row's first line, with the row or the reason that it is invalid.
+pub(super) type ParsedRow = (u64, Result<Row, RowError>);
+
+/// A parser for one file format.
+pub(super) trait RowReader {
+    fn next_row(&mut self) -> Result<Option<ParsedRow>, FileError>;
+}
+
+impl Row {
+    pub(super) fn from_json(key: &str, object: Vec<u8>) -> Result<Self, RowError> {
+        let value = Value { content_type: Some("application/json".to_owned()), ..Value::from(object) };
+        let version = Version { value: Some(value), expiry: Expiry::After(Lifetime::Unsaid) };
+        Ok(Self { key: Key::new(key.to_owned())?, versions: vec![version] })
+    }
+
+    pub(super) fn from_export(exported: ExportedKey) -> Result<Self, FieldError> {
+        let mut row = Self { key: exported.key()?, versions: Vec::new() };
+        for sibling in exported.siblings.into_iter().rev() {
+            let expiry = sibling.expires_at()?.map_or(Expiry::After(Lifetime::Forever), Expiry::At);
+            row.versions.push(Version { expiry, value: sibling.into_value()? });
+        }
+        if row.values().next().is_some() { Ok(row) } else { Err(FieldError::NoValue) }
+    }
+
+    pub(super) fn values(&self) -> impl Iterator<Item = &Value> {
+        self.versions.iter().filter_map(|version| version.value.as_ref())
+    }
+
+    /// Validates metadata and expiry times as a node would, so that no sibling is stored if a later one is invalid.
+    pub(super) fn check_attributes(&self, now: Wall) -> Result<(), Error> {
+        for value in self.values() {
+            check_header_safe(value)?;
+            check_write(Some(value), &WriteOptions::default(), u64::MAX)?;
+        }
+        self.versions.iter().try_for_each(|version| match version.expiry {
+            Expiry::At(at) => check_expiry(at, Lifetime::Unsaid, now),
+            Expiry::After(_) => Ok(()),
+        })
+    }
+
+    /// Removes the versions that have expired, and returns whether a value remains.
+    pub(super) fn retain_live(&mut self, now: Wall) -> bool {
+        self.versions.retain(|version| !matches!(version.expiry, Expiry::At(at) if at <= now));
+        self.values().next().is_some()
+    }
+
+    /// Returns the total size of the values and their metadata.
+    pub(super) fn size(&self) -> usize {
+        let meta = |value: &Value| value.meta.iter().map(|(name, text)| name.len() + text.len()).sum::<usize>();
+        self.values().map(|value| value.bytes.len() + meta(value)).sum()
+    }
+}

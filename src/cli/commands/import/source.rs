@@ -1,0 +1,158 @@
+//! Turns a file into batches of valid rows with distinct keys.
+
+use serde::de::IgnoredAny;
+use tokio::sync::mpsc::Sender;
+
+use super::args::{FileArgs, FileFormat};
+use super::duplicates::SeenKeys;
+use super::error::{FileError, RowError};
+use super::input::Input;
+use super::json::{DocumentReader, LinesReader};
+use super::progress::Progress;
+use super::row::{Expiry, Row, RowReader};
+use super::table::TableReader;
+use crate::cli::support::export_format::{ExportedKey, INCOMPLETE_MARKER};
+use crate::env::Env;
+use crate::kv::admin::BucketView;
+use crate::kv::batch::MAX_BATCH_OPS;
+use crate::node::Config;
+use crate::ring::Mode;
+use crate::types::parse::excerpt;
+
+/// Maximum size of the values in a batch. A larger row gets a batch of its own.
+pub(super) const BATCH_BYTES: usize = 512 << 10;
+/// Factor by which quoting, base64 and indentation may enlarge an object in a file.
+const ENCODING_OVERHEAD: u64 = 3;
+
+/// Rows with their line numbers.
+pub(super) type Batch = Vec<(u64, Row)>;
+
+/// The limits of the target bucket.
+pub(super) struct Limits {
+    max_value: u64,
+    max_object: u64,
+    max_siblings: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        let node = Config::default().node;
+        Self {
+            max_value: node.max_value as u64,
+            max_object: node.max_object as u64,
+            max_siblings: node.max_siblings as usize,
+        }
+    }
+}
+
+impl Limits {
+    pub(super) fn of(bucket: &BucketView) -> Self {
+        let max_siblings = if bucket.mode == Mode::Lww.as_str() { 1 } else { bucket.max_siblings as usize };
+        Self { max_value: bucket.max_value, max_object: bucket.max_object, max_siblings }
+    }
+
+    fn check(&self, row: Row) -> Result<Row, RowError> {
+        let size = row.values().map(|value| value.bytes.len() as u64).max().unwrap_or(0);
+        match row.versions.len() {
+            _ if size > self.max_value => Err(RowError::TooLarge { size, max: self.max_value }),
+            count if count > self.max_siblings => Err(RowError::TooManySiblings { count, max: self.max_siblings }),
+            _ if row.size() as u64 > self.max_object => {
+                Err(RowError::ObjectTooLarge { size: row.size(), max: self.max_object })
+            }
+            _ => Ok(row),
+        }
+    }
+}
+
+/// Sends the file's rows to `batches`, until it ends or the receiver is dropped. Blocks the thread.
+pub(super) fn read(
+    args: &FileArgs,
+    limits: &Limits,
+    progress: &Progress,
+    batches: &Sender<Batch>,
+) -> Result<(), FileError> {
+    let mut source =
+        Source { reader: open(args, limits)?, seen: SeenKeys::default(), env: Env::real(), args, limits, progress };
+    let (mut batch, mut bytes) = (Batch::new(), 0);
+    loop {
+        let next = source.next_valid();
+        let fits =
+            matches!(&next, Ok(Some((_, row))) if batch.len() < MAX_BATCH_OPS && bytes + row.size() <= BATCH_BYTES);
+        if !fits && !batch.is_empty() {
+            bytes = 0;
+            if batches.blocking_send(std::mem::take(&mut batch)).is_err() {
+                return Ok(());
+            }
+        }
+        let Some((line, row)) = next? else { return Ok(()) };
+        bytes += row.size();
+        batch.push((line, row));
+    }
+}
+
+struct Source<'a> {
+    reader: Box<dyn RowReader>,
+    seen: SeenKeys,
+    env: Env,
+    args: &'a FileArgs,
+    limits: &'a Limits,
+    progress: &'a Progress,
+}
+
+impl Source<'_> {
+    /// Returns the next row to store, and reports the rows that it skips.
+    fn next_valid(&mut self) -> Result<Option<(u64, Row)>, FileError> {
+        while let Some((line, parsed)) = self.reader.next_row()? {
+            let checked = parsed.and_then(|row| self.limits.check(row));
+            let Ok(mut row) = checked.inspect_err(|error| self.progress.reject(line, error)) else { continue };
+            if let Some(ttl) = self.args.ttl {
+                row.versions.iter_mut().for_each(|version| version.expiry = Expiry::After(ttl));
+            }
+            if let Err(error) = row.check_attributes(self.env.clock.wall()) {
+                self.progress.reject(line, &error.detail);
+            } else if let Some(first) = self.seen.insert(row.key.as_bytes(), line).map_err(FileError::Scratch)? {
+                let key = excerpt(&String::from_utf8_lossy(row.key.as_bytes()));
+                self.progress.reject(line, &RowError::Duplicate { key, first });
+            } else if row.retain_live(self.env.clock.wall()) {
+                return Ok(Some((line, row)));
+            } else {
+                self.progress.add_expired();
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn open(args: &FileArgs, limits: &Limits) -> Result<Box<dyn RowReader>, FileError> {
+    let mut input = Input::open(args, ENCODING_OVERHEAD * limits.max_object.max(Limits::default().max_object))?;
+    input.skip_lines(args.skip_lines)?;
+    let sample = input.sample()?;
+    let start = sample.trim_start();
+    let first_line = start.lines().next().unwrap_or_default();
+    // The export of an empty bucket is empty. The sample may end inside the first value.
+    let may_be_export = start.is_empty() || start.contains("\"siblings\"") || first_line == INCOMPLETE_MARKER;
+    let is_export = || serde_json::from_str::<ExportedKey>(first_line).is_ok_and(|line| Row::from_export(line).is_ok());
+    Ok(match (args.format.unwrap_or_else(|| detect_format(start)), args.key.clone()) {
+        (_, Some(_)) if start.is_empty() => return Err(FileError::Empty),
+        (_, Some(_)) if args.format.is_none() && is_export() => return Err(FileError::KeyForExport),
+        (_, None) if !may_be_export => return Err(FileError::KeyRequired(excerpt(start))),
+        (FileFormat::Csv, Some(key)) => Box::new(TableReader::new(input, &sample, &key, args)?),
+        (FileFormat::Json, key) => Box::new(DocumentReader::new(input, key)),
+        (_, key) => Box::new(LinesReader { input, key }),
+    })
+}
+
+fn detect_format(start: &str) -> FileFormat {
+    let is_object = |line: &str| line.starts_with('{') && serde_json::from_str::<IgnoredAny>(line).is_ok();
+    let mut tokens = start.bytes().filter(|byte| !byte.is_ascii_whitespace());
+    match (tokens.next(), tokens.next()) {
+        (Some(b'['), None | Some(b'{' | b'[' | b']' | b'"')) => FileFormat::Json,
+        // The first line may be a bad row.
+        _ if start.lines().take(2).any(is_object) => FileFormat::Jsonl,
+        (Some(b'{'), _) if start.trim_end().contains('\n') => FileFormat::Json,
+        (Some(b'{'), _) => FileFormat::Jsonl,
+        // An array below a comment is reported as invalid JSON, not as CSV without a header.
+        _ if start.lines().nth(1).is_some_and(|line| line == "[" || line.starts_with("[{")) => FileFormat::Json,
+        _ => FileFormat::Csv,
+    }
+}

@@ -1,0 +1,133 @@
+//! Reads CSV and TSV rows as JSON objects of strings, in column order.
+
+use std::collections::BTreeSet;
+
+use csv::ByteRecord;
+use serde::Serializer;
+
+use super::args::FileArgs;
+use super::error::{FileError, RowError};
+use super::header;
+use super::input::Input;
+use super::row::{ParsedRow, Row, RowReader};
+use crate::cli::support::output::note;
+use crate::types::parse::excerpt;
+
+const TOTAL_LABELS: [&str; 4] = ["total", "totals", "subtotal", "grand total"];
+
+pub(super) struct TableReader {
+    csv: csv::Reader<Input>,
+    record: ByteRecord,
+    columns: Vec<String>,
+    key_column: usize,
+    quoting: bool,
+    trim: bool,
+}
+
+impl TableReader {
+    /// Reads up to and including the header.
+    pub(super) fn new(mut input: Input, sample: &str, key: &str, args: &FileArgs) -> Result<Self, FileError> {
+        let found = header::find(sample, key, args)?;
+        input.skip_lines(found.lines_above as u64)?;
+        let csv = header::csv_builder(args, found.delimiter).from_reader(input);
+        let mut table = Self {
+            csv,
+            record: ByteRecord::new(),
+            columns: Vec::new(),
+            key_column: 0,
+            quoting: !args.no_quotes,
+            trim: args.trim,
+        };
+        let line = table.next_record()?.ok_or(FileError::Empty)?;
+        if sample.lines().take(found.lines_above).any(|above| !above.trim().is_empty()) {
+            note(&format!("note: the header is on line {line}; ignoring the text above it"));
+        }
+        let cells = table.cells(line).map_err(|source| FileError::Syntax { line, source })?;
+        let is_padded = cells.len() > 1 && cells[1..].iter().all(|name| name.starts_with(' '));
+        table.columns = column_names(&cells, line)?;
+        if is_padded {
+            note("note: the header has spaces after its delimiters; removing spaces around all cells");
+            table.trim = true;
+        }
+        let missing = FileError::Expected { line, expected: "a header with the key column" };
+        table.key_column = header::key_column(&table.columns, key).ok_or(missing)?;
+        Ok(table)
+    }
+
+    /// Reads the next record that is not blank, and returns its line number.
+    fn next_record(&mut self) -> Result<Option<u64>, FileError> {
+        loop {
+            self.csv.get_mut().skip_any(b"\r\n")?;
+            let line = self.csv.get_mut().start_row();
+            if !self.csv.read_byte_record(&mut self.record).map_err(|error| self.csv.get_ref().error(error))? {
+                return Ok(None);
+            }
+            if !self.record.as_slice().trim_ascii().is_empty() {
+                return Ok(Some(line));
+            }
+        }
+    }
+
+    fn cells(&self, line: u64) -> Result<Vec<&str>, RowError> {
+        let text = self.csv.get_ref().row()?;
+        let cells: Result<Vec<&str>, _> = self.record.iter().map(std::str::from_utf8).collect();
+        let cells = cells.map_err(|_| RowError::Encoding("UTF-8"))?;
+        if self.quoting && text.contains('"') && !is_well_quoted(text, &cells) {
+            return Err(RowError::Quotes(line + text.trim_end().matches('\n').count() as u64));
+        }
+        Ok(if self.trim { cells.into_iter().map(str::trim).collect() } else { cells })
+    }
+
+    fn parse(&self, line: u64) -> Result<Row, RowError> {
+        let (cells, expected) = (self.cells(line)?, self.columns.len());
+        if cells.len() < expected || cells[expected..].iter().any(|extra| !extra.trim().is_empty()) {
+            return Err(RowError::Width { expected, got: cells.len() });
+        }
+        let fields = || self.columns.iter().zip(&cells);
+        if fields().all(|(name, cell)| name == cell.trim_start_matches('\u{feff}').trim()) {
+            return Err(RowError::RepeatedHeader);
+        }
+        let key = cells[self.key_column];
+        if key != key.trim() {
+            return Err(RowError::PaddedKey(excerpt(key)));
+        }
+        if TOTAL_LABELS.iter().any(|label| key.eq_ignore_ascii_case(label)) {
+            note(&format!("note: line {line} looks like a spreadsheet's total, but is read as the key {key:?}"));
+        }
+        let mut object = Vec::new();
+        serde_json::Serializer::new(&mut object)
+            .collect_map(fields().filter(|(name, cell)| !(name.is_empty() && cell.is_empty())))?;
+        Row::from_json(key, object)
+    }
+}
+
+impl RowReader for TableReader {
+    fn next_row(&mut self) -> Result<Option<ParsedRow>, FileError> {
+        Ok(self.next_record()?.map(|line| (line, self.parse(line))))
+    }
+}
+
+/// Trims the names and drops unnamed columns at the end, which spreadsheets often add.
+fn column_names(cells: &[&str], line: u64) -> Result<Vec<String>, FileError> {
+    let width = cells.iter().rposition(|name| !name.trim().is_empty()).map_or(0, |last| last + 1);
+    let names: Vec<String> = cells[..width].iter().map(|name| name.trim().to_owned()).collect();
+    let mut seen = BTreeSet::new();
+    match names.iter().find(|name| !seen.insert(name.as_str())) {
+        Some(name) => Err(FileError::DuplicateColumn { line, name: excerpt(name) }),
+        None => Ok(names),
+    }
+}
+
+/// Returns whether every cell appears in `text` either plainly or quoted as in RFC 4180. The `csv` crate accepts any
+/// input, so it would silently drop misplaced quotes and merge the rows after an unclosed one.
+fn is_well_quoted(text: &str, cells: &[&str]) -> bool {
+    let rest = cells.iter().try_fold(text, |rest, cell| {
+        let after = match rest.strip_prefix('"') {
+            Some(quoted) => quoted.strip_prefix(&cell.replace('"', "\"\""))?.strip_prefix('"')?,
+            None if cell.trim_start().starts_with('"') => return None,
+            None => rest.strip_prefix(cell)?,
+        };
+        Some(after.get(1..).unwrap_or_default())
+    });
+    rest.is_some()
+}

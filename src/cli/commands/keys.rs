@@ -1,0 +1,210 @@
+//! `quorate keys`: streams the keys of a bucket, one page at a time.
+
+use std::io::{IsTerminal, Write};
+
+use clap::Args;
+use comfy_table::Cell;
+
+use super::bucket::parse_bucket;
+use crate::cli::support::args::{ConnectionArgs, Format};
+use crate::cli::support::connect::client;
+use crate::cli::support::object_io::preview;
+use crate::cli::support::output::{Exit, Failure, OutputStyle, note, print_if_open, table};
+use crate::kv::wire::KeyDocument;
+use crate::kv::{GapsSeen, KeyGap, KeyView, ListOptions, MAX_PAGE_KEYS, Pages};
+use crate::quorum::Level;
+use crate::types::escape;
+
+pub(super) const KEYS: &str = "\
+Prints one key per line, in byte order, with control characters escaped; -o json is unambiguous and prints one JSON
+object per line. If too few replicas respond for some partitions, their keys are omitted, a note lists the partitions,
+and the exit code is 4.
+
+Examples:
+  quorate keys greetings
+  quorate keys carts --prefix 'JP/' --limit 100
+  quorate keys carts --values -o json                     each key with its siblings' values
+  quorate keys carts -r quorum                            merge the keys of a quorum of replicas";
+
+/// Maximum number of keys requested per page.
+const PAGE_SIZE: usize = 1000;
+/// Maximum number of partitions listed per gap (a group of partitions missing the same replicas).
+const MAX_LISTED_PARTITIONS: usize = 16;
+
+#[derive(Args, Debug)]
+pub(super) struct KeysArgs {
+    /// The bucket.
+    bucket: String,
+    /// List only keys with this prefix.
+    #[arg(long, value_name = "PREFIX", default_value = "")]
+    prefix: String,
+    /// Maximum number of keys. Default: all.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// Include the values: shortened on a terminal, otherwise whole, with control characters escaped.
+    #[arg(long)]
+    values: bool,
+    /// Write the exact bytes of each key to a pipe or file.
+    #[arg(long)]
+    raw: bool,
+    /// How many replicas must answer for each partition: a number, one, quorum, all.
+    #[arg(short, value_name = "R", default_value = "one")]
+    r: Level,
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
+    let bucket = parse_bucket(&args.bucket)?;
+    let client = client(&args.reach, |_| {})?;
+    let mut left = args.limit.unwrap_or(u64::MAX);
+    let page_of = |left: u64| usize::try_from(left).unwrap_or(MAX_PAGE_KEYS).min(PAGE_SIZE);
+    let options = ListOptions {
+        prefix: args.prefix.clone().into(),
+        limit: page_of(left),
+        cursor: None,
+        values: args.values,
+        r: args.r,
+        // A page takes longer than a single-key read, so allow at least the default list timeout.
+        timeout: args.reach.timeout.max(ListOptions::default().timeout),
+        trace: None,
+    };
+    let mut pages = Pages::new(&client, bucket, options);
+    let mut gaps = GapsSeen::default();
+    while left > 0
+        && let Some(page) = pages.next().await
+    {
+        let page = page.map_err(|error| Failure::from_read_error(&error))?;
+        if !print_if_open(&render_page(&page.keys, args.reach.output, args.raw)?)? {
+            return Ok(());
+        }
+        gaps.add(&page.gaps);
+        left = left.saturating_sub(page.keys.len() as u64);
+        pages.limit(page_of(left.max(1)));
+    }
+    if gaps.count() == 0 {
+        return Ok(());
+    }
+    gaps.gaps().iter().for_each(|gap| note(&format!("note: {}", gap_line(gap))));
+    let text = format!("the keys of {} partitions are missing: too few of their replicas answered", gaps.count());
+    Err(Failure::new(Exit::Quorum, text, "check `quorate status` for down nodes, then retry"))
+}
+
+/// Formats one page of keys for stdout.
+fn render_page(keys: &[KeyView], output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
+    let mut text = Vec::new();
+    let is_terminal = std::io::stdout().is_terminal();
+    let show: fn(&[u8]) -> String = if is_terminal { preview } else { escaped };
+    match output {
+        Some(Format::Json) => {
+            for key in keys {
+                serde_json::to_writer(&mut text, &KeyDocument::from(key)).map_err(|error| {
+                    Failure::new(Exit::Failed, format!("cannot encode the key as JSON: {error}"), "")
+                })?;
+                text.push(b'\n');
+            }
+        }
+        Some(format) if !keys.is_empty() => {
+            let row = |key: &KeyView| {
+                let mut row = vec![Cell::new(show(key.key.as_bytes())), Cell::new(key.siblings)];
+                if format == Format::Wide {
+                    row.push(Cell::new(key.etag));
+                }
+                if key.values.is_some() {
+                    row.push(Cell::new(join_values(key, show)));
+                }
+                row
+            };
+            let mut header = vec!["KEY", "SIBLINGS"];
+            if format == Format::Wide {
+                header.push("ETAG");
+            }
+            if keys[0].values.is_some() {
+                header.push("VALUE");
+            }
+            text.extend_from_slice(table(&header, keys.iter().map(row).collect(), OutputStyle::stdout()).as_bytes());
+        }
+        Some(_) => {}
+        None => {
+            for key in keys {
+                for chunk in key.key.as_bytes().utf8_chunks() {
+                    let valid = match (is_terminal, raw) {
+                        (true, _) => escape::field(chunk.valid()),
+                        (false, false) => escape::piped(chunk.valid()),
+                        (false, true) => chunk.valid().into(),
+                    };
+                    text.extend(valid.as_bytes().iter().chain(chunk.invalid()));
+                }
+                if key.values.is_some() {
+                    // Writing to a `Vec` cannot fail.
+                    let _ = write!(text, "\t{}", join_values(key, show));
+                }
+                text.push(b'\n');
+            }
+        }
+    }
+    Ok(text)
+}
+
+/// Joins each sibling's value into one line.
+fn join_values(key: &KeyView, show: fn(&[u8]) -> String) -> String {
+    let values = key.values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
+    values.map(|value| show(&value.bytes)).collect::<Vec<_>>().join(" | ")
+}
+
+/// Returns all of `bytes` on one line, escaping control characters and invalid UTF-8.
+fn escaped(bytes: &[u8]) -> String {
+    let mut line = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if c.is_control() { line.extend(c.escape_default()) } else { line.push(c) }
+        }
+        line.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    line
+}
+
+/// Describes the partitions missing from a listing and the state of their replicas.
+pub(super) fn gap_line(gap: &KeyGap) -> String {
+    let mut named: Vec<String> = gap.partitions.iter().take(MAX_LISTED_PARTITIONS).map(u32::to_string).collect();
+    if gap.partitions.len() > MAX_LISTED_PARTITIONS {
+        named.push(format!("and {} more", gap.partitions.len() - MAX_LISTED_PARTITIONS));
+    }
+    let reason: Vec<String> =
+        gap.replicas.iter().map(|replica| format!("{} {}", replica.node, replica.state)).collect();
+    format!("partitions {} are missing: {}", named.join(", "), reason.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{ETag, ReplicaReport};
+    use crate::types::{Digest, Key};
+
+    fn key(bytes: &[u8]) -> KeyView {
+        let etag = ETag { digest: Digest([1; 16]), expired: 0 };
+        KeyView { key: Key::new(bytes.to_vec()).unwrap(), etag, siblings: 1, values: None }
+    }
+
+    #[test]
+    fn keys_print_raw_and_round_trip_through_json() {
+        let keys = [key(b"a/1"), key(b"b\xff")];
+        assert_eq!(render_page(&keys, None, false).unwrap(), b"a/1\nb\xff\n");
+        let json = String::from_utf8(render_page(&keys, Some(Format::Json), false).unwrap()).unwrap();
+        let lines: Vec<KeyDocument> = json.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        assert_eq!(lines[0].key.as_deref(), Some("a/1"));
+        assert_eq!((lines[1].key.as_deref(), lines[1].clone().view()), (None, Some(keys[1].clone())));
+        let table = String::from_utf8(render_page(&keys, Some(Format::Table), false).unwrap()).unwrap();
+        assert!(table.contains("SIBLINGS") && table.contains("a/1"), "{table}");
+        assert!(render_page(&[], Some(Format::Table), false).unwrap().is_empty());
+    }
+
+    #[test]
+    fn gap_line_truncates_partition_list() {
+        let replicas = ["n2", "n3"].map(|node| ReplicaReport { node: node.into(), state: "down".into() }).to_vec();
+        let line = gap_line(&KeyGap { partitions: (0..20).collect(), replicas });
+        assert!(
+            line.starts_with("partitions 0, 1, 2,") && line.ends_with("15, and 4 more are missing: n2 down, n3 down")
+        );
+    }
+}

@@ -1,0 +1,53 @@
+//! `quorate lab`: measures, predicts and recommends quorum settings. The experiments are in [`crate::lab`].
+
+mod advise;
+mod predict;
+mod run;
+mod runner;
+mod spec_args;
+
+use clap::{Args, Subcommand};
+use comfy_table::Cell;
+
+use crate::cli::support::output::{Failure, OutputStyle, table};
+use crate::lab::report::tables::Table;
+
+const DEFAULT_OUT: &str = "lab-results";
+
+pub(super) const LAB: &str = "\
+Examples:
+  quorate lab run --preset teaching            measure every R and W for N = 3
+  quorate lab advise --p99 50ms --stale 0.1%   choose among the measured settings
+  quorate lab predict --preset ssd             estimate without running nodes";
+
+#[derive(Args, Debug)]
+pub(super) struct LabArgs {
+    #[command(subcommand)]
+    command: LabCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum LabCommand {
+    /// Measure the latency, staleness and availability of each setting, and write a report.
+    #[command(after_help = run::HELP)]
+    Run(Box<run::RunArgs>),
+    /// Predict freshness and latency from link delays, with a Monte Carlo model.
+    #[command(after_help = predict::HELP)]
+    Predict(Box<predict::PredictArgs>),
+    /// Choose the fastest measured setting that meets your limits.
+    #[command(after_help = advise::HELP)]
+    Advise(advise::AdviseArgs),
+}
+
+pub(super) async fn lab(args: LabArgs) -> Result<(), Failure> {
+    match args.command {
+        LabCommand::Run(args) => Box::pin(run::run(&args)).await,
+        LabCommand::Predict(args) => predict::predict(&args),
+        LabCommand::Advise(args) => advise::advise(&args),
+    }
+}
+
+fn render(Table { header, rows }: Table) -> String {
+    let rows = rows.into_iter().map(|(_, cells)| cells.into_iter().map(Cell::new).collect());
+    table(&header, rows.collect(), OutputStyle::stdout())
+}

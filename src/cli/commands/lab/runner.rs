@@ -1,0 +1,196 @@
+//! Runs all settings of an experiment, shows progress, and stops cleanly on a signal.
+
+use std::io::IsTerminal;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use crate::cli::commands::dev::ScratchDir;
+use crate::cli::support::args::ConnectionArgs;
+use crate::cli::support::connect::client;
+use crate::cli::support::output::{Exit, Failure, note};
+use crate::cli::support::scratch_bucket::{self, down_nodes, owners};
+use crate::cli::support::signals::Signals;
+use crate::client::Client;
+use crate::env::Env;
+use crate::kv::Kv;
+use crate::lab::engine::{run_on_endpoints, run_real, simulate};
+use crate::lab::error::LabError;
+use crate::lab::results::{Engine, Measurement};
+use crate::lab::spec::{QuorumSetting, Spec};
+use crate::types::Bucket;
+
+/// Maximum number of simulations at once, which bounds memory use.
+const MAX_SIMULATIONS: usize = 8;
+/// Maximum wait for the layout change that creates or deletes a bucket.
+const LAYOUT_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns the finished measurements, and the failure or signal that prevented the rest.
+pub(super) async fn measure_all(
+    spec: &Spec,
+    engine: Engine,
+    connection: &ConnectionArgs,
+) -> (Vec<Measurement>, Result<(), Failure>) {
+    let (env, stop, settings) = (Env::real(), CancellationToken::new(), spec.sweep.settings());
+    let mut signals = match Signals::for_terminal() {
+        Ok(signals) => signals,
+        Err(failure) => return (Vec::new(), Err(failure)),
+    };
+    let on_signal = stop.clone();
+    env.tasks.spawn(async move {
+        signals.next().await;
+        on_signal.cancel();
+    });
+    let progress = progress_bar(settings.len());
+    let mut runner = Runner { spec, settings: &settings, env, stop: &stop, progress, finished: Vec::new() };
+    let ended = match engine {
+        Engine::Sim => runner.simulated().await,
+        Engine::Real => runner.real().await,
+        Engine::Endpoint => runner.existing(connection).await,
+    };
+    runner.progress.finish_and_clear();
+    stop.cancel();
+    (runner.finished, ended)
+}
+
+struct Runner<'a> {
+    spec: &'a Spec,
+    settings: &'a [QuorumSetting],
+    env: Env,
+    stop: &'a CancellationToken,
+    progress: ProgressBar,
+    finished: Vec<Measurement>,
+}
+
+impl Runner<'_> {
+    async fn simulated(&mut self) -> Result<(), Failure> {
+        let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_SIMULATIONS);
+        let (spec, stop) = (self.spec, self.stop);
+        let mut runs =
+            stream::iter(self.settings).map(|setting| simulate(spec, *setting, stop)).buffer_unordered(threads);
+        while let Some(measured) = runs.next().await {
+            self.record(measured)?;
+        }
+        Ok(())
+    }
+
+    /// Measures one setting at a time, so that they do not compete for the machine.
+    async fn real(&mut self) -> Result<(), Failure> {
+        for &setting in self.settings {
+            let directory = ScratchDir::new("quorate-lab")?;
+            self.record(run_real(self.spec, setting, directory.path(), self.stop).await)?;
+        }
+        Ok(())
+    }
+
+    async fn existing(&mut self, connection: &ConnectionArgs) -> Result<(), Failure> {
+        let connection = ConnectionArgs { timeout: scratch_bucket::TIMEOUT, ..connection.clone() };
+        let (manager, nodes) = (client(&connection, |_| {})?, node_clients(&connection)?);
+        self.check_members(&manager).await?;
+        self.note("note: measuring the cluster as it is, without added delays, loss or faults");
+        if nodes.len() == 1 {
+            self.note("note: a node reads its own writes, so one endpoint hides stale reads; list every node");
+        }
+        for settings in self.settings.chunk_by(|a, b| a.n == b.n) {
+            let n = settings[0].n;
+            let (bucket, _) = scratch_bucket::create(&manager, "lab", &json!({ "n": n })).await?;
+            let measure = async {
+                self.wait_for_layout(&manager, &bucket).await?;
+                check_replicas(&manager, &bucket, n).await?;
+                for &setting in settings {
+                    self.record(run_on_endpoints(self.spec, setting, &nodes, bucket.clone(), self.stop).await)?;
+                }
+                Ok::<_, Failure>(())
+            };
+            let ended = measure.await;
+            scratch_bucket::delete(&manager, &bucket).await;
+            ended?;
+            self.wait_for_layout(&manager, &bucket).await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses an N above the cluster's size. Also refuses a non-default N while a member is down, because the layout
+    /// change would stay pending until it returns.
+    async fn check_members(&self, client: &Client) -> Result<(), Failure> {
+        let owners = owners(client, &Bucket::new("lab-unconfigured").expect("the name is valid")).await?;
+        let n = owners.owners.len();
+        let (largest, members) = (self.spec.sweep.largest_n(), n + owners.fallbacks.len());
+        // A key has at most N fallbacks, so only a shorter list reveals the cluster's size.
+        if owners.fallbacks.len() < n && usize::from(largest) > members {
+            let text = format!("cannot measure N = {largest} on a cluster of {members} nodes");
+            return Err(Failure::new(Exit::Usage, text, format!("use -n {members} or lower")));
+        }
+        let needs_transfer = self.settings.iter().any(|setting| usize::from(setting.n) != n);
+        let Some(down) = down_nodes(&owners).next().filter(|_| needs_transfer) else { return Ok(()) };
+        let text = format!("cannot create a bucket with an N other than {n} while {down} is down");
+        Err(Failure::new(Exit::Failed, text, format!("start {down}, or use -n {n}")))
+    }
+
+    /// Waits until the live members finish a bucket's layout change, which enlarges quorums and blocks other changes.
+    async fn wait_for_layout(&self, client: &Client, bucket: &Bucket) -> Result<(), Failure> {
+        let deadline = self.env.clock.now() + LAYOUT_TIMEOUT;
+        loop {
+            let view = client.bucket(bucket, scratch_bucket::TIMEOUT).await;
+            let waits_for = view.map_err(|error| Failure::from_read_error(&error))?.waits_for;
+            let owners = owners(client, bucket).await?;
+            if self.stop.is_cancelled() || waits_for.iter().all(|name| down_nodes(&owners).any(|down| down == name)) {
+                return Ok(());
+            }
+            if self.env.clock.now() > deadline {
+                let text = format!("the layout change for bucket {bucket} still waits for {}", waits_for.join(", "));
+                return Err(Failure::new(Exit::Failed, text, "check `quorate status`"));
+            }
+            self.env.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn record(&mut self, measured: Result<Measurement, LabError>) -> Result<(), Failure> {
+        let (done, total) = (self.finished.len(), self.settings.len());
+        let measurement = measured.map_err(|error| match error {
+            LabError::Preload(cause) => Failure::from_read_error(&cause),
+            _ => Failure::new(Exit::Failed, format!("stopped after {done} of {total} settings: {error}"), ""),
+        })?;
+        self.progress.inc(1);
+        if !std::io::stderr().is_terminal() && done + 1 < total {
+            note(&format!("measured {} of {total}: {}", done + 1, measurement.setting));
+        }
+        self.finished.push(measurement);
+        Ok(())
+    }
+
+    fn note(&self, text: &str) {
+        self.progress.suspend(|| note(text));
+    }
+}
+
+async fn check_replicas(client: &Client, bucket: &Bucket, n: u8) -> Result<(), Failure> {
+    let replicas = owners(client, bucket).await?.owners.len();
+    if replicas == usize::from(n) {
+        return Ok(());
+    }
+    let text = format!("cannot measure N = {n}, because this cluster stores {replicas} replicas of such a bucket");
+    Err(Failure::new(Exit::Usage, text, "use a single-region cluster, or measure with `quorate staleness`"))
+}
+
+/// Returns a client for each endpoint. They do not retry, and send no idempotency keys, which would add reads.
+fn node_clients(connection: &ConnectionArgs) -> Result<Vec<Arc<dyn Kv>>, Failure> {
+    let connect = |endpoint: &String| {
+        let single = ConnectionArgs { endpoints: vec![endpoint.clone()], ..connection.clone() };
+        Ok(Arc::new(client(&single, |config| (config.max_attempts, config.idempotent) = (1, false))?) as Arc<dyn Kv>)
+    };
+    connection.endpoints.iter().map(connect).collect()
+}
+
+/// Creates a progress bar, which is drawn only if stderr is a terminal.
+fn progress_bar(settings: usize) -> ProgressBar {
+    let style = ProgressStyle::with_template("{elapsed:>4}  {bar:16}  {pos}/{len} settings");
+    let bar = ProgressBar::new(settings as u64).with_style(style.expect("the template is valid"));
+    bar.enable_steady_tick(Duration::from_secs(1));
+    bar
+}

@@ -1,0 +1,121 @@
+//! Builds an experiment's spec from a file or preset, overridden by flags.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, ValueEnum};
+
+use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::text_file;
+use crate::lab::spec::{Delay, Spec, SpecError, line_of};
+use crate::quorum::Level;
+
+/// A built-in spec.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum Preset {
+    /// Slow links, hot keys and one crash.
+    Teaching,
+    /// One data centre.
+    Lan,
+    /// One node per site, about 70 ms apart.
+    Wan,
+    /// LinkedIn's delays on SSDs, from the PBS paper.
+    Ssd,
+    /// LinkedIn's delays on spinning disks, from the PBS paper.
+    Disk,
+    /// Yammer's delays, from the PBS paper.
+    Ymmr,
+}
+
+impl Preset {
+    const fn toml(self) -> &'static str {
+        match self {
+            Self::Teaching => include_str!("presets/teaching.toml"),
+            Self::Lan => include_str!("presets/lan.toml"),
+            Self::Wan => include_str!("presets/wan.toml"),
+            Self::Ssd => include_str!("presets/ssd.toml"),
+            Self::Disk => include_str!("presets/disk.toml"),
+            Self::Ymmr => include_str!("presets/ymmr.toml"),
+        }
+    }
+}
+
+/// The arguments that `run` and `predict` share.
+#[derive(Args, Debug)]
+pub(super) struct SpecArgs {
+    /// A TOML file that describes the experiment. Flags override it.
+    #[arg(value_name = "SPEC", conflicts_with = "preset")]
+    file: Option<PathBuf>,
+    /// A built-in spec.
+    #[arg(long, value_name = "NAME", ignore_case = true)]
+    pub(super) preset: Option<Preset>,
+    /// Replication factors to compare. Default: 3.
+    #[arg(short, value_name = "N,...", value_delimiter = ',')]
+    n: Option<Vec<u8>>,
+    /// Read levels to compare: numbers, quorum or all. Default: 1 to N.
+    #[arg(short, value_name = "R,...", value_delimiter = ',')]
+    r: Option<Vec<Level>>,
+    /// Write levels to compare. Default: 1 to N.
+    #[arg(short, value_name = "W,...", value_delimiter = ',')]
+    w: Option<Vec<Level>>,
+    /// Cluster size. Default: the largest N, at least 3, plus 2 with sloppy quorums.
+    #[arg(long, value_name = "COUNT")]
+    nodes: Option<u8>,
+    /// One-way delay between nodes: 2ms, 'uniform(1ms, 3ms)', 'lognormal(2ms, 0.5)' or 'pareto(1ms, 3)'. Default:
+    /// 'exp(5ms)'.
+    #[arg(long)]
+    delay: Option<Delay>,
+    /// Delay of the messages that replicate a write. Default: the same as --delay.
+    #[arg(long, value_name = "DELAY")]
+    write_delay: Option<Delay>,
+    /// Seed of all random choices. Default: 1.
+    #[arg(long)]
+    seed: Option<u64>,
+}
+
+impl SpecArgs {
+    /// Loads the spec, applies these flags and then `adjust`, and checks the result.
+    pub(super) fn load(&self, adjust: impl FnOnce(&mut Spec)) -> Result<Spec, Failure> {
+        let text = match &self.file {
+            None => self.preset.map_or("", Preset::toml).to_owned(),
+            Some(path) => read_spec(path)?,
+        };
+        let mut spec = Spec::from_toml(&text).map_err(|error| self.invalid(&error, error.line))?;
+        let without_flags = spec.check();
+        set(&mut spec.sweep.n, self.n.clone());
+        set(&mut spec.sweep.r, self.r.clone());
+        set(&mut spec.sweep.w, self.w.clone());
+        set(&mut spec.nodes, self.nodes.map(Some));
+        set(&mut spec.network.delay, self.delay.clone());
+        set(&mut spec.network.write_delay, self.write_delay.clone().map(Some));
+        set(&mut spec.seed, self.seed);
+        adjust(&mut spec);
+        spec.check().map_err(|error| {
+            let caused_by_file = without_flags.is_err_and(|original| original.key == error.key);
+            self.invalid(&error, line_of(&text, &error.key).filter(|_| caused_by_file))
+        })?;
+        Ok(spec)
+    }
+
+    fn invalid(&self, error: &SpecError, line: Option<usize>) -> Failure {
+        let location = self.file.as_ref().zip(line).map(|(path, line)| format!("{}:{line}: ", path.display()));
+        let text = format!("{}{error}", location.unwrap_or_default()).replace(char::is_control, " ");
+        Failure::new(Exit::Usage, text, "`quorate lab run --help` lists the flags and shows a spec")
+    }
+}
+
+fn read_spec(path: &Path) -> Result<String, Failure> {
+    let problem = match text_file::read(path) {
+        Ok(text) if text.trim().is_empty() => "the file is empty".to_owned(),
+        Ok(text) => return Ok(text),
+        Err(error) => error.to_string(),
+    };
+    let text = format!("cannot read the spec {}: {problem}", path.display());
+    Err(Failure::new(Exit::Usage, text, "give a TOML file, or use --preset teaching"))
+}
+
+/// Overrides a value of the spec if its flag was given.
+pub(super) fn set<T>(value: &mut T, flag: Option<T>) {
+    if let Some(flag) = flag {
+        *value = flag;
+    }
+}

@@ -1,0 +1,104 @@
+//! `quorate server`: runs one node until it receives a shutdown signal.
+
+use std::sync::Arc;
+
+use tokio::signal::unix::SignalKind;
+use tracing::{info, warn};
+
+use crate::cli::daemon::hosts::OwnProcess;
+use crate::cli::daemon::logs::Logs;
+use crate::cli::daemon::notify::ServiceManager;
+use crate::cli::daemon::reload::reload;
+use crate::cli::daemon::running::{RunningNode, has_durable_storage};
+use crate::cli::daemon::settings::{load, settings_failure};
+use crate::cli::support::args::ServerArgs;
+use crate::cli::support::output::{Exit, Failure, print};
+use crate::cli::support::signals::{Signals, listen_for};
+use crate::cluster::JoinState;
+use crate::env::Env;
+use crate::node::FaultHost;
+
+pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
+    let settings = load(&args)?;
+    let logs = Logs::start(&settings.log)?;
+    let resolved = settings.resolve().map_err(settings_failure)?;
+    let mut signals = Signals::for_server()?;
+    let mut hangup = listen_for(SignalKind::hangup())?;
+    let settings = resolved.settings.clone();
+    for ignored in &settings.ignored {
+        warn!(ignored, "ignoring an environment variable");
+    }
+    if settings.insecure && settings.config.cluster.secrets.is_empty() {
+        warn!(
+            "running with --insecure and no cluster secret: anyone who can reach this node's ports has full access \
+         to its data"
+        );
+    }
+    if !has_durable_storage() {
+        warn!("this build has no durable storage: data is kept in memory and lost on exit");
+    }
+    let host = args.enable_faults.then(|| Arc::new(OwnProcess { env: Env::real() }) as Arc<dyn FaultHost>);
+    if host.is_some() {
+        warn!("--enable-faults is set: anyone with access to the admin API can crash or isolate this node");
+    }
+    let mut running = RunningNode::start(resolved, host).await?;
+    let node = running.node.clone();
+    node.env().tasks.spawn(crate::cli::daemon::log_queue::count_drops(node.env().clone(), Arc::clone(node.metrics())));
+    info!(
+        clients = settings.client_listen,
+        admin = settings.admin_listen,
+        peers = settings.peer_listen,
+        data_dir = %settings.data_dir.display(),
+        "listening"
+    );
+    let manager = ServiceManager::from_env();
+    manager.ready(&format!("listening for clients on {}, not serving yet", settings.client_listen));
+    let mut announced = false;
+    let stopped_by = loop {
+        tokio::select! {
+            biased;
+            name = signals.next() => break name,
+            _ = hangup.recv() => reload(&args, &logs, &mut running),
+            standing = node.wait_until_serving(), if !announced => {
+                announced = true;
+                match standing {
+                    JoinState::Refused(reason) => {
+                        manager.status(&format!("refusing to join the cluster: {reason}"));
+                        warn!(why = reason, "this node refuses to join the cluster; its admin API stays available until it \
+                            is stopped");
+                    }
+                    _ => {
+                        let (name, clients) = (&settings.config.node.name, &settings.client_listen);
+                        manager.status(&format!("serves clients on {clients}"));
+                        let (admin, scheme) = (&settings.admin_listen, settings.options().tls.scheme());
+                        let line = format!("{name} serves on {scheme}://{clients} (admin {scheme}://{admin})\n");
+                        print_in_background(line);
+                    }
+                }
+            }
+        }
+    };
+    info!(signal = stopped_by, "stopping: rejecting new requests and finishing those in flight");
+    manager.stopping("finishing in-flight requests");
+    tokio::select! {
+        biased;
+        ended = running.stop() => {
+            ended?;
+            info!("stopped cleanly");
+            Ok(())
+        }
+        name = signals.next() => {
+            let next = "no acknowledged write is lost; the node resyncs with the other replicas on its next start";
+            Err(Failure::new(Exit::Failed, format!("received a second {name}: stopped immediately"), next))
+        }
+    }
+}
+
+/// Prints from a detached thread, because a closed or full stdout must not stop the node.
+fn print_in_background(line: String) {
+    std::thread::spawn(move || {
+        if let Err(Failure { text: problem, .. }) = print(line.as_bytes()) {
+            warn!(problem, "cannot print the startup message to stdout");
+        }
+    });
+}

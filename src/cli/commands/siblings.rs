@@ -1,0 +1,319 @@
+//! `quorate siblings` and `quorate resolve`: list and resolve the concurrent versions of a key.
+//!
+//! `resolve` sends the context it read, so a concurrent write survives and is reported. Sibling numbers can change
+//! between the two commands. `--seen` therefore identifies the state that the user saw, and nothing is written if the
+//! object has changed since.
+
+use std::io::{BufRead, IsTerminal};
+use std::time::Duration;
+
+use clap::Args;
+use futures_util::future::join_all;
+use serde_json::json;
+
+use crate::cli::support::args::{ConnectionArgs, Format, ObjectArgs};
+use crate::cli::support::connect::client;
+use crate::cli::support::levels::Levels;
+use crate::cli::support::object_io::{
+    Writers, not_found, object_id, quoted_key, render_siblings, resolve_commands, seen_tag, show_explain, show_written,
+    value_bytes,
+};
+use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print};
+use crate::client::Client;
+use crate::env::Env;
+use crate::kv::admin::{OwnerView, Owners};
+use crate::kv::wire::Envelope;
+use crate::kv::{Kv, Lifetime, ReadAnswer, SiblingView, Value, WriteOptions};
+use crate::quorum::Level;
+use crate::types::{ActorId, ObjectId};
+
+/// Timeout for fetching a node's actor ID. Short, because the result is only informational.
+const ACTOR_LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(super) const SIBLINGS: &str = "\
+BY is the node that coordinated the write, or `-` if it is unreachable or has since restarted with new actor IDs.
+
+Examples:
+  quorate siblings carts alice
+  quorate siblings carts alice -o wide                    with versions and times to live
+  quorate siblings carts alice -o json                    whole values, and the context that covers them";
+
+pub(super) const RESOLVE: &str = "\
+Overwrites only the siblings you saw. `quorate siblings` prints their numbers and the tag for --seen. If the key has
+changed since, nothing is written. A concurrent write is kept as a new sibling. Both cases exit with 5. Without --seen
+the command lists the siblings and prompts; --delete without --seen deletes all siblings it finds.
+
+Examples:
+  quorate resolve carts alice                             prompt for the sibling to keep
+  quorate resolve carts alice --take 2 --seen 1f0c77ab34d2
+  quorate resolve carts alice --value 'tea, then coffee' --seen 1f0c77ab34d2
+  ./merge <siblings.json | quorate resolve carts alice - --seen 1f0c77ab34d2
+  quorate resolve carts alice --delete";
+
+#[derive(Args, Debug)]
+pub(super) struct SiblingsArgs {
+    #[command(flatten)]
+    object: ObjectArgs,
+    /// How many replicas must answer: a number, one, quorum, all.
+    #[arg(short, value_name = "R")]
+    r: Option<Level>,
+    /// Default for -r. Without it, the bucket's settings apply.
+    #[arg(long, value_name = "LEVEL")]
+    consistency: Option<Level>,
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct ResolveArgs {
+    #[command(flatten)]
+    object: ObjectArgs,
+    /// `-` reads the replacement value from stdin.
+    #[arg(value_name = "-", value_parser = ["-"], hide_possible_values = true, group = "end")]
+    stdin: Option<String>,
+    /// Keep the sibling with this number.
+    #[arg(long, value_name = "N", group = "end")]
+    take: Option<usize>,
+    /// Replace the siblings with this value; `-` reads it from stdin.
+    #[arg(long, allow_hyphen_values = true, group = "end")]
+    value: Option<String>,
+    /// Delete all siblings.
+    #[arg(long, group = "end")]
+    delete: bool,
+    /// The new value's media type.
+    #[arg(long, value_name = "TYPE", conflicts_with_all = ["take", "delete"])]
+    content_type: Option<String>,
+    /// Write only if the object still matches this tag from `quorate siblings`.
+    #[arg(long, value_name = "TAG")]
+    seen: Option<String>,
+    /// Replicas that must acknowledge the write: a number, one, quorum, all.
+    #[arg(short, value_name = "W")]
+    w: Option<Level>,
+    /// Replicas that must respond to the read that precedes the write.
+    #[arg(short, value_name = "R")]
+    r: Option<Level>,
+    /// Default for both -r and -w. Without it, the bucket's settings apply.
+    #[arg(long, value_name = "LEVEL")]
+    consistency: Option<Level>,
+    /// Print a per-replica trace to stderr.
+    #[arg(long)]
+    explain: bool,
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+pub(super) async fn siblings(args: SiblingsArgs) -> Result<(), Failure> {
+    let id = object_id(&args.object)?;
+    let levels = Levels::for_read(args.r.or(args.consistency), false);
+    let client = levels.apply_to(&client(&args.reach, |_| {})?);
+    let options = levels.read_options(args.reach.timeout);
+    let seen = client.get(id.clone(), options).await.map_err(|error| Failure::from_read_error(&error))?;
+    if seen.siblings.is_empty() {
+        return Err(not_found(&id));
+    }
+    let writers = fetch_writer_names(&client, &args.reach, &id).await;
+    if args.reach.output == Some(Format::Json) {
+        let writer_of = |sibling: &SiblingView| writers.get(&sibling.dot.actor);
+        let envelope = Envelope {
+            context: Some(seen.context.clone()),
+            read: Some(seen.counted),
+            ..Envelope::new(&id, seen.etag, &seen.siblings)
+        };
+        let written_by: Vec<_> = seen.siblings.iter().map(writer_of).collect();
+        return print(&json(&json!({ "object": envelope, "written_by": written_by, "seen": seen_tag(seen.etag) }))?);
+    }
+    let wide = args.reach.output == Some(Format::Wide);
+    print(render_siblings(&seen, Some(&writers), OutputStyle::stdout(), wide).as_bytes())?;
+    match seen.siblings.len() {
+        1 => note(&format!("{id} has one value: there is nothing to resolve")),
+        count => note(&format!(
+            "{id} has {count} siblings. Keep one of them, or write a merged value:\n{}",
+            resolve_commands(&id, &seen)
+        )),
+    }
+    Ok(())
+}
+
+pub(super) async fn resolve(args: ResolveArgs) -> Result<(), Failure> {
+    let id = object_id(&args.object)?;
+    // The read below may return siblings that the user never saw. Without `--seen` they would be overwritten.
+    if args.seen.is_none() && (args.take.is_some() || args.value.is_some() || args.stdin.is_some()) {
+        let text = "--seen is missing: it identifies the siblings you reviewed, so that newer writes are not lost";
+        return Err(Failure::new(Exit::Usage, text, format!("get the tag from:\n{}", siblings_command(&id))));
+    }
+    let given = match (&args.value, &args.stdin) {
+        (Some(value), _) | (None, Some(value)) => Some(Value::from(value_bytes(value)?)),
+        (None, None) => None,
+    };
+    let levels = Levels::for_write(args.r, args.w, args.consistency, false);
+    let client = levels.apply_to(&client(&args.reach, |_| {})?);
+    let seen = levels.read_before_write(&client, &id, args.reach.timeout).await?;
+    if args.seen.as_ref().is_some_and(|shown| *shown != seen_tag(seen.etag)) {
+        note(render_siblings(&seen, None, OutputStyle::stderr(), false).trim_end());
+        let text = format!("{id} has changed since the --seen tag was printed; nothing was written");
+        return Err(Failure::new(
+            Exit::Siblings,
+            text,
+            format!("review the current siblings:\n{}", siblings_command(&id)),
+        ));
+    }
+    match seen.siblings.len() {
+        0 => return Err(not_found(&id)),
+        1 => {
+            let text = format!("{id} has no siblings: there is nothing to resolve, and nothing was written");
+            let next = format!("`quorate put {} {} VALUE` writes a value", id.bucket, quoted_key(&id));
+            return Err(Failure::new(Exit::Failed, text, next));
+        }
+        _ => {}
+    }
+    let (value, ttl) = match (given, args.delete) {
+        (Some(value), _) => (Some(Value { content_type: args.content_type.clone(), ..value }), Lifetime::Unsaid),
+        (None, true) => (None, Lifetime::Unsaid),
+        (None, false) => {
+            let take = match args.take {
+                Some(take) => take,
+                None => prompt_for_sibling(&id, &seen)?,
+            };
+            select_sibling(&id, &seen, take)?
+        }
+    };
+    let options = WriteOptions {
+        context: Some(seen.context.clone()),
+        ttl,
+        explain: args.explain,
+        ..levels.write_options(args.reach.timeout)
+    };
+    let answer = match value {
+        Some(value) => client.put(id.clone(), value, options).await,
+        None => client.delete(id.clone(), options).await,
+    };
+    let answer = answer.map_err(|error| Failure::from_write_error(&error))?;
+    if let Some(explain) = &answer.explain {
+        show_explain(&client, &id, explain).await;
+    }
+    show_written(&id, &answer, args.reach.output, false)?;
+    if answer.sibling_count > 1 {
+        let text = format!(
+            "resolved {} siblings, but a concurrent write arrived: {id} has {} siblings now",
+            seen.siblings.len(),
+            answer.sibling_count
+        );
+        return Err(Failure::new(Exit::Siblings, text, format!("list the siblings:\n{}", siblings_command(&id))));
+    }
+    Ok(())
+}
+
+/// Returns the value and remaining TTL of sibling number `take` (from 1), keeping its content type and metadata.
+fn select_sibling(id: &ObjectId, seen: &ReadAnswer, take: usize) -> Result<(Option<Value>, Lifetime), Failure> {
+    let Some(sibling) = take.checked_sub(1).and_then(|at| seen.siblings.get(at)) else {
+        let text = format!("{id} has siblings 1 to {}, got {take}", seen.siblings.len());
+        return Err(Failure::new(Exit::Usage, text, format!("list the siblings:\n{}", siblings_command(id))));
+    };
+    let now = Env::real().clock.wall();
+    let ttl = match sibling.expires_at {
+        _ if sibling.value.is_none() => Lifetime::Unsaid,
+        None => Lifetime::Forever,
+        Some(at) => Lifetime::For(Duration::from_millis(at.0.saturating_sub(now.0).max(1))),
+    };
+    Ok((sibling.value.clone(), ttl))
+}
+
+/// Prompts for the number of the sibling to keep. Fails if stdin is not a terminal.
+fn prompt_for_sibling(id: &ObjectId, seen: &ReadAnswer) -> Result<usize, Failure> {
+    if !std::io::stdin().is_terminal() {
+        let text =
+            format!("cannot prompt for one of the {} siblings of {id}: stdin is not a terminal", seen.siblings.len());
+        return Err(Failure::new(
+            Exit::Usage,
+            text,
+            format!("resolve them with one of:\n{}", resolve_commands(id, seen)),
+        ));
+    }
+    note(render_siblings(seen, None, OutputStyle::stderr(), false).trim_end());
+    note(&format!("Keep which sibling? [1-{}; anything else cancels]", seen.siblings.len()));
+    let mut line = String::new();
+    let read = std::io::stdin().lock().read_line(&mut line);
+    read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read stdin: {error}"), ""))?;
+    line.trim().parse().map_err(|_| Failure::new(Exit::Failed, "nothing was written", ""))
+}
+
+fn siblings_command(id: &ObjectId) -> String {
+    format!("  quorate siblings {} {}", id.bucket, quoted_key(id))
+}
+
+/// Fetches the current actor ID of each owner and fallback node of the key. Unreachable nodes are omitted, and a
+/// restarted node may no longer use the ID that it wrote with.
+async fn fetch_writer_names(client: &Client, connection: &ConnectionArgs, id: &ObjectId) -> Writers {
+    let Ok(Owners { owners, fallbacks, .. }) = client.owners(id).await else { return Writers::new() };
+    let up = owners.into_iter().chain(fallbacks).filter(|node| node.state != "down" && !node.client.is_empty());
+    let query = |node: OwnerView| async move {
+        let url = connection.credentials.discovered_url(&connection.endpoints, &node.client);
+        let direct = crate::cli::support::connect::client(connection, |config| {
+            (config.endpoints, config.max_attempts) = (vec![url], 1)
+        })
+        .ok()?;
+        let reply = Env::real().timeout(ACTOR_LOOKUP_TIMEOUT, direct.owners(id)).await.ok()?.ok()?;
+        Some((ActorId(u64::from_str_radix(&reply.actor, 16).ok()?), node.node))
+    };
+    join_all(up.map(query)).await.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::causality::Dot;
+    use crate::kv::{ContextToken, Counted, ETag, FloorToken};
+    use crate::types::{Bucket, Digest, Key, Stamp, Wall};
+
+    fn seen() -> ReadAnswer {
+        let sibling = |actor, value: Option<&'static str>| SiblingView {
+            dot: Dot::new(ActorId(actor), Stamp(7)),
+            value: value.map(|text| Value { content_type: Some("text/plain".into()), ..Value::from(text) }),
+            written_at: Wall(1_767_225_600_000),
+            expires_at: None,
+        };
+        ReadAnswer {
+            siblings: vec![sibling(1, Some("tea")), sibling(2, None)],
+            context: ContextToken("c".into()),
+            floor: FloorToken("f".into()),
+            etag: Some(ETag { digest: Digest([0xab; 16]), expired: 0 }),
+            counted: Counted::default(),
+            explain: None,
+        }
+    }
+
+    #[test]
+    fn siblings_are_numbered_and_their_writers_named() {
+        let writers = Writers::from([(ActorId(1), "n2".to_owned())]);
+        let lines = [
+            "#  WRITTEN                   BY  TYPE        SIZE  VALUE",
+            "1  2026-01-01T00:00:00.000Z  n2  text/plain  3 B   tea",
+            "2  2026-01-01T00:00:00.000Z  -   -           -     (deleted)",
+        ];
+        assert_eq!(render_siblings(&seen(), Some(&writers), OutputStyle::plain(), false), lines.join("\n") + "\n");
+    }
+
+    #[test]
+    fn selected_sibling_keeps_value_and_ttl() {
+        let id = ObjectId::new(Bucket::new("b").unwrap(), Key::new("k").unwrap());
+        let mut seen = seen();
+        let (value, ttl) = select_sibling(&id, &seen, 1).unwrap();
+        assert_eq!((value, ttl), (seen.siblings[0].value.clone(), Lifetime::Forever));
+        assert_eq!(select_sibling(&id, &seen, 2).unwrap(), (None, Lifetime::Unsaid));
+        for none in [0, 3] {
+            assert_eq!(select_sibling(&id, &seen, none).unwrap_err().exit, Exit::Usage);
+        }
+        seen.siblings[0].expires_at = Some(Env::real().clock.wall() + Duration::from_secs(3600));
+        let (_, ttl) = select_sibling(&id, &seen, 1).unwrap();
+        let Lifetime::For(left) = ttl else { panic!("{ttl:?}") };
+        assert!(left <= Duration::from_secs(3600) && left > Duration::from_secs(60), "{left:?}");
+    }
+
+    #[test]
+    fn seen_tag_has_digest_prefix_and_expired_count() {
+        let etag = ETag { digest: Digest([0xab; 16]), expired: 0 };
+        assert_eq!(seen_tag(Some(etag)), "abababababab");
+        assert_eq!(seen_tag(Some(ETag { expired: 2, ..etag })), "abababababab-2");
+        assert_eq!(seen_tag(None), "none");
+    }
+}

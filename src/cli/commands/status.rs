@@ -1,0 +1,133 @@
+//! `quorate status`: summarizes cluster health on one screen.
+
+use comfy_table::Cell;
+
+use super::layout::describe_blockers;
+use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::connect::admin_client;
+use crate::cli::support::output::{
+    Failure, OutputStyle, format_timestamp, json, print, shows_regions, state_cell, table,
+};
+use crate::kv::admin::{ChangeView, Status};
+
+pub(super) async fn status(args: AdminArgs) -> Result<(), Failure> {
+    let client = admin_client(&args)?;
+    let status = client.status().await.map_err(|error| Failure::from_read_error(&error))?;
+    match args.reach.output {
+        Some(Format::Json) => print(&json(&status)?),
+        other => print(render(&status, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
+    }
+}
+
+pub(super) fn render(status: &Status, wide: bool, paint: OutputStyle) -> String {
+    let health = if status.health == "ok" { paint.green(&status.health) } else { paint.red(&status.health) };
+    let cluster = status.cluster.as_deref().unwrap_or("none yet");
+    let phrases = [
+        format!("as {} sees it", status.node),
+        format!("layout {}", status.layout),
+        format!("version {}", status.version),
+        format!("cluster {cluster}"),
+    ];
+    let mut text = format!("{health}  {}\n", paint.join_phrases(&phrases, status.health.len() + 2));
+    if let Some(change) = &status.change {
+        text += &format!("{}\n", change_line(change, paint));
+    }
+    text.push('\n');
+    let mut members: Vec<_> = status.members.iter().collect();
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    let regional = !wide && shows_regions(members.iter().map(|member| &member.region));
+    let rows = members.into_iter().map(|member| {
+        let mut row = vec![
+            Cell::new(&member.name),
+            state_cell(&member.state),
+            Cell::new(format_timestamp(member.since.as_deref())),
+            Cell::new(&member.zone),
+            Cell::new(&member.addresses.client),
+            Cell::new(&member.addresses.peer),
+        ];
+        if regional {
+            row.insert(3, Cell::new(&member.region));
+        }
+        if wide {
+            row.extend([
+                Cell::new(&member.region),
+                Cell::new(member.weight),
+                Cell::new(&member.id),
+                Cell::new(member.incarnation.as_deref().unwrap_or("-")),
+            ]);
+        }
+        row
+    });
+    let mut header = vec!["MEMBER", "STATE", "SINCE", "ZONE", "CLIENTS", "PEERS"];
+    if regional {
+        header.insert(3, "REGION");
+    }
+    if wide {
+        header.extend(["REGION", "WEIGHT", "ID", "INCARNATION"]);
+    }
+    if !status.members.is_empty() {
+        text += &table(&header, rows.collect(), paint);
+        text.push('\n');
+    }
+    for waiting in &status.hints {
+        let command = paint.dim("quorate hints");
+        text += &format!("Hints: {} keys pending on this node for {}  {command}\n", waiting.keys, waiting.node);
+    }
+    if status.attention.is_empty() {
+        return text + "Nothing needs attention.\n";
+    }
+    text += &format!("{}\n", paint.bold("Needs attention"));
+    for item in &status.attention {
+        let (code, line) = (paint.red(&item.code), format!("{}: {}", item.code, item.text));
+        // Wrap before colouring, so that escape sequences do not count toward the width.
+        text += &format!("  {}\n", paint.wrapped(&line, 4).replacen(&item.code, &code, 1));
+        // Do not suggest the command that the user just ran.
+        if !item.command.is_empty() && item.command != "quorate status" {
+            text += &format!("    {}\n", paint.dim(&item.command));
+        }
+    }
+    text
+}
+
+/// Describes the latest layout change and its progress.
+fn change_line(change: &ChangeView, paint: OutputStyle) -> String {
+    let what = change.changes.join(", ");
+    let since =
+        change.since.as_ref().map_or_else(String::new, |since| format!(" since {}", format_timestamp(Some(since))));
+    let state = match change.complete {
+        true => "complete".to_owned(),
+        false => format!("{} of {} steps, {}", change.done, change.total, describe_blockers(&change.waits_for)),
+    };
+    paint.wrapped(&format!("layout {}{since}: {what}; {state}", change.layout), 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::admin::layouts::WaitView;
+
+    #[test]
+    fn shows_latest_layout_change_during_and_after() {
+        let wait = WaitView { member: "n4".into(), awaited: "synced".into(), ..WaitView::default() };
+        let mut change = ChangeView {
+            layout: 2,
+            changes: vec!["n4 joins".into(), "n5 joins".into()],
+            since: Some("2026-01-01T00:00:00.000Z".into()),
+            done: 8,
+            total: 15,
+            waits_for: vec![wait],
+            ..ChangeView::default()
+        };
+        let shown = |change: &ChangeView| {
+            let status = Status { health: "ok".into(), change: Some(change.clone()), ..Status::default() };
+            render(&status, false, OutputStyle::plain()).lines().nth(1).map(str::to_owned)
+        };
+        let line = "layout 2 since 2026-01-01T00:00:00Z: n4 joins, n5 joins; ";
+        assert_eq!(shown(&change), Some(format!("{line}8 of 15 steps, waits for n4 (synced)")));
+        (change.done, change.waits_for) = (15, Vec::new());
+        assert_eq!(shown(&change), Some(format!("{line}15 of 15 steps, waits for the next automatic step")));
+        change.complete = true;
+        assert_eq!(shown(&change), Some(format!("{line}complete")));
+        assert_eq!(render(&Status::default(), false, OutputStyle::plain()).lines().nth(1), Some(""));
+    }
+}

@@ -1,0 +1,193 @@
+//! `quorate token`: maintains the file of access tokens. It needs no running node.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use comfy_table::Cell;
+use serde_json::json;
+
+use crate::cli::support::args::Format;
+use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print, table};
+use crate::cli::support::staged_file::StagedFile;
+use crate::kv::wire::to_base64;
+use crate::security::file::{self, FileError};
+use crate::security::tokens::{BucketPattern, Grant, Right, SECRET_PREFIX, Token, Tokens};
+
+pub(super) const TOKEN: &str = "\
+Nodes read the file named by node.access.tokens_file. After a change, copy it to every node and send them SIGHUP.
+
+Examples:
+  quorate token create shop --file tokens --read carts --write carts
+  quorate token list --file tokens
+  quorate token revoke shop --file tokens";
+
+const CREATE: &str = "\
+Prints the token once; the file keeps only its hash. BUCKET is a name, a prefix such as 'eu.*', or '*'. No right
+implies another, and `quorate put` needs both read and write.
+
+Examples:
+  quorate token create reports --file tokens --read 'eu.*' > reports.token
+  quorate token create ops --file tokens --admin --manage '*' > ops.token";
+
+const LIST: &str = "\
+Examples:
+  quorate token list --file tokens";
+
+const REVOKE: &str = "\
+Examples:
+  quorate token revoke shop --file tokens";
+
+/// Mode of a new token file. It holds no secrets, and the node may run as another user.
+const FILE_MODE: u32 = 0o644;
+const RELOAD_ADVICE: &str = "to apply this, copy the file to every node and send them SIGHUP";
+
+#[derive(Args, Debug)]
+pub(super) struct TokenArgs {
+    #[command(subcommand)]
+    command: TokenCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum TokenCommand {
+    /// Add a token and print it.
+    #[command(after_help = CREATE)]
+    Create {
+        /// The token's name, shown in the audit log.
+        name: String,
+        #[command(flatten)]
+        file: TokenFile,
+        #[command(flatten)]
+        rights: Rights,
+    },
+    /// List the tokens and their rights.
+    #[command(after_help = LIST)]
+    List {
+        #[command(flatten)]
+        file: TokenFile,
+        /// Output format.
+        #[arg(short, long, value_name = "FORMAT")]
+        output: Option<Format>,
+    },
+    /// Remove a token.
+    #[command(after_help = REVOKE)]
+    Revoke {
+        /// The token's name.
+        name: String,
+        #[command(flatten)]
+        file: TokenFile,
+    },
+}
+
+#[derive(Args, Debug)]
+struct TokenFile {
+    /// The file of token hashes.
+    #[arg(long = "file", value_name = "FILE")]
+    path: PathBuf,
+}
+
+impl TokenFile {
+    /// Returns the file's text and tokens.
+    fn read(&self) -> Result<(String, Tokens), Failure> {
+        let failure = |error: FileError| {
+            Failure::new(Exit::Usage, error.to_string(), "--file is the nodes' node.access.tokens_file")
+        };
+        let text = file::read(&self.path).map_err(failure)?;
+        let tokens = Tokens::parse(&text).map_err(|error| failure(FileError::new(&self.path, error)))?;
+        Ok((text, tokens))
+    }
+}
+
+#[derive(Args, Debug)]
+struct Rights {
+    /// Allow reading values and listing keys.
+    #[arg(long, value_name = "BUCKET", value_delimiter = ',')]
+    read: Vec<BucketPattern>,
+    /// Allow writing and deleting values.
+    #[arg(long, value_name = "BUCKET", value_delimiter = ',')]
+    write: Vec<BucketPattern>,
+    /// Allow configuring, purging and deleting the bucket.
+    #[arg(long, value_name = "BUCKET", value_delimiter = ',')]
+    manage: Vec<BucketPattern>,
+    /// Allow reading status and metrics.
+    #[arg(long)]
+    monitor: bool,
+    /// Allow everything on the admin API.
+    #[arg(long)]
+    admin: bool,
+}
+
+impl Rights {
+    fn into_grants(self) -> BTreeSet<Grant> {
+        [(Right::Read, self.read), (Right::Write, self.write), (Right::Manage, self.manage)]
+            .into_iter()
+            .flat_map(|(right, patterns)| patterns.into_iter().map(move |pattern| Grant::Buckets(right, pattern)))
+            .chain(self.monitor.then_some(Grant::Monitor))
+            .chain(self.admin.then_some(Grant::Admin))
+            .collect()
+    }
+}
+
+pub(super) fn token(args: TokenArgs) -> Result<(), Failure> {
+    match args.command {
+        TokenCommand::Create { name, file, rights } => create(&file, &name, rights.into_grants()),
+        TokenCommand::List { file, output } => list(&file.read()?.1, output),
+        TokenCommand::Revoke { name, file } => revoke(&file, &name),
+    }
+}
+
+fn create(file: &TokenFile, name: &str, grants: BTreeSet<Grant>) -> Result<(), Failure> {
+    if grants.is_empty() {
+        return Err(Failure::new(
+            Exit::Usage,
+            "a token needs a right",
+            "add --read, --write, --manage, --monitor or --admin",
+        ));
+    }
+    let secret = generate_secret()?;
+    let token = Token::new(name, blake3::hash(secret.as_bytes()), grants)
+        .map_err(|error| Failure::new(Exit::Usage, error.to_string(), "use a name such as `shop`"))?;
+    let staged = StagedFile::create(&file.path, FILE_MODE)?;
+    let (text, tokens) = if file.path.exists() { file.read()? } else { Default::default() };
+    if tokens.iter().any(|token| token.name == name) {
+        let next = "choose another name, or first remove it with `quorate token revoke`";
+        return Err(Failure::new(Exit::Failed, format!("a token named {name} already exists"), next));
+    }
+    // Printed first, so that a failure cannot leave a token whose secret is lost.
+    print(format!("{secret}\n").as_bytes())?;
+    staged.commit(&format!("{text}{token}\n"))?;
+    note(&format!("created token {name}, which cannot be shown again; {RELOAD_ADVICE}"));
+    Ok(())
+}
+
+fn generate_secret() -> Result<String, Failure> {
+    let mut bytes = [0; 32];
+    let filled = rustls::crypto::aws_lc_rs::default_provider().secure_random.fill(&mut bytes);
+    filled.map_err(|_| Failure::new(Exit::Failed, "the system's random number generator failed", ""))?;
+    Ok(format!("{SECRET_PREFIX}{}", to_base64(&bytes)))
+}
+
+fn list(tokens: &Tokens, output: Option<Format>) -> Result<(), Failure> {
+    let mut all: Vec<(&str, Vec<String>)> =
+        tokens.iter().map(|token| (token.name.as_str(), token.grants.iter().map(Grant::to_string).collect())).collect();
+    all.sort();
+    if output == Some(Format::Json) {
+        let documents: Vec<_> = all.iter().map(|(name, rights)| json!({ "name": name, "rights": rights })).collect();
+        return print(&json(&documents)?);
+    }
+    let rows = all.iter().map(|(name, rights)| vec![Cell::new(name), Cell::new(rights.join(" "))]);
+    print(table(&["NAME", "RIGHTS"], rows.collect(), OutputStyle::stdout()).as_bytes())
+}
+
+fn revoke(file: &TokenFile, name: &str) -> Result<(), Failure> {
+    let staged = StagedFile::create(&file.path, FILE_MODE)?;
+    let (text, tokens) = file.read()?;
+    if !tokens.iter().any(|token| token.name == name) {
+        let text = format!("{} has no token with that name", file.path.display());
+        return Err(Failure::new(Exit::NotFound, text, "`quorate token list` shows the names"));
+    }
+    let kept: String = text.split_inclusive('\n').filter(|line| line.split_whitespace().next() != Some(name)).collect();
+    staged.commit(&kept)?;
+    note(&format!("revoked token {name}; {RELOAD_ADVICE}"));
+    Ok(())
+}

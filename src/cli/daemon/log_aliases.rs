@@ -1,0 +1,75 @@
+//! Keeps log filters working that name a module by its path in an earlier release.
+
+/// The released and current paths of each renamed module that logs. A module that was only split into submodules needs
+/// no entry, because a directive also matches submodules.
+const RENAMED_MODULES: [(&str, &str); 23] = [
+    ("quorate::cli::log_queue", "quorate::cli::daemon::log_queue"),
+    ("quorate::cli::logs", "quorate::cli::daemon::logs"),
+    ("quorate::cli::notify", "quorate::cli::daemon::notify"),
+    ("quorate::cli::reload", "quorate::cli::daemon::reload"),
+    ("quorate::cli::server", "quorate::cli::commands::server"),
+    ("quorate::cluster::decide", "quorate::cluster::consensus"),
+    ("quorate::cluster::founding", "quorate::cluster::bootstrap"),
+    ("quorate::cluster::keeper", "quorate::cluster::layout_manager"),
+    ("quorate::cluster::steward", "quorate::cluster::auto_layout"),
+    ("quorate::cluster::voice", "quorate::cluster::acceptor_recovery"),
+    ("quorate::coordinator::compare", "quorate::coordinator::anti_entropy"),
+    ("quorate::coordinator::turns", "quorate::coordinator::admission"),
+    ("quorate::http::files", "quorate::http::open_files"),
+    ("quorate::node::slow", "quorate::node::slow_log"),
+    ("quorate::peers::recall", "quorate::peers::identity_check"),
+    ("quorate::repair::entropy", "quorate::repair::anti_entropy"),
+    ("quorate::repair::leftover", "quorate::repair::cleanup"),
+    ("quorate::repair::mend", "quorate::repair::recovery"),
+    ("quorate::repair::mend::behind", "quorate::repair::recovery::rollback"),
+    ("quorate::repair::reaper", "quorate::repair::gc"),
+    ("quorate::repair::snapshot::part", "quorate::repair::snapshot::participant"),
+    ("quorate::replica::hints::book", "quorate::replica::hints::stats"),
+    ("quorate::replica::room", "quorate::replica::disk_space"),
+];
+
+/// Replaces the released module paths in a log filter with the current ones.
+pub(crate) fn resolve(filter: &str) -> String {
+    filter.split(',').map(resolve_directive).collect::<Vec<_>>().join(",")
+}
+
+fn resolve_directive(directive: &str) -> String {
+    let (module, rest) = directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len()));
+    match RENAMED_MODULES.iter().find(|(released, _)| *released == module) {
+        Some((_, current)) => format!("{current}{rest}"),
+        None => directive.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    fn module_exists(module: &str) -> bool {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(module.replace("quorate::", "src/").replace("::", "/"));
+        path.with_extension("rs").is_file() || path.join("mod.rs").is_file()
+    }
+
+    #[test]
+    fn each_alias_maps_an_unused_path_to_an_existing_module() {
+        for (released, current) in RENAMED_MODULES {
+            assert!(module_exists(current), "{current} does not exist");
+            assert!(!module_exists(released), "an alias hides {released}");
+        }
+    }
+
+    #[test]
+    fn only_whole_module_paths_are_replaced() {
+        for rest in ["", "=debug", "[{partition=3}]=off"] {
+            assert_eq!(
+                resolve(&format!("warn,quorate::repair::reaper{rest}")),
+                format!("warn,quorate::repair::gc{rest}")
+            );
+        }
+        for unchanged in ["", "info,quorate::repair=debug", "quorate::node::slow_log=off", "other::repair::reaper"] {
+            assert_eq!(resolve(unchanged), unchanged);
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! A bounded queue between the logging threads and stderr, so that a stalled log reader cannot stall the node. While
+//! the queue is full, new lines are dropped and counted.
+
+use std::io::{self, Write};
+use std::process::ExitCode;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
+use std::time::Duration;
+
+use tracing::warn;
+use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
+
+use crate::cli::support::output::Failure;
+use crate::env::Env;
+use crate::metrics::Metrics;
+
+const MAX_QUEUED_LINES: usize = 4096;
+/// Maximum time that unwritten output may delay process exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
+static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
+
+/// Starts the writer thread and returns its queue. Call once per process.
+pub(crate) fn start() -> NonBlocking {
+    let builder = NonBlockingBuilder::default().buffered_lines_limit(MAX_QUEUED_LINES).lossy(true).thread_name("log");
+    let (queue, writer) = builder.finish(Stderr { reported: 0 });
+    DROPPED.get_or_init(|| queue.error_counter());
+    *WRITER.lock().unwrap_or_else(PoisonError::into_inner) = Some(writer);
+    queue
+}
+
+/// Keeps the metric of dropped lines up to date.
+pub(crate) async fn count_drops(env: Env, metrics: Arc<Metrics>) {
+    let counter = &metrics.upkeep.log_lines_dropped;
+    loop {
+        counter.inc_by(dropped_lines() - counter.get());
+        env.clock.sleep(Duration::from_secs(1)).await;
+    }
+}
+
+fn dropped_lines() -> u64 {
+    DROPPED.get().map_or(0, |counter| counter.dropped_lines() as u64)
+}
+
+/// Writes any queued lines and the command's error, and returns the exit code.
+pub(crate) fn finish(result: Result<(), Failure>) -> ExitCode {
+    let Some(writer) = WRITER.lock().unwrap_or_else(PoisonError::into_inner).take() else {
+        return result.map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS);
+    };
+    let code = result.as_ref().map_or_else(|failure| ExitCode::from(failure.exit as u8), |()| ExitCode::SUCCESS);
+    let (done, finished) = mpsc::sync_channel(1);
+    std::thread::spawn(move || {
+        drop(writer);
+        if let Err(failure) = result {
+            failure.report();
+        }
+        done.send(())
+    });
+    // A timeout means that stderr is blocked, so it cannot be reported.
+    let _ = finished.recv_timeout(EXIT_TIMEOUT);
+    code
+}
+
+/// The destination of the queue.
+struct Stderr {
+    /// Number of dropped lines already reported.
+    reported: u64,
+}
+
+impl Write for Stderr {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        io::stderr().write(bytes)
+    }
+
+    /// Reports dropped lines. The writer thread calls this whenever it has emptied the queue.
+    fn flush(&mut self) -> io::Result<()> {
+        let dropped = dropped_lines() - self.reported;
+        if dropped > 0 {
+            self.reported += dropped;
+            warn!(dropped, "dropped log lines because stderr was not read fast enough");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,81 @@
+//! Logging to stderr: by default text on a terminal and JSON otherwise. The filter can be changed at runtime.
+
+use std::io::IsTerminal;
+
+use tracing::warn;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::reload::Handle;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
+
+use super::log_aliases;
+use crate::cli::config::{LogFormat, LogSettings, unknown_level_warning};
+use crate::cli::support::output::{Exit, Failure};
+
+/// Handle for changing the log filter at runtime.
+pub(crate) struct Logs(Handle<EnvFilter, Registry>);
+
+impl Logs {
+    /// Installs the global log subscriber. Call once per process.
+    pub(crate) fn start(settings: &LogSettings) -> Result<Self, Failure> {
+        let (filter, handle) = reload::Layer::new(parse(&settings.filter)?);
+        let terminal = std::io::stderr().is_terminal();
+        let json = match settings.format {
+            LogFormat::Auto => !terminal,
+            LogFormat::Text => false,
+            LogFormat::Json => true,
+        };
+        let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+        let lines = fmt::layer().with_writer(super::log_queue::start());
+        let lines = if json { lines.json().boxed() } else { lines.with_ansi(colour).boxed() };
+        tracing_subscriber::registry()
+            .with(filter)
+            .with(lines)
+            .try_init()
+            .map_err(|error| Failure::new(Exit::Failed, format!("cannot initialize logging: {error}"), ""))?;
+        warn_of_unknown_level(&settings.filter);
+        Ok(Self(handle))
+    }
+
+    /// Replaces the log filter. Settings validation has already rejected invalid filters.
+    pub(crate) fn set_filter(&self, filter: &str) {
+        if let Err(reason) = parse(filter).map(|filter| self.0.reload(filter)) {
+            warn!(problem = reason.text, "invalid log filter; keeping the previous one");
+        }
+        warn_of_unknown_level(filter);
+    }
+}
+
+fn warn_of_unknown_level(filter: &str) {
+    if let Some(warning) = unknown_level_warning(filter) {
+        warn!("{warning}");
+    }
+}
+
+fn parse(filter: &str) -> Result<EnvFilter, Failure> {
+    let fallback = if unknown_level_warning(filter).is_some() { "info," } else { "" };
+    EnvFilter::builder().parse(format!("{fallback}{}", log_aliases::resolve(filter))).map_err(|error| {
+        let text =
+            format!("node.log.filter: must be a log level or a list of per-module levels, got {filter:?}: {error}");
+        Failure::new(Exit::Usage, text, "--set node.log.filter=info,quorate::peers=debug")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    use super::*;
+
+    #[test]
+    fn released_module_paths_select_the_renamed_modules() {
+        let Ok(filter) = parse("warn,quorate::repair::mend=debug,quorate::repair::mend::behind=off") else {
+            panic!("the filter was rejected");
+        };
+        let targets: Targets = filter.to_string().parse().unwrap();
+        assert!(targets.would_enable("quorate::repair::recovery", &Level::DEBUG));
+        assert!(!targets.would_enable("quorate::repair::recovery::rollback", &Level::ERROR));
+        assert!(!targets.would_enable("quorate::repair::gc", &Level::INFO));
+    }
+}

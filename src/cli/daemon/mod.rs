@@ -1,0 +1,11 @@
+//! The process around a running node: its listeners, logs, configuration reload and service manager.
+
+pub(super) mod hosts;
+mod log_aliases;
+pub(super) mod log_queue;
+pub(super) mod logs;
+pub(super) mod notify;
+pub(super) mod open_files;
+pub(super) mod reload;
+pub(super) mod running;
+pub(super) mod settings;

@@ -1,0 +1,332 @@
+//! Argument groups shared by several commands, and the arguments of the server and single-key commands.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+
+use super::credentials::CredentialArgs;
+use super::topology::{Topology, parse_round_trip};
+use crate::cli::config;
+use crate::kv::Lifetime;
+use crate::kv::admin::plans::quoted;
+use crate::node::SampleRate;
+use crate::quorum::Level;
+
+/// Output format of a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum Format {
+    /// Human-readable table.
+    Table,
+    /// Table with additional columns.
+    Wide,
+    /// Machine-readable JSON.
+    Json,
+}
+
+/// Client URL of a node with the default configuration.
+const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7400";
+
+/// Connection and output options shared by the client commands.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct ConnectionArgs {
+    /// A node's client URL. If several are given, the next is tried when one does not respond.
+    #[arg(
+        long = "endpoint",
+        value_name = "URL",
+        env = "QUORATE_ENDPOINTS",
+        value_delimiter = ',',
+        default_value = DEFAULT_ENDPOINT
+    )]
+    pub(crate) endpoints: Vec<String>,
+    #[command(flatten)]
+    pub(crate) credentials: CredentialArgs,
+    /// Request timeout.
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = config::duration)]
+    pub(crate) timeout: Duration,
+    /// Output format.
+    #[arg(short, long, value_name = "FORMAT")]
+    pub(crate) output: Option<Format>,
+}
+
+/// The bucket and key that a command operates on.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct ObjectArgs {
+    /// The bucket.
+    pub(crate) bucket: String,
+    /// The key, which may contain slashes.
+    pub(crate) key: String,
+}
+
+#[derive(Args, Debug, Clone, Default)]
+pub(crate) struct ServerArgs {
+    /// The configuration file.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// The node's data directory.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<String>,
+    /// The node's name.
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// Listen address for clients.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) client_listen: Option<String>,
+    /// Listen address for the admin API.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) admin_listen: Option<String>,
+    /// Listen address for other nodes.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) peer_listen: Option<String>,
+    /// Peer address advertised to other nodes, if it differs from --peer-listen.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) advertise: Option<String>,
+    /// Peer address used to bootstrap or join the cluster. Give the same list on every node.
+    #[arg(long = "seed", value_name = "HOST:PORT")]
+    pub(crate) seeds: Vec<String>,
+    /// Number of new nodes that the first seed waits for before it bootstraps the cluster.
+    #[arg(long, value_name = "N")]
+    pub(crate) bootstrap_expect: Option<u32>,
+    /// The node's region.
+    #[arg(long)]
+    pub(crate) region: Option<String>,
+    /// The node's zone.
+    #[arg(long)]
+    pub(crate) zone: Option<String>,
+    /// The node's share of the data, relative to other nodes.
+    #[arg(long)]
+    pub(crate) weight: Option<u32>,
+    /// Allow listening on non-loopback addresses without a cluster secret.
+    #[arg(long)]
+    pub(crate) insecure: bool,
+    /// Allow fault injection with `quorate fault`. Do not use in production.
+    #[arg(long)]
+    pub(crate) enable_faults: bool,
+    /// Override any setting listed by `quorate config default`.
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_key_value)]
+    pub(crate) settings: Vec<(String, String)>,
+}
+
+/// Error for a malformed `NAME=VALUE` argument.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PairError {
+    #[error("expected {0}")]
+    Expected(&'static str),
+    #[error("the weight must be a whole number, got {0:?}")]
+    Weight(String),
+    #[error("the address {0}")]
+    Address(String),
+}
+
+pub(crate) fn parse_key_value(text: &str) -> Result<(String, String), PairError> {
+    let (key, value) = text.split_once('=').ok_or(PairError::Expected("KEY=VALUE, such as node.zone=b"))?;
+    Ok((key.trim().to_owned(), value.trim().to_owned()))
+}
+
+impl ServerArgs {
+    /// Returns the flags as (setting, value) pairs. `--set` comes first, so dedicated flags override it.
+    pub(crate) fn flags(&self) -> Vec<(String, String)> {
+        let texts = [
+            ("node.data_dir", self.data_dir.clone()),
+            ("node.name", self.name.clone()),
+            ("node.client_listen", self.client_listen.clone()),
+            ("node.admin_listen", self.admin_listen.clone()),
+            ("node.peer_listen", self.peer_listen.clone()),
+            ("node.advertise", self.advertise.clone()),
+            ("node.seeds", (!self.seeds.is_empty()).then(|| self.seeds.join(","))),
+            ("node.bootstrap_expect", self.bootstrap_expect.map(|n| n.to_string())),
+            ("node.region", self.region.clone()),
+            ("node.zone", self.zone.clone()),
+            ("node.weight", self.weight.map(|n| n.to_string())),
+            ("node.insecure", self.insecure.then(|| "true".to_owned())),
+        ];
+        let given = texts.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
+        self.settings.iter().cloned().chain(given).collect()
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct DevArgs {
+    /// Number of nodes.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=16))]
+    pub(crate) nodes: u16,
+    /// Regions and their numbers of nodes, such as eu=3,us=3.
+    #[arg(long, value_name = "NAME=NODES,...", conflicts_with = "nodes")]
+    pub(crate) regions: Option<Topology>,
+    /// Round-trip time to add between regions, up to 400ms.
+    #[arg(long, value_name = "TIME", requires = "regions", conflicts_with = "nodes", value_parser = parse_round_trip)]
+    pub(crate) wan: Option<Duration>,
+    /// Share of weak reads to check for `quorate staleness`, such as 100%.
+    #[arg(long, value_name = "PERCENT")]
+    pub(crate) staleness_sample: Option<SampleRate>,
+    /// Allow cache buckets to load from this HTTP origin. Can be repeated.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) allow_origin: Vec<String>,
+    /// The first node's client port.
+    #[arg(long, default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1..=65_000))]
+    pub(crate) base_port: u16,
+    /// Keep the data in this directory instead of a temporary one.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct DemoArgs {
+    /// Leave the cluster up, and print its addresses.
+    #[arg(long)]
+    pub(crate) keep: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct PutArgs {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// The value; `-` reads it from stdin.
+    #[arg(allow_hyphen_values = true)]
+    pub(crate) value: String,
+    /// The value's media type.
+    #[arg(long, value_name = "TYPE")]
+    pub(crate) content_type: Option<String>,
+    /// Time to live: 60 (seconds), 500ms, 1h30m, 7d, never. Default: the bucket's TTL.
+    #[arg(long, value_name = "TIME")]
+    pub(crate) ttl: Option<Lifetime>,
+    #[command(flatten)]
+    pub(crate) write: WriteArgs,
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    #[command(flatten)]
+    pub(crate) write: WriteArgs,
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+/// Options shared by `put` and `delete`.
+#[derive(Args, Debug)]
+pub(crate) struct WriteArgs {
+    /// Replicas that must acknowledge the write: a number, one, quorum, all.
+    #[arg(short, value_name = "W")]
+    pub(crate) w: Option<Level>,
+    /// Replicas that must respond to the read that precedes the write.
+    #[arg(short, value_name = "R")]
+    pub(crate) r: Option<Level>,
+    /// Default for both -r and -w. Without it, the bucket's settings apply.
+    #[arg(long, value_name = "LEVEL")]
+    pub(crate) consistency: Option<Level>,
+    /// Use a sloppy quorum: hints stored for down replicas count toward W.
+    #[arg(long)]
+    pub(crate) sloppy: bool,
+    /// Overwrite only the versions that this causal context covers.
+    #[arg(long, conflicts_with = "blind")]
+    pub(crate) context: Option<String>,
+    /// Send no context: a put may create a sibling, and a delete removes the versions that the coordinator sees.
+    #[arg(long)]
+    pub(crate) blind: bool,
+    /// Print a per-replica trace to stderr.
+    #[arg(long)]
+    pub(crate) explain: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct GetArgs {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// Replicas that must respond: a number, one, quorum, all.
+    #[arg(short, value_name = "R")]
+    pub(crate) r: Option<Level>,
+    /// Default for -r. Without it, the bucket's settings apply.
+    #[arg(long, value_name = "LEVEL")]
+    pub(crate) consistency: Option<Level>,
+    /// Also query the fallback nodes that store hints for down replicas.
+    #[arg(long)]
+    pub(crate) sloppy: bool,
+    /// Print only the newest sibling. If it is a tombstone, the key counts as not found.
+    #[arg(long)]
+    pub(crate) latest: bool,
+    /// Print a per-replica trace to stderr.
+    #[arg(long)]
+    pub(crate) explain: bool,
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct WhereArgs {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+#[derive(Args, Debug, Clone)]
+pub(crate) struct AdminArgs {
+    /// A node's admin address. Default: one port above each endpoint.
+    #[arg(long = "admin", value_name = "URL", env = "QUORATE_ADMIN_ENDPOINTS", value_delimiter = ',')]
+    pub(crate) admin: Vec<String>,
+    /// The file with the admin token.
+    #[arg(long, value_name = "FILE", env = "QUORATE_ADMIN_TOKEN_FILE")]
+    pub(crate) admin_token_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+impl AdminArgs {
+    /// Returns the flags that make a suggested follow-up command contact the same nodes in the same order.
+    ///
+    /// Includes values from the environment, which may differ for that command. Names the token file, never the token.
+    pub(crate) fn connection_flags(&self) -> String {
+        let endpoints = Some(self.reach.endpoints.join(",")).filter(|urls| urls != DEFAULT_ENDPOINT);
+        let admin = Some(self.admin.join(",")).filter(|urls| !urls.is_empty());
+        let file = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
+        let flags = [
+            ("endpoint", endpoints),
+            ("admin", admin),
+            ("admin-token-file", file(&self.admin_token_file)),
+            ("token-file", file(&self.reach.credentials.token_file)),
+            ("ca-file", file(&self.reach.credentials.ca_file)),
+        ];
+        flags.into_iter().filter_map(|(flag, value)| Some(format!(" --{flag} {}", quoted(&value?)))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connection_flags_reproduce_endpoints_and_token_file() {
+        let admin_args = |endpoints: &[&str], admin: &[&str], file: Option<&str>| AdminArgs {
+            admin: admin.iter().map(|url| (*url).to_owned()).collect(),
+            admin_token_file: file.map(PathBuf::from),
+            reach: ConnectionArgs {
+                credentials: CredentialArgs::default(),
+                endpoints: endpoints.iter().map(|url| (*url).to_owned()).collect(),
+                timeout: Duration::from_secs(1),
+                output: None,
+            },
+        };
+        assert_eq!(admin_args(&[DEFAULT_ENDPOINT], &[], None).connection_flags(), "");
+        let two = admin_args(&[DEFAULT_ENDPOINT], &["http://a:7401", "http://b:7401"], None);
+        assert_eq!(two.connection_flags(), " --admin http://a:7401,http://b:7401");
+        let all = admin_args(&["http://10.0.0.1:7400"], &["http://a:7401"], Some("/etc/the token"));
+        let flags = " --endpoint http://10.0.0.1:7400 --admin http://a:7401 --admin-token-file '/etc/the token'";
+        assert_eq!(all.connection_flags(), flags);
+    }
+
+    #[test]
+    fn server_flags_map_to_setting_keys() {
+        let args = ServerArgs {
+            seeds: vec!["a:1".into(), "b:2".into()],
+            weight: Some(7),
+            settings: vec![("node.zone".into(), "z".into())],
+            ..ServerArgs::default()
+        };
+        let flags = [("node.zone", "z"), ("node.seeds", "a:1,b:2"), ("node.weight", "7")];
+        assert_eq!(args.flags(), flags.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    }
+}

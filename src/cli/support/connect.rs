@@ -1,0 +1,171 @@
+//! Builds clients from command-line arguments, and collects the responses of commands that query several nodes.
+
+use clap::Args;
+use serde::Serialize;
+
+use super::args::{AdminArgs, ConnectionArgs};
+use super::credentials::unreadable_token;
+use super::output::{Exit, Failure, shorten_error, warn};
+use super::text_file;
+use crate::cli::config::host_port;
+use crate::client::{Client, ClientBuildError, ClientBuilder, ClientConfig, ClientError};
+use crate::kv::admin::Status;
+use crate::types::parse;
+
+/// Builds a client for the given endpoints, after `adjust` has modified its configuration.
+pub(crate) fn client(connection: &ConnectionArgs, adjust: impl FnOnce(&mut ClientConfig)) -> Result<Client, Failure> {
+    let mut config = ClientConfig::new(connection.endpoints.iter().map(|url| url.trim_end_matches('/')));
+    config.admin_timeout = connection.timeout;
+    adjust(&mut config);
+    let builder = connection.credentials.token()?.into_iter().fold(ClientBuilder::from(config), ClientBuilder::token);
+    connection.credentials.ca_file.iter().fold(builder, ClientBuilder::ca_file).build().map_err(|error| {
+        let next = match error {
+            ClientBuildError::Token => "--token-file needs the token itself, not the nodes' file of hashes",
+            ClientBuildError::CaFile(_) | ClientBuildError::Client(ClientError::Http(_)) => {
+                "pass the cluster's CA certificate with --ca-file"
+            }
+            ClientBuildError::Client(_) => "--endpoint http://127.0.0.1:7400",
+        };
+        Failure::new(Exit::Usage, error.to_string(), next)
+    })
+}
+
+/// Builds a client with the admin endpoints and token from the arguments.
+pub(crate) fn admin_client(args: &AdminArgs) -> Result<Client, Failure> {
+    let admin = if args.admin.is_empty() {
+        args.reach.endpoints.iter().filter_map(|url| admin_url(&args.reach.credentials.url(url))).collect()
+    } else {
+        args.admin.iter().map(|url| url.trim_end_matches('/').to_owned()).collect()
+    };
+    let token = admin_token(args)?;
+    client(&args.reach, |config| (config.admin_endpoints, config.admin_token) = (admin, token))
+}
+
+/// Reads the admin token file, if one was given.
+fn admin_token(args: &AdminArgs) -> Result<Option<String>, Failure> {
+    let Some(path) = &args.admin_token_file else { return Ok(None) };
+    let text = text_file::read_secret(path).map_err(|error| unreadable_token("--admin-token-file", path, &error))?;
+    Ok(Some(text.trim().to_owned()))
+}
+
+/// Derives the admin URL from a client URL. By convention the admin port is the client port + 1.
+fn admin_url(endpoint: &str) -> Option<String> {
+    let endpoint = parse::endpoint(endpoint);
+    let (scheme, address) = endpoint.split_once("://")?;
+    let (host, port) = host_port(address).ok()?;
+    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+    Some(format!("{scheme}://{host}:{}", port.checked_add(1)?))
+}
+
+/// Returns a client for each `--admin` address, or for every member if none was given.
+pub(crate) async fn target_clients(args: &AdminArgs) -> Result<Vec<(String, Client)>, Failure> {
+    if args.admin.is_empty() {
+        return member_clients(args).await;
+    }
+    clients(args, args.admin.iter().map(|url| (url.clone(), url.trim_end_matches('/').to_owned())).collect())
+}
+
+/// Fetches the member list and returns an admin client for each member, sorted by name. Each client refuses to act on a
+/// node other than its member.
+pub(crate) async fn member_clients(args: &AdminArgs) -> Result<Vec<(String, Client)>, Failure> {
+    let Status { cluster, members, .. } =
+        admin_client(args)?.status().await.map_err(|error| Failure::from_read_error(&error))?;
+    let given = if args.admin.is_empty() { &args.reach.endpoints } else { &args.admin };
+    let admin = |client: &str| admin_url(&args.reach.credentials.discovered_url(given, client));
+    let mut named: Vec<_> =
+        members.into_iter().filter_map(|member| Some((member.name, admin(&member.addresses.client)?))).collect();
+    named.sort();
+    let clients = clients(args, named)?;
+    if let Some(cluster) = cluster {
+        clients.iter().for_each(|(name, client)| client.expect_member(&cluster, name));
+    }
+    Ok(clients)
+}
+
+fn clients(args: &AdminArgs, admins: Vec<(String, String)>) -> Result<Vec<(String, Client)>, Failure> {
+    let token = admin_token(args)?;
+    let one = |(name, url): (String, String)| {
+        let client =
+            client(&args.reach, |config| (config.admin_endpoints, config.admin_token) = (vec![url], token.clone()));
+        client.map(|client| (name, client))
+    };
+    admins.into_iter().map(one).collect()
+}
+
+/// The nodes that an admin command applies to.
+#[derive(Args, Debug)]
+pub(crate) struct TargetNodes {
+    /// A member's name; may be repeated. Default: all members.
+    #[arg(long = "node", value_name = "NAME", value_delimiter = ',')]
+    nodes: Vec<String>,
+    #[command(flatten)]
+    pub(crate) admin: AdminArgs,
+}
+
+impl TargetNodes {
+    /// Returns whether no node was named, which selects all members.
+    pub(crate) fn selects_all(&self) -> bool {
+        self.nodes.is_empty() && self.admin.admin.is_empty()
+    }
+
+    /// Returns a client for each selected node.
+    pub(crate) async fn clients(&self) -> Result<Vec<(String, Client)>, Failure> {
+        if self.nodes.is_empty() {
+            return target_clients(&self.admin).await;
+        }
+        let all = member_clients(&self.admin).await?;
+        if let Some(unknown) = self.nodes.iter().find(|name| !all.iter().any(|(member, _)| member == *name)) {
+            let members: Vec<&str> = all.iter().map(|(name, _)| name.as_str()).collect();
+            let text = format!("unknown member {unknown:?}; the members are {}", members.join(", "));
+            return Err(Failure::new(Exit::NotFound, text, "`quorate members`"));
+        }
+        Ok(all.into_iter().filter(|(name, _)| self.nodes.contains(name)).collect())
+    }
+}
+
+/// One node's response to an admin query, or the error that prevented it.
+#[derive(Serialize)]
+pub(crate) struct NodeResponse<T> {
+    #[serde(rename = "asked")]
+    pub(crate) node: String,
+    #[serde(flatten)]
+    pub(crate) body: Option<T>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unreached: Option<String>,
+}
+
+impl<T> NodeResponse<T> {
+    /// Wraps a successful response.
+    pub(crate) fn success(node: String, body: T) -> Self {
+        Self { node, body: Some(body), unreached: None }
+    }
+
+    /// Records that the query to `node` failed.
+    pub(crate) fn failure(node: &str, reason: &impl std::fmt::Display) -> Self {
+        Self { node: node.to_owned(), body: None, unreached: Some(shorten_error(&reason.to_string())) }
+    }
+}
+
+/// Prints a note for each node that could not be queried. Fails if no node responded.
+pub(crate) fn report_unreachable<T>(responses: &[NodeResponse<T>]) -> Result<(), Failure> {
+    let silent: Vec<_> = responses.iter().filter_map(|one| Some((&one.node, one.unreached.as_ref()?))).collect();
+    silent.iter().for_each(|(node, reason)| warn("note:", &format!("cannot query {node}: {reason}")));
+    match silent.len() == responses.len() {
+        true => {
+            Err(Failure::new(Exit::Failed, "no node could be queried", "`quorate members` shows which nodes are up"))
+        }
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn admin_port_is_client_port_plus_one() {
+        assert_eq!(admin_url("http://127.0.0.1:7410/").as_deref(), Some("http://127.0.0.1:7411"));
+        assert_eq!(admin_url("http://[::1]:7410").as_deref(), Some("http://[::1]:7411"));
+        assert_eq!(admin_url("127.0.0.1:7410").as_deref(), Some("http://127.0.0.1:7411"));
+    }
+}

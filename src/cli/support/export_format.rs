@@ -1,0 +1,109 @@
+//! The file format of `quorate export`: one JSON object per key. It has no causal history, which is meaningful only in
+//! the cluster that created it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::kv::wire::{date, from_base64, to_base64};
+use crate::kv::{SiblingView, Value};
+use crate::types::{InvalidKey, Key, Wall};
+
+/// The last line of a failed export, so that the file cannot be mistaken for a complete one.
+pub(crate) const INCOMPLETE_MARKER: &str = r#"{"error":"this export is incomplete"}"#;
+
+/// One line of an export.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ExportedKey {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_b64: Option<String>,
+    /// Newest first.
+    pub(crate) siblings: Vec<ExportedSibling>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct ExportedSibling {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_b64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    meta: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    deleted: bool,
+}
+
+/// An invalid field in an export.
+#[derive(Debug, Error)]
+pub(crate) enum FieldError {
+    #[error("exactly one of {0} and {0}_b64 must be set")]
+    NotExactlyOne(&'static str),
+    #[error("{0}_b64 is not base64")]
+    Base64(&'static str),
+    #[error("expires_at must be a time such as 2030-01-01T00:00:00Z")]
+    Expiry,
+    #[error("siblings must contain a value")]
+    NoValue,
+    #[error(transparent)]
+    Key(#[from] InvalidKey),
+}
+
+impl ExportedKey {
+    pub(crate) fn new(key: &Key, siblings: Vec<SiblingView>) -> Self {
+        let (key, key_b64) = encode(key.as_bytes());
+        Self { key, key_b64, siblings: siblings.into_iter().map(ExportedSibling::new).collect() }
+    }
+
+    pub(crate) fn key(&self) -> Result<Key, FieldError> {
+        Ok(Key::new(decode("key", self.key.clone(), self.key_b64.as_deref())?)?)
+    }
+}
+
+impl ExportedSibling {
+    fn new(sibling: SiblingView) -> Self {
+        let Some(Value { bytes, content_type, meta }) = sibling.value else {
+            return Self { deleted: true, ..Self::default() };
+        };
+        let (value, value_b64) = encode(&bytes);
+        Self { value, value_b64, content_type, meta, expires_at: sibling.expires_at.map(date::rfc3339), deleted: false }
+    }
+
+    pub(crate) fn expires_at(&self) -> Result<Option<Wall>, FieldError> {
+        self.expires_at.as_deref().map(|text| date::parse_rfc3339(text).ok_or(FieldError::Expiry)).transpose()
+    }
+
+    /// Returns the value, or `None` for a tombstone.
+    pub(crate) fn into_value(self) -> Result<Option<Value>, FieldError> {
+        if self.deleted {
+            return Ok(None);
+        }
+        let bytes = decode("value", self.value, self.value_b64.as_deref())?;
+        Ok(Some(Value { bytes, content_type: self.content_type, meta: self.meta }))
+    }
+}
+
+/// Returns printable text as it is, and anything else as base64url in the second position.
+fn encode(bytes: &[u8]) -> (Option<String>, Option<String>) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !text.contains(|c: char| c.is_control() && !c.is_ascii_whitespace()) => (Some(text.into()), None),
+        _ => (None, Some(to_base64(bytes))),
+    }
+}
+
+fn decode(field: &'static str, text: Option<String>, base64: Option<&str>) -> Result<Bytes, FieldError> {
+    match (text, base64) {
+        (Some(text), None) => Ok(text.into()),
+        (None, Some(base64)) => from_base64(base64).ok_or(FieldError::Base64(field)),
+        _ => Err(FieldError::NotExactlyOne(field)),
+    }
+}
