@@ -6,24 +6,80 @@
 mod support;
 
 #[rustfmt::skip]
-mod released_api;
+mod api_0_1_0;
+#[rustfmt::skip]
+mod api_0_2_0;
+mod cache_upgrade;
 mod rolling_upgrade;
 mod stored_data;
+mod token_file;
 
 use std::path::PathBuf;
 use std::process::Command;
 
+use reqwest::{Method, RequestBuilder, Response};
 use support::server::Server;
+use tempfile::TempDir;
 
-/// Returns the path of the released binary, which `scripts/test-upgrade` builds.
-fn released_binary() -> PathBuf {
-    std::env::var_os("QUORATE_RELEASED_BINARY").expect("run this test through scripts/test-upgrade").into()
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Release {
+    V0_1_0,
+    V0_2_0,
 }
 
-/// Runs a command and panics with its output if it fails.
-fn run(command: &mut Command) {
+impl Release {
+    fn version(self) -> &'static str {
+        match self {
+            Self::V0_1_0 => "0.1.0",
+            Self::V0_2_0 => "0.2.0",
+        }
+    }
+
+    fn has_caches_and_token_files(self) -> bool {
+        self >= Self::V0_2_0
+    }
+
+    /// Returns the path of the release's binary, which `scripts/test-upgrade` builds.
+    fn binary(self) -> PathBuf {
+        let directory = std::env::var_os("QUORATE_RELEASES").expect("run this test through scripts/test-upgrade");
+        PathBuf::from(directory).join(format!("quorate-{}", self.version()))
+    }
+
+    /// Returns the path of the archive with data that the release wrote.
+    fn fixture(self) -> String {
+        format!("{}/tests/compat/data-{}.tar.gz", env!("CARGO_MANIFEST_DIR"), self.version())
+    }
+
+    fn unpack_fixture(self) -> TempDir {
+        let root = tempfile::tempdir().unwrap();
+        run(Command::new("tar").args(["-xzf", &self.fixture(), "-C"]).arg(root.path()));
+        root
+    }
+}
+
+/// Builds a request for a path below `/v1/` of a node's client API.
+fn api_request(server: &Server, method: Method, path: &str) -> RequestBuilder {
+    let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
+    client.request(method, format!("http://{}/v1/{path}", server.client_address()))
+}
+
+/// Builds a request for an object. `target` is `bucket/key`, with an optional query.
+fn request(server: &Server, method: Method, target: &str) -> RequestBuilder {
+    api_request(server, method, &format!("kv/{target}"))
+}
+
+/// Sends a request and panics unless it succeeds.
+async fn send(request: RequestBuilder) -> Response {
+    let response = request.send().await.unwrap();
+    assert!(response.status().is_success(), "{}: {:?}", response.url().clone(), response.text().await);
+    response
+}
+
+/// Runs a command and returns its stdout. Panics with its output if it fails.
+fn run(command: &mut Command) -> Vec<u8> {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {output:?}");
+    output.stdout
 }
 
 /// Runs a `quorate` subcommand against a node, using the node's own binary.

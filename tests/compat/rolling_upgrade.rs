@@ -7,8 +7,9 @@ use std::time::Duration;
 use quorate::env::Env;
 use quorate::{Bucket, Client, ClientConfig, Key, Kv, Level, ObjectId, ReadOptions, WriteOptions};
 
+use crate::cache_upgrade::Caches;
 use crate::support::server::{Server, pause, start_all};
-use crate::{released_binary, run_cli};
+use crate::{Release, run_cli};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of writes to wait for in each state of the cluster.
@@ -56,11 +57,28 @@ async fn assert_stored(client: &Client, n: usize, r: Level) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binary: scripts/test-upgrade"]
-async fn rolling_upgrade_fails_no_request_and_loses_no_write() {
+async fn rolling_upgrade_from_0_1_0_fails_no_request_and_loses_no_write() {
+    upgrade_from(Release::V0_1_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binary: scripts/test-upgrade"]
+async fn rolling_upgrade_from_0_2_0_fails_no_request_and_keeps_caches_current() {
+    upgrade_from(Release::V0_2_0).await;
+}
+
+async fn upgrade_from(release: Release) {
     let root = tempfile::tempdir().unwrap();
     let mut servers = Server::cluster(3, root.path());
-    servers.iter_mut().for_each(|server| server.binary = released_binary());
+    servers.iter_mut().for_each(|server| server.binary = release.binary());
     start_all(&mut servers).await;
+    let mut caches = release.has_caches_and_token_files().then(|| Caches::create(&servers[0]));
+    let mut check_caches = async |servers: &[Server], stage: String| {
+        if let Some(caches) = &mut caches {
+            caches.check(servers, &stage).await;
+        }
+    };
+    check_caches(&servers, "no node upgraded".into()).await;
 
     // Each client prefers a different node, so both versions coordinate requests.
     let load = Arc::new(Load::default());
@@ -75,12 +93,14 @@ async fn rolling_upgrade_fails_no_request_and_loses_no_write() {
         load.wait_for_more_writes().await;
         assert!(servers[index].terminate().success());
         load.wait_for_more_writes().await;
+        check_caches(&servers, format!("n{} stopped", index + 1)).await;
         servers[index].binary = env!("CARGO_BIN_EXE_quorate").into();
         servers[index].start();
         for server in &servers {
             server.wait_until_up(3).await;
             run_cli(server, "hints wait --timeout 60s");
         }
+        check_caches(&servers, format!("n{} upgraded", index + 1)).await;
     }
     load.wait_for_more_writes().await;
     load.stop.store(true, Ordering::Relaxed);
@@ -90,5 +110,5 @@ async fn rolling_upgrade_fails_no_request_and_loses_no_write() {
     for n in 0..writes {
         assert_stored(&client, n, Level::All).await;
     }
-    println!("{writes} writes acknowledged during the upgrade, all readable afterwards");
+    println!("{writes} writes acknowledged during the upgrade from {}, all readable afterwards", release.version());
 }

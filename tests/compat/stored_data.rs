@@ -1,23 +1,26 @@
-//! Opens data directories, a snapshot and client tokens written by the release of format version 1.
+//! Opens data directories, snapshots and client tokens written by each release.
 //!
-//! The fixture holds three data directories, each with its part of a snapshot, and the responses that the release gave
-//! for every key. `n1` was killed with hints pending for `n3`; the other two were stopped cleanly.
+//! A fixture holds three data directories, each with its part of a snapshot, and the responses that the release gave
+//! for every key. `n1` was killed with hints pending for `n3`; the other two were stopped cleanly. From 0.2.0 on, it
+//! also has cache buckets and a token file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use reqwest::{Method, RequestBuilder};
-use serde_json::Value;
+use reqwest::Method;
+use serde_json::{Map, Value};
 use tempfile::TempDir;
 
 use crate::support::server::{Server, pause, start_all};
-use crate::{released_binary, run, run_cli};
+use crate::{Release, api_request, request, run, run_cli, send, token_file};
 
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/format-1.tar.gz");
-/// The peer ports recorded in the fixture's layout. They are outside the range that other tests allocate from.
-const PEER_PORTS: [u16; 3] = [7942, 7952, 7962];
+/// Each cache bucket's name and settings.
+const CACHES: [(&str, &str); 2] = [
+    ("pages", "role=cache ttl=1h ttl_jitter=20 negative_ttl=7s stale_while_revalidate=9s max_value=1000"),
+    ("hot", "role=cache backing=plain stale_if_error=1h origin_timeout=20s"),
+];
 /// The key that was written after the snapshot, while `n3` was down.
 const HINTED: &str = "plain/hinted";
 
@@ -34,23 +37,18 @@ fn cluster(root: &Path) -> Vec<Server> {
     servers
 }
 
-fn cluster_on_recorded_ports(root: &Path) -> Vec<Server> {
+/// Uses the peer ports in the fixture's layout. They are outside the range that other tests allocate from.
+fn cluster_on_recorded_ports(release: Release, root: &Path) -> Vec<Server> {
+    let ports = match release {
+        Release::V0_1_0 => [7942, 7952, 7962],
+        Release::V0_2_0 => [7972, 7982, 7992],
+    };
     let mut servers = cluster(root);
-    for (server, port) in servers.iter_mut().zip(PEER_PORTS) {
+    for (server, port) in servers.iter_mut().zip(ports) {
         server.ports.peer = port;
-        server.seeds = PEER_PORTS.map(|port| format!("127.0.0.1:{port}")).into();
+        server.seeds = ports.map(|port| format!("127.0.0.1:{port}")).into();
     }
     servers
-}
-
-fn request(server: &Server, method: Method, target: &str) -> RequestBuilder {
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
-    client.request(method, format!("http://{}/v1/kv/{target}", server.client_address()))
-}
-
-async fn send(request: RequestBuilder) {
-    let response = request.send().await.unwrap();
-    assert!(response.status().is_success(), "{:?}", response.text().await);
 }
 
 /// Reads a key without repairing it, retrying while replicas are still syncing.
@@ -67,9 +65,8 @@ async fn read(server: &Server, key: &str, level: &str) -> (Value, String) {
     panic!("{key} never became readable\n{}", server.log());
 }
 
-fn unpack() -> (TempDir, Responses) {
-    let root = tempfile::tempdir().unwrap();
-    run(Command::new("tar").args(["-xzf", FIXTURE, "-C"]).arg(root.path()));
+fn unpack(release: Release) -> (TempDir, Responses) {
+    let root = release.unpack_fixture();
     let responses: Responses =
         serde_json::from_slice(&std::fs::read(root.path().join("responses.json")).unwrap()).unwrap();
     assert_eq!(responses["plain/siblings"].0["siblings"].as_array().unwrap().len(), 2);
@@ -87,10 +84,47 @@ async fn assert_contents(servers: &[Server], expected: &Responses) {
     }
 }
 
+/// Returns a bucket's settings, without the fields that a restore changes.
+async fn bucket_settings(server: &Server, bucket: &str) -> Map<String, Value> {
+    let response = send(api_request(server, Method::GET, &format!("buckets/{bucket}"))).await;
+    let mut settings: Map<String, Value> = serde_json::from_slice(&response.bytes().await.unwrap()).unwrap();
+    settings.retain(|name, _| !["etag", "layout", "waits_for", "defaults"].contains(&name.as_str()));
+    settings
+}
+
+/// Checks that the cache buckets have the settings that the release reported, and serve as caches.
+async fn assert_caches(servers: &[Server], root: &Path) {
+    for (bucket, _) in CACHES {
+        let file = std::fs::read(root.join(format!("{bucket}.json"))).unwrap();
+        let released: Map<String, Value> = serde_json::from_slice(&file).unwrap();
+        assert_eq!(released["role"], "cache");
+        for server in servers {
+            let mut settings = bucket_settings(server, bucket).await;
+            settings.retain(|name, _| released.contains_key(name));
+            assert_eq!(settings, released, "{bucket}");
+        }
+    }
+    send(request(&servers[0], Method::PUT, "pages/home").body("hello")).await;
+    for (key, value) in [("pages/home", &b"hello"[..]), ("hot/key-1", &sample_value(1))] {
+        let response = send(request(&servers[1], Method::GET, key)).await;
+        assert!(response.headers().contains_key("cache-status"), "{key}");
+        assert_eq!(response.bytes().await.unwrap(), value, "{key}");
+    }
+}
+
 #[tokio::test]
-async fn released_data_directories_hints_and_tokens_still_work() {
-    let (root, expected) = unpack();
-    let mut servers = cluster_on_recorded_ports(root.path());
+async fn data_directories_hints_and_contexts_of_0_1_0_still_work() {
+    open_data_directories(Release::V0_1_0).await;
+}
+
+#[tokio::test]
+async fn data_directories_hints_contexts_and_caches_of_0_2_0_still_work() {
+    open_data_directories(Release::V0_2_0).await;
+}
+
+async fn open_data_directories(release: Release) {
+    let (root, expected) = unpack(release);
+    let mut servers = cluster_on_recorded_ports(release, root.path());
     start_all(&mut servers).await;
     run_cli(&servers[0], "hints wait --timeout 60s");
     // The hint is older than the hint window, so `n1` turns it into an anti-entropy run for its partition.
@@ -101,6 +135,9 @@ async fn released_data_directories_hints_and_tokens_still_work() {
         pause(Duration::from_millis(100)).await;
     }
     assert_contents(&servers, &expected).await;
+    if release.has_caches_and_token_files() {
+        assert_caches(&servers, root.path()).await;
+    }
 
     let (response, floor) = &expected["plain/siblings"];
     let put = request(&servers[1], Method::PUT, "plain/siblings?w=all").body("merged");
@@ -111,8 +148,17 @@ async fn released_data_directories_hints_and_tokens_still_work() {
 }
 
 #[tokio::test]
-async fn released_snapshot_restores_completely() {
-    let (root, mut expected) = unpack();
+async fn snapshot_of_0_1_0_restores_completely() {
+    restore_snapshot(Release::V0_1_0).await;
+}
+
+#[tokio::test]
+async fn snapshot_of_0_2_0_restores_completely() {
+    restore_snapshot(Release::V0_2_0).await;
+}
+
+async fn restore_snapshot(release: Release) {
+    let (root, mut expected) = unpack(release);
     expected.remove(HINTED).unwrap();
     let mut servers = cluster(&root.path().join("restored"));
     let map: Vec<String> =
@@ -127,6 +173,13 @@ async fn released_snapshot_restores_completely() {
     }
     start_all(&mut servers).await;
     assert_contents(&servers, &expected).await;
+    if release.has_caches_and_token_files() {
+        assert_caches(&servers, root.path()).await;
+    }
+}
+
+fn sample_value(n: usize) -> Vec<u8> {
+    (0..=u8::MAX).rev().take(n * 5).collect()
 }
 
 /// Writes every kind of record to all replicas and returns the keys.
@@ -141,20 +194,38 @@ async fn write_sample_records(server: &Server) -> Vec<String> {
             .header("content-type", "application/x-sample")
             .header("quorate-meta-number", n)
             .header("idempotency-key", n);
-        send(put.body((0..=u8::MAX).rev().take(n * 5).collect::<Vec<_>>())).await;
+        send(put.body(sample_value(n))).await;
     }
     send(request(server, Method::DELETE, "plain/deleted?w=all")).await;
     keys
 }
 
 #[tokio::test]
-#[ignore = "rewrites the fixture: scripts/test-upgrade --write-fixture"]
-async fn write_fixture() {
+#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.1.0"]
+async fn write_fixture_0_1_0() {
+    write_fixture(Release::V0_1_0).await;
+}
+
+#[tokio::test]
+#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.2.0"]
+async fn write_fixture_0_2_0() {
+    write_fixture(Release::V0_2_0).await;
+}
+
+async fn write_fixture(release: Release) {
     let root = tempfile::tempdir().unwrap();
-    let mut servers = cluster_on_recorded_ports(root.path());
-    servers.iter_mut().for_each(|server| server.binary = released_binary());
+    let mut servers = cluster_on_recorded_ports(release, root.path());
+    servers.iter_mut().for_each(|server| server.binary = release.binary());
     start_all(&mut servers).await;
     let mut keys = write_sample_records(&servers[0]).await;
+    if release.has_caches_and_token_files() {
+        for (bucket, settings) in CACHES {
+            run_cli(&servers[0], &format!("bucket set {bucket} {settings} --timeout 10s"));
+            let reported = serde_json::to_vec(&bucket_settings(&servers[0], bucket).await).unwrap();
+            std::fs::write(root.path().join(format!("{bucket}.json")), reported).unwrap();
+        }
+        token_file::write(release, root.path());
+    }
     run_cli(&servers[0], "snapshot create --name fixture");
 
     assert!(servers[2].terminate().success());
@@ -169,6 +240,6 @@ async fn write_fixture() {
     servers[0].kill();
 
     std::fs::write(root.path().join("responses.json"), serde_json::to_vec(&responses).unwrap()).unwrap();
-    let members = ["n1", "n2", "n3", "responses.json"];
-    run(Command::new("tar").args(["-czf", FIXTURE, "--exclude=LOG*", "-C"]).arg(root.path()).args(members));
+    let logs = ["--exclude=LOG*", "--exclude=n?.log"];
+    run(Command::new("tar").args(["-czf", &release.fixture()]).args(logs).arg("-C").arg(root.path()).arg("."));
 }

@@ -1,0 +1,101 @@
+//! Writes and reads cache buckets through every node of a cluster that runs two versions.
+
+use std::time::Duration;
+
+use reqwest::{Method, StatusCode};
+use serde_json::Value;
+
+use crate::support::server::{Server, pause};
+use crate::{api_request, request, run_cli, send};
+
+/// A cache without a source.
+const PLAIN: &str = "cached";
+/// A cache of `STORE`.
+const BACKED: &str = "backed";
+const STORE: &str = "store";
+/// Enough keys that every node is almost certainly the first owner of one.
+const KEYS: usize = 16;
+
+pub(crate) struct Caches {
+    /// The value that the previous stage left under every key.
+    last_value: Option<String>,
+}
+
+impl Caches {
+    /// Creates the buckets. No entry expires during the test, so a lost invalidation shows as an old value.
+    pub(crate) fn create(server: &Server) -> Self {
+        let cache = "role=cache ttl=1h negative_ttl=1h --timeout 10s";
+        run_cli(server, &format!("bucket set {PLAIN} {cache}"));
+        run_cli(server, &format!("bucket set {BACKED} backing={STORE} origin_timeout=10s {cache}"));
+        Self { last_value: None }
+    }
+
+    /// Puts, overwrites and deletes every key through each running node, and reads each change through all of them.
+    pub(crate) async fn check(&mut self, servers: &[Server], stage: &str) {
+        let running: Vec<&Server> = servers.iter().filter(|server| server.is_running()).collect();
+        for server in &running {
+            server.wait_until_up(running.len()).await;
+            wait_for_settings(server).await;
+        }
+        for key in 0..KEYS {
+            for server in &running {
+                assert_eq!(get(server, BACKED, key).await, self.last_value, "{stage}: {BACKED}/{key}");
+                // Without a source, a restart may lose the entry.
+                let found = get(server, PLAIN, key).await;
+                assert!(found.is_none() || found == self.last_value, "{stage}: {PLAIN}/{key} is {found:?}");
+            }
+            for writer in &running {
+                let value = |number: u8| Some(format!("{stage}: value {number} through port {}", writer.ports.client));
+                for value in [value(1), value(2), None] {
+                    write_and_read(&running, writer, key, value, stage).await;
+                }
+            }
+            write_and_read(&running, running[key % running.len()], key, Some(stage.into()), stage).await;
+        }
+        self.last_value = Some(stage.into());
+    }
+}
+
+/// Waits until gossip has brought the settings of both caches to a node.
+async fn wait_for_settings(server: &Server) {
+    for bucket in [PLAIN, BACKED] {
+        let has_settings = async {
+            loop {
+                let response = send(api_request(server, Method::GET, &format!("buckets/{bucket}"))).await;
+                let settings: Value = serde_json::from_slice(&response.bytes().await.unwrap()).unwrap();
+                if settings["ttl"] == "1h" {
+                    return;
+                }
+                pause(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), has_settings).await.expect("the settings did not arrive");
+    }
+}
+
+/// Puts `value` into both caches, or deletes the key, and expects the result on every node and in the store.
+async fn write_and_read(running: &[&Server], writer: &Server, key: usize, value: Option<String>, stage: &str) {
+    // A write without a context covers only its coordinator's values, so each must reach every running replica.
+    for target in [format!("{PLAIN}/{key}?timeout=10s"), format!("{BACKED}/{key}?timeout=10s&w={}", running.len())] {
+        send(match &value {
+            Some(value) => request(writer, Method::PUT, &target).body(value.clone()),
+            None => request(writer, Method::DELETE, &target),
+        })
+        .await;
+    }
+    for (reader, bucket) in running.iter().flat_map(|reader| [(reader, PLAIN), (reader, BACKED)]) {
+        let (from, to) = (writer.directory.display(), reader.directory.display());
+        assert_eq!(get(reader, bucket, key).await, value, "{stage}: {bucket}/{key}, written on {from}, read on {to}");
+    }
+    assert_eq!(get(writer, STORE, key).await, value, "{stage}: {STORE}/{key}");
+}
+
+async fn get(server: &Server, bucket: &str, key: usize) -> Option<String> {
+    let response = request(server, Method::GET, &format!("{bucket}/{key}?timeout=10s")).send().await.unwrap();
+    let (status, body) = (response.status(), response.text().await.unwrap());
+    match status {
+        StatusCode::OK => Some(body),
+        StatusCode::NOT_FOUND => None,
+        _ => panic!("GET {bucket}/{key}: {status} {body}"),
+    }
+}

@@ -1,0 +1,58 @@
+//! Loads the token file in a release's fixture and uses its tokens.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use reqwest::Method;
+
+use crate::support::server::{Server, pause};
+use crate::{Release, api_request, run};
+
+/// Each token's name and rights.
+const TOKENS: [(&str, &str); 3] =
+    [("shop", "--read carts --write carts"), ("reports", "--read eu.*"), ("ops", "--admin --manage *")];
+
+/// Has a release write the file `tokens` in `root`, and each secret to `NAME.token`.
+pub(crate) fn write(release: Release, root: &Path) {
+    for (name, rights) in TOKENS {
+        let mut create = Command::new(release.binary());
+        create.args(["token", "create", name, "--file", "tokens"]).args(rights.split(' ')).current_dir(root);
+        std::fs::write(root.join(format!("{name}.token")), run(&mut create)).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn token_file_of_0_2_0_grants_the_same_rights() {
+    let root = Release::V0_2_0.unpack_fixture();
+    let mut server = Server::fresh(root.path(), "secured", &[]);
+    server.set("node.access.tokens_file", root.path().join("tokens").to_str().unwrap());
+    server.set("node.timeout", "10s");
+    server.start();
+    let status = async |token: &str, method: Method, path: &str| {
+        let secret = std::fs::read_to_string(root.path().join(format!("{token}.token"))).unwrap();
+        let body = if method == Method::PUT { "{}" } else { "" };
+        let response = api_request(&server, method, path).bearer_auth(secret.trim()).body(body).send().await;
+        response.ok().map(|response| response.status().as_u16())
+    };
+    for _ in 0..600 {
+        if status("shop", Method::GET, "kv/carts/anna").await.is_some_and(|status| status < 500) {
+            break;
+        }
+        pause(Duration::from_millis(50)).await;
+    }
+
+    for (token, method, path, expected) in [
+        ("shop", Method::PUT, "kv/carts/anna", 204),
+        ("shop", Method::GET, "kv/carts/anna", 200),
+        ("shop", Method::GET, "kv/eu.orders/1", 403),
+        ("shop", Method::PUT, "buckets/carts", 403),
+        ("reports", Method::GET, "kv/eu.orders/1", 404),
+        ("reports", Method::PUT, "kv/eu.orders/1", 403),
+        ("ops", Method::PUT, "buckets/carts", 201),
+        ("ops", Method::GET, "kv/carts/anna", 403),
+    ] {
+        assert_eq!(status(token, method.clone(), path).await, Some(expected), "{token}: {method} {path}");
+    }
+    assert_eq!(api_request(&server, Method::GET, "kv/carts/anna").send().await.unwrap().status(), 401);
+}
