@@ -49,7 +49,7 @@ fn main() {
 fn bench(quick: bool) -> Result<(), String> {
     quorate::http::connections_within_files(3 * CONNECTIONS.1);
     let (short, long) = if quick { (5, 15) } else { (15, 60) };
-    let cluster = Cluster::start("flush")?;
+    let cluster = Cluster::start()?;
     pin_to_cores(&cluster)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;

@@ -17,11 +17,24 @@ pub(crate) struct Plan {
     pub(crate) protocol: Protocol,
     /// The client ports of the nodes that may take the load.
     pub(crate) entry_ports: Vec<u16>,
+    /// The client, admin and peer port of each Quorate node.
+    pub(crate) quorate_ports: Vec<[u16; 3]>,
 }
 
 pub(crate) fn quorate(binary: &Path, size: usize, settings: &[String], first_port: u16) -> Result<Plan> {
-    let ports = free_ports::<3>(first_port, size)?;
-    let seeds = ports.iter().map(|[.., peer]| format!("127.0.0.1:{peer}")).collect::<Vec<_>>().join(",");
+    quorate_with_joiners(binary, size, 0, settings, first_port)
+}
+
+/// Plans `size` seeds, followed by nodes that join through them.
+pub(crate) fn quorate_with_joiners(
+    binary: &Path,
+    size: usize,
+    joiners: usize,
+    settings: &[String],
+    first_port: u16,
+) -> Result<Plan> {
+    let ports = free_ports::<3>(first_port, size + joiners)?;
+    let seeds = ports[..size].iter().map(|[.., peer]| format!("127.0.0.1:{peer}")).collect::<Vec<_>>().join(",");
     let settings = settings.iter().map(|setting| format!("--set {setting}")).collect::<Vec<_>>().join(" ");
     let nodes = ports.iter().map(|[client, admin, peer]| {
         format!(
@@ -30,7 +43,13 @@ pub(crate) fn quorate(binary: &Path, size: usize, settings: &[String], first_por
         )
     });
     let program = std::path::absolute(binary)?;
-    Ok(Plan { program, nodes: nodes.collect(), protocol: Protocol::Quorate, entry_ports: vec![ports[0][0]] })
+    Ok(Plan {
+        program,
+        nodes: nodes.collect(),
+        protocol: Protocol::Quorate,
+        entry_ports: vec![ports[0][0]],
+        quorate_ports: ports,
+    })
 }
 
 pub(crate) fn etcd(protocol: Protocol, first_port: u16) -> Result<Plan> {
@@ -44,7 +63,7 @@ pub(crate) fn etcd(protocol: Protocol, first_port: u16) -> Result<Plan> {
         )
     });
     let entry_ports = ports.iter().map(|[client, _]| *client).collect();
-    Ok(Plan { program: "etcd".into(), nodes: nodes.collect(), protocol, entry_ports })
+    Ok(Plan { program: "etcd".into(), nodes: nodes.collect(), protocol, entry_ports, quorate_ports: Vec::new() })
 }
 
 pub(crate) fn redis(first_port: u16) -> Result<Plan> {
@@ -61,6 +80,7 @@ pub(crate) fn redis(first_port: u16) -> Result<Plan> {
         nodes: nodes.collect(),
         protocol: Protocol::Redis,
         entry_ports: vec![primary],
+        quorate_ports: Vec::new(),
     })
 }
 

@@ -49,9 +49,18 @@ impl Load {
         Self { mix: Mix::Insert, max_time: Duration::MAX, max_writes: keys }
     }
 
+    pub(crate) fn insert_for(max_time: Duration) -> Self {
+        Self { mix: Mix::Insert, max_time, max_writes: u64::MAX }
+    }
+
     pub(crate) fn read(max_time: Duration) -> Self {
         Self { mix: Mix::UniformRead, max_time, max_writes: u64::MAX }
     }
+}
+
+/// Returns the key with a number. An odd multiplier scatters the keys without collisions.
+pub(crate) fn key(index: u64) -> String {
+    format!("user{:016x}", index.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
 /// The source of one cluster's requests. All generators start from the same seed.
@@ -104,11 +113,7 @@ impl Generator {
             Mix::Ycsb { update_share } => (random.sample(popularity) as u64 - 1, random.random_bool(update_share)),
         };
         let offset = random.random_range(0..RANDOM_BYTES.len() - self.value_size);
-        Request {
-            // An odd multiplier scatters the keys without collisions.
-            key: format!("user{:016x}", index.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
-            value: is_write.then(|| &RANDOM_BYTES[offset..][..self.value_size]),
-        }
+        Request { key: key(index), value: is_write.then(|| &RANDOM_BYTES[offset..][..self.value_size]) }
     }
 
     /// Sends a request, retrying and counting timeouts and rejections.

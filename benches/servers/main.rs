@@ -1,4 +1,4 @@
-//! Benchmarks of real server processes: `scripts/bench peers` and `scripts/bench scale`.
+//! Benchmarks of real server processes: `scripts/bench peers`, `scale`, `join` and `hints`.
 //!
 //! They use no code of the `quorate` library, so they can measure any build. `docs/performance.md` has the method.
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
@@ -6,6 +6,8 @@
 mod chart;
 mod client;
 mod cluster;
+mod hints;
+mod join;
 mod launch;
 mod load;
 mod measurement;
@@ -32,7 +34,7 @@ type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
 #[derive(Parser)]
 #[command(bin_name = "scripts/bench")]
 enum Benchmark {
-    /// Compare Quorate with its last release, etcd and Redis
+    /// Compare Quorate with etcd and Redis
     Peers {
         #[command(flatten)]
         filter: peers::Filter,
@@ -47,18 +49,25 @@ enum Benchmark {
         #[command(flatten)]
         options: Options,
     },
+    /// Measure client throughput while a fourth node joins
+    Join(Options),
+    /// Measure the replay of hints under client load
+    Hints(Options),
 }
 
 async fn run(benchmark: Benchmark) -> Result<()> {
     let (options, unfiltered) = match &benchmark {
         Benchmark::Peers { filter, options } => (options, filter.is_empty()),
         Benchmark::Scale { part, options } => (options, part.is_empty()),
+        Benchmark::Join(options) | Benchmark::Hints(options) => (options, true),
     };
     check_disk_space(if options.quick { 2.0 } else { 12.0 })?;
     let (mut report, started) = (Report::new(options, unfiltered)?, Instant::now());
     match &benchmark {
         Benchmark::Peers { filter, .. } => peers::run(options, filter, &mut report).await?,
         Benchmark::Scale { part, .. } => scale::run(options, part, &mut report).await?,
+        Benchmark::Join(_) => join::run(options, &report).await?,
+        Benchmark::Hints(_) => hints::run(options, &report).await?,
     }
     eprintln!("finished in {} s", started.elapsed().as_secs());
     report.finish()

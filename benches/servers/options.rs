@@ -1,4 +1,4 @@
-//! Command-line options that both benchmarks accept.
+//! Command-line options that all benchmarks accept.
 
 use std::path::{Path, PathBuf};
 
@@ -27,6 +27,11 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    /// Returns whether the measured binary is this checkout's and links a RocksDB other than the one that ships.
+    pub(crate) fn uses_prebuilt_rocksdb(&self) -> bool {
+        self.quorate.is_none() && option_env!("ROCKSDB_LIB_DIR").is_some()
+    }
+
     pub(crate) fn quorate(&self) -> &Path {
         self.quorate.as_deref().unwrap_or(Path::new(env!("CARGO_BIN_EXE_quorate")))
     }

@@ -19,7 +19,8 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn new(options: &Options, unfiltered: bool) -> Result<Self> {
-        let is_standard = unfiltered && !options.quick && options.settings.is_empty();
+        let is_standard =
+            unfiltered && !options.quick && options.settings.is_empty() && !options.uses_prebuilt_rocksdb();
         let page = options.page.clone().or(is_standard.then(|| PAGE.into()));
         if let Some(page) = &page
             && !fs::read_to_string(page).is_ok_and(|text| text.contains(END_MARKER))
@@ -69,6 +70,7 @@ impl Report {
 
 fn describe_setup(options: &Options) -> Result<String> {
     let mut build = vec![options.build.clone().unwrap_or_else(|| "release profile, without LTO".into())];
+    build.extend(options.uses_prebuilt_rocksdb().then(|| "prebuilt RocksDB".into()));
     build.extend(options.settings.iter().cloned());
     build.extend(options.quick.then(|| "quick run on little data".into()));
     let cpuinfo = fs::read_to_string("/proc/cpuinfo")?;
@@ -110,31 +112,4 @@ pub(crate) fn number(value: f64) -> String {
         text.insert(at, ',');
     }
     text
-}
-
-pub(crate) enum Target {
-    AtMost(f64),
-    Below(f64),
-    AtLeast(f64),
-}
-
-/// Builds a table that compares measured ratios with their targets.
-pub(crate) fn targets<'a>(ratios: impl IntoIterator<Item = (&'a str, f64, Target)>) -> String {
-    let rows = ratios.into_iter().map(|(name, ratio, target)| {
-        let (relation, bound, is_met) = match target {
-            Target::AtMost(bound) => ("At most", bound, ratio <= bound),
-            Target::Below(bound) => ("Below", bound, ratio < bound),
-            Target::AtLeast(bound) => ("At least", bound, ratio >= bound),
-        };
-        // On tmpfs, for example, the kernel counts no disk writes.
-        let result = if !ratio.is_normal() {
-            "not measured"
-        } else if is_met {
-            "met"
-        } else {
-            "**missed**"
-        };
-        format!("{name} | {ratio:.2} | {relation} {bound} | {result}")
-    });
-    table("Ratio | Measured | Target | Result", rows)
 }

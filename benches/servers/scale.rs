@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::load::Load;
 use crate::measurement::Measurement;
 use crate::options::{Options, selected};
-use crate::report::{Report, Target, number, table, targets};
+use crate::report::{Report, number, table};
 use crate::{Result, launch};
 
 const VALUE_SIZE: usize = 1024;
@@ -65,13 +65,7 @@ async fn more_keys(options: &Options, report: &mut Report) -> Result<()> {
     let cases =
         counts.map(|keys| Case { label: format!("{} keys", number(keys as f64)), nodes: 3, keys, setting: None });
     let Some(rows) = report.check("keys", measure(options, &cases, 4).await) else { return Ok(()) };
-    let (few, many) = (&rows[0], &rows[1]);
-    let targets = targets([
-        ("PUT CPU with ten times the keys", many.puts.cpu_micros() / few.puts.cpu_micros(), Target::AtMost(1.15)),
-        ("GET CPU with ten times the keys", many.gets.cpu_micros() / few.gets.cpu_micros(), Target::AtMost(1.3)),
-        ("Highest write amplification", many.write_amplification().max(few.write_amplification()), Target::Below(5.0)),
-    ]);
-    report.section("keys", &[cost_table(&rows), targets], Some(cost_chart(&rows)?))
+    report.section("keys", &[cost_table(&rows)], Some(cost_chart(&rows)?))
 }
 
 async fn more_nodes(options: &Options, report: &mut Report) -> Result<()> {
@@ -90,9 +84,7 @@ async fn little_memory(options: &Options, report: &mut Report) -> Result<()> {
         setting: Some(format!("node.memory={MEMORY_BUDGET_MIB}MiB")),
     }];
     let Some(rows) = report.check("memory", measure(options, &cases, 2).await) else { return Ok(()) };
-    let ratio = rows[0].peak_resident_mib / MEMORY_BUDGET_MIB as f64;
-    let targets = targets([("Peak resident memory, to `node.memory`", ratio, Target::AtMost(1.2))]);
-    report.section("memory", &[cost_table(&rows), targets], None)
+    report.section("memory", &[cost_table(&rows)], None)
 }
 
 /// Loads half of each case's keys, then measures writing the rest and reading all. The cases alternate in rounds.

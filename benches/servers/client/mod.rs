@@ -75,6 +75,15 @@ pub(crate) async fn check_ready(protocol: Protocol, port: u16) -> Result<(), Req
     }
 }
 
+/// Returns the sum of a Quorate metric over its labels. `name` omits the prefix `quorate_`.
+pub(crate) async fn metric(admin_port: u16, name: &str) -> Result<f64, RequestError> {
+    let body = http::call(&mut Socket::connect(admin_port).await?, "GET", "/metrics", &[]).await?;
+    let (text, name) = (String::from_utf8_lossy(&body), format!("quorate_{name}"));
+    let samples = text.lines().filter(|line| line.split([' ', '{']).next() == Some(&name));
+    let values = samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    values.reduce(|sum, value| sum + value).ok_or_else(|| RequestError::Unexpected(format!("no metric {name}")))
+}
+
 /// Makes a PUT replace the value instead of adding a sibling, unless an earlier attempt has done so.
 async fn configure_bucket(socket: &mut Socket) -> Result<(), RequestError> {
     let path = format!("/v1/buckets/{BUCKET}");

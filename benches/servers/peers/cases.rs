@@ -1,7 +1,5 @@
 //! The systems, workloads and value sizes that are compared.
 
-use std::path::Path;
-
 use clap::ValueEnum;
 
 use crate::Result;
@@ -13,7 +11,6 @@ use crate::options::Options;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum System {
     Quorate,
-    Released,
     Etcd,
     EtcdJson,
     Redis,
@@ -23,7 +20,6 @@ impl System {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Quorate => "Quorate",
-            Self::Released => "Last release",
             Self::Etcd => "etcd",
             Self::EtcdJson => "etcd (JSON)",
             Self::Redis => "Redis",
@@ -38,11 +34,6 @@ impl System {
     pub(super) fn plan(self, options: &Options) -> Result<Plan> {
         match self {
             Self::Quorate => launch::quorate(options.quorate(), 3, &options.settings, options.first_port),
-            Self::Released => {
-                let binary = std::env::var_os("QUORATE_RELEASED_BINARY")
-                    .ok_or("QUORATE_RELEASED_BINARY is not set; run this through scripts/bench")?;
-                launch::quorate(Path::new(&binary), 3, &[], options.first_port)
-            }
             Self::Etcd => launch::etcd(Protocol::EtcdGrpc, options.first_port),
             Self::EtcdJson => launch::etcd(Protocol::EtcdJson, options.first_port),
             Self::Redis => launch::redis(options.first_port),

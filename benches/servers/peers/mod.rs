@@ -1,4 +1,4 @@
-//! Runs the same workloads on Quorate, its last release, etcd and Redis.
+//! Runs the same workloads on Quorate, etcd and Redis.
 
 mod cases;
 mod results;

@@ -1,12 +1,12 @@
-//! The tables, targets and chart of the comparison.
+//! The tables and chart of the comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cases::{Case, Size, System, Workload};
+use super::cases::{Case, System};
 use crate::Result;
 use crate::chart::{self, Bar, Panel};
 use crate::measurement::Measurement;
-use crate::report::{self, Report, Target, number, table};
+use crate::report::{Report, number, table};
 
 #[derive(Clone, Copy)]
 struct Metric {
@@ -33,8 +33,7 @@ impl Results {
         if self.0.is_empty() {
             return Err("the filters select nothing; etcd-json runs only with --size 100B".into());
         }
-        let mut blocks = vec![self.targets(), self.peer_wins()];
-        blocks.extend(METRICS.map(|metric| self.metric_table(metric)));
+        let mut blocks = Vec::from(METRICS.map(|metric| self.metric_table(metric)));
         blocks.push(self.errors());
         blocks.extend((!versions.is_empty()).then(|| format!("Versions: {}.", versions.join(", "))));
         report.section("peers", &blocks, Some(self.chart()?))
@@ -55,32 +54,6 @@ impl Results {
 
     fn beats_quorate(&self, case: Case, peer: System, metric: Metric) -> Option<bool> {
         self.ratio(case, peer, metric).map(|ratio| if metric.higher_is_better { ratio < 1.0 } else { ratio > 1.0 })
-    }
-
-    fn targets(&self) -> String {
-        let [put, get] = [Workload::Write, Workload::C].map(|workload| Case(workload, Size::Small));
-        let release = |case, metric| self.ratio(case, System::Released, metric);
-        let large_puts = release(Case(Workload::Write, Size::Large), RATE);
-        let [grpc, json] = [System::Etcd, System::EtcdJson].map(|etcd| self.ratio(put, etcd, CPU).map(f64::recip));
-        let ratios = [
-            ("100 B PUT CPU, to the last release", release(put, CPU), Target::AtMost(0.6)),
-            ("100 B GET CPU (YCSB C), to the last release", release(get, CPU), Target::AtMost(0.75)),
-            ("Sustained 64 KiB PUTs/s, to the last release", large_puts, Target::AtLeast(2.0)),
-            ("100 B PUTs per CPU second, to etcd (JSON)", json, Target::AtLeast(3.0)),
-            ("100 B PUTs per CPU second, to etcd (gRPC)", grpc, Target::AtLeast(3.0)),
-        ];
-        report::targets(ratios.into_iter().filter_map(|(name, ratio, target)| Some((name, ratio?, target))))
-    }
-
-    fn peer_wins(&self) -> String {
-        let rows = self.systems().into_iter().filter(|system| *system != System::Quorate).map(|peer| {
-            let cells = METRICS.map(|metric| {
-                let wins: Vec<_> = self.0.keys().filter_map(|case| self.beats_quorate(*case, peer, metric)).collect();
-                format!("{} of {}", wins.iter().filter(|won| **won).count(), wins.len())
-            });
-            format!("{} | {}", peer.name(), cells.join(" | "))
-        });
-        table("Cases where it beats Quorate (bold below) | Throughput | p99 | CPU", rows)
     }
 
     fn metric_table(&self, metric: Metric) -> String {
