@@ -17,7 +17,7 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY .cargo .cargo
-COPY Cargo.toml Cargo.lock ./
+COPY Cargo.toml Cargo.lock build.rs ./
 COPY src src
 COPY data data
 COPY config/quorate.toml config/quorate.toml
@@ -31,7 +31,7 @@ RUN --mount=type=cache,id=quorate-registry,target=/usr/local/cargo/registry \
     && cp target/dist/quorate /quorate
 
 FROM ${RUNTIME_IMAGE}
-ARG VERSION=0.1.0
+ARG VERSION=0.3.0
 LABEL org.opencontainers.image.title="quorate" \
       org.opencontainers.image.description="A leaderless, Dynamo-style quorum database" \
       org.opencontainers.image.licenses="Apache-2.0" \

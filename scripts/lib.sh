@@ -12,6 +12,8 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${QUORATE_TARGET_DIR:-${XDG_CACHE_H
 # Programs that the scripts fetch or build for their own use.
 TOOLS="$CARGO_TARGET_DIR/tools"
 export PATH="$PATH:$TOOLS"
+# A link to the binary that build_quorate built last, whichever RocksDB it uses.
+QUORATE_LINK="$CARGO_TARGET_DIR/bin/quorate"
 
 # Diagnostics go to stderr, leaving stdout for results.
 say() { printf '%s\n' "$*" >&2; }
@@ -190,25 +192,32 @@ install_rocksdb() {
   return 1
 }
 
-# Links conda-forge's RocksDB if it is available and works, unless QUORATE_ROCKSDB=bundled. That build gets its own
-# target directory, because a change of ROCKSDB_LIB_DIR would make cargo discard a compiled RocksDB.
-choose_rocksdb() {
-  case ${QUORATE_ROCKSDB:-} in
-    bundled) unset ROCKSDB_LIB_DIR; return ;;
-    "") ;;
-    *) die "QUORATE_ROCKSDB must be bundled or unset, not $QUORATE_ROCKSDB" ;;
-  esac
+# Links conda-forge's RocksDB, or fails if it is unavailable or does not work. That build gets its own target directory,
+# because a change of ROCKSDB_LIB_DIR would make cargo discard a compiled RocksDB.
+use_prebuilt_rocksdb() {
   if [ -n "${ROCKSDB_LIB_DIR:-}" ]; then return; fi
   local version prefix
   version=$(rocksdb_version)
-  prefix="$TOOLS/rocksdb-$version"
-  install_rocksdb "$version" "$prefix" || return 0
+  mkdir -p "$TOOLS"
+  # The executables record this path, so it must be absolute.
+  prefix="$(cd "$TOOLS" && pwd)/rocksdb-$version"
+  install_rocksdb "$version" "$prefix" || return
   if ! rocksdb_links "$prefix/lib" >"$prefix/link-check.log" 2>&1; then
     say "note: conda-forge's RocksDB does not link or run here; see $prefix/link-check.log"
-    return
+    return 1
   fi
   say "using conda-forge's RocksDB $version (QUORATE_ROCKSDB=bundled compiles it instead)"
   export ROCKSDB_LIB_DIR="$prefix/lib" CARGO_TARGET_DIR="$CARGO_TARGET_DIR/prebuilt"
+}
+
+# Follows QUORATE_ROCKSDB. If it is unset, prefers the prebuilt library and falls back to the bundled sources.
+choose_rocksdb() {
+  case ${QUORATE_ROCKSDB:-} in
+    bundled) unset ROCKSDB_LIB_DIR ;;
+    prebuilt) use_prebuilt_rocksdb || die "QUORATE_ROCKSDB=prebuilt needs a working RocksDB from micromamba, mamba or conda" ;;
+    "") use_prebuilt_rocksdb || true ;;
+    *) die "QUORATE_ROCKSDB must be bundled, prebuilt or unset, not $QUORATE_ROCKSDB" ;;
+  esac
 }
 
 # Warns about the long first build. $1: profile (default: release).
@@ -218,6 +227,9 @@ announce_build() {
   if ! compgen -G "$CARGO_TARGET_DIR/${1:-release}/build/librocksdb-sys-*/out/librocksdb.a" >/dev/null; then
     say "the first build compiles RocksDB, which takes about half an hour on two cores; later runs reuse"
     say "  $CARGO_TARGET_DIR   (QUORATE_TARGET_DIR chooses another place)"
+    if [ -z "${QUORATE_ROCKSDB:-}" ] && ! have micromamba && ! have mamba && ! have conda; then
+      say "with micromamba, mamba or conda installed, this script downloads RocksDB instead"
+    fi
   fi
 }
 
@@ -252,25 +264,30 @@ locked() { if [ -n "${CI:-}" ]; then printf '%s\n' --locked; fi; }
 build_quorate() {
   # shellcheck disable=SC2046
   cargo build --release $(locked) --bin quorate --example placement >&2
+  mkdir -p "$(dirname "$QUORATE_LINK")"
+  ln -sf "$(cd "$CARGO_TARGET_DIR" && pwd)/release/quorate" "$QUORATE_LINK"
 }
 
-# Builds the released commit once and exports its path as QUORATE_RELEASED_BINARY. Needs the git history.
+# Builds a release once, as quorate-VERSION in the directory QUORATE_RELEASES. Needs `prepare` and the git history.
+# $1: version. $2: commit.
 need_released_binary() {
-  local release=250eb93
-  export QUORATE_RELEASED_BINARY="$TOOLS/quorate-$release"
-  if [ -x "$QUORATE_RELEASED_BINARY" ]; then return; fi
-  say "building the released commit $release"
+  export QUORATE_RELEASES="$CARGO_TARGET_DIR/releases"
+  if [ -x "$QUORATE_RELEASES/quorate-$1" ]; then return; fi
+  say "building release $1 (commit $2)"
   (
     sources=$(mktemp -d)
     trap 'rm -rf "$sources"' EXIT
-    git archive "$release" | tar -x -C "$sources"
+    git archive "$2" | tar -x -C "$sources"
+    # These releases have no build script to record the path of a prebuilt RocksDB.
+    cp build.rs "$sources"
     cd "$sources" || exit
-    # Sharing the target directory reuses unchanged dependencies. Each `prepare` removes the other checkout's artifacts.
-    bash -ec '. scripts/lib.sh; prepare; cargo build --release --locked --bin quorate'
+    # Sharing the target directory reuses unchanged dependencies.
+    ROOT=$sources take_over_target
+    cargo build --release --locked --bin quorate --example placement >&2
   )
-  mkdir -p "$TOOLS"
-  cp "$CARGO_TARGET_DIR/release/quorate" "$QUORATE_RELEASED_BINARY"
-  prepare
+  mkdir -p "$QUORATE_RELEASES"
+  cp "$CARGO_TARGET_DIR/release/quorate" "$QUORATE_RELEASES/quorate-$1"
+  take_over_target
 }
 
 # -- Read-only checks shared by scripts/test and scripts/check --
