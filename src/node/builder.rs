@@ -104,6 +104,14 @@ impl Builder {
         self
     }
 
+    /// Adds the headers in this file, such as `Authorization`, to requests to HTTP origins. Each `[https://host]` line
+    /// is followed by that origin's `Name: value` lines. [`Node::reload_origin_headers`] rereads it.
+    #[must_use]
+    pub fn origin_headers_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.options.cache.origin_headers_file = Some(path.into());
+        self
+    }
+
     /// Sets the node's name, which must be unique in the cluster.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
@@ -314,6 +322,7 @@ impl Builder {
 
     async fn start_node(mut self) -> Result<Node, StartError> {
         self.options.check()?;
+        self.options.read_origin_headers()?;
         let security = Arc::new(Security::new(self.options.load_security(&self.config)?));
         if self.data_dir.is_some() && self.config.node.machine_boot.is_empty() {
             // Without this file, a reboot cannot be distinguished from a process restart.

@@ -1,6 +1,8 @@
 //! Settings of a node's optional features.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
+
+use tracing::info;
 
 use super::{ConfigError, Node, ResourceOptions};
 use crate::cache::CacheOptions;
@@ -13,7 +15,7 @@ use crate::security::{AccessOptions, TlsOptions};
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeOptions {
-    /// Memory limit and allowed origins of cache buckets.
+    /// Memory limit and origins of cache buckets.
     pub cache: CacheOptions,
     /// TLS for the listeners and peer connections.
     pub tls: TlsOptions,
@@ -33,6 +35,13 @@ impl NodeOptions {
         }
         self.resources.check()
     }
+
+    /// Reads and validates `node.origins.headers_file`.
+    pub(crate) fn read_origin_headers(&mut self) -> Result<(), ConfigError> {
+        self.cache
+            .read_origin_headers()
+            .map_err(|error| ConfigError::new("node.origins.headers_file", error.to_string()))
+    }
 }
 
 impl Node {
@@ -42,9 +51,21 @@ impl Node {
         self.inner.options.load_full()
     }
 
+    /// Rereads the file of [`Builder::origin_headers_file`](super::Builder::origin_headers_file), as SIGHUP does for a
+    /// server. An invalid file changes nothing.
+    pub fn reload_origin_headers(&self) -> Result<(), ConfigError> {
+        let _one_by_one = self.inner.reconfiguring.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut options = NodeOptions::clone(&self.options());
+        options.read_origin_headers()?;
+        self.set_options(&options);
+        Ok(())
+    }
+
     /// Replaces the options. The caller has validated them and has changed only reloadable ones.
-    #[cfg(feature = "cli")]
     pub(crate) fn set_options(&self, options: &NodeOptions) {
-        self.inner.options.store(Arc::new(options.clone()));
+        let previous = self.inner.options.swap(Arc::new(options.clone()));
+        if previous.cache.origin_headers != options.cache.origin_headers {
+            info!("the request headers for origins have changed");
+        }
     }
 }

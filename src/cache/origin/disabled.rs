@@ -1,8 +1,11 @@
 //! Rejects origins in a build without an HTTP client.
 
+use std::path::Path;
+
 use super::{LoadError, OriginRequest};
 use crate::env::Env;
 use crate::kv::{Error, ErrorCode};
+use crate::security::file::FileError;
 use crate::transport::messages::cache::CacheRecord;
 
 const UNSUPPORTED: &str = "this node cannot use HTTP origins; build it with the `client` feature";
@@ -13,6 +16,15 @@ pub(crate) struct Origins {}
 impl Origins {
     pub(in crate::cache) async fn fetch(&self, _: &Env, _: &OriginRequest<'_>) -> Result<CacheRecord, LoadError> {
         Err(Error::origin_failure(UNSUPPORTED).into())
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct OriginHeaders {}
+
+impl OriginHeaders {
+    pub(crate) fn load(path: &Path) -> Result<Self, FileError> {
+        Err(FileError::new(path, UNSUPPORTED))
     }
 }
 

@@ -1,22 +1,21 @@
-//! Sends origin requests, within limits on destination, concurrency, time and size.
+//! Loads one key from an origin: redirects, revalidation, and limits on destination, time and size.
 
 use std::time::Duration;
 
-use http::{StatusCode, header};
-use reqwest::{Client, Response, Url};
-use tokio::sync::{OnceCell, Semaphore};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use reqwest::{Response, Url};
+use tokio::sync::OwnedSemaphorePermit;
 
-use super::freshness::{self, header_text};
+use super::connections::{Connections, MAX_PENDING, MAX_REQUESTS};
+use super::freshness::{Freshness, Timing, contradicts};
 use super::url::{UrlError, address, check_allowed, expand};
-use super::{LoadError, OriginRequest};
+use super::{LoadError, OriginRequest, fields};
 use crate::cache::entry::record_of;
 use crate::env::Env;
 use crate::kv::{Error, ErrorCode, Value};
-use crate::transport::messages::cache::CacheRecord;
+use crate::transport::messages::cache::{CacheRecord, Validators};
 
 const MAX_REDIRECTS: usize = 5;
-/// Maximum number of origin requests in flight on a node. Further loads wait within their time limit.
-const MAX_REQUESTS: usize = 256;
 
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
@@ -26,6 +25,8 @@ enum FetchError {
     Http(#[from] reqwest::Error),
     #[error("it responded with {0}")]
     Status(StatusCode),
+    #[error("it responded with {0}, but without a valid Location")]
+    Location(StatusCode),
     #[error("it redirected more than {MAX_REDIRECTS} times")]
     TooManyRedirects,
     #[error("its response is larger than the bucket's max_value of {0} bytes")]
@@ -34,24 +35,31 @@ enum FetchError {
     Encoded,
     #[error("no complete response within the bucket's origin_timeout of {0:?}")]
     Timeout(Duration),
+    #[error("it was busy with {MAX_REQUESTS} requests from this node for the bucket's origin_timeout of {0:?}")]
+    Busy(Duration),
+    #[error("{MAX_PENDING} loads on this node are already waiting for it; retry later")]
+    QueueFull,
+}
+
+impl FetchError {
+    /// Returns whether the origin gave an answer, as opposed to an error that allows a stale value (RFC 5861).
+    fn is_answer(&self) -> bool {
+        match self {
+            Self::Status(status) => !matches!(status.as_u16(), 500 | 502..=504),
+            Self::Location(_) | Self::TooManyRedirects | Self::TooLarge(_) | Self::Encoded => true,
+            Self::Url(_) | Self::Http(_) | Self::Timeout(_) | Self::Busy(_) | Self::QueueFull => false,
+        }
+    }
 }
 
 fn root_cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
-/// A node's connections to origins.
+/// A node's client for origins.
+#[derive(Default)]
 pub(crate) struct Origins {
-    /// Separate from `https`, so that plain HTTP works on a machine without CA certificates.
-    http: OnceCell<Client>,
-    https: OnceCell<Client>,
-    requests: Semaphore,
-}
-
-impl Default for Origins {
-    fn default() -> Self {
-        Self { http: OnceCell::new(), https: OnceCell::new(), requests: Semaphore::new(MAX_REQUESTS) }
-    }
+    connections: Connections,
 }
 
 impl Origins {
@@ -62,67 +70,170 @@ impl Origins {
     ) -> Result<CacheRecord, LoadError> {
         let url = expand(request.template, request.target.key.as_bytes())
             .map_err(|error| Error::refused(ErrorCode::BadParameter, error.to_string()))?;
-        let (address, timeout) = (address(&url), request.target.bucket.load_timeout());
-        let result = env.timeout(timeout, Box::pin(self.load(env, url, request))).await;
-        result
-            .unwrap_or(Err(FetchError::Timeout(timeout)))
-            .map_err(|error| Error::origin_failure(format!("{address}: {error}")).into())
-    }
-
-    async fn load(&self, env: &Env, url: Url, request: &OriginRequest<'_>) -> Result<CacheRecord, FetchError> {
-        let _permit = self.requests.acquire().await;
-        let mut response = self.follow_redirects(url, request).await?;
-        let record = match (response.status(), request.previous) {
-            (StatusCode::NOT_MODIFIED, Some(previous)) if previous.validators.is_some() => previous.clone(),
-            (StatusCode::NOT_FOUND | StatusCode::GONE, _) => CacheRecord::default(),
-            (StatusCode::OK | StatusCode::NON_AUTHORITATIVE_INFORMATION | StatusCode::NO_CONTENT, _) => {
-                record_of(Some(read_value(&mut response, request.max_bytes).await?), env.clock.wall())
-            }
-            (status, _) => return Err(FetchError::Status(status)),
+        let mut fetch = Fetch {
+            connections: &self.connections,
+            env,
+            request,
+            stored: request.previous.and_then(|record| record.validators.as_deref()).cloned().unwrap_or_default(),
+            configured_headers: request.options.origin_headers.for_url(&url),
+            url,
+            redirects: Vec::new(),
+            redirect_rules: Vec::new(),
+            slot: None,
+            is_replaced: false,
         };
-        let bucket = &request.target.bucket;
-        Ok(freshness::apply(bucket.with_lifetimes(record, bucket.ttl), response.headers(), env.clock.wall()))
-    }
-
-    async fn follow_redirects(&self, mut url: Url, request: &OriginRequest<'_>) -> Result<Response, FetchError> {
-        let validators = request.previous.and_then(|record| record.validators.as_deref());
-        for _ in 0..=MAX_REDIRECTS {
-            check_allowed(&url, &request.options.allowed_origins)?;
-            let mut get = self.client(&url).await?.get(url.clone()).header(header::ACCEPT_ENCODING, "identity");
-            if let Some(etag) = validators.and_then(|validators| validators.etag.as_ref()) {
-                get = get.header(header::IF_NONE_MATCH, etag);
-            } else if let Some(date) = validators.and_then(|validators| validators.last_modified.as_ref()) {
-                get = get.header(header::IF_MODIFIED_SINCE, date);
-            }
-            let response = get.send().await?;
-            match header_text(response.headers(), header::LOCATION).and_then(|location| url.join(&location).ok()) {
-                Some(next) if matches!(response.status().as_u16(), 301..=303 | 307 | 308) => url = next,
-                _ => return Ok(response),
-            }
-        }
-        Err(FetchError::TooManyRedirects)
-    }
-
-    async fn client(&self, url: &Url) -> reqwest::Result<&Client> {
-        let is_https = url.scheme() == "https";
-        let build = || async {
-            let builder = Client::builder()
-                .no_proxy()
-                .redirect(reqwest::redirect::Policy::none())
-                .user_agent(concat!("quorate/", env!("CARGO_PKG_VERSION")));
-            #[cfg(feature = "tls")]
-            let builder = if is_https { builder } else { builder.tls_certs_only([]) };
-            builder.build()
+        let timeout = request.target.bucket.load_timeout();
+        let error = match env.timeout(timeout, Box::pin(fetch.run())).await {
+            Ok(Ok(record)) => return Ok(record),
+            Ok(Err(error)) => error,
+            Err(_) if fetch.slot.is_none() => FetchError::Busy(timeout),
+            Err(_) => FetchError::Timeout(timeout),
         };
-        let cell = if is_https { &self.https } else { &self.http };
-        cell.get_or_try_init(build).await
+        let (withdraws, cause) = (fetch.is_replaced || error.is_answer(), format!("{}: {error}", address(&fetch.url)));
+        let error = match error {
+            FetchError::QueueFull => Error::refused(ErrorCode::Overloaded, format!("origin {cause}")),
+            _ => Error::origin_failure(cause),
+        };
+        Err(LoadError { error, withdraws })
     }
 }
 
-async fn read_value(response: &mut Response, max_bytes: u64) -> Result<Value, FetchError> {
-    let encoding = header_text(response.headers(), header::CONTENT_ENCODING);
-    if encoding.is_some_and(|encoding| !encoding.eq_ignore_ascii_case("identity")) {
-        return Err(FetchError::Encoded);
+/// The state of one load. It outlives a timeout, so that what the origin has already shown still counts.
+struct Fetch<'a> {
+    connections: &'a Connections,
+    env: &'a Env,
+    request: &'a OriginRequest<'a>,
+    /// The previous record's validators, or none once the origin has shown that they do not apply.
+    stored: Validators,
+    /// The operator's headers, until a redirect leaves their origin.
+    configured_headers: Option<&'a HeaderMap>,
+    /// The URL of the current request.
+    url: Url,
+    /// Hashes of the URLs to which the load was redirected so far.
+    redirects: Vec<u64>,
+    redirect_rules: Vec<Freshness>,
+    /// The current request's share of its origin's limit.
+    slot: Option<OwnedSemaphorePermit>,
+    /// Whether a response showed that the previous value is no longer the key's.
+    is_replaced: bool,
+}
+
+impl Fetch<'_> {
+    async fn run(&mut self) -> Result<CacheRecord, FetchError> {
+        loop {
+            let conditions = self.conditions();
+            let revalidated = self.request.previous.filter(|_| !conditions.is_empty());
+            let (mut response, timing) = self.send(conditions).await?;
+            let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
+            let rules = |stored| Freshness::new(status, &headers, stored, timing);
+            let nothing = Validators::default();
+            match (status.as_u16(), revalidated) {
+                (301..=303 | 307 | 308, _) => self.redirect(status, &headers, rules(&nothing))?,
+                (304, Some(_)) if contradicts(&headers, &self.stored) => self.mark_replaced(),
+                (304, Some(previous)) => {
+                    let record = self.renew(previous, &headers);
+                    return Ok(self.finish(record, &headers, &self.stored, &rules(&self.stored)));
+                }
+                (200 | 203 | 204, _) => {
+                    let rules = rules(&nothing);
+                    if !rules.may_store
+                        || self.redirects != self.stored.redirects
+                        || contradicts(&headers, &self.stored)
+                    {
+                        self.mark_replaced();
+                    }
+                    let value = read_value(&mut response, &headers, self.request.max_bytes).await?;
+                    return Ok(self.finish(record_of(Some(value), self.env.clock.wall()), &headers, &nothing, &rules));
+                }
+                (404 | 410, _) => return Ok(self.finish(CacheRecord::default(), &headers, &nothing, &rules(&nothing))),
+                _ => return Err(FetchError::Status(status)),
+            }
+        }
+    }
+
+    fn mark_replaced(&mut self) {
+        (self.is_replaced, self.stored) = (true, Validators::default());
+    }
+
+    /// Returns the headers that make the request conditional, if the stored validators came from the current URL.
+    fn conditions(&self) -> HeaderMap {
+        let Validators { etag, last_modified, redirects, .. } = &self.stored;
+        [(header::IF_NONE_MATCH, etag), (header::IF_MODIFIED_SINCE, last_modified)]
+            .into_iter()
+            .filter(|_| *redirects == self.redirects)
+            .filter_map(|(name, validator)| Some((name, fields::encode(validator.as_deref()?)?)))
+            .collect()
+    }
+
+    async fn send(&mut self, mut headers: HeaderMap) -> Result<(Response, Timing), FetchError> {
+        self.slot = None;
+        check_allowed(&self.url, &self.request.options.allowed_origins)?;
+        self.slot = self.connections.enqueue(&address(&self.url)).ok_or(FetchError::QueueFull)?.await;
+        headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        headers.extend(self.configured_headers.cloned().unwrap_or_default());
+        let sent = self.env.clock.now();
+        let response = self.connections.get(&self.url, headers).await?;
+        Ok((response, Timing { sent, received: self.env.clock.now(), received_at: self.env.clock.wall() }))
+    }
+
+    fn redirect(&mut self, status: StatusCode, headers: &HeaderMap, rules: Freshness) -> Result<(), FetchError> {
+        if self.redirects.len() == MAX_REDIRECTS {
+            return Err(FetchError::TooManyRedirects);
+        }
+        let next = fields::location(headers).and_then(|location| self.url.join(&location).ok());
+        let mut next = next.filter(Url::has_host).ok_or(FetchError::Location(status))?;
+        next.set_fragment(None);
+        if next.origin() != self.url.origin() {
+            self.configured_headers = None;
+        }
+        let mut hash = [0; 8];
+        blake3::Hasher::new().update(next.as_str().as_bytes()).finalize_xof().fill(&mut hash);
+        self.redirects.push(u64::from_be_bytes(hash));
+        if !rules.may_store || !self.stored.redirects.starts_with(&self.redirects) {
+            self.mark_replaced();
+        }
+        self.redirect_rules.push(rules);
+        self.url = next;
+        Ok(())
+    }
+
+    /// Returns the record that a 304 confirmed, with the content type that it may have changed.
+    fn renew(&self, previous: &CacheRecord, headers: &HeaderMap) -> CacheRecord {
+        match fields::content_type(headers) {
+            content_type @ Some(_) if content_type != previous.content_type => {
+                let value = previous.value.clone().map(|bytes| Value { content_type, ..bytes.into() });
+                record_of(value, self.env.clock.wall())
+            }
+            _ => previous.clone(),
+        }
+    }
+
+    /// Gives `record` the lifetimes and validators of the final response. `stored` supplies those that a 304 omits.
+    fn finish(&self, record: CacheRecord, headers: &HeaderMap, stored: &Validators, rules: &Freshness) -> CacheRecord {
+        let bucket = &self.request.target.bucket;
+        let record = rules.apply(bucket.with_lifetimes(record, bucket.ttl), &self.redirect_rules, self.env.clock.now());
+        let validators = Validators {
+            etag: fields::validator(headers, header::ETAG).or_else(|| stored.etag.clone()),
+            last_modified: fields::validator(headers, header::LAST_MODIFIED).or_else(|| stored.last_modified.clone()),
+            cache_control: rules.cache_control.to_string(),
+            expires: rules.expires,
+            redirects: self.redirects.clone(),
+        };
+        let may_store = rules.may_store && self.redirect_rules.iter().all(|redirect| redirect.may_store);
+        let is_useful = validators.etag.is_some() || validators.last_modified.is_some() || !self.redirects.is_empty();
+        let keeps_validators = may_store && is_useful && record.value.is_some();
+        CacheRecord { validators: keeps_validators.then(|| Box::new(validators)), ..record }
+    }
+}
+
+async fn read_value(response: &mut Response, headers: &HeaderMap, max_bytes: u64) -> Result<Value, FetchError> {
+    for (name, plain) in [(header::CONTENT_ENCODING, "identity"), (header::TRANSFER_ENCODING, "chunked")] {
+        if !fields::members(headers, name).iter().all(|coding| coding.eq_ignore_ascii_case(plain)) {
+            return Err(FetchError::Encoded);
+        }
+    }
+    if response.content_length().is_some_and(|length| length > max_bytes) {
+        return Err(FetchError::TooLarge(max_bytes));
     }
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
@@ -131,5 +242,5 @@ async fn read_value(response: &mut Response, max_bytes: u64) -> Result<Value, Fe
         }
         body.extend_from_slice(&chunk);
     }
-    Ok(Value { content_type: header_text(response.headers(), header::CONTENT_TYPE), ..body.into() })
+    Ok(Value { content_type: fields::content_type(headers), ..body.into() })
 }

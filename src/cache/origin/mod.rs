@@ -1,18 +1,24 @@
 //! Loads from an HTTP origin. This needs the `client` feature, and `tls` for HTTPS.
 
+#[cfg(feature = "client")]
+mod connections;
 #[cfg(not(feature = "client"))]
 mod disabled;
 #[cfg(feature = "client")]
 mod fetch;
 #[cfg(feature = "client")]
+mod fields;
+#[cfg(feature = "client")]
 mod freshness;
+#[cfg(feature = "client")]
+mod headers_file;
 #[cfg(feature = "client")]
 mod url;
 
 #[cfg(not(feature = "client"))]
-pub(crate) use disabled::{Origins, check_origin};
+pub(crate) use disabled::{OriginHeaders, Origins, check_origin};
 #[cfg(feature = "client")]
-pub(crate) use {fetch::Origins, url::check_origin};
+pub(crate) use {fetch::Origins, headers_file::OriginHeaders, url::check_origin};
 
 use super::CacheOptions;
 use super::catalog::Target;

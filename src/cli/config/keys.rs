@@ -64,6 +64,9 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     ("node.storage.background_jobs", Restart, |s, v| set(&mut s.options_mut().resources.background_jobs, v.number())),
     ("node.storage.open_files", Restart, |s, v| set(&mut s.options_mut().resources.open_files, v.number())),
     ("node.origins.allow", Reload, |s, v| set(&mut s.options_mut().cache.allowed_origins, v.list())),
+    ("node.origins.headers_file", Reload, |s, v| {
+        set(&mut s.options_mut().cache.origin_headers_file, v.path().map(Some))
+    }),
     ("node.cache.buckets", Restart, |s, v| set(&mut s.options_mut().cache.size, v.size())),
     ("node.cache.records", Restart, |s, v| set(&mut s.config.node.record_cache, v.size())),
     ("node.cache.blocks", Restart, |s, v| set(&mut s.config.node.block_cache, v.size())),

@@ -172,6 +172,9 @@ impl Settings {
                 ));
             }
         }
+        if let Err(error) = self.options_mut().read_origin_headers() {
+            return Err(self.invalid_setting(error.entry, None, error.problem));
+        }
         let admin_token = match &self.admin_token_file {
             None => None,
             Some(path) => match read_secret(path, "node.admin_token_file")?.trim() {

@@ -40,8 +40,9 @@ fn reference_file_lists_exactly_the_known_keys() {
 }
 
 /// A non-default value for every reloadable setting, and for one that needs a restart.
-const CHANGES: [(&str, &str); 27] = [
+const CHANGES: [(&str, &str); 28] = [
     ("node.origins.allow", "127.0.0.1:8080"),
+    ("node.origins.headers_file", "FILE"),
     ("cluster.secret_file", "FILE"),
     ("node.disk_reserve", "1GiB"),
     ("node.timeout", "2s"),
@@ -75,7 +76,7 @@ fn reload_applies_only_reloadable_settings() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str| {
         let path = dir.path().join(name);
-        std::fs::write(&path, format!("what the file {name} holds")).unwrap();
+        std::fs::write(&path, format!("# what the file {name} holds")).unwrap();
         path.to_str().unwrap().to_owned()
     };
     let with_flags = |given: &[(&str, String)]| {

@@ -1,6 +1,11 @@
 //! Read-through from an HTTP origin.
 
-use quorate::kv::cache::CacheOutcome::{Hit, Loaded, Stale};
+mod connections;
+mod headers;
+mod rules;
+mod site;
+
+use quorate::kv::cache::CacheOutcome::{Hit, Stale};
 use quorate::{ErrorCode, Kv, Node};
 use serde_json::json;
 
@@ -21,35 +26,6 @@ async fn start(mut settings: serde_json::Value) -> (Node, Origin) {
 async fn assert_load_fails(node: &Node, cause: &str) {
     let error = node.get(id("c", "k"), reading()).await.unwrap_err();
     assert!(error.is_origin_failure() && error.detail.contains(cause), "{cause}: {error}");
-}
-
-#[tokio::test]
-async fn caching_headers_decide_what_is_served_while_the_origin_fails() {
-    let _cpu = cpu::shared().await;
-    let (node, origin) = start(json!({"stale_if_error": "1h", "negative_ttl": "1h"})).await;
-    let cases: [(u16, &[&str], _); 12] = [
-        (200, &[], Some(Hit)),
-        (404, &[], Some(Hit)),
-        (200, &["cache-control: max-age=0, s-maxage=600"], Some(Hit)),
-        (200, &["cache-control: Max-Age=\"0\""], Some(Stale)),
-        (200, &["cache-control: max-age=600", "age: 600"], Some(Stale)),
-        (200, &["expires: 0"], Some(Stale)),
-        (200, &["cache-control: max-age=0", "cache-control: must-revalidate"], None),
-        (200, &["cache-control: max-age=0, stale-if-error=0"], None),
-        (200, &["cache-control: no-store"], None),
-        (200, &["cache-control: private"], None),
-        (200, &["cache-control: no-cache", "etag: \"1\""], None),
-        (200, &["vary: *"], None),
-    ];
-    for (case, (status, headers, expected)) in cases.into_iter().enumerate() {
-        let key = id("c", &case.to_string());
-        origin.respond(status, headers, "v");
-        assert_eq!(read(&node, &key).await.0, Loaded);
-        origin.respond(500, &[], "");
-        let again = node.as_cache().unwrap().read(key, reading()).await;
-        assert_eq!(again.ok().map(|read| read.status.unwrap().outcome), expected, "{status} {headers:?}");
-    }
-    node.shutdown().await.unwrap();
 }
 
 #[tokio::test]

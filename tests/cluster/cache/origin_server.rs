@@ -8,12 +8,14 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 type Requests = Arc<Mutex<Vec<String>>>;
+/// Maps the head of a request to its response. Both are Latin-1, so that `\u{e9}` stands for the byte 0xe9.
+type Script = Arc<dyn Fn(&str) -> String + Send + Sync>;
 
 /// An origin that stops listening when dropped.
 pub(super) struct Origin {
     pub(super) address: String,
     requests: Requests,
-    response: watch::Sender<Option<String>>,
+    response: watch::Sender<Option<Script>>,
     _listener: AbortOnDropHandle<()>,
 }
 
@@ -37,8 +39,12 @@ impl Origin {
     }
 
     pub(super) fn respond(&self, status: u16, headers: &[&str], body: &str) {
-        let headers: String = headers.iter().flat_map(|header| [*header, "\r\n"]).collect();
-        self.response.send_replace(Some(format!("HTTP/1.1 {status} X\r\n{headers}connection: close\r\n\r\n{body}")));
+        let response = response(status, headers, body);
+        self.script(move |_| response.clone());
+    }
+
+    pub(super) fn script(&self, script: impl Fn(&str) -> String + Send + Sync + 'static) {
+        self.response.send_replace(Some(Arc::new(script)));
     }
 
     pub(super) fn hold(&self) {
@@ -51,10 +57,26 @@ impl Origin {
     }
 }
 
-async fn serve(stream: TcpStream, log: Requests, mut responses: watch::Receiver<Option<String>>) -> Option<()> {
-    let (mut stream, mut head) = (BufReader::new(stream), String::new());
-    while stream.read_line(&mut head).await.ok()? > "\r\n".len() {}
-    log.lock().unwrap().push(head);
-    let response = responses.wait_for(Option::is_some).await.ok()?.clone()?;
-    stream.write_all(response.as_bytes()).await.ok()
+pub(super) fn response(status: u16, headers: &[&str], body: &str) -> String {
+    let headers: String = headers.iter().flat_map(|header| [*header, "\r\n"]).collect();
+    format!("HTTP/1.1 {status} X\r\n{headers}connection: close\r\n\r\n{body}")
+}
+
+/// Answers one request. If the response keeps the connection alive, closes it when the next request arrives.
+async fn serve(stream: TcpStream, log: Requests, mut scripts: watch::Receiver<Option<Script>>) -> Option<()> {
+    let (mut stream, mut head) = (BufReader::new(stream), Vec::new());
+    while stream.read_until(b'\n', &mut head).await.ok()? > "\r\n".len() {}
+    let head: String = head.into_iter().map(char::from).collect();
+    if head.is_empty() {
+        return None;
+    }
+    log.lock().unwrap().push(head.clone());
+    let script = scripts.wait_for(Option::is_some).await.ok()?.clone()?;
+    let response = script(&head);
+    let bytes: Vec<u8> = response.chars().map(|char| u8::try_from(char).unwrap()).collect();
+    stream.write_all(&bytes).await.ok()?;
+    if response.contains("connection: keep-alive") {
+        stream.fill_buf().await.ok()?;
+    }
+    Some(())
 }
