@@ -45,19 +45,22 @@ pub mod options {
     pub use crate::client::{ClientBuilder, ClientConfig};
     #[doc(inline)]
     pub use crate::{
-        kv::{Lifetime, ReadOptions, WriteOptions},
+        kv::{Lifetime, ReadOptions, WriteOptions, WriteRequest},
         node::{Config, NodeOptions, ResourceOptions},
         security::{AccessOptions, TlsMode, TlsOptions},
     };
 }
 
-/// Errors of startup, clients and bucket handles.
+/// Errors of startup, clients and bucket handles, and the reasons of request errors.
 pub mod errors {
     #[cfg(feature = "client")]
     #[doc(inline)]
     pub use crate::client::{ClientBuildError, ClientError};
     #[doc(inline)]
-    pub use crate::{kv::HandleError, node::StartError};
+    pub use crate::{
+        kv::{ErrorReason, HandleError},
+        node::StartError,
+    };
 }
 
 /// Key listing.

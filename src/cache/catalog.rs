@@ -10,7 +10,7 @@ use crate::cluster::{BucketSettingsManager, LayoutSnapshot};
 use crate::env::Entropy;
 use crate::kv::Counted;
 use crate::kv::admin::CacheSettings;
-use crate::ring::{BucketSettings, Layout, Role};
+use crate::ring::{BucketSettings, Layout};
 use crate::transport::messages::cache::{CacheKey, CacheRecord};
 use crate::types::{Bucket, Key, PartitionId, StoreId, Token};
 
@@ -158,7 +158,7 @@ pub(super) type CatalogVersion = (u64, [u8; 16]);
 impl Catalog {
     pub(super) fn new(snapshot: &Arc<LayoutSnapshot>, manager: &BucketSettingsManager, region: &str) -> Self {
         let mut catalog = Self { version: Self::version_of(snapshot, manager), ..Self::default() };
-        for (name, _) in snapshot.newest().spec().buckets.iter().filter(|(_, settings)| settings.role == Role::Cache) {
+        for (name, _) in snapshot.newest().spec().buckets.iter().filter(|(_, settings)| settings.kind().is_cache()) {
             let bucket = Arc::new(CacheBucket::new(name, snapshot, manager, region));
             if let Some(backing) = bucket.backing() {
                 catalog.by_backing.entry(backing.clone()).or_default().push(Arc::clone(&bucket));

@@ -9,7 +9,7 @@ use reqwest::{Method, Url};
 use super::inherit::Inherit;
 use super::is_url_safe;
 use super::retry::Failure;
-use crate::kv::wire::{self, Envelope, ProblemDocument};
+use crate::kv::wire::{self, Envelope, ProblemBody};
 use crate::kv::{
     ContextToken, Counted, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, RepairMode,
     SiblingView, Value, WriteAnswer, WriteOptions,
@@ -208,10 +208,15 @@ pub(super) async fn send(
         let not_sent = error.is_connect();
         #[cfg(feature = "tls")]
         if let Some(cause) = TlsError::find(&error).filter(|_| not_sent) {
-            return Failure::NotSent(format!("{endpoint}: {HANDSHAKE_FAILED}: {cause}"));
+            let error = Error::refused(ErrorCode::Unreachable, format!("{endpoint}: {HANDSHAKE_FAILED}: {cause}"));
+            return Failure::NotSent(error.with_reason(crate::kv::ErrorReason::TlsHandshakeFailed));
         }
         let text = format!("{endpoint}: {}", error_chain(&error.without_url()));
-        if not_sent { Failure::NotSent(text) } else { Failure::NoResponse(text) }
+        if not_sent {
+            Failure::NotSent(Error::refused(ErrorCode::Unreachable, text))
+        } else {
+            Failure::NoResponse(text)
+        }
     })?;
     let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
     let mut body = Vec::new();
@@ -243,7 +248,7 @@ fn error_chain(error: &dyn std::error::Error) -> String {
 
 /// Decodes an error response.
 fn decode_error(status: StatusCode, body: &[u8]) -> Error {
-    match serde_json::from_slice::<ProblemDocument>(body) {
+    match serde_json::from_slice::<ProblemBody>(body) {
         Ok(problem) => problem.error(),
         Err(_) => {
             // A proxy may have forwarded the request before timing out.

@@ -36,8 +36,8 @@ use crate::kv::admin::{
 use crate::kv::cache::CacheKv;
 use crate::kv::wire::date;
 use crate::kv::{
-    BucketDefaults, Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer,
-    WriteOptions,
+    BucketDefaults, Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome, ReadAnswer, ReadOptions, WriteAnswer,
+    WriteRequest, writes_through_submit,
 };
 use crate::types::{Bucket, Mono, ObjectId, Wall, parse};
 
@@ -559,14 +559,9 @@ impl Client {
         min + Duration::from_micros(env.entropy.below(micros))
     }
 
-    async fn write(
-        &self,
-        method: Method,
-        id: ObjectId,
-        value: Option<Value>,
-        expires_at: Option<Wall>,
-        mut options: WriteOptions,
-    ) -> Result<WriteAnswer, Error> {
+    async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
+        let WriteRequest { id, value, mut options, expires_at } = request;
+        let method = if value.is_some() { Method::PUT } else { Method::DELETE };
         if options.idempotency_key.is_none() && self.0.config.idempotent {
             options.idempotency_key = Some(Bytes::from(format!("{:032x}", self.0.env.entropy.u128())));
         }
@@ -593,23 +588,11 @@ impl Kv for Client {
         })
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(self.write(Method::PUT, id, Some(value), None, options))
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        Box::pin(self.write(request))
     }
 
-    fn put_until(
-        &self,
-        id: ObjectId,
-        value: Value,
-        expires_at: Wall,
-        options: WriteOptions,
-    ) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(self.write(Method::PUT, id, Some(value), Some(expires_at), options))
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(self.write(Method::DELETE, id, None, None, options))
-    }
+    writes_through_submit!();
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         Box::pin(async move { self.fetch_page(&bucket, &options).await })

@@ -6,7 +6,7 @@ use crate::kv::{Error, ErrorCode, Outcome};
 #[derive(Debug)]
 pub(super) enum Failure {
     /// The connection failed, so the request was not sent.
-    NotSent(String),
+    NotSent(Error),
     /// The request was at least partly sent, but no response arrived.
     NoResponse(String),
     /// The node returned an error, or the request or response was invalid.
@@ -57,7 +57,7 @@ impl Retry {
     pub(super) fn on_failure(&mut self, failure: Failure) -> RetryDecision {
         self.attempts += 1;
         let (error, transient) = match failure {
-            Failure::NotSent(detail) => (Error::refused(ErrorCode::Unreachable, detail), true),
+            Failure::NotSent(error) => (error, true),
             Failure::NoResponse(detail) => (Error::new(ErrorCode::Unreachable, Outcome::Unknown, detail), true),
             Failure::Rejected(error) => {
                 let transient = is_transient(error.code);
@@ -152,7 +152,10 @@ mod tests {
     #[test]
     fn unapplied_request_is_retried() {
         for safe in [false, true] {
-            assert_eq!(gives_up(Retry::new(safe, 8).on_failure(Failure::NotSent(String::new()))), None);
+            assert_eq!(
+                gives_up(Retry::new(safe, 8).on_failure(Failure::NotSent(Error::refused(ErrorCode::Unreachable, "")))),
+                None
+            );
             let refused = rejected(ErrorCode::QuorumUnavailable, Outcome::NotApplied);
             assert_eq!(gives_up(Retry::new(safe, 8).on_failure(refused)), None);
         }

@@ -29,8 +29,8 @@ use crate::kv::{Error, ErrorCode, Outcome, expired, views};
 use crate::quorum::list::{Cover, Gap, KeyRangeReply, KeyRangeRequest, Keys, ListCore, ListPage, ListStep, PageBounds};
 use crate::quorum::{Level, LevelError, NoVote};
 use crate::replica::{Listing, LocalListQuery, ReplicaError};
+use crate::ring::Grid;
 use crate::ring::validation::{LayoutRejectionReason, RequestLayouts};
-use crate::ring::{Grid, Mode};
 use crate::transport::messages::lists::{List, ListKeysReply, ListedKey, UnlistedPartition, WirePartitionEpochs};
 use crate::transport::messages::{RefusalCode, RefusalReply, Reply, ReplyBody, RequestBody};
 use crate::types::{Bucket, Digest, Key, Mono, PartitionId, Token, TraceId, Wall};
@@ -273,10 +273,7 @@ impl Coordinator {
         let requirements = requirements.map_err(to_error)?;
         let votes = |groups: &[crate::quorum::Group]| groups.iter().map(|group| group.need).sum::<usize>();
         let joins = requirements.iter().any(|requirement| votes(requirement.groups()) > 1);
-        let merge = MergeRules {
-            last_write_wins: settings.mode == Mode::Lww,
-            idempotency_window: self.inner.idempotency_window,
-        };
+        let merge = settings.kind().merge_rules(self.inner.idempotency_window);
         let rules = ListRules { bucket: plan.bucket.clone(), grid, merge, now: plan.now, values: plan.values };
         let wanted = PageBounds { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes };
         let mut core = ListCore::new(rules, wanted, Cover::new(self.inner.me, requirements), grid.q());

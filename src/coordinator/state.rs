@@ -22,7 +22,6 @@ use crate::pacing::Budget;
 use crate::peers::Peers;
 use crate::quorum::{Level, LevelError, Recorder, Requirement, Unavailable, requirement};
 use crate::replica::{Place, Replica, ReplicaError};
-use crate::ring::Mode;
 use crate::ring::validation::RequestLayouts;
 use crate::types::{Mono, ObjectId, Setting, StoreId};
 
@@ -217,10 +216,7 @@ impl Coordinator {
         let place = Place::of(layout.grid(), id, settings.generation);
         let route = routes.get(place.partition, &id.bucket);
         let (class, generation) = (layout.class_of(settings), settings.generation);
-        let rules = MergeRules {
-            last_write_wins: settings.mode == Mode::Lww,
-            idempotency_window: self.inner.idempotency_window,
-        };
+        let rules = settings.kind().merge_rules(self.inner.idempotency_window);
         Ok(ObjectRoute { snapshot: known, id: id.clone(), generation, place, route, rules, class, trace: None })
     }
 

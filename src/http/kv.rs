@@ -30,6 +30,7 @@ use crate::kv::wire::date;
 use crate::kv::wire::{self, Envelope};
 use crate::kv::{
     Counted, ETag, Error, ErrorCode, FloorToken, Lifetime, ReadAnswer, SiblingView, WriteAnswer, WriteOptions,
+    WriteRequest,
 };
 use crate::security::tokens::Right;
 use crate::types::{Mono, ObjectId, Wall};
@@ -220,11 +221,7 @@ async fn write(
         cache::update_lease(api, id, lease, value, options.ttl).await?;
         return Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()));
     }
-    let mut answer = match (value, expires_at) {
-        (Some(value), Some(at)) => api.kv.put_until(id.clone(), value, at, options).await?,
-        (Some(value), None) => api.kv.put(id.clone(), value, options).await?,
-        (None, _) => api.kv.delete(id.clone(), options).await?,
-    };
+    let mut answer = api.kv.submit(WriteRequest { id: id.clone(), value, options, expires_at }).await?;
     let explain = Explanation::take(api, &mut answer.explain, started);
     write_response(&id, answer, wants_envelope, headers, explain)
 }

@@ -13,8 +13,8 @@ use super::codes::{self, Code, of};
 use super::fields::{self, FieldSpec};
 use super::route_table::{BodyFormat, Endpoint, Success, Verb};
 use super::{admin, client_api};
-use crate::kv::ErrorCode;
 use crate::kv::wire::{Envelope, PROBLEM_TYPE, ProblemDocument};
+use crate::kv::{ErrorCode, ErrorReason};
 
 /// Errors that every endpoint can return.
 const COMMON_ERRORS: &[Code] = &[
@@ -132,6 +132,11 @@ impl Schemas {
         }
         if let Some(entry) = all.get_mut("ProblemDocument") {
             entry["properties"]["code"]["$ref"] = "#/components/schemas/Code".into();
+            entry["properties"]["reason"] = json!({
+                "type": "string",
+                "description": "Specific cause, for some errors that share a code. Later releases may add reasons.",
+                "examples": [ErrorReason::ForceRequired, ErrorReason::DataLossNotAccepted, ErrorReason::Decommissioned],
+            });
         }
         all
     }

@@ -11,7 +11,7 @@ use super::codes::{self, Code};
 use super::explain::Explained;
 use crate::env::Entropy;
 use crate::kv::wire::{Envelope, ProblemDocument};
-use crate::kv::{Error, ErrorCode, Outcome, wire};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, wire};
 use crate::types::InvalidBucket;
 
 /// An error that can be converted to an HTTP response.
@@ -21,17 +21,20 @@ pub(super) struct Problem(Box<Inner>);
 #[derive(Debug)]
 struct Inner {
     document: ProblemDocument,
+    reason: Option<ErrorReason>,
     envelope: Option<Explained<Envelope>>,
     headers: HeaderMap,
 }
 
-/// An error body merged with an envelope's fields, as in the 409 for siblings.
+/// An error body. The 409 for siblings also has an envelope's fields.
 #[derive(Serialize)]
-struct WithEnvelope<'a> {
+struct Body<'a> {
     #[serde(flatten)]
     problem: &'a ProblemDocument,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<ErrorReason>,
     #[serde(flatten)]
-    envelope: &'a Explained<Envelope>,
+    envelope: Option<Explained<Envelope>>,
 }
 
 impl Problem {
@@ -41,7 +44,7 @@ impl Problem {
         let mut document = ProblemDocument::of(refused, code.status.as_u16(), code.title, None);
         document.kind = wire::problem_type(code.name);
         code.name.clone_into(&mut document.code);
-        Self(Box::new(Inner { document, envelope: None, headers: HeaderMap::new() }))
+        Self(Box::new(Inner { document, reason: None, envelope: None, headers: HeaderMap::new() }))
     }
 
     /// Converts a read error. Reads are safe to repeat, so the retry advice never requires an idempotency key.
@@ -62,8 +65,9 @@ impl Problem {
             _ if status.as_u16() == 503 || error.code == ErrorCode::IdempotencyInFlight => Some("later"),
             _ => None,
         };
+        let reason = error.reason();
         let document = ProblemDocument::of(error, status.as_u16(), title, retry);
-        Self(Box::new(Inner { document, envelope: None, headers: HeaderMap::new() }))
+        Self(Box::new(Inner { document, reason, envelope: None, headers: HeaderMap::new() }))
     }
 
     /// Removes the retry advice.
@@ -140,12 +144,9 @@ impl Problem {
     /// Builds the response. `entropy` adds jitter to `Retry-After` on 429 and 503.
     pub(super) fn into_response<B: From<Bytes>>(self, request_id: &str, entropy: &Entropy) -> Response<B> {
         let status = self.status();
-        let Inner { mut document, envelope, headers } = *self.0;
+        let Inner { mut document, reason, envelope, headers } = *self.0;
         request_id.clone_into(&mut document.request_id);
-        let body = match &envelope {
-            Some(envelope) => serde_json::to_vec(&WithEnvelope { problem: &document, envelope }),
-            None => serde_json::to_vec(&document),
-        };
+        let body = serde_json::to_vec(&Body { problem: &document, reason, envelope });
         let mut response = Response::new(B::from(body.unwrap_or_default().into()));
         *response.status_mut() = status;
         *response.headers_mut() = headers;

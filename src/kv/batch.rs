@@ -14,7 +14,9 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-use super::{Error, ErrorCode, Kv, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer, WriteOptions};
+use super::{
+    Error, ErrorCode, Kv, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer, WriteOptions, WriteRequest,
+};
 use crate::env::Clock;
 use crate::types::{ObjectId, Wall};
 
@@ -169,10 +171,7 @@ async fn run_operation<K: Kv + ?Sized>(kv: &K, item: BatchItem, spent: Duration,
         Operation::Get(id, options) => BatchResult::Read(kv.get(id, ReadOptions { timeout: left, ..options }).await),
         Operation::Put(id, value, options) => {
             let options = WriteOptions { timeout: left, ..options };
-            BatchResult::Wrote(match expires_at {
-                Some(at) => kv.put_until(id, value, at, options).await,
-                None => kv.put(id, value, options).await,
-            })
+            BatchResult::Wrote(kv.submit(WriteRequest { id, value: Some(value), options, expires_at }).await)
         }
         Operation::Delete(id, options) => {
             BatchResult::Wrote(kv.delete(id, WriteOptions { timeout: left, ..options }).await)

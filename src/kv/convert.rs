@@ -94,6 +94,12 @@ pub(crate) fn check_expiry(expires_at: Wall, ttl: Lifetime, now: Wall) -> Result
     Err(Error::refused(ErrorCode::BadParameter, detail))
 }
 
+/// Returns the lifetime to include in a request's fingerprint. A fixed expiry counts as the time since 1970, which is
+/// longer than any valid TTL.
+pub(crate) fn requested_lifetime(ttl: Lifetime, expires_at: Option<Wall>) -> Lifetime {
+    expires_at.map_or(ttl, |at| Lifetime::For(Duration::from_millis(at.0)))
+}
+
 /// Rejects a TTL that is out of range or set on a delete.
 fn check_ttl(ttl: Lifetime, deletes: bool) -> Result<(), Error> {
     let refused = |detail: String| Err(Error::refused(ErrorCode::BadParameter, detail));

@@ -6,7 +6,7 @@ use super::admin::{BucketSpec, BucketView, CacheView, Precondition, parse_blind_
 use super::{Error, ErrorCode};
 use crate::causality::BlindWrites;
 use crate::quorum::Level;
-use crate::ring::{Mode, Role};
+use crate::ring::BucketKind;
 use crate::types::parse;
 
 /// Time limit of [`Kv::configure_bucket`](super::Kv::configure_bucket).
@@ -40,11 +40,11 @@ impl BucketDefaults {
         let level = |text: &str| {
             text.parse::<Level>().map_err(|error| Error::refused(ErrorCode::Unexpected, error.to_string()))
         };
-        let is_cache = view.role == Role::Cache.as_str();
+        let is_cache = view.kind() == Some(BucketKind::Cache);
         let needs_context = match parse_blind_writes(&view.blind_writes) {
             _ if is_cache => false,
             Some(BlindWrites::Overwrite) => false,
-            Some(BlindWrites::Sibling) => view.mode != Mode::Lww.as_str(),
+            Some(BlindWrites::Sibling) => view.kind() != Some(BucketKind::LastWriteWins),
             Some(BlindWrites::Reject) | None => true,
         };
         let r = if is_cache { Level::One } else { level(&view.r)? };

@@ -198,7 +198,7 @@ pub struct Error {
     /// Layout version used for the quorum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<u64>,
-    /// Per-replica results.
+    /// Per-replica results. An entry with an empty node name is not a replica; it holds [`Error::reason`].
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub replicas: Box<[ReplicaReport]>,
     /// Minimum delay before retrying.
@@ -212,20 +212,7 @@ pub struct Error {
     pub explain: Option<Box<Explain>>,
 }
 
-/// Start of the `detail` of an origin failure. It identifies them, because [`ErrorCode`] cannot gain variants.
-const ORIGIN_FAILURE: &str = "cannot load from the origin: ";
-
 impl Error {
-    pub(crate) fn origin_failure(cause: impl std::fmt::Display) -> Self {
-        Self::refused(ErrorCode::Unexpected, format!("{ORIGIN_FAILURE}{cause}"))
-    }
-
-    /// Returns whether a cache bucket's HTTP origin caused the error (502 `origin_failed`).
-    #[must_use]
-    pub fn is_origin_failure(&self) -> bool {
-        self.code == ErrorCode::Unexpected && self.detail.starts_with(ORIGIN_FAILURE)
-    }
-
     /// Creates an error without quorum details.
     #[must_use]
     pub fn new(code: ErrorCode, outcome: Outcome, detail: impl Into<String>) -> Self {

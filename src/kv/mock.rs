@@ -24,8 +24,9 @@ use crate::kv::admin::{
 };
 use crate::kv::{
     BucketDefaults, BucketHandle, ContextToken, Counted, Error, ErrorCode, FloorToken, HandleError, KeyGap, KeyPage,
-    KeyView, Kv, LIST_BYTES, ListCursor, ListOptions, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer,
-    WriteOptions, check_write, etag_of, open_context, open_floor, payload_of, request_of, views,
+    KeyView, Kv, LIST_BYTES, ListCursor, ListOptions, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions,
+    WriteRequest, check_write, etag_of, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
+    writes_through_submit,
 };
 use crate::quorum::{Level, LevelError};
 use crate::types::{ActorId, Bucket, Key, ObjectId, Setting, Stamp, Wall};
@@ -237,13 +238,15 @@ impl MockKv {
         self.state().gaps = gaps;
     }
 
-    fn write(&self, id: &ObjectId, value: Option<Value>, options: &WriteOptions) -> Result<WriteAnswer, Error> {
+    fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
         let mut state = self.state();
         state.calls += 1;
         let failure = state.failures.pop_front();
         if let Some((error, false)) = failure {
             return Err(error);
         }
+        request.check(|| state.wall)?;
+        let WriteRequest { ref id, value, ref options, expires_at } = request;
         let counted = quorum_counts(options.w)?;
         // Writes always build on the latest state, so the floor only needs validating.
         self.floor(id, options.floor.as_ref())?;
@@ -251,10 +254,9 @@ impl MockKv {
         // Mock buckets are never purged, so the generation is ignored.
         let context = context.map(|(_, context)| context);
         check_write(value.as_ref(), options, self.rules.max_value as u64)?;
-        let request = options
-            .idempotency_key
-            .as_ref()
-            .map(|key| request_of(key, id, value.as_ref(), options.ttl, context.as_ref()));
+        let request = options.idempotency_key.as_ref().map(|key| {
+            request_of(key, id, value.as_ref(), requested_lifetime(options.ttl, expires_at), context.as_ref())
+        });
         let supersedes = match context {
             Some(context) => Supersedes::Covered(context),
             None if self.rules.reject_blind => {
@@ -280,7 +282,7 @@ impl MockKv {
         let reading = state.clock.next(wall);
         let default_ttl = state.buckets.ttl(&id.bucket).filter(|_| value.is_some());
         let mut payload = payload_of(value, wall);
-        payload.expires_at = options.ttl.within(default_ttl).map(|time| wall + time);
+        payload.expires_at = expires_at.or(options.ttl.within(default_ttl).map(|time| wall + time));
         let minted = write(
             &local,
             Write { payload, supersedes, request },
@@ -337,13 +339,11 @@ impl Kv for MockKv {
         Box::pin(async move { self.read(&id, &options) })
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(async move { self.write(&id, Some(value), &options) })
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        Box::pin(async move { self.write(request) })
     }
 
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(async move { self.write(&id, None, &options) })
-    }
+    writes_through_submit!();
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         Box::pin(async move { self.page(&bucket, &options) })
@@ -513,15 +513,19 @@ pub fn write_timeout() -> Error {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Lifetime;
+    use super::super::{Lifetime, Value};
     use super::*;
 
     fn id(key: &str) -> ObjectId {
         ObjectId::new(Bucket::new("b").unwrap(), Key::new(key.as_bytes().to_vec()).unwrap())
     }
 
+    fn write_key(kv: &MockKv, value: Option<Value>, options: &WriteOptions) -> Result<WriteAnswer, Error> {
+        kv.write(WriteRequest { value, ..WriteRequest::delete(id("k")).with_options(options.clone()) })
+    }
+
     fn put(kv: &MockKv, value: &str, context: Option<ContextToken>) -> Result<WriteAnswer, Error> {
-        kv.write(&id("k"), Some(Value::from(value.to_owned())), &WriteOptions { context, ..WriteOptions::default() })
+        write_key(kv, Some(Value::from(value.to_owned())), &WriteOptions { context, ..WriteOptions::default() })
     }
 
     #[test]
@@ -565,7 +569,7 @@ mod tests {
         let other = kv.keys.sign(TokenKind::Floor, &id("other"), kv.object(&id("k")).context());
         assert_eq!(code(other.clone()), ErrorCode::BadFloor);
         let options = WriteOptions { floor: Some(FloorToken(other)), ..WriteOptions::default() };
-        assert_eq!(kv.write(&id("k"), None, &options).unwrap_err().code, ErrorCode::BadFloor);
+        assert_eq!(write_key(&kv, None, &options).unwrap_err().code, ErrorCode::BadFloor);
         assert_eq!(kv.object(&id("k")).siblings().len(), 2, "the rejected delete had no effect");
     }
 
@@ -598,7 +602,7 @@ mod tests {
         assert_eq!(any.unwrap_err().code, ErrorCode::BadParameter);
         let refused = |value: Value, key: usize| {
             let options = WriteOptions { idempotency_key: Some(vec![1; key].into()), ..WriteOptions::default() };
-            kv.write(&id("k"), Some(value), &options).map(|_| ()).map_err(|error| error.code)
+            write_key(&kv, Some(value), &options).map(|_| ()).map_err(|error| error.code)
         };
         assert_eq!(refused("2".into(), 0), Err(ErrorCode::BadParameter));
         assert_eq!(refused("2".into(), 256), Err(ErrorCode::BadParameter));
@@ -613,7 +617,7 @@ mod tests {
     fn advancing_the_clock_expires_values() {
         let kv = MockKv::default();
         let options = WriteOptions { ttl: Lifetime::For(Duration::from_secs(60)), ..WriteOptions::default() };
-        kv.write(&id("k"), Some("1".into()), &options).unwrap();
+        write_key(&kv, Some("1".into()), &options).unwrap();
         let seen = || kv.read(&id("k"), &ReadOptions::default()).unwrap().siblings.len();
         kv.advance(Duration::from_secs(59));
         assert_eq!(seen(), 1);
@@ -626,7 +630,7 @@ mod tests {
         let kv = MockKv::default();
         put(&kv, "1", None).unwrap();
         put(&kv, "2", None).unwrap();
-        assert_eq!(kv.write(&id("k"), None, &WriteOptions::default()).unwrap().sibling_count, 1);
+        assert_eq!(write_key(&kv, None, &WriteOptions::default()).unwrap().sibling_count, 1);
         let read = kv.read(&id("k"), &ReadOptions::default()).unwrap();
         assert!(read.siblings.is_empty() && read.etag.is_some());
         assert_eq!(put(&kv, "3", None).unwrap().sibling_count, 1, "a blind write supersedes tombstones");
@@ -644,11 +648,11 @@ mod tests {
         assert_eq!(kv.calls(), 3);
         // A scripted failure also applies to a deduplicated retry.
         let again = WriteOptions { idempotency_key: Some("again".into()), ..WriteOptions::default() };
-        assert!(kv.write(&id("k"), Some("4".into()), &again).is_ok());
+        assert!(write_key(&kv, Some("4".into()), &again).is_ok());
         kv.fail_next_after_applying(write_timeout());
-        assert!(kv.write(&id("k"), Some("4".into()), &again).is_err());
-        assert!(kv.write(&id("k"), Some("4".into()), &again).unwrap().replayed);
+        assert!(write_key(&kv, Some("4".into()), &again).is_err());
+        assert!(write_key(&kv, Some("4".into()), &again).unwrap().replayed);
         kv.advance(Duration::from_secs(601));
-        assert!(!kv.write(&id("k"), Some("4".into()), &again).unwrap().replayed, "the idempotency key has expired");
+        assert!(!write_key(&kv, Some("4".into()), &again).unwrap().replayed, "the idempotency key has expired");
     }
 }

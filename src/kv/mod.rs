@@ -31,12 +31,14 @@ mod lifetime;
 mod list;
 pub mod mock;
 mod near_cache;
+mod reason;
+mod request;
 mod session;
 pub mod wire;
 
 pub use crate::quorum::{Counted, Repair as RepairMode};
 pub use compat::*;
-pub(crate) use convert::check_expiry;
+pub(crate) use convert::{check_expiry, requested_lifetime};
 pub use convert::{check_write, etag_of, expired, open_context, open_floor, payload_of, request_of, views};
 pub use defaults::BucketDefaults;
 pub use error::{Error, ErrorCode, ReplicaReport};
@@ -46,6 +48,9 @@ pub use list::{
     GapsSeen, KeyGap, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, Pages,
 };
 pub use near_cache::{NearCache, NearCacheStats};
+pub use reason::ErrorReason;
+pub use request::WriteRequest;
+pub(crate) use request::writes_through_submit;
 pub use session::Session;
 
 /// Opaque, authenticated token for an object's causal history, bound to its bucket and key.
@@ -283,8 +288,16 @@ pub trait Kv: Send + Sync {
         None
     }
 
-    /// Stores a value that expires at a fixed time, or at once if that time has passed. `options` must not set a TTL.
-    /// A node and a client support this; the default implementation rejects the request.
+    /// Puts or deletes with any options, including those that [`WriteOptions`] lacks.
+    ///
+    /// The default implementation calls the other write methods, and rejects options that they cannot express. A
+    /// wrapper should override it and pass the request on.
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        request.send_by_parts(self)
+    }
+
+    /// Stores a value that expires at a fixed time, like [`WriteRequest::with_expiry`]. The default implementation
+    /// rejects the request.
     fn put_until(
         &self,
         id: ObjectId,
@@ -332,6 +345,10 @@ impl<K: Kv + ?Sized> Kv for std::sync::Arc<K> {
 
     fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         (**self).delete(id, options)
+    }
+
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        (**self).submit(request)
     }
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {

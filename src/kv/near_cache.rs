@@ -15,8 +15,8 @@ use quick_cache::{Equivalent, Weighter};
 
 use super::cache::CacheKv;
 use super::{
-    BucketDefaults, Error, ErrorCode, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, Session, SiblingView, Value,
-    WriteAnswer, WriteOptions,
+    BucketDefaults, Error, ErrorCode, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, Session, SiblingView,
+    WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::env::{BoxFuture, Clock, SystemClock};
 use crate::quorum::Level;
@@ -205,19 +205,14 @@ impl Kv for NearCache {
         }
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         Box::pin(async move {
-            let _invalidation = self.invalidate_on_drop(id.clone());
-            self.with_valid_token(&id, || self.0.source.put(id.clone(), value.clone(), options.clone())).await
+            let _invalidation = self.invalidate_on_drop(request.id.clone());
+            self.with_valid_token(&request.id, || self.0.source.submit(request.clone())).await
         })
     }
 
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(async move {
-            let _invalidation = self.invalidate_on_drop(id.clone());
-            self.with_valid_token(&id, || self.0.source.delete(id.clone(), options.clone())).await
-        })
-    }
+    writes_through_submit!();
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         self.0.source.list(bucket, options)

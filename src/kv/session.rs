@@ -41,7 +41,7 @@ use std::time::Duration;
 use super::cache::{CacheKv, CacheOutcome, CacheRead, Lease, LeaseUpdate, OnMiss};
 use super::{
     BucketDefaults, ContextToken, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions,
-    Value, WriteAnswer, WriteOptions,
+    WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::env::{BoxFuture, Clock, Env, SystemClock};
 use crate::types::{Bucket, ObjectId};
@@ -255,24 +255,18 @@ impl<K: Kv> Session<K> {
         tokens.context = self.keeps_contexts.then(|| answer.context.clone());
     }
 
-    async fn write(
-        &self,
-        id: ObjectId,
-        deletes: bool,
-        mut options: WriteOptions,
-        write: impl AsyncFnOnce(ObjectId, WriteOptions) -> Result<WriteAnswer, Error>,
-    ) -> Result<WriteAnswer, Error> {
-        let entry = self.entry(&id);
+    async fn write(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
+        let (entry, options) = (self.entry(&request.id), &mut request.options);
         let mut tokens = self.lock_entry(&entry, &mut options.timeout, ErrorCode::WriteTimeout).await?;
-        options.floor = tokens.floor_with(options.floor);
+        options.floor = tokens.floor_with(options.floor.take());
         if self.keeps_contexts && options.context.is_none() {
             options.context = tokens.context.clone();
-            if deletes && options.context.is_none() {
+            if request.value.is_none() && options.context.is_none() {
                 let detail = "cannot delete: this session has no context for the key; read the object first";
                 return Err(Error::refused(ErrorCode::ContextRequired, detail));
             }
         }
-        let answer = write(id, options).await?;
+        let answer = self.kv.submit(request).await?;
         tokens.floor = Some(answer.floor.clone());
         if let Some(context) = answer.context.as_ref().filter(|_| self.keeps_contexts) {
             tokens.context = Some(context.clone());
@@ -291,13 +285,11 @@ impl<K: Kv> Kv for Session<K> {
         self.kv.as_cache().and(Some(self))
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(self.write(id, false, options, async |id, options| self.kv.put(id, value, options).await))
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        Box::pin(self.write(request))
     }
 
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(self.write(id, true, options, async |id, options| self.kv.delete(id, options).await))
-    }
+    writes_through_submit!();
 
     /// Lists keys without session guarantees: a page may omit keys this session has seen.
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
@@ -335,8 +327,8 @@ impl<K: Kv> CacheKv for Session<K> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Outcome;
     use super::super::mock::{MockKv, write_timeout};
+    use super::super::{Outcome, WriteOptions};
     use super::*;
     use crate::quorum::Level;
     use crate::types::Key;

@@ -19,7 +19,7 @@ use crate::kv::{Error, ErrorCode, Outcome};
 use crate::ring::buckets::{BucketError, delete, purge, set};
 use crate::ring::change::SuccessorError;
 use crate::ring::live::PendingStep;
-use crate::ring::{BucketSettings, Layout, Role};
+use crate::ring::{BucketSettings, Layout};
 use crate::types::{Bucket, Mono};
 
 /// Interval for polling a layout change in progress.
@@ -254,7 +254,7 @@ impl BucketAdmin for Node {
         snapshot.as_ref().map_or_else(BucketValues::default, |snapshot| {
             let settings = snapshot.newest().settings(bucket);
             let own = self.inner.buckets.values(bucket, settings.id);
-            if settings.role == Role::Cache { self.with_cache_defaults(bucket, own) } else { own }
+            if settings.kind().is_cache() { self.with_cache_defaults(bucket, own) } else { own }
         })
     }
 

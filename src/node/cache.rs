@@ -19,7 +19,6 @@ use crate::kv::{
     check_write,
 };
 use crate::quorum::Level;
-use crate::ring::Role;
 use crate::types::{Bucket, ObjectId, Wall};
 
 impl CacheKv for Node {
@@ -104,7 +103,7 @@ impl Node {
     /// Returns the stored object behind `id`, and `level` widened to all regions if this one has no replica of it.
     fn backing_request(&self, bucket: &CacheBucket, id: &ObjectId, level: Level) -> Result<(ObjectId, Level), Error> {
         let layout = bucket.layout();
-        let Some(backing) = bucket.backing().filter(|backing| layout.settings(backing).role == Role::Store) else {
+        let Some(backing) = bucket.backing().filter(|backing| layout.settings(backing).kind().can_back_cache()) else {
             let detail = format!("cache bucket {} is no longer backed by a store bucket; create it again", id.bucket);
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         };

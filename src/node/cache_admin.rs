@@ -6,7 +6,7 @@ use super::Node;
 use crate::cache::{DEFAULT_TTL, Source, check_origin, parse_settings};
 use crate::kv::admin::{BucketSpec, BucketValues, CacheSettings};
 use crate::kv::{Error, ErrorCode, ListOptions};
-use crate::ring::{Layout, Role};
+use crate::ring::Layout;
 use crate::types::Bucket;
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -36,7 +36,7 @@ impl Node {
         }
         if let Some(name) = &settings.backing {
             let backing = Bucket::new(name).map_err(|error| invalid(format!("backing: {error}")))?;
-            if backing == *bucket || layout.settings(&backing).role == Role::Cache {
+            if backing == *bucket || !layout.settings(&backing).kind().can_back_cache() {
                 return Err(invalid(format!("backing must be a store bucket, but {backing} is a cache")));
             }
         }

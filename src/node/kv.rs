@@ -16,9 +16,9 @@ use crate::env::BoxFuture;
 use crate::kv::admin::{BucketAdmin, BucketRules};
 use crate::kv::cache::{CacheKv, OnMiss};
 use crate::kv::{
-    BucketDefaults, ContextToken, ETag, Error, ErrorCode, FloorToken, KeyPage, Kv, Lifetime, ListOptions, Outcome,
-    ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions, check_expiry, check_write, expired, open_context,
-    open_floor, payload_of, request_of, views,
+    BucketDefaults, ContextToken, ETag, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions, Outcome, ReadAnswer,
+    ReadOptions, Value, WriteAnswer, WriteOptions, WriteRequest, check_write, expired, open_context, open_floor,
+    payload_of, request_of, requested_lifetime, views, writes_through_submit,
 };
 use crate::metrics::{OperationMetrics, OutcomeLabel};
 use crate::peers::trace::{RequestSpan, is_on};
@@ -37,26 +37,15 @@ impl Kv for Node {
         Some(self)
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.start_write(id, Some(value), None, options)
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        let verb = if request.value.is_some() { "put" } else { "delete" };
+        match self.start_span(request.options.trace, verb, &request.id.bucket) {
+            None => Box::pin(self.write_with_metrics(verb, request)),
+            Some(span) => Box::pin(span.run(self.write_with_metrics(verb, request))),
+        }
     }
 
-    fn put_until(
-        &self,
-        id: ObjectId,
-        value: Value,
-        expires_at: Wall,
-        options: WriteOptions,
-    ) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(async move {
-            check_expiry(expires_at, options.ttl, self.corrected_wall_time())?;
-            self.start_write(id, Some(value), Some(expires_at), options).await
-        })
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.start_write(id, None, None, options)
-    }
+    writes_through_submit!();
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         match self.start_span(options.trace, "list", &bucket) {
@@ -79,19 +68,6 @@ impl Node {
         match self.start_span(options.trace, "get", &id.bucket) {
             None => Box::pin(self.read_with_metrics(id, options)),
             Some(served) => Box::pin(served.run(self.read_with_metrics(id, options))),
-        }
-    }
-
-    fn start_write(
-        &self,
-        id: ObjectId,
-        value: Option<Value>,
-        expires_at: Option<Wall>,
-        options: WriteOptions,
-    ) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        match self.start_span(options.trace, if value.is_some() { "put" } else { "delete" }, &id.bucket) {
-            None => Box::pin(self.write_with_metrics(id, value, expires_at, options)),
-            Some(span) => Box::pin(span.run(self.write_with_metrics(id, value, expires_at, options))),
         }
     }
 
@@ -157,15 +133,11 @@ impl Node {
         }
     }
 
-    async fn write_with_metrics(
-        &self,
-        id: ObjectId,
-        value: Option<Value>,
-        expires_at: Option<Wall>,
-        options: WriteOptions,
-    ) -> Result<WriteAnswer, Error> {
+    async fn write_with_metrics(&self, verb: &'static str, request: WriteRequest) -> Result<WriteAnswer, Error> {
+        request.check(|| self.corrected_wall_time())?;
         self.wait_while_paused().await;
-        let (verb, explained) = (if value.is_some() { "put" } else { "delete" }, options.explain);
+        let WriteRequest { id, value, options, expires_at } = request;
+        let explained = options.explain;
         let info = RequestInfo { verb, id: &id, level: options.w, trace: options.trace };
         let counted = OperationTimer::begin(self, &self.inner.metrics.writes, info);
         let mut result = if self.inner.cache.involves(&id.bucket) {
@@ -197,9 +169,8 @@ impl Node {
         let keys = self.ensure_serving()?;
         check_write(value.as_ref(), &options, rules.max_value)?;
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
-        let (shown_under, context) = context.unzip();
-        // A fixed expiry is fingerprinted as the time since 1970, which is longer than any valid TTL.
-        let lifetime = expires_at.map_or(options.ttl, |at| Lifetime::For(Duration::from_millis(at.0)));
+        let (context_generation, context) = context.unzip();
+        let lifetime = requested_lifetime(options.ttl, expires_at);
         let request =
             options.idempotency_key.as_ref().map(|key| request_of(key, id, value.as_ref(), lifetime, context.as_ref()));
         let supersedes = match value {
@@ -212,7 +183,7 @@ impl Node {
             ttl: options.ttl.within(rules.ttl).filter(|_| value.is_some() && expires_at.is_none()),
             payload: Payload { expires_at, ..payload_of(value, self.inner.env.clock.wall()) },
             supersedes,
-            shown_under,
+            shown_under: context_generation,
             floor: options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?,
             request,
             w: options.w,

@@ -24,13 +24,13 @@ use crate::kv::admin::plans::{
 };
 use crate::kv::admin::progress::{LocalObservations, layout_view, operation_stage, operation_view};
 use crate::kv::admin::{ChangeView, LayoutAdmin};
-use crate::kv::{Error, ErrorCode, date};
+use crate::kv::{Error, ErrorCode, ErrorReason, date};
 use crate::replica::range_of;
 use crate::ring::auto::idle_members;
 use crate::ring::change::{SuccessorError, SuccessorKind, classify_successor};
 use crate::ring::live::PendingStep;
 use crate::ring::operations::progress::{LayoutChangeStage, stage};
-use crate::ring::operations::{self, Consent, Plan, PlanInputs};
+use crate::ring::operations::{self, Consent, MemberTransition, Plan, PlanInputs};
 use crate::ring::risk::Pledge;
 use crate::ring::{Chain, ChainView, Layout, Member};
 use crate::storage::{Keyspace, Storage};
@@ -61,6 +61,8 @@ pub(super) struct LayoutAdminState {
 struct ObservedLayout {
     layout: Layout,
     summary: LayoutSummary,
+    /// Names of the members that start or finish leaving in this layout.
+    decommissioned: Vec<String>,
     at: Mono,
     /// The final stage, or `None` while the change is in progress.
     final_stage: Option<LayoutChangeStage>,
@@ -77,8 +79,21 @@ impl LayoutAdminState {
         for layout in view.chain.layouts().iter().filter(|layout| layout.version() > last) {
             // Layouts that predate startup have no known start time.
             let since = (!is_first).then(|| date::rfc3339(wall));
-            let summary = summary(view.chain.get(layout.version() - 1), layout, since);
-            self.history.push_back(ObservedLayout { layout: layout.clone(), summary, at: now, final_stage: None });
+            let parent = view.chain.get(layout.version() - 1);
+            let summary = summary(parent, layout, since);
+            let decommissioned = parent
+                .into_iter()
+                .flat_map(|parent| operations::member_changes(parent, layout))
+                .filter(|(_, change)| matches!(change, MemberTransition::Leaves | MemberTransition::LeftOut))
+                .map(|(name, _)| name)
+                .collect();
+            self.history.push_back(ObservedLayout {
+                layout: layout.clone(),
+                summary,
+                decommissioned,
+                at: now,
+                final_stage: None,
+            });
         }
         while self.history.len() > MAX_HISTORY {
             self.history.pop_front();
@@ -202,8 +217,10 @@ impl LayoutAdmin for Node {
     }
 
     fn operation(&self, id: &str) -> Result<OperationView, Error> {
-        let snapshot = self.serving_layouts()?;
         self.observe_layouts();
+        let snapshot = self.serving_layouts().map_err(|error| {
+            if self.has_left_since(id) { error.with_reason(ErrorReason::Decommissioned) } else { error }
+        })?;
         let (at, began) = self.layout_admin_state().stage_of(id, operation_stage(snapshot.view(), id)?);
         let running_for = began.map(|began| self.inner.env.clock.now().since(began));
         Ok(self.with_progress(&snapshot, |view, observations| operation_view(view, observations, id, at, running_for)))
@@ -231,6 +248,14 @@ impl Node {
         let now = self.with_progress(&snapshot, |view, observations| layout_view(view, observations, &[]));
         let (done, total, waits_for) = (now.done, now.total, now.waits_for);
         Some(ChangeView { layout: version, changes, since, complete, done, total, waits_for })
+    }
+
+    /// Returns whether the layout operation `id`, or a later one, has decommissioned this node.
+    fn has_left_since(&self, id: &str) -> bool {
+        let Some((version, _)) = parse_operation(id) else { return false };
+        let name = &self.inner.config.node.name;
+        let has_left = |seen: &ObservedLayout| seen.layout.version() >= version && seen.decommissioned.contains(name);
+        matches!(self.join_state(), JoinState::Refused(_)) && self.layout_admin_state().history.iter().any(has_left)
     }
 
     fn serving_layouts(&self) -> Result<Arc<LayoutSnapshot>, Error> {

@@ -45,7 +45,6 @@ use crate::peers::Peers;
 use crate::replica::{
     Hint, HintEnd, HintPage, MergeCause, MergeRequest, Place, Replica, ReplicaError, ValueHintRequest, name_of,
 };
-use crate::ring::Mode;
 use crate::ring::live::replicas_of;
 use crate::transport::messages::{RefusalCode, ReplyBody, Target, Write};
 use crate::types::{Mono, ObjectId, PartitionId, Setting, StoreId, Wall};
@@ -584,7 +583,7 @@ impl Hints {
             Hint { kept: Some(_), .. } if env.buggify.breaks(bugs::REPLAY_OMITS_LOCAL_OBJECT) => None,
             _ => self.retry_if_overloaded(|| replica.read_for_recovery(place.clone())).await.map_err(local_error)?,
         };
-        let rules = self.rules(settings.mode);
+        let rules = settings.kind().merge_rules(self.inner.idempotency_window);
         // A merged object has the lower of the two epochs.
         let epoch = match (&hint.kept, &own) {
             (Some(kept), None) => kept.epoch,
@@ -641,10 +640,6 @@ impl Hints {
         Ok(took)
     }
 
-    fn rules(&self, mode: Mode) -> MergeRules {
-        MergeRules { last_write_wins: mode == Mode::Lww, idempotency_window: self.inner.idempotency_window }
-    }
-
     /// Sends a value hint to all replicas in all live layouts. Fails if `target` is still a replica and does not accept
     /// it. Returns the other replicas that failed and need their own hint.
     async fn broadcast_value_hint(
@@ -658,7 +653,8 @@ impl Hints {
     ) -> Result<Vec<StoreId>, DeliveryError> {
         let replica = &self.inner.replica;
         let settings = snapshot.newest().settings(&id.bucket);
-        let (class, rules) = (snapshot.newest().class_of(settings), self.rules(settings.mode));
+        let (class, rules) =
+            (snapshot.newest().class_of(settings), settings.kind().merge_rules(self.inner.idempotency_window));
         if !layouts_owning(snapshot, place.partition, id, snapshot.me).is_empty() {
             let (record, flush, cause) = (write.record.clone(), write.flush, MergeCause::Repair);
             let epoch = Epoch(write.epoch);

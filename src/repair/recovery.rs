@@ -29,15 +29,15 @@ use tracing::{debug, info, warn};
 use super::error::RepairError;
 use super::failures::Failures;
 use super::worker::{Worker, WorkerRegistry};
-use crate::causality::{MergeRules, Object, decode_object, encode_object};
+use crate::causality::{Object, decode_object, encode_object};
 use crate::cluster::LayoutManager;
 use crate::env::{Env, bugs};
 use crate::gc::Epoch;
 use crate::peers::Peers;
 use crate::replica::{MergeCause, MergeRequest, Place, Replica, ReplicaError, name_of};
+use crate::ring::Layout;
 use crate::ring::live::replicas_of;
 use crate::ring::sync::placements;
-use crate::ring::{Layout, Mode};
 use crate::transport::messages::{
     BarrierRequest, CopyStatus, Fetch, Page, Read, RefusalCode, ReplyBody, RequestBody, Target,
 };
@@ -459,8 +459,7 @@ impl RecoveryWorker {
             BTreeSet::new()
         };
         let layout = self.newest()?;
-        let last_write_wins = layout.settings(&id.bucket).mode == Mode::Lww;
-        let rules = MergeRules { last_write_wins, idempotency_window: self.window };
+        let rules = layout.settings(&id.bucket).kind().merge_rules(self.window);
         let (mut merged, mut old) = (Object::new(), Vec::new());
         let (mut found, mut damaged) = (false, false);
         // A merged object has the lowest epoch of its inputs.
@@ -555,7 +554,7 @@ pub(super) async fn merge_into(
     let id = ObjectId::new(bucket, key);
     let settings = layout.settings(&id.bucket);
     let place = Place::of(layout.grid(), &id, target.generation);
-    let rules = MergeRules { last_write_wins: settings.mode == Mode::Lww, idempotency_window: window };
+    let rules = settings.kind().merge_rules(window);
     if target.generation < settings.generation {
         // The bucket was purged or deleted since this was written.
         return Ok(());

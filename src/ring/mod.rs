@@ -28,6 +28,7 @@ pub mod change;
 mod codec;
 mod compat;
 mod grid;
+mod kind;
 mod layout;
 pub mod live;
 pub mod operations;
@@ -44,6 +45,7 @@ pub mod validation;
 
 pub use chain::{Chain, ChainError};
 pub use grid::{Grid, InvalidGrid};
+pub(crate) use kind::BucketKind;
 pub use layout::{
     BucketSettings, DEFAULT_N, DEFAULT_REPLICAS_MAX, Layout, LayoutError, LayoutHash, LayoutSpec, Member, MemberIndex,
     Mode, REPLICAS_LIMIT, RegionOwners, Role,

@@ -117,13 +117,13 @@ impl Coordinator {
         }
     }
 
-    /// Coordinates a write as an owner, or as a fallback for the owner `stands_for`. The write must have passed
+    /// Coordinates a write as an owner, or as a fallback for the owner `fallback_for`. The write must have passed
     /// [`Coordinator::check_write`].
     pub(super) async fn coordinate_write(
         &self,
         located: ObjectRoute,
         plan: WritePlan,
-        stands_for: Option<StoreId>,
+        fallback_for: Option<StoreId>,
         began: Mono,
         deadline: Mono,
         guard: impl Send + 'static,
@@ -133,7 +133,7 @@ impl Coordinator {
             Some((id, _)) => {
                 let claim = self.claim_idempotency_key(id)?;
                 let caught_up = async {
-                    match stands_for {
+                    match fallback_for {
                         None => self.fetch_for_deduplication(&located, plan.w, deadline).await,
                         Some(owner) => self.fetch_hints_for_deduplication(&located, owner, deadline).await,
                     }
@@ -146,7 +146,7 @@ impl Coordinator {
             None => None,
         };
         if plan.floor.is_some() {
-            let met = Box::pin(self.meet_floor(&located, &plan, stands_for, deadline));
+            let met = Box::pin(self.meet_floor(&located, &plan, fallback_for, deadline));
             env.timeout(time_left(deadline, env.clock.now()), met).await.unwrap_or_else(|_| {
                 let detail = "timed out checking the local copy against the session floor; nothing was written";
                 Err(Error::new(ErrorCode::WriteTimeout, Outcome::NotApplied, detail))
@@ -172,12 +172,12 @@ impl Coordinator {
                 max_object: usize::try_from(plan.max_object).unwrap_or(usize::MAX),
                 deadline,
                 flush: plan.durable > 0,
-                stands_for,
+                stands_for: fallback_for,
             })
             .map_err(|fault| self.client_error(&fault))?;
         let (answer, answered) = oneshot::channel();
         let (answer, refused) = (Some((answer, counting)), Vec::new());
-        if stands_for.is_some() {
+        if fallback_for.is_some() {
             self.inner.metrics.quorum.stood_in.inc();
         }
         let coordinator = self.clone();
@@ -186,7 +186,7 @@ impl Coordinator {
             coordinator,
             located,
             plan,
-            fallback_for: stands_for,
+            fallback_for,
             began,
             deadline,
             answer,

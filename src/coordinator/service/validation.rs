@@ -6,8 +6,8 @@ use crate::causality::MergeRules;
 use crate::cluster::LayoutSnapshot;
 use crate::coordinator::state::Coordinator;
 use crate::replica::{Place, ReplicaError};
+use crate::ring::Layout;
 use crate::ring::validation::{LayoutRejection, LayoutRejectionReason};
-use crate::ring::{Layout, Mode};
 use crate::transport::Hello;
 use crate::transport::messages::{RefusalCode, RefusalReply, Reply, ReplyBody, Target};
 use crate::types::{Bucket, Key, ObjectId};
@@ -49,10 +49,7 @@ impl Coordinator {
             return Err(RefusalReply::new(RefusalCode::Layout, detail));
         }
         let place = Place::of(layout.grid(), &id, target.generation);
-        let rules = MergeRules {
-            last_write_wins: settings.mode == Mode::Lww,
-            idempotency_window: self.inner.idempotency_window,
-        };
+        let rules = settings.kind().merge_rules(self.inner.idempotency_window);
         let class = layout.class_of(settings);
         Ok(ResolvedTarget { id, place, rules, class })
     }

@@ -17,11 +17,14 @@ use crate::env::BoxFuture;
 use crate::kv::{Error, ErrorCode, Lifetime, LifetimeError};
 use crate::quorum::{Level, LevelError};
 use crate::ring::buckets::BucketLayoutSpec;
-use crate::ring::{BucketSettings, Mode, Role};
+use crate::ring::{BucketKind, BucketSettings, Mode, Role};
 use crate::types::{Bucket, json, parse};
 
 /// Upper bound for a bucket's `max_object`. It leaves space for merged siblings within one peer message.
 pub const LARGEST_OBJECT: u64 = 16 << 20;
+
+const MODES: [(&str, Mode); 2] = [("siblings", Mode::Siblings), ("lww", Mode::Lww)];
+const ROLES: [(&str, Role); 2] = [("store", Role::Store), ("cache", Role::Cache)];
 
 /// Effective request defaults and limits of a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -284,14 +287,12 @@ impl BucketSpec {
         let replicas = |name: &str, n: u32| {
             u8::try_from(n).map_err(|_| bad_parameter(format!("{name} is too large for a replica count, got {n}")))
         };
-        let modes = [("siblings", Mode::Siblings), ("lww", Mode::Lww)];
-        let roles = [("store", Role::Store), ("cache", Role::Cache)];
-        let role = self.role.as_deref().map_or(Ok(now.role), |text| one_of("role", text, &roles))?;
+        let role = self.role.as_deref().map_or(Ok(now.role), |text| one_of("role", text, &ROLES))?;
         let n_in_region = self.regions.iter().map(|(region, n)| Ok((region.clone(), replicas("a region's n", *n)?)));
         Ok(BucketLayoutSpec {
             n: self.n.map_or(Ok(default.n), |n| replicas("n", n))?,
             n_in_region: n_in_region.collect::<Result<_, Error>>()?,
-            mode: self.mode.as_deref().map_or(Ok(now.mode), |text| one_of("mode", text, &modes))?,
+            mode: self.mode.as_deref().map_or(Ok(now.mode), |text| one_of("mode", text, &MODES))?,
             role,
         })
     }
@@ -328,6 +329,11 @@ impl BucketSpec {
 }
 
 impl BucketView {
+    /// Returns the bucket's kind, or `None` if only a newer release knows it.
+    pub(crate) fn kind(&self) -> Option<BucketKind> {
+        Some(BucketKind::of(parse::one_of(&self.role, &ROLES).ok()?, parse::one_of(&self.mode, &MODES).ok()?))
+    }
+
     /// Combines a bucket's layout settings, its gossiped overrides and the cluster defaults.
     #[must_use]
     pub fn new(bucket: &Bucket, chained: &BucketSettings, own: &BucketValues, defaults: &BucketRules) -> Self {

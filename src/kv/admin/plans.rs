@@ -10,7 +10,7 @@ use super::layouts::{
     CommitRequest, LabelsRequest, LayoutChangeStarted, LayoutSummary, MoveView, PlanRequest, PlanView, PlannedMember,
     PlannedZone, RiskView,
 };
-use crate::kv::{Error, ErrorCode, Outcome};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::ring::change::{self, SuccessorError, SuccessorKind};
 use crate::ring::live::PendingStep;
 use crate::ring::operations::{
@@ -234,7 +234,7 @@ fn describe_member_change(change: &MemberTransition) -> String {
     match change {
         MemberTransition::Joins => "joins".into(),
         MemberTransition::Replaces(old) => format!("replaces {old}"),
-        // The CLI matches on "leaves" and "has left" to detect that a node has left the cluster.
+        // Released CLIs match on "leaves" and "has left" to detect that a node has left the cluster.
         MemberTransition::Leaves => "leaves".into(),
         MemberTransition::Stays => "no longer leaves".into(),
         MemberTransition::LeftOut => "has left".into(),
@@ -339,7 +339,12 @@ pub fn refused(reason: &PlanError) -> Error {
         | PlanError::NotNow(SuccessorError::NoLayout(_)) => ErrorCode::BadParameter,
         _ => ErrorCode::LayoutRefused,
     };
-    Error::refused(code, reason.to_string())
+    let error = Error::refused(code, reason.to_string());
+    match reason {
+        PlanError::TooThin(_) => error.with_reason(ErrorReason::ForceRequired),
+        PlanError::MayLose(_) | PlanError::Forced(_) => error.with_reason(ErrorReason::DataLossNotAccepted),
+        _ => error,
+    }
 }
 
 /// Returns the error for a consensus timeout. The layout may still be committed.

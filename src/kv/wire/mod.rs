@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 use super::{
-    ContextToken, Counted, ETag, Error, ErrorCode, KeyGap, KeyView, ListCursor, Outcome, ReplicaReport, SiblingView,
-    Value,
+    ContextToken, Counted, ETag, Error, ErrorCode, ErrorReason, KeyGap, KeyView, ListCursor, Outcome, ReplicaReport,
+    SiblingView, Value,
 };
 use crate::causality::Dot;
 use crate::quorum::Explain;
@@ -358,7 +358,7 @@ impl ProblemDocument {
             retry_after_ms: error.retry_after.map(|after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX)),
             request_id: String::new(),
             layout: error.layout,
-            replicas: error.replicas.into_vec(),
+            replicas: error.replicas.into_iter().filter(|report| !report.holds_reason()).collect(),
             context: error.context.map(|token| *token),
         }
     }
@@ -374,7 +374,7 @@ impl ProblemDocument {
             None if self.code == cache::ORIGIN_FAILED => (ErrorCode::Unexpected, self.detail),
             None => (unknown_code(self.status), format!("{} {}: {}", self.status, self.code, self.detail)),
         };
-        Error {
+        let error = Error {
             code,
             outcome: self.outcome,
             detail,
@@ -386,7 +386,25 @@ impl ProblemDocument {
             retry_after: self.retry_after_ms.map(std::time::Duration::from_millis),
             context: self.context.map(Box::new),
             explain: None,
-        }
+        };
+        // Some reasons have an HTTP code of their own.
+        ErrorReason::parse(&self.code).into_iter().fold(error, Error::with_reason)
+    }
+}
+
+/// An error body as a client reads it: a [`ProblemDocument`] and the fields that it cannot gain.
+#[cfg(any(test, feature = "client"))]
+#[derive(Deserialize)]
+pub(crate) struct ProblemBody {
+    #[serde(flatten)]
+    document: ProblemDocument,
+    reason: Option<String>,
+}
+
+#[cfg(any(test, feature = "client"))]
+impl ProblemBody {
+    pub(crate) fn error(self) -> Error {
+        self.reason.as_deref().and_then(ErrorReason::parse).into_iter().fold(self.document.error(), Error::with_reason)
     }
 }
 

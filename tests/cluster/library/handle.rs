@@ -3,7 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{Bucket, BucketHandle, Bytes, HandleError, Key, Kv, Level, MockKv, NearCache, ObjectId, WriteOptions};
+use quorate::types::Wall;
+use quorate::{
+    Bucket, BucketHandle, Bytes, ErrorCode, HandleError, Key, Kv, Level, Lifetime, MockKv, NearCache, ObjectId,
+    ReadOptions, WriteOptions, WriteRequest,
+};
 use serde_json::json;
 
 use crate::support::cpu;
@@ -37,9 +41,23 @@ async fn contract(kv: &dyn Kv, open: impl Fn(&str) -> Result<BucketHandle, Handl
     let error = open("plain").configure(json!({"colour": 1})).await.unwrap_err();
     assert!(error.to_string().contains("colour"), "{error}");
     update_merges_siblings(kv, &open("plain")).await;
+    fixed_expiry_applies(kv).await;
 
     open("front").configure(json!({"role": "cache", "backing": "strict"})).await.unwrap();
     writes_replace(&open("front")).await;
+}
+
+async fn fixed_expiry_applies(kv: &dyn Kv) {
+    let options = || WriteOptions { timeout: TIMEOUT, ..WriteOptions::default() };
+    let put = |key| WriteRequest::put(id("plain", key), "v").with_options(options());
+    let later = kv.submit(put("first").with_options(WriteOptions { ttl: Lifetime::For(100 * TIMEOUT), ..options() }));
+    let later = later.await.unwrap().expires_at.unwrap();
+    assert_eq!(kv.submit(put("second").with_expiry(later)).await.unwrap().expires_at, Some(later));
+    kv.put_until(id("plain", "past"), "v".into(), Wall(1_000), options()).await.unwrap();
+    let read = kv.get(id("plain", "past"), ReadOptions { timeout: TIMEOUT, ..ReadOptions::default() });
+    assert_eq!(read.await.unwrap().siblings, []);
+    let delete = WriteRequest::delete(id("plain", "second")).with_options(options()).with_expiry(later);
+    assert_eq!(kv.submit(delete).await.unwrap_err().code, ErrorCode::BadParameter);
 }
 
 async fn writes_replace(bucket: &BucketHandle) {
@@ -96,7 +114,7 @@ async fn session_over_near_cache_meets_the_contract() {
     let _cpu = cpu::shared().await;
     let nodes = cluster(1).await;
     let near = NearCache::new(nodes[0].clone(), 1 << 20, Duration::MAX);
-    contract(&near, |name| Ok(near.open_bucket(name)?.session())).await;
+    contract(&quorate::Session::new(near.clone()), |name| Ok(near.open_bucket(name)?.session())).await;
     stop(nodes).await;
 }
 

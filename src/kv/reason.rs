@@ -1,0 +1,129 @@
+//! Typed causes that refine an [`ErrorCode`].
+//!
+//! [`Error`] and [`ErrorCode`] are released types that cannot gain a field or a variant. An error therefore keeps its
+//! reason in [`Error::replicas`], as a report that names no node, where it survives clones, rewording and peer messages.
+//! Only this module knows that. Over HTTP the reason is the `reason` field of the error body.
+
+use schemars::JsonSchema;
+use serde::de::IntoDeserializer;
+use serde::de::value::{Error as NameError, StrDeserializer};
+use serde::{Deserialize, Serialize};
+
+use super::{Error, ErrorCode, ReplicaReport};
+
+/// Start of the message of an origin failure. Release 0.2.0 identifies them by it.
+const ORIGIN_FAILURE_PREFIX: &str = "cannot load from the origin: ";
+
+/// The specific cause of an error, for callers that must tell apart errors with the same code.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ErrorReason {
+    /// A cache bucket's HTTP origin failed.
+    OriginFailed,
+    /// The layout change leaves too few live replicas for a quorum, and needs `force`.
+    ForceRequired,
+    /// The layout change may lose acknowledged writes, and needs `accept_data_loss`.
+    DataLossNotAccepted,
+    /// The node was decommissioned, after all its data had been transferred.
+    Decommissioned,
+    /// The node rejects requests in clear text.
+    TlsRequired,
+    /// The client could not complete a TLS handshake with the node.
+    TlsHandshakeFailed,
+}
+
+impl ErrorReason {
+    /// Parses a `snake_case` name. Returns `None` for a reason from a newer release.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let name: StrDeserializer<'_, NameError> = name.into_deserializer();
+        Self::deserialize(name).ok()
+    }
+
+    fn name(self) -> String {
+        serde_json::to_value(self).ok().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default()
+    }
+
+    /// Recognises the messages of releases 0.1.0 and 0.2.0, which send no reason.
+    fn of_older_node(error: &Error) -> Option<Self> {
+        match error.code {
+            ErrorCode::Unexpected if error.detail.starts_with(ORIGIN_FAILURE_PREFIX) => Some(Self::OriginFailed),
+            ErrorCode::LayoutRefused if error.detail.contains("accepting data loss") => Some(Self::DataLossNotAccepted),
+            ErrorCode::LayoutRefused if error.detail.contains("force goes on") => Some(Self::ForceRequired),
+            _ => None,
+        }
+    }
+}
+
+impl ReplicaReport {
+    /// Returns whether this entry holds the error's reason instead of a replica's result.
+    pub(super) fn holds_reason(&self) -> bool {
+        self.node.is_empty()
+    }
+}
+
+impl Error {
+    /// Returns the specific cause, if the error has one beyond its code.
+    #[must_use]
+    pub fn reason(&self) -> Option<ErrorReason> {
+        match self.replicas.iter().find(|report| report.holds_reason()) {
+            Some(report) => ErrorReason::parse(&report.state),
+            None => ErrorReason::of_older_node(self),
+        }
+    }
+
+    /// Sets the specific cause.
+    #[must_use]
+    pub fn with_reason(self, reason: ErrorReason) -> Self {
+        let replicas = self.replicas.into_iter().filter(|report| !report.holds_reason());
+        let entry = ReplicaReport { node: String::new(), state: reason.name() };
+        Self { replicas: replicas.chain([entry]).collect(), ..self }
+    }
+
+    pub(crate) fn origin_failure(cause: impl std::fmt::Display) -> Self {
+        Self::refused(ErrorCode::Unexpected, format!("{ORIGIN_FAILURE_PREFIX}{cause}"))
+            .with_reason(ErrorReason::OriginFailed)
+    }
+
+    /// Returns whether a cache bucket's HTTP origin caused the error (502 `origin_failed`).
+    #[must_use]
+    pub fn is_origin_failure(&self) -> bool {
+        self.reason() == Some(ErrorReason::OriginFailed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::kv::wire::{ProblemBody, ProblemDocument};
+
+    fn decode(body: serde_json::Value) -> Error {
+        serde_json::from_value::<ProblemBody>(body).unwrap().error()
+    }
+
+    #[test]
+    fn reason_survives_rewording_peer_messages_and_http() {
+        let error = Error::refused(ErrorCode::LayoutRefused, "").with_reason(ErrorReason::DataLossNotAccepted);
+        let error = Error { detail: "force goes on".into(), ..error };
+        let from_peer: Error = serde_json::from_str(&serde_json::to_string(&error).unwrap()).unwrap();
+        assert_eq!(from_peer.reason(), Some(ErrorReason::DataLossNotAccepted));
+
+        let mut body = json!(ProblemDocument::of(error.clone(), 409, "", None));
+        assert_eq!(body.get("replicas"), None);
+        body["reason"] = json!(error.reason());
+        assert_eq!(decode(body), error);
+    }
+
+    #[test]
+    fn errors_of_older_and_newer_nodes_are_understood() {
+        let body = |detail| json!(ProblemDocument::of(Error::refused(ErrorCode::LayoutRefused, detail), 409, "", None));
+        assert_eq!(decode(body("a commit with force goes on")).reason(), Some(ErrorReason::ForceRequired));
+        let mut newer = body("no");
+        newer["reason"] = json!("not_invented_yet");
+        assert_eq!(decode(newer), Error::refused(ErrorCode::LayoutRefused, "no"));
+        assert!(Error::refused(ErrorCode::Unexpected, "cannot load from the origin: 500").is_origin_failure());
+        assert_eq!(Error::refused(ErrorCode::BadParameter, "key \"force goes on\"").reason(), None);
+    }
+}

@@ -1,0 +1,119 @@
+//! The extensible form of a write.
+//!
+//! [`WriteOptions`] cannot gain fields, so a new option is a field of [`WriteRequest`]. Wrappers pass the request on
+//! whole, and need no change for it.
+
+use super::{Error, ErrorCode, Kv, Value, WriteAnswer, WriteOptions, check_expiry};
+use crate::env::BoxFuture;
+use crate::types::{ObjectId, Wall};
+
+/// A put or delete with all its options, for [`Kv::submit`].
+///
+/// ```
+/// use quorate::options::WriteRequest;
+/// use quorate::types::Wall;
+/// use quorate::{Bucket, Key, Kv, MockKv, ObjectId, Session};
+///
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let (offer, end_of_2026) = (ObjectId::new(Bucket::new("offers")?, Key::new("tea")?), Wall(1_798_761_600_000));
+/// let session = Session::new(MockKv::default());
+/// let written = session.submit(WriteRequest::put(offer, "half price").with_expiry(end_of_2026)).await?;
+/// assert_eq!(written.expires_at, Some(end_of_2026));
+/// # Ok(()) }
+/// ```
+#[derive(Clone, PartialEq, Debug)]
+#[non_exhaustive]
+pub struct WriteRequest {
+    /// The object to write.
+    pub id: ObjectId,
+    /// The value to store, or `None` for a delete.
+    pub value: Option<Value>,
+    /// The options that every write has.
+    pub options: WriteOptions,
+    /// Fixed time at which the value expires, which may have passed. It excludes a TTL in `options`.
+    pub expires_at: Option<Wall>,
+}
+
+impl WriteRequest {
+    /// Creates a put with default options.
+    #[must_use]
+    pub fn put(id: ObjectId, value: impl Into<Value>) -> Self {
+        Self { value: Some(value.into()), ..Self::delete(id) }
+    }
+
+    /// Creates a delete with default options.
+    #[must_use]
+    pub fn delete(id: ObjectId) -> Self {
+        Self { id, value: None, options: WriteOptions::default(), expires_at: None }
+    }
+
+    /// Sets the level, timeout, context and other common options.
+    #[must_use]
+    pub fn with_options(self, options: WriteOptions) -> Self {
+        Self { options, ..self }
+    }
+
+    /// Makes the value expire at a fixed time.
+    #[must_use]
+    pub fn with_expiry(self, expires_at: Wall) -> Self {
+        Self { expires_at: Some(expires_at), ..self }
+    }
+
+    /// Validates the options that [`WriteOptions`] lacks. `now` reads the wall clock.
+    pub(crate) fn check(&self, now: impl FnOnce() -> Wall) -> Result<(), Error> {
+        match self.expires_at {
+            Some(_) if self.value.is_none() => Err(expiring_delete()),
+            Some(expires_at) => check_expiry(expires_at, self.options.ttl, now()),
+            None => Ok(()),
+        }
+    }
+
+    /// Sends the request through the basic methods of a [`Kv`]. An option that they cannot express must be rejected
+    /// here, never dropped.
+    pub(super) fn send_by_parts<K: Kv + ?Sized>(self, kv: &K) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        let Self { id, value, options, expires_at } = self;
+        match (value, expires_at) {
+            (Some(value), None) => kv.put(id, value, options),
+            (Some(value), Some(expires_at)) => kv.put_until(id, value, expires_at, options),
+            (None, None) => kv.delete(id, options),
+            (None, Some(_)) => Box::pin(async { Err(expiring_delete()) }),
+        }
+    }
+}
+
+fn expiring_delete() -> Error {
+    Error::refused(ErrorCode::BadParameter, "a delete cannot expire; omit expires_at")
+}
+
+/// Implements `put`, `put_until` and `delete` for a [`Kv`] that implements `submit`.
+macro_rules! writes_through_submit {
+    () => {
+        fn put(
+            &self,
+            id: $crate::types::ObjectId,
+            value: $crate::kv::Value,
+            options: $crate::kv::WriteOptions,
+        ) -> $crate::env::BoxFuture<'_, Result<$crate::kv::WriteAnswer, $crate::kv::Error>> {
+            self.submit($crate::kv::WriteRequest::put(id, value).with_options(options))
+        }
+
+        fn put_until(
+            &self,
+            id: $crate::types::ObjectId,
+            value: $crate::kv::Value,
+            expires_at: $crate::types::Wall,
+            options: $crate::kv::WriteOptions,
+        ) -> $crate::env::BoxFuture<'_, Result<$crate::kv::WriteAnswer, $crate::kv::Error>> {
+            self.submit($crate::kv::WriteRequest::put(id, value).with_options(options).with_expiry(expires_at))
+        }
+
+        fn delete(
+            &self,
+            id: $crate::types::ObjectId,
+            options: $crate::kv::WriteOptions,
+        ) -> $crate::env::BoxFuture<'_, Result<$crate::kv::WriteAnswer, $crate::kv::Error>> {
+            self.submit($crate::kv::WriteRequest::delete(id).with_options(options))
+        }
+    };
+}
+pub(crate) use writes_through_submit;
