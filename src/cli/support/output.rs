@@ -9,10 +9,9 @@ use serde::Serialize;
 pub(crate) use super::terminal::{OutputStyle, state_cell, table};
 use crate::kv::admin::OwnerView;
 use crate::kv::wire::cache::ORIGIN_FAILED;
-use crate::kv::{Error, ErrorCode, Outcome};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::NodeConfig;
 use crate::quorum::{Explain, ReplicaResult};
-use crate::security::tls::error::HANDSHAKE_FAILED;
 use crate::types::escape;
 
 /// Exit code of a failed command.
@@ -75,7 +74,7 @@ impl Failure {
                 next_step(ErrorCode::WriteTimeout)
             }
             _ if error.is_origin_failure() => "check the origin; `quorate bucket show BUCKET` shows its URL and limits",
-            _ if error.detail.contains(HANDSHAKE_FAILED) || error.detail.contains("tls_required") => {
+            _ if matches!(error.reason(), Some(ErrorReason::TlsHandshakeFailed | ErrorReason::TlsRequired)) => {
                 "a node with TLS needs --endpoint https://HOST:PORT, with a host in its certificate, and --ca-file"
             }
             code => next_step(code),

@@ -21,7 +21,7 @@ use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LabelsRequest, LayoutChangeStarted, OperationView, PlanRequest,
     Replacement, SkipRequest,
 };
-use crate::kv::{Error, ErrorCode};
+use crate::kv::{Error, ErrorCode, ErrorReason};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without a response after which `--wait` gives up. The layout change itself continues.
@@ -206,7 +206,7 @@ async fn watch(client: &Client, started: &LayoutChangeStarted) -> Result<Operati
             }
             Err(error) if matches!(error.code, ErrorCode::Unreachable | ErrorCode::NotServing) => {
                 if error.code == ErrorCode::NotServing
-                    && let Some(node) = decommissioned_node(client, started).await
+                    && let Some(node) = decommissioned_node(client, started, &error).await
                 {
                     bar.finish_and_clear();
                     note(&format!("{node} has left the cluster, and may be stopped"));
@@ -232,8 +232,13 @@ async fn watch(client: &Client, started: &LayoutChangeStarted) -> Result<Operati
 ///
 /// Only members learn the final state of a change. A node leaves only after all its data has been transferred, so its
 /// departure implies success.
-async fn decommissioned_node(client: &Client, started: &LayoutChangeStarted) -> Option<String> {
-    let (status, layout) = (client.status().await.ok()?, client.layout().await.ok()?);
+async fn decommissioned_node(client: &Client, started: &LayoutChangeStarted, error: &Error) -> Option<String> {
+    let status = client.status().await.ok()?;
+    if error.reason() == Some(ErrorReason::Decommissioned) {
+        return Some(status.node);
+    }
+    // Releases 0.1.0 and 0.2.0 send no reason, and show the departure only in the text of their history.
+    let layout = client.layout().await.ok()?;
     let stays_out = status.attention.iter().any(|point| point.code == "stays_out");
     let leaves = ["leaves", "has left"].map(|word| format!("{} {word}", status.node));
     let mut since = layout.history.iter().filter(|layout| layout.version >= started.version);
@@ -249,15 +254,13 @@ fn lost_contact_failure(started: &LayoutChangeStarted, error: &Error) -> Failure
     Failure::new(Exit::Unknown, text, next)
 }
 
-/// Converts a plan or commit error, suggesting the flag that overrides it. Matches on the server's message text.
+/// Converts a plan or commit error, suggesting the flag that overrides it.
 fn layout_failure(error: &Error) -> Failure {
     let failure = Failure::from_write_error(error);
-    let next = if error.detail.contains("accepting data loss") {
-        "to accept the loss, run the command again with --accept-data-loss"
-    } else if error.detail.contains("force goes on") {
-        "start the members that are down, or proceed anyway with --force"
-    } else {
-        return failure;
+    let next = match error.reason() {
+        Some(ErrorReason::DataLossNotAccepted) => "to accept the loss, run the command again with --accept-data-loss",
+        Some(ErrorReason::ForceRequired) => "start the members that are down, or proceed anyway with --force",
+        _ => return failure,
     };
     Failure { next: next.to_owned(), ..failure }
 }
@@ -296,6 +299,7 @@ mod tests {
         let error = |detail: &str| Error::refused(ErrorCode::LayoutRefused, detail);
         assert!(layout_failure(&error("…; only accepting data loss goes on")).next.contains("--accept-data-loss"));
         assert!(layout_failure(&error("too few …; force goes on all the same")).next.contains("--force"));
+        assert!(layout_failure(&error("reworded").with_reason(ErrorReason::ForceRequired)).next.contains("--force"));
         assert!(layout_failure(&error("n3 is up")).next.contains("layout show"));
     }
 }
