@@ -9,8 +9,7 @@ use crate::kv::{Error, ErrorCode, LONGEST_TTL, Lifetime};
 use crate::ring::Role;
 use crate::types::parse;
 
-/// Time to live in a cache bucket that sets none.
-pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(300);
+pub(crate) const DEFAULT_TTL: Duration = crate::kv::admin::DEFAULT_CACHE_TTL;
 const DEFAULT_NEGATIVE_TTL: Duration = Duration::from_secs(5);
 const DEFAULT_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_JITTER_PERCENT: u32 = 10;

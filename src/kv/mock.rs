@@ -107,8 +107,8 @@ impl MockKv {
         Self { rules, keys: TokenKeys::new(&[b"the secret of the mock"]), state: Mutex::new(state) }
     }
 
-    /// Returns a handle to a bucket. Of the settings given to [`BucketHandle::configure`], the mock applies the levels
-    /// and the TTL.
+    /// Returns a handle to a bucket. Of the settings given to [`BucketHandle::configure`], the mock applies the levels,
+    /// the TTL and `backing`.
     pub fn open_bucket(self: &Arc<Self>, name: &str) -> Result<BucketHandle, HandleError> {
         BucketHandle::new(Arc::clone(self), name)
     }
@@ -177,6 +177,7 @@ impl MockKv {
         if let Some((error, _)) = failure {
             return Err(error);
         }
+        let id = &state.buckets.stored_id(id);
         let counted = read_quorum(options.r)?;
         let floor = self.floor(id, options.floor.as_ref())?;
         let whole = state.objects.get(id);
@@ -246,7 +247,8 @@ impl MockKv {
             return Err(error);
         }
         request.check(|| state.wall)?;
-        let WriteRequest { ref id, value, ref options, expires_at } = request;
+        let WriteRequest { id, value, ref options, expires_at } = request;
+        let id = &state.buckets.stored_id(&id);
         let counted = quorum_counts(options.w)?;
         // Writes always build on the latest state, so the floor only needs validating.
         self.floor(id, options.floor.as_ref())?;

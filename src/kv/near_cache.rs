@@ -11,8 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use quick_cache::sync::Cache;
-use quick_cache::{Equivalent, Weighter};
+use quick_cache::{Equivalent, OptionsBuilder, Weighter};
 
+use super::admin::LARGEST_OBJECT;
 use super::cache::CacheKv;
 use super::{
     BucketDefaults, Error, ErrorCode, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, Session, SiblingView,
@@ -24,8 +25,11 @@ use crate::types::{Bucket, Mono, ObjectId};
 
 /// Estimated bytes per entry in the cache's tables and in allocator headers.
 const ENTRY_OVERHEAD: usize = 256;
-/// Assumed entry size, from which the cache sizes its shards and its history of evicted keys.
+/// Assumed entry size, from which the cache sizes its history of evicted keys.
 const TYPICAL_ENTRY_BYTES: u64 = 16 << 10;
+/// An entry must fit in one shard, so the cache is split only into shards that hold the largest object.
+const MIN_SHARD_BYTES: u64 = LARGEST_OBJECT + LARGEST_OBJECT / 4;
+const MAX_SHARDS: u64 = 64;
 
 /// A cache in the application's process, over a node or a client. Clones share its entries.
 ///
@@ -84,9 +88,17 @@ impl NearCache {
     #[doc(hidden)]
     pub fn with_clock(kv: impl Kv + 'static, max_bytes: u64, max_staleness: Duration, clock: Arc<dyn Clock>) -> Self {
         let expected_entries = (max_bytes / TYPICAL_ENTRY_BYTES).clamp(16, 1 << 20) as usize;
+        // The count must be a power of two.
+        let shards = 1 << (max_bytes / MIN_SHARD_BYTES).clamp(1, MAX_SHARDS).ilog2();
+        let options = OptionsBuilder::new()
+            .shards(shards)
+            .estimated_items_capacity(expected_entries)
+            .weight_capacity(max_bytes)
+            .build();
+        let options = options.expect("both capacities are set");
         Self(Arc::new(Inner {
             source: Session::new(Arc::new(kv) as Arc<dyn Kv>).with_clock(Arc::clone(&clock)),
-            entries: Cache::with_weighter(expected_entries, max_bytes, EntryBytes),
+            entries: Cache::with_options(options, EntryBytes, Default::default(), Default::default()),
             max_staleness,
             clock,
             hits: Counter::default(),
@@ -110,9 +122,10 @@ impl NearCache {
     }
 
     /// Reads through the cache. Returns `None` unless the key has one value that needs no reload.
-    pub(super) async fn fetch_unexpired(&self, id: &ObjectId, options: ReadOptions) -> Option<Bytes> {
-        let [sibling] = <[_; 1]>::try_from(self.read(id.clone(), options).await.ok()?.siblings).ok()?;
-        sibling.expires_at.is_none_or(|expiry| self.0.clock.wall() < expiry).then_some(sibling.value?.bytes)
+    pub(super) async fn fetch_unexpired(&self, id: &ObjectId, options: ReadOptions) -> Result<Option<Bytes>, Error> {
+        let Ok([sibling]) = <[_; 1]>::try_from(self.read(id.clone(), options).await?.siblings) else { return Ok(None) };
+        let is_unexpired = sibling.expires_at.is_none_or(|expiry| self.0.clock.wall() < expiry);
+        Ok(sibling.value.filter(|_| is_unexpired).map(|value| value.bytes))
     }
 
     /// Returns a guard to hold during a write, which may take effect even if it fails or is cancelled.

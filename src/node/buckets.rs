@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::Node;
-use crate::cache::Source;
+use crate::cache::{Source, parse_settings};
 use crate::causality::BlindWrites;
 use crate::cluster::{LayoutSnapshot, ProposalOutcome, ProposeError, SettingsUpdateError};
 use crate::env::BoxFuture;
@@ -26,6 +26,8 @@ use crate::types::{Bucket, Mono};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time that a bucket change gives a progressing layout change to complete, which keeps the live layouts few.
 const OVERTAKE_AFTER: Duration = Duration::from_secs(2);
+/// Time for which a request that repeats this node's settings waits for a majority before it succeeds without one.
+const UNCHANGED_WAIT: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Returns the request defaults and limits that apply unless a bucket overrides them.
@@ -163,6 +165,17 @@ impl Node {
         }
     }
 
+    /// Returns whether applying `spec` would leave the bucket's settings on this node as they are.
+    fn has_settings(&self, bucket: &Bucket, spec: &BucketSpec) -> Result<bool, Error> {
+        let layout = self.newest_layout()?;
+        let current = layout.settings(bucket);
+        let Some(gossiped) = self.inner.buckets.settings(bucket, current.id) else { return Ok(false) };
+        let wanted = spec.layout_settings(current, &layout.spec().default_bucket)?;
+        Ok(matches!(set(&layout, bucket, &wanted), Ok(None))
+            && spec.values(&self.default_rules(), current.replicas_in(&layout))? == gossiped.values()
+            && parse_settings(spec, wanted.role)? == gossiped.cache())
+    }
+
     async fn apply_bucket_settings(
         &self,
         bucket: Bucket,
@@ -173,6 +186,15 @@ impl Node {
         self.ensure_serving()?;
         let deadline = self.inner.env.clock.now() + timeout;
         let left = || deadline.since(self.inner.env.clock.now());
+        // Applications repeat their settings when they start, which must also work in a minority partition. With a
+        // majority the settings are written again, to supersede a change that has not arrived here.
+        let is_repeat = || guard.matches.as_deref() == Some("*") && self.has_settings(&bucket, &spec) == Ok(true);
+        if is_repeat()
+            && self.inner.buckets.read_from_majority((left() / 2).min(UNCHANGED_WAIT)).await.is_err()
+            && is_repeat()
+        {
+            return Ok((self.bucket_view(&bucket)?, false));
+        }
         self.inner.buckets.read_from_majority(left()).await.map_err(|unset| settings_error(&unset))?;
         let before = self.newest_layout()?;
         let created = !before.settings(&bucket).is_configured();

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::kv::Lifetime;
 
+/// Time to live in a cache bucket that sets none.
+pub(crate) const DEFAULT_CACHE_TTL: Duration = Duration::from_secs(300);
+
 /// A cache bucket's gossiped settings. They are appended to the encoding of the common settings, which owns tags 1 to
 /// 15.
 #[derive(Clone, PartialEq, Eq, Message)]

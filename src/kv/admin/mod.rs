@@ -27,8 +27,8 @@ pub use buckets::{
     BucketAdmin, BucketDetails, BucketList, BucketRules, BucketSpec, BucketView, Buckets, LARGEST_OBJECT, LevelValue,
     Precondition, READ_ONLY_FIELDS,
 };
-pub(crate) use cache_settings::CacheSettings;
 pub use cache_settings::CacheView;
+pub(crate) use cache_settings::{CacheSettings, DEFAULT_CACHE_TTL};
 pub use drain::{DrainAdmin, DrainView};
 pub use faults::{FaultAdmin, FaultKind, FaultRequest, FaultView, FaultsView, no_faults};
 pub use hints::{HintAdmin, HintTarget, HintsLeft, HintsView, HintsWaited};

@@ -35,7 +35,7 @@ pub enum HandleError {
         /// The codec's error.
         source: BoxError,
     },
-    /// The loader passed to `get_or_load` failed.
+    /// The loader passed to `get_or_load` failed. For another caller's loader, this holds only the message.
     #[error("the loader failed: {0}")]
     Loader(#[source] BoxError),
     /// The request to the database failed.

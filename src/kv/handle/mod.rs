@@ -2,6 +2,7 @@
 
 mod codec;
 mod error;
+mod failures;
 mod options;
 
 use std::fmt;
@@ -15,9 +16,10 @@ use serde::de::DeserializeOwned;
 
 pub use codec::{Codec, Json};
 pub use error::{BoxError, HandleError};
+use failures::LoadFailures;
 use options::{DefaultsCache, Overrides};
 
-use super::cache::{self, LoadError};
+use super::cache::{DEFAULT_MAX_WAIT, LoadError, Waiting, get_or_load_with, is_outage};
 use super::near_cache::{NearCache, is_single_replica};
 use super::{
     BucketDefaults, Error, ErrorCode, Kv, Lifetime, ReadAnswer, ReadOptions, RepairMode, Session, Value, WriteOptions,
@@ -46,6 +48,7 @@ pub struct BucketHandle<C = Bytes> {
     kv: Arc<dyn Kv>,
     bucket: Bucket,
     defaults: Arc<DefaultsCache>,
+    load_failures: Arc<LoadFailures>,
     overrides: Overrides,
     /// The near cache inside `kv`, for hits that need no allocation.
     near: Option<NearCache>,
@@ -61,6 +64,7 @@ impl BucketHandle {
             kv: Arc::new(kv),
             bucket: Bucket::new(bucket)?,
             defaults: Arc::default(),
+            load_failures: Arc::default(),
             overrides: Overrides::default(),
             near: None,
             in_session: false,
@@ -125,6 +129,10 @@ impl<C: Codec> BucketHandle<C> {
     ///
     /// On a cache bucket, one caller per region runs its loader while the others wait. On a store bucket or a mock,
     /// every caller that misses runs its own.
+    ///
+    /// If a loader fails, the callers that wait on this handle or its clones get its message as
+    /// [`HandleError::Loader`]. They wait for at most the handle's [`timeout`](Self::timeout), or a minute if none is
+    /// set. If the cluster is unavailable, the result of `loader` is returned without being stored.
     pub async fn get_or_load<E: Into<BoxError>>(
         &self,
         key: &str,
@@ -153,7 +161,8 @@ impl<C> BucketHandle<C> {
     }
 
     /// Replaces the bucket's settings for the whole cluster, for example with `json!({"role": "cache", "ttl": "5m"})`.
-    /// Omitted settings revert to their defaults.
+    /// Omitted settings revert to their defaults. A change needs a majority of the members; repeating the settings that
+    /// the node already has does not.
     pub async fn configure(&self, settings: serde_json::Value) -> Result<(), HandleError> {
         let attempt = || self.kv.configure_bucket(self.bucket.clone(), settings.clone());
         let result = match attempt().await {
@@ -189,7 +198,8 @@ impl<C> BucketHandle<C> {
         self.with(Overrides { ttl: Lifetime::For(ttl), ..self.overrides })
     }
 
-    /// Returns a handle that allows `timeout` for each request, instead of one second.
+    /// Returns a handle that allows `timeout` for each request, instead of one second. It also limits the wait for
+    /// another caller's loader in [`get_or_load`](Self::get_or_load).
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
         self.with(Overrides { timeout: Some(timeout), ..self.overrides })
@@ -207,6 +217,7 @@ impl<C> BucketHandle<C> {
             kv: Arc::clone(&self.kv),
             bucket: self.bucket.clone(),
             defaults: Arc::clone(&self.defaults),
+            load_failures: Arc::clone(&self.load_failures),
             overrides,
             near: self.near.clone(),
             in_session: self.in_session,
@@ -247,19 +258,30 @@ impl<C> BucketHandle<C> {
         key: &str,
         loader: impl Future<Output = Result<Option<Value>, HandleError>>,
     ) -> Result<Option<Bytes>, HandleError> {
-        let (id, defaults) = (self.id(key)?, self.defaults().await?);
+        let (id, failures) = (self.id(key)?, self.load_failures.watch(key));
+        let loader = failures.run(loader);
+        let defaults = match self.near_lookup(&id).await {
+            Ok((_, Some(bytes))) => return Ok(Some(bytes)),
+            Ok((defaults, None)) => defaults,
+            Err(error) if is_outage(&error) => return Ok(loader.await?.map(|value| value.bytes)),
+            Err(error) => return Err(error.into()),
+        };
         let (read, write) = (self.overrides.read(defaults), self.overrides.write(defaults));
-        if let Some(near) = self.readable_near_cache()
-            && let Some(bytes) = near.fetch_unexpired(&id, read.clone()).await
-        {
-            return Ok(Some(bytes));
-        }
+        let max_wait = self.overrides.timeout.unwrap_or(DEFAULT_MAX_WAIT);
+        let waiting = Waiting { max_wait, failure: || failures.failure() };
         let _invalidation = self.near.as_ref().map(|near| near.invalidate_on_drop(id.clone()));
-        match cache::get_or_load(&*self.kv, id, uncached(read.r, read), write, loader).await {
+        match get_or_load_with(&*self.kv, id, uncached(read.r, read), write, waiting, loader).await {
             Ok(value) => Ok(value.map(|value| value.bytes)),
             Err(LoadError::Loader(error)) => Err(error),
             Err(LoadError::Kv(error)) => Err(error.into()),
         }
+    }
+
+    /// Returns the bucket's defaults, and the key's value if a read through the near cache finds one.
+    async fn near_lookup(&self, id: &ObjectId) -> Result<(BucketDefaults, Option<Bytes>), Error> {
+        let defaults = self.defaults().await?;
+        let Some(near) = self.readable_near_cache() else { return Ok((defaults, None)) };
+        Ok((defaults, near.fetch_unexpired(id, self.overrides.read(defaults)).await?))
     }
 
     /// Writes a value, or a tombstone for `None`, over the key's current values.

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::causality::BlindWrites;
-use crate::kv::admin::{BucketRules, BucketValues, BucketView, LARGEST_OBJECT};
+use crate::kv::admin::{BucketRules, BucketValues, BucketView, DEFAULT_CACHE_TTL, LARGEST_OBJECT};
 use crate::kv::defaults::parse_spec;
-use crate::kv::{BucketDefaults, Error};
+use crate::kv::{BucketDefaults, Error, ErrorCode};
 use crate::quorum::Level;
 use crate::ring::BucketSettings;
-use crate::types::Bucket;
+use crate::types::{Bucket, ObjectId};
 
 const CLUSTER_DEFAULTS: BucketRules = BucketRules {
     r: Level::Quorum,
@@ -24,15 +24,30 @@ const CLUSTER_DEFAULTS: BucketRules = BucketRules {
 
 /// The settings of the configured buckets.
 #[derive(Debug, Default)]
-pub(super) struct MockBuckets(BTreeMap<Bucket, (BucketSettings, BucketValues)>);
+pub(super) struct MockBuckets {
+    settings: BTreeMap<Bucket, (BucketSettings, BucketValues)>,
+    /// The backing bucket of each cache that has one.
+    backing: BTreeMap<Bucket, Bucket>,
+}
 
 impl MockBuckets {
     pub(super) fn configure(&mut self, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {
         let (spec, (current, _)) = (parse_spec(settings)?, self.settings(&bucket));
         let wanted = spec.layout_settings(&current, &BucketSettings::default())?;
         let values = spec.values(&CLUSTER_DEFAULTS, wanted.n.into())?;
-        self.0.insert(bucket, (BucketSettings { role: wanted.role, ..current }, values));
+        let settings = BucketSettings { role: wanted.role, ..current };
+        let backing = spec.backing.as_deref().filter(|_| settings.kind().is_cache()).map(Bucket::new).transpose();
+        match backing.map_err(|error| Error::refused(ErrorCode::BadParameter, format!("backing: {error}")))? {
+            Some(backing) => self.backing.insert(bucket.clone(), backing),
+            None => self.backing.remove(&bucket),
+        };
+        self.settings.insert(bucket, (settings, values));
         Ok(())
+    }
+
+    /// Returns the object that a request for `id` reads or writes. A cache with a backing bucket keeps no copy.
+    pub(super) fn stored_id(&self, id: &ObjectId) -> ObjectId {
+        ObjectId::new(self.backing.get(&id.bucket).unwrap_or(&id.bucket).clone(), id.key.clone())
     }
 
     pub(super) fn defaults(&self, bucket: &Bucket) -> Result<BucketDefaults, Error> {
@@ -43,10 +58,11 @@ impl MockBuckets {
     }
 
     pub(super) fn ttl(&self, bucket: &Bucket) -> Option<Duration> {
-        self.settings(bucket).1.ttl
+        let (settings, values) = self.settings(bucket);
+        values.ttl.or(settings.kind().is_cache().then_some(DEFAULT_CACHE_TTL))
     }
 
     fn settings(&self, bucket: &Bucket) -> (BucketSettings, BucketValues) {
-        self.0.get(bucket).cloned().unwrap_or_default()
+        self.settings.get(bucket).cloned().unwrap_or_default()
     }
 }

@@ -54,9 +54,9 @@ async fn cache_follows_siblings_sessions_purges_and_expiry_of_its_store() {
     session.put(cached.clone(), "ab".into(), WriteOptions { context: Some(both.context), ..writing() }).await.unwrap();
     assert_eq!(read(&session, &cached).await, (Loaded, "ab".into()));
     assert_eq!(read(&session, &cached).await, (Hit, "ab".into()));
-    let other_version = ReadOptions { floor: Some(both.floor), ..reading() };
-    let bypassed = node.as_cache().unwrap().read(cached.clone(), other_version).await.unwrap();
-    assert_eq!(bypassed.status.unwrap().outcome, Loaded);
+    let earlier_version = ReadOptions { floor: Some(both.floor), ..reading() };
+    let newer = node.as_cache().unwrap().read(cached.clone(), earlier_version).await.unwrap();
+    assert_eq!(newer.status.unwrap().outcome, Hit);
 
     node.purge_bucket(cached.bucket.clone(), TIMEOUT).await.unwrap();
     assert_eq!(read(node, &cached).await, (Loaded, "ab".into()));

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::types::Wall;
 use quorate::{
     Bucket, BucketHandle, Bytes, ErrorCode, HandleError, Key, Kv, Level, Lifetime, MockKv, NearCache, ObjectId,
-    ReadOptions, WriteOptions, WriteRequest,
+    WriteOptions, WriteRequest,
 };
 use serde_json::json;
 
 use crate::support::cpu;
 use crate::support::embedded::{cluster, stop};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn id(bucket: &str, key: &'static str) -> ObjectId {
     ObjectId::new(Bucket::new(bucket).unwrap(), Key::new(key).unwrap())
@@ -53,9 +52,8 @@ async fn fixed_expiry_applies(kv: &dyn Kv) {
     let later = kv.submit(put("first").with_options(WriteOptions { ttl: Lifetime::For(100 * TIMEOUT), ..options() }));
     let later = later.await.unwrap().expires_at.unwrap();
     assert_eq!(kv.submit(put("second").with_expiry(later)).await.unwrap().expires_at, Some(later));
-    kv.put_until(id("plain", "past"), "v".into(), Wall(1_000), options()).await.unwrap();
-    let read = kv.get(id("plain", "past"), ReadOptions { timeout: TIMEOUT, ..ReadOptions::default() });
-    assert_eq!(read.await.unwrap().siblings, []);
+    let written = kv.put_until(id("plain", "third"), "v".into(), later, options()).await.unwrap();
+    assert_eq!(written.expires_at, Some(later));
     let delete = WriteRequest::delete(id("plain", "second")).with_options(options()).with_expiry(later);
     assert_eq!(kv.submit(delete).await.unwrap_err().code, ErrorCode::BadParameter);
 }
@@ -164,4 +162,27 @@ async fn bucket_settings_apply_unless_the_call_overrides_them() {
     mock.advance(Duration::from_secs(2));
     assert_eq!(bucket.level(Level::Quorum).get("k").await.unwrap(), None);
     assert!(bucket.get("lasting").await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn mock_expires_cache_entries_but_not_the_values_behind_them() {
+    let mock = Arc::new(MockKv::default());
+    let open = |name| mock.open_bucket(name).unwrap();
+    let caches = [
+        ("brief", json!({"role": "cache", "ttl": "1s"})),
+        ("default", json!({"role": "cache"})),
+        ("front", json!({"role": "cache", "ttl": "1s", "backing": "store"})),
+    ];
+    for (name, settings) in caches {
+        open(name).configure(settings).await.unwrap();
+        open(name).put("k", "v").await.unwrap();
+    }
+    open("front").ttl(TIMEOUT).put("expiring", "v").await.unwrap();
+    let exists = async |name, key| open(name).get(key).await.unwrap().is_some();
+    mock.advance(Duration::from_secs(299));
+    assert_eq!((exists("brief", "k").await, exists("default", "k").await), (false, true));
+    mock.advance(Duration::from_secs(1));
+    assert!(!exists("default", "k").await);
+    assert!(exists("front", "k").await && exists("store", "k").await);
+    assert!(!exists("store", "expiring").await, "the TTL of a write-through put applies to the stored value");
 }

@@ -6,3 +6,4 @@ mod examples;
 mod handle;
 #[cfg(feature = "sim")]
 mod near_cache;
+mod outage;

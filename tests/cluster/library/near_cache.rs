@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::env::{BoxFuture, Clock};
-use quorate::kv::mock::write_timeout;
+use quorate::kv::mock::{MockRules, write_timeout};
 use quorate::types::{Mono, Wall};
 use quorate::{
     Bucket, BucketHandle, Bytes, Error, KeyPage, Kv, Level, ListOptions, MockKv, NearCache, ObjectId, ReadAnswer,
@@ -156,6 +156,18 @@ async fn size_stays_within_the_limit() {
     }
     let stats = near.stats();
     assert!(stats.bytes <= MAX_BYTES && (16..32).contains(&stats.entries), "{stats:?}");
+}
+
+#[tokio::test]
+async fn entry_may_fill_most_of_the_cache_on_any_number_of_cores() {
+    for (max_bytes, value_bytes) in [(MAX_BYTES, 900 << 10), (16 << 20, 14 << 20), (256 << 20, 16 << 20)] {
+        let mock = MockKv::new(MockRules { max_value: value_bytes, ..MockRules::default() });
+        let near = NearCache::new(mock, max_bytes, Duration::MAX);
+        let cached = near.open_bucket("b").unwrap().level(Level::One);
+        cached.put("k", vec![0; value_bytes]).await.unwrap();
+        read(&cached).await;
+        assert_eq!(near.stats().entries, 1, "{value_bytes} of {max_bytes} bytes");
+    }
 }
 
 #[tokio::test]
