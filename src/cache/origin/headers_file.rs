@@ -39,6 +39,8 @@ enum LineError {
     Header,
     #[error("the value must be printable ASCII and not empty; check for typographic quotes and invisible characters")]
     Value,
+    #[error("write the value without quotes")]
+    Quoted,
     #[error("a comment must be on its own line")]
     Comment,
     #[error("this origin already has this header; join the values with a comma")]
@@ -65,7 +67,12 @@ impl std::fmt::Debug for OriginHeaders {
 
 impl OriginHeaders {
     pub(crate) fn load(path: &Path) -> Result<Self, FileError> {
-        Self::parse(&file::read(path)?).map_err(|error| FileError::new(path, error))
+        let headers = Self::parse(&file::read(path)?).map_err(|error| FileError::new(path, error))?;
+        // A truncated file would cause 401 responses, each of which drops a cached value.
+        if headers.0.values().all(HeaderMap::is_empty) {
+            return Err(FileError::new(path, "the file has no headers; to send none, remove the setting"));
+        }
+        Ok(headers)
     }
 
     fn parse(text: &str) -> Result<Self, ParseError> {
@@ -121,6 +128,9 @@ fn parse_header(line: &str) -> Result<(HeaderName, HeaderValue), LineError> {
     }
     let value = Some(value.trim_ascii()).filter(|value| !value.is_empty() && value.is_ascii());
     let mut value = value.and_then(|value| HeaderValue::from_str(value).ok()).ok_or(LineError::Value)?;
+    if matches!(value.as_bytes(), [b'"', .., b'"'] | [b'\'', .., b'\'']) {
+        return Err(LineError::Quoted);
+    }
     value.set_sensitive(true);
     Ok((name, value))
 }
@@ -144,6 +154,12 @@ mod tests {
     }
 
     #[test]
+    fn file_without_headers_is_rejected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        assert!(OriginHeaders::load(file.path()).unwrap_err().to_string().contains("has no headers"));
+    }
+
+    #[test]
     fn invalid_line_is_rejected_with_its_number() {
         let long = format!("B: {}", "x".repeat(MAX_BYTES));
         for (line, error) in [
@@ -159,6 +175,7 @@ mod tests {
             ("B:", LineError::Value),
             ("B: Bearer\u{a0}1", LineError::Value),
             ("B: 1\u{1b}", LineError::Value),
+            ("B: \"Bearer 1\"", LineError::Quoted),
             ("B: 1 # old", LineError::Comment),
             ("a: 2", LineError::RepeatedHeader),
             ("Range: bytes=0-1", LineError::Reserved),

@@ -42,7 +42,7 @@ fn reference_file_lists_exactly_the_known_keys() {
 /// A non-default value for every reloadable setting, and for one that needs a restart.
 const CHANGES: [(&str, &str); 28] = [
     ("node.origins.allow", "127.0.0.1:8080"),
-    ("node.origins.headers_file", "FILE"),
+    ("node.origins.headers_file", "HEADERS"),
     ("cluster.secret_file", "FILE"),
     ("node.disk_reserve", "1GiB"),
     ("node.timeout", "2s"),
@@ -76,7 +76,7 @@ fn reload_applies_only_reloadable_settings() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str| {
         let path = dir.path().join(name);
-        std::fs::write(&path, format!("# what the file {name} holds")).unwrap();
+        std::fs::write(&path, format!("what the file {name} holds")).unwrap();
         path.to_str().unwrap().to_owned()
     };
     let with_flags = |given: &[(&str, String)]| {
@@ -85,8 +85,14 @@ fn reload_applies_only_reloadable_settings() {
     };
     let files = |name| [("cluster.secret_file", file(name)), ("node.admin_token_file", file(name))];
     let old = with_flags(&files("old"));
+    let headers = dir.path().join("headers");
+    std::fs::write(&headers, "[http://127.0.0.1]\nX-Key: 1").unwrap();
     for (key, value) in CHANGES {
-        let value = if value == "FILE" { file("new") } else { value.to_owned() };
+        let value = match value {
+            "FILE" => file("new"),
+            "HEADERS" => headers.to_str().unwrap().to_owned(),
+            _ => value.to_owned(),
+        };
         let wanted = with_flags(&[&files("old")[..], &[(key, value)]].concat());
         let next = old.with_reloadable_from(&wanted).unwrap().settings;
         let reloads =
