@@ -1,22 +1,23 @@
 //! Loads from a backing store bucket.
 //!
 //! An invalidation can overtake its write, after which a load would cache the old value again. It therefore leaves a
-//! marker with the write's session floor. A value that is not known to include the write is cached only for as long as
-//! the write has been awaited, so reloads back off exponentially until they reach the bucket's TTL.
+//! marker with the write's session floor, which the next load must satisfy (I-CACHE-NORETURN).
 
 use std::time::Duration;
 
 use super::catalog::Target;
 use super::entry::{Entry, record_of};
-use crate::env::{BoxFuture, Clock};
+use super::state::Cache;
+use crate::env::{BoxFuture, Clock, bugs};
 use crate::kv::{Error, FloorToken, ReadAnswer};
+use crate::replica::Change;
 use crate::transport::messages::cache::{AwaitedWrites, BackingVersion, CacheRecord};
-use crate::types::{Bucket, ObjectId, Wall};
+use crate::types::{Bucket, Mono, ObjectId, Wall};
 
-/// Longest wait for the write that invalidated a key to become readable in this region.
-const FLOOR_TIMEOUT: Duration = Duration::from_millis(500);
-/// Shortest time to live of a value that may predate that write.
-const MIN_UNCONFIRMED_TTL: Duration = Duration::from_secs(1);
+/// Time for which loads fail rather than ignore a floor. The write may have been lost with its only replica.
+const FLOOR_LIFETIME: Duration = Duration::from_secs(60);
+/// Maximum number of floors of each kind that one marker combines.
+const MAX_FLOORS: usize = 4;
 
 /// The parts of the node that loads depend on.
 pub(crate) trait CacheHost: Send + Sync {
@@ -27,20 +28,109 @@ pub(crate) trait CacheHost: Send + Sync {
         floor: Option<FloorToken>,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<ReadAnswer, Error>>;
+    /// Returns the session floor of a committed change.
+    fn floor_of(&self, change: &Change) -> Option<FloorToken>;
+    /// Returns whether the floor `have` of a stored object includes every version in `wanted`.
+    fn covers(&self, id: &ObjectId, have: &str, wanted: &str) -> bool;
     /// Returns the bucket's limit on value size.
     fn max_value(&self, bucket: &Bucket) -> u64;
     /// Returns the node's current cache settings, which include the allowed origins and their request headers.
     fn options(&self) -> super::CacheOptions;
 }
 
-/// Builds the record that an invalidation leaves behind. `floor` is `None` if the write's outcome is unknown.
+/// How a record from another owner compares with what this node knows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Currency {
+    Current,
+    /// It lacks a change that may not be acknowledged yet. It may be served once, but not kept.
+    Lagging,
+    Superseded,
+}
+
+fn marker(awaited: AwaitedWrites) -> CacheRecord {
+    let backing = Some(Box::new(BackingVersion { awaited: Some(awaited), ..BackingVersion::default() }));
+    CacheRecord { backing, ..CacheRecord::default() }
+}
+
+/// Builds a coordinator's invalidation. `floor` is `None` if the write's outcome is unknown.
 pub(super) fn write_marker(floor: Option<&FloorToken>) -> CacheRecord {
     let floors = Vec::from_iter(floor.map(|floor| floor.0.clone()));
-    let awaited = Some(AwaitedWrites { floors, has_unknown_outcome: floor.is_none(), waited_ms: 0 });
-    CacheRecord {
-        backing: Some(Box::new(BackingVersion { awaited, ..BackingVersion::default() })),
-        ..CacheRecord::default()
+    marker(AwaitedWrites { floors, has_unknown_outcome: floor.is_none(), announced: Vec::new() })
+}
+
+/// Builds a replica's invalidation.
+pub(super) fn announcement(floor: Option<FloorToken>) -> CacheRecord {
+    marker(AwaitedWrites { announced: Vec::from_iter(floor.map(|floor| floor.0)), ..AwaitedWrites::default() })
+}
+
+/// Iterates over the floors that the successor of this record must satisfy.
+fn floors_of(record: &CacheRecord) -> impl Iterator<Item = &String> {
+    let version = record.backing.as_deref().into_iter();
+    let awaited = version.clone().flat_map(|version| &version.awaited).flat_map(|awaited| &awaited.floors);
+    awaited.chain(version.map(|version| &version.floor)).filter(|floor| !floor.is_empty())
+}
+
+fn announced_in(record: &CacheRecord) -> impl Iterator<Item = &String> {
+    record.backing.iter().flat_map(|version| &version.awaited).flat_map(|awaited| &awaited.announced)
+}
+
+impl Cache {
+    fn covers(&self, target: &Target, have: &str, wanted: &str) -> bool {
+        let covers = |(host, store): (&Box<dyn CacheHost>, &Bucket)| {
+            host.covers(&ObjectId::new(store.clone(), target.key.clone()), have, wanted)
+        };
+        have == wanted || self.host.get().zip(target.bucket.backing()).is_some_and(covers)
     }
+
+    /// Combines an invalidation with the key's entry. Returns `None` if the entry, or its next load, includes the change.
+    pub(super) fn next_marker(
+        &self,
+        target: &Target,
+        entry: Option<&Entry>,
+        change: CacheRecord,
+    ) -> Option<CacheRecord> {
+        let Some(Entry { record: known, .. }) = entry else { return Some(marker(awaited_in(&change))) };
+        let mut changed = floors_of(&change).chain(announced_in(&change)).peekable();
+        let is_included = |wanted: &String| floors_of(known).any(|have| self.covers(target, have, wanted));
+        if changed.peek().is_some() && changed.all(is_included) {
+            return None;
+        }
+        // Invalidations can arrive out of order, so the earlier floors still apply unless the new one includes them.
+        let merge = |new: Vec<String>, old: Vec<&String>| -> Vec<String> {
+            let old = old.into_iter().filter(|old| !new.iter().any(|new| self.covers(target, new, old)));
+            new.iter().chain(old).take(MAX_FLOORS).cloned().collect()
+        };
+        let AwaitedWrites { floors, announced, .. } = awaited_in(&change);
+        Some(marker(AwaitedWrites {
+            floors: merge(floors, floors_of(known).collect()),
+            announced: merge(announced, announced_in(known).collect()),
+            has_unknown_outcome: false,
+        }))
+    }
+
+    /// Compares a record from another owner with this node's `own` entry.
+    pub(super) fn currency(&self, target: &Target, record: &CacheRecord, own: &Entry) -> Currency {
+        let lacks = |wanted: &String| !floors_of(record).any(|have| self.covers(target, have, wanted));
+        let is_older = match target.bucket.backing() {
+            Some(_) => binds_loads(own, self.env.clock.now()) && floors_of(&own.record).any(lacks),
+            None => record.version < own.record.version,
+        };
+        if is_older && !self.env.buggify.breaks(bugs::CACHE_ACCEPTS_OLDER_VERSION) {
+            Currency::Superseded
+        } else if announced_in(&own.record).any(lacks) {
+            Currency::Lagging
+        } else {
+            Currency::Current
+        }
+    }
+}
+
+fn awaited_in(change: &CacheRecord) -> AwaitedWrites {
+    change.backing.as_ref().and_then(|version| version.awaited.clone()).unwrap_or_default()
+}
+
+fn binds_loads(entry: &Entry, now: Mono) -> bool {
+    Duration::from_millis(entry.age_ms(now)) < FLOOR_LIFETIME
 }
 
 pub(super) async fn load(
@@ -49,35 +139,20 @@ pub(super) async fn load(
     previous: Option<&Entry>,
     clock: &dyn Clock,
 ) -> Result<CacheRecord, Error> {
-    let id = ObjectId::new(target.bucket.name.clone(), target.key.clone());
-    let mut awaited = previous.and_then(Entry::awaited_writes).cloned().unwrap_or_default();
-    awaited.waited_ms = awaited.waited_ms.saturating_add(previous.map_or(0, |entry| entry.age_ms(clock.now())));
-    let floor = awaited.floors.iter().cloned().map(FloorToken).reduce(|all, floor| all.and(&floor));
-    let answer = if floor.is_some()
-        && let Ok(answer) = host.read_backing(id.clone(), floor, FLOOR_TIMEOUT).await
-    {
-        awaited.floors.clear();
-        answer
-    } else {
-        host.read_backing(id, None, target.bucket.load_timeout()).await?
-    };
-    let is_unconfirmed = awaited.has_unknown_outcome || !awaited.floors.is_empty();
-    let keeps_waiting = is_unconfirmed && unconfirmed_ttl(&awaited) < target.bucket.ttl;
-    Ok(to_record(target, answer, keeps_waiting.then_some(awaited), clock.wall()))
+    let (id, timeout) = (ObjectId::new(target.bucket.name.clone(), target.key.clone()), target.bucket.load_timeout());
+    let floors =
+        previous.filter(|entry| binds_loads(entry, clock.now())).into_iter().flat_map(|entry| floors_of(&entry.record));
+    let floor = floors.cloned().map(FloorToken).reduce(|all, floor| all.and(&floor));
+    Ok(to_record(target, host.read_backing(id, floor, timeout).await?, clock.wall()))
 }
 
-fn unconfirmed_ttl(awaited: &AwaitedWrites) -> Duration {
-    MIN_UNCONFIRMED_TTL.max(Duration::from_millis(awaited.waited_ms))
-}
-
-fn to_record(target: &Target, answer: ReadAnswer, awaited: Option<AwaitedWrites>, now: Wall) -> CacheRecord {
-    let ttl = awaited.as_ref().map_or(target.bucket.ttl, unconfirmed_ttl);
+fn to_record(target: &Target, answer: ReadAnswer, now: Wall) -> CacheRecord {
     let ReadAnswer { mut siblings, context, floor, etag, .. } = answer;
     let has_siblings = siblings.len() > 1;
     let only = siblings.pop().filter(|_| !has_siblings);
     let left_ms = only.as_ref().and_then(|only| only.expires_at).map_or(u64::MAX, |at| at.0.saturating_sub(now.0));
     let record = only.map(|only| record_of(only.value, only.written_at)).unwrap_or_default();
-    let record = target.bucket.with_lifetimes(record, ttl);
+    let record = target.bucket.with_lifetimes(record, target.bucket.ttl);
     // The copy must not outlive the stored value, even as a stale one.
     let ttl_ms = record.ttl_ms.min(left_ms);
     CacheRecord {
@@ -85,7 +160,7 @@ fn to_record(target: &Target, answer: ReadAnswer, awaited: Option<AwaitedWrites>
         stale_while_revalidate_ms: record.stale_while_revalidate_ms.min(left_ms - ttl_ms),
         stale_if_error_ms: record.stale_if_error_ms.min(left_ms - ttl_ms),
         digest: etag.filter(|_| record.value.is_some()).map(|etag| etag.digest.0.to_vec()).unwrap_or_default(),
-        backing: Some(Box::new(BackingVersion { context: context.0, floor: floor.0, has_siblings, awaited })),
+        backing: Some(Box::new(BackingVersion { context: context.0, floor: floor.0, has_siblings, awaited: None })),
         ..record
     }
 }

@@ -85,6 +85,18 @@ impl CacheBucket {
         owners.iter().map(|index| self.layout().member(*index).store)
     }
 
+    pub(super) fn all_owners(&self, partition: PartitionId) -> impl Iterator<Item = StoreId> {
+        self.layout().regions().flat_map(move |region| self.owners(region, partition))
+    }
+
+    /// Iterates over the replicas of a key in the backing bucket.
+    pub(super) fn replicas(&self, key: &Key) -> impl Iterator<Item = StoreId> {
+        let layout = self.layout();
+        let owners_of = |backing| layout.owners(layout.partition(Token::of(backing, key)), layout.settings(backing));
+        let owners = self.backing().map(owners_of).into_iter().flatten();
+        owners.flat_map(|(_, owners)| owners).map(|index| layout.member(*index).store)
+    }
+
     /// Returns whether this node may keep a copy. Only owners receive invalidations.
     pub(super) fn is_owner(&self, partition: PartitionId) -> bool {
         self.owners(&self.region, partition).any(|store| store == self.snapshot.me)

@@ -9,12 +9,12 @@ use prost::Message as _;
 
 use crate::causality::Dot;
 use crate::kv::{ContextToken, Counted, ETag, FloorToken, ReadAnswer, SiblingView, Value};
-use crate::transport::messages::cache::{AwaitedWrites, CacheRecord};
+use crate::transport::messages::cache::CacheRecord;
 use crate::types::{ActorId, Digest, Mono, PartitionId, Stamp, Wall};
 
 /// Minimum time between a failed load and the next, while a stale value can be served.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Time for which an expired entry is kept if it helps the next load, through validators or a session floor.
+/// Time for which an expired entry is kept if it helps the next load, through validators, or is a marker.
 const KEEP_FOR_RELOAD_MS: u64 = 600_000;
 /// The context and floor of values that have no causal history. Writes to such buckets ignore both.
 const NO_HISTORY: &str = "cache";
@@ -59,13 +59,23 @@ pub(super) struct Entry {
     received: Mono,
     /// Earliest time for the next reload, or zero if none has failed.
     retry_at: AtomicU64,
+    /// Reading of the version clock at which the record was last known to be current.
+    validated: AtomicU64,
 }
 
 impl Entry {
-    pub(super) fn new(mut record: CacheRecord, partition: PartitionId, now: Mono) -> Arc<Self> {
+    pub(super) fn new(mut record: CacheRecord, partition: PartitionId, validated: u64, now: Mono) -> Arc<Self> {
         // The value may be a slice of a network buffer, all of which it would keep alive.
         record.value = record.value.as_deref().map(Bytes::copy_from_slice);
-        Arc::new(Self { record, partition, received: now, retry_at: AtomicU64::new(0) })
+        Arc::new(Self { record, partition, received: now, retry_at: AtomicU64::new(0), validated: validated.into() })
+    }
+
+    pub(super) fn validated(&self) -> u64 {
+        self.validated.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn mark_validated(&self, reading: u64) {
+        self.validated.fetch_max(reading, Ordering::Relaxed);
     }
 
     pub(super) fn age_ms(&self, now: Mono) -> u64 {
@@ -92,12 +102,8 @@ impl Entry {
     }
 
     pub(super) fn is_worth_keeping(&self, now: Mono) -> bool {
-        let helps_reload = self.record.validators.is_some() || self.awaited_writes().is_some();
+        let helps_reload = self.record.validators.is_some() || self.record.is_marker();
         self.is_usable_on_error(now) || (helps_reload && self.is_within(KEEP_FOR_RELOAD_MS, now))
-    }
-
-    pub(super) fn awaited_writes(&self) -> Option<&AwaitedWrites> {
-        self.record.backing.as_ref()?.awaited.as_ref()
     }
 
     pub(super) fn record_failed_load(&self, now: Mono) {

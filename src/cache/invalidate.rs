@@ -1,184 +1,204 @@
-//! Writes and invalidations. Each crosses to a region once, and the key's first owner there relays it.
+//! Delivery of a change to a key's owners, and the accounting of those that miss it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 
-use super::backing::write_marker;
-use super::catalog::{CacheBucket, Target};
-use super::entry::{answer_of, record_of};
-use super::settings::ttl_required;
-use super::state::{Cache, PEER_TIMEOUT};
-use crate::kv::{ETag, Error, FloorToken, Value, WriteAnswer, WriteOptions};
+use super::catalog::Target;
+use super::contact::CONTACT_TIME;
+use super::state::Cache;
+use super::table::ChangeFrom;
+use crate::env::bugs;
+use crate::kv::{Error, ErrorCode, Outcome};
 use crate::quorum::Level;
-use crate::transport::messages::cache::{CacheRecord, Invalidate};
-use crate::types::{Digest, Key, ObjectId, StoreId};
+use crate::transport::messages::cache::{CacheRecord, Invalidate, store_to_wire};
+use crate::types::{Mono, StoreId};
 
-/// Receivers for the number of owners that confirmed an invalidation, one per region that the writer waits for.
-type Confirmations = Vec<oneshot::Receiver<u32>>;
+/// Longest wait for an owner that the write's level does not require. By then a stalled owner's entries are suspect.
+const OWNER_WAIT: Duration = CONTACT_TIME.saturating_add(Duration::from_millis(250));
 
-/// Returns `record` if it is a write marker. Markers go to every owner, but a value only to the first in its region.
-fn marker_only(record: Option<&CacheRecord>) -> Option<CacheRecord> {
-    record.filter(|record| record.value.is_none()).cloned()
+/// Returns how long a write with this timeout waits for an owner that its level does not require.
+pub(super) fn owner_wait(timeout: Duration) -> Duration {
+    OWNER_WAIT.min(timeout / 3)
+}
+
+/// A change on its way to a key's owners. Delivery continues if this is dropped.
+pub(super) struct Delivery {
+    pub(super) confirmed: BTreeSet<StoreId>,
+    marker: CacheRecord,
+    pending: Vec<(StoreId, oneshot::Receiver<()>)>,
+}
+
+/// The owners that must confirm a write: `needed` of each group.
+#[derive(Default)]
+pub(super) struct Required(Vec<Group>);
+
+struct Group {
+    region: String,
+    owners: Vec<StoreId>,
+    needed: usize,
+}
+
+impl Required {
+    /// Translates a level. `quorum`, the default, requires nothing, so that a cache stays writable when owners are down.
+    pub(super) fn new(target: &Target, home: &str, level: Level) -> Result<Self, Error> {
+        let group = |region: &str| {
+            let owners: Vec<_> = target.bucket.owners(region, target.partition).collect();
+            let needed = match level {
+                Level::All => owners.len(),
+                Level::EachQuorum => owners.len().min(owners.len() / 2 + 1),
+                Level::LocalOne => 1,
+                _ if region == home => level.number().unwrap_or(0),
+                _ => 0,
+            };
+            Group { region: region.to_owned(), needed, owners }
+        };
+        let is_global = matches!(level, Level::All | Level::EachQuorum);
+        let regions = target.bucket.layout().regions().filter(|region| is_global || *region == home);
+        let groups: Vec<_> = regions.map(group).collect();
+        match groups.iter().find(|group| group.needed > group.owners.len()) {
+            Some(Group { region, owners, needed }) => Err(Error::refused(
+                ErrorCode::BadParameter,
+                format!("w={level} requires {needed} owners, but the key has {} in region {region}", owners.len()),
+            )),
+            None => Ok(Self(groups)),
+        }
+    }
+
+    pub(super) fn in_region(&self, region: &str) -> u32 {
+        let group = self.0.iter().find(|group| group.region == region);
+        group.and_then(|group| group.needed.try_into().ok()).unwrap_or(0)
+    }
+
+    /// Describes the first region with too few owners that satisfy `counts`.
+    pub(super) fn shortfall(&self, counts: impl Fn(StoreId) -> bool) -> Option<String> {
+        self.0.iter().find_map(|Group { region, owners, needed }| {
+            let count = owners.iter().filter(|owner| counts(**owner)).count();
+            (count < *needed).then(|| format!("{count} of the {needed} required cache owners in region {region}"))
+        })
+    }
 }
 
 impl Cache {
-    /// Stores or deletes a value in a bucket that has no backing bucket.
-    pub(crate) async fn write(
-        self: &Arc<Self>,
-        bucket: &Arc<CacheBucket>,
-        key: &Key,
-        value: Option<Value>,
-        options: &WriteOptions,
-    ) -> Result<WriteAnswer, Error> {
-        let (target, now) = (Target::new(bucket, key), self.env.clock.wall());
-        let ttl = options.ttl.within(Some(bucket.ttl)).ok_or_else(ttl_required)?;
-        let record = value.map(|value| bucket.with_lifetimes(record_of(Some(value), now), ttl));
-        let confirmations = self.start_invalidation(&target, record.as_ref(), options.w, options.timeout);
-        let confirmed = self.wait_for(confirmations, options.timeout).await;
-        let expires_at = record.is_some().then_some(now + ttl);
-        let read = answer_of(&record.unwrap_or_default(), now + ttl, bucket.counted(target.partition, confirmed));
-        Ok(WriteAnswer {
-            context: Some(read.context),
-            floor: read.floor,
-            etag: read.etag.unwrap_or(ETag { digest: Digest([0; 16]), expired: 0 }),
-            sibling_count: 1,
-            siblings: options.return_body.then_some(read.siblings),
-            expires_at,
-            replayed: false,
-            counted: read.counted,
-            explain: None,
-        })
-    }
-
-    /// Returns a guard for a write to a backing bucket.
-    pub(crate) fn guard_write(self: &Arc<Self>, id: &ObjectId, level: Level, timeout: Duration) -> WriteGuard {
-        let catalog = self.catalog();
-        let caches = catalog.by_backing.get(&id.bucket).into_iter().flatten();
-        let targets = caches.map(|cache| Target::new(cache, &id.key)).collect();
-        WriteGuard { cache: Arc::clone(self), targets, level, timeout }
-    }
-
-    /// Invalidates a key in every region, in tasks that outlive a cancelled request. The local region comes first.
-    fn start_invalidation(
+    /// Applies a change here and sends it to the other `owners`. Those in other regions get a marker for a value.
+    pub(super) fn deliver(
         self: &Arc<Self>,
         target: &Target,
-        replacement: Option<&CacheRecord>,
-        level: Level,
+        change: &CacheRecord,
+        owners: impl IntoIterator<Item = StoreId>,
         timeout: Duration,
-    ) -> Confirmations {
-        let mut confirmations = Vec::new();
-        let others = target.bucket.layout().regions().filter(|region| *region != self.region);
-        for region in [self.region.as_str()].into_iter().chain(others) {
-            let is_local = region == self.region;
-            let (replacement, timeout) = match is_local {
-                true => (replacement.cloned(), (timeout / 3).min(PEER_TIMEOUT)),
-                false => (marker_only(replacement), PEER_TIMEOUT),
-            };
-            let owners = target.bucket.owners(region, target.partition).filter(|owner| self.is_up(*owner)).collect();
-            let (this, target, (confirm, confirmation)) = (Arc::clone(self), target.clone(), oneshot::channel());
-            self.env.tasks.spawn(async move {
-                // The writer may not be waiting.
-                let _ = confirm.send(this.invalidate_region(&target, owners, replacement, timeout).await);
-            });
-            if is_local || matches!(level, Level::All | Level::EachQuorum) {
-                confirmations.push(confirmation);
-            }
+    ) -> Delivery {
+        let (unreachable, reachable): (Vec<_>, Vec<_>) =
+            owners.into_iter().partition(|owner| self.contacts.is_unreachable(*owner));
+        for owner in &unreachable {
+            self.metrics.cache.lost_invalidations.inc();
+            self.record_miss(target, change, *owner);
         }
-        confirmations
+        let missed_by: Vec<_> = unreachable.into_iter().map(store_to_wire).collect();
+        let mut delivery = Delivery { confirmed: BTreeSet::new(), marker: change.to_marker(), pending: Vec::new() };
+        for owner in reachable {
+            if owner == self.me {
+                delivery.confirmed.extend(self.apply(target, change.clone(), ChangeFrom::ThisRegion).then_some(owner));
+                continue;
+            }
+            let is_local = self.local_owners(target).any(|local| local == owner);
+            let replacement = Some(if is_local { change.clone() } else { change.to_marker() });
+            let message = Invalidate { key: target.to_wire(), replacement, relay: false, missed_by: missed_by.clone() };
+            let mut call = self.peers.send(owner, &message, timeout.max(CONTACT_TIME));
+            let (this, target, marker) = (Arc::clone(self), target.clone(), change.to_marker());
+            let (confirm, confirmation) = oneshot::channel();
+            delivery.pending.push((owner, confirmation));
+            self.env.tasks.spawn(async move {
+                let prompt = this.env.timeout(CONTACT_TIME, &mut call).await;
+                if !matches!(prompt, Ok(Ok(1..))) {
+                    this.metrics.cache.lost_invalidations.inc();
+                    this.record_miss(&target, &marker, owner);
+                }
+                let reply = match prompt {
+                    Ok(reply) => reply,
+                    Err(_) => call.await,
+                };
+                if reply.is_ok_and(|kept| kept > 0) {
+                    // The writer may not be waiting.
+                    let _ = confirm.send(());
+                }
+            });
+        }
+        delivery
     }
 
-    /// Waits for the confirmations and returns the number of owners in the first.
-    async fn wait_for(&self, confirmations: Confirmations, timeout: Duration) -> u32 {
-        let counts = self.env.timeout(timeout, join_all(confirmations)).await.unwrap_or_default();
-        counts.into_iter().flatten().next().unwrap_or(0)
-    }
-
-    /// Passes an invalidation to the first of `owners` that responds.
-    async fn invalidate_region(
+    /// Waits until the `required` owners have confirmed, and for the others in this region until `optional_deadline`.
+    pub(super) async fn confirm(
         &self,
         target: &Target,
-        owners: Vec<StoreId>,
-        replacement: Option<CacheRecord>,
-        timeout: Duration,
-    ) -> u32 {
-        let message = Invalidate { key: target.to_wire(), replacement, relay: true };
-        for owner in owners {
-            if owner == self.me {
-                return self.invalidate_here(target, message, timeout).await;
-            }
-            if let Ok(confirmed) = self.peers.send(owner, &message, timeout).await {
-                return confirmed;
-            }
+        delivery: &mut Delivery,
+        required: &Required,
+        (optional_deadline, deadline): (Mono, Mono),
+    ) -> Result<(), Error> {
+        let mut optional: BTreeSet<_> = delivery.pending.iter().map(|(owner, _)| *owner).collect();
+        optional.retain(|owner| self.local_owners(target).any(|local| local == *owner));
+        if self.env.buggify.breaks(bugs::CACHE_WRITE_SKIPS_WAIT) {
+            optional.clear();
         }
-        self.metrics.cache.lost_invalidations.inc();
-        0
+        let mut replies: FuturesUnordered<_> =
+            delivery.pending.drain(..).map(|(owner, reply)| async move { (owner, reply.await.is_ok()) }).collect();
+        loop {
+            let shortfall = required.shortfall(|owner| delivery.confirmed.contains(&owner));
+            if shortfall.is_none() && optional.is_empty() {
+                return Ok(());
+            }
+            let until = if shortfall.is_some() { deadline } else { optional_deadline };
+            let Ok(Some((owner, has_confirmed))) =
+                self.env.timeout(until.since(self.env.clock.now()), replies.next()).await
+            else {
+                // Counted before the client is answered, so that its next read through this node carries the count.
+                optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.marker, owner));
+                let shortfall = shortfall.filter(|_| !self.env.buggify.breaks(bugs::CACHE_IGNORES_WRITE_LEVEL));
+                return shortfall.map_or(Ok(()), |shortfall| {
+                    let detail = format!("only {shortfall} confirmed the write; retry, or use a lower w");
+                    Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail))
+                });
+            };
+            optional.remove(&owner);
+            delivery.confirmed.extend(has_confirmed.then_some(owner));
+        }
     }
 
-    /// Applies an invalidation and relays it if requested. Returns the number of owners that confirmed.
-    pub(super) async fn invalidate_here(&self, target: &Target, message: Invalidate, timeout: Duration) -> u32 {
-        let relayed =
-            Invalidate { key: message.key, replacement: marker_only(message.replacement.as_ref()), relay: false };
-        self.table.invalidate(target, message.replacement, self.env.clock.now());
+    /// Applies a change from a peer. Returns whether this node now has that change or a newer one.
+    pub(super) fn receive(
+        &self,
+        target: &Target,
+        change: CacheRecord,
+        missed_by: &[Vec<u8>],
+        from: ChangeFrom,
+    ) -> bool {
+        // The sender may die, or stay cut off from these owners, before it has told them.
+        if !self.env.buggify.breaks(bugs::CACHE_MISS_STAYS_WITH_WRITER) {
+            let owners = missed_by.iter().filter_map(|owner| StoreId::from_slice(owner));
+            owners.for_each(|owner| self.record_miss(target, &change, owner));
+        }
+        self.apply(target, change, from)
+    }
+
+    fn apply(&self, target: &Target, change: CacheRecord, from: ChangeFrom) -> bool {
+        self.contacts.observe_clock(change.version);
         self.metrics.cache.invalidations.inc();
-        if !message.relay {
-            return 1;
+        let now = self.env.clock.now();
+        if target.bucket.backing().is_none() {
+            return self.table.apply(target, change, from, now);
         }
-        let others = target.bucket.owners(&self.region, target.partition).filter(|owner| *owner != self.me);
-        let relays: Vec<_> = others.map(|owner| self.env.timeout(timeout, self.relay(owner, &relayed))).collect();
-        1 + join_all(relays).await.into_iter().flatten().flatten().sum::<u32>()
+        self.table.invalidate(target, now, |entry| self.next_marker(target, entry, change));
+        true
     }
 
-    /// Sends an invalidation to another owner. Delivery to a slow one continues after the writer has stopped waiting.
-    fn relay(&self, owner: StoreId, message: &Invalidate) -> oneshot::Receiver<u32> {
-        let (is_up, call) = (self.is_up(owner), self.peers.send(owner, message, PEER_TIMEOUT));
-        let (lost, (confirm, confirmation)) = (self.metrics.cache.lost_invalidations.clone(), oneshot::channel());
-        self.env.tasks.spawn(async move {
-            if is_up && let Ok(confirmed) = call.await {
-                let _ = confirm.send(confirmed);
-            } else {
-                lost.inc();
-            }
-        });
-        confirmation
-    }
-}
-
-/// Guard that invalidates a stored object's cached copies after a write. It also does so when dropped, because a failed
-/// or cancelled write may have been applied.
-pub(crate) struct WriteGuard {
-    cache: Arc<Cache>,
-    targets: Vec<Target>,
-    level: Level,
-    timeout: Duration,
-}
-
-impl WriteGuard {
-    /// Invalidates the copies that are older than the successful write with this floor.
-    pub(crate) async fn finish(mut self, floor: &FloorToken) {
-        let confirmations = self.start(Some(floor));
-        self.cache.wait_for(confirmations, self.timeout).await;
-    }
-
-    /// Keeps the copies, because the write was rejected. They may be all that is readable during an outage.
-    pub(crate) fn disarm(mut self) {
-        self.targets.clear();
-    }
-
-    fn start(&mut self, floor: Option<&FloorToken>) -> Confirmations {
-        let (targets, marker) = (self.targets.drain(..), write_marker(floor));
-        targets
-            .flat_map(|target| self.cache.start_invalidation(&target, Some(&marker), self.level, self.timeout))
-            .collect()
-    }
-}
-
-impl Drop for WriteGuard {
-    fn drop(&mut self) {
-        if !self.targets.is_empty() && tokio::runtime::Handle::try_current().is_ok() {
-            self.start(None);
+    fn record_miss(&self, target: &Target, change: &CacheRecord, owner: StoreId) {
+        if change.written != 0 && !self.env.buggify.breaks(bugs::CACHE_FORGETS_MISSED_WRITES) {
+            self.missed_writes().record(owner, target.token, change.written);
         }
+        self.contacts.count_miss(owner);
     }
 }

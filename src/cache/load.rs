@@ -7,10 +7,11 @@ use tracing::debug;
 use super::backing;
 use super::catalog::{CacheBucket, Source, Target};
 use super::entry::{Entry, record_of};
-use super::origin::OriginRequest;
+use super::origin::{LoadError, OriginRequest};
+use super::revalidate::REVALIDATION_WAIT;
 use super::settings::ttl_required;
-use super::state::Cache;
-use super::table::{Found, Load, Step};
+use super::state::{Cache, PEER_TIMEOUT};
+use super::table::{Finished, Found, Load, Step};
 use crate::env::bugs;
 use crate::kv::cache::{LEASE_TIME, Lease, LeaseUpdate};
 use crate::kv::{Error, ErrorCode};
@@ -25,8 +26,45 @@ impl Cache {
         lease: Option<u64>,
         deadline: Mono,
     ) -> Result<Found, Error> {
+        if target.bucket.backing().is_some() {
+            return self.lookup_backed(target, deadline).await;
+        }
+        self.lookup_or_load(target, lease, deadline).await
+    }
+
+    /// Reloads a suspect entry. A node that is cut off from the store keeps serving it.
+    async fn lookup_backed(self: &Arc<Self>, target: &Target, deadline: Mono) -> Result<Found, Error> {
+        let (now, started) = (self.env.clock.now(), self.contacts.tick());
+        let suspect = self.table.peek(target).filter(|entry| self.contacts.is_suspect(entry.validated(), now));
+        if let Some(entry) = suspect.filter(|entry| entry.is_usable_on_error(now)) {
+            self.metrics.cache.revalidations.inc();
+            let result = self.lookup_or_load(target, None, now + REVALIDATION_WAIT.min(deadline.since(now) / 2)).await;
+            if result.as_ref().is_ok_and(|found| found.outcome != LookupOutcome::Pending) {
+                return result;
+            }
+            if target.bucket.replicas(&target.key).any(|replica| self.contacts.is_out_of_contact(replica)) {
+                entry.mark_validated(started);
+            }
+        }
+        self.lookup_or_load(target, None, deadline).await
+    }
+
+    async fn lookup_or_load(
+        self: &Arc<Self>,
+        target: &Target,
+        lease: Option<u64>,
+        deadline: Mono,
+    ) -> Result<Found, Error> {
         let has_source = target.bucket.source != Source::Callers;
         loop {
+            if target.bucket.backing().is_none() {
+                self.revalidate(target, deadline).await;
+                // Contact may have changed again, and a suspect entry must not be mistaken for a miss.
+                let now = self.env.clock.now();
+                if now < deadline && self.table.peek(target).is_some() && self.table.needs_peers(target, now) {
+                    continue;
+                }
+            }
             let now = self.env.clock.now();
             let load_id = if has_source { Some(self.env.entropy.u64()) } else { lease };
             let (mut result, until) = match self.table.next_step(target, load_id, now)? {
@@ -40,7 +78,7 @@ impl Cache {
                     }
                     let result = load.result.subscribe();
                     // Spawned, so that the load survives the cancellation of the read that started it.
-                    self.env.tasks.spawn(Arc::clone(self).run_load(target.clone(), load, previous.clone()));
+                    self.env.tasks.spawn(Arc::clone(self).run_load(target.clone(), load));
                     if let Some(stale) = previous.filter(|entry| entry.is_usable_during_load(now)) {
                         return Ok(Found::new(LookupOutcome::Stale, stale));
                     }
@@ -62,39 +100,50 @@ impl Cache {
         if result.as_ref().is_ok_and(|found| found.outcome != LookupOutcome::Pending) {
             return result;
         }
-        match self.table.get(&target.bucket, target.key.as_bytes()) {
-            Some(entry) if entry.is_usable_on_error(self.env.clock.now()) => {
-                Ok(Found::new(LookupOutcome::Stale, entry))
-            }
+        let now = self.env.clock.now();
+        match self.table.get(&target.bucket, target.key.as_bytes(), now) {
+            Some(entry) if entry.is_usable_on_error(now) => Ok(Found::new(LookupOutcome::Stale, entry)),
             _ => result,
         }
     }
 
-    async fn run_load(self: Arc<Self>, target: Target, load: Arc<Load>, previous: Option<Arc<Entry>>) {
+    async fn run_load(self: Arc<Self>, target: Target, load: Arc<Load>) {
         let started = self.env.clock.now();
-        let loaded = self.fetch(&target, previous.as_deref()).await.map(|record| self.loaded_entry(&target, record));
+        let loaded = self.fetch(&target, self.table.peek(&target).as_deref()).await;
         let now = self.env.clock.now();
         self.metrics.cache.load_seconds.observe(now.since(started).as_secs_f64());
-        let was_current = self.table.finish(&target, load.id, loaded.as_ref().ok(), now);
-        let result = match loaded {
-            Ok(_) if was_current => return,
-            // The waiting reads began before the invalidation, so they may still have this value. Making them load
-            // again would starve the readers of a frequently written key.
-            Ok(entry) => Ok(Found::new(LookupOutcome::LoadedOnce, entry)),
-            Err(error) => {
+        let (record, error) = match loaded {
+            Ok(record) => (Some(self.with_jitter(&target, record)), None),
+            Err(LoadError { error, withdraws }) => {
                 debug!(bucket = %target.bucket.name, %error, "cannot load a key into the cache");
                 self.metrics.cache.load_failures.inc();
-                Err(error)
+                (withdraws.then(CacheRecord::default), Some(error))
             }
         };
-        load.result.send_replace(Some(result));
+        if let Some(finished) = self.table.finish(&target, load.id, record.clone(), error.clone()) {
+            return self.invalidate_copies(&target, finished);
+        }
+        // The waiting reads began before the invalidation, so they may still have this value. Making them load again
+        // would starve the readers of a frequently written key.
+        let once = Entry::new(record.unwrap_or_default(), target.partition, 0, now);
+        load.result.send_replace(Some(error.map_or(Ok(Found::new(LookupOutcome::LoadedOnce, once)), Err)));
     }
 
-    async fn fetch(&self, target: &Target, previous: Option<&Entry>) -> Result<CacheRecord, Error> {
+    /// Drops the other owners' copies of a value that a load has replaced, which they could otherwise serve as stale.
+    fn invalidate_copies(self: &Arc<Self>, target: &Target, finished: Finished) {
+        if let Some(marker) = finished.supersedes
+            && target.bucket.backing().is_none()
+            && !self.env.buggify.breaks(bugs::CACHE_LOAD_KEEPS_COPIES)
+        {
+            self.deliver(target, &marker, self.local_owners(target).filter(|owner| *owner != self.me), PEER_TIMEOUT);
+        }
+    }
+
+    async fn fetch(&self, target: &Target, previous: Option<&Entry>) -> Result<CacheRecord, LoadError> {
         let host = self.host.get().ok_or_else(|| Error::refused(ErrorCode::NotServing, "this node is starting"))?;
         let Source::Origin(template) = &target.bucket.source else {
             let previous = previous.filter(|_| !self.env.buggify.breaks(bugs::LOAD_IGNORES_AWAITED_WRITES));
-            return backing::load(&**host, target, previous, &*self.env.clock).await;
+            return Ok(backing::load(&**host, target, previous, &*self.env.clock).await?);
         };
         let request = OriginRequest {
             target,
@@ -103,18 +152,18 @@ impl Cache {
             options: &host.options(),
             max_bytes: host.max_value(&target.bucket.name),
         };
-        self.origins.fetch(&self.env, &request).await.map_err(|failure| failure.error)
+        self.origins.fetch(&self.env, &request).await
     }
 
-    fn loaded_entry(&self, target: &Target, mut record: CacheRecord) -> Arc<Entry> {
+    fn with_jitter(&self, target: &Target, mut record: CacheRecord) -> CacheRecord {
         let fresh_for = record.ttl_ms.saturating_sub(record.age_ms);
         record.ttl_ms -= target.bucket.jitter_ms(fresh_for, &self.env.entropy);
-        Entry::new(record, target.partition, self.env.clock.now())
+        record
     }
 
     /// Delivers a loader's report to the node that granted its lease.
     pub(crate) async fn update_lease(
-        &self,
+        self: &Arc<Self>,
         bucket: &Arc<CacheBucket>,
         key: &Key,
         lease: Lease,
@@ -138,14 +187,16 @@ impl Cache {
         Ok(())
     }
 
-    pub(super) fn update_lease_here(&self, target: &Target, message: UpdateLease) {
+    pub(super) fn update_lease_here(self: &Arc<Self>, target: &Target, message: UpdateLease) {
         let now = self.env.clock.now();
         if message.renew {
             return self.table.renew(target, message.lease, now);
         }
-        let entry = message.record.map(|record| self.loaded_entry(target, record));
-        if self.table.finish(target, message.lease, entry.as_ref(), now) && entry.is_none() {
-            self.metrics.cache.load_failures.inc();
+        let record = message.record.map(|record| self.with_jitter(target, record));
+        let has_failed = record.is_none();
+        if let Some(finished) = self.table.finish(target, message.lease, record, None) {
+            self.metrics.cache.load_failures.inc_by(has_failed.into());
+            self.invalidate_copies(target, finished);
         }
     }
 }

@@ -7,6 +7,7 @@ use prost::Message;
 use quick_cache::{DefaultHashBuilder, Equivalent, Lifecycle, OptionsBuilder, Weighter};
 
 use super::entry::Entry;
+use crate::transport::messages::cache::CacheRecord;
 
 /// Bytes per entry for the map's slot and index, both of which grow by doubling, the digest and reference counts.
 const ENTRY_OVERHEAD: usize = 192;
@@ -33,9 +34,18 @@ impl Equivalent<OwnedKey> for KeyRef<'_> {
     }
 }
 
+fn shards(bytes: usize) -> usize {
+    1 << (bytes / MIN_SHARD_BYTES).clamp(1, 256).ilog2()
+}
+
+/// Returns the size of the largest entry that a map of this capacity keeps.
+pub(super) fn max_entry_size(bytes: usize) -> u64 {
+    ((bytes / shards(bytes)) as f64 * HOT_SHARE) as u64
+}
+
 pub(super) fn with_capacity(bytes: usize, evictions: Counter) -> Memory {
     let options = OptionsBuilder::new()
-        .shards(1 << (bytes / MIN_SHARD_BYTES).clamp(1, 256).ilog2())
+        .shards(shards(bytes))
         .estimated_items_capacity(bytes / 4096)
         .weight_capacity(bytes as u64)
         .hot_allocation(HOT_SHARE)
@@ -49,19 +59,24 @@ pub(super) struct HeapSize;
 
 impl Weighter<OwnedKey, Arc<Entry>> for HeapSize {
     fn weight(&self, key: &OwnedKey, entry: &Arc<Entry>) -> u64 {
-        let record = &entry.record;
-        let parts = [
-            size_of::<Entry>(),
-            key.1.len(),
-            record.value.as_ref().map_or(0, |value| value.len()),
-            record.content_type.as_ref().map_or(0, String::capacity),
-            record.meta.len().div_ceil(5) * META_NODE,
-            record.validators.as_deref().map_or(0, boxed_size),
-            record.backing.as_deref().map_or(0, boxed_size),
-        ];
-        let meta = record.meta.iter().flat_map(|(name, value)| [name.capacity(), value.capacity()]);
-        (ENTRY_OVERHEAD + parts.into_iter().chain(meta).map(allocated).sum::<usize>()) as u64
+        entry_size(&key.1, &entry.record)
     }
+}
+
+/// Estimates the heap bytes of an entry.
+pub(super) fn entry_size(key: &[u8], record: &CacheRecord) -> u64 {
+    let parts = [
+        size_of::<Entry>(),
+        key.len(),
+        record.value.as_ref().map_or(0, |value| value.len()),
+        record.content_type.as_ref().map_or(0, String::capacity),
+        record.meta.len().div_ceil(5) * META_NODE,
+        record.validators.as_deref().map_or(0, boxed_size),
+        record.backing.as_deref().map_or(0, boxed_size),
+        record.requests.capacity() * size_of::<u64>(),
+    ];
+    let meta = record.meta.iter().flat_map(|(name, value)| [name.capacity(), value.capacity()]);
+    (ENTRY_OVERHEAD + parts.into_iter().chain(meta).map(allocated).sum::<usize>()) as u64
 }
 
 fn boxed_size(message: &impl Message) -> usize {

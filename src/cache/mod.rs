@@ -1,24 +1,31 @@
 //! Cache buckets: in-memory entries, local to each region, with read-through from a loader, origin or backing bucket.
 //!
-//! Within a region, a key's first live owner orders its loads and invalidations. The other owners copy its entry when
-//! they read the key, and non-owners forward every read. Nothing here touches the disk or waits for a quorum.
+//! A write goes to all of the key's owners (`write`, `invalidate`). The first owner that responds runs the key's loads
+//! (`load`); the other owners copy its result, and non-owners forward every read (`read`). Nothing here touches the disk.
 //!
-//! **A load that began before an invalidation never fills the cache after it.** An invalidation revokes the key's load
-//! at the first owner, and only then goes to the other owners, where it discards copies in transit.
+//! Invalidations can be lost, so nodes stay in `contact`. One that may have missed an invalidation treats its entries
+//! as *suspect*, and checks each before its next use (`revalidate`). The guarantees are the `I-CACHE` invariants in
+//! `docs/internals/algorithm.md`.
 
+mod announce;
 mod backing;
 mod catalog;
+mod contact;
 mod entry;
 mod invalidate;
 mod load;
 mod memory;
+mod missed;
 mod options;
 mod origin;
 mod read;
+mod revalidate;
 mod service;
 mod settings;
 mod state;
+mod sync;
 mod table;
+mod write;
 
 pub(crate) use backing::CacheHost;
 pub(crate) use catalog::{CacheBucket, Source};

@@ -1,17 +1,20 @@
-//! Client reads: the local copy, then the key's first owner, then a local load.
+//! Client reads: the local copy, then the key's first owner that responds, then a local load.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::backing::Currency;
 use super::catalog::{CacheBucket, Source, Target};
 use super::entry::{Entry, answer_of, millis};
+use super::revalidate::REVALIDATION_WAIT;
 use super::state::{Cache, PEER_TIMEOUT};
 use super::table::Found;
+use crate::env::bugs;
 use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, Lease, OnMiss};
 use crate::kv::{Error, ErrorCode, FloorToken, ReadOptions};
-use crate::transport::messages::cache::{CacheRecord, Lookup, LookupOutcome, Ping};
+use crate::transport::messages::cache::{CacheRecord, Lookup, LookupOutcome, LookupReply, Ping};
 use crate::types::{Bucket, Key, Mono, PartitionId, StoreId};
 
 /// Returns whether a read must go to the backing bucket: the object has siblings, or the session saw another version.
@@ -23,15 +26,17 @@ fn must_bypass(entry: &Entry, floor: Option<&FloorToken>) -> bool {
 impl Cache {
     /// Returns the bytes of a fresh local value.
     pub(crate) fn local_value(&self, bucket: &Bucket, key: &[u8]) -> Option<Bytes> {
-        let entry = self.table.get(self.catalog().buckets.get(bucket)?, key)?;
-        let value = entry.record.value.clone().filter(|_| entry.is_fresh(self.env.clock.now()))?;
+        let now = self.env.clock.now();
+        let entry = self.table.get(self.catalog().buckets.get(bucket)?, key, now)?;
+        let value = entry.record.value.clone().filter(|_| entry.is_fresh(now))?;
         self.metrics.cache.hits.inc();
         Some(value)
     }
 
     /// Answers a read from a fresh local entry.
     pub(crate) fn read_local(&self, bucket: &CacheBucket, key: &Key, floor: Option<&FloorToken>) -> Option<CacheRead> {
-        let (entry, now) = (self.table.get(bucket, key.as_bytes())?, self.env.clock.now());
+        let now = self.env.clock.now();
+        let entry = self.table.get(bucket, key.as_bytes(), now)?;
         (entry.is_fresh(now) && !must_bypass(&entry, floor))
             .then(|| self.respond(bucket, entry.partition, CacheOutcome::Hit, Some(&entry), now))
     }
@@ -74,7 +79,7 @@ impl Cache {
         Ok(Some(CacheRead { lease, ..read }))
     }
 
-    /// Looks up a key at its first live owner, or here if that is unreachable. Also returns the node that answered.
+    /// Looks up a key at its first owner that can serve it, or else here. Also returns the node that answered.
     async fn lookup(
         self: &Arc<Self>,
         target: &Target,
@@ -83,8 +88,19 @@ impl Cache {
     ) -> (StoreId, Result<Found, Error>) {
         // A client hedges a read after half its timeout, and would lose a lease granted to the slower attempt.
         let deadline = self.env.clock.now() + if lease.is_some() { timeout / 3 } else { timeout };
-        let first = target.bucket.owners(&self.region, target.partition).find(|owner| self.is_up(*owner));
-        if let Some(owner) = first.filter(|owner| *owner != self.me) {
+        if target.bucket.backing().is_none() && self.table.peek(target).is_some() {
+            // This node may be the only owner that kept a put.
+            self.revalidate(target, deadline).await;
+            let entry = self.table.get(&target.bucket, target.key.as_bytes(), self.env.clock.now());
+            if let Some(entry) = entry.filter(|entry| entry.is_fresh(self.env.clock.now())) {
+                return (self.me, Ok(Found::new(LookupOutcome::Hit, entry)));
+            }
+        }
+        let earlier_owners: Vec<_> = self.local_owners(target).take_while(|owner| *owner != self.me).collect();
+        for owner in earlier_owners {
+            if self.contacts.is_unreachable(owner) {
+                continue;
+            }
             let Ok(_permit) = self.env.timeout(timeout, self.forwarded_reads.acquire()).await else {
                 let detail = "too many cache reads on this node are waiting for loads; retry later";
                 return (self.me, Err(Error::refused(ErrorCode::Overloaded, detail)));
@@ -110,19 +126,50 @@ impl Cache {
         lease: Option<u64>,
         deadline: Mono,
     ) -> Option<Result<Found, Error>> {
-        let invalidations = self.table.invalidations(target);
-        let wait = deadline.since(self.env.clock.now());
-        let message = Lookup { key: target.to_wire(), lease, wait_ms: millis(wait) };
+        let (invalidations, requested) = (self.table.invalidations(target), self.contacts.tick());
+        let (wait, status) = (deadline.since(self.env.clock.now()), Some(self.status_for(owner)));
+        let message = Lookup { key: target.to_wire(), lease, wait_ms: millis(wait), status };
+        let own = self.table.peek(target);
         let reply = self.peers.send(owner, &message, wait.saturating_add(PEER_TIMEOUT)).await.ok()?;
+        if self.is_contradicted(target, &reply).await {
+            return None;
+        }
         if let Some(error) = &reply.error {
             return serde_json::from_str(error).ok().map(Err);
         }
-        let (outcome, now) = (reply.outcome(), self.env.clock.now());
-        let entry = reply.record.map(|record| Entry::new(record, target.partition, now));
-        if let Some(entry) = entry.as_ref().filter(|_| outcome != LookupOutcome::LoadedOnce) {
-            self.table.store_copy(target, entry, invalidations, now);
+        let outcome = reply.outcome();
+        let Some(mut record) = reply.record else {
+            return (outcome != LookupOutcome::Unavailable).then_some(Ok(Found::new(outcome, None)));
+        };
+        if record.version == 0 {
+            // Release 0.2.0 assigns no versions, but its first owner has every change before the other owners.
+            record.version = requested;
         }
-        (outcome != LookupOutcome::Unavailable).then_some(Ok(Found { outcome, entry }))
+        // An invalidation can reach this node before the owner, or instead of it.
+        let currency = own.map_or(Currency::Current, |own| self.currency(target, &record, &own));
+        if currency == Currency::Superseded {
+            return None;
+        }
+        let now = self.env.clock.now();
+        let entry = Entry::new(record, target.partition, requested, now);
+        if outcome != LookupOutcome::LoadedOnce && currency == Currency::Current {
+            self.table.store_copy(target, &entry, invalidations, now);
+        }
+        Some(Ok(Found::new(outcome, entry)))
+    }
+
+    /// Returns whether an owner that the reply's sender cannot reach has, or may have, a newer record.
+    async fn is_contradicted(&self, target: &Target, reply: &LookupReply) -> bool {
+        if reply.out_of_contact.is_empty() || self.env.buggify.breaks(bugs::CACHE_TRUSTS_ISOLATED_OWNER) {
+            return false;
+        }
+        let owners: Vec<_> = reply.out_of_contact.iter().filter_map(|owner| StoreId::from_slice(owner)).collect();
+        let probed = self.probe(target, owners, u64::MAX, REVALIDATION_WAIT).await;
+        if target.bucket.backing().is_some() {
+            return probed.replies > 0;
+        }
+        let version = reply.record.as_ref().map_or(0, |record| record.version);
+        probed.written > version || probed.records.last().is_some_and(|(_, newest)| newest.version > version)
     }
 
     /// Completes when `owner` misses a ping. This distinguishes a hung owner from one that waits for a slow source.

@@ -4,24 +4,37 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::sync::mpsc;
 
+use super::announce::{Announcer, MAX_ANNOUNCEMENTS};
 use super::backing::CacheHost;
 use super::catalog::Target;
+use super::invalidate::Required;
 use super::state::{Cache, PEER_TIMEOUT};
+use super::table::ChangeFrom;
 use crate::kv::{Error, ErrorCode};
 use crate::peers::{Caller, ExtensionError};
+use crate::replica::Replica;
 use crate::ring::Layout;
-use crate::transport::messages::cache::{CacheKey, Invalidate, Lookup, LookupReply, Ping, UpdateLease};
-use crate::types::{Bucket, Key};
+use crate::transport::messages::cache::{
+    CacheKey, Invalidate, Lookup, LookupReply, Ping, Probe, ProbeReply, Status, UpdateLease, store_to_wire,
+};
+use crate::types::{Bucket, Key, StoreId};
 
 impl Cache {
     /// Connects the cache to its node and starts serving peers.
-    pub(crate) fn serve(self: &Arc<Self>, host: impl CacheHost + 'static) {
+    pub(crate) fn serve(self: &Arc<Self>, replica: &Replica, host: impl CacheHost + 'static) {
         self.host.get_or_init(|| Box::new(host));
         self.peers.register((), |(), _, _: Ping| async {});
         self.peers.register(Arc::clone(self), Self::handle_lookup);
         self.peers.register(Arc::clone(self), Self::handle_lease);
         self.peers.register(Arc::clone(self), Self::handle_invalidate);
+        self.peers.register(Arc::clone(self), Self::handle_status);
+        self.peers.register(Arc::clone(self), Self::handle_probe);
+        let (queue, changes) = mpsc::channel(MAX_ANNOUNCEMENTS);
+        replica.observe_commits(Announcer { cache: Arc::downgrade(self), queue });
+        self.env.tasks.spawn(Arc::clone(self).run_announcements(changes));
+        self.env.tasks.spawn(Arc::clone(self).run_status_exchanges());
     }
 
     /// Fails if a live member predates cache buckets, and would therefore treat one as a store.
@@ -48,18 +61,35 @@ impl Cache {
         self.target(key).filter(|target| target.bucket.namespace == key.namespace)
     }
 
-    async fn handle_lookup(self: Arc<Self>, _: Caller, message: Lookup) -> LookupReply {
+    async fn handle_status(self: Arc<Self>, caller: Caller, status: Status) -> Status {
+        self.contacts.on_message(caller.hello.store, Some(&status));
+        self.status_for(caller.hello.store)
+    }
+
+    async fn handle_probe(self: Arc<Self>, _: Caller, message: Probe) -> ProbeReply {
+        let target = self.shared_target(&message.key);
+        target.map(|target| self.probe_here(&target, message.values_after)).unwrap_or_default()
+    }
+
+    async fn handle_lookup(self: Arc<Self>, caller: Caller, message: Lookup) -> LookupReply {
+        self.contacts.on_message(caller.hello.store, message.status.as_ref());
         let Some(target) = self.shared_target(&message.key) else { return LookupReply::default() };
         let deadline = self.env.clock.now() + Duration::from_millis(message.wait_ms);
-        match self.or_stale(&target, self.lookup_here(&target, message.lease, deadline).await) {
+        let mut out_of_contact: Vec<_> = self.out_of_contact(&target).collect();
+        let result = self.or_stale(&target, self.lookup_here(&target, message.lease, deadline).await);
+        out_of_contact.extend(self.out_of_contact(&target));
+        out_of_contact.sort();
+        out_of_contact.dedup();
+        let reply = match result {
             Ok(found) => LookupReply {
                 outcome: found.outcome.into(),
                 record: found.entry.map(|entry| entry.to_wire(self.env.clock.now())),
-                error: None,
+                ..LookupReply::default()
             },
             Err(error) if error.code == ErrorCode::NotServing => LookupReply::default(),
             Err(error) => LookupReply { error: serde_json::to_string(&error).ok(), ..LookupReply::default() },
-        }
+        };
+        LookupReply { out_of_contact: out_of_contact.into_iter().map(store_to_wire).collect(), ..reply }
     }
 
     async fn handle_lease(self: Arc<Self>, _: Caller, message: UpdateLease) {
@@ -68,11 +98,31 @@ impl Cache {
         }
     }
 
-    async fn handle_invalidate(self: Arc<Self>, caller: Caller, mut message: Invalidate) -> u32 {
+    fn out_of_contact<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = StoreId> + 'a {
+        self.local_owners(target).filter(|owner| self.contacts.is_out_of_contact(*owner))
+    }
+
+    async fn handle_invalidate(self: Arc<Self>, caller: Caller, message: Invalidate) -> u32 {
         let Some(target) = self.target(&message.key) else { return 0 };
-        if target.bucket.namespace != message.key.namespace {
-            message.replacement = None;
+        let mut change = message.replacement.unwrap_or_default();
+        let is_same_bucket = target.bucket.namespace == message.key.namespace;
+        if !is_same_bucket {
+            change = change.to_marker();
+            change.backing = None;
         }
-        self.invalidate_here(&target, message, caller.budget / 2).await
+        if change.version == 0 && target.bucket.backing().is_none() {
+            // Release 0.2.0 assigns no versions.
+            change.version = self.contacts.tick();
+            change.written = change.version;
+        }
+        if message.relay {
+            let mut delivery = self.deliver(&target, &change, self.local_owners(&target), PEER_TIMEOUT);
+            let deadline = self.env.clock.now() + caller.budget / 2;
+            // Cannot fail, because no owner is required.
+            let _ = self.confirm(&target, &mut delivery, &Required::default(), (deadline, deadline)).await;
+            return u32::try_from(delivery.confirmed.len()).unwrap_or(u32::MAX);
+        }
+        let from = if caller.hello.region == self.region { ChangeFrom::ThisRegion } else { ChangeFrom::OtherRegion };
+        u32::from(self.receive(&target, change, &message.missed_by, from) && is_same_bucket)
     }
 }

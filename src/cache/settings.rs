@@ -20,7 +20,7 @@ fn invalid(detail: impl Into<String>) -> Error {
 }
 
 pub(super) fn ttl_required() -> Error {
-    invalid("ttl cannot be never in a cache bucket, because it limits staleness if an invalidation is lost; use a time")
+    invalid("ttl cannot be never in a cache bucket; use a time")
 }
 
 /// Returns the cache settings in `spec` with defaults filled in, or `None` for a store bucket.

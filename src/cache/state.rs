@@ -1,20 +1,21 @@
 //! The state that all cache operations on a node share, and its periodic maintenance.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use super::backing::CacheHost;
-use super::catalog::{CacheBucket, Catalog, CatalogVersion};
-use super::memory;
+use super::catalog::{CacheBucket, Catalog, CatalogVersion, Target};
+use super::contact::Contacts;
+use super::missed::MissedWrites;
 use super::options::CacheOptions;
 use super::origin::Origins;
 use super::table::Table;
 use crate::cluster::{BucketSettingsManager, LayoutManager};
-use crate::env::Env;
+use crate::env::{Env, bugs};
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::types::{Bucket, Mono, StoreId};
@@ -23,6 +24,8 @@ use crate::types::{Bucket, Mono, StoreId};
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum number of reads waiting at other nodes. It leaves half of a peer connection's capacity for replication.
 const MAX_FORWARDED_READS: usize = 1024;
+/// Maximum number of keys being compared with other nodes at once. Further readers wait.
+const MAX_REVALIDATIONS: usize = 256;
 /// Longest wait for a peer's response before treating it as unreachable.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -34,7 +37,12 @@ pub(crate) struct Cache {
     pub(super) metrics: Arc<Metrics>,
     pub(super) me: StoreId,
     pub(super) region: String,
+    pub(super) boot: u64,
     pub(super) table: Table,
+    pub(super) contacts: Arc<Contacts>,
+    pub(super) catalog_changed: Notify,
+    pub(super) revalidations: Semaphore,
+    missed_writes: Mutex<MissedWrites>,
     pub(super) forwarded_reads: Semaphore,
     pub(super) host: OnceLock<Box<dyn CacheHost>>,
     layouts: LayoutManager,
@@ -52,7 +60,7 @@ impl Cache {
         metrics: &Arc<Metrics>,
         options: &CacheOptions,
     ) -> Arc<Self> {
-        let hello = peers.hello();
+        let (hello, contacts) = (peers.hello(), Arc::new(Contacts::new(env)));
         metrics.cache.capacity.set(gauge_value(options.size));
         Arc::new(Self {
             origins: Origins::default(),
@@ -61,7 +69,12 @@ impl Cache {
             metrics: Arc::clone(metrics),
             me: hello.store,
             region: hello.region.clone(),
-            table: Table::new(memory::with_capacity(options.size, metrics.cache.evictions.clone())),
+            boot: hello.boot,
+            table: Table::new(env, &contacts, metrics, options.size),
+            contacts,
+            catalog_changed: Notify::new(),
+            revalidations: Semaphore::new(MAX_REVALIDATIONS),
+            missed_writes: Mutex::default(),
             forwarded_reads: Semaphore::new(MAX_FORWARDED_READS),
             host: OnceLock::new(),
             layouts: layouts.clone(),
@@ -77,7 +90,14 @@ impl Cache {
         match self.layouts.borrow_snapshot().as_ref() {
             Some(snapshot) if catalog.version != Catalog::version_of(snapshot, &self.settings) => {
                 let rebuilt = Arc::new(Catalog::new(snapshot, &self.settings, &self.region));
+                if catalog.version.0 != rebuilt.version.0 {
+                    // This node gets no invalidations for keys while it does not own them.
+                    self.contacts.suspect_all_unless(bugs::CACHE_IGNORES_LAYOUT_CHANGE);
+                }
                 self.catalog.store(Arc::clone(&rebuilt));
+                if !(catalog.buckets.is_empty() && rebuilt.buckets.is_empty()) {
+                    self.catalog_changed.notify_one();
+                }
                 Guard::from_inner(rebuilt)
             }
             _ => catalog,
@@ -102,6 +122,14 @@ impl Cache {
 
     pub(super) fn is_up(&self, store: StoreId) -> bool {
         store == self.me || self.peers.up().is_up(store)
+    }
+
+    pub(super) fn local_owners<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = StoreId> + 'a {
+        target.bucket.owners(&self.region, target.partition)
+    }
+
+    pub(super) fn missed_writes(&self) -> MutexGuard<'_, MissedWrites> {
+        self.missed_writes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Updates the gauges, and frees lapsed leases and entries that are expired, purged or no longer owned.

@@ -67,6 +67,42 @@ pub const SKIP_RELAYS: &str = "skip relays";
 pub const SKIP_RELAY_FALLBACK: &str = "skip the relay fallback";
 /// A load from a backing bucket ignores the writes that invalidated the key.
 pub const LOAD_IGNORES_AWAITED_WRITES: &str = "load ignores awaited writes";
+/// A replica of a backing bucket does not announce its commits.
+pub const REPLICA_SKIPS_ANNOUNCEMENT: &str = "replica skips announcement";
+/// A write through a cache supersedes only what its coordinator stores.
+pub const WRITE_THROUGH_SKIPS_READ: &str = "write-through skips read";
+/// A node keeps trusting its cache entries when it loses contact with a peer.
+pub const CACHE_IGNORES_LOST_CONTACT: &str = "cache ignores lost contact";
+/// A node keeps trusting its cache entries when it regains contact with a peer.
+pub const CACHE_IGNORES_REGAINED_CONTACT: &str = "cache ignores regained contact";
+/// A node keeps trusting its cache entries when a peer restarts.
+pub const CACHE_IGNORES_RESTART: &str = "cache ignores restart";
+/// A node keeps trusting its cache entries when the layout changes.
+pub const CACHE_IGNORES_LAYOUT_CHANGE: &str = "cache ignores layout change";
+/// A node keeps trusting its cache entries when a peer reports missed invalidations.
+pub const CACHE_IGNORES_MISSED_COUNT: &str = "cache ignores missed count";
+/// Only a write's coordinator knows which cache owners missed it.
+pub const CACHE_MISS_STAYS_WITH_WRITER: &str = "cache miss stays with writer";
+/// A missed cache write is known only from the entries that it left.
+pub const CACHE_FORGETS_MISSED_WRITES: &str = "cache forgets missed writes";
+/// Cache versions follow only the node's own clock.
+pub const CACHE_CLOCK_IGNORES_PEERS: &str = "cache clock ignores peers";
+/// A cache write's version need not exceed those of the owners.
+pub const CACHE_WRITE_IGNORES_VERSIONS: &str = "cache write ignores versions";
+/// A cache write is acknowledged before the region's owners have it.
+pub const CACHE_WRITE_SKIPS_WAIT: &str = "cache write skips wait";
+/// A cache write succeeds with fewer confirmations than its level requires.
+pub const CACHE_IGNORES_WRITE_LEVEL: &str = "cache ignores write level";
+/// A retried cache write is applied again.
+pub const CACHE_APPLIES_RETRY: &str = "cache applies retry";
+/// A cache owner replaces its entry with an older version.
+pub const CACHE_ACCEPTS_OLDER_VERSION: &str = "cache accepts older version";
+/// A cache owner without an entry does not query the other owners.
+pub const CACHE_MISS_SKIPS_OWNERS: &str = "cache miss skips owners";
+/// A node accepts an entry from a cache owner that is cut off from another live owner.
+pub const CACHE_TRUSTS_ISOLATED_OWNER: &str = "cache trusts isolated owner";
+/// A load that replaces a value leaves the other owners' copies in place.
+pub const CACHE_LOAD_KEEPS_COPIES: &str = "cache load keeps copies";
 
 // Recovery from damage and rollback
 

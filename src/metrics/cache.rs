@@ -15,6 +15,7 @@ pub(crate) struct CacheMetrics {
     pub(crate) owner_fallbacks: Counter,
     pub(crate) invalidations: Counter,
     pub(crate) lost_invalidations: Counter,
+    pub(crate) revalidations: Counter,
     pub(crate) evictions: Counter,
     pub(crate) entries: Gauge,
     pub(crate) bytes: Gauge,
@@ -45,7 +46,12 @@ impl CacheMetrics {
             lost_invalidations: counter(
                 registry,
                 "cache_invalidations_lost",
-                "Invalidations that an owner or region did not confirm",
+                "Invalidations that an owner did not confirm within a second",
+            ),
+            revalidations: counter(
+                registry,
+                "cache_revalidations",
+                "Cache entries checked because this node may have missed an invalidation",
             ),
             evictions: counter(registry, "cache_evictions", "Cache entries evicted to stay within the size limit"),
             entries: gauge(registry, "cache_entries", "Entries of cache buckets on this node"),

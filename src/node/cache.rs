@@ -11,14 +11,15 @@ use futures_util::TryFutureExt as _;
 use super::{Inner, Node};
 use crate::cache::{CacheBucket, CacheHost, Source};
 use crate::causality::BlindWrites;
-use crate::env::{BoxFuture, Env};
+use crate::env::{BoxFuture, Env, bugs};
 use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheKv, CacheOutcome, CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
 use crate::kv::{
     Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions,
-    check_write,
+    check_write, open_floor,
 };
 use crate::quorum::Level;
+use crate::replica::Change;
 use crate::types::{Bucket, ObjectId, Wall};
 
 impl CacheKv for Node {
@@ -52,7 +53,7 @@ impl CacheKv for Node {
 
 impl Node {
     pub(super) fn serve_cache(&self) {
-        self.inner.cache.serve(WeakNode(Arc::downgrade(&self.inner)));
+        self.inner.cache.serve(&self.inner.replica, WeakNode(Arc::downgrade(&self.inner)));
     }
 
     fn ensure_cache_serving(&self, bucket: &CacheBucket, name: &Bucket) -> Result<(), Error> {
@@ -97,7 +98,14 @@ impl Node {
         options: ReadOptions,
     ) -> Result<ReadAnswer, Error> {
         let (stored, r) = self.backing_request(bucket, id, self.rules_of(&id.bucket).r)?;
-        self.read_store(stored, ReadOptions { r, ..options }).await
+        let overwrites = self.rules_of(&stored.bucket).blind_writes != BlindWrites::Reject;
+        let mut answer = self.read_store(stored, ReadOptions { r, ..options }).await?;
+        if overwrites {
+            // Concurrent puts through the cache become siblings in the store. The most recent comes first.
+            answer.siblings.truncate(1);
+            answer.siblings.retain(|latest| latest.value.is_some());
+        }
+        Ok(answer)
     }
 
     /// Returns the stored object behind `id`, and `level` widened to all regions if this one has no replica of it.
@@ -125,7 +133,7 @@ impl Node {
     ) -> Result<WriteAnswer, Error> {
         let rules = self.rules_of(&id.bucket);
         let Some(bucket) = self.inner.cache.bucket(&id.bucket) else {
-            return self.write_and_invalidate(id, value, expires_at, options, rules).await;
+            return self.write_and_invalidate(id, None, value, expires_at, options, rules).await;
         };
         self.ensure_cache_serving(&bucket, &id.bucket)?;
         check_write(value.as_ref(), &options, rules.max_value)?;
@@ -136,7 +144,8 @@ impl Node {
             if rules.blind_writes == BlindWrites::Sibling {
                 rules.blind_writes = BlindWrites::Overwrite;
             }
-            return self.write_and_invalidate(&stored, value, expires_at, WriteOptions { w, ..options }, rules).await;
+            let options = self.with_stored_floor(&stored, WriteOptions { w, ..options }).await?;
+            return self.write_and_invalidate(&stored, Some(&id.bucket), value, expires_at, options, rules).await;
         }
         if options.durable > 0 {
             let detail = format!("cache bucket {} is kept only in memory; omit durable, or use a store", id.bucket);
@@ -147,18 +156,39 @@ impl Node {
         self.inner.cache.write(&bucket, &id.key, value, &WriteOptions { ttl, ..options }).await
     }
 
+    /// Makes a write without a context supersede what a quorum read shows, by adding that read's session floor. A context
+    /// would do the same, but would differ between attempts and so defeat the idempotency key.
+    async fn with_stored_floor(&self, stored: &ObjectId, options: WriteOptions) -> Result<WriteOptions, Error> {
+        if options.context.is_some() || self.inner.env.buggify.breaks(bugs::WRITE_THROUGH_SKIPS_READ) {
+            return Ok(options);
+        }
+        let (began, is_local) = (self.inner.env.clock.now(), matches!(options.w, Level::LocalOne | Level::LocalQuorum));
+        let r = if is_local { Level::LocalQuorum } else { Level::Quorum };
+        let read = ReadOptions { r, timeout: options.timeout / 2, trace: options.trace, ..ReadOptions::default() };
+        let needs_quorum = matches!(options.w, Level::Quorum | Level::LocalQuorum | Level::EachQuorum | Level::All);
+        let floor = match self.read_store(stored.clone(), read).await {
+            Ok(read) => Some(options.floor.iter().fold(read.floor, |floor, own| floor.and(own))),
+            Err(error) if needs_quorum && !options.sloppy => return Err(error),
+            // A weaker write stays available without a quorum.
+            Err(_) => options.floor.clone(),
+        };
+        let timeout = options.timeout.saturating_sub(self.inner.env.clock.now().since(began)).max(options.timeout / 4);
+        Ok(WriteOptions { floor, timeout, ..options })
+    }
+
     async fn write_and_invalidate(
         &self,
         id: &ObjectId,
+        through: Option<&Bucket>,
         value: Option<Value>,
         expires_at: Option<Wall>,
         options: WriteOptions,
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
-        let guard = self.inner.cache.guard_write(id, options.w, options.timeout);
+        let guard = self.inner.cache.guard_write(id, through, options.w, options.timeout);
         let result = self.write(id, value, expires_at, options, rules).await;
         match &result {
-            Ok(answer) => guard.finish(&answer.floor).await,
+            Ok(answer) => guard.finish(&answer.floor).await?,
             Err(error) if error.outcome == Outcome::NotApplied => guard.disarm(),
             Err(_) => drop(guard),
         }
@@ -189,6 +219,16 @@ impl CacheHost for WeakNode {
             let sloppy = node.rules_of(&id.bucket).sloppy;
             node.read_backing(&bucket, &id, ReadOptions { floor, timeout, sloppy, ..ReadOptions::default() }).await
         })
+    }
+
+    fn floor_of(&self, change: &Change) -> Option<FloorToken> {
+        Some(FloorToken(self.upgrade()?.token_keys()?.sign_both(&change.id, change.generation, &change.context).1))
+    }
+
+    fn covers(&self, id: &ObjectId, have: &str, wanted: &str) -> bool {
+        let Some(keys) = self.upgrade().and_then(|node| node.token_keys()) else { return false };
+        let open = |floor: &str| open_floor(&keys, id, &FloorToken(floor.to_owned())).ok();
+        open(have).zip(open(wanted)).is_some_and(|(have, wanted)| have.0 == wanted.0 && have.1.covers_all(&wanted.1))
     }
 
     fn max_value(&self, bucket: &Bucket) -> u64 {

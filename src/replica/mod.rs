@@ -23,6 +23,7 @@ mod identity;
 mod index;
 mod list;
 mod maintenance;
+mod observer;
 mod page;
 mod place;
 mod read;
@@ -57,6 +58,7 @@ pub use hints::{Hint, HintEnd, HintPage, HintStats, HintedObject, TargetHintStat
 pub use identity::{Identity, Opened, Renewal, WriteBlockReason};
 pub use index::UNUSED;
 pub use list::{Listing, LocalListEntry, LocalListQuery};
+pub(crate) use observer::{Change, CommitObserver};
 pub use page::{InvalidInventory, Inventory, PartitionPage};
 pub use place::{Place, name_of, range_of};
 pub(crate) use read::DigestRead;
@@ -116,6 +118,7 @@ struct Inner {
     hints: Arc<HintStats>,
     gc_states: Arc<gc::GcStates>,
     snapshotting: Arc<snapshot::Snapshotting>,
+    observer: observer::Observer,
     metrics: Arc<Metrics>,
     queues: Vec<mpsc::Sender<Op>>,
     readers: Readers,
@@ -169,6 +172,7 @@ impl Replica {
         metrics.hints.unreadable.inc_by(hints.unreadable());
         let books = Arc::new(gc::GcStates::open(&*storage, options.partitions)?);
         let snapshotting = Arc::<snapshot::Snapshotting>::default();
+        let observer = observer::Observer::default();
         let mut queues = Vec::new();
         let mut threads = Vec::new();
         let mut readers = Readers::default();
@@ -187,6 +191,7 @@ impl Replica {
             shard.classes = class::Classes::new(recorded.clone());
             shard.gc_states = Arc::clone(&books);
             shard.snapshotting = Arc::clone(&snapshotting);
+            shard.observer = observer.clone();
             match env.blocking {
                 Blocking::Inline => env.tasks.spawn(run_inline(shard, ops)),
                 Blocking::Threads => {
@@ -210,6 +215,7 @@ impl Replica {
                 hints,
                 gc_states: books,
                 snapshotting,
+                observer,
                 metrics: Arc::clone(metrics),
                 queues,
                 readers,
@@ -221,6 +227,11 @@ impl Replica {
                 blocking: env.blocking,
             }),
         })
+    }
+
+    /// Reports all later commits to `observer`. A replica has one observer.
+    pub(crate) fn observe_commits(&self, observer: impl CommitObserver + 'static) {
+        self.inner.observer.set(observer);
     }
 
     /// Returns the store's identity.

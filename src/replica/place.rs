@@ -37,11 +37,16 @@ impl Place {
     }
 }
 
+/// Returns the bucket name in a storage key.
+pub(super) fn bucket_name_of(stored: &[u8]) -> Option<&[u8]> {
+    stored.get(5..5 + usize::from(*stored.get(4)?))
+}
+
 /// Parses a storage key into object ID and bucket generation. Returns `None` if it is malformed.
 #[must_use]
 pub fn name_of(stored: &Bytes) -> Option<(ObjectId, u64)> {
-    let len = usize::from(*stored.get(4)?);
-    let bucket = std::str::from_utf8(stored.get(5..5 + len)?).ok()?;
+    let bucket = std::str::from_utf8(bucket_name_of(stored)?).ok()?;
+    let len = bucket.len();
     let generation = u64::from_be_bytes(stored.get(5 + len..13 + len)?.try_into().ok()?);
     let key = Key::new(stored.slice(13 + len..)).ok()?;
     Some((ObjectId::new(Bucket::new(bucket).ok()?, key), generation))

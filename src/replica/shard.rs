@@ -24,6 +24,7 @@ use super::health::Health;
 use super::hints::{HintOp, HintStats, HintWork};
 use super::identity::{Identity, Renewal, WriteBlockReason};
 use super::index::{index_digest, index_entry, needs_pruning, needs_tombstone_gc};
+use super::observer::{Change, Observer};
 use super::place::{self, Place};
 use super::recent::RecentWrites;
 use super::replies::ReplySender;
@@ -166,6 +167,7 @@ pub(super) struct Prepared {
     /// Keys whose quarantine ends with this commit.
     mended: Vec<Bytes>,
     hints: HintWork,
+    changes: Vec<Change>,
 }
 
 pub(super) struct Shard {
@@ -184,6 +186,7 @@ pub(super) struct Shard {
     /// Maximum clock difference between nodes.
     pub(super) drift: Duration,
     pub(super) replies: ReplySender,
+    pub(super) observer: Observer,
     recent: Mutex<RecentWrites>,
     clock: NodeClock,
     era: u64,
@@ -217,6 +220,7 @@ impl Shard {
             snapshotting: Arc::default(),
             drift,
             replies: ReplySender::default(),
+            observer: Observer::default(),
             recent,
             clock,
             era: u64::MAX,
@@ -279,15 +283,17 @@ impl Shard {
             }
         }
         self.replies.send(versioned);
+        let changed = loaded.iter().filter(|(_, entry)| entry.is_dirty());
+        let changes = changed.filter_map(|(stored, entry)| self.observer.change_of(stored, &entry.object)).collect();
         let mut batch = self.batch_of(loaded);
         hints.write(&mut batch);
         let durability = if data { durability } else { Durability::Os };
-        Prepared { batch, durability, waiting, mended, hints }
+        Prepared { batch, durability, waiting, mended, hints, changes }
     }
 
     /// Commits a prepared batch. Returns a simulated disk delay and the replies to send after it.
     pub(super) fn commit(&self, prepared: Prepared) -> (std::time::Duration, CommitReplies) {
-        let Prepared { batch, durability, waiting, mended, hints } = prepared;
+        let Prepared { batch, durability, waiting, mended, hints, changes } = prepared;
         if waiting.is_empty() {
             return (std::time::Duration::ZERO, CommitReplies { waiting, result: Ok(true) });
         }
@@ -319,6 +325,7 @@ impl Shard {
                     self.health.release(&mended);
                 }
                 self.hints_committed(hints);
+                self.observer.report(changes);
                 (committed.stall, CommitReplies { waiting, result: Ok(durability == Durability::Flush) })
             }
             Err(error) => {

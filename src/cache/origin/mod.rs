@@ -41,7 +41,6 @@ pub(super) struct OriginRequest<'a> {
 pub(super) struct LoadError {
     pub(super) error: Error,
     /// Whether the source has withdrawn or replaced the previous value, which must then never be served again.
-    #[allow(dead_code, reason = "the cache does not drop withdrawn entries yet")]
     pub(super) withdraws: bool,
 }
 

@@ -6,6 +6,11 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 
 use super::extension::Extension;
+use crate::types::StoreId;
+
+pub(crate) fn store_to_wire(store: StoreId) -> Vec<u8> {
+    store.as_bytes().to_vec()
+}
 
 /// A key in a cache bucket.
 #[derive(Clone, PartialEq, Message)]
@@ -46,6 +51,28 @@ pub(crate) struct CacheRecord {
     pub(crate) validators: Option<Box<Validators>>,
     #[prost(message, optional, boxed, tag = "11")]
     pub(crate) backing: Option<Box<BackingVersion>>,
+    /// Orders the records of a key without a backing bucket. Zero from release 0.2.0.
+    #[prost(uint64, tag = "12")]
+    pub(crate) version: u64,
+    /// Version of the key's latest put or delete. A load does not change it.
+    #[prost(uint64, tag = "13")]
+    pub(crate) written: u64,
+    /// Hashes of the latest writes that had an idempotency key, most recent first.
+    #[prost(fixed64, repeated, tag = "14")]
+    pub(crate) requests: Vec<u64>,
+}
+
+impl CacheRecord {
+    /// Returns whether this is a marker: a record that is never served, and only rules out older ones.
+    pub(crate) fn is_marker(&self) -> bool {
+        self.value.is_none() && self.ttl_ms == 0
+    }
+
+    /// Returns a marker with this record's history.
+    pub(crate) fn to_marker(&self) -> Self {
+        let (backing, requests) = (self.backing.clone(), self.requests.clone());
+        Self { backing, version: self.version, written: self.written, requests, ..Self::default() }
+    }
 }
 
 /// The origin's response headers that are needed to revalidate a record.
@@ -85,12 +112,68 @@ pub(crate) struct AwaitedWrites {
     /// Session floors of the successful writes, most recent first.
     #[prost(string, repeated, tag = "1")]
     pub(crate) floors: Vec<String>,
-    /// Whether a write timed out or was cancelled. It has no floor, and may still take effect.
+    /// Whether a write timed out or was cancelled. Only release 0.2.0 reads this, and it also uses tag 3.
     #[prost(bool, tag = "2")]
     pub(crate) has_unknown_outcome: bool,
-    /// Time from the latest invalidation to the load of this record.
+    /// Floors of the changes that replicas announced, most recent first. They may never reach a quorum.
+    #[prost(string, repeated, tag = "4")]
+    pub(crate) announced: Vec<String>,
+}
+
+/// A node's state, as it concerns one peer. Each node sends it to every other several times a second.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Status {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) boot: u64,
+    /// Version of the layout from which the sender takes the owners.
+    #[prost(uint64, tag = "2")]
+    pub(crate) layout: u64,
+    /// A reading of the clock from which the sender takes versions.
     #[prost(uint64, tag = "3")]
-    pub(crate) waited_ms: u64,
+    pub(crate) clock: u64,
+    /// Number of invalidations that the receiver may have missed since the sender started.
+    #[prost(uint64, tag = "4")]
+    pub(crate) missed: u64,
+}
+
+impl Extension for Status {
+    const NAME: &'static str = "cache.status";
+    type Reply = Self;
+}
+
+/// Requests what a node knows about a key, without loading it.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Probe {
+    #[prost(message, required, tag = "1")]
+    pub(crate) key: CacheKey,
+    /// A record up to this version is returned as a marker.
+    #[prost(uint64, tag = "2")]
+    pub(crate) values_after: u64,
+}
+
+impl Extension for Probe {
+    const NAME: &'static str = "cache.probe";
+    type Reply = ProbeReply;
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ProbeReply {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) record: Option<CacheRecord>,
+    /// Version of the key's latest write that an owner missed, or zero.
+    #[prost(uint64, tag = "2")]
+    pub(crate) missed_write: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) forgotten: Vec<Watermark>,
+}
+
+/// A version up to which an owner may have missed writes to any key.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Watermark {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) owner: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub(crate) version: u64,
 }
 
 /// Checks that a peer responds and supports cache buckets.
@@ -113,6 +196,9 @@ pub(crate) struct Lookup {
     /// Maximum time to wait for a load.
     #[prost(uint64, tag = "3")]
     pub(crate) wait_ms: u64,
+    /// Lets the receiver learn of missed invalidations before it responds.
+    #[prost(message, optional, tag = "4")]
+    pub(crate) status: Option<Status>,
 }
 
 impl Extension for Lookup {
@@ -144,6 +230,9 @@ pub(crate) struct LookupReply {
     /// The error of a failed load, as JSON.
     #[prost(string, optional, tag = "3")]
     pub(crate) error: Option<String>,
+    /// The region's owners with which the sender has lost contact. They may have a newer record.
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    pub(crate) out_of_contact: Vec<Vec<u8>>,
 }
 
 /// Renews a lease, or ends it with or without a result.
@@ -171,9 +260,12 @@ pub(crate) struct Invalidate {
     pub(crate) key: CacheKey,
     #[prost(message, optional, tag = "2")]
     pub(crate) replacement: Option<CacheRecord>,
-    /// Whether the receiver must then invalidate the other copies in its region.
+    /// Whether the receiver must then invalidate the other copies in its region. Only release 0.2.0 sets this.
     #[prost(bool, tag = "3")]
     pub(crate) relay: bool,
+    /// The owners that the sender cannot reach.
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    pub(crate) missed_by: Vec<Vec<u8>>,
 }
 
 impl Extension for Invalidate {

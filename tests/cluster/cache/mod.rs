@@ -2,6 +2,8 @@
 
 mod backing;
 mod entries;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod faults;
 mod loader;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod origin;

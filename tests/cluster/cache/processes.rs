@@ -17,7 +17,7 @@ use crate::support::cpu;
 use crate::support::process::{quorate, stderr, stdout};
 use crate::support::server::{Server, start_all};
 
-async fn start(size: usize, setting: &str, value: &str) -> (TempDir, Vec<Server>) {
+pub(super) async fn start(size: usize, setting: &str, value: &str) -> (TempDir, Vec<Server>) {
     let root = tempfile::tempdir().unwrap();
     let mut servers = Server::cluster(size, root.path());
     servers.iter_mut().for_each(|server| server.set(setting, value));
@@ -25,7 +25,7 @@ async fn start(size: usize, setting: &str, value: &str) -> (TempDir, Vec<Server>
     (root, servers)
 }
 
-fn set_cache(server: &Server, settings: &[&str]) -> String {
+pub(super) fn set_cache(server: &Server, settings: &[&str]) -> String {
     let endpoint = format!("--endpoint=http://127.0.0.1:{}", server.ports.client);
     let output =
         quorate(["bucket", "set", "c", "role=cache", "--timeout=20s", &endpoint]).args(settings).output().unwrap();

@@ -1,0 +1,244 @@
+//! Scenarios in a cache without a source. Each returns whether the guarantee held.
+//!
+//! On four nodes, `a`, `b` and `c` are the key's owners in order, and `d` is no owner.
+
+use std::time::Duration;
+
+use quorate::sim::time::SimTime;
+use quorate::transport::messages::RequestBody;
+use quorate::{ErrorCode, Level, WriteOptions};
+use serde_json::json;
+
+use super::{BOUND, Topology, World, at_level, id, needs};
+use crate::relay::{EU, US};
+use crate::sloppy::SECOND;
+
+type Bug = Option<&'static str>;
+
+needs! {
+    acknowledged_write_is_on_a_slow_owner: CACHE_WRITE_SKIPS_WAIT;
+    delayed_write_does_not_replace_a_later_one: CACHE_ACCEPTS_OLDER_VERSION;
+    write_follows_one_from_a_fast_clock: CACHE_WRITE_IGNORES_VERSIONS;
+    later_write_wins_after_a_cut_despite_skew: CACHE_CLOCK_IGNORES_PEERS;
+    abandoned_put_does_not_restore_a_deleted_value: CACHE_APPLIES_RETRY;
+    paused_owner_does_not_restore_a_deleted_value: CACHE_FORGETS_MISSED_WRITES;
+    lost_invalidation_is_noticed: CACHE_IGNORES_MISSED_COUNT;
+    writer_dies_before_reporting_a_miss: CACHE_IGNORES_LOST_CONTACT;
+    writer_restarts_before_reporting_a_miss: CACHE_IGNORES_RESTART;
+    entry_validated_during_a_cut_is_checked_again: CACHE_IGNORES_REGAINED_CONTACT;
+    owner_cut_from_the_writer_hears_from_the_others: CACHE_MISS_STAYS_WITH_WRITER;
+    isolated_owner_passes_nothing_on: CACHE_TRUSTS_ISOLATED_OWNER;
+    new_owner_drops_what_a_lagging_writer_replaced: CACHE_IGNORES_LAYOUT_CHANGE;
+    put_survives_the_restart_of_each_owner: CACHE_MISS_SKIPS_OWNERS;
+    levels_fail_without_their_owners: CACHE_IGNORES_WRITE_LEVEL;
+    replaced_value_is_not_served_stale: CACHE_LOAD_KEEPS_COPIES;
+}
+
+/// Starts four nodes that have the value `old`, and returns them in order of ownership.
+async fn four_nodes(time: SimTime, bug: Bug, n: u8) -> (World, [usize; 4]) {
+    let world = World::with_cache(time, Topology::FourNodes, bug, json!({"n": n})).await;
+    let machines = world.by_ownership("cache");
+    world.put(machines[0], "old").await;
+    (world, machines)
+}
+
+/// Puts with a timeout so short that the coordinator returns before it has noticed a fault.
+async fn put_hastily(world: &World, machine: usize, value: &str) {
+    let options = WriteOptions { timeout: Duration::from_millis(150), ..WriteOptions::default() };
+    world.write(machine, id("cache", "k"), Some(value), options).await.unwrap();
+}
+
+async fn acknowledged_write_is_on_a_slow_owner(time: SimTime, bug: Bug) -> bool {
+    let (world, [_, _, c, d]) = four_nodes(time, bug, 3).await;
+    world.delay(d, c, Duration::from_millis(100));
+    world.put(d, "new").await;
+    world.get(c).await == "new"
+}
+
+async fn delayed_write_does_not_replace_a_later_one(time: SimTime, bug: Bug) -> bool {
+    let (world, [a, b, _, d]) = four_nodes(time, bug, 3).await;
+    world.delay(d, a, Duration::from_millis(300));
+    put_hastily(&world, d, "delayed").await;
+    world.put(b, "new").await;
+    world.get_after_bound(a).await == "new"
+}
+
+async fn write_follows_one_from_a_fast_clock(time: SimTime, bug: Bug) -> bool {
+    let (world, [a, b, c, d]) = four_nodes(time, bug, 3).await;
+    world.kill(a);
+    world.cluster.clock(a).jump(20_000);
+    world.cut(a, d);
+    // `d` cannot learn of the new clock from the other owners' status messages in time.
+    [b, c].into_iter().for_each(|owner| world.delay(owner, d, Duration::from_millis(200)));
+    world.revive(a).await;
+    world.put(a, "fast").await;
+    world.put(d, "new").await;
+    world.get(b).await == "new"
+}
+
+async fn later_write_wins_after_a_cut_despite_skew(time: SimTime, bug: Bug) -> bool {
+    let world = World::with_cache(time, Topology::TwoRegions, bug, json!({})).await;
+    world.kill(US[0]);
+    world.cluster.clock(US[0]).jump(20_000);
+    world.revive(US[0]).await;
+    time.sleep(BOUND).await;
+    world.isolate(&US).await;
+    world.put(US[0], "old").await;
+    time.sleep(3 * SECOND).await;
+    world.delete(EU[0]).await;
+    assert_eq!(world.get(US[1]).await, "old", "a cut-off region keeps serving");
+    world.heal();
+    world.get_after_bound(US[1]).await.is_empty()
+}
+
+async fn abandoned_put_does_not_restore_a_deleted_value(time: SimTime, bug: Bug) -> bool {
+    let (world, machines @ [a, b, ..]) = four_nodes(time, bug, 3).await;
+    let options = WriteOptions { idempotency_key: Some("login".into()), ..WriteOptions::default() };
+    let login = |machine| world.write(machine, id("cache", "k"), Some("session"), options.clone());
+    world.cluster.pause(a);
+    let (abandoned, ()) = tokio::join!(login(a), async {
+        login(b).await.unwrap();
+        world.delete(b).await;
+        world.cluster.resume(a);
+    });
+    abandoned.unwrap();
+    let mut is_gone = true;
+    for machine in machines {
+        is_gone &= world.get(machine).await.is_empty();
+    }
+    is_gone
+}
+
+async fn paused_owner_does_not_restore_a_deleted_value(time: SimTime, bug: Bug) -> bool {
+    let mut is_gone = true;
+    for n in [3, 1] {
+        let (world, machines @ [a, _, _, d]) = four_nodes(time, bug, n).await;
+        world.cluster.pause(a);
+        time.sleep(3 * SECOND).await;
+        world.delete(d).await;
+        assert_eq!(world.get(d).await, "");
+        world.cluster.resume(a);
+        for _ in 0..300 {
+            for machine in machines.into_iter().filter(|machine| *machine != a) {
+                is_gone &= world.get(machine).await.is_empty();
+            }
+            time.sleep(Duration::from_millis(5)).await;
+        }
+        is_gone &= world.get(a).await.is_empty();
+    }
+    is_gone
+}
+
+async fn lost_invalidation_is_noticed(time: SimTime, bug: Bug) -> bool {
+    let (world, [a, _, _, d]) = four_nodes(time, bug, 3).await;
+    world.lose(move |_, to, body| {
+        to == a && matches!(body, RequestBody::ReadKept(read) if read.target.bucket == "/cache.invalidate")
+    });
+    world.put(d, "new").await;
+    world.get_after_bound(a).await == "new"
+}
+
+async fn writer_dies_before_reporting_a_miss(time: SimTime, bug: Bug) -> bool {
+    let (world, [a, _, _, d]) = four_nodes(time, bug, 3).await;
+    world.cut(a, d);
+    put_hastily(&world, d, "new").await;
+    world.kill(d);
+    world.get_after_bound(a).await == "new"
+}
+
+async fn writer_restarts_before_reporting_a_miss(time: SimTime, bug: Bug) -> bool {
+    let (world, [a, _, _, d]) = four_nodes(time, bug, 3).await;
+    world.cut(a, d);
+    put_hastily(&world, d, "new").await;
+    world.kill(d);
+    world.heal();
+    world.revive(d).await;
+    world.get_after_bound(a).await == "new"
+}
+
+async fn entry_validated_during_a_cut_is_checked_again(time: SimTime, bug: Bug) -> bool {
+    let (world, [a, b, ..]) = four_nodes(time, bug, 3).await;
+    world.isolate(&[a]).await;
+    world.put(b, "new").await;
+    time.sleep(BOUND).await;
+    world.heal();
+    time.sleep(BOUND).await;
+    world.isolate(&[a]).await;
+    assert_eq!(world.get_after_bound(a).await, "old");
+    world.heal();
+    world.get_after_bound(a).await == "new"
+}
+
+async fn owner_cut_from_the_writer_hears_from_the_others(time: SimTime, bug: Bug) -> bool {
+    let (world, [a, _, _, d]) = four_nodes(time, bug, 3).await;
+    world.cut(a, d);
+    assert_eq!(world.get_after_bound(a).await, "old");
+    world.put(d, "new").await;
+    world.get_after_bound(a).await == "new"
+}
+
+async fn isolated_owner_passes_nothing_on(time: SimTime, bug: Bug) -> bool {
+    let (world, [a, b, c, d]) = four_nodes(time, bug, 3).await;
+    world.cut(a, b);
+    world.cut(a, c);
+    assert_eq!(world.get_after_bound(a).await, "old");
+    world.put(b, "new").await;
+    world.get(d).await == "new"
+}
+
+async fn new_owner_drops_what_a_lagging_writer_replaced(time: SimTime, bug: Bug) -> bool {
+    let (world, [a, b, _, d]) = four_nodes(time, bug, 3).await;
+    world.create_cache(json!({"n": 1})).await;
+    world.lose(move |from, to, body| {
+        (from == d || to == d) && !matches!(body, RequestBody::ReadKept(_) | RequestBody::Heartbeat(_))
+    });
+    let cache = world.cluster.node(a).unwrap().open_bucket("cache").unwrap();
+    // The change is decided, but cannot complete without `d`.
+    let _ = cache.configure(json!({"role": "cache", "ttl": "1h", "n": 3})).await;
+    assert_eq!(world.get_after_bound(b).await, "old");
+    world.put(d, "new").await;
+    world.heal();
+    world.get_after_bound(b).await == "new"
+}
+
+async fn put_survives_the_restart_of_each_owner(time: SimTime, bug: Bug) -> bool {
+    let (world, [a, b, c, d]) = four_nodes(time, bug, 3).await;
+    world.write(d, id("cache", "k"), Some("session"), at_level(Level::Count(2))).await.unwrap();
+    let mut is_kept = true;
+    for owner in [a, b, c] {
+        world.kill(owner);
+        is_kept &= world.get(d).await == "session";
+        world.revive(owner).await;
+        is_kept &= world.get(owner).await == "session";
+    }
+    is_kept
+}
+
+async fn levels_fail_without_their_owners(time: SimTime, bug: Bug) -> bool {
+    let world = World::with_cache(time, Topology::TwoRegions, bug, json!({})).await;
+    let delete = async |w| world.write(EU[0], id("cache", "k"), None, at_level(w)).await.map_err(|error| error.code);
+    assert_eq!(delete(Level::All).await, Ok(()));
+    assert_eq!(delete(Level::Count(4)).await, Err(ErrorCode::BadParameter));
+    world.isolate(&[EU[0], EU[1]]).await;
+    let before_detection = delete(Level::EachQuorum).await;
+    assert_eq!([delete(Level::Quorum).await, delete(Level::Count(2)).await], [Ok(()), Ok(())]);
+    before_detection == Err(ErrorCode::WriteTimeout)
+        && [delete(Level::All).await, delete(Level::Count(3)).await] == [Err(ErrorCode::QuorumUnavailable); 2]
+}
+
+async fn replaced_value_is_not_served_stale(time: SimTime, bug: Bug) -> bool {
+    let world = World::with_cache(time, Topology::FourNodes, bug, json!({"ttl": "1s", "stale_if_error": "1h"})).await;
+    let [a, b, ..] = world.by_ownership("cache");
+    let load = async |machine, value: Option<&'static str>| {
+        let cache = world.cluster.node(machine).unwrap().open_bucket("cache").unwrap();
+        let loader = async move { value.map(|value| Some(value.into())).ok_or(std::io::Error::other("down")) };
+        cache.get_or_load("k", loader).await.ok().flatten()
+    };
+    load(a, Some("old")).await;
+    assert_eq!(world.get(b).await, "old");
+    time.sleep(BOUND).await;
+    assert_eq!(load(a, Some("new")).await.unwrap(), "new");
+    time.sleep(SECOND).await;
+    world.kill(a);
+    load(b, None).await.is_none_or(|value| value != "old")
+}
