@@ -18,6 +18,7 @@ use clap::{CommandFactory, FromArgMatches};
 use commands::Cli;
 use daemon::log_queue;
 use support::help;
+use support::help_groups::group_commands;
 use support::output::{Exit, Failure, OutputStyle};
 
 /// Maximum time that leftover tasks may delay process exit.
@@ -26,8 +27,9 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs the command that the process was started with.
 #[must_use]
 pub fn main() -> ExitCode {
-    let mut typed = help::fit_to_width(Cli::command(), OutputStyle::stdout().width()).get_matches();
-    let cli = Cli::from_arg_matches_mut(&mut typed).unwrap_or_else(|error| error.exit());
+    let width = help::line_width(OutputStyle::stdout().width());
+    let mut matches = group_commands(help::fit_to_width(Cli::command(), width), width).get_matches();
+    let cli = Cli::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return Failure::new(Exit::Failed, format!("cannot start threads: {error}"), "").report(),

@@ -163,7 +163,8 @@ pub(crate) fn help(words: &[&str]) -> String {
 
 /// Returns the subcommands listed in a help text.
 pub(crate) fn subcommands(help: &str) -> Vec<String> {
-    let list = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let is_list = |section: &&str| section.lines().next().is_some_and(|heading| heading.ends_with("ommands:"));
+    let list = help.split("\n\n").filter(is_list).flat_map(str::lines);
     // Continuation lines are indented further.
     let names = list.filter(|line| line.starts_with("  ") && !line.starts_with("   "));
     names.map(|line| line.split_whitespace().next().unwrap().to_owned()).filter(|name| name != "help").collect()

@@ -379,6 +379,6 @@ mod tests {
             assert_eq!(long, None, "{}", command.get_name());
             command.get_subcommands().for_each(assert_fits);
         }
-        assert_fits(&fit_to_width(Cli::command(), Some(80)));
+        assert_fits(&fit_to_width(Cli::command(), 80));
     }
 }

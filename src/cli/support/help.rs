@@ -14,15 +14,19 @@ pub(crate) const MAX_WIDTH: usize = 120;
 /// Indentation of a remark that is moved below its example.
 const INDENT: &str = "      ";
 
+/// Returns the line width of help text on a terminal whose width may be unknown.
+pub(crate) fn line_width(terminal_width: Option<usize>) -> usize {
+    terminal_width.unwrap_or(DEFAULT_WIDTH).min(MAX_WIDTH)
+}
+
 /// Reflows the help of a command and its subcommands to `width` columns.
-pub(crate) fn fit_to_width(command: Command, width: Option<usize>) -> Command {
-    let width = width.unwrap_or(DEFAULT_WIDTH).min(MAX_WIDTH);
+pub(crate) fn fit_to_width(command: Command, width: usize) -> Command {
     let help = command.get_after_help().map(|help| reflow(&help.to_string(), width));
     let command = match help {
         Some(help) => command.after_help(help),
         None => command,
     };
-    command.mut_subcommands(|below| fit_to_width(below, Some(width)))
+    command.mut_subcommands(|below| fit_to_width(below, width))
 }
 
 /// Joins each paragraph into one line for clap to wrap, and moves remarks below their examples if they do not fit.

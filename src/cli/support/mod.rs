@@ -5,6 +5,7 @@ pub(super) mod connect;
 pub(super) mod credentials;
 pub(super) mod export_format;
 pub(super) mod help;
+pub(super) mod help_groups;
 pub(super) mod levels;
 pub(super) mod node_views;
 pub(super) mod object_io;

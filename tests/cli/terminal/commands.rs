@@ -366,7 +366,8 @@ fn subcommands(words: &[&str]) -> Vec<String> {
     let help = quorate(words).arg("--help").env("COLUMNS", "100").output().unwrap();
     assert!(help.status.success(), "{words:?}: {}", stderr(&help));
     let help = stdout(&help);
-    let list = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let is_list = |section: &&str| section.lines().next().is_some_and(|heading| heading.ends_with("ommands:"));
+    let list = help.split("\n\n").filter(is_list).flat_map(str::lines);
     // Continuation lines are indented further.
     let names = list.filter(|line| line.starts_with("  ") && !line.starts_with("   "));
     names.map(|line| line.split_whitespace().next().unwrap().to_owned()).filter(|name| name != "help").collect()
