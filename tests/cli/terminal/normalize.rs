@@ -7,7 +7,7 @@ use super::screen::{Glyph, Line, plain};
 pub(crate) const PORT: u16 = 17400;
 
 /// Patterns, in which `~` matches a number, and their replacements.
-const NUMBERS: [(&str, &str); 19] = [
+const NUMBERS: [(&str, &str); 20] = [
     ("partition ~  token", "partition 123  token"),
     ("decided after ~ us", "decided after 250 us"),
     ("decided after ~ ms", "decided after 250 us"),
@@ -26,6 +26,7 @@ const NUMBERS: [(&str, &str); 19] = [
     ("at most ~ ms", "at most 1 ms"),
     ("partition ~ and ~ more", "partition 0 and 682 more"),
     ("copies, ~ KiB in total, ~ KiB of it new", "copies, 100 KiB in total, 100 KiB of it new"),
+    ("of ~ checks failed", "of 9 checks failed"),
     ("process ~", "process 12345"),
 ];
 
@@ -63,6 +64,7 @@ const COLUMNS: [(&str, &str); 28] = [
 
 /// Normalizes the first `first` lines of a screen, and all its tables.
 pub(crate) fn normalize(mut lines: Vec<Line>, base: u16, first: usize) -> Vec<Line> {
+    hide_local_servers(&mut lines);
     for line in lines.iter_mut().take(first) {
         mask_timestamps(line);
         mask_ids(line);
@@ -72,6 +74,24 @@ pub(crate) fn normalize(mut lines: Vec<Line>, base: u16, first: usize) -> Vec<Li
         }
     }
     tables(lines)
+}
+
+/// `doctor` checks the open file limit of every `quorate server` on the machine, including unrelated ones. Replaces
+/// the checks that passed with the one line that it prints when no server runs.
+fn hide_local_servers(lines: &mut Vec<Line>) {
+    const CHECK: &str = "ok     open files     ";
+    let (mut replaced, mut in_check) = (false, false);
+    lines.retain_mut(|line| {
+        let text = plain(line);
+        if in_check && text.starts_with(&" ".repeat(CHECK.len())) {
+            return false;
+        }
+        in_check = text.strip_prefix(CHECK).is_some_and(|finding| finding.starts_with("the local server (process "));
+        if in_check {
+            replace(line, CHECK.len(), line.len(), "a server started here may open 1024 files");
+        }
+        !in_check || !std::mem::replace(&mut replaced, true)
+    });
 }
 
 /// Replaces a range with `text`, in the style of the range's first character.
