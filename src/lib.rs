@@ -116,6 +116,8 @@ mod cache;
 pub mod cluster;
 #[doc(hidden)]
 pub mod coordinator;
+#[cfg(feature = "http")]
+mod listener;
 #[doc(hidden)]
 pub mod node;
 #[doc(hidden)]

@@ -8,7 +8,6 @@ use std::time::Duration;
 use http::header;
 use schemars::{Schema, SchemaGenerator, json_schema};
 
-use super::access::Requirement;
 use super::codes::{self, Code, of};
 use super::problem::Problem;
 use super::route_table::{
@@ -25,6 +24,7 @@ use crate::kv::admin::{
     Status, TombstonesView, WorkerView, WorkersView,
 };
 use crate::kv::{Error, ErrorCode};
+use crate::listener::access::Requirement;
 use crate::types::Wall;
 
 const GET: Endpoint = Endpoint { requires: Requirement::Monitor, ..route_table::GET };

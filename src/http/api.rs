@@ -9,11 +9,12 @@ use http::{HeaderMap, HeaderValue, Method, Response, header};
 
 use super::body_budget::BodyBudget;
 use super::headers;
-use super::limits::RequestLimits;
 use super::problem::Problem;
 use crate::env::Env;
 use crate::kv::Kv;
 use crate::kv::admin::NodeView;
+use crate::listener::access::AccessControl;
+use crate::listener::limits::RequestLimits;
 use crate::metrics::Metrics;
 use crate::security::Security;
 use crate::types::{Bucket, Mono, RequestName, Setting, Trace, TraceId};
@@ -52,6 +53,7 @@ pub struct Api {
     requests: AtomicU64,
     pub(super) bodies: BodyBudget,
     pub(super) security: Arc<Security>,
+    pub(super) access: AccessControl,
 }
 
 impl std::fmt::Debug for Api {
@@ -72,6 +74,8 @@ impl Api {
     ) -> Self {
         let boot = env.entropy.u64() >> 16;
         let (limits, security) = (limits.into(), node.security());
+        let access =
+            AccessControl::new(Arc::clone(&node), Arc::clone(&security), Arc::clone(&metrics), Arc::clone(&env.clock));
         Self {
             kv,
             node,
@@ -82,17 +86,13 @@ impl Api {
             requests: AtomicU64::new(0),
             bodies: BodyBudget::default(),
             security,
+            access,
         }
     }
 
     /// Returns the limits and defaults with the bucket's overrides applied.
     pub(super) fn limits_of(&self, bucket: &Bucket) -> RequestLimits {
-        let limits = self.limits.get();
-        let Some(admin) = self.node.bucket_admin() else { return limits };
-        let own = admin.bucket_values(bucket);
-        let max_value = own.max_value.map_or(limits.max_value, |max| usize::try_from(max).unwrap_or(usize::MAX));
-        let (r, w) = (own.r.unwrap_or(limits.r), own.w.unwrap_or(limits.w));
-        RequestLimits { r, w, max_value, sloppy: own.sloppy.unwrap_or(limits.sloppy), ..limits }
+        self.limits.get().for_bucket(&*self.node, bucket)
     }
 
     /// Assigns a request ID and records the arrival time.

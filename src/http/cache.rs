@@ -3,12 +3,12 @@
 use http::{HeaderMap, HeaderValue, header};
 
 use super::api::Api;
-use super::limits::RequestLimits;
 use super::params::header_text;
 use super::problem::Problem;
 use crate::kv::cache::{CacheRead, Lease, LeaseUpdate, OnMiss};
 use crate::kv::wire::cache::{CACHE_STATUS, LEASE, status_text};
 use crate::kv::{Lifetime, ReadAnswer, ReadOptions, Value};
+use crate::listener::limits::RequestLimits;
 use crate::types::{Bucket, ObjectId};
 
 fn bad_lease() -> Problem {
@@ -19,9 +19,7 @@ fn bad_lease() -> Problem {
 
 /// Returns the limits of a read, with a default timeout that allows for a load from the bucket's source.
 pub(super) fn read_limits(api: &Api, bucket: &Bucket) -> RequestLimits {
-    let limits = api.limits_of(bucket);
-    let load_timeout = api.node.bucket_admin().and_then(|admin| admin.load_timeout(bucket));
-    RequestLimits { timeout: limits.timeout + load_timeout.unwrap_or_default(), ..limits }
+    api.limits.get().for_read(&*api.node, bucket)
 }
 
 /// Reads an object. For a cache bucket, also returns the headers to add to the response.

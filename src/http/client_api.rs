@@ -2,7 +2,6 @@
 
 use schemars::{Schema, SchemaGenerator, json_schema};
 
-use super::access::Requirement;
 use super::codes::{self, Code, of};
 use super::fields::{self, READ, WRITE};
 use super::problem::Problem;
@@ -16,6 +15,7 @@ use crate::kv::ErrorCode;
 use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, Owners};
 use crate::kv::wire::batch::{BatchDocument, Results};
 use crate::kv::wire::{ENVELOPE_TYPE, Envelope, KeyDocument, LINES_TYPE, PageDocument, TrailerLine};
+use crate::listener::access::Requirement;
 use crate::security::tokens::Right;
 
 /// Errors that any quorum operation can return.

@@ -19,7 +19,6 @@ use super::api::{Api, RequestStart};
 use super::body;
 use super::cache;
 use super::codes;
-use super::connections::Connection;
 use super::explain::{Explained, Explanation};
 use super::fields;
 use super::headers::{self, Headers};
@@ -32,6 +31,7 @@ use crate::kv::{
     Counted, ETag, Error, ErrorCode, FloorToken, Lifetime, ReadAnswer, SiblingView, WriteAnswer, WriteOptions,
     WriteRequest,
 };
+use crate::listener::connections::Connection;
 use crate::security::tokens::Right;
 use crate::types::{Mono, ObjectId, Wall};
 

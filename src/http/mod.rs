@@ -7,12 +7,9 @@
 
 use std::sync::Arc;
 
-use tokio_util::sync::CancellationToken;
-
 mod access;
 mod admin;
 mod api;
-mod auth;
 mod batch;
 mod body;
 mod body_budget;
@@ -21,16 +18,13 @@ mod buckets;
 mod cache;
 mod client_api;
 mod codes;
-mod connections;
 mod explain;
 mod fields;
+mod guarded_body;
 mod head_timer;
 mod headers;
 mod kv;
-mod limits;
-pub(crate) mod listen;
 mod lists;
-mod open_files;
 pub mod openapi;
 mod option_headers;
 mod params;
@@ -39,22 +33,20 @@ mod route_table;
 mod routes;
 mod serve;
 mod shed;
-#[cfg(feature = "tls")]
-mod tls;
 mod uri;
-mod write_timeout;
 
 pub use api::Api;
-pub use auth::AdminToken;
-pub use limits::RequestLimits;
-pub(crate) use open_files::connections_beside;
-pub use open_files::connections_within_files;
 #[cfg(feature = "cli")]
 pub(crate) use params::check_header_safe;
 pub use routes::Routes;
-pub use serve::{ServeLimits, TcpSocket, serve};
+pub use serve::serve;
+pub(crate) use serve::serve_secured;
 
-use crate::types::Setting;
+pub use crate::listener::accept::ServeLimits;
+pub use crate::listener::admin_token::AdminToken;
+pub use crate::listener::limits::RequestLimits;
+pub use crate::listener::open_files::connections_within_files;
+pub use crate::listener::socket::TcpSocket;
 use route_table::RouteTable;
 
 /// Builds the routes of the client API: objects, batches, buckets and owners.
@@ -67,18 +59,4 @@ pub fn client_router(api: Arc<Api>) -> Routes {
 /// Builds the routes of the admin API: health, metrics, status and cluster changes.
 pub fn admin_router(api: Arc<Api>, token: Option<AdminToken>) -> Routes {
     RouteTable { api, table: admin::TABLE, openapi: openapi::admin, token }.router().into()
-}
-
-/// Like [`serve`], but applies the node's TLS policy and records client addresses for the audit log.
-pub(crate) async fn serve_secured(
-    socket: TcpSocket,
-    routes: Routes,
-    limits: Setting<ServeLimits>,
-    api: Arc<Api>,
-    shutdown: CancellationToken,
-) {
-    let (env, metrics) = (api.env.clone(), Arc::clone(&api.metrics));
-    #[cfg(feature = "tls")]
-    let socket = tls::TlsListener { socket, api };
-    serve::accept_loop(socket, Some, Arc::new(routes), limits, env, metrics, shutdown).await;
 }

@@ -8,13 +8,13 @@ use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-use super::access::Requirement;
 use super::codes::{self, Code, of};
 use super::fields::{self, FieldSpec};
 use super::route_table::{BodyFormat, Endpoint, Success, Verb};
 use super::{admin, client_api};
 use crate::kv::wire::{Envelope, PROBLEM_TYPE, ProblemDocument};
 use crate::kv::{ErrorCode, ErrorReason};
+use crate::listener::access::Requirement;
 
 /// Errors that every endpoint can return.
 const COMMON_ERRORS: &[Code] = &[

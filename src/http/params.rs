@@ -8,7 +8,6 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use super::fields::{self, FieldSpec};
-use super::limits::RequestLimits;
 use super::option_headers;
 use super::problem::Problem;
 use super::uri::percent_decode;
@@ -18,6 +17,7 @@ use crate::kv::{
     ContextToken, Error, ErrorCode, FloorToken, Lifetime, LifetimeError, ListCursor, ListOptions, MAX_PAGE_KEYS,
     ReadOptions, RepairMode, Value, WriteOptions, wire,
 };
+use crate::listener::limits::RequestLimits;
 use crate::quorum::{Level, LevelError};
 use crate::types::parse::{self, ParseError, excerpt};
 use crate::types::{Wall, closest};

@@ -21,9 +21,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::access::{Caller, Requirement};
+use super::access::Caller;
 use super::api::{Api, RequestStart};
-use super::auth::AdminToken;
 use super::body;
 use super::codes::Code;
 use super::fields::FieldSpec;
@@ -32,6 +31,8 @@ use super::problem::Problem;
 use super::uri::percent_decode;
 use crate::env::BoxFuture;
 use crate::kv::{Error, ErrorCode};
+use crate::listener::access::Requirement;
+use crate::listener::admin_token::AdminToken;
 use crate::types::Bucket;
 
 /// Response returned by a route handler.

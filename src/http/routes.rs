@@ -16,8 +16,8 @@ use hyper_util::service::TowerToHyperService;
 
 use super::api::{Api, TruncatedTarget};
 use super::browsers::{self, AllowedOrigin};
-use super::connections::Connection;
 use super::kv::{self, ObjectResponse, ShedRequest};
+use crate::listener::connections::Connection;
 
 /// Response body from either the object handlers or the router.
 pub(super) type AnyBody = Either<Full<Bytes>, Body>;
@@ -47,7 +47,7 @@ impl Routes {
 
     /// Handles one request received on `connection`.
     pub(super) async fn handle(&self, connection: &Connection, mut request: Request<Incoming>) -> Response<AnyBody> {
-        if connection.take_fragment_flag() {
+        if connection.take_malformed_flag() {
             request.extensions_mut().insert(TruncatedTarget);
         }
         let origin = self.objects.as_ref().and_then(|api| AllowedOrigin::of(&api.security, request.headers()));

@@ -20,11 +20,11 @@ use std::task::{Context, Poll, ready};
 use httparse::{Request, Status};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::connections::Connection;
 use super::head_timer::HeadTimer;
 use super::kv::ShedRequest;
 use super::routes::Routes;
 use crate::env::{BoxFuture, Clock};
+use crate::listener::connections::Connection;
 
 /// Same as hyper's header count limit.
 const MAX_HEADERS: usize = 100;
@@ -151,7 +151,7 @@ impl<Io> Shed<Io> {
             None => RequestLineState::Target,
             Some(end) => {
                 if *end == b'#' {
-                    self.connection.mark_fragment();
+                    self.connection.mark_malformed();
                 }
                 RequestLineState::Read(answers)
             }
@@ -322,10 +322,11 @@ mod tests {
 
     use super::*;
     use crate::env::Env;
-    use crate::http::connections::{Connections, GuardedBody};
+    use crate::http::guarded_body::GuardedBody;
     use crate::http::{Api, RequestLimits, client_router};
     use crate::kv::mock::{MockKv, MockNode};
     use crate::kv::{Kv, WriteOptions};
+    use crate::listener::connections::Connections;
     use crate::metrics::Metrics;
     use crate::types::{Bucket, Key, ObjectId, Setting};
 

@@ -2,15 +2,36 @@
 
 use std::time::Duration;
 
-use super::admin::{BucketSpec, BucketView, CacheView, Precondition, parse_blind_writes};
+use super::admin::{
+    BucketAdmin, BucketRules, BucketSpec, BucketView, CacheView, LARGEST_OBJECT, Precondition, parse_blind_writes,
+};
 use super::{Error, ErrorCode};
 use crate::causality::BlindWrites;
 use crate::quorum::Level;
 use crate::ring::BucketKind;
-use crate::types::parse;
+use crate::types::{Bucket, parse};
 
 /// Time limit of [`Kv::configure_bucket`](super::Kv::configure_bucket).
 pub(crate) const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl BucketRules {
+    /// The rules that apply where neither a node nor a bucket sets any.
+    pub(crate) const BUILT_IN: Self = Self {
+        r: Level::Quorum,
+        w: Level::Quorum,
+        blind_writes: BlindWrites::Sibling,
+        ttl: None,
+        max_value: 1 << 20,
+        max_siblings: 64,
+        max_object: LARGEST_OBJECT,
+        sloppy: false,
+    };
+
+    /// Resolves a bucket's rules from these node-wide ones. Listeners, embedded handles and the write path all use this.
+    pub(crate) fn for_bucket(self, admin: &dyn BucketAdmin, bucket: &Bucket) -> Self {
+        self.with(&admin.bucket_values(bucket))
+    }
+}
 
 /// A bucket's defaults for requests that do not specify their own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,22 +56,31 @@ impl Default for BucketDefaults {
 }
 
 impl BucketDefaults {
-    /// Extracts the defaults from a bucket's settings.
+    /// Derives the defaults from a bucket's resolved rules. `kind` is `None` for a kind that this version does not know.
+    pub(crate) fn new(rules: &BucketRules, kind: Option<BucketKind>, load_timeout: Duration) -> Self {
+        let is_cache = kind == Some(BucketKind::Cache);
+        let needs_context = match rules.blind_writes {
+            _ if is_cache => false,
+            BlindWrites::Overwrite => false,
+            BlindWrites::Sibling => kind != Some(BucketKind::LastWriteWins),
+            BlindWrites::Reject => true,
+        };
+        let r = if is_cache { Level::One } else { rules.r };
+        Self { r, w: rules.w, sloppy: rules.sloppy, needs_context, load_timeout }
+    }
+
+    /// Extracts the defaults from the settings that a node has resolved and reported.
     pub(crate) fn of(view: &BucketView, cache: Option<&CacheView>) -> Result<Self, Error> {
         let level = |text: &str| {
             text.parse::<Level>().map_err(|error| Error::refused(ErrorCode::Unexpected, error.to_string()))
         };
-        let is_cache = view.kind() == Some(BucketKind::Cache);
-        let needs_context = match parse_blind_writes(&view.blind_writes) {
-            _ if is_cache => false,
-            Some(BlindWrites::Overwrite) => false,
-            Some(BlindWrites::Sibling) => view.kind() != Some(BucketKind::LastWriteWins),
-            Some(BlindWrites::Reject) | None => true,
-        };
-        let r = if is_cache { Level::One } else { level(&view.r)? };
+        // A write with a context is safe under any policy, including one that this version does not know.
+        let blind_writes = parse_blind_writes(&view.blind_writes).unwrap_or(BlindWrites::Reject);
+        let (r, w) = (level(&view.r)?, level(&view.w)?);
+        let rules = BucketRules { r, w, blind_writes, sloppy: view.sloppy, ..BucketRules::BUILT_IN };
         let source = cache.filter(|cache| cache.origin.is_some() || cache.backing.is_some());
         let load_timeout = source.and_then(|cache| parse::duration(&cache.origin_timeout).ok()).unwrap_or_default();
-        Ok(Self { r, w: level(&view.w)?, sloppy: view.sloppy, needs_context, load_timeout })
+        Ok(Self::new(&rules, view.kind(), load_timeout))
     }
 }
 

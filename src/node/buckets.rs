@@ -68,7 +68,7 @@ impl Node {
         Some(HealthWarning { code: "level_out_of_reach".into(), text, command })
     }
 
-    fn newest_layout(&self) -> Result<Layout, Error> {
+    pub(super) fn newest_layout(&self) -> Result<Layout, Error> {
         self.inner.layout_manager.newest().ok_or_else(not_in_cluster_error)
     }
 

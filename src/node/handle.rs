@@ -44,7 +44,8 @@ impl Node {
 
     pub(super) fn request_defaults(&self, bucket: &Bucket) -> Result<BucketDefaults, Error> {
         self.ensure_serving()?;
-        BucketDefaults::of(&self.bucket(bucket)?, self.cache_view(bucket).as_ref())
+        let kind = self.newest_layout()?.settings(bucket).kind();
+        Ok(BucketDefaults::new(&self.rules_of(bucket), Some(kind), self.load_timeout(bucket).unwrap_or_default()))
     }
 
     pub(super) async fn replace_settings(&self, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {

@@ -14,7 +14,7 @@ use crate::causality::{Payload, Supersedes, TokenKeys, VersionVector};
 use crate::cluster::JoinState;
 use crate::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 use crate::env::BoxFuture;
-use crate::kv::admin::{BucketAdmin, BucketRules};
+use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheKv, CacheRead, OnMiss};
 use crate::kv::{
     BucketDefaults, ContextToken, ETag, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions, Outcome, ReadAnswer,
@@ -191,7 +191,7 @@ impl Node {
     }
 
     pub(super) fn rules_of(&self, bucket: &Bucket) -> BucketRules {
-        self.default_rules().with(&self.bucket_values(bucket))
+        self.default_rules().for_bucket(self, bucket)
     }
 
     pub(super) async fn write(

@@ -9,10 +9,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::{Node, StartError};
-use crate::http::{
-    AdminToken, Api, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, connections_beside,
-    serve_secured,
-};
+use crate::http::{AdminToken, Api, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve_secured};
+use crate::listener::open_files::connections_beside;
+use crate::listener::socket;
 use crate::types::Setting;
 
 /// Minimum request header timeout of the admin listener, so that a tight client timeout cannot lock operators out.
@@ -39,7 +38,7 @@ impl ListenerConfig {
 
 async fn bind(address: Option<&str>) -> Result<Option<TcpListener>, StartError> {
     let Some(address) = address else { return Ok(None) };
-    let bound = crate::http::listen::bind(address).await;
+    let bound = socket::bind(address).await;
     bound.map(Some).map_err(|error| StartError::Listen { address: address.into(), problem: error.to_string() })
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Node;
 use crate::coordinator::CoordinatedRead;
 use crate::kv::ReadOptions;
-use crate::kv::admin::{BucketAdmin as _, StalenessCounts, StalenessView};
+use crate::kv::admin::{StalenessCounts, StalenessView};
 use crate::types::ObjectId;
 
 impl Node {
@@ -16,7 +16,7 @@ impl Node {
         if !sampler.select(rate) {
             return;
         }
-        let rules = self.default_rules().with(&self.bucket_values(&id.bucket));
+        let rules = self.rules_of(&id.bucket);
         let weak = options.sloppy || coordinator.is_weak_read(id, options.r, rules.w);
         if weak && sampler.admit(rate, self.inner.env.clock.now()) {
             coordinator.check_staleness(id, options.r, read);

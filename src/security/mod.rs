@@ -1,6 +1,6 @@
 //! TLS certificates, access tokens and allowed browser origins: their settings, files and reloading.
 //!
-//! The peer transport and the HTTP server enforce them. `docs/guides/security.md` has the threat model.
+//! The peer transport and the client listeners enforce them. `docs/guides/security.md` has the threat model.
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "each front end uses a subset"))]
 
 pub(crate) mod file;

@@ -88,7 +88,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "transport",
         ],
     ),
-    // The HTTP server reaches the node only through the traits of `kv`.
+    // Listeners reach the node only through the traits of `kv`. `http` may also import `listener`.
+    ("listener", BELOW_SHELL),
     ("http", BELOW_SHELL),
     // The client is linked into applications, so it may use only the API and the types in its signatures.
     ("client", &["kv", "security", "types", "causality", "quorum", "pacing", "env"]),
@@ -145,11 +146,11 @@ const CLOCKS: &[&str] = &["Instant", "SystemTime"];
 /// Returns the top-level modules that `layer` may import.
 fn allowed(layer: &str) -> BTreeSet<&'static str> {
     if let Some((_, below)) = ALLOWED_IMPORTS.iter().find(|(name, _)| *name == layer) {
-        return below.iter().copied().collect();
+        return below.iter().copied().chain((layer == "http").then_some("listener")).collect();
     }
     let mut layers: BTreeSet<_> = BELOW_SHELL.iter().copied().collect();
     if layer == "node" {
-        layers.insert("http");
+        layers.extend(["listener", "http"]);
     }
     match SHELL.iter().position(|name| *name == layer) {
         Some(at) => layers.extend(&SHELL[..at]),
@@ -627,6 +628,8 @@ fn layering_violations_are_detected() {
         ("cluster/mod.rs", "use crate::repair::Hints;"),
         ("coordinator/mod.rs", "use crate::node::Node;"),
         ("http/mod.rs", "use crate::node::Node;"),
+        ("listener/access.rs", "use crate::http::Api;"),
+        ("listener/accept.rs", "use crate::node::Node;"),
         ("storage/mod.rs", "use crate::transport::Hello;"),
         ("kv/mod.rs", "use crate::coordinator::Get;"),
         ("client/mod.rs", "use crate::node::Node;"),

@@ -2,7 +2,7 @@
 
 /// The released and current paths of each renamed module that logs. A module that was only split into submodules needs
 /// no entry, because a directive also matches submodules.
-const RENAMED_MODULES: [(&str, &str); 23] = [
+const RENAMED_MODULES: [(&str, &str); 24] = [
     ("quorate::cli::log_queue", "quorate::cli::daemon::log_queue"),
     ("quorate::cli::logs", "quorate::cli::daemon::logs"),
     ("quorate::cli::notify", "quorate::cli::daemon::notify"),
@@ -15,7 +15,8 @@ const RENAMED_MODULES: [(&str, &str); 23] = [
     ("quorate::cluster::voice", "quorate::cluster::acceptor_recovery"),
     ("quorate::coordinator::compare", "quorate::coordinator::anti_entropy"),
     ("quorate::coordinator::turns", "quorate::coordinator::admission"),
-    ("quorate::http::files", "quorate::http::open_files"),
+    ("quorate::http::files", "quorate::listener::open_files"),
+    ("quorate::http::open_files", "quorate::listener::open_files"),
     ("quorate::node::slow", "quorate::node::slow_log"),
     ("quorate::peers::recall", "quorate::peers::identity_check"),
     ("quorate::repair::entropy", "quorate::repair::anti_entropy"),
@@ -28,6 +29,12 @@ const RENAMED_MODULES: [(&str, &str); 23] = [
     ("quorate::replica::room", "quorate::replica::disk_space"),
 ];
 
+/// Modules that still exist, each with the modules outside it to which some of its log lines have moved.
+const SPLIT_MODULES: [(&str, &[&str]); 2] = [
+    ("quorate::http", &["quorate::listener"]),
+    ("quorate::http::serve", &["quorate::listener::accept", "quorate::listener::socket"]),
+];
+
 /// Replaces the released module paths in a log filter with the current ones.
 pub(crate) fn resolve(filter: &str) -> String {
     filter.split(',').map(resolve_directive).collect::<Vec<_>>().join(",")
@@ -35,10 +42,11 @@ pub(crate) fn resolve(filter: &str) -> String {
 
 fn resolve_directive(directive: &str) -> String {
     let (module, rest) = directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len()));
-    match RENAMED_MODULES.iter().find(|(released, _)| *released == module) {
-        Some((_, current)) => format!("{current}{rest}"),
-        None => directive.to_owned(),
+    if let Some((_, current)) = RENAMED_MODULES.iter().find(|(released, _)| *released == module) {
+        return format!("{current}{rest}");
     }
+    let parts = SPLIT_MODULES.iter().filter(|(released, _)| *released == module).flat_map(|(_, parts)| *parts);
+    parts.fold(directive.to_owned(), |directives, part| format!("{directives},{part}{rest}"))
 }
 
 #[cfg(test)]
@@ -58,6 +66,14 @@ mod tests {
             assert!(module_exists(current), "{current} does not exist");
             assert!(!module_exists(released), "an alias hides {released}");
         }
+    }
+
+    #[test]
+    fn a_directive_for_a_split_module_also_selects_its_parts() {
+        for (released, parts) in SPLIT_MODULES {
+            assert!(module_exists(released) && parts.iter().all(|part| module_exists(part)), "{released}");
+        }
+        assert_eq!(resolve("warn,quorate::http=debug"), "warn,quorate::http=debug,quorate::listener=debug");
     }
 
     #[test]

@@ -3,24 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::causality::BlindWrites;
-use crate::kv::admin::{BucketRules, BucketValues, BucketView, DEFAULT_CACHE_TTL, LARGEST_OBJECT};
+use crate::kv::admin::{BucketRules, BucketValues, BucketView, DEFAULT_CACHE_TTL};
 use crate::kv::defaults::parse_spec;
 use crate::kv::{BucketDefaults, Error, ErrorCode};
-use crate::quorum::Level;
 use crate::ring::BucketSettings;
 use crate::types::{Bucket, ObjectId};
-
-const CLUSTER_DEFAULTS: BucketRules = BucketRules {
-    r: Level::Quorum,
-    w: Level::Quorum,
-    blind_writes: BlindWrites::Sibling,
-    ttl: None,
-    max_value: 1 << 20,
-    max_siblings: 64,
-    max_object: LARGEST_OBJECT,
-    sloppy: false,
-};
 
 /// The settings of the configured buckets.
 #[derive(Debug, Default)]
@@ -34,7 +21,7 @@ impl MockBuckets {
     pub(super) fn configure(&mut self, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {
         let (spec, (current, _)) = (parse_spec(settings)?, self.settings(&bucket));
         let wanted = spec.layout_settings(&current, &BucketSettings::default())?;
-        let values = spec.values(&CLUSTER_DEFAULTS, wanted.n.into())?;
+        let values = spec.values(&BucketRules::BUILT_IN, wanted.n.into())?;
         let settings = BucketSettings { role: wanted.role, ..current };
         let backing = spec.backing.as_deref().filter(|_| settings.kind().is_cache()).map(Bucket::new).transpose();
         match backing.map_err(|error| Error::refused(ErrorCode::BadParameter, format!("backing: {error}")))? {
@@ -52,7 +39,7 @@ impl MockBuckets {
 
     pub(super) fn defaults(&self, bucket: &Bucket) -> Result<BucketDefaults, Error> {
         let (settings, values) = self.settings(bucket);
-        let defaults = BucketDefaults::of(&BucketView::new(bucket, &settings, &values, &CLUSTER_DEFAULTS), None)?;
+        let defaults = BucketDefaults::of(&BucketView::new(bucket, &settings, &values, &BucketRules::BUILT_IN), None)?;
         // The mock keeps siblings in every bucket.
         Ok(BucketDefaults { needs_context: true, ..defaults })
     }

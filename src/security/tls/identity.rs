@@ -27,8 +27,8 @@ const CA_FILE: &str = "node.tls.ca_file";
 
 /// A node's verified certificate, ready for handshakes.
 pub(crate) struct Identity {
-    /// Accepts HTTPS clients, which need no certificate.
-    pub(crate) https: TlsAcceptor,
+    /// Accepts clients, which need no certificate.
+    pub(crate) client_acceptor: TlsAcceptor,
     pub(crate) peer_acceptor: TlsAcceptor,
     pub(crate) peer_connector: TlsConnector,
     chain: Vec<CertificateDer<'static>>,
@@ -98,7 +98,7 @@ impl Identity {
         // A resumed session would skip the check of the peer's certificate.
         (inbound.send_tls13_tickets, outbound.resumption) = (0, Resumption::disabled());
         Ok(Self {
-            https: Arc::new(https).into(),
+            client_acceptor: Arc::new(https).into(),
             peer_acceptor: Arc::new(inbound).into(),
             peer_connector: Arc::new(outbound).into(),
             chain,

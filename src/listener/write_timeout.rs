@@ -1,7 +1,7 @@
 //! A socket wrapper with a write timeout.
 //!
-//! hyper has none, so a client that requests large values and never reads would pin them in memory. A write that stalls
-//! for too long closes the connection. The timer is created only when a write blocks.
+//! Without one, a client that requests large values and never reads would pin them in memory. A write that stalls for
+//! too long closes the connection. The timer is created only when a write blocks.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;

@@ -9,53 +9,66 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use axum::serve::Listener;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::api::Api;
-use super::codes;
-use super::problem::Problem;
-use super::serve::{TcpSocket, respond_and_close};
-use crate::env::BoxFuture;
-use crate::kv::wire::PROBLEM_TYPE;
+use super::accept::{Accept, Stream, respond_and_close};
+use super::socket::TcpSocket;
+use crate::env::{BoxFuture, Env};
+use crate::security::Security;
 use crate::security::tls::error::TlsError;
 
-/// First byte of a TLS handshake. No HTTP request starts with it.
+/// First byte of a TLS handshake. No request in clear text starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
-pub(super) struct TlsListener {
-    pub(super) socket: TcpSocket,
-    pub(super) api: Arc<Api>,
+pub(crate) struct TlsListener {
+    socket: TcpSocket,
+    shared: Arc<Shared>,
 }
 
-impl Listener for TlsListener {
-    type Io = MaybeTlsStream;
-    type Addr = SocketAddr;
+/// The state that a listener shares with its connections.
+struct Shared {
+    security: Arc<Security>,
+    env: Env,
+    refusal: fn(&TlsError) -> Vec<u8>,
+}
 
-    async fn accept(&mut self) -> (Self::Io, Self::Addr) {
-        let (stream, remote) = self.socket.accept().await;
-        let state = match &self.api.security.policy().tls {
+impl Shared {
+    fn record_failure(&self, remote: SocketAddr, cause: &TlsError) {
+        self.security.record_handshake_failure(self.env.clock.now(), &remote.to_string(), cause);
+    }
+}
+
+impl TlsListener {
+    /// Wraps a socket. `refusal` formats the protocol's reply to clear text when the node requires TLS.
+    pub(crate) fn new(socket: TcpSocket, security: Arc<Security>, env: Env, refusal: fn(&TlsError) -> Vec<u8>) -> Self {
+        Self { socket, shared: Arc::new(Shared { security, env, refusal }) }
+    }
+}
+
+impl Accept for TlsListener {
+    type Io = MaybeTlsStream;
+
+    async fn accept(&mut self) -> (Self::Io, Option<SocketAddr>) {
+        let (stream, remote) = self.socket.next_connection().await;
+        let state = match &self.shared.security.policy().tls {
             Some(tls) => {
-                State::Negotiating(Box::pin(negotiate(Arc::clone(&self.api), tls.https.clone(), stream, remote)))
+                let acceptor = tls.client_acceptor.clone();
+                State::Negotiating(Box::pin(negotiate(Arc::clone(&self.shared), acceptor, stream, remote)))
             }
             None => State::Clear(stream),
         };
-        (MaybeTlsStream { state, remote, api: Arc::clone(&self.api) }, remote)
-    }
-
-    fn local_addr(&self) -> io::Result<Self::Addr> {
-        self.socket.local_addr()
+        (MaybeTlsStream { state, remote, shared: Arc::clone(&self.shared) }, Some(remote))
     }
 }
 
 /// A client connection with or without TLS.
-pub(super) struct MaybeTlsStream {
+pub(crate) struct MaybeTlsStream {
     state: State,
     remote: SocketAddr,
-    api: Arc<Api>,
+    shared: Arc<Shared>,
 }
 
 enum State {
@@ -66,11 +79,7 @@ enum State {
     Closed,
 }
 
-trait Io: AsyncRead + AsyncWrite + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin> Io for T {}
-
-async fn negotiate(api: Arc<Api>, acceptor: TlsAcceptor, stream: TcpStream, remote: SocketAddr) -> State {
+async fn negotiate(shared: Arc<Shared>, acceptor: TlsAcceptor, stream: TcpStream, remote: SocketAddr) -> State {
     let mut first = [0];
     if stream.peek(&mut first).await.is_err() || first != [HANDSHAKE_RECORD] {
         return State::Clear(stream);
@@ -79,28 +88,22 @@ async fn negotiate(api: Arc<Api>, acceptor: TlsAcceptor, stream: TcpStream, remo
         Ok(stream) => State::Tls(Box::new(stream)),
         Err(error) => {
             if let Some(cause) = TlsError::find(&error) {
-                api.security.record_handshake_failure(api.env.clock.now(), &remote.to_string(), &cause);
+                shared.record_failure(remote, &cause);
             }
             State::Closed
         }
     }
 }
 
-async fn refuse_clear_text(api: Arc<Api>, stream: TcpStream, remote: SocketAddr) -> State {
+async fn refuse_clear_text(shared: Arc<Shared>, stream: TcpStream, remote: SocketAddr) -> State {
     let cause = TlsError::ClearTextRefused;
-    api.security.record_handshake_failure(api.env.clock.now(), &remote.to_string(), &cause);
-    let problem = Problem::new(codes::TLS_REQUIRED, format!("{cause}; use https://"));
-    let body = serde_json::to_string(&problem.document()).unwrap_or_default();
-    let (status, length) = (codes::TLS_REQUIRED.status, body.len());
-    let response = format!(
-        "HTTP/1.1 {status}\r\ncontent-type: {PROBLEM_TYPE}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
-    );
-    respond_and_close(stream, response.as_bytes(), &api.env).await;
+    shared.record_failure(remote, &cause);
+    respond_and_close(stream, &(shared.refusal)(&cause), &shared.env).await;
     State::Closed
 }
 
 impl MaybeTlsStream {
-    fn established(&mut self) -> Option<Pin<&mut dyn Io>> {
+    fn established(&mut self) -> Option<Pin<&mut dyn Stream>> {
         match &mut self.state {
             State::Clear(stream) => Some(Pin::new(stream)),
             State::Tls(stream) => Some(Pin::new(&mut **stream)),
@@ -108,7 +111,7 @@ impl MaybeTlsStream {
         }
     }
 
-    fn poll_established(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Io>>> {
+    fn poll_established(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Stream>>> {
         if let State::Negotiating(next) = &mut self.state {
             self.state = ready!(next.as_mut().poll(cx));
         }
@@ -123,11 +126,11 @@ impl AsyncRead for MaybeTlsStream {
         // Checked on every read, because the connection may be older than the requirement.
         if matches!(self.state, State::Clear(_))
             && into.filled().len() > before
-            && self.api.security.policy().requires_tls()
+            && self.shared.security.policy().requires_tls()
             && let State::Clear(stream) = std::mem::replace(&mut self.state, State::Closed)
         {
             into.set_filled(before);
-            self.state = State::Negotiating(Box::pin(refuse_clear_text(Arc::clone(&self.api), stream, self.remote)));
+            self.state = State::Negotiating(Box::pin(refuse_clear_text(Arc::clone(&self.shared), stream, self.remote)));
             return self.poll_read(cx, into);
         }
         Poll::Ready(Ok(()))

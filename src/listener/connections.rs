@@ -4,14 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
-use hyper::body::{Body, Frame, SizeHint};
 
 use crate::types::Mono;
 
@@ -29,7 +27,7 @@ const WRITING: u64 = u64::MAX;
 /// Shutdown signal for a connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
-pub(super) enum CloseSignal {
+pub(crate) enum CloseSignal {
     /// Keep serving.
     Continue,
     /// Finish the current request, then close.
@@ -46,8 +44,8 @@ struct Registry {
 }
 
 /// The open connections of a listener.
-pub(super) struct Connections {
-    register: Mutex<Registry>,
+pub(crate) struct Connections {
+    registry: Mutex<Registry>,
     /// Source of eviction ranks. It increases each time a connection becomes idle, so the longest idle has the lowest
     /// rank.
     rank_counter: AtomicU64,
@@ -77,43 +75,43 @@ impl State {
 }
 
 impl Connections {
-    pub(super) fn new() -> Arc<Self> {
-        Arc::new(Self { register: Mutex::default(), rank_counter: AtomicU64::new(BUSY) })
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self { registry: Mutex::default(), rank_counter: AtomicU64::new(BUSY) })
     }
 
     fn lock(&self) -> MutexGuard<'_, Registry> {
-        self.register.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Registers a connection. At the limit, evicts the one that has been idle longest. Returns `None` if all are busy.
-    pub(super) fn open(self: &Arc<Self>, max: usize) -> Option<Connection> {
-        let mut register = self.lock();
-        if register.open.len() >= max {
-            let number = register.eviction_candidate()?;
-            if let Some(longest) = register.open.remove(&number) {
+    pub(crate) fn open(self: &Arc<Self>, max: usize) -> Option<Connection> {
+        let mut registry = self.lock();
+        if registry.open.len() >= max {
+            let number = registry.eviction_candidate()?;
+            if let Some(longest) = registry.open.remove(&number) {
                 longest.send_signal(CloseSignal::Close);
             }
         }
-        register.last += 1;
-        let number = register.last;
+        registry.last += 1;
+        let number = registry.last;
         let state = Arc::new(State {
             eviction_rank: AtomicU64::new(self.next_rank()),
             signal: AtomicU8::new(CloseSignal::Continue as u8),
             waker: AtomicWaker::new(),
         });
-        register.open.insert(number, Arc::clone(&state));
+        registry.open.insert(number, Arc::clone(&state));
         Some(Connection {
             remote: None,
             all: Arc::clone(self),
             number,
             state,
-            answers: AtomicU64::new(0),
+            responses: AtomicU64::new(0),
             next_rejection: AtomicU64::new(0),
-            has_fragment: AtomicBool::new(false),
+            is_malformed: AtomicBool::new(false),
         })
     }
 
-    pub(super) fn signal_all(&self, signal: CloseSignal) {
+    pub(crate) fn signal_all(&self, signal: CloseSignal) {
         for state in self.lock().open.values() {
             state.send_signal(signal);
         }
@@ -133,77 +131,77 @@ impl Registry {
 }
 
 /// A registered connection. Dropping it frees its slot.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     /// The client's address, for the audit log.
-    pub(super) remote: Option<SocketAddr>,
+    pub(crate) remote: Option<SocketAddr>,
     all: Arc<Connections>,
     number: u64,
     state: Arc<State>,
-    /// Number of responses handed to hyper.
-    answers: AtomicU64,
+    /// Number of completed responses.
+    responses: AtomicU64,
     /// Time the next overload rejection is due, in microseconds. At most twice [`REJECTION_INTERVAL`] after the last.
     next_rejection: AtomicU64,
-    /// Whether the next request's target contained a `#`.
-    has_fragment: AtomicBool,
+    /// Whether the next request is malformed in a way that its parser does not report.
+    is_malformed: AtomicBool,
 }
 
 impl Connection {
     /// Marks the connection busy until the returned guard is dropped.
-    pub(super) fn begin_request(self: &Arc<Self>) -> RequestGuard {
+    pub(crate) fn begin_request(self: &Arc<Self>) -> RequestGuard {
         self.state.eviction_rank.store(BUSY, Ordering::Relaxed);
         RequestGuard(Arc::clone(self))
     }
 
-    pub(super) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.state.eviction_rank.load(Ordering::Relaxed) == BUSY
     }
 
-    /// Records that the next request's target contains a `#`, at which hyper truncates it.
-    pub(super) fn mark_fragment(&self) {
-        self.has_fragment.store(true, Ordering::Relaxed);
+    /// Records that the next request is malformed in a way that its parser does not report.
+    pub(crate) fn mark_malformed(&self) {
+        self.is_malformed.store(true, Ordering::Relaxed);
     }
 
-    /// Returns and clears the flag set by [`Self::mark_fragment`].
-    pub(super) fn take_fragment_flag(&self) -> bool {
-        self.has_fragment.load(Ordering::Relaxed) && self.has_fragment.swap(false, Ordering::Relaxed)
+    /// Returns and clears the flag set by [`Self::mark_malformed`].
+    pub(crate) fn take_malformed_flag(&self) -> bool {
+        self.is_malformed.load(Ordering::Relaxed) && self.is_malformed.swap(false, Ordering::Relaxed)
     }
 
-    /// Returns the number of responses fully handed to hyper. They may not be flushed yet; see [`Self::mark_flushed`].
-    pub(super) fn response_count(&self) -> u64 {
-        self.answers.load(Ordering::Relaxed)
+    /// Returns the number of completed responses. They may not be flushed yet; see [`Self::mark_flushed`].
+    pub(crate) fn response_count(&self) -> u64 {
+        self.responses.load(Ordering::Relaxed)
     }
 
     /// Records an overload rejection, for pacing the next one.
-    pub(super) fn record_rejection(&self, now: Mono) {
+    pub(crate) fn record_rejection(&self, now: Mono) {
         let due = Mono(self.next_rejection.load(Ordering::Relaxed)).clamp(now, now + REJECTION_INTERVAL);
         self.next_rejection.store((due + REJECTION_INTERVAL).0, Ordering::Relaxed);
     }
 
     /// Returns how long to delay the next overload rejection, if at all. Without pacing, a few thousand clients that
     /// ignore `Retry-After` would keep the node busy with nothing but rejections.
-    pub(super) fn rejection_delay(&self, now: Mono) -> Option<Duration> {
+    pub(crate) fn rejection_delay(&self, now: Mono) -> Option<Duration> {
         let early = Mono(self.next_rejection.load(Ordering::Relaxed)).since(now);
         early.checked_sub(REJECTION_INTERVAL).filter(|wait| *wait > REJECTION_INTERVAL / 2)
     }
 
-    pub(super) fn mark_idle(&self) {
+    pub(crate) fn mark_idle(&self) {
         self.state.eviction_rank.store(self.all.next_rank(), Ordering::Relaxed);
     }
 
     /// Records that all responses are flushed. The connection becomes idle unless its next request has started.
-    pub(super) fn mark_flushed(&self) {
+    pub(crate) fn mark_flushed(&self) {
         if self.state.eviction_rank.load(Ordering::Relaxed) == WRITING {
             self.mark_idle();
         }
     }
 
     /// Marks the response as delayed or streaming, which makes the connection evictable after all idle ones.
-    pub(super) fn mark_slow_response(&self) {
+    pub(crate) fn mark_slow_response(&self) {
         self.state.eviction_rank.store(SLOW_RESPONSE | self.all.next_rank(), Ordering::Relaxed);
     }
 
     /// Returns the current shutdown signal and arranges a wake-up when it changes. `registered` caches the registered waker.
-    pub(super) fn poll_signal(&self, registered: &mut Option<Waker>, cx: &mut Context<'_>) -> CloseSignal {
+    pub(crate) fn poll_signal(&self, registered: &mut Option<Waker>, cx: &mut Context<'_>) -> CloseSignal {
         let signal = self.state.signal();
         if signal == CloseSignal::Continue
             && registered.as_ref().is_some_and(|registered| registered.will_wake(cx.waker()))
@@ -224,48 +222,12 @@ impl Drop for Connection {
 }
 
 /// Guard that keeps a connection marked busy.
-pub(super) struct RequestGuard(pub(super) Arc<Connection>);
+pub(crate) struct RequestGuard(pub(crate) Arc<Connection>);
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
-        self.0.answers.fetch_add(1, Ordering::Relaxed);
+        self.0.responses.fetch_add(1, Ordering::Relaxed);
         self.0.state.eviction_rank.store(WRITING, Ordering::Relaxed);
-    }
-}
-
-/// Response body that holds the request's guard until hyper has consumed it.
-pub(super) struct GuardedBody<B> {
-    body: B,
-    _working: RequestGuard,
-}
-
-impl<B: Body> GuardedBody<B> {
-    pub(super) fn new(body: B, working: RequestGuard) -> Self {
-        if body.size_hint().exact().is_none() {
-            // A streamed response lasts as long as the client chooses, so it must be evictable.
-            working.0.mark_slow_response();
-        }
-        Self { body, _working: working }
-    }
-}
-
-impl<B: Body + Unpin> Body for GuardedBody<B> {
-    type Data = B::Data;
-    type Error = B::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use crate::kv::admin::{BucketRules, NodeView};
 use crate::quorum::Level;
+use crate::types::Bucket;
 
 /// Per-request limits and defaults. They are validated with the node's configuration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +32,21 @@ pub struct RequestLimits {
 impl RequestLimits {
     /// Longest timeout a request may specify.
     pub const MAX_TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// Returns the limits and defaults with a bucket's overrides applied.
+    pub(crate) fn for_bucket(self, node: &dyn NodeView, bucket: &Bucket) -> Self {
+        let Some(admin) = node.bucket_admin() else { return self };
+        let Self { r, w, sloppy, max_value, .. } = self;
+        let listener = BucketRules { r, w, sloppy, max_value: max_value as u64, ..BucketRules::BUILT_IN };
+        let BucketRules { r, w, sloppy, max_value, .. } = listener.for_bucket(admin, bucket);
+        Self { r, w, sloppy, max_value: usize::try_from(max_value).unwrap_or(usize::MAX), ..self }
+    }
+
+    /// Like [`Self::for_bucket`], with a timeout that allows a cache to load the key from its source.
+    pub(crate) fn for_read(self, node: &dyn NodeView, bucket: &Bucket) -> Self {
+        let load_timeout = node.bucket_admin().and_then(|admin| admin.load_timeout(bucket));
+        Self { timeout: self.timeout + load_timeout.unwrap_or_default(), ..self.for_bucket(node, bucket) }
+    }
 }
 
 impl Default for RequestLimits {

@@ -1,0 +1,15 @@
+//! What every client protocol needs: sockets, TLS, limits and defaults, access control and the audit log.
+//!
+//! A protocol only parses requests and formats replies. It implements [`accept::Protocol`] to be served by
+//! [`accept::accept_loop`], and [`access::Request`] to have its callers checked and audited.
+
+pub(crate) mod accept;
+pub(crate) mod access;
+pub(crate) mod admin_token;
+pub(crate) mod connections;
+pub(crate) mod limits;
+pub(crate) mod open_files;
+pub(crate) mod socket;
+#[cfg(feature = "tls")]
+pub(crate) mod tls;
+mod write_timeout;
