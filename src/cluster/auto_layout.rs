@@ -202,8 +202,8 @@ impl AutoLayout {
             })
         };
         // The fence stops the newest layout from completing, so only set it if the removal would be allowed.
-        let now = snapshot.as_ref().map_or(u64::MAX, |snapshot| snapshot.view().own().sync_ack);
-        if !allowed((self.inner.replica.identity().store(), now)) {
+        let sync_ack = snapshot.as_ref().map_or(u64::MAX, |snapshot| snapshot.view().own().sync_ack);
+        if !allowed((self.inner.replica.identity().store(), sync_ack)) {
             return false;
         }
         let pledge = match self.inner.manager.fence_sync_acks().await {

@@ -222,10 +222,10 @@ impl LayoutManager {
 
     /// Sets the join state. `Refused` is final until the process restarts.
     pub fn set_join_state(&self, join_state: JoinState) {
-        self.inner.join_state.send_if_modified(|now| {
-            let changed = *now != join_state && !matches!(now, JoinState::Refused(_));
+        self.inner.join_state.send_if_modified(|current| {
+            let changed = *current != join_state && !matches!(current, JoinState::Refused(_));
             if changed {
-                *now = join_state;
+                *current = join_state;
             }
             changed
         });
@@ -549,15 +549,20 @@ impl LayoutManager {
                 }
             }
             if news {
-                self.publish(|now| {
-                    let Some(now) = now else { unreachable!("a layout snapshot was loaded above") };
+                self.publish(|current| {
+                    let Some(current) = current else { unreachable!("a layout snapshot was loaded above") };
                     // Merge again, to keep trackers that were published concurrently.
-                    let mut both = (*now.trackers).clone();
+                    let mut both = (*current.trackers).clone();
                     for (store, tracker) in trackers.iter().filter(|(store, _)| *store != self.inner.me) {
-                        both.merge_received(self.inner.me, now.chain.live_from(), store, tracker);
+                        both.merge_received(self.inner.me, current.chain.live_from(), store, tracker);
                     }
-                    both.prune(&now.chain);
-                    LayoutSnapshot::new(Arc::clone(&now.chain), Arc::new(both), Arc::clone(&now.merged), now.me)
+                    both.prune(&current.chain);
+                    LayoutSnapshot::new(
+                        Arc::clone(&current.chain),
+                        Arc::new(both),
+                        Arc::clone(&current.merged),
+                        current.me,
+                    )
                 });
             }
         }

@@ -414,10 +414,11 @@ impl Coordinator {
         list: &List,
         budget: Duration,
     ) -> Result<ListKeysReply, NoVote> {
-        let now = self.inner.layout_manager.snapshot().ok_or(NoVote::Syncing)?;
+        let current_layouts = self.inner.layout_manager.snapshot().ok_or(NoVote::Syncing)?;
         let counted = [snapshot.read_version()];
-        let named = RequestLayouts { sender: self.inner.me, newest: now.newest().version(), counted: &counted };
-        self.scan_local_keys(&now, named, list, budget).await.map_err(|refused| match refused.tell {
+        let named =
+            RequestLayouts { sender: self.inner.me, newest: current_layouts.newest().version(), counted: &counted };
+        self.scan_local_keys(&current_layouts, named, list, budget).await.map_err(|refused| match refused.tell {
             Some(ReplyBody::Refused(refused)) => classify_refusal(refused.why()),
             _ => NoVote::Failed,
         })
@@ -497,9 +498,11 @@ impl Coordinator {
         let listing = replica.list(&partitions, &wanted, deadline).await;
         let listing = listing.map_err(|error| Reply::refused(error.refusal(), error.to_string()))?;
         // Check ownership again: data removed during the scan would be missing from the listing.
-        let now = self.inner.layout_manager.snapshot();
+        let current_layouts = self.inner.layout_manager.snapshot();
         let counts = |at: &PartitionId| {
-            let owned = now.as_ref().is_some_and(|now| now.validate_read(named, *at, &wanted.bucket).is_ok());
+            let owned = current_layouts
+                .as_ref()
+                .is_some_and(|current_layouts| current_layouts.validate_read(named, *at, &wanted.bucket).is_ok());
             owned && replica.counts_toward_quorum(*at)
         };
         let gone = partitions.iter().filter(|at| !counts(at));

@@ -222,31 +222,31 @@ impl Coordinator {
 
     /// Returns the current layout snapshot and its route cache, or `None` before the node has a layout.
     pub(super) fn routes(&self) -> Option<(Arc<LayoutSnapshot>, Arc<Routes>)> {
-        let now = self.inner.layout_manager.borrow_snapshot();
-        let now = now.as_ref()?;
+        let current = self.inner.layout_manager.borrow_snapshot();
+        let current = current.as_ref()?;
         let kept = self.inner.routes.load();
         if let Some(kept) =
-            kept.as_ref().filter(|kept| Arc::ptr_eq(kept.layouts(), now) || kept.layouts().routes_like(now))
+            kept.as_ref().filter(|kept| Arc::ptr_eq(kept.layouts(), current) || kept.layouts().routes_like(current))
         {
-            return Some((Arc::clone(now), Arc::clone(kept)));
+            return Some((Arc::clone(current), Arc::clone(kept)));
         }
-        let routes = Arc::new(Routes::new(Arc::clone(now), &self.inner.region));
+        let routes = Arc::new(Routes::new(Arc::clone(current), &self.inner.region));
         self.inner.routes.store(Some(Arc::clone(&routes)));
-        Some((Arc::clone(now), routes))
+        Some((Arc::clone(current), routes))
     }
 
     /// Returns whether routing has changed since the snapshot `snapshot` was taken.
     pub(super) fn layouts_changed(&self, snapshot: &LayoutSnapshot) -> bool {
-        self.inner.layout_manager.borrow_snapshot().as_ref().is_some_and(|now| !now.routes_like(snapshot))
+        self.inner.layout_manager.borrow_snapshot().as_ref().is_some_and(|current| !current.routes_like(snapshot))
     }
 
     /// Checks that the local copy may count towards R, by the same layout rules as for a peer's request.
     pub(super) fn validate_local_read(&self, located: &ObjectRoute) -> Result<(), ReplicaError> {
-        let now = self.inner.layout_manager.borrow_snapshot();
-        let Some(now) = now.as_ref() else { return Err(ReplicaError::Syncing) };
+        let current = self.inner.layout_manager.borrow_snapshot();
+        let Some(current) = current.as_ref() else { return Err(ReplicaError::Syncing) };
         let counted = [located.snapshot.read_version()];
-        let named = RequestLayouts { sender: self.inner.me, newest: now.newest().version(), counted: &counted };
-        let validation = now.validate_read(named, located.place.partition, &located.id.bucket);
+        let named = RequestLayouts { sender: self.inner.me, newest: current.newest().version(), counted: &counted };
+        let validation = current.validate_read(named, located.place.partition, &located.id.bucket);
         validation.map(|_| ()).map_err(|_| ReplicaError::Syncing)
     }
 

@@ -32,8 +32,8 @@ const UNCHANGED_WAIT: Duration = Duration::from_secs(1);
 impl Node {
     /// Returns the request defaults and limits that apply unless a bucket overrides them.
     pub(super) fn default_rules(&self) -> BucketRules {
-        let now = self.inner.current_config.load();
-        let (cluster, node) = (&now.cluster, &now.node);
+        let config = self.inner.current_config.load();
+        let (cluster, node) = (&config.cluster, &config.node);
         BucketRules {
             ttl: None,
             r: cluster.r,
@@ -201,13 +201,13 @@ impl Node {
         // The ETag also covers the gossiped settings, which layout consensus does not protect.
         let own = self.inner.buckets.settings(&bucket, before.settings(&bucket).id);
         let names_state = guard.matches.as_deref().is_some_and(|tag| tag != "*");
-        let is_as_taken = |now: Option<&GossipedSettings>| !names_state || now == own.as_ref();
+        let is_as_taken = |current: Option<&GossipedSettings>| !names_state || current == own.as_ref();
         let defaults = self.default_rules();
         let cache = Box::pin(self.check_cache_spec(&bucket, &spec, &before, left())).await?;
         let decided = self.propose_bucket_change(deadline, |newest| {
-            let now = newest.settings(&bucket);
-            guard.check(&bucket, self.bucket_etag(&bucket, now).as_deref(), true)?;
-            let wanted = spec.layout_settings(now, &newest.spec().default_bucket)?;
+            let current = newest.settings(&bucket);
+            guard.check(&bucket, self.bucket_etag(&bucket, current).as_deref(), true)?;
+            let wanted = spec.layout_settings(current, &newest.spec().default_bucket)?;
             let next = set(newest, &bucket, &wanted).map_err(|error| bucket_error(&error))?;
             let after = next.as_ref().unwrap_or(newest);
             let chained = after.settings(&bucket);

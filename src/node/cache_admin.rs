@@ -44,9 +44,9 @@ impl Node {
             None => self.check_new_cache(bucket, layout, timeout).await?,
             // While a change spread, some nodes would acknowledge writes without storing them.
             Some(existing) if existing.source != Source::Unknown && existing.settings.backing != settings.backing => {
-                let now = existing.settings.backing.as_deref().unwrap_or("none");
+                let backing = existing.settings.backing.as_deref().unwrap_or("none");
                 return Err(invalid(format!(
-                    "cannot change the backing bucket of cache {bucket} (currently {now}); delete the cache first"
+                    "cannot change the backing bucket of cache {bucket} (currently {backing}); delete the cache first"
                 )));
             }
             Some(_) => {}

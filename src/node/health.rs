@@ -371,7 +371,8 @@ impl Node {
 
     /// Warns about the conditions that a running peer reports in its heartbeats.
     fn check_peer_flags(&self, name: &str, status: &PeerStatus, list: &mut Warnings) {
-        let PeerFlags { draining, read_only, deletes_only, mints_not, in_doubt, pauses, .. } = status.mood;
+        let PeerFlags { draining, read_only, deletes_only, mints_not: writes_blocked, in_doubt, pauses, .. } =
+            status.mood;
         if draining {
             let text = format!("{name} is drained or shutting down and rejects client requests");
             list.add_with_command("draining", text, &undrain_command(name));
@@ -389,7 +390,7 @@ impl Node {
             );
         }
         let settled = self.inner.env.clock.now().since(status.since) >= STARTUP_GRACE;
-        if settled && mints_not && !read_only && !draining {
+        if settled && writes_blocked && !read_only && !draining {
             list.add(
                 "coordinates_nothing",
                 format!("{name} cannot coordinate writes; run `quorate status` against it for the reason"),

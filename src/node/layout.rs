@@ -101,13 +101,14 @@ impl LayoutAdminState {
         let aborted = self.aborted_version(view.chain);
         for seen in self.history.iter_mut().filter(|seen| seen.final_stage.is_none()) {
             let version = seen.layout.version();
-            let now = match stage(view, version, Some(seen.layout.hash())) {
+            let current_stage = match stage(view, version, Some(seen.layout.hash())) {
                 _ if aborted == Some(version) => LayoutChangeStage::Superseded(version + 1),
                 // It was in progress at the previous observation and was not aborted.
                 LayoutChangeStage::Forgotten if version <= last => LayoutChangeStage::Done,
-                now => now,
+                current_stage => current_stage,
             };
-            seen.final_stage = (!matches!(now, LayoutChangeStage::Unheard | LayoutChangeStage::Running)).then_some(now);
+            seen.final_stage = (!matches!(current_stage, LayoutChangeStage::Unheard | LayoutChangeStage::Running))
+                .then_some(current_stage);
         }
         self.previous_chain = Some(view.chain.clone());
         let version = view.chain.newest().version();
@@ -245,8 +246,8 @@ impl Node {
         let snapshot = self.inner.layout_manager.snapshot()?;
         self.observe_layouts();
         let (LayoutSummary { version, changes, since, .. }, complete) = self.layout_admin_state().last_change()?;
-        let now = self.with_progress(&snapshot, |view, observations| layout_view(view, observations, &[]));
-        let (done, total, waits_for) = (now.done, now.total, now.waits_for);
+        let progress = self.with_progress(&snapshot, |view, observations| layout_view(view, observations, &[]));
+        let (done, total, waits_for) = (progress.done, progress.total, progress.waits_for);
         Some(ChangeView { layout: version, changes, since, complete, done, total, waits_for })
     }
 

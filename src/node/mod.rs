@@ -428,8 +428,8 @@ impl Node {
         let cluster = layout.cluster();
         // Lock before reading the secrets, so that a concurrent reload writes its keys after these.
         let mut keys = self.inner.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = self.inner.current_config.load();
-        let secrets: Vec<&[u8]> = match &now.cluster.secrets[..] {
+        let config = self.inner.current_config.load();
+        let secrets: Vec<&[u8]> = match &config.cluster.secrets[..] {
             [] => vec![&cluster.as_bytes()[..]],
             some => some.iter().map(|secret| &secret[..]).collect(),
         };
@@ -468,7 +468,7 @@ impl Node {
         let inner = &self.inner;
         let read_only = inner.replica.health().is_read_only();
         let draining = inner.draining.load(Ordering::Acquire);
-        let mints_not = inner.replica.identity().write_block_reason().is_some();
+        let writes_blocked = inner.replica.identity().write_block_reason().is_some();
         let Config { node, .. } = &inner.config;
         let seedless = seedless(&node.seeds, &node.peer_address);
         let deletes_only = inner.replica.health().disk_space().is_below_reserve();
@@ -479,7 +479,7 @@ impl Node {
         // `owes` (pending hints) is filled in separately for each peer.
         let (owes, catching_up) = (false, inner.peers.has_incoming_hints());
         let flags = PeerFlags {
-            mints_not,
+            mints_not: writes_blocked,
             read_only,
             draining,
             seedless,
@@ -508,9 +508,9 @@ impl Node {
     pub async fn wait_until_serving(&self) -> JoinState {
         let mut join_state = self.inner.layout_manager.watch();
         loop {
-            let now = join_state.borrow_and_update().clone();
-            if matches!(now, JoinState::Serving | JoinState::Refused(_)) || join_state.changed().await.is_err() {
-                return now;
+            let state = join_state.borrow_and_update().clone();
+            if matches!(state, JoinState::Serving | JoinState::Refused(_)) || join_state.changed().await.is_err() {
+                return state;
             }
         }
     }

@@ -34,10 +34,10 @@ impl Node {
         wanted.check()?;
         let inner = &self.inner;
         let _one_by_one = inner.reconfiguring.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut now = Config::clone(&inner.current_config.load());
-        let current_secrets = now.cluster.secrets.clone();
-        now.apply_reloadable(wanted);
-        let secrets = &now.cluster.secrets;
+        let mut next = Config::clone(&inner.current_config.load());
+        let current_secrets = next.cluster.secrets.clone();
+        next.apply_reloadable(wanted);
+        let secrets = &next.cluster.secrets;
         if let Some(signing_secret) = secrets.first().filter(|_| !current_secrets.is_empty())
             && !current_secrets.contains(signing_secret)
         {
@@ -45,11 +45,11 @@ impl Node {
              every node, then move it to the first";
             return Err(ConfigError::new("cluster.secret_file", problem));
         }
-        let (changed, node) = (*secrets != current_secrets, now.node.clone());
-        inner.current_config.store(Arc::new(now));
+        let (changed, node) = (*secrets != current_secrets, next.node.clone());
+        inner.current_config.store(Arc::new(next));
         if changed {
-            let now = inner.current_config.load();
-            let secrets: Vec<&[u8]> = now.cluster.secrets.iter().map(|secret| &secret[..]).collect();
+            let config = inner.current_config.load();
+            let secrets: Vec<&[u8]> = config.cluster.secrets.iter().map(|secret| &secret[..]).collect();
             inner.transport.set_secrets(Secrets::new(&secrets));
             // A node that is not in a cluster yet derives its keys when it joins.
             let has_keys = inner.keys.lock().unwrap_or_else(PoisonError::into_inner).is_some();
@@ -69,8 +69,8 @@ impl Node {
     /// Applies the current rate limits and intervals to the background workers.
     pub(super) fn configure_workers(&self) {
         let Some(workers) = self.inner.workers.get() else { return };
-        let now = self.inner.current_config.load();
-        let node = &now.node;
+        let config = self.inner.current_config.load();
+        let node = &config.node;
         for (name, rate) in [
             ("transfers", node.transfer_rate),
             ("hints", node.hint_rate),

@@ -425,13 +425,14 @@ impl AntiEntropy {
             on_progress(done);
             let mut left = &differ[..];
             while !left.is_empty() {
-                let (now, later) = left.split_at(at_once.min(left.len()));
-                let mut walk = Walk::new(params.clone(), now.iter().copied());
+                let (batch, later) = left.split_at(at_once.min(left.len()));
+                let mut walk = Walk::new(params.clone(), batch.iter().copied());
                 match self.walk(snapshot, peer, &mut walk, scope, done).await {
                     Ok(()) => {
                         on_progress(done);
-                        let ended =
-                            |partition: &PartitionId| now.contains(partition) && !walk.unfinished().contains(partition);
+                        let ended = |partition: &PartitionId| {
+                            batch.contains(partition) && !walk.unfinished().contains(partition)
+                        };
                         unfinished.retain(|partition| !ended(partition));
                         left = later;
                     }
@@ -524,8 +525,8 @@ impl AntiEntropy {
 
     /// Fails unless the layout that the comparison began under is still the only live one.
     fn check_layout_unchanged(&self, snapshot: &LayoutSnapshot) -> Result<(), RepairError> {
-        let now = self.stable_layout().map(|now| now.newest().version());
-        if now == Some(snapshot.newest().version()) { Ok(()) } else { Err(RepairError::LayoutChanging) }
+        let stable_version = self.stable_layout().map(|layouts| layouts.newest().version());
+        if stable_version == Some(snapshot.newest().version()) { Ok(()) } else { Err(RepairError::LayoutChanging) }
     }
 
     async fn exchange_all(

@@ -370,8 +370,8 @@ impl Scrub {
         if gap {
             return Ok(true);
         }
-        let now = self.retry_if_overloaded(|| replica.leaves(partition)).await?;
-        let suspects = mismatched_leaves(&now, &sums, &unknown);
+        let current = self.retry_if_overloaded(|| replica.leaves(partition)).await?;
+        let suspects = mismatched_leaves(&current, &sums, &unknown);
         if suspects.is_empty() {
             return Ok(false);
         }
@@ -397,11 +397,11 @@ impl Scrub {
 
 /// Returns the Merkle leaves that differ from the scanned sums. Concurrent writes cause false positives, so the storage
 /// thread rechecks them.
-fn mismatched_leaves(now: &Leaves, sums: &Leaves, unknown: &BTreeSet<u8>) -> BTreeSet<Bytes> {
+fn mismatched_leaves(current: &Leaves, sums: &Leaves, unknown: &BTreeSet<u8>) -> BTreeSet<Bytes> {
     let sum_of = |leaves: &Leaves, leaf: &Bytes| leaves.get(leaf).copied().unwrap_or_default();
-    let all = now.keys().chain(sums.keys());
+    let all = current.keys().chain(sums.keys());
     let known = all.filter(|leaf| leaf.last().is_none_or(|number| !unknown.contains(number)));
-    known.filter(|leaf| sum_of(sums, leaf) != sum_of(now, leaf)).cloned().collect()
+    known.filter(|leaf| sum_of(sums, leaf) != sum_of(current, leaf)).cloned().collect()
 }
 
 #[cfg(test)]
@@ -425,9 +425,9 @@ mod tests {
 
     #[test]
     fn leaves_that_differ_from_scanned_sums_are_reported() {
-        let now = leaves(&[(1, 10), (2, 21), (3, 30), (5, 50), (6, 60)]);
+        let current = leaves(&[(1, 10), (2, 21), (3, 30), (5, 50), (6, 60)]);
         let sums = leaves(&[(1, 10), (2, 20), (3, 31), (4, 40), (5, 51)]);
-        let found = mismatched_leaves(&now, &sums, &BTreeSet::from([5]));
+        let found = mismatched_leaves(&current, &sums, &BTreeSet::from([5]));
         let found: Vec<u8> = found.iter().filter_map(|leaf| leaf.last().copied()).collect();
         assert_eq!(found, [2, 3, 4, 6], "leaf 5 cannot be verified");
     }

@@ -429,13 +429,14 @@ fn apply_member_changes(
     facts: &PlanInputs<'_>,
     changes: &Changes,
 ) -> Result<(Vec<Member>, BTreeMap<StoreId, StoreId>), PlanError> {
-    let now = view.chain.newest().members();
+    let current_members = view.chain.newest().members();
     let removed: Vec<String> = changes.remove.iter().chain(changes.replace.iter().map(|r| &r.old)).cloned().collect();
     let gone = resolve_dead_members(view, facts, &removed)?;
-    let mut members: Vec<Member> = now.iter().filter(|member| !gone.contains(&member.store)).cloned().collect();
+    let mut members: Vec<Member> =
+        current_members.iter().filter(|member| !gone.contains(&member.store)).cloned().collect();
     let mut leaving = BTreeSet::new();
     for name in &changes.leave {
-        let found = find_member(now, name)?;
+        let found = find_member(current_members, name)?;
         let name = found.name.clone();
         if gone.contains(&found.store) || !leaving.insert(found.store) {
             return Err(PlanError::Twice { name });
@@ -458,7 +459,7 @@ fn apply_member_changes(
             return Err(PlanError::Taken { name: joiner.name.clone() });
         }
         if let Some(old) = old {
-            replaced.insert(find_member(now, old)?.store, joiner.store);
+            replaced.insert(find_member(current_members, old)?.store, joiner.store);
         }
         members.push(joiner.clone());
     }

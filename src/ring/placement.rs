@@ -258,10 +258,10 @@ impl<'a> Placement<'a> {
     /// most underloaded member.
     fn cost(&self, partition: usize, member: usize) -> i64 {
         let first = partition * self.width;
-        let (old, now) = (&self.old[first..][..self.width], &self.lists[first..][..self.width]);
+        let (old, current) = (&self.old[first..][..self.width], &self.lists[first..][..self.width]);
         let mut previous = [FREE; REPLICAS_LIMIT];
         let previous = &mut previous[..self.width];
-        previous[..self.position].copy_from_slice(&now[..self.position]);
+        previous[..self.position].copy_from_slice(&current[..self.position]);
         previous[self.position] = member;
         for at in self.position + 1..self.width {
             let stays = |owner: usize, listed: &[usize]| {
@@ -269,19 +269,19 @@ impl<'a> Placement<'a> {
                 !listed.contains(&owner) && listed.iter().filter(in_zone).count() < self.zone_caps[at]
             };
             let settled = &previous[..at];
-            let candidates = [now[at], now[self.position]];
+            let candidates = [current[at], current[self.position]];
             previous[at] = candidates.into_iter().find(|o| *o != FREE && stays(*o, settled)).unwrap_or(FREE);
         }
         let mut cost = 0;
         for index in self.position..self.width {
             let gains =
                 |list: &[usize]| list[..=index].iter().filter(|o| **o == FREE || !old[..=index].contains(o)).count();
-            cost += gains(previous) as i64 - gains(now) as i64;
+            cost += gains(previous) as i64 - gains(current) as i64;
             if index == self.position {
                 continue; // The caller balances the loads at this n.
             }
-            let added = previous[..=index].iter().filter(|o| !now[..=index].contains(o)).map(|owner| (*owner, 1));
-            let left = now[..=index].iter().filter(|o| !previous[..=index].contains(o)).map(|owner| (*owner, -1));
+            let added = previous[..=index].iter().filter(|o| !current[..=index].contains(o)).map(|owner| (*owner, 1));
+            let left = current[..=index].iter().filter(|o| !previous[..=index].contains(o)).map(|owner| (*owner, -1));
             for (owner, change) in added.chain(left).filter(|(owner, _)| *owner != FREE) {
                 let (min, max) = self.bounds[index][owner];
                 let outside = |load: i64| (min as i64 - load).max(load - max as i64).max(0);
@@ -289,7 +289,7 @@ impl<'a> Placement<'a> {
                 cost += outside(load + change) - outside(load);
             }
         }
-        2 * cost - i64::from(now[self.position + 1..].contains(&member))
+        2 * cost - i64::from(current[self.position + 1..].contains(&member))
     }
 
     fn rebalance(&mut self) {
@@ -327,9 +327,9 @@ impl<'a> Placement<'a> {
             if !self.is_above(donor, from) || !self.is_below(recipient, to) || self.owner(partition) != donor {
                 continue;
             }
-            let now = self.cost(partition, recipient);
-            if now > cost {
-                ways.push(Reverse((now, rank, donor, partition, recipient)));
+            let current_cost = self.cost(partition, recipient);
+            if current_cost > cost {
+                ways.push(Reverse((current_cost, rank, donor, partition, recipient)));
             } else {
                 self.assign(partition, recipient);
             }

@@ -84,10 +84,10 @@ async fn wait_until_drained(client: &Client, mut view: DrainView, timeout: Durat
     let clock = Env::real().clock;
     let (until, mut reported) = (clock.now() + timeout, String::new());
     while view.state != "drained" && clock.now() < until {
-        let now = describe_remaining_work(&view);
-        if now != reported {
-            note(&format!("{}: {now}", view.node));
-            reported = now;
+        let remaining = describe_remaining_work(&view);
+        if remaining != reported {
+            note(&format!("{}: {remaining}", view.node));
+            reported = remaining;
         }
         clock.sleep(POLL_INTERVAL).await;
         view = client.drain_view().await.map_err(|error| Failure::from_read_error(&error))?;
