@@ -6,7 +6,7 @@ use quorate::cluster::JoinState;
 use quorate::env::Env;
 use quorate::kv::admin::layouts::{CommitRequest, LabelsRequest, OperationView, PlanRequest, PlanView};
 use quorate::kv::admin::{LayoutAdmin, NodeView};
-use quorate::kv::{Error, ErrorCode, Kv, Outcome, ReadOptions, WriteOptions};
+use quorate::kv::{Error, ErrorCode, ErrorReason, Kv, Outcome, ReadOptions, WriteOptions};
 use quorate::node::Node;
 use quorate::quorum::Level;
 use quorate::types::{Bucket, Key, ObjectId};
@@ -184,9 +184,12 @@ async fn nodes_are_added_leave_are_removed_and_replaced_and_no_key_is_lost() {
     assert_eq!(names(&nodes[3]), ["n1", "n2", "n3", "n4"]);
     assert_all_keys_readable(&nodes.iter().collect::<Vec<_>>()).await;
 
-    change(&nodes[2], PlanRequest { leave: one("n2"), ..PlanRequest::default() }).await;
+    let left = change(&nodes[2], PlanRequest { leave: one("n2"), ..PlanRequest::default() }).await;
     assert_eq!(names(&nodes[2]), ["n1", "n3", "n4"], "the change completes only after n2 is removed");
     until("n2 knows that it has left", || matches!(nodes[1].join_state(), JoinState::Refused(_))).await;
+    let commit = CommitRequest { version: left.version, ..CommitRequest::default() };
+    let operation = nodes[2].commit(left.id, commit).await.unwrap().id;
+    assert_eq!(nodes[1].operation(&operation).unwrap_err().reason(), Some(ErrorReason::Decommissioned));
     nodes.remove(1).shutdown().await.unwrap();
     assert_all_keys_readable(&nodes.iter().collect::<Vec<_>>()).await;
     complete(&nodes).await;

@@ -198,6 +198,8 @@ async fn forced_layout_needs_all_lost_nodes_and_accepted_data_loss() {
     server.assert_rejected(force, all(&["n3", "n4"]), 409, "layout_refused", "while n2 is down").await;
     let gone = ["n2", "n3", "n4"];
     server.assert_rejected(force, json!({"gone": gone}), 409, "layout_refused", "accepting data loss").await;
+    let problem = server.post(force, json!({"gone": gone})).await.json();
+    assert_eq!((&problem["reason"], problem.get("replicas")), (&json!("data_loss_not_accepted"), None));
     let started = server.post(force, all(&gone)).await;
     assert_eq!((started.status, started.json()["version"].as_u64()), (202, Some(2)));
     assert_eq!(server.layouts.newest().members().len(), 1);

@@ -159,6 +159,9 @@ fn client_errors_name_the_cause() {
     site.run(&format!("SSL_CERT_FILE=certs/ca.crt {list} --endpoint https://$CLIENT"));
     site.assert_fails(list, "clear text is refused");
     site.assert_fails(&format!("{list} --ca-file foreign/ca.crt"), "unknown CA");
+    for command in [list.to_owned(), format!("{list} --ca-file foreign/ca.crt")] {
+        site.assert_fails(&command, "a node with TLS needs --endpoint");
+    }
     site.configure(&[&TLS.replace("node.", "misnamed.")]);
     reload(&site.nodes[0]);
     site.assert_fails(&format!("{list} --ca-file certs/ca.crt"), "wrong name");
