@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
@@ -37,22 +38,25 @@ impl Caches {
             server.wait_until_up(running.len()).await;
             wait_for_settings(server).await;
         }
-        for key in 0..KEYS {
-            for server in &running {
-                assert_eq!(get(server, BACKED, key).await, self.last_value, "{stage}: {BACKED}/{key}");
-                // Without a source, a restart may lose the entry.
-                let found = get(server, PLAIN, key).await;
-                assert!(found.is_none() || found == self.last_value, "{stage}: {PLAIN}/{key} is {found:?}");
-            }
-            for writer in &running {
-                let value = |number: u8| Some(format!("{stage}: value {number} through port {}", writer.ports.client));
-                for value in [value(1), value(2), None] {
-                    write_and_read(&running, writer, key, value, stage).await;
-                }
-            }
-            write_and_read(&running, running[key % running.len()], key, Some(stage.into()), stage).await;
-        }
+        join_all((0..KEYS).map(|key| self.check_key(&running, key, stage))).await;
         self.last_value = Some(stage.into());
+        println!("{stage}: the caches are current on {} nodes", running.len());
+    }
+
+    async fn check_key(&self, running: &[&Server], key: usize, stage: &str) {
+        for server in running {
+            assert_eq!(get(server, BACKED, key).await, self.last_value, "{stage}: {BACKED}/{key}");
+            // Without a source, a restart may lose the entry.
+            let found = get(server, PLAIN, key).await;
+            assert!(found.is_none() || found == self.last_value, "{stage}: {PLAIN}/{key} is {found:?}");
+        }
+        for writer in running {
+            let value = |number: u8| Some(format!("{stage}: value {number} through port {}", writer.ports.client));
+            for value in [value(1), value(2), None] {
+                write_and_read(running, writer, key, value, stage).await;
+            }
+        }
+        write_and_read(running, running[key % running.len()], key, Some(stage.into()), stage).await;
     }
 }
 
