@@ -40,7 +40,7 @@ pub(crate) trait CacheHost: Send + Sync {
 
 /// How a record from another owner compares with what this node knows.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Currency {
+pub(super) enum Recency {
     Current,
     /// It lacks a change that may not be acknowledged yet. It may be served once, but not kept.
     Lagging,
@@ -109,18 +109,18 @@ impl Cache {
     }
 
     /// Compares a record from another owner with this node's `own` entry.
-    pub(super) fn currency(&self, target: &Target, record: &CacheRecord, own: &Entry) -> Currency {
+    pub(super) fn compare_with_own(&self, target: &Target, record: &CacheRecord, own: &Entry) -> Recency {
         let lacks = |wanted: &String| !floors_of(record).any(|have| self.covers(target, have, wanted));
         let is_older = match target.bucket.backing() {
-            Some(_) => binds_loads(own, self.env.clock.now()) && floors_of(&own.record).any(lacks),
+            Some(_) => floors_still_apply(own, self.env.clock.now()) && floors_of(&own.record).any(lacks),
             None => record.version < own.record.version,
         };
         if is_older && !self.env.buggify.breaks(bugs::CACHE_ACCEPTS_OLDER_VERSION) {
-            Currency::Superseded
+            Recency::Superseded
         } else if announced_in(&own.record).any(lacks) {
-            Currency::Lagging
+            Recency::Lagging
         } else {
-            Currency::Current
+            Recency::Current
         }
     }
 }
@@ -129,7 +129,7 @@ fn awaited_in(change: &CacheRecord) -> AwaitedWrites {
     change.backing.as_ref().and_then(|version| version.awaited.clone()).unwrap_or_default()
 }
 
-fn binds_loads(entry: &Entry, now: Mono) -> bool {
+fn floors_still_apply(entry: &Entry, now: Mono) -> bool {
     Duration::from_millis(entry.age_ms(now)) < FLOOR_LIFETIME
 }
 
@@ -140,8 +140,10 @@ pub(super) async fn load(
     clock: &dyn Clock,
 ) -> Result<CacheRecord, Error> {
     let (id, timeout) = (ObjectId::new(target.bucket.name.clone(), target.key.clone()), target.bucket.load_timeout());
-    let floors =
-        previous.filter(|entry| binds_loads(entry, clock.now())).into_iter().flat_map(|entry| floors_of(&entry.record));
+    let floors = previous
+        .filter(|entry| floors_still_apply(entry, clock.now()))
+        .into_iter()
+        .flat_map(|entry| floors_of(&entry.record));
     let floor = floors.cloned().map(FloorToken).reduce(|all, floor| all.and(&floor));
     Ok(to_record(target, host.read_backing(id, floor, timeout).await?, clock.wall()))
 }

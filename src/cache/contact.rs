@@ -180,7 +180,7 @@ impl Contacts {
     }
 
     /// Returns the peers that know of invalidations that this node missed.
-    pub(super) fn witnesses(&self) -> Vec<StoreId> {
+    pub(super) fn peers_reporting_misses(&self) -> Vec<StoreId> {
         self.lock().iter().filter(|(_, peer)| peer.missed_by_me > 0).map(|(store, _)| *store).collect()
     }
 }

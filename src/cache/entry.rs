@@ -7,12 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::contact::Contacts;
 use crate::causality::Dot;
 use crate::kv::{ContextToken, Counted, ETag, FloorToken, ReadAnswer, SiblingView, Value};
 use crate::transport::messages::cache::CacheRecord;
 use crate::types::{ActorId, Digest, Mono, PartitionId, Stamp, Wall};
 
-/// Minimum time between a failed load and the next, while a stale value can be served.
+/// Minimum time between a failed load or revalidation and the next, while a stale value can be served.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time for which an expired entry is kept if it helps the next load, through validators, or is a marker.
 const KEEP_FOR_RELOAD_MS: u64 = 600_000;
@@ -61,13 +62,22 @@ pub(super) struct Entry {
     retry_at: AtomicU64,
     /// Reading of the version clock at which the record was last known to be current.
     validated: AtomicU64,
+    /// Time at which a provisional entry becomes suspect again, or `u64::MAX`.
+    recheck_at: AtomicU64,
 }
 
 impl Entry {
     pub(super) fn new(mut record: CacheRecord, partition: PartitionId, validated: u64, now: Mono) -> Arc<Self> {
         // The value may be a slice of a network buffer, all of which it would keep alive.
         record.value = record.value.as_deref().map(Bytes::copy_from_slice);
-        Arc::new(Self { record, partition, received: now, retry_at: AtomicU64::new(0), validated: validated.into() })
+        Arc::new(Self {
+            record,
+            partition,
+            received: now,
+            retry_at: AtomicU64::new(0),
+            validated: validated.into(),
+            recheck_at: u64::MAX.into(),
+        })
     }
 
     pub(super) fn validated(&self) -> u64 {
@@ -76,6 +86,21 @@ impl Entry {
 
     pub(super) fn mark_validated(&self, reading: u64) {
         self.validated.fetch_max(reading, Ordering::Relaxed);
+        self.recheck_at.store(u64::MAX, Ordering::Relaxed);
+    }
+
+    /// Lets an entry whose revalidation was incomplete be served until the next attempt.
+    pub(super) fn mark_provisional(&self, reading: u64, now: Mono) {
+        self.recheck_at.store((now + RETRY_DELAY).0, Ordering::Relaxed);
+        self.validated.fetch_max(reading, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_provisional(&self) -> bool {
+        self.recheck_at.load(Ordering::Relaxed) != u64::MAX
+    }
+
+    pub(super) fn is_suspect(&self, contacts: &Contacts, now: Mono) -> bool {
+        contacts.is_suspect(self.validated(), now) || now.0 >= self.recheck_at.load(Ordering::Relaxed)
     }
 
     pub(super) fn age_ms(&self, now: Mono) -> u64 {

@@ -52,6 +52,7 @@ impl Required {
                 Level::All => owners.len(),
                 Level::EachQuorum => owners.len().min(owners.len() / 2 + 1),
                 Level::LocalOne => 1,
+                Level::Any => 0,
                 _ if region == home => level.number().unwrap_or(0),
                 _ => 0,
             };
@@ -176,7 +177,7 @@ impl Cache {
         missed_by: &[Vec<u8>],
         from: ChangeFrom,
     ) -> bool {
-        // The sender may die, or stay cut off from these owners, before it has told them.
+        // The sender may die, or stay cut off from these owners, before it reports the miss.
         if !self.env.buggify.breaks(bugs::CACHE_MISS_STAYS_WITH_WRITER) {
             let owners = missed_by.iter().filter_map(|owner| StoreId::from_slice(owner));
             owners.for_each(|owner| self.record_miss(target, &change, owner));

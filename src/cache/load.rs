@@ -35,7 +35,7 @@ impl Cache {
     /// Reloads a suspect entry. A node that is cut off from the store keeps serving it.
     async fn lookup_backed(self: &Arc<Self>, target: &Target, deadline: Mono) -> Result<Found, Error> {
         let (now, started) = (self.env.clock.now(), self.contacts.tick());
-        let suspect = self.table.peek(target).filter(|entry| self.contacts.is_suspect(entry.validated(), now));
+        let suspect = self.table.peek(target).filter(|entry| entry.is_suspect(&self.contacts, now));
         if let Some(entry) = suspect.filter(|entry| entry.is_usable_on_error(now)) {
             self.metrics.cache.revalidations.inc();
             let result = self.lookup_or_load(target, None, now + REVALIDATION_WAIT.min(deadline.since(now) / 2)).await;
@@ -43,7 +43,7 @@ impl Cache {
                 return result;
             }
             if target.bucket.replicas(&target.key).any(|replica| self.contacts.is_out_of_contact(replica)) {
-                entry.mark_validated(started);
+                entry.mark_provisional(started, self.env.clock.now());
             }
         }
         self.lookup_or_load(target, None, deadline).await
@@ -58,7 +58,7 @@ impl Cache {
         let has_source = target.bucket.source != Source::Callers;
         loop {
             if target.bucket.backing().is_none() {
-                self.revalidate(target, deadline).await;
+                self.revalidate(target).await;
                 // Contact may have changed again, and a suspect entry must not be mistaken for a miss.
                 let now = self.env.clock.now();
                 if now < deadline && self.table.peek(target).is_some() && self.table.needs_peers(target, now) {

@@ -15,7 +15,7 @@ pub(super) struct MissedWrites {
     /// The latest write that each owner missed, among those in `versions`.
     latest: BTreeMap<StoreId, u64>,
     /// For each owner, a version up to which its missed writes may no longer be recorded.
-    forgotten: BTreeMap<StoreId, u64>,
+    watermarks: BTreeMap<StoreId, u64>,
 }
 
 impl MissedWrites {
@@ -32,7 +32,7 @@ impl MissedWrites {
         let sorted: BTreeSet<u64> = self.versions.values().copied().collect();
         let Some(&median) = sorted.iter().nth(sorted.len() / 2) else { return };
         self.versions.retain(|_, version| *version > median);
-        self.forgotten.extend(self.latest.iter().map(|(owner, latest)| (*owner, median.min(*latest))));
+        self.watermarks.extend(self.latest.iter().map(|(owner, latest)| (*owner, median.min(*latest))));
         self.latest.retain(|_, latest| *latest > median);
     }
 
@@ -41,8 +41,8 @@ impl MissedWrites {
         self.versions.get(&token).copied().unwrap_or(0)
     }
 
-    pub(super) fn forgotten(&self) -> impl Iterator<Item = (StoreId, u64)> {
-        self.forgotten.iter().map(|(owner, version)| (*owner, *version))
+    pub(super) fn watermarks(&self) -> impl Iterator<Item = (StoreId, u64)> {
+        self.watermarks.iter().map(|(owner, version)| (*owner, *version))
     }
 }
 
@@ -56,11 +56,11 @@ mod tests {
         let owner_of = |version| if version <= 10 { early } else { late };
         let (mut missed, versions) = (MissedWrites::default(), 1..=2 * MAX_KEYS as u64);
         versions.clone().for_each(|version| missed.record(owner_of(version), Token(version), version));
-        let forgotten: BTreeMap<_, _> = missed.forgotten().collect();
+        let watermarks: BTreeMap<_, _> = missed.watermarks().collect();
         assert!(missed.versions.len() <= MAX_KEYS);
-        assert_eq!(forgotten[&early], 10, "later misses of another owner must not affect this one");
+        assert_eq!(watermarks[&early], 10, "later misses of another owner must not affect this one");
         for version in versions {
-            assert!(missed.version_of(Token(version)) == version || forgotten[&owner_of(version)] >= version);
+            assert!(missed.version_of(Token(version)) == version || watermarks[&owner_of(version)] >= version);
         }
     }
 }

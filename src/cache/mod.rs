@@ -23,7 +23,7 @@ mod revalidate;
 mod service;
 mod settings;
 mod state;
-mod sync;
+mod status;
 mod table;
 mod write;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::backing::Currency;
+use super::backing::Recency;
 use super::catalog::{CacheBucket, Source, Target};
 use super::entry::{Entry, answer_of, millis};
 use super::revalidate::REVALIDATION_WAIT;
@@ -90,7 +90,7 @@ impl Cache {
         let deadline = self.env.clock.now() + if lease.is_some() { timeout / 3 } else { timeout };
         if target.bucket.backing().is_none() && self.table.peek(target).is_some() {
             // This node may be the only owner that kept a put.
-            self.revalidate(target, deadline).await;
+            self.revalidate(target).await;
             let entry = self.table.get(&target.bucket, target.key.as_bytes(), self.env.clock.now());
             if let Some(entry) = entry.filter(|entry| entry.is_fresh(self.env.clock.now())) {
                 return (self.me, Ok(Found::new(LookupOutcome::Hit, entry)));
@@ -146,13 +146,13 @@ impl Cache {
             record.version = requested;
         }
         // An invalidation can reach this node before the owner, or instead of it.
-        let currency = own.map_or(Currency::Current, |own| self.currency(target, &record, &own));
-        if currency == Currency::Superseded {
+        let recency = own.map_or(Recency::Current, |own| self.compare_with_own(target, &record, &own));
+        if recency == Recency::Superseded {
             return None;
         }
         let now = self.env.clock.now();
         let entry = Entry::new(record, target.partition, requested, now);
-        if outcome != LookupOutcome::LoadedOnce && currency == Currency::Current {
+        if outcome != LookupOutcome::LoadedOnce && !reply.is_provisional && recency == Recency::Current {
             self.table.store_copy(target, &entry, invalidations, now);
         }
         Some(Ok(Found::new(outcome, entry)))

@@ -7,9 +7,11 @@ use futures_util::future::join_all;
 
 use super::catalog::Target;
 use super::state::Cache;
+use super::write::NO_REQUEST;
 use crate::env::bugs;
+use crate::peers::ExtensionError;
 use crate::transport::messages::cache::{CacheRecord, Probe, ProbeReply, Watermark, store_to_wire};
-use crate::types::{Mono, StoreId};
+use crate::types::StoreId;
 
 /// Longest wait for other nodes before a reader is served without them.
 pub(super) const REVALIDATION_WAIT: Duration = Duration::from_millis(500);
@@ -18,12 +20,14 @@ pub(super) const REVALIDATION_WAIT: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(super) struct Probed {
     pub(super) replies: usize,
+    /// Whether a node that seemed reachable failed to reply.
+    is_incomplete: bool,
     /// The records of this region's owners, oldest first.
     pub(super) records: Vec<(StoreId, CacheRecord)>,
     /// The version of the key's latest write that any node reported.
     pub(super) written: u64,
     /// For each owner, a version up to which it may have missed writes that are no longer recorded.
-    forgotten: BTreeMap<StoreId, u64>,
+    watermarks: BTreeMap<StoreId, u64>,
 }
 
 impl Cache {
@@ -40,18 +44,22 @@ impl Cache {
             let values_after = if is_local { values_after } else { u64::MAX };
             let reply = match node == self.me {
                 true => self.probe_here(target, values_after),
-                false => self.peers.send(node, &Probe { key: target.to_wire(), values_after }, timeout).await.ok()?,
+                false => match self.peers.send(node, &Probe { key: target.to_wire(), values_after }, timeout).await {
+                    Err(ExtensionError::Unsupported) => ProbeReply::default(),
+                    reply => reply.ok()?,
+                },
             };
             Some((node, is_local, reply))
         };
         let nodes: Vec<_> = nodes.into_iter().filter(|node| !self.contacts.is_unreachable(*node)).collect();
-        let mut probed = Probed::default();
-        for (node, is_local, reply) in join_all(nodes.into_iter().map(query)).await.into_iter().flatten() {
+        let replies = join_all(nodes.into_iter().map(query)).await;
+        let mut probed = Probed { is_incomplete: replies.iter().any(Option::is_none), ..Probed::default() };
+        for (node, is_local, reply) in replies.into_iter().flatten() {
             probed.replies += 1;
             let written = reply.record.as_ref().map_or(0, |record| record.written);
             probed.written = probed.written.max(written).max(reply.missed_write);
-            for Watermark { owner, version } in reply.forgotten {
-                let known = StoreId::from_slice(&owner).map(|owner| probed.forgotten.entry(owner).or_default());
+            for Watermark { owner, version } in reply.watermarks {
+                let known = StoreId::from_slice(&owner).map(|owner| probed.watermarks.entry(owner).or_default());
                 known.into_iter().for_each(|known| *known = version.max(*known));
             }
             probed.records.extend(reply.record.filter(|_| is_local).map(|record| (node, record)));
@@ -67,44 +75,52 @@ impl Cache {
             false => entry.record.to_marker(),
         });
         let missed = self.missed_writes();
-        let forgotten = missed.forgotten().map(|(owner, version)| Watermark { owner: store_to_wire(owner), version });
-        ProbeReply { record, missed_write: missed.version_of(target.token), forgotten: forgotten.collect() }
+        let watermarks = missed.watermarks().map(|(owner, version)| Watermark { owner: store_to_wire(owner), version });
+        ProbeReply { record, missed_write: missed.version_of(target.token), watermarks: watermarks.collect() }
     }
 
-    /// Fetches a missing entry from the other owners, or checks a suspect one. Nodes that do not respond are ignored;
-    /// the entry becomes suspect again when they return.
-    pub(super) async fn revalidate(&self, target: &Target, deadline: Mono) {
+    /// Fetches a missing entry from the other owners, or checks a suspect one. Unreachable nodes are ignored, because the
+    /// entry becomes suspect again when they return.
+    pub(super) async fn revalidate(&self, target: &Target) {
         if !self.table.needs_peers(target, self.env.clock.now()) {
             return;
         }
         let _permit = self.revalidations.acquire().await;
-        let wait = || REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 2);
         // Another reader may have finished meanwhile.
         if !self.table.needs_peers(target, self.env.clock.now()) {
             return;
         }
         if self.table.peek(target).is_none() && !self.env.buggify.breaks(bugs::CACHE_MISS_SKIPS_OWNERS) {
-            let mut probed = self.probe(target, self.local_owners(target), 0, wait()).await;
-            // Not validated, because its holder may have missed a write.
-            probed.records.pop().into_iter().for_each(|(_, record)| self.table.adopt(target, record, 0));
+            let mut probed = self.probe(target, self.local_owners(target), 0, REVALIDATION_WAIT).await;
+            // It is still suspect, because its holder may have missed a write.
+            probed.records.pop().and_then(|(_, record)| self.table.adopt(target, record));
         }
         let Some(entry) = self.table.peek(target) else { return };
         self.metrics.cache.revalidations.inc();
         let (started, version) = (self.contacts.tick(), entry.record.version);
-        let nodes: BTreeSet<_> =
-            target.bucket.all_owners(target.partition).chain(self.contacts.witnesses()).chain([self.me]).collect();
-        let Probed { mut records, written, forgotten, .. } = self.probe(target, nodes, version, wait()).await;
+        let owners = target.bucket.all_owners(target.partition);
+        let nodes: BTreeSet<_> = owners.chain(self.contacts.peers_reporting_misses()).chain([self.me]).collect();
+        let Probed { mut records, written, watermarks, is_incomplete, .. } =
+            self.probe(target, nodes, version, REVALIDATION_WAIT).await;
         let newest = records.last().map_or(version, |(_, newest)| newest.version.max(version));
         let holders = records.iter().filter(|(_, record)| record.version == newest);
-        let forgotten = holders.map(|(holder, _)| forgotten.get(holder).copied().unwrap_or(0)).min().unwrap_or(0);
-        let superseded_by = written.max(forgotten);
-        if superseded_by > newest {
-            let marker = CacheRecord { version: superseded_by, written, ..entry.record.to_marker() };
-            self.table.adopt(target, marker, started);
+        let watermark = holders.map(|(holder, _)| watermarks.get(holder).copied().unwrap_or(0)).min().unwrap_or(0);
+        let superseded_by = written.max(watermark);
+        let checked = if superseded_by > newest {
+            let mut marker = CacheRecord { version: superseded_by, written, ..entry.record.to_marker() };
+            marker.requests.insert(0, NO_REQUEST);
+            self.table.adopt(target, marker)
         } else if let Some((_, record)) = records.pop().filter(|_| newest > version) {
-            self.table.adopt(target, record, started);
+            self.table.adopt(target, record)
         } else {
-            entry.mark_validated(started);
+            Some(entry)
+        };
+        match checked {
+            Some(entry) if is_incomplete && !self.env.buggify.breaks(bugs::CACHE_TRUSTS_INCOMPLETE_PROBE) => {
+                entry.mark_provisional(started, self.env.clock.now());
+            }
+            Some(entry) => entry.mark_validated(started),
+            None => {}
         }
     }
 }

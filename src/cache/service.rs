@@ -83,6 +83,7 @@ impl Cache {
         let reply = match result {
             Ok(found) => LookupReply {
                 outcome: found.outcome.into(),
+                is_provisional: found.entry.as_ref().is_some_and(|entry| entry.is_provisional()),
                 record: found.entry.map(|entry| entry.to_wire(self.env.clock.now())),
                 ..LookupReply::default()
             },

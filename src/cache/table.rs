@@ -126,7 +126,7 @@ impl Table {
     /// Returns the key's entry, whether or not it is fresh, unless it is suspect.
     pub(super) fn get(&self, bucket: &CacheBucket, key: &[u8], now: Mono) -> Option<Arc<Entry>> {
         let entry = self.memory.get(&KeyRef(bucket.namespace, key))?;
-        (bucket.is_owner(entry.partition) && !self.contacts.is_suspect(entry.validated(), now)).then_some(entry)
+        (bucket.is_owner(entry.partition) && !entry.is_suspect(&self.contacts, now)).then_some(entry)
     }
 
     /// Returns the key's entry even if it is suspect, and does not count that as a use.
@@ -138,7 +138,7 @@ impl Table {
     pub(super) fn needs_peers(&self, target: &Target, now: Mono) -> bool {
         target.bucket.is_owner(target.partition)
             && match self.peek(target) {
-                Some(entry) => self.contacts.is_suspect(entry.validated(), now),
+                Some(entry) => entry.is_suspect(&self.contacts, now),
                 None => !self.lock(target).grants.contains_key(&owned_key(target)),
             }
     }
@@ -263,9 +263,14 @@ impl Table {
         self.set_if_newer(&mut stripe, target, change, validated, now)
     }
 
-    /// Stores a record from a revalidation, unless the entry is newer.
-    pub(super) fn adopt(&self, target: &Target, record: CacheRecord, validated: u64) {
-        self.set_if_newer(&mut self.lock(target), target, record, validated, self.env.clock.now());
+    /// Stores a record from a revalidation, unless the entry is as new. Returns the entry if it has that record.
+    pub(super) fn adopt(&self, target: &Target, record: CacheRecord) -> Option<Arc<Entry>> {
+        let (mut stripe, version) = (self.lock(target), record.version);
+        // Concurrent readers adopt the same record, and must not revoke each other's loads.
+        if self.peek(target).is_none_or(|entry| rank(&entry.record) < rank(&record)) {
+            self.set_if_newer(&mut stripe, target, record, 0, self.env.clock.now());
+        }
+        self.peek(target).filter(|entry| entry.record.version == version)
     }
 
     fn set_if_newer(

@@ -16,6 +16,9 @@ use crate::kv::{ETag, Error, ErrorCode, Lifetime, Outcome, Value, WriteAnswer, W
 use crate::transport::messages::cache::CacheRecord;
 use crate::types::{Digest, Key, ObjectId};
 
+/// Stands for a write without an idempotency key in [`CacheRecord::requests`].
+pub(super) const NO_REQUEST: u64 = 0;
+
 /// Hashes an idempotency key together with its write.
 fn request_hash(target: &Target, idempotency_key: &[u8], value: Option<&Value>) -> u64 {
     let id = ObjectId::new(target.bucket.name.clone(), target.key.clone());
@@ -95,18 +98,21 @@ impl Cache {
             let fetched = fetched.map(|(_, record)| record).filter(|record| record.version >= newest);
             let detail = "an owner that has this write's first attempt stopped responding; retry";
             let fetched = fetched.ok_or_else(|| Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail))?;
-            return Ok((fetched, true));
+            // A marker of this very put means that the first attempt went to another region, or was not kept.
+            if !(fetched.is_marker() && record.value.is_some() && fetched.requests.first() == request.as_ref()) {
+                return Ok((fetched, true));
+            }
         }
         if self.env.buggify.breaks(bugs::CACHE_WRITE_IGNORES_VERSIONS) {
             records.clear();
         }
         let version = started.max(records.last().map_or(0, |(_, newest)| newest.version.saturating_add(1)));
-        let mut requests = Vec::from_iter(request);
+        let mut requests = vec![request.unwrap_or(NO_REQUEST)];
         for id in records.iter().rev().flat_map(|(_, known)| &known.requests) {
-            if requests.len() < MAX_REQUESTS && !requests.contains(id) {
+            if requests.len() < MAX_REQUESTS && *id != NO_REQUEST && !requests.contains(id) {
                 requests.push(*id);
             }
         }
-        Ok((CacheRecord { version, written: version, requests, ..record }, false))
+        Ok((CacheRecord { version, written: version, requests, ..record }, is_retry))
     }
 }

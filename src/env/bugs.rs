@@ -101,6 +101,8 @@ pub const CACHE_ACCEPTS_OLDER_VERSION: &str = "cache accepts older version";
 pub const CACHE_MISS_SKIPS_OWNERS: &str = "cache miss skips owners";
 /// A node accepts an entry from a cache owner that is cut off from another live owner.
 pub const CACHE_TRUSTS_ISOLATED_OWNER: &str = "cache trusts isolated owner";
+/// A cache entry counts as revalidated although a reachable node did not reply.
+pub const CACHE_TRUSTS_INCOMPLETE_PROBE: &str = "cache trusts incomplete probe";
 /// A load that replaces a value leaves the other owners' copies in place.
 pub const CACHE_LOAD_KEEPS_COPIES: &str = "cache load keeps copies";
 

@@ -10,13 +10,13 @@ use futures_util::TryFutureExt as _;
 
 use super::{Inner, Node};
 use crate::cache::{CacheBucket, CacheHost, Source};
-use crate::causality::BlindWrites;
+use crate::causality::{BlindWrites, VersionVector};
 use crate::env::{BoxFuture, Env, bugs};
 use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheKv, CacheOutcome, CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
 use crate::kv::{
-    Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions,
-    check_write, open_floor,
+    ContextToken, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer,
+    WriteOptions, check_write, open_floor,
 };
 use crate::quorum::Level;
 use crate::replica::Change;
@@ -99,13 +99,27 @@ impl Node {
     ) -> Result<ReadAnswer, Error> {
         let (stored, r) = self.backing_request(bucket, id, self.rules_of(&id.bucket).r)?;
         let overwrites = self.rules_of(&stored.bucket).blind_writes != BlindWrites::Reject;
-        let mut answer = self.read_store(stored, ReadOptions { r, ..options }).await?;
+        let mut answer = self.read_store(stored.clone(), ReadOptions { r, ..options }).await?;
         if overwrites {
-            // Concurrent puts through the cache become siblings in the store. The most recent comes first.
-            answer.siblings.truncate(1);
-            answer.siblings.retain(|latest| latest.value.is_some());
+            self.hide_older_siblings(&stored, &mut answer);
         }
         Ok(answer)
+    }
+
+    /// Reduces the siblings of concurrent puts to the most recent, with a context that covers no other (I-CONCUR). No such
+    /// context exists if two siblings have one actor, but those are never left by writes that overwrite.
+    fn hide_older_siblings(&self, stored: &ObjectId, answer: &mut ReadAnswer) {
+        let [latest, older @ ..] = &answer.siblings[..] else { return };
+        if older.is_empty() || older.iter().any(|older| older.dot.actor == latest.dot.actor) {
+            return;
+        }
+        let Some(keys) = self.token_keys() else { return };
+        let Ok((generation, _)) = open_floor(&keys, stored, &answer.floor) else { return };
+        let mut shown = VersionVector::new();
+        shown.add(latest.dot);
+        answer.context = ContextToken(keys.sign_both(stored, generation, &shown).0);
+        answer.siblings.truncate(1);
+        answer.siblings.retain(|latest| latest.value.is_some());
     }
 
     /// Returns the stored object behind `id`, and `level` widened to all regions if this one has no replica of it.
@@ -165,10 +179,13 @@ impl Node {
         let (began, is_local) = (self.inner.env.clock.now(), matches!(options.w, Level::LocalOne | Level::LocalQuorum));
         let r = if is_local { Level::LocalQuorum } else { Level::Quorum };
         let read = ReadOptions { r, timeout: options.timeout / 2, trace: options.trace, ..ReadOptions::default() };
-        let needs_quorum = matches!(options.w, Level::Quorum | Level::LocalQuorum | Level::EachQuorum | Level::All);
+        let needs_quorum = |quorum: Option<u32>| match options.w.number() {
+            Some(w) => w >= quorum.unwrap_or(2) as usize,
+            None => options.w != Level::LocalOne,
+        };
         let floor = match self.read_store(stored.clone(), read).await {
             Ok(read) => Some(options.floor.iter().fold(read.floor, |floor, own| floor.and(own))),
-            Err(error) if needs_quorum && !options.sloppy => return Err(error),
+            Err(error) if needs_quorum(error.required) && !options.sloppy => return Err(error),
             // A weaker write stays available without a quorum.
             Err(_) => options.floor.clone(),
         };

@@ -1,6 +1,6 @@
 //! The kind of a bucket, and the behaviour that follows from it.
 //!
-//! The layout stores a kind as a [`Role`] and a [`Mode`], which are released types. Code that depends on the kind asks
+//! The layout stores a kind as a [`Role`] and a [`Mode`], which are released types. Code that depends on the kind uses
 //! [`BucketKind`] instead of comparing those, so that a new kind is added here.
 
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{BucketSettings, Mode, Role};
 use crate::causality::MergeRules;
 
-/// What a bucket holds and how it resolves concurrent writes. It is fixed when the bucket is configured.
+/// A bucket's content type and conflict rule, which are fixed when the bucket is configured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BucketKind {
     /// Stored values, of which all concurrent ones are kept.

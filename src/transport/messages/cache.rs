@@ -112,9 +112,10 @@ pub(crate) struct AwaitedWrites {
     /// Session floors of the successful writes, most recent first.
     #[prost(string, repeated, tag = "1")]
     pub(crate) floors: Vec<String>,
-    /// Whether a write timed out or was cancelled. Only release 0.2.0 reads this, and it also uses tag 3.
+    /// Whether a write timed out or was cancelled. Only release 0.2.0 reads this.
     #[prost(bool, tag = "2")]
     pub(crate) has_unknown_outcome: bool,
+    // Tag 3 is reserved, because release 0.2.0 uses it.
     /// Floors of the changes that replicas announced, most recent first. They may never reach a quorum.
     #[prost(string, repeated, tag = "4")]
     pub(crate) announced: Vec<String>,
@@ -164,7 +165,7 @@ pub(crate) struct ProbeReply {
     #[prost(uint64, tag = "2")]
     pub(crate) missed_write: u64,
     #[prost(message, repeated, tag = "3")]
-    pub(crate) forgotten: Vec<Watermark>,
+    pub(crate) watermarks: Vec<Watermark>,
 }
 
 /// A version up to which an owner may have missed writes to any key.
@@ -233,6 +234,9 @@ pub(crate) struct LookupReply {
     /// The region's owners with which the sender has lost contact. They may have a newer record.
     #[prost(bytes = "vec", repeated, tag = "4")]
     pub(crate) out_of_contact: Vec<Vec<u8>>,
+    /// Whether the record could not be revalidated, so that it must not be copied.
+    #[prost(bool, tag = "5")]
+    pub(crate) is_provisional: bool,
 }
 
 /// Renews a lease, or ends it with or without a result.

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate::sim::time::SimTime;
 use quorate::transport::messages::RequestBody;
 use quorate::{ErrorCode, Level, WriteOptions};
@@ -11,7 +12,7 @@ use serde_json::json;
 
 use super::{BOUND, Topology, World, at_level, id, needs};
 use crate::relay::{EU, US};
-use crate::sloppy::SECOND;
+use crate::sloppy::{SECOND, sim};
 
 type Bug = Option<&'static str>;
 
@@ -23,6 +24,7 @@ needs! {
     abandoned_put_does_not_restore_a_deleted_value: CACHE_APPLIES_RETRY;
     paused_owner_does_not_restore_a_deleted_value: CACHE_FORGETS_MISSED_WRITES;
     lost_invalidation_is_noticed: CACHE_IGNORES_MISSED_COUNT;
+    unanswered_revalidation_is_repeated: CACHE_TRUSTS_INCOMPLETE_PROBE;
     writer_dies_before_reporting_a_miss: CACHE_IGNORES_LOST_CONTACT;
     writer_restarts_before_reporting_a_miss: CACHE_IGNORES_RESTART;
     entry_validated_during_a_cut_is_checked_again: CACHE_IGNORES_REGAINED_CONTACT;
@@ -46,6 +48,10 @@ async fn four_nodes(time: SimTime, bug: Bug, n: u8) -> (World, [usize; 4]) {
 async fn put_hastily(world: &World, machine: usize, value: &str) {
     let options = WriteOptions { timeout: Duration::from_millis(150), ..WriteOptions::default() };
     world.write(machine, id("cache", "k"), Some(value), options).await.unwrap();
+}
+
+fn is_message(body: &RequestBody, name: &str) -> bool {
+    matches!(body, RequestBody::ReadKept(read) if read.target.bucket == format!("/cache.{name}"))
 }
 
 async fn acknowledged_write_is_on_a_slow_owner(time: SimTime, bug: Bug) -> bool {
@@ -131,10 +137,19 @@ async fn paused_owner_does_not_restore_a_deleted_value(time: SimTime, bug: Bug) 
 
 async fn lost_invalidation_is_noticed(time: SimTime, bug: Bug) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, 3).await;
-    world.lose(move |_, to, body| {
-        to == a && matches!(body, RequestBody::ReadKept(read) if read.target.bucket == "/cache.invalidate")
+    world.lose(move |_, to, body| to == a && is_message(body, "invalidate"));
+    world.put(d, "new").await;
+    world.get_after_bound(a).await == "new"
+}
+
+async fn unanswered_revalidation_is_repeated(time: SimTime, bug: Bug) -> bool {
+    let (world, [a, _, _, d]) = four_nodes(time, bug, 3).await;
+    world.lose(move |from, to, body| {
+        (to == a && is_message(body, "invalidate")) || (from == a && is_message(body, "probe"))
     });
     world.put(d, "new").await;
+    assert_eq!(world.get_after_bound(a).await, "old");
+    world.heal();
     world.get_after_bound(a).await == "new"
 }
 
@@ -241,4 +256,43 @@ async fn replaced_value_is_not_served_stale(time: SimTime, bug: Bug) -> bool {
     time.sleep(SECOND).await;
     world.kill(a);
     load(b, None).await.is_none_or(|value| value != "old")
+}
+
+#[test]
+fn retry_in_another_region_keeps_the_put_but_not_past_a_delete() {
+    sim(1, |time| async move {
+        let world = World::with_cache(time, Topology::TwoRegions, None, json!({})).await;
+        let options = WriteOptions { idempotency_key: Some("login".into()), ..at_level(Level::All) };
+        let login = |machine| world.write(machine, id("cache", "k"), Some("session"), options.clone());
+        login(EU[0]).await.unwrap();
+        login(US[0]).await.unwrap();
+        assert_eq!(world.get(US[1]).await, "session");
+        world.delete(US[0]).await;
+        login(US[1]).await.unwrap();
+        assert_eq!(world.get(US[2]).await, "");
+    });
+}
+
+#[test]
+fn readers_that_revalidate_together_share_one_load() {
+    sim(1, |time| async move {
+        let (world, [a, b, ..]) = four_nodes(time, None, 3).await;
+        world.isolate(&[a]).await;
+        time.sleep(BOUND).await;
+        world.delete(b).await;
+        world.heal();
+        time.sleep(BOUND).await;
+        let loads = std::sync::atomic::AtomicUsize::new(0);
+        let load = async |_| {
+            let loader = async {
+                loads.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                time.sleep(SECOND / 10).await;
+                Ok::<_, std::io::Error>(Some("new".into()))
+            };
+            let cache = world.cluster.node(a).unwrap().open_bucket("cache").unwrap();
+            assert_eq!(cache.get_or_load("k", loader).await.unwrap().unwrap(), "new");
+        };
+        join_all((0..50).map(load)).await;
+        assert_eq!(loads.into_inner(), 1);
+    });
 }

@@ -12,8 +12,8 @@ use crate::transport::CallError::Busy;
 use crate::transport::messages::cache::Status;
 use crate::types::StoreId;
 
-const SYNC_INTERVAL: Duration = Duration::from_millis(250);
-const SYNC_TIMEOUT: Duration = Duration::from_millis(500);
+const STATUS_INTERVAL: Duration = Duration::from_millis(250);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Cache {
     /// Keeps one exchange task running for each other member.
@@ -30,7 +30,7 @@ impl Cache {
                     let guard = stop.clone().drop_guard();
                     self.env.tasks.spawn(async move {
                         while !stop.is_cancelled() {
-                            let next = this.env.clock.sleep(SYNC_INTERVAL);
+                            let next = this.env.clock.sleep(STATUS_INTERVAL);
                             this.exchange_status(store).await;
                             next.await;
                         }
@@ -49,7 +49,7 @@ impl Cache {
     }
 
     async fn exchange_status(&self, store: StoreId) {
-        let reply = self.peers.send(store, &self.status_for(store), SYNC_TIMEOUT).await;
+        let reply = self.peers.send(store, &self.status_for(store), STATUS_TIMEOUT).await;
         match &reply {
             Ok(status) => self.contacts.on_message(store, Some(status)),
             Err(ExtensionError::Unsupported) => self.contacts.on_message(store, None),
