@@ -76,10 +76,8 @@ fn announced_in(record: &CacheRecord) -> impl Iterator<Item = &String> {
 
 impl Cache {
     fn covers(&self, target: &Target, have: &str, wanted: &str) -> bool {
-        let covers = |(host, store): (&Box<dyn CacheHost>, &Bucket)| {
-            host.covers(&ObjectId::new(store.clone(), target.key.clone()), have, wanted)
-        };
-        have == wanted || self.host.get().zip(target.bucket.backing()).is_some_and(covers)
+        let (Some(host), Some(store)) = (self.host.get(), target.bucket.backing()) else { return false };
+        have == wanted || host.covers(&ObjectId::new(store.clone(), target.key.clone()), have, wanted)
     }
 
     /// Combines an invalidation with the key's entry. Returns `None` if the entry, or its next load, includes the change.

@@ -90,7 +90,7 @@ impl Cache {
         let deadline = self.env.clock.now() + if lease.is_some() { timeout / 3 } else { timeout };
         if target.bucket.backing().is_none() && self.table.peek(target).is_some() {
             // This node may be the only owner that kept a put.
-            self.revalidate(target).await;
+            self.revalidate(target, deadline).await;
             let entry = self.table.get(&target.bucket, target.key.as_bytes(), self.env.clock.now());
             if let Some(entry) = entry.filter(|entry| entry.is_fresh(self.env.clock.now())) {
                 return (self.me, Ok(Found::new(LookupOutcome::Hit, entry)));
@@ -135,6 +135,10 @@ impl Cache {
             return None;
         }
         if let Some(error) = &reply.error {
+            // The load may have withdrawn the value, and this node must not fall back on its copy.
+            if let Some(marker) = reply.record.filter(|_| target.bucket.backing().is_none()) {
+                self.table.adopt(target, marker);
+            }
             return serde_json::from_str(error).ok().map(Err);
         }
         let outcome = reply.outcome();

@@ -11,7 +11,7 @@ use super::write::NO_REQUEST;
 use crate::env::bugs;
 use crate::peers::ExtensionError;
 use crate::transport::messages::cache::{CacheRecord, Probe, ProbeReply, Watermark, store_to_wire};
-use crate::types::StoreId;
+use crate::types::{Mono, StoreId};
 
 /// Longest wait for other nodes before a reader is served without them.
 pub(super) const REVALIDATION_WAIT: Duration = Duration::from_millis(500);
@@ -81,7 +81,7 @@ impl Cache {
 
     /// Fetches a missing entry from the other owners, or checks a suspect one. Unreachable nodes are ignored, because the
     /// entry becomes suspect again when they return.
-    pub(super) async fn revalidate(&self, target: &Target) {
+    pub(super) async fn revalidate(&self, target: &Target, deadline: Mono) {
         if !self.table.needs_peers(target, self.env.clock.now()) {
             return;
         }
@@ -91,7 +91,8 @@ impl Cache {
             return;
         }
         if self.table.peek(target).is_none() && !self.env.buggify.breaks(bugs::CACHE_MISS_SKIPS_OWNERS) {
-            let mut probed = self.probe(target, self.local_owners(target), 0, REVALIDATION_WAIT).await;
+            let wait = REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 2);
+            let mut probed = self.probe(target, self.local_owners(target), 0, wait).await;
             // It is still suspect, because its holder may have missed a write.
             probed.records.pop().and_then(|(_, record)| self.table.adopt(target, record));
         }
@@ -100,6 +101,7 @@ impl Cache {
         let (started, version) = (self.contacts.tick(), entry.record.version);
         let owners = target.bucket.all_owners(target.partition);
         let nodes: BTreeSet<_> = owners.chain(self.contacts.peers_reporting_misses()).chain([self.me]).collect();
+        // Not cut short by the deadline: readers with short timeouts would then never reach a distant region.
         let Probed { mut records, written, watermarks, is_incomplete, .. } =
             self.probe(target, nodes, version, REVALIDATION_WAIT).await;
         let newest = records.last().map_or(version, |(_, newest)| newest.version.max(version));

@@ -88,7 +88,15 @@ impl Cache {
                 ..LookupReply::default()
             },
             Err(error) if error.code == ErrorCode::NotServing => LookupReply::default(),
-            Err(error) => LookupReply { error: serde_json::to_string(&error).ok(), ..LookupReply::default() },
+            Err(error) => LookupReply {
+                error: serde_json::to_string(&error).ok(),
+                record: self
+                    .table
+                    .peek(&target)
+                    .filter(|entry| entry.record.is_marker())
+                    .map(|entry| entry.record.clone()),
+                ..LookupReply::default()
+            },
         };
         LookupReply { out_of_contact: out_of_contact.into_iter().map(store_to_wire).collect(), ..reply }
     }

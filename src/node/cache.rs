@@ -158,7 +158,9 @@ impl Node {
             if rules.blind_writes == BlindWrites::Sibling {
                 rules.blind_writes = BlindWrites::Overwrite;
             }
-            let options = self.with_stored_floor(&stored, WriteOptions { w, ..options }).await?;
+            // A delete must also remove the siblings that the cache hid, and its context does not cover.
+            let context = options.context.filter(|_| value.is_some() || rules.blind_writes == BlindWrites::Reject);
+            let options = self.with_stored_floor(&stored, WriteOptions { w, context, ..options }).await?;
             return self.write_and_invalidate(&stored, Some(&id.bucket), value, expires_at, options, rules).await;
         }
         if options.durable > 0 {

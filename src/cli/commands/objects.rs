@@ -47,11 +47,14 @@ async fn write(
     let levels = Levels::for_write(args.r, args.w, args.consistency, args.sloppy);
     let client = levels.apply_to(&client(connection, |_| {})?);
     let verb = if value.is_some() { "put" } else { "delete" };
+    let mut is_cached = false;
     let context = match (&args.context, args.blind) {
         (Some(context), _) => Some(ContextToken(context.clone())),
         (None, true) => None,
         (None, false) => {
-            let seen = levels.read_before_write(&client, &id, connection.timeout).await?;
+            let CacheRead { answer: seen, status, .. } =
+                levels.read_before_write(&client, &id, connection.timeout).await?;
+            is_cached = status.is_some();
             if seen.siblings.len() > 1 {
                 return Err(siblings_failure(&id, &seen, verb));
             }
@@ -61,10 +64,17 @@ async fn write(
             Some(seen.context)
         }
     };
-    let options = WriteOptions { context, ttl, explain: args.explain, ..levels.write_options(connection.timeout) };
-    let answer = match value {
-        Some(value) => client.put(id.clone(), value, options).await,
-        None => client.delete(id.clone(), options).await,
+    let send = async |context| {
+        let options = WriteOptions { context, ttl, explain: args.explain, ..levels.write_options(connection.timeout) };
+        match value.clone() {
+            Some(value) => client.put(id.clone(), value, options).await,
+            None => client.delete(id.clone(), options).await,
+        }
+    };
+    // Without a context, a write through a cache also replaces the siblings that the cache hides.
+    let answer = match send(context.clone().filter(|_| !is_cached)).await {
+        Err(error) if is_cached && error.code == ErrorCode::ContextRequired => send(context).await,
+        answer => answer,
     };
     let answer = answer.map_err(|error| Failure::from_write_error(&error))?;
     if let Some(explain) = &answer.explain {

@@ -147,7 +147,7 @@ pub(super) async fn resolve(args: ResolveArgs) -> Result<(), Failure> {
     };
     let levels = Levels::for_write(args.r, args.w, args.consistency, false);
     let client = levels.apply_to(&client(&args.reach, |_| {})?);
-    let seen = levels.read_before_write(&client, &id, args.reach.timeout).await?;
+    let seen = levels.read_before_write(&client, &id, args.reach.timeout).await?.answer;
     if args.seen.as_ref().is_some_and(|shown| *shown != seen_tag(seen.etag)) {
         note(render_siblings(&seen, None, OutputStyle::stderr(), false).trim_end());
         let text = format!("{id} has changed since the --seen tag was printed; nothing was written");

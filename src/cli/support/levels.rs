@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::output::{Failure, note};
 use crate::client::{Client, Inherit};
-use crate::kv::{ErrorCode, Kv, ReadAnswer, ReadOptions, WriteOptions};
+use crate::kv::cache::{CacheKv as _, CacheRead};
+use crate::kv::{ErrorCode, ReadOptions, WriteOptions};
 use crate::quorum::Level;
 use crate::types::ObjectId;
 
@@ -55,8 +56,8 @@ impl Levels {
         client: &Client,
         id: &ObjectId,
         timeout: Duration,
-    ) -> Result<ReadAnswer, Failure> {
-        let read = async |levels: Self| levels.apply_to(client).get(id.clone(), levels.read_options(timeout)).await;
+    ) -> Result<CacheRead, Failure> {
+        let read = async |levels: Self| levels.apply_to(client).read(id.clone(), levels.read_options(timeout)).await;
         let error = match read(self).await {
             Err(error) if error.code == ErrorCode::QuorumUnavailable && self.r.is_none() => error,
             result => return result.map_err(|error| Failure::from_read_error(&error)),

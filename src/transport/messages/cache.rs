@@ -228,7 +228,7 @@ pub(crate) struct LookupReply {
     pub(crate) outcome: i32,
     #[prost(message, optional, tag = "2")]
     pub(crate) record: Option<CacheRecord>,
-    /// The error of a failed load, as JSON.
+    /// The error of a failed load, as JSON. `record` is then the key's marker, if it has one.
     #[prost(string, optional, tag = "3")]
     pub(crate) error: Option<String>,
     /// The region's owners with which the sender has lost contact. They may have a newer record.

@@ -153,6 +153,10 @@ fn concurrent_puts_leave_siblings_only_in_the_store_and_a_retry_applies_once() {
         world.write(d, id("cache", "k"), Some("z"), options).await.unwrap();
         let kept = world.read(d, id("store", "k")).await.unwrap();
         assert_eq!(kept, format!("z+{}", &stored[2..]), "a context must not cover the hidden sibling");
+        let read = world.cluster.kv(d).unwrap().get(id("cache", "k"), Default::default()).await.unwrap();
+        let options = WriteOptions { context: Some(read.context), ..WriteOptions::default() };
+        world.write(d, id("cache", "k"), None, options).await.unwrap();
+        assert_eq!(world.read(d, id("store", "k")).await.unwrap(), "", "a delete must remove the hidden sibling");
     });
 }
 
