@@ -1,7 +1,8 @@
 //! Heartbeats: one task per member feeds the failure detector, and one further task marks silent members down.
 
-use std::sync::PoisonError;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tracing::{info, warn};
@@ -19,8 +20,20 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// Reason why a member is down before the first heartbeat has succeeded or failed.
 pub(super) const NO_REPLY_YET: &str = "no heartbeat reply received yet";
-/// Reason why a member is down if its heartbeats time out. Its process may only be stalled.
-pub(super) const UNRESPONSIVE: &str = "it does not answer heartbeats";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DownCause {
+    /// Its heartbeats time out. Its process may only be stalled.
+    Unresponsive,
+    /// A heartbeat failed or was refused.
+    Failed,
+}
+
+impl Peers {
+    pub(super) fn down_causes(&self) -> MutexGuard<'_, BTreeMap<StoreId, DownCause>> {
+        self.inner.down_causes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// Starts the heartbeat task for one member.
 pub(super) fn start(peers: &Peers, store: StoreId, address: String) {
@@ -53,7 +66,7 @@ pub(super) fn start(peers: &Peers, store: StoreId, address: String) {
                     if error.is_definitely_undelivered() && now.since(sent) < HEARTBEAT_TIMEOUT {
                         let mut detector = peers.detector();
                         detector.connection_failed(store);
-                        mark_down(&peers, store, &error.to_string());
+                        mark_down(&peers, store, DownCause::Failed, &error.to_string());
                     }
                 }
             }
@@ -79,7 +92,7 @@ pub(super) fn start_failure_detection(peers: &Peers) {
             let now = peers.inner.env.clock.now();
             let mut detector = peers.detector();
             for store in detector.detect_failures(now) {
-                mark_down(&peers, store, UNRESPONSIVE);
+                mark_down(&peers, store, DownCause::Unresponsive, "it does not answer heartbeats");
             }
         }
     });
@@ -88,8 +101,10 @@ pub(super) fn start_failure_detection(peers: &Peers) {
 /// Publishes why a member has not answered since this node started, and logs the first reason.
 fn explain_unreached(peers: &Peers, store: StoreId, reason: &str) {
     let up = peers.up();
-    let Some(status) = up.get(store).filter(|status| status.hello.is_none() && status.why != reason) else { return };
-    if status.why == NO_REPLY_YET {
+    if !up.get(store).is_some_and(|status| status.hello.is_none() && status.why != reason) {
+        return;
+    }
+    if peers.down_causes().insert(store, DownCause::Failed).is_none() {
         info!(%store, why = reason, "cannot reach a member yet");
     }
     peers.update_up_set(|up| {
@@ -100,11 +115,12 @@ fn explain_unreached(peers: &Peers, store: StoreId, reason: &str) {
 }
 
 /// Publishes that a member is down. The caller holds the failure detector's lock.
-fn mark_down(peers: &Peers, store: StoreId, reason: &str) {
+fn mark_down(peers: &Peers, store: StoreId, cause: DownCause, reason: &str) {
     if !peers.up().is_up(store) {
         return;
     }
     let now = peers.inner.env.clock.now();
+    peers.down_causes().insert(store, cause);
     peers.inner.metrics.peers.went_down.inc();
     warn!(%store, why = reason, "a member is down");
     peers.update_up_set(|up| {

@@ -214,6 +214,8 @@ struct Inner {
     round_trips: Mutex<BTreeMap<StoreId, Duration>>,
     /// Extension messages that a member did not support, with the boot nonce of that process.
     unsupported: Mutex<BTreeMap<(StoreId, &'static str), u64>>,
+    /// The cause for which each member was last found down. Not in [`PeerStatus`], whose fields are released.
+    down_causes: Mutex<BTreeMap<StoreId, heartbeat::DownCause>>,
     clocks: Mutex<clocks::Clocks>,
     seen: ObservedStores,
     addresses: addresses::AddressBook,
@@ -278,6 +280,7 @@ impl Peers {
             latencies: Mutex::default(),
             round_trips: Mutex::default(),
             unsupported: Mutex::default(),
+            down_causes: Mutex::default(),
             clocks: Mutex::new(clocks::Clocks::new(max_clock_drift)),
             seen,
             addresses,
@@ -372,6 +375,7 @@ impl Peers {
         for store in gone {
             beating.remove(&store);
             self.detector().forget(store);
+            self.down_causes().remove(&store);
             self.inner.round_trips.lock().unwrap_or_else(PoisonError::into_inner).remove(&store);
             self.inner
                 .unsupported

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tracing::{info, warn};
 
-use super::heartbeat::UNRESPONSIVE;
+use super::heartbeat::DownCause;
 use super::identity_check::is_outdated_by;
 use super::{Caller, PeerStatus, Peers, member_of, members_of};
 use crate::replica::ReplicaError;
@@ -132,8 +132,8 @@ impl Peers {
             }
             Err(_) => {
                 let now = self.inner.env.clock.now();
-                let may_run =
-                    |item: &PeerStatus| item.up || item.why == UNRESPONSIVE && now.since(item.since) < STALL_GRACE;
+                let is_unresponsive = self.down_causes().get(&node.store) == Some(&DownCause::Unresponsive);
+                let may_run = |item: &PeerStatus| item.up || is_unresponsive && now.since(item.since) < STALL_GRACE;
                 self.up().get(node.store).is_some_and(may_run).then_some(MoveVerdict::Deferred)
             }
         }

@@ -83,8 +83,8 @@ fn load_and_validate(server: &ServerArgs) -> Result<ResolvedSettings, Failure> {
 }
 
 fn check(server: &ServerArgs) -> Result<(), Failure> {
-    let all = effective_settings(&load_and_validate(server)?.settings);
-    let given = all.iter().filter(|shown| shown.origin != "default" && !shown.origin.starts_with("follows")).count();
+    let settings = load_and_validate(server)?.settings;
+    let (all, given) = (effective_settings(&settings), settings.origins.count_given());
     note(&format!("the configuration is valid: {given} of {} settings are given, the others are defaults", all.len()));
     Ok(())
 }

@@ -40,7 +40,9 @@ impl Settings {
         if self.origins.given(key).is_some() {
             return Ok(());
         }
-        self.set(key, value, &format!("follows from {source}"))
+        self.set(key, value, &format!("follows from {source}"))?;
+        self.origins.derived.insert(key.to_owned());
+        Ok(())
     }
 }
 

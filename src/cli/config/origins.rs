@@ -1,6 +1,6 @@
 //! Tracks the source of each setting for error messages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::value::RawValue;
 use crate::node::NodeOptions;
@@ -9,6 +9,8 @@ use crate::node::NodeOptions;
 #[derive(Clone, Default, Debug)]
 pub struct Origins {
     given: BTreeMap<&'static str, (RawValue, String)>,
+    /// The keys in `given` whose values follow from another setting.
+    pub(super) derived: BTreeSet<String>,
     /// Stored here because callers construct `Settings` field by field, so it cannot gain one.
     pub(super) options: NodeOptions,
 }
@@ -24,12 +26,18 @@ impl Eq for Origins {}
 
 impl Origins {
     pub(super) fn record(&mut self, key: &'static str, given: &RawValue, origin: &str) {
+        self.derived.remove(key);
         self.given.insert(key, (given.clone(), origin.to_owned()));
     }
 
     /// Returns the raw value and source of `key`, if it was set explicitly.
     pub(super) fn given(&self, key: &str) -> Option<(&RawValue, &str)> {
         self.given.get(key).map(|(given, origin)| (given, origin.as_str()))
+    }
+
+    /// Returns the number of keys that the operator set.
+    pub(in crate::cli) fn count_given(&self) -> usize {
+        self.given.len() - self.derived.len()
     }
 
     /// Returns the source of the first of `keys` that was set explicitly, or `default`.
