@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use super::catalog::Target;
+use super::catalog::{CacheBucket, Target};
 use super::entry::{Entry, record_of};
 use super::state::Cache;
 use crate::env::{BoxFuture, Clock, bugs};
 use crate::kv::{Error, FloorToken, ReadAnswer};
 use crate::replica::Change;
 use crate::transport::messages::cache::{AwaitedWrites, BackingVersion, CacheRecord};
-use crate::types::{Bucket, Mono, ObjectId, Wall};
+use crate::types::{Bucket, Key, Mono, ObjectId, Wall};
 
 /// Time for which loads fail rather than ignore a floor. The write may have been lost with its only replica.
 const FLOOR_LIFETIME: Duration = Duration::from_secs(60);
@@ -76,8 +76,25 @@ fn announced_in(record: &CacheRecord) -> impl Iterator<Item = &String> {
 
 impl Cache {
     fn covers(&self, target: &Target, have: &str, wanted: &str) -> bool {
-        let (Some(host), Some(store)) = (self.host.get(), target.bucket.backing()) else { return false };
-        have == wanted || host.covers(&ObjectId::new(store.clone(), target.key.clone()), have, wanted)
+        self.floor_covers(&target.bucket, &target.key, have, wanted)
+    }
+
+    /// Returns whether a read must go to the backing bucket: the object has siblings, or the session has seen more.
+    pub(super) fn must_bypass(
+        &self,
+        bucket: &CacheBucket,
+        key: &Key,
+        entry: &Entry,
+        floor: Option<&FloorToken>,
+    ) -> bool {
+        entry.record.backing.as_ref().is_some_and(|version| {
+            version.has_siblings || floor.is_some_and(|floor| !self.floor_covers(bucket, key, &version.floor, &floor.0))
+        })
+    }
+
+    fn floor_covers(&self, bucket: &CacheBucket, key: &Key, have: &str, wanted: &str) -> bool {
+        let (Some(host), Some(store)) = (self.host.get(), bucket.backing()) else { return false };
+        have == wanted || host.covers(&ObjectId::new(store.clone(), key.clone()), have, wanted)
     }
 
     /// Combines an invalidation with the key's entry. Returns `None` if the entry, or its next load, includes the change.

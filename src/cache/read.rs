@@ -17,12 +17,6 @@ use crate::kv::{Error, ErrorCode, FloorToken, ReadOptions};
 use crate::transport::messages::cache::{CacheRecord, Lookup, LookupOutcome, LookupReply, Ping};
 use crate::types::{Bucket, Key, Mono, PartitionId, StoreId};
 
-/// Returns whether a read must go to the backing bucket: the object has siblings, or the session saw another version.
-fn must_bypass(entry: &Entry, floor: Option<&FloorToken>) -> bool {
-    let version = entry.record.backing.as_ref();
-    version.is_some_and(|version| version.has_siblings || floor.is_some_and(|floor| floor.0 != version.floor))
-}
-
 impl Cache {
     /// Returns the bytes of a fresh local value.
     pub(crate) fn local_value(&self, bucket: &Bucket, key: &[u8]) -> Option<Bytes> {
@@ -37,7 +31,7 @@ impl Cache {
     pub(crate) fn read_local(&self, bucket: &CacheBucket, key: &Key, floor: Option<&FloorToken>) -> Option<CacheRead> {
         let now = self.env.clock.now();
         let entry = self.table.get(bucket, key.as_bytes(), now)?;
-        (entry.is_fresh(now) && !must_bypass(&entry, floor))
+        (entry.is_fresh(now) && !self.must_bypass(bucket, key, &entry, floor))
             .then(|| self.respond(bucket, entry.partition, CacheOutcome::Hit, Some(&entry), now))
     }
 
@@ -55,7 +49,7 @@ impl Cache {
         let Found { outcome, entry } =
             self.or_stale(&target, result).inspect_err(|_| self.count(CacheOutcome::Miss))?;
         let reported = match outcome {
-            _ if entry.as_ref().is_some_and(|entry| must_bypass(entry, options.floor.as_ref())) => {
+            _ if entry.as_ref().is_some_and(|entry| self.must_bypass(bucket, key, entry, options.floor.as_ref())) => {
                 self.count(CacheOutcome::Miss);
                 return Ok(None);
             }

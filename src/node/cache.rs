@@ -29,7 +29,7 @@ impl CacheKv for Node {
 
     fn read_or(&self, id: ObjectId, options: ReadOptions, on_miss: OnMiss) -> BoxFuture<'_, Result<CacheRead, Error>> {
         match self.inner.cache.bucket(&id.bucket) {
-            Some(bucket) => self.read_cache_in_session(bucket, id, options, on_miss),
+            Some(bucket) => self.read_cache(bucket, id, options, on_miss),
             None => Box::pin(self.read_store(id, options).map_ok(CacheRead::from)),
         }
     }

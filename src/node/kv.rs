@@ -9,13 +9,12 @@ use futures_util::TryFutureExt as _;
 
 use super::Node;
 use super::slow_log::RequestInfo;
-use crate::cache::CacheBucket;
 use crate::causality::{Payload, Supersedes, TokenKeys, VersionVector};
 use crate::cluster::JoinState;
 use crate::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 use crate::env::BoxFuture;
 use crate::kv::admin::BucketRules;
-use crate::kv::cache::{CacheKv, CacheRead, OnMiss};
+use crate::kv::cache::{CacheKv, OnMiss};
 use crate::kv::{
     BucketDefaults, ContextToken, ETag, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions, Outcome, ReadAnswer,
     ReadOptions, Value, WriteAnswer, WriteOptions, WriteRequest, check_write, expired, open_context, open_floor,
@@ -29,9 +28,7 @@ use crate::types::{Bucket, Mono, ObjectId, Trace, Wall};
 impl Kv for Node {
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         match self.inner.cache.bucket(&id.bucket) {
-            Some(bucket) => {
-                Box::pin(self.read_cache_in_session(bucket, id, options, OnMiss::Report).map_ok(|read| read.answer))
-            }
+            Some(bucket) => Box::pin(self.read_cache(bucket, id, options, OnMiss::Report).map_ok(|read| read.answer)),
             None => self.read_store(id, options),
         }
     }
@@ -67,39 +64,6 @@ impl Kv for Node {
 }
 
 impl Node {
-    /// Reads a cache bucket. A cached version that includes the session's floor answers the read, so that a session
-    /// needs the backing bucket only if the cache is behind it.
-    pub(super) fn read_cache_in_session(
-        &self,
-        bucket: Arc<CacheBucket>,
-        id: ObjectId,
-        mut options: ReadOptions,
-        on_miss: OnMiss,
-    ) -> BoxFuture<'_, Result<CacheRead, Error>> {
-        let Some((backing, floor)) = bucket.backing().and_then(|name| Some((name.clone(), options.floor.take()?)))
-        else {
-            return self.read_cache(bucket, id, options, on_miss);
-        };
-        Box::pin(async move {
-            let began = self.inner.env.clock.now();
-            let read = self.read_cache(Arc::clone(&bucket), id.clone(), options.clone(), on_miss).await?;
-            if self.meets_floor(&ObjectId::new(backing, id.key.clone()), &read.answer.floor, &floor) {
-                return Ok(read);
-            }
-            let timeout = options.timeout.saturating_sub(self.inner.env.clock.now().since(began));
-            self.read_cache(bucket, id, ReadOptions { floor: Some(floor), timeout, ..options }, on_miss).await
-        })
-    }
-
-    /// Returns whether the state of `id` that `found` describes includes all of `floor`.
-    fn meets_floor(&self, id: &ObjectId, found: &FloorToken, floor: &FloorToken) -> bool {
-        let decode = |token| decode_floor(&*self.token_keys()?, id, token).ok();
-        found == floor
-            || decode(found).zip(decode(floor)).is_some_and(|(found, floor)| {
-                found.generation == floor.generation && found.seen.covers_all(&floor.seen)
-            })
-    }
-
     pub(super) fn read_store(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         match self.start_span(options.trace, "get", &id.bucket) {
             None => Box::pin(self.read_with_metrics(id, options)),
