@@ -9,6 +9,7 @@ use quorate::kv::cache::CacheOutcome::{Hit, Miss};
 use quorate::{ErrorCode, Kv, Lifetime, ListOptions, WriteOptions};
 use serde_json::json;
 
+use super::loader::{found, load};
 use super::{TIMEOUT, configure, eventually, id, metric, put, read, two_regions, writing};
 use crate::support::cpu;
 use crate::support::embedded::{cluster, joiner, stop};
@@ -19,8 +20,9 @@ async fn acknowledged_write_replaces_every_copy_despite_concurrent_reads() {
     let (nodes, key) = (cluster(4).await, id("c", "k"));
     configure(&nodes[0], "c", json!({"role": "cache"})).await.unwrap();
     for round in 0..200 {
-        // The first write drops the copies, so that the reads fetch new ones while the second write runs.
-        put(&nodes[0], &key, "old").await;
+        // The load leaves no copies, so that the reads fetch new ones while the write runs.
+        nodes[0].delete(key.clone(), writing()).await.unwrap();
+        load(&nodes[0], "k", found("old")).await.unwrap();
         let value = round.to_string();
         tokio::join!(join_all(nodes.iter().map(|node| read(node, &key))), put(&nodes[round % 4], &key, &value));
         for node in &nodes {
@@ -37,7 +39,8 @@ async fn copy_fetched_before_a_write_is_not_stored_after_it() {
     let _cpu = cpu::shared().await;
     let (nodes, key) = (cluster(2).await, id("c", "k"));
     configure(&nodes[0], "c", json!({"role": "cache"})).await.unwrap();
-    put(&nodes[0], &key, "old").await;
+    // Unlike a put, a load fills only the first owner.
+    load(&nodes[0], "k", found("old")).await.unwrap();
     let second = nodes.iter().find(|node| node.local_hit(&key.bucket, b"k").is_none()).unwrap();
     let mut slow = Box::pin(read(second, &key));
     // One poll sends the request. Its reply is not handled until after the write.
