@@ -55,7 +55,8 @@ async fn restarted_node_deletes_what_it_missed_and_gets_later_invalidations() {
     assert_eq!(join_all((0..KEYS).map(delete)).await, [0; KEYS]);
     assert_eq!(read_all(&servers[2]).await, ["-"; KEYS]);
     put_all(&servers[0], "new", Level::Quorum).await;
-    assert_eq!(read_all(&servers[2]).await, ["new"; KEYS]);
+    // The writer may still be waiting to reconnect, and then reports the missed invalidations instead.
+    eventually("the new values are served", async || read_all(&servers[2]).await == ["new"; KEYS]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
