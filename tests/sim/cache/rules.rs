@@ -66,7 +66,12 @@ async fn delayed_write_does_not_replace_a_later_one(time: SimTime, bug: Bug) -> 
     world.delay(d, a, Duration::from_millis(300));
     put_hastily(&world, d, "delayed").await;
     world.put(b, "new").await;
-    world.get_after_bound(a).await == "new"
+    let mut is_kept = true;
+    for _ in 0..500 {
+        is_kept &= world.get(a).await == "new";
+        time.sleep(Duration::from_millis(1)).await;
+    }
+    is_kept
 }
 
 async fn write_follows_one_from_a_fast_clock(time: SimTime, bug: Bug) -> bool {
