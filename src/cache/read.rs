@@ -90,6 +90,12 @@ impl Cache {
                 return (self.me, Ok(Found::new(LookupOutcome::Hit, entry)));
             }
         }
+        // An owner that cannot read the store offers a provisional entry. It is served only if no node does better.
+        let mut provisional = None;
+        let or_provisional = |answer: (StoreId, Result<Found, Error>), provisional: Option<Found>| match provisional {
+            Some(found) if !answer.1.as_ref().is_ok_and(|found| found.entry.is_some()) => (answer.0, Ok(found)),
+            _ => answer,
+        };
         let earlier_owners: Vec<_> = self.local_owners(target).take_while(|owner| *owner != self.me).collect();
         for owner in earlier_owners {
             if self.contacts.is_unreachable(owner) {
@@ -104,12 +110,19 @@ impl Cache {
                 reply = self.lookup_at(owner, target, lease, deadline) => reply,
                 () = self.until_unresponsive(owner, (timeout / 4).min(PEER_TIMEOUT)) => None,
             };
-            if let Some(result) = reply {
-                return (owner, result);
+            match reply {
+                Some(Ok(found))
+                    if target.bucket.backing().is_some()
+                        && found.entry.as_deref().is_some_and(Entry::is_provisional) =>
+                {
+                    provisional = Some(found);
+                }
+                Some(result) => return or_provisional((owner, result), provisional),
+                None => {}
             }
             self.metrics.cache.owner_fallbacks.inc();
         }
-        (self.me, self.lookup_here(target, lease, deadline).await)
+        or_provisional((self.me, self.lookup_here(target, lease, deadline).await), provisional)
     }
 
     /// Queries `owner` and keeps a copy of its entry. Returns `None` if it cannot serve the key.
@@ -150,7 +163,9 @@ impl Cache {
         }
         let now = self.env.clock.now();
         let entry = Entry::new(record, target.partition, requested, now);
-        if outcome != LookupOutcome::LoadedOnce && !reply.is_provisional && recency == Recency::Current {
+        if reply.is_provisional {
+            entry.mark_provisional(requested, now);
+        } else if outcome != LookupOutcome::LoadedOnce && recency == Recency::Current {
             self.table.store_copy(target, &entry, invalidations, now);
         }
         Some(Ok(Found::new(outcome, entry)))

@@ -178,7 +178,7 @@ impl World {
     }
 
     async fn isolate(&self, side: &[usize]) {
-        self.cluster.apply(&SimFault::Partition { side: side.iter().copied().collect() }).await;
+        self.cluster.apply(&SimFault::Partition { side: side.to_vec() }).await;
     }
 
     fn delay(&self, from: usize, to: usize, delay: Duration) {
