@@ -1,4 +1,4 @@
-//! What every client protocol needs: sockets, TLS, limits and defaults, access control and the audit log.
+//! Parts that all client protocols share: sockets, TLS, limits and defaults, access control and the audit log.
 //!
 //! A protocol only parses requests and formats replies. It implements [`accept::Protocol`] to be served by
 //! [`accept::accept_loop`], and [`access::Request`] to have its callers checked and audited.
