@@ -45,7 +45,8 @@ pub mod options {
     pub use crate::client::{ClientBuilder, ClientConfig};
     #[doc(inline)]
     pub use crate::{
-        kv::{Lifetime, ReadOptions, WriteOptions, WriteRequest},
+        atomic::{Condition, Version},
+        kv::{Lifetime, Patch, ReadOptions, WriteOptions, WriteRequest},
         node::{Config, NodeOptions, ResourceOptions},
         security::{AccessOptions, TlsMode, TlsOptions},
     };
@@ -58,6 +59,7 @@ pub mod errors {
     pub use crate::client::{ClientBuildError, ClientError};
     #[doc(inline)]
     pub use crate::{
+        atomic::InvalidVersion,
         kv::{ErrorReason, HandleError},
         node::StartError,
     };
@@ -75,6 +77,7 @@ mod compat;
 pub use compat::*;
 
 // Pure state machines.
+mod atomic;
 #[doc(hidden)]
 pub mod causality;
 #[doc(hidden)]

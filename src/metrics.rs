@@ -25,6 +25,7 @@ pub use requests::{HttpMetrics, OperationMetrics, OutcomeLabel, SessionMetrics};
 pub use store::StoreMetrics;
 pub use text::to_prometheus_text;
 
+mod atomic;
 mod cache;
 mod compat;
 mod groups;
@@ -79,6 +80,7 @@ pub struct Metrics {
     pub snapshots: SnapshotMetrics,
     /// The storage engine.
     pub store: StoreMetrics,
+    pub(crate) atomic: atomic::AtomicMetrics,
     pub(crate) cache: cache::CacheMetrics,
     pub(crate) upkeep: upkeep::UpkeepMetrics,
     pub(crate) relay: relay::RelayMetrics,
@@ -117,6 +119,7 @@ impl Metrics {
         let (relay, staleness) = (relay::RelayMetrics::new(at), staleness::StalenessMetrics::new(at));
         Self {
             cache: cache::CacheMetrics::new(at),
+            atomic: atomic::AtomicMetrics::new(at),
             security: security::SecurityMetrics::new(&mut registry),
             registry,
             http,

@@ -42,7 +42,7 @@ pub(crate) struct CacheBucket {
 impl CacheBucket {
     fn new(name: &Bucket, snapshot: &Arc<LayoutSnapshot>, manager: &BucketSettingsManager, region: &str) -> Self {
         let placement = snapshot.newest().settings(name).clone();
-        let gossiped = manager.settings(name, placement.id);
+        let gossiped = manager.settings(name, placement.gossip_id());
         let settings = gossiped.as_ref().and_then(|gossiped| gossiped.cache());
         let source = match &settings {
             Some(CacheSettings { backing: Some(name), .. }) => {

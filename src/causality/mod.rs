@@ -18,6 +18,7 @@ mod drift;
 mod mint;
 mod object;
 mod recent;
+mod register;
 mod version_vector;
 
 #[cfg(test)]
@@ -33,6 +34,7 @@ pub use drift::{ClockSample, Drift, DriftRule};
 pub use mint::{BlindWrites, ContextRequired, MintedWrite, NodeClock, Supersedes, TimestampLease, Write, write};
 pub use object::{Horizon, MergeRules, Merged, Object, Payload, Sibling};
 pub use recent::{Fingerprint, RECENT_MAX, RecentRequest, RecentRequests, RequestId};
+pub(crate) use register::RESERVED_META;
 pub use version_vector::{Dot, VersionVector};
 
 pub use compat::*;

@@ -205,14 +205,14 @@ impl Object {
 
     /// Returns a copy without the values that have expired on every clock within `drift` of `now`, or `None` if there
     /// are none. The context and horizon are kept. Use it only as the base of a write; other objects keep their expired
-    /// siblings.
+    /// siblings, as does a linearizable key until a delete is chosen.
     #[must_use]
     pub fn without_expired(&self, now: Wall, drift: Duration) -> Option<Self> {
         let gone = |payload: &Payload| {
             !payload.is_tombstone() && payload.expires_at.is_some_and(|at| Horizon(at.0).is_past(now, drift))
         };
         let gone = |sibling: &Sibling| sibling.payloads.iter().all(gone);
-        self.siblings.iter().any(gone).then(|| {
+        (self.siblings.iter().any(gone) && !self.is_register()).then(|| {
             let mut left = self.clone();
             left.siblings.retain(|sibling| !gone(sibling));
             left
@@ -298,8 +298,10 @@ impl Object {
         })
     }
 
-    /// Applies last-write-wins, if enabled, and trims the recent request IDs. Runs after every write and merge.
+    /// Drops the siblings that lose by rank or last-write-wins, and trims the recent request IDs. Runs after every write
+    /// and merge.
     pub(super) fn apply_rules(&mut self, rules: &MergeRules) {
+        self.drop_outranked();
         if rules.last_write_wins && self.siblings.len() > 1 {
             let last = self.siblings.iter().map(|s| (s.dot.stamp, s.dot.actor)).max();
             self.siblings.retain(|s| Some((s.dot.stamp, s.dot.actor)) == last);

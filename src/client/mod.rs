@@ -560,7 +560,10 @@ impl Client {
     }
 
     async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
-        let WriteRequest { id, value, mut options, expires_at } = request;
+        if request.is_atomic() {
+            return Err(crate::kv::atomic::not_atomic_error(&request.id));
+        }
+        let WriteRequest { id, value, mut options, expires_at, .. } = request;
         let method = if value.is_some() { Method::PUT } else { Method::DELETE };
         if options.idempotency_key.is_none() && self.0.config.idempotent {
             options.idempotency_key = Some(Bytes::from(format!("{:032x}", self.0.env.entropy.u128())));

@@ -245,7 +245,7 @@ impl Coordinator {
         })
     }
 
-    fn no_coordinator_error(&self, located: &ObjectRoute, level: Level, what: &str) -> Error {
+    pub(super) fn no_coordinator_error(&self, located: &ObjectRoute, level: Level, what: &str) -> Error {
         if located.stores().any(|store| store == self.inner.me)
             && let Some(block_reason) = self.inner.replica.identity().write_block_reason()
         {
@@ -263,7 +263,7 @@ impl Coordinator {
         self.with_retry_after(Error::refused(ErrorCode::QuorumUnavailable, detail))
     }
 
-    async fn handle_forward_refusal(
+    pub(super) async fn handle_forward_refusal(
         &self,
         located: &ObjectRoute,
         host: StoreId,
@@ -320,7 +320,7 @@ fn forwarded_write_message(located: &ObjectRoute, plan: &WritePlan) -> Forwarded
     }
 }
 
-fn counts_from_wire(counted: &messages::QuorumCounts) -> Counted {
+pub(super) fn counts_from_wire(counted: &messages::QuorumCounts) -> Counted {
     Counted {
         answered: counted.answered,
         needed: counted.needed,
@@ -330,7 +330,7 @@ fn counts_from_wire(counted: &messages::QuorumCounts) -> Counted {
     }
 }
 
-fn explain_of(json: &Bytes) -> Option<Explain> {
+pub(super) fn explain_of(json: &Bytes) -> Option<Explain> {
     serde_json::from_slice(json).ok()
 }
 
@@ -370,11 +370,11 @@ fn decode_write_result(
     })
 }
 
-fn error_of(json: &Bytes) -> Error {
+pub(super) fn error_of(json: &Bytes) -> Error {
     serde_json::from_slice(json).unwrap_or_else(|_| malformed_reply_error(Outcome::Unknown))
 }
 
-fn malformed_reply_error(outcome: Outcome) -> Error {
+pub(super) fn malformed_reply_error(outcome: Outcome) -> Error {
     Error::new(ErrorCode::Internal, outcome, "cannot decode the reply from the owner that the request was forwarded to")
 }
 

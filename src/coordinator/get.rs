@@ -167,7 +167,11 @@ impl Coordinator {
 
     /// Fails fast if too few replicas are up to respond or, during a layout change, to accept blocking read repair.
     /// Otherwise the read would wait until its deadline for down owners of the older layout.
-    fn check_read_available(&self, located: &ObjectRoute, requirements: &ReadRequirements) -> Result<(), Error> {
+    pub(super) fn check_read_available(
+        &self,
+        located: &ObjectRoute,
+        requirements: &ReadRequirements,
+    ) -> Result<(), Error> {
         let up = self.inner.peers.up();
         let ReadRequirements { votes, hold, repair, .. } = requirements;
         let held = (located.route.live.len() > 1 && *repair == RepairMode::Sync).then_some(hold);
@@ -190,6 +194,19 @@ impl Coordinator {
         began: Mono,
         deadline: Mono,
     ) -> Result<CoordinatedRead, Error> {
+        self.compare_owners(located, requirements, hints, options, began, deadline).await.map(|(found, _)| found)
+    }
+
+    /// Like [`Self::read_from_owners`], but also returns whether the replies differed.
+    pub(super) async fn compare_owners(
+        &self,
+        located: ObjectRoute,
+        requirements: ReadRequirements,
+        hints: HintReplies,
+        options: &ReadOptions,
+        began: Mono,
+        deadline: Mono,
+    ) -> Result<(CoordinatedRead, bool), Error> {
         let located = Arc::new(located);
         let mut beside = (!hints.answered.is_empty()).then(|| (requirements.clone(), hints.clone()));
         let floor = requirements.floor.clone();
@@ -248,7 +265,7 @@ impl Coordinator {
         options: &ReadOptions,
         began: Mono,
         deadline: Mono,
-    ) -> Result<Result<CoordinatedRead, Epoch>, Error> {
+    ) -> Result<Result<(CoordinatedRead, bool), Epoch>, Error> {
         let up = self.inner.peers.up();
         // During a layout change, prefer nodes that are owners in every live layout: their copies count in each.
         let apart = |store| match located.route.live.len() {
@@ -292,6 +309,7 @@ impl Coordinator {
                 .filter(|(store, ..)| !located.route.stores.contains(store))
                 .collect(),
             answer: None,
+            divergent: false,
             epochs: GcEpochs { epoch: hints.epoch, ..NO_EPOCHS },
             invalidated: false,
         };
@@ -299,7 +317,7 @@ impl Coordinator {
         drop(counting);
         let answer = match run.answer.take() {
             None => Ok(Err(run.epochs.sealed)),
-            Some(answer) => answer.map(Ok),
+            Some(answer) => answer.map(|found| Ok((found, run.divergent))),
         };
         if !matches!(answer, Ok(Err(_))) && !run.pending.is_empty() {
             // Read repairs and late replies are handled in the background.
@@ -350,6 +368,8 @@ struct ReadAttempt {
     /// Replies from fallbacks that may count in place of owners.
     fallback_replies: Vec<(StoreId, ReplicaReply, Epoch)>,
     answer: Option<Result<CoordinatedRead, Error>>,
+    /// Whether the replies behind the answer differed.
+    divergent: bool,
     /// The combined GC epochs of the replies received.
     epochs: GcEpochs,
     /// Whether a GC seal has invalidated this attempt.
@@ -521,6 +541,7 @@ impl ReadAttempt {
                 }
                 GetAction::Answer(found) => {
                     self.record_floor_metric(true);
+                    self.divergent = found.divergent;
                     if found.divergent {
                         self.coordinator.inner.metrics.quorum.divergent_reads.inc();
                     }

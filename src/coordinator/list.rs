@@ -22,13 +22,15 @@ use super::pending::Pending;
 use super::replies::{classify_call_error, classify_refusal, is_layout_mismatch};
 use super::route::Routes;
 use super::state::{Coordinator, Inner, time_left};
+use crate::atomic::Register;
 use crate::causality::{MergeRules, Object, decode_object};
 use crate::cluster::LayoutSnapshot;
 use crate::env::bugs;
-use crate::kv::{Error, ErrorCode, Outcome, expired, views};
+use crate::kv::{ETag, Error, ErrorCode, Outcome, expired, views};
 use crate::quorum::list::{Cover, Gap, KeyRangeReply, KeyRangeRequest, Keys, ListCore, ListPage, ListStep, PageBounds};
 use crate::quorum::{Level, LevelError, NoVote};
 use crate::replica::{Listing, LocalListQuery, ReplicaError};
+use crate::ring::BucketKind;
 use crate::ring::Grid;
 use crate::ring::validation::{LayoutRejectionReason, RequestLayouts};
 use crate::transport::messages::lists::{List, ListKeysReply, ListedKey, UnlistedPartition, WirePartitionEpochs};
@@ -143,6 +145,9 @@ impl Keys for ListRules {
         // Identical copies skipped the merge, so apply the bucket's merge rules here.
         if let Some(settled) = joined.object.as_ref().and_then(|object| object.resolved_by_lww(&self.merge)) {
             joined = FoundKey::of(settled, self.now, joined.bytes);
+        }
+        if let Some(object) = joined.object.as_ref().filter(|object| object.is_register()) {
+            joined.digest = ETag::from(Register::to_read(object).version).digest;
         }
         if !self.values {
             joined.object = None;
@@ -299,7 +304,8 @@ impl Coordinator {
                             now_ms: plan.now.0,
                             keys: u32::try_from(request.keys).unwrap_or(u32::MAX).clamp(1, MAX_REPLY_KEYS),
                             max_bytes: u32::try_from(request.bytes).unwrap_or(u32::MAX).min(MAX_REPLY_BYTES),
-                            records: plan.values || joins,
+                            // A linearizable key's ETag is in its record.
+                            records: plan.values || joins || settings.kind() == BucketKind::Linearizable,
                             dead: joins,
                         };
                         let call = self.request_keys(request, list, plan, Arc::clone(snapshot), deadline);

@@ -18,6 +18,7 @@
 
 mod admission;
 mod anti_entropy;
+mod atomic;
 mod compat;
 mod floor;
 mod forward;
@@ -41,6 +42,7 @@ mod sloppy;
 mod staleness;
 mod state;
 
+pub(crate) use atomic::{AtomicPlan, AtomicResult};
 pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};
 pub use operation::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 pub use service::DataService;

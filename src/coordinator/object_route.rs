@@ -12,7 +12,7 @@ use crate::gc::Epoch;
 use crate::kv::{Error, ErrorCode, ReplicaReport};
 use crate::quorum::{Fallbacks, RegionOwners, ReplicaDescription, Role};
 use crate::replica::Place;
-use crate::ring::Layout;
+use crate::ring::{BucketKind, Layout};
 use crate::transport::messages::{StoreHintRequest, Target};
 use crate::types::{ObjectId, StoreId, TraceId};
 
@@ -43,6 +43,10 @@ impl ObjectRoute {
 
     pub(super) fn stores(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.route.stores.iter().copied()
+    }
+
+    pub(super) fn kind(&self) -> BucketKind {
+        self.snapshot.newest().settings(&self.id.bucket).kind()
     }
 
     pub(super) fn with_trace(self, trace: Option<TraceId>) -> Self {

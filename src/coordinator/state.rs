@@ -9,6 +9,7 @@ use arc_swap::ArcSwapOption;
 use tracing::debug;
 
 use super::admission::{Admission, Permit};
+use super::atomic::KeyQueues;
 use super::injected_bugs;
 use super::object_route::ObjectRoute;
 use super::relay_buffer::RelayBuffer;
@@ -67,6 +68,7 @@ pub(super) struct Inner {
     pub(super) writes: Arc<Admission>,
     pub(super) lists: AtomicUsize,
     pub(super) requests: Mutex<BTreeSet<RequestId>>,
+    pub(super) key_queues: KeyQueues,
     pub(super) relay_buffer: Mutex<RelayBuffer>,
     pub(super) hedges: Mutex<Budget>,
     pub(super) metrics: Arc<Metrics>,
@@ -118,6 +120,7 @@ impl Coordinator {
             writes: Arc::default(),
             lists: AtomicUsize::new(0),
             requests: Mutex::default(),
+            key_queues: KeyQueues::default(),
             relay_buffer: Mutex::default(),
             hedges: Mutex::new(if env.buggify.at(rare_paths::NO_HEDGE_BUDGET) {
                 Budget::new(50, 0)

@@ -23,6 +23,27 @@ pub const CLAIM_SYNCED_BEFORE_TRANSFER: &str = "a store votes once it holds what
 /// A rolled-back Paxos acceptor votes without recovering its promises.
 pub const SKIP_ACCEPTOR_RECOVERY: &str = "who has forgotten asks everybody before it speaks";
 
+// Linearizable buckets
+
+/// An acceptor votes for a sibling that does not rank highest.
+pub const VOTE_IGNORES_RANK: &str = "vote ignores rank";
+/// An owner votes although its partition is unsynced.
+pub const UNSYNCED_OWNER_VOTES: &str = "unsynced owner votes";
+/// A proposer builds on its own copy instead of the highest proposal among its voters.
+pub const PREPARE_IGNORES_REPLIES: &str = "prepare ignores replies";
+/// A proposer does not check that its promise still ranks highest locally.
+pub const ACCEPT_SKIPS_RECHECK: &str = "accept skips recheck";
+/// A preempted proposer executes its batch again without searching the history.
+pub const RETRY_IGNORES_HISTORY: &str = "retry ignores history";
+/// A proposal that missed its majority is reported as not applied.
+pub const DEFEAT_MEANS_NOT_APPLIED: &str = "defeat means not applied";
+/// A read returns the highest proposal without confirming that it is chosen.
+pub const READ_SKIPS_VOTES: &str = "read skips votes";
+/// A read treats an expired value as absent without committing a delete.
+pub const READ_HIDES_EXPIRED: &str = "read hides expired";
+/// Versions are plain counters, which start again after GC or a purge.
+pub const VERSION_OMITS_EPOCH: &str = "version omits epoch";
+
 // Sessions and key listing
 
 /// A read older than its session token does not query the remaining owners.

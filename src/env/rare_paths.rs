@@ -20,3 +20,5 @@ pub const LATE_ACK: &str = "acknowledged late";
 pub const STAGGER_REPLICA_WRITES: &str = "only W owners are written to at once";
 /// The budget for hedged reads is exhausted. Decided once, at the start of a process.
 pub const NO_HEDGE_BUDGET: &str = "hedges run out";
+/// An operation in a linearizable bucket goes to a random owner instead of the first.
+pub const RIVAL_PROPOSER: &str = "a rival proposes";

@@ -221,7 +221,8 @@ async fn write(
         cache::update_lease(api, id, lease, value, options.ttl).await?;
         return Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()));
     }
-    let mut answer = api.kv.submit(WriteRequest { id: id.clone(), value, options, expires_at }).await?;
+    let mut answer =
+        api.kv.submit(WriteRequest { value, options, expires_at, ..WriteRequest::delete(id.clone()) }).await?;
     let explain = Explanation::take(api, &mut answer.explain, started);
     write_response(&id, answer, wants_envelope, headers, explain)
 }

@@ -171,7 +171,7 @@ async fn run_operation<K: Kv + ?Sized>(kv: &K, item: BatchItem, spent: Duration,
         Operation::Get(id, options) => BatchResult::Read(kv.get(id, ReadOptions { timeout: left, ..options }).await),
         Operation::Put(id, value, options) => {
             let options = WriteOptions { timeout: left, ..options };
-            BatchResult::Wrote(kv.submit(WriteRequest { id, value: Some(value), options, expires_at }).await)
+            BatchResult::Wrote(kv.submit(WriteRequest { options, expires_at, ..WriteRequest::put(id, value) }).await)
         }
         Operation::Delete(id, options) => {
             BatchResult::Wrote(kv.delete(id, WriteOptions { timeout: left, ..options }).await)

@@ -9,8 +9,8 @@ use super::{
     WriteOptions,
 };
 use crate::causality::{
-    ContextError, Fingerprint, MAX_BATCH_CONTEXT_LEN, Object, Payload, RequestId, TokenKeys, TokenKind, VersionVector,
-    encode_vector,
+    ContextError, Fingerprint, MAX_BATCH_CONTEXT_LEN, Object, Payload, RESERVED_META, RequestId, TokenKeys, TokenKind,
+    VersionVector, encode_vector,
 };
 use crate::types::{ObjectId, Wall};
 
@@ -22,14 +22,17 @@ pub fn views(object: &Object, now: Wall) -> Vec<SiblingView> {
         return Vec::new();
     }
     let payloads = object.siblings().iter().flat_map(|s| s.payloads.iter().map(|payload| (s.dot, payload)));
-    let shown = payloads.filter(|(_, payload)| payload.is_tombstone() || !payload.is_expired(now));
+    // The only tombstone beside a linearizable key's value is a promise.
+    let shows_deletes = !object.is_register();
+    let shown =
+        payloads.filter(|(_, payload)| if payload.is_tombstone() { shows_deletes } else { !payload.is_expired(now) });
     let mut views: Vec<SiblingView> = shown
-        .map(|(dot, Payload { value, content_type, meta, written_at, expires_at })| SiblingView {
+        .map(|(dot, payload @ Payload { value, content_type, written_at, expires_at, .. })| SiblingView {
             dot,
             value: value.as_ref().map(|bytes| Value {
                 bytes: bytes.clone(),
                 content_type: content_type.clone(),
-                meta: meta.clone(),
+                meta: payload.client_meta(),
             }),
             written_at: *written_at,
             expires_at: *expires_at,
@@ -67,6 +70,9 @@ pub fn check_write(value: Option<&Value>, options: &WriteOptions, max_value_byte
         if bytes.len() as u64 > max_value_bytes {
             let detail = format!("the value must be at most {max_value_bytes} bytes, got {}", bytes.len());
             return Err(Error::refused(ErrorCode::ValueTooLarge, detail));
+        }
+        if meta.keys().any(|name| name.starts_with(RESERVED_META)) {
+            return Err(Error::refused(ErrorCode::BadParameter, "a metadata name must not start with a NUL character"));
         }
         let size: usize = meta.iter().map(|(name, value)| name.len() + value.len()).sum();
         if size > MAX_META {

@@ -62,7 +62,7 @@ impl BucketDefaults {
         let needs_context = match rules.blind_writes {
             _ if is_cache => false,
             BlindWrites::Overwrite => false,
-            BlindWrites::Sibling => kind != Some(BucketKind::LastWriteWins),
+            BlindWrites::Sibling => !matches!(kind, Some(BucketKind::LastWriteWins | BucketKind::Linearizable)),
             BlindWrites::Reject => true,
         };
         let r = if is_cache { Level::One } else { rules.r };

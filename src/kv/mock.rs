@@ -247,7 +247,10 @@ impl MockKv {
             return Err(error);
         }
         request.check(|| state.wall)?;
-        let WriteRequest { id, value, ref options, expires_at } = request;
+        if request.is_atomic() {
+            return Err(super::atomic::not_atomic_error(&request.id));
+        }
+        let WriteRequest { id, value, ref options, expires_at, .. } = request;
         let id = &state.buckets.stored_id(&id);
         let counted = quorum_counts(options.w)?;
         // Writes always build on the latest state, so the floor only needs validating.

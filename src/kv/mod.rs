@@ -20,6 +20,7 @@ use crate::quorum::{Explain, Level};
 use crate::types::{Bucket, Digest, ObjectId, Trace, Wall};
 
 pub mod admin;
+pub(crate) mod atomic;
 pub mod batch;
 pub mod cache;
 mod compat;
@@ -36,6 +37,7 @@ mod request;
 mod session;
 pub mod wire;
 
+pub use crate::atomic::{Condition, InvalidVersion, Version};
 pub use crate::quorum::{Counted, Repair as RepairMode};
 pub use compat::*;
 pub(crate) use convert::{check_expiry, requested_lifetime};
@@ -49,8 +51,8 @@ pub use list::{
 };
 pub use near_cache::{NearCache, NearCacheStats};
 pub use reason::ErrorReason;
-pub use request::WriteRequest;
 pub(crate) use request::writes_through_submit;
+pub use request::{Patch, WriteRequest};
 pub use session::Session;
 
 /// Opaque, authenticated token for an object's causal history, bound to its bucket and key.

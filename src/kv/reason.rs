@@ -31,6 +31,12 @@ pub enum ErrorReason {
     TlsRequired,
     /// The client could not complete a TLS handshake with the node.
     TlsHandshakeFailed,
+    /// The request has a condition or an increment, which its bucket does not support.
+    NotLinearizable,
+    /// The value to increment is not a decimal integer.
+    NotAnInteger,
+    /// The result of an increment does not fit in a signed 64-bit integer.
+    Overflow,
 }
 
 impl ErrorReason {

@@ -3,11 +3,19 @@
 //! [`WriteOptions`] cannot gain fields, so a new option is a field of [`WriteRequest`]. Wrappers pass the request on
 //! whole, and need no change for it.
 
-use super::{Error, ErrorCode, Kv, Value, WriteAnswer, WriteOptions, check_expiry};
+use super::{Condition, Error, ErrorCode, Kv, Value, WriteAnswer, WriteOptions, check_expiry};
 use crate::env::BoxFuture;
 use crate::types::{ObjectId, Wall};
 
-/// A put or delete with all its options, for [`Kv::submit`].
+/// A change that the cluster computes from a key's current value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Patch {
+    /// Adds to a decimal integer. A key without a value counts as 0.
+    Increment(i64),
+}
+
+/// A put, delete or patch with all its options, for [`Kv::submit`].
 ///
 /// ```
 /// use quorate::options::WriteRequest;
@@ -26,12 +34,16 @@ use crate::types::{ObjectId, Wall};
 pub struct WriteRequest {
     /// The object to write.
     pub id: ObjectId,
-    /// The value to store, or `None` for a delete.
+    /// The value to store, or `None` for a delete or patch.
     pub value: Option<Value>,
     /// The options that every write has.
     pub options: WriteOptions,
     /// Fixed time at which the value expires, which may have passed. It excludes a TTL in `options`.
     pub expires_at: Option<Wall>,
+    /// The state that the key must be in, in a linearizable bucket. It takes precedence over a context.
+    pub condition: Option<Condition>,
+    /// The change to apply instead of a put or delete, in a linearizable bucket. The response has the new value.
+    pub patch: Option<Patch>,
 }
 
 impl WriteRequest {
@@ -44,7 +56,30 @@ impl WriteRequest {
     /// Creates a delete with default options.
     #[must_use]
     pub fn delete(id: ObjectId) -> Self {
-        Self { id, value: None, options: WriteOptions::default(), expires_at: None }
+        Self { id, value: None, options: WriteOptions::default(), expires_at: None, condition: None, patch: None }
+    }
+
+    /// Creates an increment with default options. Without a TTL it keeps the key's expiry.
+    #[must_use]
+    pub fn increment(id: ObjectId, amount: i64) -> Self {
+        Self { patch: Some(Patch::Increment(amount)), ..Self::delete(id) }
+    }
+
+    /// Makes the write fail with [`ErrorCode::PreconditionFailed`] unless the condition holds.
+    #[must_use]
+    pub fn with_condition(self, condition: Condition) -> Self {
+        Self { condition: Some(condition), ..self }
+    }
+
+    /// Returns whether the request removes the key's value.
+    #[must_use]
+    pub const fn is_delete(&self) -> bool {
+        self.value.is_none() && self.patch.is_none()
+    }
+
+    /// Returns whether the request needs a bucket with atomic operations.
+    pub(crate) const fn is_atomic(&self) -> bool {
+        self.condition.is_some() || self.patch.is_some()
     }
 
     /// Sets the level, timeout, context and other common options.
@@ -61,8 +96,11 @@ impl WriteRequest {
 
     /// Validates the options that [`WriteOptions`] lacks. `now` reads the wall clock.
     pub(crate) fn check(&self, now: impl FnOnce() -> Wall) -> Result<(), Error> {
+        if self.value.is_some() && self.patch.is_some() {
+            return Err(Error::refused(ErrorCode::BadParameter, "a write has either a value or a patch, not both"));
+        }
         match self.expires_at {
-            Some(_) if self.value.is_none() => Err(expiring_delete()),
+            Some(_) if self.is_delete() => Err(expiring_delete()),
             Some(expires_at) => check_expiry(expires_at, self.options.ttl, now()),
             None => Ok(()),
         }
@@ -71,7 +109,12 @@ impl WriteRequest {
     /// Sends the request through the basic methods of a [`Kv`]. An option that they cannot express must be rejected
     /// here, never dropped.
     pub(super) fn send_by_parts<K: Kv + ?Sized>(self, kv: &K) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        let Self { id, value, options, expires_at } = self;
+        if self.is_atomic() {
+            let detail =
+                "this Kv implementation supports neither conditions nor increments; it must implement `submit`";
+            return Box::pin(async move { Err(Error::refused(ErrorCode::BadParameter, detail)) });
+        }
+        let Self { id, value, options, expires_at, condition: _, patch: _ } = self;
         match (value, expires_at) {
             (Some(value), None) => kv.put(id, value, options),
             (Some(value), Some(expires_at)) => kv.put_until(id, value, expires_at, options),

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use super::Node;
+use super::linearizable::{check_majority_defaults, with_majority_defaults};
 use crate::cache::{Source, parse_settings};
 use crate::causality::BlindWrites;
 use crate::cluster::{LayoutSnapshot, ProposalOutcome, ProposeError, SettingsUpdateError};
@@ -16,10 +17,10 @@ use crate::kv::admin::{
     HealthWarning, Precondition,
 };
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::ring::buckets::{BucketError, delete, purge, set};
+use crate::ring::buckets::{BucketError, delete, purge, set_with_kind};
 use crate::ring::change::SuccessorError;
 use crate::ring::live::PendingStep;
-use crate::ring::{BucketSettings, Layout};
+use crate::ring::{BucketKind, BucketSettings, Layout};
 use crate::types::{Bucket, Mono};
 
 /// Interval for polling a layout change in progress.
@@ -50,7 +51,7 @@ impl Node {
     pub(super) fn unsatisfiable_levels_warning(&self, layout: &Layout) -> Option<HealthWarning> {
         let beyond = |(bucket, chained): (&Bucket, &BucketSettings)| {
             let kept = chained.effective_n(layout);
-            let levels = self.inner.buckets.values(bucket, chained.id).unsatisfiable_levels(kept);
+            let levels = self.inner.buckets.values(bucket, chained.gossip_id()).unsatisfiable_levels(kept);
             (!levels.is_empty()).then(|| (bucket.clone(), levels, kept))
         };
         let beyond: Vec<_> = layout.spec().buckets.iter().filter_map(beyond).collect();
@@ -75,8 +76,9 @@ impl Node {
     fn bucket_view(&self, bucket: &Bucket) -> Result<BucketView, Error> {
         let snapshot = self.inner.layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
         let chained = snapshot.newest().settings(bucket);
-        let values = self.inner.buckets.values(bucket, chained.id);
-        let defaults = self.default_rules().with(&self.with_cache_defaults(bucket, BucketValues::default()));
+        let values = self.inner.buckets.values(bucket, chained.gossip_id());
+        let defaults =
+            self.default_rules().with(&self.with_kind_defaults(bucket, chained.kind(), BucketValues::default()));
         Ok(BucketView {
             layout: snapshot.newest().version(),
             waits_for: blocking_members(&snapshot),
@@ -85,9 +87,18 @@ impl Node {
         })
     }
 
+    /// Fills in the unset values for which the bucket's kind has its own defaults.
+    fn with_kind_defaults(&self, bucket: &Bucket, kind: BucketKind, own: BucketValues) -> BucketValues {
+        match kind {
+            BucketKind::Cache => self.with_cache_defaults(bucket, own),
+            BucketKind::Linearizable => with_majority_defaults(own),
+            BucketKind::Siblings | BucketKind::LastWriteWins => own,
+        }
+    }
+
     /// Returns the ETag of a bucket's settings, or `None` if the bucket is not configured.
     fn bucket_etag(&self, bucket: &Bucket, chained: &BucketSettings) -> Option<String> {
-        let own = self.inner.buckets.settings(bucket, chained.id);
+        let own = self.inner.buckets.settings(bucket, chained.gossip_id());
         chained.is_configured().then(|| settings_etag(bucket, chained, own.as_ref()))
     }
 
@@ -169,9 +180,9 @@ impl Node {
     fn has_settings(&self, bucket: &Bucket, spec: &BucketSpec) -> Result<bool, Error> {
         let layout = self.newest_layout()?;
         let current = layout.settings(bucket);
-        let Some(gossiped) = self.inner.buckets.settings(bucket, current.id) else { return Ok(false) };
+        let Some(gossiped) = self.inner.buckets.settings(bucket, current.gossip_id()) else { return Ok(false) };
         let wanted = spec.layout_settings(current, &layout.spec().default_bucket)?;
-        Ok(matches!(set(&layout, bucket, &wanted), Ok(None))
+        Ok(matches!(set_with_kind(&layout, bucket, &wanted, spec.kind(current)?), Ok(None))
             && spec.values(&self.default_rules(), current.replicas_in(&layout))? == gossiped.values()
             && parse_settings(spec, wanted.role)? == gossiped.cache())
     }
@@ -199,19 +210,25 @@ impl Node {
         let before = self.newest_layout()?;
         let created = !before.settings(&bucket).is_configured();
         // The ETag also covers the gossiped settings, which layout consensus does not protect.
-        let own = self.inner.buckets.settings(&bucket, before.settings(&bucket).id);
+        let own = self.inner.buckets.settings(&bucket, before.settings(&bucket).gossip_id());
         let names_state = guard.matches.as_deref().is_some_and(|tag| tag != "*");
         let is_as_taken = |current: Option<&GossipedSettings>| !names_state || current == own.as_ref();
         let defaults = self.default_rules();
         let cache = Box::pin(self.check_cache_spec(&bucket, &spec, &before, left())).await?;
+        Box::pin(self.check_linearizable_spec(&bucket, &spec, &before, left())).await?;
         let decided = self.propose_bucket_change(deadline, |newest| {
             let current = newest.settings(&bucket);
             guard.check(&bucket, self.bucket_etag(&bucket, current).as_deref(), true)?;
             let wanted = spec.layout_settings(current, &newest.spec().default_bucket)?;
-            let next = set(newest, &bucket, &wanted).map_err(|error| bucket_error(&error))?;
+            let next =
+                set_with_kind(newest, &bucket, &wanted, spec.kind(current)?).map_err(|error| bucket_error(&error))?;
             let after = next.as_ref().unwrap_or(newest);
             let chained = after.settings(&bucket);
             let (values, kept) = (spec.values(&defaults, chained.replicas_in(after))?, chained.effective_n(after));
+            if chained.kind() == BucketKind::Linearizable {
+                let regions = after.regions().filter(|region| chained.n_in(region) > 0).count();
+                check_majority_defaults(&values, kept, regions)?;
+            }
             if let Some((name, level)) = values.unsatisfiable_levels(kept).first() {
                 let requested = chained.replicas_in(after);
                 let detail = format!(
@@ -226,8 +243,14 @@ impl Node {
         let layout = decided.clone().map_or_else(|| self.newest_layout(), Ok)?;
         let chained = layout.settings(&bucket);
         let values = spec.values(&defaults, chained.replicas_in(&layout))?;
-        let changed =
-            self.inner.buckets.change_with_cache(&bucket, chained.id, &values, cache.as_ref(), is_as_taken, left());
+        let changed = self.inner.buckets.change_with_cache(
+            &bucket,
+            chained.gossip_id(),
+            &values,
+            cache.as_ref(),
+            is_as_taken,
+            left(),
+        );
         changed.await.map_err(|unset| {
             let mut error = settings_error(&unset);
             if decided.is_some() {
@@ -275,9 +298,13 @@ impl BucketAdmin for Node {
         let snapshot = self.inner.layout_manager.borrow_snapshot();
         snapshot.as_ref().map_or_else(BucketValues::default, |snapshot| {
             let settings = snapshot.newest().settings(bucket);
-            let own = self.inner.buckets.values(bucket, settings.id);
-            if settings.kind().is_cache() { self.with_cache_defaults(bucket, own) } else { own }
+            let own = self.inner.buckets.values(bucket, settings.gossip_id());
+            self.with_kind_defaults(bucket, settings.kind(), own)
         })
+    }
+
+    fn is_linearizable(&self, bucket: &Bucket) -> bool {
+        self.kind_of(bucket) == Some(BucketKind::Linearizable)
     }
 
     fn cache_view(&self, bucket: &Bucket) -> Option<CacheView> {

@@ -37,7 +37,9 @@ impl Node {
         if let Some(name) = &settings.backing {
             let backing = Bucket::new(name).map_err(|error| invalid(format!("backing: {error}")))?;
             if backing == *bucket || !layout.settings(&backing).kind().can_back_cache() {
-                return Err(invalid(format!("backing must be a store bucket, but {backing} is a cache")));
+                return Err(invalid(format!(
+                    "backing must be a store bucket with mode siblings or lww, and {backing} is not"
+                )));
             }
         }
         match self.inner.cache.bucket(bucket) {
@@ -63,8 +65,12 @@ impl Node {
         self.inner.cache.check_members(layout).await?;
         let clock = &self.inner.env.clock;
         let deadline = clock.now() + timeout / 2;
+        let has_data = format!(
+            "{bucket} has stored data, which a cache of that name would hide; purge it first, or give the cache another \
+             name and backing={bucket}"
+        );
         loop {
-            match self.check_no_stored_data(bucket, timeout / 2).await {
+            match self.check_no_stored_data(bucket, &has_data, timeout / 2).await {
                 // A concurrent request created the cache. The precondition decides whether this one may change it.
                 Err(_) if self.inner.cache.bucket(bucket).is_some() => return Ok(()),
                 // A node that has just started does not see its peers as up yet.
@@ -76,15 +82,18 @@ impl Node {
         }
     }
 
-    async fn check_no_stored_data(&self, bucket: &Bucket, timeout: Duration) -> Result<(), Error> {
+    /// Fails with the message `has_data` if the bucket has a key.
+    pub(super) async fn check_no_stored_data(
+        &self,
+        bucket: &Bucket,
+        has_data: &str,
+        timeout: Duration,
+    ) -> Result<(), Error> {
         let mut options = ListOptions { limit: 1, timeout, ..ListOptions::default() };
         loop {
             let page = self.list_page(bucket, options.clone()).await?;
             if !page.keys.is_empty() {
-                return Err(invalid(format!(
-                    "{bucket} has stored data, which a cache of that name would hide; purge it first, or give the \
-                     cache another name and backing={bucket}"
-                )));
+                return Err(invalid(has_data.to_owned()));
             }
             if !page.gaps.is_empty() {
                 let detail = format!("cannot check that {bucket} has no stored data; retry when more nodes are up");
@@ -98,7 +107,7 @@ impl Node {
     /// Fills in a cache bucket's unset values: the default TTL, and its backing bucket's levels and value limit.
     pub(super) fn with_cache_defaults(&self, bucket: &Bucket, own: BucketValues) -> BucketValues {
         let Some(cache) = self.inner.cache.bucket(bucket) else { return own };
-        let values_of = |backing| self.inner.buckets.values(backing, cache.layout().settings(backing).id);
+        let values_of = |backing| self.inner.buckets.values(backing, cache.layout().settings(backing).gossip_id());
         let backing = cache.backing().map(values_of).unwrap_or_default();
         BucketValues {
             ttl: own.ttl.or(Some(DEFAULT_TTL)),

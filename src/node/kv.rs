@@ -9,11 +9,13 @@ use futures_util::TryFutureExt as _;
 
 use super::Node;
 use super::slow_log::RequestInfo;
+use crate::atomic::{Applied, Operation};
 use crate::causality::{Payload, Supersedes, TokenKeys, VersionVector};
 use crate::cluster::JoinState;
-use crate::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
+use crate::coordinator::{AtomicPlan, CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 use crate::env::BoxFuture;
-use crate::kv::admin::BucketRules;
+use crate::kv::admin::{BucketAdmin, BucketRules};
+use crate::kv::atomic::{AtomicKv, not_atomic_error};
 use crate::kv::cache::{CacheKv, OnMiss};
 use crate::kv::{
     BucketDefaults, ContextToken, ETag, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions, Outcome, ReadAnswer,
@@ -38,7 +40,11 @@ impl Kv for Node {
     }
 
     fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        let verb = if request.value.is_some() { "put" } else { "delete" };
+        let verb = match (&request.patch, &request.value) {
+            (Some(_), _) => "patch",
+            (None, Some(_)) => "put",
+            (None, None) => "delete",
+        };
         match self.start_span(request.options.trace, verb, &request.id.bucket) {
             None => Box::pin(self.write_with_metrics(verb, request)),
             Some(span) => Box::pin(span.run(self.write_with_metrics(verb, request))),
@@ -63,6 +69,25 @@ impl Kv for Node {
     }
 }
 
+impl AtomicKv for Node {
+    fn apply(&self, id: ObjectId, operation: Operation, timeout: Duration) -> BoxFuture<'_, Result<Applied, Error>> {
+        Box::pin(async move {
+            self.wait_while_paused().await;
+            let (verb, metrics) = if operation.is_read() {
+                ("get", &self.inner.metrics.reads)
+            } else {
+                ("patch", &self.inner.metrics.writes)
+            };
+            let timer =
+                OperationTimer::begin(self, metrics, RequestInfo { verb, id: &id, level: Level::Quorum, trace: None });
+            let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace: None };
+            let result = self.apply_atomically(&id, plan).await.map(|result| result.applied);
+            timer.end(result.as_ref().map_or_else(error_outcome, |_| OutcomeLabel::Ok), None, result.as_ref().err());
+            result
+        })
+    }
+}
+
 impl Node {
     pub(super) fn read_store(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         match self.start_span(options.trace, "get", &id.bucket) {
@@ -81,7 +106,10 @@ impl Node {
         self.wait_while_paused().await;
         let info = RequestInfo { verb: "get", id: &id, level: options.r, trace: options.trace };
         let counted = OperationTimer::begin(self, &self.inner.metrics.reads, info);
-        let mut result = self.read(&id, &options).await;
+        let mut result = match self.is_linearizable(&id.bucket) {
+            true => Box::pin(self.read_linearizable(&id, &options)).await,
+            false => self.read(&id, &options).await,
+        };
         let ended = match &result {
             Ok(answer) if answer.siblings.is_empty() => OutcomeLabel::NotFound,
             Ok(_) => OutcomeLabel::Ok,
@@ -136,14 +164,17 @@ impl Node {
     async fn write_with_metrics(&self, verb: &'static str, request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.check(|| self.corrected_wall_time())?;
         self.wait_while_paused().await;
-        let WriteRequest { id, value, options, expires_at } = request;
-        let explained = options.explain;
-        let info = RequestInfo { verb, id: &id, level: options.w, trace: options.trace };
+        let (id, explained) = (request.id.clone(), request.options.explain);
+        let info = RequestInfo { verb, id: &id, level: request.options.w, trace: request.options.trace };
         let counted = OperationTimer::begin(self, &self.inner.metrics.writes, info);
-        let mut result = if self.inner.cache.involves(&id.bucket) {
-            Box::pin(self.write_cached(&id, value, expires_at, options)).await
+        let mut result = if self.is_linearizable(&id.bucket) {
+            Box::pin(self.write_linearizable(request)).await
+        } else if request.is_atomic() {
+            self.ensure_serving().and_then(|_| Err(not_atomic_error(&id)))
+        } else if self.inner.cache.involves(&id.bucket) {
+            Box::pin(self.write_cached(&id, request.value, request.expires_at, request.options)).await
         } else {
-            self.write(&id, value, expires_at, options, self.rules_of(&id.bucket)).await
+            self.write(&id, request.value, request.expires_at, request.options, self.rules_of(&id.bucket)).await
         };
         let ended = result.as_ref().map_or_else(error_outcome, |_| OutcomeLabel::Ok);
         counted.end(ended, result.as_ref().ok().and_then(|answer| answer.explain.as_ref()), result.as_ref().err());
@@ -277,7 +308,7 @@ impl Drop for OperationTimer<'_> {
 }
 
 /// Adds the trace ID to an explain trace.
-fn with_trace_id(trace: Option<Trace>, explain: Option<Explain>) -> Option<Explain> {
+pub(super) fn with_trace_id(trace: Option<Trace>, explain: Option<Explain>) -> Option<Explain> {
     explain.map(|explain| Explain { trace: trace.map(|trace| trace.id.to_string()), ..explain })
 }
 

@@ -16,6 +16,7 @@ mod health;
 mod hints;
 mod kv;
 mod layout;
+mod linearizable;
 mod list;
 #[cfg(feature = "http")]
 mod listeners;
@@ -272,6 +273,7 @@ impl Node {
         let gossip = Arc::new(gossiper.clone());
         coordinator.serve_relayed_writes();
         coordinator.serve_expiring_writes();
+        coordinator.serve_linearizable_buckets();
         bucket_names::serve(&peers, &env, &replica, &layout_manager);
         peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
         let (keys, draining, busy) = (Mutex::new(None), AtomicBool::new(false), AtomicBool::new(false));

@@ -27,6 +27,7 @@ use super::index::{index_digest, index_entry, needs_pruning, needs_tombstone_gc}
 use super::observer::{Change, Observer};
 use super::place::{self, Place};
 use super::recent::RecentWrites;
+use super::register::{Added, Phase, Vote};
 use super::replies::ReplySender;
 use super::snapshot::Snapshotting;
 use super::{ReplicaError, ReplicaOptions};
@@ -134,6 +135,18 @@ pub(super) enum Op {
         early: oneshot::Sender<Result<VersionedWrite, ReplicaError>>,
         done: oneshot::Sender<Merged>,
     },
+    AddToRegister {
+        request: Box<ClientWriteRequest>,
+        phase: Phase,
+        early: oneshot::Sender<Added>,
+        done: oneshot::Sender<Merged>,
+    },
+    Vote {
+        request: Box<MergeRequest>,
+        dot: causality::Dot,
+        vote: oneshot::Sender<Vote>,
+        answer: oneshot::Sender<Merged>,
+    },
     Hint(HintOp),
     Run(Box<dyn FnOnce(&Shard) + Send>),
     /// Stops the shard after the current batch.
@@ -231,13 +244,17 @@ impl Shard {
     /// writes.
     pub(super) fn prepare(&mut self, ops: impl IntoIterator<Item = Op>) -> Prepared {
         let mut loaded: BTreeMap<Bytes, Loaded> = BTreeMap::new();
-        let mut durability = self.durability;
         let mut waiting = Vec::new();
-        let mut versioned = Vec::new();
+        let (mut versioned, mut added) = (Vec::new(), Vec::new());
         let mut mended = Vec::new();
         let mut hints = HintWork::default();
         // A batch with only reference hints needs no flush.
-        let mut data = false;
+        let (mut data, mut flush) = (false, false);
+        let mut await_commit = |answer, has_data: bool, needs_flush: bool| {
+            data |= has_data;
+            flush |= needs_flush;
+            waiting.push(answer);
+        };
         for op in ops {
             match op {
                 Op::Read { place, answer } => {
@@ -249,45 +266,52 @@ impl Shard {
                 Op::Hint(op) => {
                     let (retains, flush) = op.durability_needs();
                     if let Some(answer) = self.apply_hint_op(&mut hints, op) {
-                        data |= retains;
-                        if flush {
-                            durability = Durability::Flush;
-                        }
-                        waiting.push(answer);
+                        await_commit(answer, retains, flush);
                     }
                 }
                 Op::Merge { request, answer } => match self.merge(&mut loaded, &request) {
                     Ok(()) => {
-                        data = true;
-                        if request.flush {
-                            durability = Durability::Flush;
-                        }
                         if request.cause == MergeCause::Mend {
                             mended.push(request.place.stored.clone());
                         }
-                        waiting.push(answer);
+                        await_commit(answer, true, request.flush);
                     }
                     Err(error) => drop(answer.send(Err(error))),
                 },
                 Op::Mint { request, early, done } => match self.apply_client_write(&mut loaded, &mut hints, &request) {
                     Ok(coordinated) => {
-                        data = true;
-                        if request.flush {
-                            durability = Durability::Flush;
-                        }
                         versioned.push((early, Ok(coordinated)));
-                        waiting.push(done);
+                        await_commit(done, true, request.flush);
                     }
                     Err(error) => drop(early.send(Err(error))),
+                },
+                Op::AddToRegister { request, phase, early, done } => {
+                    let result = self.add_to_register(&mut loaded, &request, phase);
+                    if matches!(result, Ok(Some(_))) {
+                        await_commit(done, true, request.flush);
+                    }
+                    added.push((early, result));
+                }
+                Op::Vote { request, dot, vote, answer } => match self.merge_and_vote(&mut loaded, &request, dot) {
+                    Ok(result) => {
+                        let _ = vote.send(result);
+                        await_commit(answer, true, request.flush);
+                    }
+                    Err(error) => drop(answer.send(Err(error))),
                 },
             }
         }
         self.replies.send(versioned);
+        self.replies.send(added);
         let changed = loaded.iter().filter(|(_, entry)| entry.is_dirty());
         let changes = changed.filter_map(|(stored, entry)| self.observer.change_of(stored, &entry.object)).collect();
         let mut batch = self.batch_of(loaded);
         hints.write(&mut batch);
-        let durability = if data { durability } else { Durability::Os };
+        let durability = match (data, flush) {
+            (false, _) => Durability::Os,
+            (true, true) => Durability::Flush,
+            (true, false) => self.durability,
+        };
         Prepared { batch, durability, waiting, mended, hints, changes }
     }
 
@@ -492,7 +516,11 @@ impl Shard {
         self.identity.renew(Renewal::RolledBack)
     }
 
-    fn merge(&self, loaded: &mut BTreeMap<Bytes, Loaded>, request: &MergeRequest) -> Result<(), ReplicaError> {
+    pub(super) fn merge(
+        &self,
+        loaded: &mut BTreeMap<Bytes, Loaded>,
+        request: &MergeRequest,
+    ) -> Result<(), ReplicaError> {
         self.check_writable()?;
         let place = &request.place;
         let incoming =
@@ -542,22 +570,30 @@ impl Shard {
         hints: &mut HintWork,
         request: &ClientWriteRequest,
     ) -> Result<VersionedWrite, ReplicaError> {
-        self.check_writable()?;
-        if self.env.clock.now() >= request.deadline {
-            return Err(ReplicaError::TooLate);
+        self.check_can_start(request)?;
+        if let Some(owner) = request.stands_for {
+            return self.write_as_fallback(hints, request, owner);
         }
-        match request.stands_for {
-            None => self.write_as_owner(loaded, request),
-            Some(owner) => self.write_as_fallback(hints, request, owner),
+        let entry = self.load_for_write(loaded, request)?;
+        let minted = self.assign_version(&entry.object, request, None, Stamp::default())?;
+        if !minted.replayed {
+            self.store_write(entry, &minted, request);
         }
+        Ok(minted)
     }
 
-    fn write_as_owner(
-        &mut self,
-        loaded: &mut BTreeMap<Bytes, Loaded>,
+    pub(super) fn check_can_start(&self, request: &ClientWriteRequest) -> Result<(), ReplicaError> {
+        self.check_writable()?;
+        if self.env.clock.now() >= request.deadline { Err(ReplicaError::TooLate) } else { Ok(()) }
+    }
+
+    /// Loads the object that an owner's write builds on, unless the partition is unsynced or proves to be rolled back.
+    pub(super) fn load_for_write<'a>(
+        &self,
+        loaded: &'a mut BTreeMap<Bytes, Loaded>,
         request: &ClientWriteRequest,
-    ) -> Result<VersionedWrite, ReplicaError> {
-        let ClientWriteRequest { place, write, class, .. } = request;
+    ) -> Result<&'a mut Loaded, ReplicaError> {
+        let ClientWriteRequest { place, write, .. } = request;
         if !self.health.is_synced(place.partition) {
             return Err(ReplicaError::Syncing);
         }
@@ -568,23 +604,23 @@ impl Shard {
                 return Err(ReplicaError::Syncing);
             }
         }
-        let entry = self.load(loaded, place)?;
-        let minted = self.assign_version(&entry.object, request, None)?;
-        if !minted.replayed {
-            entry.object = minted.object.clone();
-            entry.set_dirty(minted.digest, minted.record.clone(), place, *class);
-            self.health.disk_space().charge(minted.record.len());
-        }
-        Ok(minted)
+        self.load(loaded, place)
     }
 
-    /// Assigns a dot to a write and applies it to `local`. `on_hint` is the hint's ownership ID if this node is a
-    /// fallback.
+    pub(super) fn store_write(&self, entry: &mut Loaded, write: &VersionedWrite, request: &ClientWriteRequest) {
+        entry.object = write.object.clone();
+        entry.set_dirty(write.digest, write.record.clone(), &request.place, request.class);
+        self.health.disk_space().charge(write.record.len());
+    }
+
+    /// Assigns a dot with a timestamp above `above` to a write, and applies it to `local`. `on_hint` is the hint's
+    /// ownership ID if this node is a fallback.
     pub(super) fn assign_version(
         &mut self,
         local: &Object,
         request: &ClientWriteRequest,
         on_hint: Option<u64>,
+        above: Stamp,
     ) -> Result<VersionedWrite, ReplicaError> {
         let ClientWriteRequest { place, write, rules, max_siblings, max_object, .. } = request;
         let epoch = self.epoch(place.partition);
@@ -620,7 +656,7 @@ impl Shard {
         let shed = local.without_expired(wall, self.drift).filter(|_| self.identity.is_clock_confirmed());
         let base = shed.as_ref().unwrap_or(local);
         let actor = on_hint.map_or(minter.actor, |tenure| self.identity.hint_actor(place.partition, tenure));
-        let (mut write, mut floor) = (write.clone(), minter.floor);
+        let (mut write, mut floor) = (write.clone(), minter.floor.max(above));
         if let causality::Supersedes::Covered(context) = &mut write.supersedes {
             // The new timestamp must exceed the client's whole context. The GC watermark covers collected dots only on
             // nodes that dropped them, not on those that imported the GC state.

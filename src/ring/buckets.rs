@@ -7,7 +7,7 @@
 //! [`Chain::check_successor`](super::Chain::check_successor) rejects any decrease.
 //!
 //! Configuring a bucket keeps its generation, and so its existing objects. With `mode = lww`, each keeps its sibling
-//! with the highest timestamp.
+//! with the highest timestamp. A linearizable bucket starts a new generation instead, because it stores other records.
 //!
 //! Owner lists are `replicas_max` long and a bucket uses the first n entries, so changing n adds or removes replicas
 //! without moving others. The rules in `change` apply as to any layout.
@@ -16,7 +16,7 @@
 
 use thiserror::Error;
 
-use super::{BucketSettings, Layout, LayoutError, LayoutSpec, Mode, Role};
+use super::{BucketKind, BucketSettings, Layout, LayoutError, LayoutSpec, Mode, Role};
 use crate::types::Bucket;
 
 pub use crate::ring::compat::buckets_aliases::*;
@@ -176,20 +176,33 @@ impl Role {
 
 /// Builds the successor layout that applies `wanted` to `bucket`. Returns `None` if nothing would change.
 pub fn set(newest: &Layout, bucket: &Bucket, wanted: &BucketLayoutSpec) -> Result<Option<Layout>, BucketError> {
+    let keeps_kind = newest.settings(bucket).has_kind_bits() && wanted.mode == Mode::Siblings;
+    let kind = if keeps_kind { newest.settings(bucket).kind() } else { BucketKind::of(wanted.role, wanted.mode) };
+    set_with_kind(newest, bucket, wanted, kind)
+}
+
+/// Like [`set`], for a bucket of any kind.
+pub(crate) fn set_with_kind(
+    newest: &Layout,
+    bucket: &Bucket,
+    wanted: &BucketLayoutSpec,
+    kind: BucketKind,
+) -> Result<Option<Layout>, BucketError> {
     let before = newest.settings(bucket);
     let n_in_region = validate_replica_counts(newest, before, wanted)?;
     if before.is_configured() {
         let (bucket, current) = (bucket.clone(), before);
-        if current.mode != wanted.mode {
-            return Err(BucketError::Mode { bucket, is: current.mode.as_str() });
+        if current.mode != wanted.mode || current.kind().id_bits() != kind.id_bits() {
+            return Err(BucketError::Mode { bucket, is: current.mode_name() });
         }
         if current.role != wanted.role {
             return Err(BucketError::Role { bucket, is: current.role.as_str() });
         }
     }
-    let id = if before.is_configured() { before.id } else { newest.version() + 1 };
+    let id = if before.is_configured() { before.id } else { kind.id_bits() | (newest.version() + 1) };
+    let generation = before.generation + u64::from(!before.is_configured() && kind == BucketKind::Linearizable);
     let BucketLayoutSpec { n, mode, role, .. } = *wanted;
-    let after = BucketSettings { id, generation: before.generation, n, n_in_region, mode, role };
+    let after = BucketSettings { id, generation, n, n_in_region, mode, role };
     if *before == after { Ok(None) } else { successor_with_bucket(newest, bucket, after).map(Some) }
 }
 

@@ -12,12 +12,19 @@ use super::{BucketSettings, Grid, LayoutError, LayoutHash, LayoutSpec, Member, M
 use crate::types::{Bucket, ClusterId, NodeId, StoreId};
 
 const FORMAT: u8 = 1;
+/// The same encoding, for a layout with a bucket kind that older releases lack. They refuse it, instead of accepting
+/// ordinary writes to that bucket.
+const FORMAT_WITH_KINDS: u8 = 2;
+
+fn format_of(buckets: &BTreeMap<Bucket, BucketSettings>) -> u8 {
+    if buckets.values().any(BucketSettings::has_kind_bits) { FORMAT_WITH_KINDS } else { FORMAT }
+}
 
 /// Encodes a layout. An invalid `spec` may produce undecodable bytes.
 pub(super) fn encode(spec: &LayoutSpec) -> Bytes {
     let owners: usize = spec.regions.iter().map(|table| table.owners.len()).sum();
     let mut out = BytesMut::with_capacity(128 + 128 * spec.members.len() + 2 * owners + 64 * spec.buckets.len());
-    out.put_u8(FORMAT);
+    out.put_u8(format_of(&spec.buckets));
     out.put_u64(spec.version);
     out.put_slice(&spec.parent.0);
     out.put_u8(u8::from(spec.cluster.is_some()));
@@ -82,7 +89,7 @@ fn put_settings(out: &mut BytesMut, settings: &BucketSettings) {
 pub(super) fn decode(bytes: &[u8]) -> Result<LayoutSpec, LayoutError> {
     let mut from = Reader(bytes);
     let format = from.u8()?;
-    if format != FORMAT {
+    if format != FORMAT && format != FORMAT_WITH_KINDS {
         return Err(LayoutError::Format(format));
     }
     let version = from.u64()?;
@@ -113,6 +120,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LayoutSpec, LayoutError> {
         }
         let settings = from.settings()?;
         buckets.insert(bucket, settings);
+    }
+    if format != format_of(&buckets) || !buckets.values().all(BucketSettings::has_known_kind) {
+        return Err(LayoutError::Unreadable("bucket's mode"));
     }
     if !from.0.is_empty() {
         return Err(LayoutError::Trailing(from.0.len()));

@@ -10,7 +10,8 @@ use crate::env::{Entropy, rare_paths};
 /// Rare path that delays the coordinator's local commit, so replicas learn a dot that the coordinator may still lose.
 pub const LAG: &str = rare_paths::DELAY_LOCAL_COMMIT;
 
-/// Name and per-opportunity probability of every rare path except [`LAG`], whose probability is set per run.
+/// Name and per-opportunity probability of every rare path of ordinary buckets except [`LAG`], whose probability
+/// is set per run.
 pub const PATHS: [(&str, f64); 8] = [
     (rare_paths::SINGLE_OPERATION_BATCH, 0.3),
     (rare_paths::STORAGE_QUEUE_FULL, 0.01),
@@ -34,5 +35,5 @@ pub fn choose(entropy: &Entropy) -> Chances {
 /// Returns whether `name` is a registered rare path.
 #[must_use]
 pub fn is_known(name: &str) -> bool {
-    name == LAG || PATHS.iter().any(|(path, _)| *path == name)
+    [LAG, rare_paths::RIVAL_PROPOSER].contains(&name) || PATHS.iter().any(|(path, _)| *path == name)
 }

@@ -6,6 +6,7 @@
 //! epoch at the time it was read.
 
 pub(crate) mod addresses;
+pub(crate) mod atomic;
 pub(crate) mod bucket_names;
 pub mod buckets;
 pub(crate) mod cache;
@@ -750,10 +751,12 @@ impl Request {
 
     /// Returns whether the receiver is to coordinate a client's write.
     pub(crate) fn is_forwarded_write(&self) -> bool {
-        let expiring = Some(<expiring_write::ExpiringWrite as extension::Extension>::NAME);
-        self.ask
-            .as_ref()
-            .is_some_and(|body| matches!(body, RequestBody::HandedWrite(_)) || extension::name_of(body) == expiring)
+        use extension::Extension;
+        let extensions = [expiring_write::ExpiringWrite::NAME, atomic::ForwardedOperation::NAME];
+        self.ask.as_ref().is_some_and(|body| {
+            matches!(body, RequestBody::HandedWrite(_))
+                || extension::name_of(body).is_some_and(|name| extensions.contains(&name))
+        })
     }
 
     /// Attaches a trace ID to the request.

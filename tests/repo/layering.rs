@@ -12,13 +12,14 @@ use std::path::Path;
 
 /// Pure modules, lowest first. They use no runtime, clock, randomness or I/O.
 const PURE: &[&str] =
-    &["types", "causality", "pacing", "quorum", "ring", "merkle", "membership", "paxos", "gc", "snapshot"];
+    &["types", "causality", "atomic", "pacing", "quorum", "ring", "merkle", "membership", "paxos", "gc", "snapshot"];
 /// Modules that perform I/O, lowest first. Each may import the ones before it.
 const SHELL: &[&str] = &["replica", "peers", "cluster", "repair", "coordinator", "cache", "node"];
 /// Modules that every [`SHELL`] module may import.
 const BELOW_SHELL: &[&str] = &[
     "types",
     "causality",
+    "atomic",
     "pacing",
     "quorum",
     "ring",
@@ -39,6 +40,7 @@ const BELOW_SHELL: &[&str] = &[
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("causality", &["types"]),
+    ("atomic", &["types", "causality"]),
     ("pacing", &["types"]),
     ("quorum", &["types", "causality"]),
     ("ring", &["types", "causality"]),
@@ -56,6 +58,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "types",
             "causality",
+            "atomic",
             "pacing",
             "quorum",
             "ring",
@@ -74,6 +77,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "types",
             "causality",
+            "atomic",
             "pacing",
             "quorum",
             "ring",

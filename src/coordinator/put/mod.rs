@@ -21,6 +21,7 @@ use crate::causality::{self, Payload, Supersedes, VersionVector, encode_object};
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::quorum::Level;
 use crate::replica::{ClientWriteRequest, MergeCause, MergeRequest, ReplicaError};
+use crate::ring::BucketKind;
 use crate::types::{Mono, ObjectId, StoreId, Trace};
 
 impl Coordinator {
@@ -101,6 +102,10 @@ impl Coordinator {
 
     /// Rejects a write with invalid parameters or too few available replicas, before anything is sent.
     pub(super) fn check_write(&self, located: &ObjectRoute, plan: &WritePlan) -> Result<(), Error> {
+        if located.kind() == BucketKind::Linearizable {
+            let detail = format!("bucket {} became linearizable during the request; retry", located.id.bucket);
+            return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
+        }
         let requirement = self.write_requirement(located, plan.w)?;
         requirement
             .check_durable(plan.durable as usize)

@@ -234,7 +234,7 @@ impl SettingsTable {
     /// layout.
     pub fn prune(&mut self, layout: &Layout) -> Vec<Bucket> {
         let past = |bucket: &Bucket, settings: &GossipedSettings| {
-            settings.id <= layout.version() && layout.settings(bucket).id != settings.id
+            settings.id <= layout.version() && layout.settings(bucket).gossip_id() != settings.id
         };
         let gone: Vec<Bucket> = self.iter().filter(|(bucket, s)| past(bucket, s)).map(|(b, _)| b.clone()).collect();
         gone.iter().for_each(|bucket| drop(self.0.remove(bucket)));

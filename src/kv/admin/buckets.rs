@@ -23,7 +23,11 @@ use crate::types::{Bucket, json, parse};
 /// Upper bound for a bucket's `max_object`. It leaves space for merged siblings within one peer message.
 pub const LARGEST_OBJECT: u64 = 16 << 20;
 
-const MODES: [(&str, Mode); 2] = [("siblings", Mode::Siblings), ("lww", Mode::Lww)];
+const MODES: [(&str, BucketKind); 3] = [
+    ("siblings", BucketKind::Siblings),
+    ("lww", BucketKind::LastWriteWins),
+    ("linearizable", BucketKind::Linearizable),
+];
 const ROLES: [(&str, Role); 2] = [("store", Role::Store), ("cache", Role::Cache)];
 
 /// Effective request defaults and limits of a bucket.
@@ -107,7 +111,7 @@ pub struct BucketView {
     pub n: u8,
     /// Replicas by region.
     pub regions: BTreeMap<String, u8>,
-    /// `siblings` or `lww`.
+    /// `siblings`, `lww` or `linearizable`.
     pub mode: String,
     /// `store` or `cache`.
     pub role: String,
@@ -191,8 +195,8 @@ pub struct BucketSpec {
     pub n: Option<u32>,
     /// Replicas by region.
     pub regions: BTreeMap<String, u32>,
-    /// `siblings` or `lww`.
-    #[schemars(extend("enum" = ["siblings", "lww", null]))]
+    /// `siblings`, `lww` or `linearizable`.
+    #[schemars(extend("enum" = ["siblings", "lww", "linearizable", null]))]
     pub mode: Option<String>,
     /// `store` or `cache`.
     #[schemars(extend("enum" = ["store", "cache", null]))]
@@ -292,9 +296,26 @@ impl BucketSpec {
         Ok(BucketLayoutSpec {
             n: self.n.map_or(Ok(default.n), |n| replicas("n", n))?,
             n_in_region: n_in_region.collect::<Result<_, Error>>()?,
-            mode: self.mode.as_deref().map_or(Ok(now.mode), |text| one_of("mode", text, &MODES))?,
+            mode: if self.stored_kind(now)? == BucketKind::LastWriteWins { Mode::Lww } else { Mode::Siblings },
             role,
         })
+    }
+
+    /// Returns the kind that the requested or current `mode` gives a store bucket.
+    fn stored_kind(&self, now: &BucketSettings) -> Result<BucketKind, Error> {
+        one_of("mode", self.mode.as_deref().unwrap_or(now.mode_name()), &MODES)
+    }
+
+    /// Returns the requested kind, given the bucket's current settings.
+    pub(crate) fn kind(&self, now: &BucketSettings) -> Result<BucketKind, Error> {
+        let role = self.role.as_deref().map_or(Ok(now.role), |text| one_of("role", text, &ROLES))?;
+        match (role, self.stored_kind(now)?) {
+            (Role::Cache, BucketKind::Linearizable) => {
+                Err(bad_parameter("a cache cannot be linearizable; set either role=cache or mode=linearizable"))
+            }
+            (Role::Cache, _) => Ok(BucketKind::Cache),
+            (Role::Store, kind) => Ok(kind),
+        }
     }
 
     /// Validates and returns the gossiped settings, for a bucket with `replicas` replicas in total.
@@ -331,7 +352,10 @@ impl BucketSpec {
 impl BucketView {
     /// Returns the bucket's kind, or `None` if only a newer release knows it.
     pub(crate) fn kind(&self) -> Option<BucketKind> {
-        Some(BucketKind::of(parse::one_of(&self.role, &ROLES).ok()?, parse::one_of(&self.mode, &MODES).ok()?))
+        match parse::one_of(&self.role, &ROLES).ok()? {
+            Role::Cache => Some(BucketKind::Cache),
+            Role::Store => parse::one_of(&self.mode, &MODES).ok(),
+        }
     }
 
     /// Combines a bucket's layout settings, its gossiped overrides and the cluster defaults.
@@ -351,7 +375,7 @@ impl BucketView {
             configured: chained.is_configured(),
             n: chained.n,
             regions: chained.n_in_region.iter().cloned().collect(),
-            mode: chained.mode.as_str().to_owned(),
+            mode: chained.mode_name().to_owned(),
             role: chained.role.as_str().to_owned(),
             r: rules.r.to_string(),
             w: rules.w.to_string(),
@@ -410,6 +434,10 @@ pub trait BucketAdmin: Send + Sync {
     /// Returns the settings specific to a cache bucket, or `None` for a store bucket. Does not block.
     fn cache_view(&self, _bucket: &Bucket) -> Option<CacheView> {
         None
+    }
+    /// Returns whether the bucket has `mode=linearizable`. Does not block.
+    fn is_linearizable(&self, _bucket: &Bucket) -> bool {
+        false
     }
     /// Returns the store bucket that a cache bucket reads and writes, if any. Does not block.
     fn backing_bucket(&self, _bucket: &Bucket) -> Option<Bucket> {

@@ -90,7 +90,7 @@ impl Shard {
             0 => self.env.entropy.u64().max(1),
             tenure => tenure,
         };
-        let mut minted = self.assign_version(&object, request, Some(tenure))?;
+        let mut minted = self.assign_version(&object, request, Some(tenure), crate::types::Stamp::default())?;
         // A write with no earlier hint contains no old data, so it can use the current epoch.
         minted.epoch = known.map_or_else(|| self.hint_epoch(place.partition), |existing| Epoch(existing.epoch));
         if minted.replayed {

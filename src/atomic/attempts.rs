@@ -1,0 +1,74 @@
+//! The rule that lets a proposer retry a batch without applying it twice.
+//!
+//! A proposal that missed its majority may still be adopted by a rival. The proposer therefore looks for its own
+//! attempts in the history of the state that it adopts next.
+
+use super::history::AttemptRecord;
+use super::{Applied, Moment, Operation, Register, Version};
+
+/// A proposal that executed the batch and changed the key.
+struct Attempt {
+    id: u64,
+    version: Version,
+    gc_epoch: u64,
+    results: Vec<Applied>,
+}
+
+/// A proposer's attempts at one batch of operations.
+pub(crate) struct Attempts {
+    /// Identifies the node, which has one batch in flight per key.
+    proposer: u64,
+    made: Vec<Attempt>,
+}
+
+/// The proposer's next step.
+pub(crate) enum Decision {
+    /// Propose the state, and return the results once it is chosen.
+    Propose(Register, Vec<Applied>),
+    /// An earlier attempt may be part of the adopted state, but the evidence is gone.
+    Unknown,
+}
+
+impl Attempts {
+    pub(crate) const fn new(proposer: u64) -> Self {
+        Self { proposer, made: Vec::new() }
+    }
+
+    /// Returns whether some proposal may have applied the batch.
+    pub(crate) const fn may_have_applied(&self) -> bool {
+        !self.made.is_empty()
+    }
+
+    /// Forgets the attempt `id`, which was never stored or sent.
+    pub(crate) fn withdraw(&mut self, id: u64) {
+        self.made.retain(|attempt| attempt.id != id);
+    }
+
+    /// Decides what to propose on top of `adopted`. `id` is a random ID for a new attempt.
+    pub(crate) fn next<'a>(
+        &mut self,
+        mut adopted: Register,
+        operations: impl IntoIterator<Item = (&'a Operation, u16)>,
+        id: u64,
+        moment: Moment,
+    ) -> Decision {
+        let latest = adopted.history.latest_attempt_of(self.proposer);
+        if let Some(earlier) = self.made.iter().find(|attempt| Some(attempt.id) == latest) {
+            return Decision::Propose(adopted, earlier.results.clone());
+        }
+        // GC removes a deleted key's history, but only after every owner has raised its epoch.
+        let is_untraceable =
+            |attempt: &Attempt| attempt.version <= adopted.history.evicted || attempt.gc_epoch < moment.gc_epoch;
+        if self.made.iter().any(is_untraceable) {
+            return Decision::Unknown;
+        }
+        let before = adopted.version;
+        let results = adopted.execute_all(operations, moment);
+        let version = adopted.version;
+        if version != before {
+            adopted.history.add_attempt(AttemptRecord { proposer: self.proposer, attempt: id, version });
+            self.made.push(Attempt { id, version, gc_epoch: moment.gc_epoch, results: results.clone() });
+        }
+        Decision::Propose(adopted, results)
+    }
+}

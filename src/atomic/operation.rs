@@ -1,0 +1,193 @@
+//! Operations on one key, as pure functions of its current value and expiry.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Version;
+use crate::types::Wall;
+
+/// A key's value with its attributes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Entry {
+    pub(crate) value: Bytes,
+    pub(crate) content_type: Option<String>,
+    pub(crate) meta: BTreeMap<String, String>,
+    pub(crate) written_at: Wall,
+    pub(crate) expires_at: Option<Wall>,
+}
+
+impl Entry {
+    pub(crate) fn is_expired(&self, now: Wall) -> bool {
+        self.expires_at.is_some_and(|at| at <= now)
+    }
+}
+
+/// The state that a key must be in for a write to apply.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum Condition {
+    /// The key has no value (`If-None-Match: *`).
+    Absent,
+    /// The key has a value (`If-Match: *`).
+    Exists,
+    /// The key has a value with this version (`If-Match: "ETAG"`).
+    Version(Version),
+}
+
+/// The expiry that a write gives to a value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Expiry {
+    /// The expiry of the replaced value. A new key gets the bucket's default.
+    Keep,
+    Never,
+    After(Duration),
+    At(Wall),
+}
+
+/// The function that an [`Operation`] applies.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Action {
+    /// Returns the current entry.
+    Read,
+    /// Stores the entry. The proposer sets its times.
+    Put(Entry, Expiry),
+    Delete,
+    /// Adds to a decimal value, starting from 0, and outputs the sum.
+    Increment(i64, Expiry),
+}
+
+/// The identity of a request that has an idempotency key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Idempotency {
+    /// Hash of the idempotency key.
+    pub(crate) id: u64,
+    /// Hash of the request's contents.
+    pub(crate) fingerprint: u32,
+}
+
+/// An action with its condition and the bucket's limits.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Operation {
+    pub(crate) action: Action,
+    pub(crate) condition: Option<Condition>,
+    pub(crate) idempotency: Option<Idempotency>,
+    /// Maximum size of the resulting value in bytes.
+    pub(crate) max_value: u64,
+    /// The bucket's default time to live.
+    pub(crate) default_ttl: Option<Duration>,
+}
+
+/// The reason that an operation changed nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Rejection {
+    ConditionFailed,
+    NotAnInteger,
+    Overflow,
+    ValueTooLarge,
+    /// Another request had the same idempotency key.
+    KeyReused,
+}
+
+impl Rejection {
+    /// The rejections in the order of their stored and transmitted codes, which start at 1.
+    const BY_CODE: [Self; 5] =
+        [Self::ConditionFailed, Self::NotAnInteger, Self::Overflow, Self::ValueTooLarge, Self::KeyReused];
+
+    pub(crate) fn code(self) -> u8 {
+        (1..).zip(Self::BY_CODE).find(|(_, known)| *known == self).map_or(0, |(code, _)| code)
+    }
+
+    pub(crate) fn from_code(code: u8) -> Option<Self> {
+        Self::BY_CODE.get(usize::from(code).checked_sub(1)?).copied()
+    }
+}
+
+/// The result of an operation, and the key's state just after it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Applied {
+    pub(crate) output: Result<Bytes, Rejection>,
+    /// The version of the value, or of the delete that removed it.
+    pub(crate) version: Version,
+    pub(crate) exists: bool,
+    pub(crate) expires_at: Option<Wall>,
+    /// The value, for [`Action::Read`].
+    pub(crate) entry: Option<Entry>,
+    /// Whether this is the result of an earlier request with the same idempotency key.
+    pub(crate) replayed: bool,
+}
+
+/// The effect of an action on a key.
+pub(crate) enum Change {
+    Keep,
+    Put(Entry),
+    Delete,
+}
+
+impl Operation {
+    /// Creates an unconditional operation without limits.
+    pub(crate) const fn new(action: Action) -> Self {
+        Self { action, condition: None, idempotency: None, max_value: u64::MAX, default_ttl: None }
+    }
+
+    /// Returns whether the operation never changes the key.
+    pub(crate) const fn is_read(&self) -> bool {
+        matches!(self.action, Action::Read)
+    }
+
+    /// Computes the change and the output. `current` is the key's unexpired value, and `version` its version.
+    pub(crate) fn apply(
+        &self,
+        current: Option<&Entry>,
+        version: Version,
+        now: Wall,
+    ) -> Result<(Change, Bytes), Rejection> {
+        let holds = match self.condition {
+            None => true,
+            Some(Condition::Absent) => current.is_none(),
+            Some(Condition::Exists) => current.is_some(),
+            Some(Condition::Version(expected)) => current.is_some() && version == expected,
+        };
+        if !holds {
+            return Err(Rejection::ConditionFailed);
+        }
+        let written = |entry: Entry, expiry| {
+            Change::Put(Entry { written_at: now, expires_at: self.expires_at(expiry, current, now), ..entry })
+        };
+        let (change, output) = match &self.action {
+            Action::Read => (Change::Keep, Bytes::new()),
+            Action::Put(entry, expiry) => (written(entry.clone(), *expiry), Bytes::new()),
+            Action::Delete => (Change::Delete, Bytes::new()),
+            Action::Increment(amount, expiry) => {
+                let before = current.map_or(Ok(0), |entry| parse_integer(&entry.value))?;
+                let sum = Bytes::from(before.checked_add(*amount).ok_or(Rejection::Overflow)?.to_string());
+                let counter = || Entry { content_type: Some("text/plain".to_owned()), ..Entry::default() };
+                (written(Entry { value: sum.clone(), ..current.cloned().unwrap_or_else(counter) }, *expiry), sum)
+            }
+        };
+        match &change {
+            Change::Put(entry) if entry.value.len() as u64 > self.max_value => Err(Rejection::ValueTooLarge),
+            _ => Ok((change, output)),
+        }
+    }
+
+    fn expires_at(&self, expiry: Expiry, current: Option<&Entry>, now: Wall) -> Option<Wall> {
+        match expiry {
+            Expiry::Keep => current.map_or(self.default_ttl.map(|ttl| now + ttl), |entry| entry.expires_at),
+            Expiry::Never => None,
+            Expiry::After(ttl) => Some(now + ttl),
+            Expiry::At(at) => Some(at),
+        }
+    }
+}
+
+/// Parses a decimal integer. Surrounding white space, such as the newline from `echo`, is ignored.
+fn parse_integer(value: &[u8]) -> Result<i64, Rejection> {
+    use std::num::IntErrorKind::{NegOverflow, PosOverflow};
+    let text = std::str::from_utf8(value.trim_ascii()).map_err(|_| Rejection::NotAnInteger)?;
+    text.parse().map_err(|error: std::num::ParseIntError| match error.kind() {
+        PosOverflow | NegOverflow => Rejection::Overflow,
+        _ => Rejection::NotAnInteger,
+    })
+}

@@ -1,0 +1,131 @@
+//! The content of a proposal: a key's value, version and history.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+
+use super::history::{History, RequestRecord, UnreadableHistory};
+use super::operation::Change;
+use super::{Applied, Entry, Operation, Rejection, Version};
+use crate::causality::{Object, Payload};
+use crate::types::{Stamp, Wall};
+
+/// Reserved metadata entry that holds the encoded [`History`] in base64.
+const HISTORY: &str = "\0history";
+
+/// The proposer's surroundings when it executes a batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    pub(crate) now: Wall,
+    /// The partition's GC epoch, read after the state was adopted.
+    pub(crate) gc_epoch: u64,
+    /// Time for which the results of requests with an idempotency key are kept.
+    pub(crate) idempotency_window: Duration,
+}
+
+/// The state of one key.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Register {
+    pub(crate) entry: Option<Entry>,
+    pub(crate) version: Version,
+    pub(super) history: History,
+}
+
+impl Register {
+    /// Returns the state in the object's highest proposal, or the initial state if it has none.
+    pub(crate) fn of(object: &Object) -> Result<Self, UnreadableHistory> {
+        let Some(payload) = proposed_payload(object) else { return Ok(Self::default()) };
+        let encoded = payload.meta.get(HISTORY).and_then(|text| STANDARD_NO_PAD.decode(text).ok());
+        Ok(Self { history: History::decode(encoded.ok_or(UnreadableHistory)?.into())?, ..Self::to_read(object) })
+    }
+
+    /// Like [`Register::of`], but skips the history, which only writes need.
+    pub(crate) fn to_read(object: &Object) -> Self {
+        let Some(payload) = proposed_payload(object) else { return Self::default() };
+        let entry = payload.value.clone().map(|value| Entry {
+            value,
+            content_type: payload.content_type.clone(),
+            meta: payload.client_meta(),
+            written_at: payload.written_at,
+            expires_at: payload.expires_at,
+        });
+        Self { entry, version: Version(payload.proposed_version().unwrap_or_default()), history: History::default() }
+    }
+
+    /// Encodes the state as a proposal under the promise with timestamp `ballot`.
+    pub(crate) fn into_proposal(self, ballot: Stamp) -> Payload {
+        let mut payload = self.entry.map_or_else(Payload::default, |entry| {
+            let Entry { value, content_type, meta, written_at, expires_at } = entry;
+            Payload { value: Some(value), content_type, meta, written_at, expires_at }
+        });
+        payload.meta.insert(HISTORY.to_owned(), STANDARD_NO_PAD.encode(self.history.encode()));
+        payload.into_proposal(ballot, self.version.0)
+    }
+
+    /// Executes operations in order. Each comes with a hash of its route through the cluster.
+    pub(crate) fn execute_all<'a>(
+        &mut self,
+        operations: impl IntoIterator<Item = (&'a Operation, u16)>,
+        moment: Moment,
+    ) -> Vec<Applied> {
+        self.history.trim(moment.now, moment.idempotency_window);
+        let results = operations.into_iter().map(|(operation, route)| self.execute(operation, route, moment)).collect();
+        self.history.trim(moment.now, moment.idempotency_window);
+        results
+    }
+
+    fn execute(&mut self, operation: &Operation, route: u16, moment: Moment) -> Applied {
+        // Expiry is committed as a delete, so that a node with a slower clock cannot see the value again.
+        if self.entry.as_ref().is_some_and(|entry| entry.is_expired(moment.now)) {
+            self.replace(None, moment);
+        }
+        if let Some(request) = operation.idempotency
+            && let Some(earlier) = self.history.request(request.id)
+        {
+            return match earlier.request == request {
+                true => Applied { replayed: true, ..earlier.applied.clone() },
+                false => self.result(Err(Rejection::KeyReused)),
+            };
+        }
+        let output = operation.apply(self.entry.as_ref(), self.version, moment.now).map(|(change, output)| {
+            match change {
+                Change::Keep => {}
+                Change::Put(entry) => self.replace(Some(entry), moment),
+                Change::Delete => self.replace(None, moment),
+            }
+            output
+        });
+        let applied = self.result(output);
+        if let Some(request) = operation.idempotency {
+            self.history.add_request(RequestRecord { request, route, at: moment.now, applied: applied.clone() });
+        }
+        Applied { entry: operation.is_read().then(|| self.entry.clone()).flatten(), ..applied }
+    }
+
+    fn replace(&mut self, entry: Option<Entry>, moment: Moment) {
+        (self.entry, self.version) = (entry, self.version.next(moment.gc_epoch));
+    }
+
+    fn result(&self, output: Result<bytes::Bytes, Rejection>) -> Applied {
+        let expires_at = self.entry.as_ref().and_then(|entry| entry.expires_at);
+        Applied {
+            output,
+            version: self.version,
+            exists: self.entry.is_some(),
+            expires_at,
+            entry: None,
+            replayed: false,
+        }
+    }
+
+    /// Returns the result of a read of this state.
+    pub(crate) fn into_read(self) -> Applied {
+        let result = self.result(Ok(bytes::Bytes::new()));
+        Applied { entry: self.entry, ..result }
+    }
+}
+
+fn proposed_payload(object: &Object) -> Option<&Payload> {
+    object.proposal()?.payloads.first()
+}

@@ -1,0 +1,117 @@
+//! Requests to linearizable buckets: a variant of CASPaxos per key (I-LINEAR).
+//!
+//! `route` sends an operation to the key's proposer, which is its first live owner. There it waits in the key's `queue`
+//! until `proposer` takes it into a batch. Each phase of a round collects `votes` from the `acceptor` on every owner. A
+//! `read` needs no proposer if a majority agrees.
+//!
+//! The proposer is only a convention that avoids conflicts: any synced owner may safely propose.
+
+mod acceptor;
+mod proposer;
+mod queue;
+mod read;
+mod route;
+mod votes;
+
+use std::time::Duration;
+
+pub(super) use self::queue::KeyQueues;
+use super::object_route::ObjectRoute;
+use super::state::Coordinator;
+use crate::atomic::{Applied, Operation};
+use crate::kv::{Counted, Error, ErrorCode};
+use crate::quorum::{Explain, Level, OwnersIn, Requirement};
+use crate::ring::BucketKind;
+use crate::types::{ObjectId, Stamp, TraceId};
+
+/// An operation on a key in a linearizable bucket, with its request options.
+#[derive(Clone, Debug)]
+pub(crate) struct AtomicPlan {
+    pub(crate) operation: Operation,
+    /// The votes to wait for. It must imply a majority.
+    pub(crate) level: Level,
+    /// Number of voters that must flush. If it is above zero, all do.
+    pub(crate) durable: u32,
+    pub(crate) timeout: Duration,
+    pub(crate) explain: bool,
+    pub(crate) trace: Option<TraceId>,
+}
+
+/// The result of an operation that a majority has confirmed.
+#[derive(Clone, Debug)]
+pub(crate) struct AtomicResult {
+    pub(crate) applied: Applied,
+    pub(crate) counted: Counted,
+    pub(crate) explain: Option<Explain>,
+}
+
+impl Coordinator {
+    /// Registers the handlers for votes and forwarded operations.
+    pub(crate) fn serve_linearizable_buckets(&self) {
+        self.inner.peers.register(self.clone(), Self::serve_vote);
+        self.inner.peers.register(self.clone(), Self::serve_operation);
+    }
+
+    /// Applies an operation atomically, on this node or by forwarding it.
+    pub(crate) async fn apply(&self, id: &ObjectId, plan: AtomicPlan) -> Result<AtomicResult, Error> {
+        let _admitted = self.admit()?;
+        let deadline = self.inner.env.clock.now() + plan.timeout;
+        let admission = if plan.operation.is_read() { &self.inner.reads } else { &self.inner.writes };
+        let permit = self.acquire_permit(admission, plan.timeout / 4 * 3).await?;
+        let mut min_ballot = Stamp::default();
+        if plan.operation.is_read() {
+            match self.read_without_proposer(id, &plan, deadline).await {
+                Ok(result) => return permit.finish(Ok(result)),
+                Err(promise) => min_ballot = promise,
+            }
+        }
+        permit.finish(Box::pin(self.route_operation(id, &plan, min_ballot, deadline)).await)
+    }
+
+    /// Returns whether `level` needs fewer responses than a majority of the key's replicas.
+    pub(crate) fn is_below_majority(&self, id: &ObjectId, level: Level) -> Result<bool, Error> {
+        if level == Level::Quorum {
+            return Ok(false);
+        }
+        let located = self.locate(id)?;
+        let requirement = self.write_requirement(&located, level)?;
+        Ok(located.route.live.first().is_none_or(|newest| !has_majority(&requirement, newest)))
+    }
+
+    fn locate_register(&self, id: &ObjectId, trace: Option<TraceId>) -> Result<ObjectRoute, Error> {
+        let located = self.locate(id)?.with_trace(trace);
+        if located.kind() == BucketKind::Linearizable {
+            return Ok(located);
+        }
+        let detail = format!("bucket {} was deleted during the request; retry", id.bucket);
+        Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)))
+    }
+
+    /// Returns the votes that a round at `level` needs, or an error if too few replicas are up.
+    fn votes_needed(&self, located: &ObjectRoute, level: Level) -> Result<Requirement, Error> {
+        let mut requirement = self.write_requirement(located, level)?;
+        match located.route.live.iter().position(|layout| !has_majority(&requirement, layout)) {
+            None => {}
+            Some(0) => {
+                let detail = format!(
+                    "bucket {} is linearizable, so a write needs a majority of all its replicas, which w={level} is \
+                     not; omit w, or use quorum",
+                    located.id.bucket
+                );
+                return Err(Error::refused(ErrorCode::BadParameter, detail));
+            }
+            // The number of replicas is shrinking, and `level` is a majority only of the new ones.
+            Some(_) => requirement = self.write_requirement(located, Level::Quorum)?,
+        }
+        match requirement.feasible(|store| self.accepts_write(store, false)) {
+            Ok(()) => Ok(requirement),
+            Err(short) => Err(self.unavailable_error(located, &short)),
+        }
+    }
+}
+
+/// Returns whether the responses that meet `requirement` are a majority of the replicas in `layout`.
+fn has_majority(requirement: &Requirement, layout: &OwnersIn) -> bool {
+    let groups = requirement.groups().iter().filter(|group| group.layout == layout.layout);
+    2 * groups.map(|group| group.need).sum::<usize>() > layout.n()
+}

@@ -1,0 +1,293 @@
+//! Runs rounds until a batch of operations is chosen: prepare, unless this node still holds the ballot, then accept.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::AtomicResult;
+use super::queue::Queued;
+use super::votes::{BallotBox, Candidate, Defeat};
+use crate::atomic::{Applied, Attempts, Decision, Moment, Register};
+use crate::causality::{self, Dot, Object, Payload, Supersedes, VersionVector, decode_object};
+use crate::coordinator::object_route::ObjectRoute;
+use crate::coordinator::state::{Coordinator, time_left};
+use crate::env::bugs;
+use crate::kv::{Counted, Error, ErrorCode, Outcome};
+use crate::pacing::Backoff;
+use crate::quorum::{Explain, Level, Requirement};
+use crate::replica::{ClientWriteRequest, Phase, ReplicaError};
+use crate::types::{Mono, ObjectId, Stamp};
+
+/// Random delay between rounds, which lets one of two rival proposers finish.
+const BACKOFF: Backoff = Backoff { base: Duration::from_millis(2), cap: Duration::from_millis(100) };
+
+/// The reason that a round ended without a result.
+enum Setback {
+    /// Another round may succeed. The error is returned if there is no time for one.
+    Retry(Error),
+    Fatal(Error),
+}
+
+impl From<Error> for Setback {
+    fn from(error: Error) -> Self {
+        Self::Fatal(error)
+    }
+}
+
+/// The results of a batch, with the votes that chose them.
+struct Chosen {
+    results: Vec<Applied>,
+    counted: Counted,
+    explain: Option<Explain>,
+}
+
+/// The state on which this node may propose, and its own promise or proposal that entitles it to.
+struct Adopted {
+    object: Object,
+    basis: Dot,
+    ballot: Stamp,
+}
+
+impl Adopted {
+    fn of(object: Object) -> Option<Self> {
+        let highest = object.highest()?;
+        Some(Self { basis: highest.dot, ballot: highest.rank()?.ballot, object })
+    }
+}
+
+pub(super) struct Batch<'a> {
+    coordinator: &'a Coordinator,
+    id: &'a ObjectId,
+    operations: Vec<Queued>,
+    /// Whether the operations are claimed, after which the batch is fixed.
+    is_claimed: bool,
+    attempts: Attempts,
+    /// The timestamp that this node's ballot must not be below.
+    min_ballot: Stamp,
+    level: Level,
+    began: Mono,
+    deadline: Mono,
+}
+
+impl<'a> Batch<'a> {
+    pub(super) fn new(coordinator: &'a Coordinator, id: &'a ObjectId, operations: Vec<Queued>) -> Self {
+        Self {
+            coordinator,
+            id,
+            is_claimed: false,
+            attempts: Attempts::new(coordinator.inner.me.bits() as u64),
+            min_ballot: operations.iter().map(|queued| queued.min_ballot).max().unwrap_or_default(),
+            level: operations.first().map_or(Level::Quorum, |queued| queued.plan.level),
+            began: coordinator.inner.env.clock.now(),
+            deadline: operations.iter().map(|queued| queued.deadline).max().unwrap_or_default(),
+            operations,
+        }
+    }
+
+    /// Runs rounds, and replies to every operation.
+    pub(super) async fn run(mut self) {
+        let env = &self.coordinator.inner.env;
+        let mut retries = 0;
+        let error = loop {
+            let error = match self.round().await {
+                Ok(chosen) => return self.reply(chosen),
+                Err(Setback::Fatal(error)) => break error,
+                Err(Setback::Retry(error)) => error,
+            };
+            let delay = BACKOFF.delay(retries, env.entropy.u64());
+            if time_left(self.deadline, env.clock.now()) <= delay {
+                break error;
+            }
+            self.coordinator.inner.metrics.atomic.retries.inc();
+            env.clock.sleep(delay).await;
+            retries += 1;
+        };
+        let error = if self.attempts.may_have_applied() && !env.buggify.breaks(bugs::DEFEAT_MEANS_NOT_APPLIED) {
+            let detail = format!("an attempt at the write may have been applied, and then: {}", error.detail);
+            Error { code: ErrorCode::WriteTimeout, outcome: Outcome::Unknown, detail, ..error }
+        } else {
+            error
+        };
+        // A caller that has timed out no longer listens.
+        self.operations.into_iter().for_each(|queued| drop(queued.reply.send(Err(error.clone()))));
+    }
+
+    fn reply(self, Chosen { results, counted, explain }: Chosen) {
+        self.coordinator.inner.metrics.atomic.operations.inc_by(results.len() as u64);
+        for (queued, applied) in self.operations.into_iter().zip(results) {
+            let _ = queued.reply.send(Ok(AtomicResult { applied, counted, explain: explain.clone() }));
+        }
+    }
+
+    async fn round(&mut self) -> Result<Chosen, Setback> {
+        let (coordinator, in_flight) = (self.coordinator, self.coordinator.inner.layout_manager.in_flight());
+        // Register as in flight before reading the layouts; see `InFlightOps`.
+        let guard = in_flight.take();
+        let trace = self.operations.iter().find_map(|queued| queued.plan.trace);
+        let located = Arc::new(coordinator.locate_register(self.id, trace)?);
+        if !coordinator.is_synced_owner(&located) {
+            return Err(coordinator.client_error(&ReplicaError::Syncing).into());
+        }
+        let requirement = coordinator.votes_needed(&located, self.level)?;
+        let _counting = in_flight.begin_quorum(located.place.partition);
+        let adopted = match self.resume_ballot(&located).await? {
+            Some(adopted) => adopted,
+            None => self.prepare(&located, &requirement).await?,
+        };
+        let attempt = coordinator.inner.env.entropy.u64();
+        let (proposal, results) = self.execute(&located, &adopted, attempt)?;
+        let sent = self.send_proposal(&located, &requirement, &adopted, proposal).await;
+        let (mut votes, _) = sent.inspect_err(|_| self.attempts.withdraw(attempt))?;
+        coordinator.inner.metrics.atomic.proposals.inc();
+        let outcome = self.collect(&located, &mut votes).await;
+        let chosen = Chosen { results, counted: votes.counted(), explain: votes.explain() };
+        votes.finish_in_background(guard);
+        outcome.map(|()| chosen)
+    }
+
+    /// Returns the local state if its highest sibling is a proposal by this node's current actor. That actor has
+    /// forgotten none of its proposals (I-MINT), so it can continue under the same ballot.
+    async fn resume_ballot(&self, located: &ObjectRoute) -> Result<Option<Adopted>, Error> {
+        let replica = &self.coordinator.inner.replica;
+        let record = match replica.read_cached(&located.place) {
+            Some(record) => record,
+            None => self.before_deadline(replica.read_after_miss(located.place.clone())).await?,
+        };
+        // The storage thread quarantines an undecodable record when it adds the promise.
+        let object = record.map_err(|error| self.coordinator.client_error(&error))?.map(decode_object);
+        let Some(adopted) = object.and_then(Result::ok).and_then(Adopted::of) else { return Ok(None) };
+        let is_held = adopted.basis.actor == replica.identity().actor_id(located.place.partition)
+            && adopted.object.highest().is_some_and(|highest| !highest.is_promise())
+            && adopted.ballot >= self.min_ballot;
+        Ok(is_held.then_some(adopted))
+    }
+
+    /// Gets a promise voted for, and adopts the highest proposal among the voters.
+    async fn prepare(&mut self, located: &Arc<ObjectRoute>, requirement: &Requirement) -> Result<Adopted, Setback> {
+        self.coordinator.inner.metrics.atomic.prepares.inc();
+        let phase = Phase::Prepare(self.min_ballot);
+        let (mut votes, mut object) =
+            self.add_sibling(located, requirement, Payload::promise(), VersionVector::new(), phase).await?;
+        self.collect(located, &mut votes).await?;
+        if !self.coordinator.inner.env.buggify.breaks(bugs::PREPARE_IGNORES_REPLIES) {
+            for reported in &votes.reported {
+                object.merge(reported, &located.rules);
+            }
+        }
+        Adopted::of(object).ok_or_else(preempted)
+    }
+
+    /// Returns the proposal that applies the batch to the adopted state, and the operations' results.
+    fn execute(
+        &mut self,
+        located: &ObjectRoute,
+        adopted: &Adopted,
+        attempt: u64,
+    ) -> Result<(Payload, Vec<Applied>), Setback> {
+        let inner = &self.coordinator.inner;
+        // The epoch of a later layout would give this bucket generation the versions of the next one.
+        let gc_epoch = inner.replica.epoch(located.place.partition);
+        if gc_epoch.layout() != located.version() {
+            return Err(Setback::Retry(self.coordinator.client_error(&ReplicaError::Syncing)));
+        }
+        if !std::mem::replace(&mut self.is_claimed, true) {
+            self.operations.retain(Queued::claim);
+        }
+        let state =
+            Register::of(&adopted.object).map_err(|why| Error::refused(ErrorCode::Internal, why.to_string()))?;
+        let moment = Moment {
+            now: inner.env.clock.wall(),
+            gc_epoch: if inner.env.buggify.breaks(bugs::VERSION_OMITS_EPOCH) { 0 } else { gc_epoch.0 },
+            idempotency_window: inner.idempotency_window,
+        };
+        if inner.env.buggify.breaks(bugs::RETRY_IGNORES_HISTORY) {
+            self.attempts = Attempts::new(inner.me.bits() as u64);
+        }
+        let operations = self.operations.iter().map(|queued| (&queued.plan.operation, queued.route));
+        match self.attempts.next(state, operations, attempt, moment) {
+            Decision::Propose(state, results) => Ok((state.into_proposal(adopted.ballot), results)),
+            Decision::Unknown => {
+                let detail = "other nodes changed the key, and its history no longer shows whether they included it";
+                Err(Error::refused(ErrorCode::WriteTimeout, detail).into())
+            }
+        }
+    }
+
+    /// Stores the proposal locally. After an error, it is neither stored nor sent.
+    async fn send_proposal(
+        &mut self,
+        located: &Arc<ObjectRoute>,
+        requirement: &Requirement,
+        adopted: &Adopted,
+        proposal: Payload,
+    ) -> Result<(BallotBox, Object), Setback> {
+        if proposal.value.is_some()
+            && let Err(short) = requirement.feasible(|store| self.coordinator.accepts_write(store, true))
+        {
+            return Err(self.coordinator.disk_full_error(located, &short).into());
+        }
+        let context = adopted.object.context().clone();
+        self.add_sibling(located, requirement, proposal, context, Phase::Accept(adopted.basis)).await
+    }
+
+    /// Adds a sibling to the local replica. Returns a ballot box that awaits its commit, and the resulting object.
+    async fn add_sibling(
+        &mut self,
+        located: &Arc<ObjectRoute>,
+        requirement: &Requirement,
+        payload: Payload,
+        context: VersionVector,
+        phase: Phase,
+    ) -> Result<(BallotBox, Object), Setback> {
+        let flush = self.operations.iter().any(|queued| queued.plan.durable > 0);
+        let request = ClientWriteRequest {
+            place: located.place.clone(),
+            write: causality::Write { payload, supersedes: Supersedes::Covered(context), request: None },
+            rules: located.rules,
+            class: located.class,
+            max_siblings: usize::MAX,
+            max_object: usize::MAX,
+            deadline: self.deadline,
+            flush,
+            stands_for: None,
+        };
+        // This has no timeout, so that the outcome is known. The callers of the operations have their own.
+        let added = self.coordinator.inner.replica.add_to_register(request, phase).await;
+        let (write, commit) = added.map_err(|error| self.coordinator.client_error(&error))?.ok_or_else(preempted)?;
+        let explain = self.operations.iter().any(|queued| queued.plan.explain);
+        let (recorder, _) = self.coordinator.recorder(explain, self.began);
+        let candidate = Candidate { record: write.record, dot: write.dot, epoch: write.epoch, flush };
+        let mut votes = BallotBox::new(self.coordinator, located, requirement.clone(), candidate, recorder);
+        votes.count_local_commit(commit);
+        Ok((votes, write.object))
+    }
+
+    async fn collect(&mut self, located: &ObjectRoute, votes: &mut BallotBox) -> Result<(), Setback> {
+        match votes.collect(self.deadline).await {
+            Ok(()) => Ok(()),
+            Err(Defeat::Outranked(highest)) => {
+                self.min_ballot = self.min_ballot.max(highest.next());
+                Err(preempted())
+            }
+            Err(Defeat::TooFewVotes) => {
+                let Counted { answered, needed, n, layout, .. } = votes.counted();
+                let detail = format!("only {answered} of {needed} required replicas voted");
+                let mut error = Error::refused(ErrorCode::WriteTimeout, detail);
+                (error.required, error.answered, error.n, error.layout) =
+                    (Some(needed), Some(answered), Some(n), Some(layout));
+                located.report_replicas(&mut error, &self.coordinator.inner.region, votes.states().into_iter());
+                error.explain = votes.explain().map(Box::new);
+                Err(Setback::Retry(error))
+            }
+        }
+    }
+
+    async fn before_deadline<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        let env = &self.coordinator.inner.env;
+        let late = |_| self.coordinator.client_error(&ReplicaError::TooLate);
+        env.timeout(time_left(self.deadline, env.clock.now()), work).await.map_err(late)
+    }
+}
+
+fn preempted() -> Setback {
+    Setback::Retry(Error::refused(ErrorCode::WriteTimeout, "other nodes kept proposing changes to the key; retry"))
+}

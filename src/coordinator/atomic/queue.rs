@@ -1,0 +1,110 @@
+//! The operations that wait at their proposer. Each key has one batch in flight, and the rest share the next.
+//!
+//! Every queued operation counts against the coordinator's limit of in-flight operations.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::oneshot;
+
+use super::proposer::Batch;
+use super::{AtomicPlan, AtomicResult};
+use crate::coordinator::state::{Coordinator, time_left};
+use crate::kv::{Error, ErrorCode, Outcome};
+use crate::types::{Mono, ObjectId, Stamp, StoreId};
+
+/// Maximum number of operations that share a proposal. The results of one batch fit into a key's history.
+const MAX_BATCH: usize = 128;
+
+pub(super) struct Queued {
+    pub(super) plan: AtomicPlan,
+    /// Hash of the node that received the request and of this node.
+    pub(super) route: u16,
+    pub(super) min_ballot: Stamp,
+    pub(super) deadline: Mono,
+    pub(super) reply: oneshot::Sender<Result<AtomicResult, Error>>,
+    claimed: Claim,
+}
+
+/// Decides whether an operation is proposed or times out unapplied. Only the first of the two to take it succeeds.
+#[derive(Clone, Default)]
+struct Claim(Arc<AtomicBool>);
+
+impl Claim {
+    fn take(&self) -> bool {
+        !self.0.swap(true, Ordering::AcqRel)
+    }
+}
+
+impl Queued {
+    /// Commits to proposing the operation. Returns `false` if its caller has timed out.
+    pub(super) fn claim(&self) -> bool {
+        self.claimed.take()
+    }
+}
+
+/// The waiting operations of each key that has a batch in flight.
+#[derive(Default)]
+pub(in crate::coordinator) struct KeyQueues(Mutex<BTreeMap<ObjectId, VecDeque<Queued>>>);
+
+impl KeyQueues {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectId, VecDeque<Queued>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Appends an operation, and returns whether the key was idle.
+    fn push(&self, id: &ObjectId, queued: Queued) -> bool {
+        let mut queues = self.lock();
+        let is_idle = !queues.contains_key(id);
+        queues.entry(id.clone()).or_default().push_back(queued);
+        is_idle
+    }
+
+    /// Removes the leading operations that have the same level. If there are none, the key becomes idle.
+    fn next_batch(&self, id: &ObjectId) -> Option<Vec<Queued>> {
+        let mut queues = self.lock();
+        let queue = queues.get_mut(id)?;
+        queue.retain(|queued| !queued.reply.is_closed());
+        let Some(level) = queue.front().map(|first| first.plan.level) else {
+            queues.remove(id);
+            return None;
+        };
+        let count = queue.iter().take(MAX_BATCH).take_while(|queued| queued.plan.level == level).count();
+        Some(queue.drain(..count).collect())
+    }
+}
+
+impl Coordinator {
+    /// Proposes an operation that node `origin` received from a client.
+    pub(super) async fn propose(
+        &self,
+        id: &ObjectId,
+        plan: AtomicPlan,
+        origin: StoreId,
+        min_ballot: Stamp,
+        deadline: Mono,
+    ) -> Result<AtomicResult, Error> {
+        let env = &self.inner.env;
+        let ((reply, replied), claimed) = (oneshot::channel(), Claim::default());
+        let route = (origin.bits() ^ self.inner.me.bits() >> 16) as u16;
+        let queued = Queued { plan, route, min_ballot, deadline, reply, claimed: claimed.clone() };
+        if self.inner.key_queues.push(id, queued) {
+            let (this, id) = (self.clone(), id.clone());
+            env.tasks.spawn(async move {
+                while let Some(operations) = this.inner.key_queues.next_batch(&id) {
+                    Batch::new(&this, &id, operations).run().await;
+                }
+            });
+        }
+        let (code, cause) = match env.timeout(time_left(deadline, env.clock.now()), replied).await {
+            Ok(Ok(result)) => return result,
+            Ok(Err(_)) => (ErrorCode::NotServing, "the node stopped"),
+            Err(_) => (ErrorCode::WriteTimeout, "no majority of the replicas voted in time"),
+        };
+        if claimed.take() {
+            return Err(Error::refused(code, format!("{cause}; nothing was written")));
+        }
+        Err(Error::new(code, Outcome::Unknown, format!("{cause}; the write may still have been applied")))
+    }
+}

@@ -1,0 +1,207 @@
+//! Conversions between write requests and atomic operations, shared by nodes and the mock.
+//!
+//! In a linearizable bucket a key's [`Version`] is its ETag and its context. Writing with a context is therefore a
+//! compare-and-set.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::admin::BucketRules;
+use super::{
+    ContextToken, Counted, ETag, Error, ErrorCode, ErrorReason, FloorToken, Lifetime, Patch, ReadAnswer, SiblingView,
+    Value, WriteAnswer, WriteRequest, check_write, request_of, requested_lifetime,
+};
+use crate::atomic::{Action, Applied, Condition, Entry, Expiry, Idempotency, Operation, Rejection, Version};
+use crate::causality::{BlindWrites, Dot};
+use crate::env::BoxFuture;
+use crate::quorum::Explain;
+use crate::types::{ActorId, Digest, ObjectId, Stamp, Wall};
+
+/// The context of a key without a value.
+const ABSENT: &str = "absent";
+/// The session floor of every response. A read that carries it is linearizable at any level.
+const FLOOR: &str = "linearizable";
+
+/// A node's atomic operation, on which conditions, increments and client protocols are built.
+pub(crate) trait AtomicKv: Send + Sync {
+    /// Applies a pure function to a key's current value and expiry, in a linearizable bucket or a cache without a
+    /// source. In any other bucket it fails with [`ErrorReason::NotLinearizable`].
+    fn apply(&self, id: ObjectId, operation: Operation, timeout: Duration) -> BoxFuture<'_, Result<Applied, Error>>;
+}
+
+impl From<Version> for ETag {
+    fn from(version: Version) -> Self {
+        Self { digest: Digest(version.0.to_be_bytes()), expired: 0 }
+    }
+}
+
+impl ETag {
+    /// Returns the version that the entity tag stands for. It has a meaning only in a linearizable bucket.
+    #[must_use]
+    pub const fn version(self) -> Version {
+        Version(u128::from_be_bytes(self.digest.0))
+    }
+}
+
+impl Error {
+    /// Returns the version of the key's value after a failed [`Condition`], or `None` if it has no value.
+    #[must_use]
+    pub fn current_version(&self) -> Option<Version> {
+        self.context.as_ref().filter(|_| self.code == ErrorCode::PreconditionFailed)?.0.parse().ok()
+    }
+}
+
+fn context_of(applied: &Applied) -> ContextToken {
+    ContextToken(if applied.exists { applied.version.to_string() } else { ABSENT.to_owned() })
+}
+
+impl WriteRequest {
+    /// Validates the request and converts it to an operation under the bucket's rules.
+    pub(crate) fn to_operation(&self, rules: &BucketRules) -> Result<Operation, Error> {
+        let Self { id, value, options, expires_at, patch, .. } = self;
+        let has_ttl = patch.map(|_| Value::default());
+        check_write(value.as_ref().or(has_ttl.as_ref()), options, rules.max_value)?;
+        let condition = self.effective_condition()?;
+        if condition.is_none() && patch.is_none() && rules.blind_writes == BlindWrites::Reject {
+            let detail = "this bucket rejects unconditional writes; send If-Match or If-None-Match";
+            return Err(Error::refused(ErrorCode::ContextRequired, detail));
+        }
+        let expiry = match (expires_at, options.ttl) {
+            (Some(at), _) => Expiry::At(*at),
+            (None, Lifetime::Unsaid) if patch.is_some() => Expiry::Keep,
+            (None, ttl) => ttl.within(rules.ttl).map_or(Expiry::Never, Expiry::After),
+        };
+        let action = match (patch, value.clone()) {
+            (Some(Patch::Increment(amount)), _) => Action::Increment(*amount, expiry),
+            (None, Some(Value { bytes, content_type, meta })) => {
+                Action::Put(Entry { value: bytes, content_type, meta, ..Entry::default() }, expiry)
+            }
+            (None, None) => Action::Delete,
+        };
+        let idempotency = options.idempotency_key.as_ref().map(|key| self.idempotency(key, id, condition));
+        Ok(Operation { action, condition, idempotency, max_value: rules.max_value, default_ttl: rules.ttl })
+    }
+
+    /// Returns the request's condition, or else the one that its context stands for.
+    fn effective_condition(&self) -> Result<Option<Condition>, Error> {
+        let Some(ContextToken(context)) = self.options.context.as_ref().filter(|_| self.condition.is_none()) else {
+            return Ok(self.condition);
+        };
+        if context == ABSENT {
+            return Ok(Some(Condition::Absent));
+        }
+        let foreign = "the context was not issued by a linearizable bucket; read the key to get a new one";
+        let version = context.parse().map_err(|_| Error::refused(ErrorCode::BadContext, foreign))?;
+        Ok(Some(Condition::Version(version)))
+    }
+
+    fn idempotency(&self, key: &[u8], id: &ObjectId, condition: Option<Condition>) -> Idempotency {
+        let lifetime = requested_lifetime(self.options.ttl, self.expires_at);
+        let (request, contents) = request_of(key, id, self.value.as_ref(), lifetime, None);
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&contents.0);
+        match condition {
+            None => hasher.update(b"-"),
+            Some(Condition::Absent) => hasher.update(b"a"),
+            Some(Condition::Exists) => hasher.update(b"e"),
+            Some(Condition::Version(version)) => hasher.update(b"v").update(&version.0.to_be_bytes()),
+        };
+        if let Some(Patch::Increment(amount)) = self.patch {
+            hasher.update(&amount.to_be_bytes()).update(lifetime.to_string().as_bytes());
+        }
+        let [a, b, c, d, ..] = *hasher.finalize().as_bytes();
+        Idempotency { id: u128::from_le_bytes(request.0) as u64, fingerprint: u32::from_le_bytes([a, b, c, d]) }
+    }
+
+    /// Builds the response to this request, or the error if the operation was rejected.
+    pub(crate) fn into_answer(
+        self,
+        applied: Applied,
+        counted: Counted,
+        explain: Option<Explain>,
+        now: Wall,
+    ) -> Result<WriteAnswer, Error> {
+        let output = applied.output.clone().map_err(|rejection| rejection_error(&self.id, rejection, &applied))?;
+        let returns_body = self.options.return_body || self.patch.is_some();
+        let value = if self.patch.is_some() { Some(counter(output)) } else { self.value };
+        let view = |value| sibling_view(value, applied.version, now, applied.expires_at);
+        Ok(WriteAnswer {
+            context: Some(context_of(&applied)),
+            floor: FloorToken(FLOOR.to_owned()),
+            etag: applied.version.into(),
+            sibling_count: 1,
+            siblings: returns_body.then(|| value.map(view).into_iter().collect()),
+            expires_at: applied.expires_at,
+            replayed: applied.replayed,
+            counted,
+            explain,
+        })
+    }
+}
+
+fn counter(bytes: Bytes) -> Value {
+    Value { bytes, content_type: Some("text/plain".to_owned()), ..Value::default() }
+}
+
+fn sibling_view(value: Value, version: Version, written_at: Wall, expires_at: Option<Wall>) -> SiblingView {
+    let dot = Dot::new(ActorId((version.0 >> 64) as u64), Stamp(version.0 as u64));
+    SiblingView { dot, value: Some(value), written_at, expires_at }
+}
+
+impl Applied {
+    /// Builds the response to a read.
+    pub(crate) fn into_read_answer(self, counted: Counted, explain: Option<Explain>) -> ReadAnswer {
+        let (context, version) = (context_of(&self), self.version);
+        let view = |Entry { value, content_type, meta, written_at, expires_at }| {
+            sibling_view(Value { bytes: value, content_type, meta }, version, written_at, expires_at)
+        };
+        ReadAnswer {
+            etag: self.exists.then(|| version.into()),
+            siblings: self.entry.map(view).into_iter().collect(),
+            context,
+            floor: FloorToken(FLOOR.to_owned()),
+            counted,
+            explain,
+        }
+    }
+}
+
+fn rejection_error(id: &ObjectId, rejection: Rejection, applied: &Applied) -> Error {
+    let invalid = |detail: String, reason| Error::refused(ErrorCode::BadParameter, detail).with_reason(reason);
+    match rejection {
+        Rejection::ConditionFailed => {
+            let detail = match applied.exists {
+                true => format!("the condition does not hold: {id} has version {}", applied.version),
+                false => format!("the condition does not hold: {id} has no value"),
+            };
+            let context = Some(Box::new(context_of(applied)));
+            Error { context, ..Error::refused(ErrorCode::PreconditionFailed, detail) }
+        }
+        Rejection::NotAnInteger => {
+            invalid(format!("cannot increment {id}: its value is not a decimal integer"), ErrorReason::NotAnInteger)
+        }
+        Rejection::Overflow => invalid(
+            format!("cannot increment {id}: the result does not fit in a signed 64-bit integer"),
+            ErrorReason::Overflow,
+        ),
+        Rejection::ValueTooLarge => Error::refused(
+            ErrorCode::ValueTooLarge,
+            format!("the new value of {id} would exceed the bucket's max_value"),
+        ),
+        Rejection::KeyReused => Error::refused(
+            ErrorCode::IdempotencyReused,
+            "this Idempotency-Key was used for another request; use a new key",
+        ),
+    }
+}
+
+/// Returns the error for a condition or patch in a bucket that has no atomic operations.
+pub(crate) fn not_atomic_error(id: &ObjectId) -> Error {
+    let detail = format!(
+        "bucket {} supports neither conditions nor increments; use a bucket with mode=linearizable, or send the \
+         context of a read",
+        id.bucket
+    );
+    Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotLinearizable)
+}
