@@ -1,6 +1,6 @@
 //! Startup of a member whose peer address has changed.
 
-use tracing::error;
+use tracing::{error, warn};
 
 use super::Node;
 use crate::cluster::JoinState;
@@ -10,6 +10,16 @@ impl Node {
     /// Announces this node's address if it has moved, and continues in the background for members that are down.
     /// Returns `false` if the node must not serve.
     pub(super) async fn announce_address(&self) -> bool {
+        if !self.announce_move().await {
+            return false;
+        }
+        if let Err(error) = self.inner.peers.claim_directory().await {
+            warn!(%error, "cannot record the identity of the data directory; a move after a crash will need a resync");
+        }
+        true
+    }
+
+    async fn announce_move(&self) -> bool {
         let Some(mut announcer) = MoveAnnouncer::new(&self.inner.peers, &self.inner.config.node.seeds) else {
             return true;
         };

@@ -4,8 +4,10 @@
 //! asks all members it can find, and has them record the address only if none has evidence of a copy: a process that
 //! answers at the old address, or a later state of the store. It repeats this for members that were unreachable.
 //!
-//! A recent copy of a running member's directory leaves no such evidence once the original is gone. It looks like the
-//! directory of a crashed node, so a node that moves without a clean shutdown resyncs as after a rollback.
+//! A recent copy of a running member's directory leaves no such evidence once the original is gone. Its contents equal
+//! those of a crashed node's directory. A node that moves without a clean shutdown therefore resyncs as after a
+//! rollback, unless [`Storage::directory_id`](crate::storage::Storage::directory_id) shows that it has the same files
+//! as its last run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,12 +23,15 @@ use super::identity_check::is_outdated_by;
 use super::{Caller, PeerStatus, Peers, member_of, members_of};
 use crate::replica::ReplicaError;
 use crate::ring::Member;
+use crate::storage::Keyspace;
 use crate::transport::messages::addresses::{AnnounceMove, MoveReply, MoveVerdict, StoreAddress};
 use crate::transport::messages::extension::{Extension, name_of};
 use crate::transport::messages::{LastRunRequest, RefusalCode, Reply, Request, RequestBody};
 use crate::transport::{CallError, Hello};
 use crate::types::StoreId;
 
+/// Metadata key of the directory ID of the last run at the member's recorded address.
+const DIRECTORY_ID: &[u8] = b"identity/directory";
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of an announcement, during which the receiver pings the old address and flushes.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -80,6 +85,25 @@ impl Peers {
     pub(crate) async fn ping(&self, address: &str, store: StoreId) -> Result<Arc<Hello>, CallError> {
         let query = RequestBody::Recall(LastRunRequest { remember: false });
         Ok(self.call_store_at(address, Some(store), query, PING_TIMEOUT).await?.from)
+    }
+
+    /// Records that the member now runs on this directory. Call it after [`MoveAnnouncer::resync_if_unclean`]. Does
+    /// nothing at an unrecorded address, where a copy has not been marked for resync.
+    pub(crate) async fn claim_directory(&self) -> Result<(), ReplicaError> {
+        let (hello, replica) = (self.hello(), &self.inner.replica);
+        let is_at_home = self.member(hello.store).is_some_and(|me| self.address_of(&me) == hello.peer_address);
+        match replica.storage().directory_id() {
+            Some(id) if is_at_home && !self.is_original_directory() => {
+                replica.persist_meta(vec![(Bytes::from_static(DIRECTORY_ID), id)]).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether the data directory is known to be the one that the member last ran on, and not a copy.
+    fn is_original_directory(&self) -> bool {
+        let storage = self.inner.replica.storage();
+        storage.directory_id().is_some_and(|id| storage.get(Keyspace::Meta, DIRECTORY_ID).ok().flatten() == Some(id))
     }
 
     fn member(&self, store: StoreId) -> Option<Member> {
@@ -177,15 +201,16 @@ impl MoveAnnouncer {
         })
     }
 
-    /// Marks every partition for resync if this is the first start at this address and the last run did not end cleanly.
-    /// Call it before the first announcement.
+    /// Marks every partition for resync if this is the first start at this address, the last run did not end cleanly,
+    /// and the directory may be a copy. Call it before the first announcement.
     pub(crate) async fn resync_if_unclean(&self) -> Result<(), ReplicaError> {
         let replica = &self.peers.inner.replica;
-        if replica.identity().opened().clean || self.peers.address_of(&self.me) == self.peers.hello().peer_address {
+        let has_moved = self.peers.address_of(&self.me) != self.peers.hello().peer_address;
+        if !has_moved || replica.identity().opened().clean || self.peers.is_original_directory() {
             return Ok(());
         }
         warn!(
-            "this node has a new address and was not shut down cleanly, so its data directory may be an incomplete \
+            "this node has a new address, was not shut down cleanly, and its data directory may be an incomplete \
              copy; resyncing every partition from the other replicas"
         );
         replica.roll_back().await

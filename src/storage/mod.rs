@@ -205,6 +205,12 @@ pub trait Storage: Send + Sync + 'static {
         None
     }
 
+    /// Returns a value that identifies the store's files, if supported. It survives a restart and a reboot, and differs
+    /// for a copy of the files. A block-level clone of the disk may keep it.
+    fn directory_id(&self) -> Option<Bytes> {
+        None
+    }
+
     /// Returns the interface for point-in-time copies, if supported.
     fn copies(&self) -> Option<&dyn Copies> {
         None

@@ -161,6 +161,10 @@ impl Storage for RecordCache {
         self.store.figures()
     }
 
+    fn directory_id(&self) -> Option<Bytes> {
+        self.store.directory_id()
+    }
+
     fn copies(&self) -> Option<&dyn Copies> {
         self.store.copies()
     }

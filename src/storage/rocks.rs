@@ -20,6 +20,7 @@
 //! run of zeros *inside* the WAL; anti-entropy repairs that.
 
 mod damage;
+mod directory_id;
 mod garbage;
 mod lock;
 mod maintenance;
@@ -297,6 +298,10 @@ impl Storage for RocksStorage {
             compactions: one(properties::NUM_RUNNING_COMPACTIONS),
             stopped: one(properties::IS_WRITE_STOPPED) > 0,
         })
+    }
+
+    fn directory_id(&self) -> Option<Bytes> {
+        directory_id::read(&self.path)
     }
 
     fn copies(&self) -> Option<&dyn Copies> {

@@ -15,7 +15,7 @@ pub(super) struct SyncWatermark {
 }
 
 impl SyncWatermark {
-    const FILE: &'static str = "SYNCED";
+    pub(super) const FILE: &'static str = "SYNCED";
     /// File size: the sequence number followed by its CRC-32.
     const LEN: usize = 12;
 
