@@ -75,6 +75,13 @@ impl Peer {
         }
     }
 
+    /// Ends the backoff, so that the next call reconnects immediately. Another failure continues it.
+    pub(super) fn end_backoff(&self) {
+        for link in &self.links {
+            lock(&link.dial).not_before = Mono::default();
+        }
+    }
+
     /// Retires a connection that reached the wrong node. The address is dialled again after the backoff, by which time
     /// its DNS name may resolve correctly.
     pub(super) fn redial(&self, inner: &Inner, calls: &Arc<ConnectionHandle>, reason: &str) {

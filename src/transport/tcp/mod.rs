@@ -6,7 +6,7 @@
 //! ```
 //! Each node dials its own outbound connections. A link backs off exponentially, with jitter, if it fails to open,
 //! closes within a second or reaches the wrong node (DNS may have changed). During backoff, calls fail immediately with
-//! the last error.
+//! the last error. An inbound connection from the node at that address ends the backoff.
 //!
 //! **Limits** are set in [`TcpConfig`], and hits are counted in [`TcpTransport::counters`]:
 //!
@@ -423,6 +423,9 @@ async fn serve_one(inner: Arc<Inner>, stream: Box<dyn Stream>) {
             return;
         }
     };
+    if let Some(peer) = inner.peers.load().get(&opened.peer.peer_address) {
+        peer.end_backoff();
+    }
     let (calls, connection) = inner.connection(opened);
     let number = inner.next_accepted.fetch_add(1, Ordering::Relaxed);
     lock(&inner.accepted).insert(number, Arc::downgrade(&calls));
