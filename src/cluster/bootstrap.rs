@@ -1,5 +1,6 @@
 //! I/O for cluster bootstrap and joining: probes the seeds, stores the first layout and answers probes.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -52,6 +53,8 @@ struct Inner {
     bootstrap: Mutex<Option<Bootstrap>>,
     joiners: Joiners,
     seeds: Mutex<Seeds>,
+    /// Whether a seed has answered with a layout.
+    has_found_cluster: AtomicBool,
     options: BootstrapOptions,
 }
 
@@ -71,7 +74,14 @@ impl ClusterService {
         peers.register(joiners.clone(), |joiners, caller, _: QueryReachability| async move {
             joiners.reachability(caller.hello.store)
         });
-        Self { inner: Arc::new(Inner { env: env.clone(), peers, manager, bootstrap, joiners, seeds, options }) }
+        let (env, has_found_cluster) = (env.clone(), AtomicBool::new(false));
+        Self { inner: Arc::new(Inner { env, peers, manager, bootstrap, joiners, seeds, has_found_cluster, options }) }
+    }
+
+    /// Returns whether a seed has turned out to be a member of an existing cluster.
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_found_cluster(&self) -> bool {
+        self.inner.has_found_cluster.load(Ordering::Acquire)
     }
 
     /// Returns the register of nodes waiting to join.
@@ -191,6 +201,7 @@ impl ClusterService {
         }
         // Always query the same member, so that the reported reason is stable.
         let Some(member) = members.iter().min() else { return next };
+        self.inner.has_found_cluster.store(true, Ordering::Release);
         let reply = self.inner.peers.send_to_address(member, &QueryReachability {}, PROBE_TIMEOUT).await;
         match reply.ok().and_then(|reply| reply.problem) {
             Some(problem) => BootstrapStep::Wait { why: format!("this node cannot join: {problem}") },

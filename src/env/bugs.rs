@@ -148,6 +148,23 @@ pub const RESET_KEEPS_RECOVERY_PROGRESS: &str = "who starts over is marked once 
 /// A replica accepts objects from sealed epochs during a partition reset.
 pub const RESET_ACCEPTS_SEALED_EPOCHS: &str = "who starts over refuses first what was collected";
 
+// Readiness and shutdown
+
+/// A node is ready before the members that it reaches consider it up.
+pub const READY_BEFORE_COUNTED: &str = "ready before counted";
+/// A node does not wait for a member that is briefly unreachable.
+pub const READY_WITHOUT_CONTACT_GRACE: &str = "ready without contact grace";
+/// A node is ready while its partitions await a resync.
+pub const READY_WHILE_UNSYNCED: &str = "ready while unsynced";
+/// A new node is ready before the layout that admits it is complete.
+pub const READY_WHILE_REBUILDING: &str = "ready while rebuilding";
+/// A new node is ready before it can vote on layouts.
+pub const READY_BEFORE_VOTING: &str = "ready before voting";
+/// A new node is ready while the layout that makes it a voter is incomplete.
+pub const READY_DURING_FOLLOW_UP: &str = "ready during follow-up";
+/// A node stops while its peers still forward writes to it.
+pub const STOP_WITHOUT_NOTICE: &str = "stop without notice";
+
 // Tombstone GC
 
 /// A read merges replies from before and after an epoch was sealed.

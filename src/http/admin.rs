@@ -75,9 +75,9 @@ pub(super) const TABLE: &[Endpoint] = &[
         path: "/readyz",
         id: "readyz",
         requires: Requirement::Public,
-        description: "Check that the node is serving clients. Needs no quorum. Returns 503 with the reason while the \
-            node is starting, waiting to join, refusing to join or stopping, and until it has reached another \
-            member",
+        description: "Check that the node serves clients, the members that it can reach consider it up, and its \
+            replicas count toward quorums. Needs no quorum. Returns 503 with the reason until then, and while the \
+            node drains. Lines after `ok` list what a ready node lacks, such as members that are down",
         answers: &[ok(&[TEXT])],
         problems: &[&[of(ErrorCode::NotServing)]],
         serve: Some(|call| immediate(ready(&call))),
@@ -385,7 +385,11 @@ fn metrics(call: &Call<'_>) -> Reply {
 
 fn ready(call: &Call<'_>) -> Result<Reply, Problem> {
     match call.api.node.ready() {
-        Ok(()) => Ok(typed_response("ok\n".into(), TEXT.media_type)),
+        Ok(()) => {
+            let lines =
+                call.api.node.readiness_gaps().into_iter().fold("ok\n".to_owned(), |text, gap| text + &gap + "\n");
+            Ok(typed_response(lines.into(), TEXT.media_type))
+        }
         Err(reason) => Err(Error::refused(ErrorCode::NotServing, reason).into()),
     }
 }

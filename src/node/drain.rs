@@ -4,12 +4,37 @@
 //! the next heartbeat and stop forwarding requests to it. Clients are directed to other nodes.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::Node;
+use crate::env::bugs;
 use crate::kv::admin::{DrainAdmin, DrainView, HintsLeft};
 use crate::peers::HEARTBEAT_EVERY;
 use crate::ring::risk::unavailable_partitions;
 use crate::types::Mono;
+
+/// Longest wait at shutdown for the peers to learn of the drain.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Node {
+    /// Waits until the peers know that this node is draining. A write that is forwarded to it as it stops has an unknown
+    /// outcome and cannot be retried. Nothing is forwarded while every member owns every key.
+    pub(super) async fn wait_until_peers_stop_forwarding(&self, deadline: Mono) {
+        let (env, Some(snapshot)) = (&self.inner.env, self.inner.layout_manager.snapshot()) else { return };
+        let (layout, spec) = (snapshot.newest(), snapshot.newest().spec());
+        let mut buckets = spec.buckets.values().chain([&spec.default_bucket]);
+        let has_non_owners = snapshot.chain.live().len() > 1
+            || buckets.any(|settings| settings.effective_n(layout) < layout.members().len());
+        if !has_non_owners || env.buggify.breaks(bugs::STOP_WITHOUT_NOTICE) {
+            return;
+        }
+        let deadline = deadline.min(env.clock.now() + NOTICE_TIMEOUT);
+        while !self.inner.peers.are_flags_known() && env.clock.now() < deadline {
+            env.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+}
 
 impl DrainAdmin for Node {
     fn drain_view(&self) -> DrainView {

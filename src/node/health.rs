@@ -111,7 +111,7 @@ impl Node {
                 format!("a partition transfer to this node failed and will be retried: {last_error}"),
             );
         }
-        for (joiner, problem) in self.inner.joiners.unreachable() {
+        for (joiner, problem) in self.inner.cluster_service.joiners().unreachable() {
             list.add("joiner_unreachable", format!("{} cannot join: {problem}", joiner.name));
         }
         for declined in self.auto_layout().map(|auto_layout| auto_layout.declined_joins()).unwrap_or_default() {

@@ -278,7 +278,7 @@ impl Node {
             snapshot.newest().member_by_store(member.store).is_none()
                 && !snapshot.chain.removed_stores().contains(&member.store)
         };
-        self.inner.joiners.now().into_iter().map(|joiner| joiner.member).filter(is_unknown).collect()
+        self.inner.cluster_service.joiners().now().into_iter().map(|joiner| joiner.member).filter(is_unknown).collect()
     }
 
     /// Calls `operation` with the layout view and the local facts needed for planning.

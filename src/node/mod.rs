@@ -21,6 +21,7 @@ mod list;
 #[cfg(feature = "http")]
 mod listeners;
 mod options;
+mod readiness;
 mod reconfigure;
 mod regions;
 mod relocation;
@@ -61,7 +62,7 @@ pub use resources::ResourceOptions;
 use crate::cache::Cache;
 use crate::causality::TokenKeys;
 use crate::cluster::{
-    AutoLayout, BootstrapOptions, BucketSettingsManager, ClusterService, GossipSnapshot, Gossiper, JoinState, Joiners,
+    AutoLayout, BootstrapOptions, BucketSettingsManager, ClusterService, GossipSnapshot, Gossiper, JoinState,
     LayoutManager, stored_chain,
 };
 use crate::coordinator::{Coordinator, CoordinatorLimits, DataService};
@@ -149,7 +150,8 @@ struct Inner {
     draining_since: AtomicU64,
     /// Whether the node has had significant client traffic recently.
     busy: AtomicBool,
-    joiners: Joiners,
+    readiness: Mutex<readiness::Readiness>,
+    cluster_service: ClusterService,
     auto_join: Setting<bool>,
     layout_admin: Mutex<layout::LayoutAdminState>,
     repairs: repairs::RepairHistory,
@@ -277,8 +279,7 @@ impl Node {
         bucket_names::serve(&peers, &env, &replica, &layout_manager);
         peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
         let (keys, draining, busy) = (Mutex::new(None), AtomicBool::new(false), AtomicBool::new(false));
-        let (joiners, layout_admin, worker_registry) =
-            (cluster_service.joiners().clone(), Mutex::default(), WorkerRegistry::new(&env));
+        let (layout_admin, worker_registry) = (Mutex::default(), WorkerRegistry::new(&env));
         let inner = Inner {
             env,
             current_config: ArcSwap::from_pointee(config.clone()),
@@ -300,7 +301,8 @@ impl Node {
             draining,
             draining_since: AtomicU64::new(0),
             busy,
-            joiners,
+            readiness: Mutex::default(),
+            cluster_service,
             auto_join,
             layout_admin,
             repairs: Mutex::default(),
@@ -316,7 +318,7 @@ impl Node {
         let this = Self { inner: Arc::new(inner) };
         this.serve_cache();
         let tasks = this.inner.env.tasks.clone();
-        tasks.spawn(this.clone().join_and_serve(cluster_service));
+        tasks.spawn(this.clone().join_and_serve());
         tasks.spawn(this.clone().run_housekeeping());
         tasks.spawn(this.clone().monitor_disk_space());
         Ok(this)
@@ -324,9 +326,9 @@ impl Node {
 
     /// Bootstraps or joins the cluster, checks this node's previous run with its peers, then starts the workers and
     /// serves.
-    async fn join_and_serve(self, cluster_service: ClusterService) {
-        let Some(layout) = cluster_service.bootstrap_or_join().await else { return };
+    async fn join_and_serve(self) {
         let inner = &self.inner;
+        let Some(layout) = inner.cluster_service.bootstrap_or_join().await else { return };
         let me = inner.replica.identity().store();
         self.derive_token_keys(&layout);
         let others: Vec<StoreId> =
@@ -403,7 +405,7 @@ impl Node {
         repair::start_compaction(env, replica.clone(), worker_registry);
         let (copy, links, manager) = data();
         let snapshots = Snapshots::start(env, copy, links, manager, Arc::clone(metrics));
-        let joiners = cluster_service.joiners().clone();
+        let joiners = inner.cluster_service.joiners().clone();
         let auto_layout =
             AutoLayout::start(env, layout_manager.clone(), peers.clone(), joiners, inner.auto_join.clone());
         // This cannot fail, because startup runs once.
@@ -422,6 +424,7 @@ impl Node {
         self.publish_heartbeat_flags();
         inner.layout_manager.set_join_state(JoinState::Serving);
         info!(name = inner.config.node.name, "serving");
+        self.monitor_readiness().await;
     }
 
     /// Derives the token signing keys. Without a cluster secret the cluster ID is used, which only distinguishes tokens
@@ -617,6 +620,7 @@ impl Node {
         let give_up = clock.now() + timeout;
         #[cfg(feature = "http")]
         self.stop_listeners(timeout).await;
+        self.wait_until_peers_stop_forwarding(give_up).await;
         while inner.coordinator.in_flight() > 0 && clock.now() < give_up {
             clock.sleep(Duration::from_millis(5)).await;
         }

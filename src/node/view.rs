@@ -112,15 +112,11 @@ impl NodeView for Node {
     }
 
     fn ready(&self) -> Result<(), String> {
-        match self.join_state() {
-            _ if self.inner.draining.load(Ordering::Acquire) => Err("drained or shutting down".into()),
-            JoinState::Serving if !self.inner.peers.has_reached_cluster() => {
-                Err("this node has reached no other member since it started; `quorate status` shows why".into())
-            }
-            JoinState::Serving => Ok(()),
-            JoinState::Starting => Err("starting".into()),
-            JoinState::Waiting(reason) | JoinState::Refused(reason) => Err(reason),
-        }
+        self.check_ready()
+    }
+
+    fn readiness_gaps(&self) -> Vec<String> {
+        self.list_readiness_gaps()
     }
 
     fn refuse_if_behind(&self, writes: bool) -> Result<(), Error> {
@@ -156,7 +152,8 @@ impl NodeView for Node {
         let metrics = &self.inner.metrics;
         let health = self.inner.replica.health();
         let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
-        metrics.replica.serving.set(i64::from(self.ready().is_ok()));
+        let is_serving = self.join_state() == JoinState::Serving && !self.inner.draining.load(Ordering::Acquire);
+        metrics.replica.serving.set(i64::from(is_serving && self.inner.peers.has_reached_cluster()));
         metrics
             .repair
             .paused

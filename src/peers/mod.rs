@@ -17,6 +17,7 @@ mod extensions;
 mod heartbeat;
 mod identity_check;
 mod observed_stores;
+mod recognition;
 mod relocation;
 pub mod trace;
 
@@ -222,6 +223,7 @@ struct Inner {
     /// Whether any peer has been up since this process started, or there has been none to reach.
     has_reached_cluster: AtomicBool,
     flags: ArcSwap<PeerFlags>,
+    recognition: Mutex<recognition::Recognition>,
     /// Members that reject this node's identity.
     refusing: Mutex<BTreeSet<StoreId>>,
     /// Members that had not finished joining when last queried. A heartbeat from one shows that it has joined, and
@@ -286,6 +288,7 @@ impl Peers {
             addresses,
             has_reached_cluster: AtomicBool::new(false),
             flags: ArcSwap::default(),
+            recognition: Mutex::default(),
             metrics,
             refusing: Mutex::default(),
             still_joining: Mutex::default(),
@@ -664,6 +667,8 @@ impl Handler for Peers {
             Some(RequestBody::Heartbeat(theirs)) => {
                 let (this, progress) = (self.clone(), theirs.progress);
                 let beat = self.build_heartbeat(from.store);
+                let (flags, now) = (PeerFlags::from_bits(beat.state), self.inner.env.clock.now());
+                self.recognition().on_heartbeat(from.store, from.boot, flags, now);
                 if this.inner.still_joining.lock().unwrap_or_else(PoisonError::into_inner).remove(&from.store) {
                     this.inner.peer_joined.notify_waiters();
                 }
@@ -684,6 +689,7 @@ impl Handler for Peers {
             }
             Some(RequestBody::Recall(recall)) => {
                 let (this, remember) = (self.clone(), recall.remember);
+                self.recognition().on_identity_check(from.store, from.boot, remember);
                 Box::pin(async move { this.handle_identity_check(&from, remember).await })
             }
             Some(

@@ -240,7 +240,7 @@ pub(super) fn is_metadata_change(layout: &Layout, next: &Layout) -> bool {
 }
 
 /// Returns whether `layout` has the same owners and replica counts as `base`.
-fn has_same_placement(base: &Layout, layout: &Layout) -> bool {
+pub(crate) fn has_same_placement(base: &Layout, layout: &Layout) -> bool {
     let owners = |layout: &Layout| -> Vec<(String, u8, Vec<StoreId>)> {
         let tables = layout.spec().regions.iter();
         let stores = |table: &RegionOwners| table.owners.iter().map(|owner| layout.member(*owner).store).collect();

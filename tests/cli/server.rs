@@ -48,35 +48,62 @@ fn server_refuses_to_start_after_an_interrupted_restore() {
     assert!(!data_dir.join("store").exists());
 }
 
-/// Checks the messages that systemd's `Type=notify` relies on.
-#[test]
-fn server_notifies_systemd_when_listening_serving_and_stopping() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("notify");
-    let socket = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
-    let base = free_base();
-    let address = |service: u16| format!("127.0.0.1:{}", base + service);
-    let mut command = quorate(["server", "--set", "node.disk_reserve=64MiB", "--data-dir"]);
-    command.arg(dir.path().join("data")).env("NOTIFY_SOCKET", &path);
-    for (flag, service) in [("--client-listen", 0), ("--admin-listen", 1), ("--peer-listen", 2)] {
-        command.args([flag, &address(service)]);
+/// A server that runs as under systemd's `Type=notify`.
+struct Service {
+    process: Process,
+    socket: std::os::unix::net::UnixDatagram,
+    _dir: tempfile::TempDir,
+}
+
+impl Service {
+    fn start(base: u16, seeds: &[u16]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
+        let socket = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
+        socket.set_read_timeout(Some(std::time::Duration::from_secs(60))).unwrap();
+        let mut command = quorate(["server", "--set=node.disk_reserve=64MiB", "--set=cluster.partitions=16"]);
+        command.arg("--data-dir").arg(dir.path().join("data")).env("NOTIFY_SOCKET", &path);
+        let listeners = [("--client-listen", base), ("--admin-listen", base + 1), ("--peer-listen", base + 2)];
+        for (flag, port) in listeners.into_iter().chain(seeds.iter().map(|seed| ("--seed", seed + 2))) {
+            command.args([flag, &format!("127.0.0.1:{port}")]);
+        }
+        let log = std::fs::File::create(dir.path().join("log")).unwrap();
+        command.stdout(log.try_clone().unwrap()).stderr(log);
+        Self { process: Process(command.spawn().unwrap()), socket, _dir: dir }
     }
-    command.stderr(std::fs::File::create(dir.path().join("log")).unwrap());
-    let mut server = Process::start(command, " serves on http://");
-    server.signal("TERM");
-    assert_eq!(server.0.wait().unwrap().code(), Some(0));
-    let notifications: Vec<String> = (0..3)
-        .map(|_| {
-            let mut buffer = [0; 512];
-            let length = socket.recv(&mut buffer).unwrap();
-            String::from_utf8(buffer[..length].to_vec()).unwrap()
-        })
-        .collect();
-    let clients = address(0);
-    assert_eq!(notifications[0], format!("READY=1\nSTATUS=listening for clients on {clients}, not serving yet\n"));
-    assert_eq!(notifications[1], format!("STATUS=serves clients on {clients}\n"));
-    assert_eq!(notifications[2], "STOPPING=1\nSTATUS=finishing in-flight requests\n");
+
+    /// Returns the notifications up to the first that starts with `prefix`.
+    fn receive_until(&self, prefix: &str) -> Vec<String> {
+        let (mut received, mut buffer) = (Vec::<String>::new(), [0; 1024]);
+        while !received.last().is_some_and(|last| last.starts_with(prefix)) {
+            let length = self.socket.recv(&mut buffer).unwrap_or_else(|error| panic!("{error}: {received:?}"));
+            received.push(String::from_utf8(buffer[..length].to_vec()).unwrap());
+        }
+        received
+    }
+}
+
+#[test]
+fn server_notifies_systemd_when_ready_and_extends_the_start_during_a_rebuild() {
+    let base = free_base();
+    let mut first = Service::start(base, &[]);
+    let ready = |port| format!("READY=1\nSTATUS=serves clients on 127.0.0.1:{port}\n");
+    assert_eq!(first.receive_until("READY=1").pop(), Some(ready(base)));
+    let mut received = Service::start(base + 10, &[base]).receive_until("READY=1");
+    assert_eq!(received.pop(), Some(ready(base + 10)));
+    assert!(received.iter().any(|text| text.starts_with("EXTEND_TIMEOUT_USEC=120000000\n")), "{received:?}");
+    assert!(received.iter().all(|text| text.contains("STATUS=not ready: ")), "{received:?}");
+    first.process.signal("TERM");
+    assert_eq!(first.process.0.wait().unwrap().code(), Some(0));
+    assert_eq!(first.receive_until("STOPPING=1"), ["STOPPING=1\nSTATUS=finishing in-flight requests\n"]);
+}
+
+/// A script starts the next node of a new cluster only when `systemctl start` has returned.
+#[test]
+fn server_that_awaits_bootstrap_completes_its_start() {
+    let base = free_base();
+    let started = Service::start(base, &[base, base + 10]).receive_until("READY=1").pop().unwrap();
+    assert!(started.starts_with("READY=1\nSTATUS=not ready: "), "{started}");
 }
 
 /// Writing to stdout fails if the terminal has closed or the output file's disk is full.

@@ -40,7 +40,7 @@ fn has_warning(text: &str) -> impl Fn(&Status) -> bool {
 }
 
 async fn readyz(server: &Server) -> u16 {
-    reqwest::get(format!("{}/readyz", server.admin_address())).await.unwrap().status().as_u16()
+    server.readyz().await.unwrap().0
 }
 
 #[tokio::test]
@@ -61,6 +61,7 @@ async fn admin_commands_on_a_restored_cluster_never_reach_the_original() {
     // n3 is misconfigured with the original's client address.
     copy[2].set("node.advertise_client", &original[2].client_address());
     start_all(&mut copy).await;
+    copy[1].wait_until_ready().await;
 
     let drained = run(&copy[0], &["drain", "--node", "n2"]);
     assert_eq!(readyz(&copy[1]).await, 503, "{}", stderr(&drained));
@@ -177,7 +178,7 @@ async fn seeds_are_recognised_in_any_spelling() {
 }
 
 #[tokio::test]
-async fn node_is_not_ready_until_it_has_reached_a_peer() {
+async fn node_waits_for_a_peer_and_then_stays_ready() {
     let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
     let mut servers = three_nodes(root.path());
     start_all(&mut servers).await;
@@ -187,7 +188,7 @@ async fn node_is_not_ready_until_it_has_reached_a_peer() {
     assert_eq!(readyz(&servers[0]).await, 503);
     servers[0].wait_for("it names the cause", has_warning("Connection refused")).await;
     servers[1].start();
-    servers[0].wait_until_up(2).await;
+    servers[0].wait_until_ready().await;
     servers[1].kill();
     servers[0].wait_until_up(1).await;
     assert_eq!(readyz(&servers[0]).await, 200, "a later partition must not take the node out of service");

@@ -1,5 +1,6 @@
 //! The embedding API, on in-process nodes with in-memory storage and loopback TCP.
 
+use quorate::Node;
 use quorate::causality::TokenKind;
 use quorate::kv::{ErrorCode, Kv, Outcome, ReadOptions, Session, WriteOptions};
 use quorate::quorum::Level;
@@ -139,5 +140,24 @@ async fn idempotent_retries_through_any_node_create_one_version() {
     let keys = nodes[0].token_keys().unwrap();
     let context = keys.verify(TokenKind::Context, &id("k"), &found.context.0, 1 << 15).unwrap();
     assert_eq!((found.siblings.len(), context.len()), (1, 1), "the retries must share one dot");
+    stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_without_disks_survive_a_rolling_restart_that_waits_for_readiness() {
+    let _cpu = cpu::shared().await;
+    let mut nodes = cluster(3).await;
+    let rounds = if crate::support::is_full_run() { 10 } else { 1 };
+    for restart in 0..3 * rounds {
+        let (index, survivor) = (restart % 3, nodes[(restart + 1) % 3].clone());
+        nodes[index].shutdown().await.unwrap();
+        assert_eq!(nodes[index].wait_until_ready().await.unwrap_err().code, ErrorCode::NotServing);
+        survivor.put(id(&restart.to_string()), "v".into(), WriteOptions::default()).await.unwrap();
+        for key in 0..=restart {
+            assert_eq!(values(&survivor.get(id(&key.to_string()), ReadOptions::default()).await.unwrap()), ["v"]);
+        }
+        nodes[index] = Node::builder().config(nodes[index].config().clone()).start().await.unwrap();
+        nodes[index].wait_until_ready().await.unwrap();
+    }
     stop(nodes).await;
 }

@@ -25,6 +25,8 @@ mod membership;
 #[cfg(feature = "cli")]
 mod operations;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod restarts;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod snapshots;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod upkeep;

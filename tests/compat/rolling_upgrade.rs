@@ -96,8 +96,10 @@ async fn upgrade_from(release: Release) {
         check_caches(&servers, format!("n{} stopped", index + 1)).await;
         servers[index].binary = env!("CARGO_BIN_EXE_quorate").into();
         servers[index].start();
+        assert_eq!(servers[index].wait_until_ready().await, "ok\n");
         for server in &servers {
-            server.wait_until_up(3).await;
+            let status = server.client().status().await.unwrap();
+            assert!(status.members.iter().all(|member| member.state == "up"), "ready too early: {status:?}");
             run_cli(server, "hints wait --timeout 60s");
         }
         check_caches(&servers, format!("n{} upgraded", index + 1)).await;

@@ -234,7 +234,11 @@ fn healthy_join_refuses_no_request_at_any_size() {
             }
             let client = async |machine: usize| {
                 for step in 0..200 {
-                    if cluster.node(machine).unwrap().ready().is_ok() {
+                    let node = cluster.node(machine).unwrap();
+                    // A joiner accepts requests before it is ready.
+                    if node.status().members.iter().filter(|member| member.state == "up").count()
+                        > usize::from(machine >= before)
+                    {
                         let key = format!("{machine}-{step}");
                         put(cluster, machine, &key).await;
                         assert_stored(cluster, machine, &key).await;

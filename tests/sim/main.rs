@@ -30,6 +30,7 @@ mod operators;
 #[path = "../options/mod.rs"]
 mod options;
 mod random_faults;
+mod readiness;
 mod regions;
 mod relay;
 mod reply_rewriting;

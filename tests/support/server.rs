@@ -202,6 +202,26 @@ impl Server {
         panic!("{}: timed out waiting until {what}: {last}\n{}", self.directory.display(), self.log());
     }
 
+    /// Returns the status code and body of `/readyz`.
+    pub(crate) async fn readyz(&self) -> reqwest::Result<(u16, String)> {
+        let http = reqwest::Client::builder().no_proxy().tls_certs_only([]).build()?;
+        let response = http.get(format!("{}/readyz", self.admin_address())).send().await?;
+        Ok((response.status().as_u16(), response.text().await?))
+    }
+
+    /// Polls `/readyz` until it succeeds, and returns its body.
+    pub(crate) async fn wait_until_ready(&self) -> String {
+        let mut last = None;
+        for _ in 0..12_000 {
+            match self.readyz().await {
+                Ok((200, body)) => return body,
+                other => last = Some(other),
+            }
+            pause(Duration::from_millis(10)).await;
+        }
+        panic!("{}: timed out waiting for readiness: {last:?}\n{}", self.directory.display(), self.log());
+    }
+
     /// Waits until the node is serving and sees exactly `members` nodes up.
     pub(crate) async fn wait_until_up(&self, members: usize) {
         let up = |status: &Status| status.members.iter().filter(|member| member.state == "up").count();

@@ -11,6 +11,7 @@ use crate::cli::daemon::notify::ServiceManager;
 use crate::cli::daemon::reload::reload;
 use crate::cli::daemon::running::{RunningNode, has_durable_storage};
 use crate::cli::daemon::settings::{load, settings_failure};
+use crate::cli::daemon::startup::report_until_ready;
 use crate::cli::support::args::ServerArgs;
 use crate::cli::support::output::{Exit, Failure, print};
 use crate::cli::support::signals::{Signals, listen_for};
@@ -52,24 +53,23 @@ pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
         "listening"
     );
     let manager = ServiceManager::from_env();
-    manager.ready(&format!("listening for clients on {}, not serving yet", settings.client_listen));
-    let mut announced = false;
+    let mut startup = std::pin::pin!(report_until_ready(&node, &manager, &settings.client_listen));
+    let (mut announced, mut is_ready) = (false, false);
     let stopped_by = loop {
         tokio::select! {
             biased;
             name = signals.next() => break name,
             _ = hangup.recv() => reload(&args, &logs, &mut running),
-            standing = node.wait_until_serving(), if !announced => {
+            () = &mut startup, if !is_ready => is_ready = true,
+            join_state = node.wait_until_serving(), if !announced => {
                 announced = true;
-                match standing {
+                match join_state {
                     JoinState::Refused(reason) => {
-                        manager.status(&format!("refusing to join the cluster: {reason}"));
                         warn!(why = reason, "this node refuses to join the cluster; its admin API stays available until it \
                             is stopped");
                     }
                     _ => {
                         let (name, clients) = (&settings.config.node.name, &settings.client_listen);
-                        manager.status(&format!("serves clients on {clients}"));
                         let (admin, scheme) = (&settings.admin_listen, settings.options().tls.scheme());
                         let line = format!("{name} serves on {scheme}://{clients} (admin {scheme}://{admin})\n");
                         print_in_background(line);

@@ -9,3 +9,4 @@ pub(super) mod open_files;
 pub(super) mod reload;
 pub(super) mod running;
 pub(super) mod settings;
+pub(super) mod startup;

@@ -1,13 +1,10 @@
 //! systemd's `sd_notify` protocol: one datagram per message, sent to `NOTIFY_SOCKET`.
 //!
-//! `READY=1` is sent once the listeners are up, before the node serves requests. Waiting for peers to bootstrap is not
-//! a failed start, and a script that starts nodes one after another would otherwise deadlock. `STATUS=`, shown by
-//! `systemctl status`, reports that the node is not serving yet, and the log names the missing peers.
-//!
 //! Notifications are best effort: sending never blocks, and failures are only logged.
 
 use std::ffi::OsStr;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
 
 use tracing::warn;
 
@@ -39,9 +36,14 @@ impl ServiceManager {
         }
     }
 
-    /// Reports that the listeners accept connections.
+    /// Reports that the start is complete.
     pub(crate) fn ready(&self, status: &str) {
         self.send("READY=1", status);
+    }
+
+    /// Requests that the start does not time out within `time`.
+    pub(crate) fn extend_start(&self, time: Duration, status: &str) {
+        self.send(&format!("EXTEND_TIMEOUT_USEC={}", time.as_micros()), status);
     }
 
     /// Updates the text shown by `systemctl status`.

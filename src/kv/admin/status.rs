@@ -25,9 +25,14 @@ pub trait NodeView:
     fn status(&self) -> Status;
     /// Returns the current partition placement.
     fn ring(&self) -> RingView;
-    /// Checks whether the node accepts requests, returning the reason if not. Needs no quorum, since an isolated node
-    /// still accepts writes at W = 1.
+    /// Checks that the node is ready, returning the reason if not: it accepts requests, the members that it can reach
+    /// consider it up, and its replicas count toward quorums. Needs no quorum, since an isolated node still accepts
+    /// writes at W = 1.
     fn ready(&self) -> Result<(), String>;
+    /// Lists what a ready node lacks, such as members that are down. Stop another node only if the list is empty.
+    fn readiness_gaps(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Sheds load: if the node would not admit a read or write now, counts the rejection and returns `overloaded` with
     /// a retry delay. Called before parsing, because an overloaded node rejects most requests.
     fn refuse_if_behind(&self, writes: bool) -> Result<(), Error>;

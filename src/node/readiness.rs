@@ -1,0 +1,245 @@
+//! Decides when a started node is ready, which tells an operator that the next node may be stopped (I-READY).
+//!
+//! A node is ready once it is in two-way contact with the members that it can reach, and its replicas count toward
+//! quorums. It then stays ready, so that a later fault elsewhere does not take it out of a load balancer.
+//!
+//! A rebuild cannot finish while a member is down. The node is then ready only provisionally, if the other replicas can
+//! serve its requests, and waits for the rebuild again when the member returns.
+
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tracing::info;
+
+use super::Node;
+use crate::cluster::{JoinState, LayoutSnapshot};
+use crate::env::bugs;
+use crate::kv::{Error, ErrorCode};
+use crate::replica::WriteBlockReason;
+use crate::ring::change::has_same_placement;
+use crate::ring::risk::unavailable_partitions;
+use crate::types::Mono;
+
+/// Time for which a member must be unreachable before the node stops waiting for it. It covers the reconnect backoff
+/// and the time in which a peer still takes the previous process for alive.
+const CONTACT_GRACE: Duration = Duration::from_secs(5);
+/// Time for which a node that reaches no other member waits before it is ready alone.
+const ISOLATION_GRACE: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Polling interval while the node waits for a member that may never return.
+const STALLED_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The reason that a serving node is not ready.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(super) enum Obstacle {
+    #[error("{0}")]
+    Blocked(WriteBlockReason),
+    #[error("this node is waiting for {0} to answer")]
+    NoContact(String),
+    #[error("{0} does not consider this node up yet; if this lasts, check that it can connect to this node")]
+    NotCounted(String),
+    #[error("this node has reached no other member since it started; `quorate status` shows why")]
+    Isolated,
+    #[error("{0} partitions on this node do not count toward reads until they have synced with all other owners")]
+    Unsynced(usize),
+    #[error("this node's replicas do not count toward reads until layout {0} is complete; see `quorate layout show`")]
+    Rebuilding(u64),
+    #[error("this node is waiting until it can vote on layout changes; see `quorate layout show`")]
+    NotVoting,
+    #[error("layout {0} is not complete yet; see `quorate layout show`")]
+    ChangePending(u64),
+    #[error(
+        "{cause}; that cannot finish without {missing}, and too few other replicas are available; start it, or run \
+         `quorate layout skip` if it is permanently lost"
+    )]
+    Stalled { cause: Box<Self>, missing: String },
+}
+
+/// The readiness of a serving node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Readiness {
+    Waiting(Obstacle),
+    /// Ready until the missing members return and the node's rebuild can continue.
+    Provisional,
+    /// Ready until the node drains or stops.
+    Ready,
+}
+
+impl Default for Readiness {
+    fn default() -> Self {
+        Self::Waiting(Obstacle::Blocked(WriteBlockReason::Starting))
+    }
+}
+
+impl Node {
+    /// Waits until this node is ready: the members that it can reach consider it up, and its replicas count toward
+    /// quorums. In a rolling restart, the next node may then be stopped. Fails if the node refuses to join or stops.
+    ///
+    /// There is no time limit. A new cluster waits for its seeds, and a new or emptied node for its data. Members that
+    /// are down delay it by 5 seconds, or 15 if all are. [`NodeView::ready`] gives the reason for the wait, and
+    /// [`NodeView::readiness_gaps`] lists what a ready node lacks.
+    ///
+    /// [`NodeView::ready`]: crate::kv::admin::NodeView::ready
+    /// [`NodeView::readiness_gaps`]: crate::kv::admin::NodeView::readiness_gaps
+    pub async fn wait_until_ready(&self) -> Result<(), Error> {
+        while let Err(reason) = self.check_ready() {
+            if self.inner.draining.load(Ordering::Acquire) || matches!(self.join_state(), JoinState::Refused(_)) {
+                let stopped = || Error::refused(ErrorCode::NotServing, reason);
+                return Err(self.ensure_serving().err().unwrap_or_else(stopped));
+            }
+            self.inner.env.clock.sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the reason that this node is not ready, if any.
+    pub(super) fn check_ready(&self) -> Result<(), String> {
+        match self.join_state() {
+            _ if self.inner.draining.load(Ordering::Acquire) => Err("drained or shutting down".into()),
+            JoinState::Serving => match &*self.inner.readiness.lock().unwrap_or_else(PoisonError::into_inner) {
+                Readiness::Waiting(obstacle) => Err(obstacle.to_string()),
+                Readiness::Provisional | Readiness::Ready => Ok(()),
+            },
+            JoinState::Starting => Err("starting".into()),
+            JoinState::Waiting(reason) | JoinState::Refused(reason) => Err(reason),
+        }
+    }
+
+    /// Lists the reasons that stopping another node may make quorums fail although this one is ready.
+    pub(super) fn list_readiness_gaps(&self) -> Vec<String> {
+        let Some(snapshot) = self.inner.layout_manager.snapshot() else { return Vec::new() };
+        let up = self.inner.peers.up();
+        let down = snapshot.newest().members().iter().filter(|member| !up.is_up(member.store));
+        let mut gaps: Vec<String> = down.map(|member| format!("{} is down", member.name)).collect();
+        gaps.extend(self.check_replicas(&snapshot).err().map(|obstacle| obstacle.to_string()));
+        let health = self.inner.replica.health();
+        if health.is_read_only() || health.disk_space().is_below_reserve() {
+            gaps.push("this node stores no new values, because its disk is full or has failed".into());
+        }
+        gaps
+    }
+
+    /// Returns whether this empty node waits for something that starting it cannot bring about: the other nodes of a
+    /// new cluster, or an operator's plan.
+    #[cfg(feature = "cli")]
+    pub(crate) fn awaits_operator(&self) -> bool {
+        matches!(self.join_state(), JoinState::Waiting(_))
+            && self.inner.layout_manager.snapshot().is_none()
+            && !(self.inner.cluster_service.has_found_cluster() && self.inner.auto_join.get())
+    }
+
+    /// Publishes the readiness of this node, which has just begun to serve, until it is ready.
+    pub(super) async fn monitor_readiness(self) {
+        let clock = &self.inner.env.clock;
+        let serving_since = clock.now();
+        let mut logged_at = serving_since;
+        while let Some(snapshot) = self.inner.layout_manager.snapshot() {
+            let readiness = self.assess_readiness(&snapshot, serving_since);
+            *self.inner.readiness.lock().unwrap_or_else(PoisonError::into_inner) = readiness.clone();
+            let is_stalled = matches!(readiness, Readiness::Provisional | Readiness::Waiting(Obstacle::Stalled { .. }));
+            match readiness {
+                Readiness::Ready => return info!(gaps = ?self.list_readiness_gaps(), "ready"),
+                Readiness::Waiting(obstacle) if clock.now().since(logged_at) >= LOG_INTERVAL => {
+                    info!(why = %obstacle, "not ready yet");
+                    logged_at = clock.now();
+                }
+                Readiness::Waiting(_) | Readiness::Provisional => {}
+            }
+            clock.sleep(if is_stalled { STALLED_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+        }
+    }
+
+    fn assess_readiness(&self, snapshot: &LayoutSnapshot, serving_since: Mono) -> Readiness {
+        // A node whose clock drifts cannot coordinate writes, but its replicas count.
+        let block = self.inner.replica.identity().write_block_reason();
+        if let Some(reason) = block.filter(|reason| *reason != WriteBlockReason::ClockDrift) {
+            return Readiness::Waiting(Obstacle::Blocked(reason));
+        }
+        let replicas = self.check_replicas(snapshot);
+        // The members must have received the flags that match this result.
+        self.publish_heartbeat_flags();
+        let missing = match self.check_contact(snapshot, serving_since) {
+            Ok(missing) => missing,
+            Err(obstacle) => return Readiness::Waiting(replicas.err().unwrap_or(obstacle)),
+        };
+        match replicas {
+            // Layout changes need every member, so they are not awaited while one is missing.
+            Ok(()) if !missing.is_empty() => Readiness::Ready,
+            Ok(()) => self.check_voting(snapshot).map_or_else(Readiness::Waiting, |()| Readiness::Ready),
+            Err(obstacle) if missing.is_empty() => Readiness::Waiting(obstacle),
+            Err(_) if self.can_serve_from_other_replicas(snapshot) => Readiness::Provisional,
+            Err(cause) => Readiness::Waiting(Obstacle::Stalled { cause: cause.into(), missing: missing.join(", ") }),
+        }
+    }
+
+    /// Checks that each member counts this node or has been unreachable for long enough, and returns the names of the
+    /// latter.
+    fn check_contact<'a>(&self, snapshot: &'a LayoutSnapshot, serving_since: Mono) -> Result<Vec<&'a str>, Obstacle> {
+        let (peers, now) = (&self.inner.peers, self.inner.env.clock.now());
+        let (up, members, mut missing) = (peers.up(), snapshot.newest().members(), Vec::new());
+        let has_grace = !self.breaks(bugs::READY_WITHOUT_CONTACT_GRACE);
+        for member in members.iter().filter(|member| member.store != snapshot.me) {
+            let Some(status) = up.get(member.store) else { return Err(Obstacle::NoContact(member.name.clone())) };
+            let process = status.hello.as_ref().filter(|_| status.up);
+            if process.is_some_and(|hello| peers.is_counted_by(hello) || self.breaks(bugs::READY_BEFORE_COUNTED)) {
+                continue;
+            }
+            // A process that cannot finish its startup answers heartbeats with this flag, but sends none.
+            if status.up && !status.mood.mints_not {
+                return Err(Obstacle::NotCounted(member.name.clone()));
+            }
+            if has_grace && now.since(status.since) < CONTACT_GRACE {
+                return Err(Obstacle::NoContact(member.name.clone()));
+            }
+            missing.push(member.name.as_str());
+        }
+        let is_isolated = !missing.is_empty() && !peers.has_reached_cluster();
+        if is_isolated && now.since(serving_since) < ISOLATION_GRACE { Err(Obstacle::Isolated) } else { Ok(missing) }
+    }
+
+    /// Checks that this node's replicas count toward quorums in every live layout.
+    fn check_replicas(&self, snapshot: &LayoutSnapshot) -> Result<(), Obstacle> {
+        let unsynced = self.inner.replica.health().unsynced().len();
+        if unsynced > 0 && !self.breaks(bugs::READY_WHILE_UNSYNCED) {
+            return Err(Obstacle::Unsynced(unsynced));
+        }
+        let is_newcomer = snapshot.chain.live()[0].member_by_store(snapshot.me).is_none();
+        if is_newcomer && !self.breaks(bugs::READY_WHILE_REBUILDING) {
+            return Err(Obstacle::Rebuilding(snapshot.newest().version()));
+        }
+        Ok(())
+    }
+
+    /// Checks that this node can vote on replacing another, and that the layout that made it a voter is complete. Every
+    /// member has then dropped the layouts that lack this node. A change that moves data is not awaited, because it can
+    /// take hours.
+    fn check_voting(&self, snapshot: &LayoutSnapshot) -> Result<(), Obstacle> {
+        let (live, newest) = (snapshot.chain.live(), snapshot.newest());
+        let is_voter = snapshot.chain.voters().iter().any(|(_, store)| *store == snapshot.me);
+        if self.breaks(bugs::READY_BEFORE_VOTING) || self.breaks(bugs::READY_WHILE_REBUILDING) {
+            Ok(())
+        } else if !is_voter || self.inner.layout_manager.is_voting_suspended() {
+            Err(Obstacle::NotVoting)
+        } else if live.len() > 1 && has_same_placement(&live[0], newest) && !self.breaks(bugs::READY_DURING_FOLLOW_UP) {
+            Err(Obstacle::ChangePending(newest.version()))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns whether every partition has a read quorum without this node, including one in its region.
+    fn can_serve_from_other_replicas(&self, snapshot: &LayoutSnapshot) -> bool {
+        let (up, oldest) = (self.inner.peers.up(), &snapshot.chain.live()[0]);
+        let counts = |store| store != snapshot.me && up.get(store).is_some_and(|peer| peer.up && !peer.mood.in_doubt);
+        let home = self.inner.config.node.region.as_str();
+        let shortfalls = unavailable_partitions(oldest, counts);
+        oldest.regions().any(|region| region == home)
+            && !shortfalls.iter().any(|shortfall| shortfall.region.as_deref() == Some(home))
+    }
+
+    fn breaks(&self, bug: &'static str) -> bool {
+        self.inner.env.buggify.breaks(bug)
+    }
+}
