@@ -54,7 +54,8 @@ ENV QUORATE_NODE__DATA_DIR=/var/lib/quorate
 VOLUME /var/lib/quorate
 EXPOSE 7400 7401 7402
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=5s --timeout=2s --start-period=30s --retries=3 \
+# A node is not ready while it rebuilds its replicas. The start period ends at the first success.
+HEALTHCHECK --interval=5s --timeout=2s --start-period=1h --retries=3 \
     CMD ["curl", "--fail", "--silent", "--output", "/dev/null", "http://127.0.0.1:7401/readyz"]
 ENTRYPOINT ["quorate"]
 CMD ["server", "--config", "/etc/quorate/quorate.toml"]

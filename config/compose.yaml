@@ -28,7 +28,7 @@ x-node: &node
     test: ["CMD", "curl", "--fail", "--silent", "--output", "/dev/null", "http://127.0.0.1:7401/readyz"]
     interval: 5s
     timeout: 2s
-    start_period: 30s
+    start_period: 1h
     retries: 3
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

@@ -7,9 +7,9 @@ spec:
   replicas: 3
   # Start pods in parallel: the first node is not ready until every seed has responded.
   podManagementPolicy: Parallel
-  # Update pods manually, one at a time. A ready pod may still be syncing; docs/upgrade.md lists what to wait for.
+  # Replace one pod at a time, each when the previous one is ready. Start only while all pods are ready.
   updateStrategy:
-    type: OnDelete
+    type: RollingUpdate
   minReadySeconds: 10
   # Keep volumes when the StatefulSet is deleted or scaled down.
   persistentVolumeClaimRetentionPolicy:
@@ -83,7 +83,8 @@ spec:
               containerPort: 7401
             - name: peer
               containerPort: 7402
-          # Allow ten minutes for crash recovery.
+          # Allow ten minutes for crash recovery. Never probe /readyz here or for liveness: a rebuild can take hours,
+          # and the kubelet would kill it.
           startupProbe:
             httpGet:
               path: /livez
@@ -97,14 +98,15 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Readiness needs no quorum: an isolated node still serves the requests it can.
+          # A pod is ready when its peers count it and its replicas are complete, so rollouts and evictions wait for a
+          # rebuild. Readiness needs no quorum: an isolated node still serves the requests it can.
           readinessProbe:
             httpGet:
               path: /readyz
               port: admin
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 2
-            failureThreshold: 2
+            failureThreshold: 5
           lifecycle:
             preStop:
               # Wait for the services to drop this pod. SIGTERM then drains in-flight requests.
@@ -113,7 +115,7 @@ spec:
           resources:
             requests:
               cpu: 500m
-              memory: 512Mi
+              memory: 2Gi
             limits:
               memory: 2Gi
           securityContext:

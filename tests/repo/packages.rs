@@ -240,6 +240,20 @@ fn pod_probes_mounts_and_grace_period_match_the_server() {
 }
 
 #[test]
+fn pod_requests_its_memory_budget_and_reserves_space_for_compaction() {
+    let set = &objects()["StatefulSet/quorate"]["spec"];
+    let resources = &set["template"]["spec"]["containers"][0]["resources"];
+    let config: toml::Table = toml::from_str(&read("packaging/kubernetes/quorate.toml")).unwrap();
+    let gib = |text: Option<&str>| text.unwrap().split_once("Gi").unwrap().0.parse::<u64>().unwrap();
+    let request = gib(resources["requests"]["memory"].as_str());
+    assert!(request > gib(config["node"]["memory"].as_str()), "request bodies come on top of the budget");
+    assert!(request <= gib(resources["limits"]["memory"].as_str()));
+    let reserve = gib(config["node"]["disk_reserve"].as_str());
+    assert!(read("docs/guides/disks.md").contains(&format!("Keep the reserve at {reserve} GiB")));
+    assert!(2 * reserve < gib(set["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"].as_str()));
+}
+
+#[test]
 fn pods_are_unprivileged_and_run_as_the_image_user() {
     let objects = objects();
     let pod = &objects["StatefulSet/quorate"]["spec"]["template"]["spec"];
@@ -391,7 +405,8 @@ fn debian_package_contains_the_files_the_unit_needs() {
     }
     assert!(stored.lines().all(|line| line.contains(" root/root ")), "{stored}");
     let control = output_text(&tool("dpkg-deb", &["--field", &package], &root()).unwrap());
-    assert!(control.contains("Depends: adduser, libc6 (>= 2."), "{control}");
+    // The unit reloads with /bin/kill, and HTTPS origins need the system's certificates.
+    assert!(control.contains("Depends: adduser, ca-certificates, procps, libc6 (>= 2."), "{control}");
     let kept = output_text(&tool("dpkg-deb", &["--ctrl-tarfile", &package], &root()).unwrap());
     assert!(
         kept.contains("/etc/quorate/quorate.toml"),
