@@ -15,6 +15,6 @@ mod tests;
 
 pub(crate) use attempts::{Attempts, Decision};
 pub use operation::Condition;
-pub(crate) use operation::{Action, Applied, Entry, Expiry, Idempotency, Operation, Rejection};
+pub(crate) use operation::{Action, Applied, Change, Entry, Expiry, Idempotency, Operation, Rejection};
 pub(crate) use register::{Moment, Register};
 pub use version::{InvalidVersion, Version};

@@ -8,6 +8,7 @@
 //! `docs/internals/algorithm.md`.
 
 mod announce;
+mod atomic;
 mod backing;
 mod catalog;
 mod contact;

@@ -31,6 +31,7 @@ impl Cache {
         self.peers.register(Arc::clone(self), Self::handle_invalidate);
         self.peers.register(Arc::clone(self), Self::handle_status);
         self.peers.register(Arc::clone(self), Self::handle_probe);
+        self.peers.register(Arc::clone(self), Self::handle_operation);
         let (queue, changes) = mpsc::channel(MAX_ANNOUNCEMENTS);
         replica.observe_commits(Announcer { cache: Arc::downgrade(self), queue });
         self.env.tasks.spawn(Arc::clone(self).run_announcements(changes));
@@ -57,7 +58,7 @@ impl Cache {
     }
 
     /// Returns the target if the sender has the same generation and source of the bucket.
-    fn shared_target(&self, key: &CacheKey) -> Option<Target> {
+    pub(super) fn shared_target(&self, key: &CacheKey) -> Option<Target> {
         self.target(key).filter(|target| target.bucket.namespace == key.namespace)
     }
 

@@ -44,6 +44,8 @@ pub(crate) struct Cache {
     pub(super) revalidations: Semaphore,
     missed_writes: Mutex<MissedWrites>,
     pub(super) forwarded_reads: Semaphore,
+    /// Orders the atomic operations on the keys of one stripe.
+    pub(super) operation_locks: [Mutex<()>; 256],
     pub(super) host: OnceLock<Box<dyn CacheHost>>,
     layouts: LayoutManager,
     settings: BucketSettingsManager,
@@ -76,6 +78,7 @@ impl Cache {
             revalidations: Semaphore::new(MAX_REVALIDATIONS),
             missed_writes: Mutex::default(),
             forwarded_reads: Semaphore::new(MAX_FORWARDED_READS),
+            operation_locks: std::array::from_fn(|_| Mutex::default()),
             host: OnceLock::new(),
             layouts: layouts.clone(),
             settings: settings.clone(),

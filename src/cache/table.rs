@@ -134,6 +134,11 @@ impl Table {
         self.memory.peek(&KeyRef(target.bucket.namespace, target.key.as_bytes()))
     }
 
+    /// Returns the key's entry even if it is suspect, and protects it from eviction as a hit would.
+    pub(super) fn peek_as_use(&self, target: &Target) -> Option<Arc<Entry>> {
+        self.memory.get(&KeyRef(target.bucket.namespace, target.key.as_bytes()))
+    }
+
     /// Returns whether this node owns the key, and its entry is suspect or is missing and not being loaded.
     pub(super) fn needs_peers(&self, target: &Target, now: Mono) -> bool {
         target.bucket.is_owner(target.partition)

@@ -11,6 +11,7 @@ use futures_util::TryFutureExt as _;
 use super::{Inner, Node};
 use crate::cache::{CacheBucket, CacheHost, Source};
 use crate::causality::{BlindWrites, VersionVector};
+use crate::coordinator::{AtomicPlan, AtomicResult};
 use crate::env::{BoxFuture, Env, bugs};
 use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheKv, CacheOutcome, CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
@@ -64,6 +65,19 @@ impl Node {
         let detail =
             format!("the settings of cache bucket {name} have not reached this node; retry, or set them again");
         Err(Error::refused(ErrorCode::NotServing, detail))
+    }
+
+    pub(super) async fn apply_cached(
+        &self,
+        bucket: &Arc<CacheBucket>,
+        id: &ObjectId,
+        plan: AtomicPlan,
+    ) -> Result<AtomicResult, Error> {
+        self.ensure_cache_serving(bucket, &id.bucket)?;
+        reject_durable(plan.durable, &id.bucket)?;
+        let limits = (plan.level, plan.timeout);
+        let (applied, counted) = self.inner.cache.apply_operation(bucket, &id.key, &plan.operation, limits).await?;
+        Ok(AtomicResult { applied, counted, explain: None })
     }
 
     pub(super) fn read_cache(
@@ -163,10 +177,7 @@ impl Node {
             let options = self.with_stored_floor(&stored, WriteOptions { w, context, ..options }).await?;
             return self.write_and_invalidate(&stored, Some(&id.bucket), value, expires_at, options, rules).await;
         }
-        if options.durable > 0 {
-            let detail = format!("cache bucket {} is kept only in memory; omit durable, or use a store", id.bucket);
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
-        }
+        reject_durable(options.durable, &id.bucket)?;
         let remaining = |at: Wall| Duration::from_millis(at.0.saturating_sub(self.corrected_wall_time().0).max(1));
         let ttl = expires_at.map(remaining).map_or(options.ttl, Lifetime::For);
         self.inner.cache.write(&bucket, &id.key, value, &WriteOptions { ttl, ..options }).await
@@ -213,6 +224,14 @@ impl Node {
         }
         result
     }
+}
+
+fn reject_durable(durable: u32, bucket: &Bucket) -> Result<(), Error> {
+    if durable > 0 {
+        let detail = format!("cache bucket {bucket} is kept only in memory; omit durable, or use a store");
+        return Err(Error::refused(ErrorCode::BadParameter, detail));
+    }
+    Ok(())
 }
 
 /// The cache's reference to its node. It is weak because the node owns the cache.

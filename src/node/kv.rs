@@ -15,7 +15,7 @@ use crate::cluster::JoinState;
 use crate::coordinator::{AtomicPlan, CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 use crate::env::BoxFuture;
 use crate::kv::admin::{BucketAdmin, BucketRules};
-use crate::kv::atomic::{AtomicKv, not_atomic_error};
+use crate::kv::atomic::AtomicKv;
 use crate::kv::cache::{CacheKv, OnMiss};
 use crate::kv::{
     BucketDefaults, ContextToken, ETag, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions, Outcome, ReadAnswer,
@@ -167,10 +167,8 @@ impl Node {
         let (id, explained) = (request.id.clone(), request.options.explain);
         let info = RequestInfo { verb, id: &id, level: request.options.w, trace: request.options.trace };
         let counted = OperationTimer::begin(self, &self.inner.metrics.writes, info);
-        let mut result = if self.is_linearizable(&id.bucket) {
-            Box::pin(self.write_linearizable(request)).await
-        } else if request.is_atomic() {
-            self.ensure_serving().and_then(|_| Err(not_atomic_error(&id)))
+        let mut result = if request.is_atomic() || self.is_linearizable(&id.bucket) {
+            Box::pin(self.write_atomically(request)).await
         } else if self.inner.cache.involves(&id.bucket) {
             Box::pin(self.write_cached(&id, request.value, request.expires_at, request.options)).await
         } else {

@@ -1,4 +1,4 @@
-//! Requests to linearizable buckets, and the checks before one is created.
+//! Atomic requests, and the checks before a linearizable bucket is created.
 
 use std::time::Duration;
 
@@ -24,10 +24,11 @@ impl Node {
 
     pub(super) async fn apply_atomically(&self, id: &ObjectId, plan: AtomicPlan) -> Result<AtomicResult, Error> {
         self.ensure_serving()?;
-        match self.kind_of(&id.bucket) {
-            Some(BucketKind::Linearizable) => self.inner.coordinator.apply(id, plan).await,
-            _ => Err(not_atomic_error(id)),
+        if self.kind_of(&id.bucket) == Some(BucketKind::Linearizable) {
+            return self.inner.coordinator.apply(id, plan).await;
         }
+        let cache = self.inner.cache.bucket(&id.bucket).ok_or_else(|| not_atomic_error(id))?;
+        Box::pin(self.apply_cached(&cache, id, plan)).await
     }
 
     pub(super) async fn read_linearizable(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
@@ -52,10 +53,14 @@ impl Node {
         Ok(applied.into_read_answer(counted, with_trace_id(options.trace, explain)))
     }
 
-    pub(super) async fn write_linearizable(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
+    pub(super) async fn write_atomically(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
         self.ensure_serving()?;
         let (id, options) = (&request.id, &request.options);
-        reject_sloppy(options.sloppy || options.w == Level::Any, &id.bucket)?;
+        if self.kind_of(&id.bucket) == Some(BucketKind::Linearizable) {
+            reject_sloppy(options.sloppy || options.w == Level::Any, &id.bucket)?;
+        } else if self.inner.cache.bucket(&id.bucket).is_none() {
+            return Err(not_atomic_error(id));
+        }
         let plan = AtomicPlan {
             operation: request.to_operation(&self.rules_of(&id.bucket))?,
             level: options.w,
@@ -64,7 +69,7 @@ impl Node {
             explain: options.explain,
             trace: options.trace.map(|trace| trace.id),
         };
-        let AtomicResult { applied, counted, explain } = self.inner.coordinator.apply(id, plan).await?;
+        let AtomicResult { applied, counted, explain } = self.apply_atomically(id, plan).await?;
         if applied.replayed {
             self.inner.metrics.quorum.replays.inc();
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
+use super::atomic::{OperationReply, WireOperation};
 use super::extension::Extension;
 use crate::types::StoreId;
 
@@ -22,6 +23,22 @@ pub(crate) struct CacheKey {
     /// The bucket's namespace on the sender. Nodes exchange values only within one namespace.
     #[prost(fixed64, tag = "3")]
     pub(crate) namespace: u64,
+}
+
+/// An atomic operation for the key's first owner. It must be delivered at most once.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ApplyOperation {
+    #[prost(message, required, tag = "1")]
+    pub(crate) key: CacheKey,
+    #[prost(message, required, tag = "2")]
+    pub(crate) operation: WireOperation,
+    #[prost(string, tag = "3")]
+    pub(crate) level: String,
+}
+
+impl Extension for ApplyOperation {
+    const NAME: &'static str = "cache.operation";
+    type Reply = OperationReply;
 }
 
 /// A cached value and its lifetimes. Times are relative, so clock skew does not affect expiry.
@@ -60,6 +77,9 @@ pub(crate) struct CacheRecord {
     /// Hashes of the latest writes that had an idempotency key, most recent first.
     #[prost(fixed64, repeated, tag = "14")]
     pub(crate) requests: Vec<u64>,
+    /// Whether an atomic operation stored the value without an expiry, so that `ttl_ms` is only the bucket's limit.
+    #[prost(bool, tag = "15")]
+    pub(crate) has_implicit_ttl: bool,
 }
 
 impl CacheRecord {

@@ -1,0 +1,199 @@
+//! Atomic operations in a cache bucket without a source.
+//!
+//! The key's first reachable owner in the client's region applies them one at a time, and delivers each result like a
+//! put. Nothing fences a former first owner, so they are atomic only while all nodes choose the same one.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::catalog::{CacheBucket, Source, Target};
+use super::entry::record_of;
+use super::invalidate::{Delivery, Required, owner_wait};
+use super::state::Cache;
+use super::table::MAX_REQUESTS;
+use super::write::NO_REQUEST;
+use crate::atomic::{Action, Applied, Change, Entry, Operation, Version};
+use crate::kv::atomic::not_atomic_error;
+use crate::kv::{Counted, Error, ErrorCode, Outcome, Value};
+use crate::peers::{Caller, ExtensionError};
+use crate::quorum::Level;
+use crate::transport::messages::atomic::OperationReply;
+use crate::transport::messages::cache::{ApplyOperation, CacheRecord};
+use crate::types::{Key, Mono, ObjectId, StoreId, Wall};
+
+impl Cache {
+    pub(crate) async fn apply_operation(
+        self: &Arc<Self>,
+        bucket: &Arc<CacheBucket>,
+        key: &Key,
+        operation: &Operation,
+        (level, timeout): (Level, Duration),
+    ) -> Result<(Applied, Counted), Error> {
+        if bucket.source != Source::Callers {
+            return Err(not_atomic_error(&ObjectId::new(bucket.name.clone(), key.clone())));
+        }
+        let (target, deadline) = (Target::new(bucket, key), self.env.clock.now() + timeout);
+        let owners: Vec<_> = self.local_owners(&target).filter(|owner| !self.contacts.is_unreachable(*owner)).collect();
+        for owner in owners {
+            let applied = match owner == self.me {
+                true => Some(self.apply_here(&target, operation, level, deadline).await?),
+                false => self.apply_at(owner, &target, operation, level, deadline).await?,
+            };
+            if let Some(applied) = applied {
+                return Ok((applied, bucket.counted(target.partition, 1)));
+            }
+        }
+        let detail = "no owner of the key in this region is available; retry, or check `quorate status`";
+        Err(Error::refused(ErrorCode::QuorumUnavailable, detail))
+    }
+
+    /// Forwards an operation. Returns `None` if it provably did not reach `owner`.
+    async fn apply_at(
+        &self,
+        owner: StoreId,
+        target: &Target,
+        operation: &Operation,
+        level: Level,
+        deadline: Mono,
+    ) -> Result<Option<Applied>, Error> {
+        let message =
+            ApplyOperation { key: target.to_wire(), operation: operation.clone().into(), level: level.to_string() };
+        let unknown = |cause: &dyn std::fmt::Display| {
+            let detail = format!("the key's first owner did not answer ({cause}); a write may still have been applied");
+            Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)
+        };
+        match self.peers.send(owner, &message, deadline.since(self.env.clock.now())).await {
+            Ok(OperationReply { error: Some(error), .. }) => {
+                Err(serde_json::from_slice(&error).unwrap_or_else(|why| unknown(&why)))
+            }
+            Ok(reply) => {
+                reply.applied.and_then(|applied| applied.parse()).map(Some).ok_or_else(|| unknown(&"bad reply"))
+            }
+            Err(ExtensionError::Call(error)) if error.is_definitely_undelivered() || operation.is_read() => Ok(None),
+            Err(ExtensionError::Call(error)) => Err(unknown(&error)),
+            Err(refused) => Err(Error::refused(ErrorCode::ReplicasFailed, format!("the key's first owner: {refused}"))),
+        }
+    }
+
+    pub(super) async fn handle_operation(self: Arc<Self>, caller: Caller, message: ApplyOperation) -> OperationReply {
+        let target = self.shared_target(&message.key).filter(|target| target.bucket.is_owner(target.partition));
+        let result = match (target, message.operation.parse(), message.level.parse()) {
+            (Some(target), Some(operation), Ok(level)) => {
+                self.apply_here(&target, &operation, level, self.env.clock.now() + caller.budget).await
+            }
+            _ => Err(Error::refused(ErrorCode::NotServing, "the cache's owners or settings are changing; retry")),
+        };
+        match result {
+            Ok(applied) => OperationReply { applied: Some(applied.into()), ..OperationReply::default() },
+            Err(error) => {
+                let error = Some(serde_json::to_vec(&error).unwrap_or_default().into());
+                OperationReply { error, ..OperationReply::default() }
+            }
+        }
+    }
+
+    async fn apply_here(
+        self: &Arc<Self>,
+        target: &Target,
+        operation: &Operation,
+        level: Level,
+        deadline: Mono,
+    ) -> Result<Applied, Error> {
+        let required = Required::new(target, &self.region, level)?;
+        self.revalidate(target, deadline).await;
+        let now = self.env.clock.now();
+        if now >= deadline {
+            return Err(Error::refused(ErrorCode::WriteTimeout, "timed out comparing the key with its other owners"));
+        }
+        let (applied, delivery) = self.execute(target, operation, deadline.since(now))?;
+        if let Some(mut delivery) = delivery {
+            self.confirm(target, &mut delivery, &required, (now + owner_wait(deadline.since(now)), deadline)).await?;
+        }
+        Ok(applied)
+    }
+
+    /// Applies the operation to the local entry, and starts delivering the change, if there is one.
+    fn execute(
+        self: &Arc<Self>,
+        target: &Target,
+        operation: &Operation,
+        timeout: Duration,
+    ) -> Result<(Applied, Option<Delivery>), Error> {
+        let stripe = &self.operation_locks[target.token.0 as usize % self.operation_locks.len()];
+        let _one_at_a_time = stripe.lock().unwrap_or_else(PoisonError::into_inner);
+        let (now, wall) = (self.env.clock.now(), self.env.clock.wall());
+        let stored = self.table.peek_as_use(target);
+        let nothing = CacheRecord::default();
+        let record = stored.as_ref().map_or(&nothing, |entry| &entry.record);
+        let current = entry_of(record).filter(|_| stored.as_ref().is_some_and(|entry| entry.is_fresh(now)));
+        let current = current.filter(|entry| !entry.is_expired(wall));
+        let unchanged = |output| result_of(output, record, current.as_ref());
+
+        let request = operation.idempotency.map(|request| request.id ^ u64::from(request.fingerprint));
+        match request.and_then(|request| record.requests.iter().position(|known| *known == request)) {
+            None => {}
+            Some(0) => {
+                let sum = current.as_ref().filter(|_| matches!(operation.action, Action::Increment(..)));
+                let output = sum.map(|entry| entry.value.clone()).unwrap_or_default();
+                return Ok((Applied { replayed: true, ..unchanged(Ok(output)) }, None));
+            }
+            Some(_) => {
+                let detail = "this request was already applied, but the cache no longer has its result; read the key";
+                return Err(Error::new(ErrorCode::IdempotencyReused, Outcome::Applied, detail));
+            }
+        }
+        let (entry, output) = match operation.apply(current.as_ref(), unchanged(Ok(Bytes::new())).version, wall) {
+            Ok((Change::Put(entry), output)) => (Some(entry).filter(|entry| !entry.is_expired(wall)), output),
+            Ok((Change::Delete, output)) => (None, output),
+            Ok((Change::Keep, output)) => {
+                let entry = current.clone().filter(|_| operation.is_read());
+                return Ok((Applied { entry, ..unchanged(Ok(output)) }, None));
+            }
+            Err(rejection) => return Ok((unchanged(Err(rejection)), None)),
+        };
+        let version = self.contacts.tick().max(record.version.saturating_add(1));
+        let earlier = record.requests.iter().copied().filter(|id| *id != NO_REQUEST);
+        let requests = std::iter::once(request.unwrap_or(NO_REQUEST)).chain(earlier).take(MAX_REQUESTS).collect();
+        let value = entry.clone().map(|entry| record_for(&target.bucket, entry, wall)).unwrap_or_default();
+        let change = CacheRecord { version, written: version, requests, ..value };
+        self.table.check_size(target, &change)?;
+        let delivery = self.deliver(target, &change, target.bucket.all_owners(target.partition), timeout);
+        Ok((result_of(Ok(output), &change, entry.as_ref()), Some(delivery)))
+    }
+}
+
+/// Returns a record's value. Its expiry comes from the write time, because the record's age is rounded down, and would
+/// keep a frequently changed key alive.
+fn entry_of(record: &CacheRecord) -> Option<Entry> {
+    let written_at = Wall(record.written_at);
+    Some(Entry {
+        value: record.value.clone()?,
+        content_type: record.content_type.clone(),
+        meta: record.meta.clone(),
+        written_at,
+        expires_at: (!record.has_implicit_ttl).then(|| written_at + Duration::from_millis(record.ttl_ms)),
+    })
+}
+
+/// Builds the record for an entry. One without an expiry is kept for the bucket's TTL.
+fn record_for(bucket: &CacheBucket, entry: Entry, now: Wall) -> CacheRecord {
+    let Entry { value, content_type, meta, expires_at, .. } = entry;
+    let ttl = expires_at.map_or(bucket.ttl, |at| Duration::from_millis(at.0.saturating_sub(now.0)));
+    let record = record_of(Some(Value { bytes: value, content_type, meta }), now);
+    CacheRecord { has_implicit_ttl: expires_at.is_none(), ..bucket.with_lifetimes(record, ttl) }
+}
+
+/// Builds a result. The version is the content hash that reads return as the ETag.
+fn result_of(output: Result<Bytes, crate::atomic::Rejection>, record: &CacheRecord, entry: Option<&Entry>) -> Applied {
+    let digest = record.digest[..].try_into().ok().filter(|_| entry.is_some());
+    Applied {
+        output,
+        version: Version(digest.map_or(0, u128::from_be_bytes)),
+        exists: entry.is_some(),
+        expires_at: entry.and_then(|entry| entry.expires_at),
+        entry: None,
+        replayed: false,
+    }
+}
