@@ -73,6 +73,11 @@ impl Object {
         !self.siblings.is_empty() && self.siblings.iter().all(|sibling| sibling.ballot_entry().is_some())
     }
 
+    /// Returns whether a promise ranks highest. The proposal below it may not be chosen, so GC must not remove either.
+    pub(crate) fn has_promise(&self) -> bool {
+        self.siblings.iter().any(Sibling::is_promise)
+    }
+
     /// Returns the promise or proposal with the highest rank.
     pub(crate) fn highest(&self) -> Option<&Sibling> {
         self.siblings.iter().max_by_key(|sibling| sibling.rank())

@@ -663,7 +663,7 @@ impl Shard {
         let now = self.env.clock.wall();
         let expired = |at: Wall| self.identity.is_clock_confirmed() && Horizon(at.0).is_past(now, self.drift);
         let gone = siblings.iter().all(|sibling| sibling.is_tombstone || sibling.expires_at.is_some_and(expired));
-        if !gone {
+        if !gone || decode_object(record.clone()).ok()?.has_promise() {
             return None;
         }
         let written = context.greatest_stamp().map(Stamp::wall);
@@ -751,9 +751,9 @@ impl Shard {
         for (stored, dots) in listed {
             let Some((name, generation)) = name_of(stored) else { continue };
             let place = Place::of(self.grid(), &name, generation);
+            floor = dots.iter().map(|dot| dot.stamp).fold(floor, Stamp::max);
             // An unreadable record is recovered from other replicas, which have dropped or filter these dots.
             let Ok(entry) = self.load(&mut loaded, &place) else { continue };
-            floor = dots.iter().map(|dot| dot.stamp).fold(floor, Stamp::max);
             let Some(left) = entry.object.without(dots, dots) else { continue };
             if left.is_empty() {
                 floor = floor.max(entry.object.greatest_stamp().unwrap_or_default());

@@ -74,7 +74,7 @@ pub(super) fn index_entry(digest: &Digest, object: &Object) -> Bytes {
 pub(super) fn needs_tombstone_gc(object: &Object) -> bool {
     let expires = |sibling: &Sibling| sibling.payloads.iter().all(|payload| payload.expires_at.is_some());
     let lasts = object.horizon() == Horizon::INFINITE;
-    object.siblings().iter().all(|sibling| sibling.is_tombstone() || lasts && expires(sibling))
+    object.siblings().iter().all(|sibling| sibling.is_tombstone() || lasts && expires(sibling)) && !object.has_promise()
 }
 
 /// Returns whether the version vector has more than [`UNUSED`] unused entries.

@@ -8,6 +8,8 @@ use tokio::sync::oneshot;
 use super::shard::{Loaded, Merged, Op, Shard};
 use super::{ClientWriteRequest, MergeRequest, Replica, ReplicaError, VersionedWrite};
 use crate::causality::{Dot, Object, Sibling};
+use crate::env::bugs;
+use crate::gc::Epoch;
 use crate::types::Stamp;
 
 /// The condition under which this node adds a sibling to its acceptor state.
@@ -15,8 +17,9 @@ use crate::types::Stamp;
 pub(crate) enum Phase {
     /// A promise, whose timestamp must exceed this one.
     Prepare(Stamp),
-    /// A proposal. The node's own promise or proposal with this dot must still rank highest.
-    Accept(Dot),
+    /// A proposal. The node's own promise or proposal with this dot must still rank highest. The GC epoch must be
+    /// unchanged, or a proposal that renews a value could undo the collection of that value.
+    Accept(Dot, Epoch),
 }
 
 /// An acceptor's answer after it has merged a promise or proposal.
@@ -51,7 +54,7 @@ impl Replica {
         let partition = request.place.partition;
         // An unsynced replica may have forgotten promises. It can become unsynced during the merge, too.
         let check_synced = || match self.can_serve_partition(partition) {
-            false if !self.inner.buggify.breaks(crate::env::bugs::UNSYNCED_OWNER_VOTES) => Err(ReplicaError::Syncing),
+            false if !self.inner.buggify.breaks(bugs::UNSYNCED_OWNER_VOTES) => Err(ReplicaError::Syncing),
             _ => Ok(()),
         };
         check_synced()?;
@@ -74,8 +77,9 @@ impl Shard {
         let entry = self.load_for_write(loaded, request)?;
         let (floor, basis) = match phase {
             Phase::Prepare(floor) => (floor, None),
-            Phase::Accept(_) if self.env.buggify.breaks(crate::env::bugs::ACCEPT_SKIPS_RECHECK) => Default::default(),
-            Phase::Accept(basis) => (Stamp::default(), Some(basis)),
+            Phase::Accept(_, epoch) if epoch != self.epoch(request.place.partition) => return Ok(None),
+            Phase::Accept(..) if self.env.buggify.breaks(bugs::ACCEPT_SKIPS_RECHECK) => Default::default(),
+            Phase::Accept(basis, _) => (Stamp::default(), Some(basis)),
         };
         if basis.is_some() && entry.object.highest().map(|sibling| sibling.dot) != basis {
             return Ok(None);
@@ -98,8 +102,8 @@ impl Shard {
         self.merge(loaded, request)?;
         let object = &self.load(loaded, &request.place)?.object;
         let highest = object.highest();
-        let is_granted = highest.is_some_and(|sibling| sibling.dot == dot)
-            || self.env.buggify.breaks(crate::env::bugs::VOTE_IGNORES_RANK);
+        let is_granted =
+            highest.is_some_and(|sibling| sibling.dot == dot) || self.env.buggify.breaks(bugs::VOTE_IGNORES_RANK);
         Ok(match is_granted {
             true => Vote::Granted(highest.is_some_and(Sibling::is_promise).then(|| object.clone())),
             false => Vote::Outranked(object.greatest_stamp().unwrap_or_default()),

@@ -28,7 +28,7 @@ use crate::env::{Blocking, BoxFuture, Buggify, Clock, Entropy, Env, Tasks};
 use crate::kv::admin::NodeView as _;
 use crate::kv::{
     ContextToken, Error, FloorToken, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, Value, WriteAnswer,
-    WriteOptions,
+    WriteOptions, WriteRequest,
 };
 use crate::node::{ClusterConfig, Config, Node, NodeConfig, StartError};
 use crate::replica::{self, Audit};
@@ -654,6 +654,10 @@ impl Kv for ClientLink {
 
     fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         Box::pin(self.with_latency(self.kv.delete(id, options)))
+    }
+
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        Box::pin(self.with_latency(self.kv.submit(request)))
     }
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {

@@ -11,6 +11,7 @@ use crate::causality::{self, Dot, Object, Payload, Supersedes, VersionVector, de
 use crate::coordinator::object_route::ObjectRoute;
 use crate::coordinator::state::{Coordinator, time_left};
 use crate::env::bugs;
+use crate::gc::Epoch;
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::pacing::Backoff;
 use crate::quorum::{Explain, Level, Requirement};
@@ -134,8 +135,13 @@ impl<'a> Batch<'a> {
             None => self.prepare(&located, &requirement).await?,
         };
         let attempt = coordinator.inner.env.entropy.u64();
-        let (proposal, results) = self.execute(&located, &adopted, attempt)?;
-        let sent = self.send_proposal(&located, &requirement, &adopted, proposal).await;
+        let gc_epoch = coordinator.inner.replica.epoch(located.place.partition);
+        // The epoch of a later layout would give this bucket generation the versions of the next one.
+        if gc_epoch.layout() != located.version() {
+            return Err(Setback::Retry(coordinator.client_error(&ReplicaError::Syncing)));
+        }
+        let (proposal, results) = self.execute(&adopted, attempt, gc_epoch)?;
+        let sent = self.send_proposal(&located, &requirement, &adopted, proposal, gc_epoch).await;
         let (mut votes, _) = sent.inspect_err(|_| self.attempts.withdraw(attempt))?;
         coordinator.inner.metrics.atomic.proposals.inc();
         let outcome = self.collect(&located, &mut votes).await;
@@ -179,16 +185,11 @@ impl<'a> Batch<'a> {
     /// Returns the proposal that applies the batch to the adopted state, and the operations' results.
     fn execute(
         &mut self,
-        located: &ObjectRoute,
         adopted: &Adopted,
         attempt: u64,
+        gc_epoch: Epoch,
     ) -> Result<(Payload, Vec<Applied>), Setback> {
         let inner = &self.coordinator.inner;
-        // The epoch of a later layout would give this bucket generation the versions of the next one.
-        let gc_epoch = inner.replica.epoch(located.place.partition);
-        if gc_epoch.layout() != located.version() {
-            return Err(Setback::Retry(self.coordinator.client_error(&ReplicaError::Syncing)));
-        }
         if !std::mem::replace(&mut self.is_claimed, true) {
             self.operations.retain(Queued::claim);
         }
@@ -219,6 +220,7 @@ impl<'a> Batch<'a> {
         requirement: &Requirement,
         adopted: &Adopted,
         proposal: Payload,
+        gc_epoch: Epoch,
     ) -> Result<(BallotBox, Object), Setback> {
         if proposal.value.is_some()
             && let Err(short) = requirement.feasible(|store| self.coordinator.accepts_write(store, true))
@@ -226,7 +228,7 @@ impl<'a> Batch<'a> {
             return Err(self.coordinator.disk_full_error(located, &short).into());
         }
         let context = adopted.object.context().clone();
-        self.add_sibling(located, requirement, proposal, context, Phase::Accept(adopted.basis)).await
+        self.add_sibling(located, requirement, proposal, context, Phase::Accept(adopted.basis, gc_epoch)).await
     }
 
     /// Adds a sibling to the local replica. Returns a ballot box that awaits its commit, and the resulting object.
