@@ -25,6 +25,7 @@ mod hints;
 mod injected_bugs;
 mod layout_rules;
 mod layouts;
+mod linearizable;
 mod lists;
 mod operators;
 #[path = "../options/mod.rs"]
@@ -43,3 +44,4 @@ mod sloppy;
 mod sloppy_layouts;
 mod snapshots;
 mod sweep;
+mod world;

@@ -1,0 +1,13 @@
+//! The guarantee of linearizable buckets (I-LINEAR): a scenario for each rule, and random fault schedules.
+
+mod check;
+mod random;
+mod rules;
+
+use quorate::{Bucket, Key, ObjectId};
+
+const BUCKET: &str = "linear";
+
+fn id(key: &str) -> ObjectId {
+    ObjectId::new(Bucket::new(BUCKET).unwrap(), Key::new(key.to_owned()).unwrap())
+}

@@ -1,0 +1,236 @@
+//! One scenario for each rule of the protocol. Each acts right after its fault, before repair can hide a mistake.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate::kv::admin::BucketAdmin as _;
+use quorate::sim::cluster::{NodeWrappers, Setup};
+use quorate::sim::faults::SimFault;
+use quorate::sim::time::SimTime;
+use quorate::transport::messages::RequestBody;
+use quorate::{Bucket, Condition, Error, ErrorCode, Level, Lifetime, ListOptions, Outcome, ReadOptions};
+use quorate::{Version, WriteOptions, WriteRequest};
+use serde_json::json;
+
+use super::{BUCKET, id};
+use crate::sloppy::{SECOND, sim};
+use crate::world::{World, needs};
+
+type Bug = Option<&'static str>;
+
+const GC_GRACE: Duration = Duration::from_secs(5);
+
+/// Starts four nodes. Returns the owners of the key `k` in order, and then the other node.
+async fn start(time: SimTime, broken: Bug) -> (World, [usize; 4]) {
+    let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
+    let world = World::of(time, Setup { wraps, lag: 0.0, linger: Some(GC_GRACE), ..Setup::new(1, 4) }).await;
+    world.configure(BUCKET, json!({"mode": "linearizable"})).await;
+    let machines = world.by_ownership(BUCKET);
+    (world, machines)
+}
+
+fn is_vote(request: &RequestBody) -> bool {
+    matches!(request, RequestBody::ReadKept(read) if read.target.bucket == "/atomic.vote")
+}
+
+fn is_repair(request: &RequestBody) -> bool {
+    matches!(request, RequestBody::Write(_) | RequestBody::Writes(_) | RequestBody::CompareRoots(_))
+}
+
+impl World {
+    async fn submit(&self, machine: usize, request: WriteRequest) -> Result<Version, Error> {
+        Ok(self.cluster.kv(machine).unwrap().submit(request).await?.etag.version())
+    }
+
+    async fn increment(&self, machine: usize) -> Result<i64, Error> {
+        let written = self.cluster.kv(machine).unwrap().submit(WriteRequest::increment(id("k"), 1)).await?;
+        Ok(String::from_utf8_lossy(&written.siblings.unwrap()[0].value.as_ref().unwrap().bytes).parse().unwrap())
+    }
+
+    /// Retries an increment while it is refused.
+    async fn increment_when_available(&self, machine: usize) -> Result<i64, Error> {
+        for _ in 0..100 {
+            match self.increment(machine).await {
+                Err(error) if error.outcome == Outcome::NotApplied => self.time.sleep(SECOND / 20).await,
+                result => return result,
+            }
+        }
+        self.increment(machine).await
+    }
+
+    /// Sums a counter over the running nodes.
+    fn total(&self, metric: &str) -> u64 {
+        let value = |machine| {
+            let text = self.cluster.node(machine)?.metrics().text();
+            text.lines().find_map(|line| line.strip_prefix(metric)?.strip_prefix(' ')?.parse::<u64>().ok())
+        };
+        (0..self.cluster.len()).filter_map(value).sum()
+    }
+}
+
+async fn new_proposer_adopts_a_value_that_it_missed(time: SimTime, bug: Bug) -> bool {
+    let (world, [first, second, ..]) = start(time, bug).await;
+    world.lose(move |_, to, request| to == second && (is_vote(request) || is_repair(request)));
+    assert_eq!(world.increment(first).await, Ok(1));
+    world.kill(first);
+    world.increment_when_available(second).await == Ok(2)
+}
+
+async fn returning_proposer_has_lost_its_ballot(time: SimTime, bug: Bug) -> bool {
+    let (world, [first, second, ..]) = start(time, bug).await;
+    assert_eq!(world.increment(first).await, Ok(1));
+    world.cluster.pause(first);
+    world.lose(move |_, to, request| to == first && (is_vote(request) || is_repair(request)));
+    time.sleep(5 * SECOND).await;
+    assert_eq!(world.increment(second).await, Ok(2));
+    world.cluster.resume(first);
+    world.increment_when_available(first).await == Ok(3)
+}
+
+/// Increments to 1, and then leaves a proposal for 2 on the proposer alone. Returns the second request's error.
+async fn strand_proposal(world: &World, proposer: usize) -> Error {
+    assert_eq!(world.increment(proposer).await, Ok(1));
+    world.lose(move |from, _, request| from == proposer && (is_vote(request) || is_repair(request)));
+    world.increment(proposer).await.unwrap_err()
+}
+
+async fn read_returns_only_a_chosen_value(time: SimTime, bug: Bug) -> bool {
+    let (world, [first, second, ..]) = start(time, bug).await;
+    strand_proposal(&world, first).await;
+    let before = world.read(first, id("k")).await;
+    world.kill(first);
+    let after = world.read(second, id("k")).await.unwrap();
+    before.ok().is_none_or(|before| before <= after)
+}
+
+async fn proposal_without_a_majority_is_unknown(time: SimTime, bug: Bug) -> bool {
+    let (world, [first, ..]) = start(time, bug).await;
+    let error = strand_proposal(&world, first).await;
+    world.heal();
+    assert_eq!(world.read(first, id("k")).await.unwrap(), "2");
+    error.outcome == Outcome::Unknown
+}
+
+async fn repeated_round_applies_once(time: SimTime, bug: Bug) -> bool {
+    let (world, [first, ..]) = start(time, bug).await;
+    assert_eq!(world.increment(first).await, Ok(1));
+    world.lose(|_, _, request| is_vote(request));
+    let heal = async {
+        time.sleep(SECOND / 10).await;
+        world.heal();
+    };
+    tokio::join!(world.increment(first), heal).0 == Ok(2)
+}
+
+async fn rolled_back_owner_abstains(time: SimTime, bug: Bug) -> bool {
+    let (world, [first, second, third, _]) = start(time, bug).await;
+    world.cluster.apply(&SimFault::KeepCopy { node: third }).await;
+    world.cluster.stop(third).await.unwrap();
+    world.revive(third).await;
+    time.sleep(5 * SECOND).await;
+    world.lose(move |_, to, request| to == second && (is_vote(request) || is_repair(request)));
+    assert_eq!(world.increment(first).await, Ok(1));
+    world.kill(first);
+    world.kill(third);
+    world.cluster.apply(&SimFault::RollBack { node: third }).await;
+    world.revive(third).await;
+    world.increment_when_available(second).await != Ok(1)
+}
+
+async fn expired_value_does_not_return_on_a_slower_clock(time: SimTime, bug: Bug) -> bool {
+    let (world, [first, second, third, _]) = start(time, bug).await;
+    world.cluster.clock(second).jump(200);
+    let options = WriteOptions { ttl: Lifetime::For(SECOND), ..WriteOptions::default() };
+    world.submit(first, WriteRequest::put(id("k"), "held").with_options(options)).await.unwrap();
+    time.sleep(SECOND / 10 * 9).await;
+    let (fast, slow) = (world.read(second, id("k")).await.unwrap(), world.read(third, id("k")).await.unwrap());
+    time.sleep(SECOND / 5).await;
+    assert_eq!(world.read(third, id("k")).await.unwrap(), "");
+    fast.len() >= slow.len()
+}
+
+async fn version_rises_across_gc(time: SimTime, bug: Bug) -> bool {
+    let (world, [first, .., other]) = start(time, bug).await;
+    world.submit(other, WriteRequest::put(id("k"), "old")).await.unwrap();
+    let deleted = world.submit(other, WriteRequest::delete(id("k"))).await.unwrap();
+    assert!(world.cluster.until(300 * SECOND, || world.cluster.audit(first).records.is_empty()).await);
+    time.sleep(SECOND).await;
+    let recreated = WriteRequest::put(id("k"), "new").with_condition(Condition::Absent);
+    world.submit(other, recreated).await.unwrap() > deleted
+}
+
+async fn version_rises_across_a_purge(time: SimTime, bug: Bug) -> bool {
+    let (world, [first, .., other]) = start(time, bug).await;
+    let old = world.submit(first, WriteRequest::put(id("k"), "old")).await.unwrap();
+    world.cluster.node(other).unwrap().purge_bucket(Bucket::new(BUCKET).unwrap(), 10 * SECOND).await.unwrap();
+    let recreated = WriteRequest::put(id("k"), "new").with_condition(Condition::Absent);
+    world.submit(other, recreated).await.unwrap() > old
+}
+
+needs! {
+    new_proposer_adopts_a_value_that_it_missed: PREPARE_IGNORES_REPLIES;
+    returning_proposer_has_lost_its_ballot: VOTE_IGNORES_RANK;
+    read_returns_only_a_chosen_value: READ_SKIPS_VOTES;
+    proposal_without_a_majority_is_unknown: DEFEAT_MEANS_NOT_APPLIED;
+    repeated_round_applies_once: RETRY_IGNORES_HISTORY;
+    rolled_back_owner_abstains: UNSYNCED_OWNER_VOTES;
+    expired_value_does_not_return_on_a_slower_clock: READ_HIDES_EXPIRED;
+    version_rises_across_gc: VERSION_OMITS_EPOCH;
+    version_rises_across_a_purge: VERSION_OMITS_EPOCH;
+}
+
+#[test]
+fn queued_operations_share_a_proposal_and_only_the_first_prepares() {
+    sim(1, |time| async move {
+        let (world, _) = start(time, None).await;
+        let mut sums = join_all((0..60).map(|client| world.increment(client % 4))).await;
+        sums.sort_by_key(|sum| sum.clone().unwrap());
+        assert_eq!(sums, (1..=60).map(Ok).collect::<Vec<_>>());
+        assert_eq!(world.total("quorate_linearizable_prepares_total"), 1);
+        let proposals = world.total("quorate_linearizable_proposals_total");
+        assert!((1..10).contains(&proposals), "{proposals}");
+        time.sleep(SECOND).await;
+        for machine in 0..4 {
+            assert_eq!(world.read(machine, id("k")).await.unwrap(), "60");
+        }
+        assert_eq!(world.total("quorate_linearizable_proposals_total"), proposals, "reads propose nothing");
+    });
+}
+
+#[test]
+fn minority_refuses_all_but_stale_reads_and_catches_up_after_the_cut() {
+    sim(1, |time| async move {
+        let (world, [first, second, ..]) = start(time, None).await;
+        assert_eq!(world.increment(first).await, Ok(1));
+        world.isolate(&[first]).await;
+        time.sleep(5 * SECOND).await;
+        assert_eq!(world.increment(second).await, Ok(2));
+        let refused = world.increment(first).await.unwrap_err();
+        assert_eq!((refused.code, refused.outcome), (ErrorCode::QuorumUnavailable, Outcome::NotApplied));
+        assert_eq!(world.read(first, id("k")).await.unwrap_err().code, ErrorCode::QuorumUnavailable);
+        let stale = ReadOptions { r: Level::One, ..ReadOptions::default() };
+        let stale = world.cluster.kv(first).unwrap().get(id("k"), stale).await.unwrap();
+        assert_eq!(stale.siblings[0].value.as_ref().unwrap().bytes, "1");
+        world.heal();
+        assert_eq!(world.increment_when_available(first).await, Ok(3));
+    });
+}
+
+#[test]
+fn listing_shows_one_value_with_its_version_beside_a_stranded_promise() {
+    sim(1, |time| async move {
+        let (world, [first, second, ..]) = start(time, None).await;
+        let version = world.submit(first, WriteRequest::put(id("k"), "value")).await.unwrap();
+        world.submit(first, WriteRequest::delete(id("deleted"))).await.unwrap();
+        world.kill(first);
+        world.lose(|_, _, request| is_vote(request));
+        assert_eq!(world.increment(second).await.unwrap_err().outcome, Outcome::NotApplied);
+        for (r, values) in [(Level::One, false), (Level::Quorum, true)] {
+            let options = ListOptions { r, values, ..ListOptions::default() };
+            let page = world.cluster.kv(second).unwrap().list(Bucket::new(BUCKET).unwrap(), options).await.unwrap();
+            let [key] = &page.keys[..] else { panic!("{page:?}") };
+            assert_eq!((key.siblings, key.etag.version()), (1, version));
+            assert!(key.values.iter().flatten().all(|view| view.value == Some("value".into())), "{key:?}");
+        }
+    });
+}
