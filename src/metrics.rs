@@ -202,7 +202,7 @@ mod tests {
         metrics.reads.record(Level::Quorum, OutcomeLabel::Ok, Duration::from_millis(1));
         metrics.writes.record(Level::Count(2), OutcomeLabel::Unknown, Duration::from_millis(1));
         metrics.writes.record_early_rejection();
-        metrics.http.record("PATCH", 404, Duration::ZERO);
+        metrics.http.record("BREW", 404, Duration::ZERO);
         set_counter(&metrics.transport.bytes_sent, 7);
         metrics.hints.dropped(HintDropReason::TooOld).inc();
         metrics.sessions.unmet.inc();

@@ -7,21 +7,14 @@ use serde::Serialize;
 use super::attempt::Request;
 use super::{Client, decode_json};
 use crate::kv::batch::{BatchItem, BatchResult, Operation, check_count};
-use crate::kv::wire::batch::{OperationDocument, ResultDocument, Results};
-use crate::kv::wire::{ENVELOPE_TYPE, date};
-use crate::kv::{Error, ErrorCode, Outcome, ReadOptions};
+use crate::kv::wire::ENVELOPE_TYPE;
+use crate::kv::wire::batch::{ResultDocument, Results};
+use crate::kv::wire::batch_item::ItemDocument;
+use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, WriteRequest};
 
 #[derive(Serialize)]
 struct BatchBody {
     ops: Vec<ItemDocument>,
-}
-
-#[derive(Serialize)]
-struct ItemDocument {
-    #[serde(flatten)]
-    document: OperationDocument,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires_at: Option<String>,
 }
 
 impl Client {
@@ -37,21 +30,20 @@ impl Client {
         self.send_items(operations.into_iter().map(BatchItem::from).collect()).await
     }
 
-    /// Like [`Client::batch`], with fixed expiry times.
+    /// Like [`Client::batch`], with fixed expiry times, conditions and patches.
     pub(crate) async fn send_items(&self, operations: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
         check_count(operations.len())?;
-        let budget =
-            operations.iter().map(|item| item.operation.timeout()).max().unwrap_or(ReadOptions::default().timeout);
+        let budget = operations.iter().map(BatchItem::timeout).max().unwrap_or(ReadOptions::default().timeout);
         let (mut reads, mut ops) = (Vec::with_capacity(operations.len()), Vec::with_capacity(operations.len()));
         let (mut explain, mut safe, mut trace) = (false, true, None);
-        for BatchItem { mut operation, expires_at } in operations {
-            reads.push(matches!(operation, Operation::Get(..)));
-            match &mut operation {
-                Operation::Get(_, options) => {
+        for mut item in operations {
+            reads.push(matches!(item, BatchItem::Read(..)));
+            match &mut item {
+                BatchItem::Read(_, options) => {
                     explain |= options.explain;
                     trace = trace.or(options.trace);
                 }
-                Operation::Put(_, _, options) | Operation::Delete(_, options) => {
+                BatchItem::Write(WriteRequest { options, .. }) => {
                     explain |= options.explain;
                     trace = trace.or(options.trace);
                     if options.idempotency_key.is_none() && self.0.config.idempotent {
@@ -60,12 +52,12 @@ impl Client {
                     safe &= options.idempotency_key.is_some();
                 }
             }
-            let mut document = OperationDocument::of(operation)?;
+            let ItemDocument { mut document, extra } = ItemDocument::of(item)?;
             let Self(_, inherit) = self;
             document.r.take_if(|_| inherit.r);
             document.w.take_if(|_| inherit.w);
             document.sloppy.take_if(|_| inherit.sloppy);
-            ops.push(ItemDocument { document, expires_at: expires_at.map(date::rfc3339) });
+            ops.push(ItemDocument { document, extra });
         }
         let mut request = Request::new(Method::POST, ("/v1/batch".to_owned(), Vec::new()));
         request.header("accept", ENVELOPE_TYPE);

@@ -36,8 +36,8 @@ use crate::kv::admin::{
 use crate::kv::cache::CacheKv;
 use crate::kv::wire::date;
 use crate::kv::{
-    BucketDefaults, Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome, ReadAnswer, ReadOptions, WriteAnswer,
-    WriteRequest, writes_through_submit,
+    BucketDefaults, Condition, Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome, Patch, ReadAnswer, ReadOptions,
+    WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::types::{Bucket, Mono, ObjectId, Wall, parse};
 
@@ -560,11 +560,14 @@ impl Client {
     }
 
     async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
-        if request.is_atomic() {
-            return Err(crate::kv::atomic::not_atomic_error(&request.id));
-        }
-        let WriteRequest { id, value, mut options, expires_at, .. } = request;
-        let method = if value.is_some() { Method::PUT } else { Method::DELETE };
+        request.check_fields()?;
+        let WriteRequest { id, value, mut options, expires_at, condition, patch } = request;
+        let method = match (&value, patch) {
+            (_, Some(_)) => Method::PATCH,
+            (Some(_), None) => Method::PUT,
+            (None, None) => Method::DELETE,
+        };
+        options.return_body |= patch.is_some();
         if options.idempotency_key.is_none() && self.0.config.idempotent {
             options.idempotency_key = Some(Bytes::from(format!("{:032x}", self.0.env.entropy.u128())));
         }
@@ -572,6 +575,15 @@ impl Client {
         let mut request = attempt::write_request(method, &id, value, &options)?.inheriting(self.1);
         if let Some(at) = expires_at {
             request.param("expires_at", date::rfc3339(at));
+        }
+        match condition {
+            None => {}
+            Some(Condition::Absent) => request.header("if-none-match", "*"),
+            Some(Condition::Exists) => request.header("if-match", "*"),
+            Some(Condition::Version(version)) => request.header("if-match", format!("\"{version}\"")),
+        }
+        if let Some(Patch::Increment(amount)) = patch {
+            request.json(format!(r#"{{"increment":{amount}}}"#).into_bytes());
         }
         let answer = self.execute(&self.0.endpoints, request, options.timeout, safe, true).await?;
         attempt::write_answer(&answer, &options)

@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use http::HeaderValue;
+use serde::Serialize;
 use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value as Json;
 
 use super::access::Caller;
 use super::api::Api;
+use super::atomic;
 use super::body;
 use super::explain::{Explained, Explanation};
 use super::fields;
@@ -21,11 +23,10 @@ use super::kv::{accepts_envelope, not_found, siblings_conflict};
 use super::params::{self, Query, check_header_safe, idempotency_key};
 use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
-use crate::kv::batch::{BatchItem, BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, Operation, check_count, run_items};
-use crate::kv::wire::batch::{
-    BatchDefaults, EXPIRY_FIELD, OPERATION_FIELDS, OperationDocument, ResultDocument, derive_idempotency_key,
-};
-use crate::kv::{Error, ErrorCode, Lifetime, ReadAnswer, wire};
+use crate::kv::batch::{BatchItem, BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, check_count, run_items};
+use crate::kv::wire::batch::{BatchDefaults, OPERATION_FIELDS, ResultDocument, derive_idempotency_key};
+use crate::kv::wire::batch_item::{ExtraFields, ItemDocument};
+use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, ReadAnswer, wire};
 use crate::security::tokens::Right;
 use crate::types::parse::excerpt;
 use crate::types::secret::without_bom;
@@ -44,7 +45,7 @@ pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
             .await?;
     let results = results
         .into_iter()
-        .map(|mut body| Explained { explain: Explanation::take(api, &mut body.explain, begun.at), body });
+        .map(|mut body| Explained { explain: Explanation::take(api, &mut body.document.explain, begun.at), body });
     let mut response: Reply = json(&BTreeMap::from([("results", Vec::from_iter(results))]))?;
     if explain {
         let time = api.env.clock.now().since(begun.at).as_micros();
@@ -62,13 +63,39 @@ fn too_large() -> Problem {
     Error::refused(ErrorCode::ValueTooLarge, detail).into()
 }
 
-/// An operation whose fields have the right names and types.
-struct ParsedItem {
-    document: OperationDocument,
-    expires_at: Option<String>,
+/// A result with the fields that [`ResultDocument`] cannot gain.
+#[derive(Serialize)]
+struct ItemResult {
+    #[serde(flatten)]
+    document: ResultDocument,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
+    /// Replaces the error in `document`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<ItemError>,
 }
 
-fn parse_operations(body: &[u8]) -> Result<Vec<ParsedItem>, Problem> {
+#[derive(Serialize)]
+struct ItemError {
+    #[serde(flatten)]
+    document: wire::ProblemDocument,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<ErrorReason>,
+}
+
+impl ItemResult {
+    fn new(mut document: ResultDocument, reason: Option<ErrorReason>) -> Self {
+        let error = document.error.take().map(|document| ItemError { document, reason });
+        Self { document, version: None, error }
+    }
+
+    fn failed(problem: Problem) -> Self {
+        let reason = problem.reason();
+        Self::new(ResultDocument::of_problem(problem.document()), reason)
+    }
+}
+
+fn parse_operations(body: &[u8]) -> Result<Vec<ItemDocument>, Problem> {
     let bad = |detail: String| Problem::bad_parameter(format!("invalid request body: {detail}"));
     let BatchBody(operations) =
         serde_json::from_slice(without_bom(body)).map_err(|invalid| bad(invalid.to_string()))?;
@@ -78,10 +105,11 @@ fn parse_operations(body: &[u8]) -> Result<Vec<ParsedItem>, Problem> {
         let Json::Object(members) = &mut operation else {
             return Err(bad(format!("ops[{at}] must be a JSON object")));
         };
-        let expires_at = serde_json::from_value(members.remove(EXPIRY_FIELD).unwrap_or_default())
-            .map_err(|invalid| bad(format!("ops[{at}]: {EXPIRY_FIELD}: {invalid}")))?;
+        let extra = ExtraFields::NAMES.iter().filter_map(|name| members.remove_entry(*name)).collect();
+        let extra = serde_path_to_error::deserialize(Json::Object(extra))
+            .map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
         if let Some(unknown) = members.keys().find(|name| !OPERATION_FIELDS.contains(&name.as_str())) {
-            let known = [&OPERATION_FIELDS[..], &[EXPIRY_FIELD]].concat();
+            let known = [&OPERATION_FIELDS[..], &ExtraFields::NAMES].concat();
             let advice = fields::advice_for_foreign_name(unknown, &known)
                 .or_else(|| {
                     closest(unknown, known.iter().copied()).map(|suggestion| format!("did you mean {suggestion}?"))
@@ -91,7 +119,7 @@ fn parse_operations(body: &[u8]) -> Result<Vec<ParsedItem>, Problem> {
         }
         let document =
             serde_path_to_error::deserialize(operation).map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
-        Ok(ParsedItem { document, expires_at })
+        Ok(ItemDocument { document, extra })
     };
     operations.into_iter().enumerate().map(read).collect()
 }
@@ -165,27 +193,27 @@ async fn run_operations(
     api: &Api,
     caller: &Caller<'_>,
     query: &Query<'_>,
-    documents: Vec<ParsedItem>,
+    documents: Vec<ItemDocument>,
     key: Option<&[u8]>,
     trace: Option<Trace>,
     as_envelope: bool,
-) -> Result<Vec<ResultDocument>, Problem> {
-    let mut results: Vec<Result<ObjectId, ResultDocument>> = Vec::with_capacity(documents.len());
+) -> Result<Vec<ItemResult>, Problem> {
+    let mut results: Vec<Result<ObjectId, Problem>> = Vec::with_capacity(documents.len());
     let mut operations = Vec::with_capacity(documents.len());
     for (index, document) in documents.into_iter().enumerate() {
         let parsed = operation(api, query, document, trace, key.map(|key| derive_idempotency_key(key, index)));
-        match parsed.and_then(|item| authorize(caller, &item.operation).map(|()| item)) {
-            Ok(item) => {
-                results.push(Ok(item.operation.id().clone()));
+        match parsed.and_then(|item| Ok((authorize(api, caller, &item)?, item))) {
+            Ok((id, item)) => {
+                results.push(Ok(id));
                 operations.push(item);
             }
-            Err(problem) => results.push(Err(ResultDocument::of_problem(problem.document()))),
+            Err(problem) => results.push(Err(problem)),
         }
     }
     let mut done = run_items(&*api.kv, &*api.env.clock, operations).await?.into_iter();
-    let encode = |result: Result<ObjectId, ResultDocument>| match result {
-        Err(invalid) => Some(invalid),
-        Ok(id) => done.next().map(|done| encode_result(&id, done, as_envelope)),
+    let encode = |result: Result<ObjectId, Problem>| match result {
+        Err(invalid) => Some(ItemResult::failed(invalid)),
+        Ok(id) => done.next().map(|done| encode_result(api, &id, done, as_envelope)),
     };
     Ok(results.into_iter().filter_map(encode).collect())
 }
@@ -193,45 +221,59 @@ async fn run_operations(
 fn operation(
     api: &Api,
     query: &Query<'_>,
-    ParsedItem { document, expires_at }: ParsedItem,
+    ItemDocument { document, extra }: ItemDocument,
     trace: Option<Trace>,
     key: Option<Bytes>,
 ) -> Result<BatchItem, Problem> {
     let default = BatchDefaults { trace, ..query.batch_options(&api.limits_of(&document.id()?.bucket))? };
-    let mut operation = document.operation(&default)?;
-    let is_put = matches!(operation, Operation::Put(..));
-    let expires_at = expires_at.map(|text| params::expires_at(&text, is_put)).transpose()?;
-    if let Operation::Put(_, value, options) = &mut operation {
-        check_header_safe(value)?;
-        if options.ttl == Lifetime::Unsaid && expires_at.is_none() {
-            options.ttl = query.ttl()?;
-        }
-    }
-    if let Operation::Put(_, _, options) | Operation::Delete(_, options) = &mut operation {
-        options.idempotency_key = options.idempotency_key.take().or(key);
-    }
-    Ok(BatchItem { operation, expires_at })
-}
-
-fn authorize(caller: &Caller<'_>, operation: &Operation) -> Result<(), Problem> {
-    let rights: &[Right] = match operation {
-        Operation::Get(..) => &[Right::Read],
-        Operation::Put(_, _, options) | Operation::Delete(_, options) if options.return_body => {
-            &[Right::Write, Right::Read]
-        }
-        Operation::Put(..) | Operation::Delete(..) => &[Right::Write],
+    let mut item = match extra.increment {
+        Some(amount) => BatchItem::Write(document.increment(amount, &default)?),
+        None => document.operation(&default)?.into(),
     };
-    rights.iter().try_for_each(|right| caller.require(*right, &operation.id().bucket))
+    let stores_value = matches!(&item, BatchItem::Write(request) if !request.is_delete());
+    let expires_at = extra.expires_at.map(|text| params::expires_at(&text, stores_value)).transpose()?;
+    let condition = wire::parse_condition(extra.if_match.as_deref(), extra.if_none_match.as_deref())?;
+    match &mut item {
+        BatchItem::Read(..) if condition.is_some() => {
+            return Err(Problem::bad_parameter("if_match and if_none_match do not apply to a get; remove them"));
+        }
+        BatchItem::Read(..) => {}
+        BatchItem::Write(request) => {
+            request.value.as_ref().map(check_header_safe).transpose()?;
+            if stores_value && request.options.ttl == Lifetime::Unsaid && expires_at.is_none() {
+                request.options.ttl = query.ttl()?;
+            }
+            request.options.idempotency_key = request.options.idempotency_key.take().or(key);
+            (request.expires_at, request.condition) = (expires_at, condition);
+        }
+    }
+    Ok(item)
 }
 
-fn encode_result(id: &ObjectId, done: BatchResult, as_envelope: bool) -> ResultDocument {
-    let failed = |problem: Problem| ResultDocument::of_problem(problem.document());
-    match done {
-        BatchResult::Read(Ok(answer)) => encode_read_result(id, answer, as_envelope),
-        BatchResult::Wrote(Ok(answer)) => ResultDocument::of_write(answer),
-        BatchResult::Read(Err(error)) => failed(Problem::of_read(error)),
-        BatchResult::Wrote(Err(error)) => failed(error.into()),
+/// Checks the caller's rights, and returns the object that the operation touches.
+fn authorize(api: &Api, caller: &Caller<'_>, item: &BatchItem) -> Result<ObjectId, Problem> {
+    match item {
+        BatchItem::Read(id, _) => caller.require(Right::Read, &id.bucket).map(|()| id.clone()),
+        BatchItem::Write(request) => atomic::authorize_write(api, caller, request).map(|()| request.id.clone()),
     }
+}
+
+fn encode_result(api: &Api, id: &ObjectId, done: BatchResult, as_envelope: bool) -> ItemResult {
+    let mut result = match done {
+        BatchResult::Read(Ok(answer)) => ItemResult::new(encode_read_result(id, answer, as_envelope), None),
+        BatchResult::Wrote(Ok(answer)) => ItemResult::new(ResultDocument::of_write(answer), None),
+        BatchResult::Read(Err(error)) => ItemResult::failed(Problem::of_read(error)),
+        BatchResult::Wrote(Err(error)) => {
+            let etag = error.current_version().map(|version| version.to_string());
+            let mut result = ItemResult::failed(error.into());
+            result.document.etag = etag;
+            result
+        }
+    };
+    if atomic::is_linearizable(api, &id.bucket) {
+        result.version.clone_from(&result.document.etag);
+    }
+    result
 }
 
 /// Encodes a read result as a single GET would. With `as_envelope`, always lists the siblings.

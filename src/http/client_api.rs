@@ -2,6 +2,7 @@
 
 use schemars::{Schema, SchemaGenerator, json_schema};
 
+use super::atomic::PatchDocument;
 use super::codes::{self, Code, of};
 use super::fields::{self, READ, WRITE};
 use super::problem::Problem;
@@ -30,6 +31,7 @@ const OBJECT: &[Code] = &[codes::BAD_BUCKET, codes::BAD_KEY, of(ErrorCode::BadFl
 const READS: &[Code] = &[codes::NOT_FOUND, codes::SIBLINGS, of(ErrorCode::PreconditionFailed), codes::ORIGIN_FAILED];
 const WRITES: &[Code] = &[
     codes::PRECONDITION_NEEDS_CAS,
+    of(ErrorCode::PreconditionFailed),
     of(ErrorCode::BadContext),
     of(ErrorCode::ContextTooLarge),
     of(ErrorCode::ContextRequired),
@@ -126,6 +128,17 @@ const PUT_OBJECT: Endpoint = Endpoint {
     problems: &[OBJECT, QUORUM, WRITES],
     ..GET_OBJECT
 };
+const PATCH_OBJECT: Endpoint = Endpoint {
+    method: Verb::Patch,
+    id: "patchObject",
+    description: "Add to a decimal integer atomically, in a linearizable bucket or a cache without a source. Also needs \
+     the read right",
+    headers: fields::PATCH_REQUEST_HEADERS,
+    body: Some(json_of::<PatchDocument>()),
+    example: r#"{"increment":5}"#,
+    answers: &[Success { description: "the new value, as text or in the JSON envelope", ..OBJECT_RESPONSE }],
+    ..PUT_OBJECT
+};
 const DELETE_OBJECT: Endpoint = Endpoint {
     method: Verb::Delete,
     id: "deleteObject",
@@ -146,6 +159,7 @@ const BUCKET_RESPONSE: Success =
 pub(super) const TABLE: &[Endpoint] = &[
     GET_OBJECT,
     PUT_OBJECT,
+    PATCH_OBJECT,
     DELETE_OBJECT,
     Endpoint {
         path: KEY_B64_PATH,
@@ -158,6 +172,12 @@ pub(super) const TABLE: &[Endpoint] = &[
         id: "putObjectByKeyB64",
         description: "Store a value under the key in `key_b64`",
         ..PUT_OBJECT
+    },
+    Endpoint {
+        path: KEY_B64_PATH,
+        id: "patchObjectByKeyB64",
+        description: "Add to the integer under the key in `key_b64`",
+        ..PATCH_OBJECT
     },
     Endpoint {
         path: KEY_B64_PATH,

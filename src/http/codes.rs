@@ -29,7 +29,7 @@ pub(super) const PRECONDITION_NEEDS_CAS: Code = code(
     StatusCode::BAD_REQUEST,
     "precondition_needs_cas",
     "Conditional writes need compare-and-set",
-    "conditional headers such as `If-Match` are rejected on writes, because the check would not be atomic",
+    "the bucket cannot apply a condition or an increment atomically; use one with `mode=linearizable`",
 );
 pub(super) const TLS_REQUIRED: Code =
     code(StatusCode::BAD_REQUEST, "tls_required", "TLS is required", "the request was in clear text; use `https://`");

@@ -75,7 +75,7 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
     field(
         "expires_at",
         ValueFormat::Text,
-        "for PUT, instead of `ttl`: a fixed expiry time such as `2030-01-01T00:00:00Z`; a past time expires at once",
+        "instead of `ttl`: a fixed expiry time such as `2030-01-01T00:00:00Z`; a past time expires at once",
     ),
     field("return", ValueFormat::OneOf(&["body"]), "return 200 with the resulting object instead of 204"),
     field(
@@ -144,6 +144,14 @@ pub(super) const W: FieldSpec = field("Quorate-W", WRITE_LEVEL, "same as `w=`");
 pub(super) const TTL: FieldSpec = field("Quorate-TTL", LIFETIME, "same as `ttl=`");
 const IF_OBJECT_MATCHES: FieldSpec =
     field("If-Match", ValueFormat::Text, "on a read, return 412 unless the object has this ETag");
+const IF_VERSION_MATCHES: FieldSpec = field(
+    "If-Match",
+    ValueFormat::Pattern("^(\\*|\"[0-9a-f]{32}\"|[0-9a-f]{32})$"),
+    "in a linearizable bucket or a cache without a source, write only if the key has a value with this ETag, or any \
+     value for `*`; needs the read right",
+);
+const IF_NO_VALUE: FieldSpec =
+    field("If-None-Match", ValueFormat::OneOf(&["*"]), "like `If-Match`, but write only if the key has no value");
 const IF_NONE_MATCH: FieldSpec =
     field("If-None-Match", ValueFormat::Text, "return 304 if the object still has this ETag");
 const IF_MATCH: FieldSpec = field(
@@ -173,16 +181,59 @@ const UPDATE_LEASE: FieldSpec = field(
 pub(super) const READ_REQUEST_HEADERS: &[FieldSpec] =
     &[FLOOR, IF_NONE_MATCH, ACQUIRE_LEASE, CONSISTENCY, X_CONSISTENCY, R, IF_OBJECT_MATCHES, TRACEPARENT];
 pub(super) const LIST_REQUEST_HEADERS: &[FieldSpec] = &[CONSISTENCY, X_CONSISTENCY, R, TRACEPARENT];
-pub(super) const PUT_REQUEST_HEADERS: &[FieldSpec] =
-    &[CONTEXT, FLOOR, IDEMPOTENCY_KEY, META, UPDATE_LEASE, CONSISTENCY, X_CONSISTENCY, W, TTL, TRACEPARENT];
-pub(super) const DELETE_REQUEST_HEADERS: &[FieldSpec] =
-    &[CONTEXT, FLOOR, IDEMPOTENCY_KEY, UPDATE_LEASE, CONSISTENCY, X_CONSISTENCY, W, TRACEPARENT];
+pub(super) const PUT_REQUEST_HEADERS: &[FieldSpec] = &[
+    CONTEXT,
+    FLOOR,
+    IDEMPOTENCY_KEY,
+    IF_VERSION_MATCHES,
+    IF_NO_VALUE,
+    META,
+    UPDATE_LEASE,
+    CONSISTENCY,
+    X_CONSISTENCY,
+    W,
+    TTL,
+    TRACEPARENT,
+];
+pub(super) const DELETE_REQUEST_HEADERS: &[FieldSpec] = &[
+    CONTEXT,
+    FLOOR,
+    IDEMPOTENCY_KEY,
+    IF_VERSION_MATCHES,
+    IF_NO_VALUE,
+    UPDATE_LEASE,
+    CONSISTENCY,
+    X_CONSISTENCY,
+    W,
+    TRACEPARENT,
+];
+pub(super) const PATCH_REQUEST_HEADERS: &[FieldSpec] = &[
+    CONTEXT,
+    FLOOR,
+    IDEMPOTENCY_KEY,
+    IF_VERSION_MATCHES,
+    IF_NO_VALUE,
+    CONSISTENCY,
+    X_CONSISTENCY,
+    W,
+    TTL,
+    TRACEPARENT,
+];
 pub(super) const BATCH_REQUEST_HEADERS: &[FieldSpec] =
     &[IDEMPOTENCY_KEY, CONSISTENCY, X_CONSISTENCY, R, W, TTL, TRACEPARENT];
 pub(super) const BUCKET_REQUEST_HEADERS: &[FieldSpec] = &[IF_MATCH, IF_ABSENT];
 
 const COUNT: ValueFormat = ValueFormat::Pattern("^[0-9]+$");
-const ETAG: FieldSpec = field("ETag", ValueFormat::Text, "digest of the object, equal on every replica");
+const ETAG: FieldSpec = field(
+    "ETag",
+    ValueFormat::Text,
+    "digest of the object, equal on every replica; in a linearizable bucket, its version",
+);
+const VERSION: FieldSpec = field(
+    "Quorate-Version",
+    ValueFormat::Pattern("^[0-9a-f]{32}$"),
+    "in a linearizable bucket, a fencing token that rises with every change of the key and sorts as text",
+);
 const TIMING: FieldSpec = field("Server-Timing", ValueFormat::Text, "processing time, with `explain=1`");
 const RESPONSE_FLOOR: FieldSpec = field(
     "Quorate-Floor",
@@ -212,6 +263,7 @@ pub(super) const OBJECT_RESPONSE_HEADERS: &[FieldSpec] = &[
     field("Quorate-Context", TOKEN, "context for the next write; omitted unless the response shows all siblings"),
     RESPONSE_FLOOR,
     ETAG,
+    VERSION,
     SIBLINGS,
     REPLICAS,
     LAYOUT,
@@ -229,7 +281,7 @@ pub(super) const OBJECT_RESPONSE_HEADERS: &[FieldSpec] = &[
 ];
 /// Headers of a 304, which shows no siblings and therefore has no context.
 pub(super) const NOT_MODIFIED_HEADERS: &[FieldSpec] =
-    &[RESPONSE_FLOOR, ETAG, SIBLINGS, REPLICAS, LAYOUT, SLOPPY, TIMING, AGE, CACHE_STATUS, GRANTED_LEASE];
+    &[RESPONSE_FLOOR, ETAG, VERSION, SIBLINGS, REPLICAS, LAYOUT, SLOPPY, TIMING, AGE, CACHE_STATUS, GRANTED_LEASE];
 pub(super) const BATCH_RESPONSE_HEADERS: &[FieldSpec] = &[TIMING];
 pub(super) const BUCKET_RESPONSE_HEADERS: &[FieldSpec] =
     &[field("ETag", ValueFormat::Text, "version of the bucket's settings; omitted if it is not configured")];
@@ -237,6 +289,8 @@ pub(super) const BUCKET_RESPONSE_HEADERS: &[FieldSpec] =
 pub(super) const ERROR_RESPONSE_HEADERS: &[(u16, FieldSpec)] = &[
     (401, field("WWW-Authenticate", ValueFormat::Text, "the required authentication scheme")),
     (405, field("Allow", ValueFormat::Text, "the supported methods")),
+    (412, field("ETag", ValueFormat::Text, "after a write, the key's current ETag, unless it has no value")),
+    (412, VERSION),
     (503, field("Retry-After", COUNT, "minimum seconds to wait before retrying, with jitter")),
 ];
 

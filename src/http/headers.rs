@@ -22,6 +22,7 @@ pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static(wire::REQUEST_
 pub(super) const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 pub(super) const TRACEPARENT: HeaderName = HeaderName::from_static(wire::TRACEPARENT);
 pub(super) const SIBLINGS: HeaderName = HeaderName::from_static(wire::SIBLINGS);
+pub(super) const VERSION: HeaderName = HeaderName::from_static(wire::VERSION);
 
 /// Buffer capacity that fits the header values of a typical response.
 const TYPICAL_BYTES: usize = 384;
@@ -75,6 +76,11 @@ impl Headers {
         self.write(http::header::ETAG, |out| put_etag(out, etag));
     }
 
+    /// Sets `Quorate-Version`, which is the ETag of a linearizable key without quotes.
+    pub(super) fn version(&mut self, etag: ETag) {
+        self.write(VERSION, |out| out.extend_from_slice(&digest_in_hex(etag)));
+    }
+
     pub(super) fn last_modified(&mut self, at: Wall) {
         self.write(http::header::LAST_MODIFIED, |out| out.extend_from_slice(&date::http_date(at)));
     }
@@ -101,15 +107,19 @@ impl Headers {
     }
 }
 
-/// Appends the entity tag in quotes.
-fn put_etag(out: &mut Vec<u8>, etag: ETag) {
+fn digest_in_hex(etag: ETag) -> [u8; 32] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let mut hex = [0; 32];
     for (digits, byte) in hex.chunks_exact_mut(2).zip(etag.digest.0) {
         digits.copy_from_slice(&[DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
     }
+    hex
+}
+
+/// Appends the entity tag in quotes.
+fn put_etag(out: &mut Vec<u8>, etag: ETag) {
     out.push(b'"');
-    out.extend_from_slice(&hex);
+    out.extend_from_slice(&digest_in_hex(etag));
     if etag.expired > 0 {
         out.push(b'-');
         put_decimal(out, etag.expired as u64);

@@ -16,6 +16,7 @@ use hyper::body::{Body as _, Incoming};
 
 use super::access::Caller;
 use super::api::{Api, RequestStart};
+use super::atomic::{self, PatchDocument};
 use super::body;
 use super::cache;
 use super::codes;
@@ -28,17 +29,16 @@ use super::uri::object_id;
 use crate::kv::wire::date;
 use crate::kv::wire::{self, Envelope};
 use crate::kv::{
-    Counted, ETag, Error, ErrorCode, FloorToken, Lifetime, ReadAnswer, SiblingView, WriteAnswer, WriteOptions,
-    WriteRequest,
+    Counted, ETag, Error, ErrorCode, FloorToken, Lifetime, ReadAnswer, SiblingView, WriteAnswer, WriteRequest,
 };
 use crate::listener::connections::Connection;
 use crate::security::tokens::Right;
-use crate::types::{Mono, ObjectId, Wall};
+use crate::types::{Mono, ObjectId};
 
 /// A response whose body is fully buffered.
 pub(super) type ObjectResponse = Response<Full<Bytes>>;
 
-const METHODS: &str = "GET, HEAD, PUT, DELETE";
+const METHODS: &str = "GET, HEAD, PUT, PATCH, DELETE";
 const OPAQUE: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 const PATH: &str = "/v1/kv";
@@ -51,7 +51,7 @@ pub(super) fn is_object_path(path: &str) -> bool {
 fn is_write(method: &Method) -> Option<bool> {
     match *method {
         Method::GET | Method::HEAD => Some(false),
-        Method::PUT | Method::DELETE => Some(true),
+        Method::PUT | Method::PATCH | Method::DELETE => Some(true),
         _ => None,
     }
 }
@@ -141,28 +141,32 @@ async fn handle_object(
         caller.require(Right::Write, &id.bucket)?;
     }
     if writes {
-        refuse_preconditions(&parts.headers)?;
+        let condition = atomic::condition(api, &id, &parts.headers)?;
         let limits = api.limits_of(&id.bucket);
         let mut options = query.write_options(&parts.headers, &limits)?;
         options.trace = start.trace(&parts.headers);
-        if options.return_body {
-            caller.require(Right::Read, &id.bucket)?;
-        }
         // A client may send the same headers on every request, and a delete has no TTL.
         if parts.method == Method::DELETE && parts.headers.contains_key(fields::TTL.name) {
             options.ttl = Lifetime::Unsaid;
         }
-        let is_put = || parts.method == Method::PUT && !parts.headers.contains_key(wire::cache::LEASE);
-        let expires_at = query.get("expires_at").map(|text| params::expires_at(text, is_put())).transpose()?;
+        let stores_value = || parts.method != Method::DELETE && !parts.headers.contains_key(wire::cache::LEASE);
+        let expires_at = query.get("expires_at").map(|text| params::expires_at(text, stores_value())).transpose()?;
+        let request = WriteRequest { options, expires_at, condition, ..WriteRequest::delete(id) };
+        atomic::authorize_write(api, &caller, &request)?;
+        // The request does not have its patch yet, because that is in the body.
+        if parts.method == Method::PATCH {
+            caller.require(Right::Read, &request.id.bucket)?;
+        }
         let max = limits.max_value;
         // Boxed so that the write's state does not enlarge the future of every read, which is moved in memory.
-        return Box::pin(write(api, connection, id, parts, (options, expires_at), (body, max), start.at)).await;
+        return Box::pin(write(api, connection, request, parts, (body, max), start.at)).await;
     }
     let (mut options, latest) =
         (query.read_options(&parts.headers, &cache::read_limits(api, &id.bucket))?, query.resolve_latest()?);
     options.trace = start.trace(&parts.headers);
     drop(query);
-    let show = ReadFormat { head: parts.method == Method::HEAD, latest, envelope: accepts_envelope(&parts.headers) };
+    let (head, envelope) = (parts.method == Method::HEAD, accepts_envelope(&parts.headers));
+    let show = ReadFormat { head, latest, envelope, has_version: atomic::is_linearizable(api, &id.bucket) };
     let headers = parts.headers;
     let (mut answer, cache_headers) = cache::read(api, id.clone(), options, &headers).await?;
     let explain = Explanation::take(api, &mut answer.explain, start.at);
@@ -195,55 +199,37 @@ async fn pace_rejection(api: &Api, connection: &Connection, parts: &Parts, body:
 async fn write(
     api: &Api,
     connection: &Connection,
-    id: ObjectId,
+    mut request: WriteRequest,
     parts: Parts,
-    (options, expires_at): (WriteOptions, Option<Wall>),
     (body, max): (&mut Option<Incoming>, usize),
     started: Mono,
 ) -> Result<ObjectResponse, Problem> {
     let wants_envelope = accepts_envelope(&parts.headers);
-    let (value, _guard) = if parts.method == Method::PUT {
+    let mut _body_memory = None;
+    if parts.method != Method::DELETE {
         refuse_encodings(&parts.headers)?;
         let body = body.take().map_or_else(Body::empty, Body::new);
-        let (bytes, reservation) = body::read_value(api, &parts.headers, body, max).await?;
-        // Check again: during the upload, the token may have been revoked or the bucket may have got a backing bucket.
-        let caller = Caller::authenticate(api, &parts, connection.remote, None)?;
-        caller.require(Right::Write, &id.bucket)?;
-        if options.return_body {
-            caller.require(Right::Read, &id.bucket)?;
+        if parts.method == Method::PATCH {
+            request.patch = Some(body::read_json::<PatchDocument>(api, &parts.headers, body).await?.into());
+        } else {
+            let (bytes, reservation) = body::read_value(api, &parts.headers, body, max).await?;
+            (request.value, _body_memory) = (Some(params::value(&parts.headers, bytes)?), Some(reservation));
         }
-        (Some(params::value(&parts.headers, bytes)?), Some(reservation))
-    } else {
-        (None, None)
-    };
+        // Check again: during the upload, the token may have been revoked or the bucket may have got a backing bucket.
+        atomic::authorize_write(api, &Caller::authenticate(api, &parts, connection.remote, None)?, &request)?;
+    }
     let headers = parts.headers;
     if let Some(lease) = params::header_text(&headers, wire::cache::LEASE)? {
-        cache::update_lease(api, id, lease, value, options.ttl).await?;
+        if request.patch.is_some() {
+            return Err(Problem::bad_parameter("Quorate-Lease does not apply to PATCH; remove it"));
+        }
+        cache::update_lease(api, request.id, lease, request.value, request.options.ttl).await?;
         return Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()));
     }
-    let mut answer =
-        api.kv.submit(WriteRequest { value, options, expires_at, ..WriteRequest::delete(id.clone()) }).await?;
+    let (id, has_version) = (request.id.clone(), atomic::is_linearizable(api, &request.id.bucket));
+    let mut answer = api.kv.submit(request).await.map_err(|error| atomic::write_problem(error, has_version))?;
     let explain = Explanation::take(api, &mut answer.explain, started);
-    write_response(&id, answer, wants_envelope, headers, explain)
-}
-
-/// Rejects conditional headers on a write, because the check would look atomic but not be (see riak_kv#1849).
-fn refuse_preconditions(headers: &HeaderMap) -> Result<(), Problem> {
-    let conditions = [
-        header::IF_MATCH,
-        header::IF_NONE_MATCH,
-        header::IF_MODIFIED_SINCE,
-        header::IF_UNMODIFIED_SINCE,
-        header::IF_RANGE,
-    ];
-    match conditions.iter().find(|name| headers.contains_key(*name)) {
-        None => Ok(()),
-        Some(name) => {
-            let detail =
-                format!("{name} on a write is not supported: send the Quorate-Context of what you read instead");
-            Err(Problem::new(codes::PRECONDITION_NEEDS_CAS, detail))
-        }
-    }
+    write_response(&id, answer, wants_envelope, has_version, headers, explain)
 }
 
 /// Rejects partial and encoded bodies. The encoding is not stored, so readers would mistake the encoded bytes for the
@@ -274,6 +260,8 @@ struct ReadFormat {
     head: bool,
     latest: bool,
     envelope: bool,
+    /// Whether the ETag is a version.
+    has_version: bool,
 }
 
 fn read_response(
@@ -286,7 +274,7 @@ fn read_response(
     let ReadAnswer { siblings, context, floor, etag, counted, explain: _ } = answer;
     check_if_match(id, &request, etag.filter(|_| !siblings.is_empty()))?;
     let unchanged = etag.is_some_and(|etag| matches_etag(&request, &header::IF_NONE_MATCH, etag));
-    let mut headers = common_headers(request, &floor, etag, counted);
+    let mut headers = common_headers(request, &floor, etag, show.has_version, counted);
     if siblings.len() > 1 {
         headers.numbers(headers::SIBLINGS, [siblings.len() as u64]);
     }
@@ -364,12 +352,13 @@ fn write_response(
     id: &ObjectId,
     answer: WriteAnswer,
     wants_envelope: bool,
+    has_version: bool,
     request: HeaderMap,
     explain: Option<Explanation>,
 ) -> Result<ObjectResponse, Problem> {
     let WriteAnswer { context, floor, etag, sibling_count, siblings, expires_at, replayed, counted, explain: _ } =
         answer;
-    let mut headers = common_headers(request, &floor, Some(etag), counted);
+    let mut headers = common_headers(request, &floor, Some(etag), has_version, counted);
     if let Some(context) = &context {
         headers.text(headers::CONTEXT, &context.0);
     }
@@ -421,11 +410,20 @@ fn with_headers(status: StatusCode, headers: Headers, body: Bytes) -> ObjectResp
 }
 
 /// Builds the headers common to all object responses, reusing the allocation of the `request` map.
-fn common_headers(request: HeaderMap, floor: &FloorToken, etag: Option<ETag>, counted: Counted) -> Headers {
+fn common_headers(
+    request: HeaderMap,
+    floor: &FloorToken,
+    etag: Option<ETag>,
+    has_version: bool,
+    counted: Counted,
+) -> Headers {
     let mut headers = Headers::new(request);
     headers.text(headers::FLOOR, &floor.0);
     if let Some(etag) = etag {
         headers.etag(etag);
+        if has_version {
+            headers.version(etag);
+        }
     }
     let Counted { answered, needed, n, layout, sloppy } = counted;
     headers.numbers(headers::REPLICAS, [answered, needed, n].map(u64::from));

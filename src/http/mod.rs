@@ -10,6 +10,7 @@ use std::sync::Arc;
 mod access;
 mod admin;
 mod api;
+mod atomic;
 mod batch;
 mod body;
 mod body_budget;

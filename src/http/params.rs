@@ -246,10 +246,10 @@ impl<'a> Query<'a> {
     }
 }
 
-/// Parses `expires_at`, which is valid only on an ordinary put.
-pub(super) fn expires_at(text: &str, is_put: bool) -> Result<Wall, Problem> {
-    if !is_put {
-        return Err(Problem::bad_parameter("expires_at applies only to a put without a lease; remove it"));
+/// Parses `expires_at`, which is valid only on a write that stores a value without a lease.
+pub(super) fn expires_at(text: &str, stores_value: bool) -> Result<Wall, Problem> {
+    if !stores_value {
+        return Err(Problem::bad_parameter("expires_at applies only to a put without a lease, or a patch; remove it"));
     }
     wire::date::parse_rfc3339(text).ok_or_else(|| {
         Problem::bad_parameter(format!(

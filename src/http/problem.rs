@@ -56,6 +56,12 @@ impl Problem {
         if error.is_origin_failure() {
             return Self::new(codes::ORIGIN_FAILED, error.detail);
         }
+        let reason = error.reason();
+        if reason == Some(ErrorReason::NotLinearizable) {
+            let mut problem = Self::new(codes::PRECONDITION_NEEDS_CAS, error.detail);
+            problem.0.reason = reason;
+            return problem;
+        }
         let Code { status, title, .. } = codes::of(error.code);
         let retry = match (error.outcome, error.code) {
             (_, ErrorCode::ReadTimeout) => Some("now"),
@@ -65,7 +71,6 @@ impl Problem {
             _ if status.as_u16() == 503 || error.code == ErrorCode::IdempotencyInFlight => Some("later"),
             _ => None,
         };
-        let reason = error.reason();
         let document = ProblemDocument::of(error, status.as_u16(), title, retry);
         Self(Box::new(Inner { document, reason, envelope: None, headers: HeaderMap::new() }))
     }
@@ -131,6 +136,10 @@ impl Problem {
     /// Returns the error body, for embedding in another response.
     pub(super) fn document(self) -> ProblemDocument {
         self.0.document
+    }
+
+    pub(super) fn reason(&self) -> Option<ErrorReason> {
+        self.0.reason
     }
 
     pub(super) fn status(&self) -> StatusCode {

@@ -81,6 +81,7 @@ impl Endpoint {
 pub(super) enum Verb {
     Get,
     Put,
+    Patch,
     Post,
     Delete,
 }
@@ -149,6 +150,7 @@ impl Verb {
         match self {
             Self::Get => "GET",
             Self::Put => "PUT",
+            Self::Patch => "PATCH",
             Self::Post => "POST",
             Self::Delete => "DELETE",
         }

@@ -18,7 +18,7 @@ use super::{
     Error, ErrorCode, Kv, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer, WriteOptions, WriteRequest,
 };
 use crate::env::Clock;
-use crate::types::{ObjectId, Wall};
+use crate::types::ObjectId;
 
 // Keeps the released path `kv::wire::batch` compiling.
 #[doc(hidden)]
@@ -64,15 +64,28 @@ impl Operation {
     }
 }
 
-/// An operation and, for a put, the fixed time at which its value expires.
-pub(crate) struct BatchItem {
-    pub(crate) operation: Operation,
-    pub(crate) expires_at: Option<Wall>,
+/// An operation with the options that [`Operation`] cannot express.
+pub(crate) enum BatchItem {
+    Read(ObjectId, ReadOptions),
+    Write(WriteRequest),
 }
 
 impl From<Operation> for BatchItem {
     fn from(operation: Operation) -> Self {
-        Self { operation, expires_at: None }
+        match operation {
+            Operation::Get(id, options) => Self::Read(id, options),
+            Operation::Put(id, value, options) => Self::Write(WriteRequest::put(id, value).with_options(options)),
+            Operation::Delete(id, options) => Self::Write(WriteRequest::delete(id).with_options(options)),
+        }
+    }
+}
+
+impl BatchItem {
+    pub(crate) const fn timeout(&self) -> Duration {
+        match self {
+            Self::Read(_, options) => options.timeout,
+            Self::Write(request) => request.options.timeout,
+        }
     }
 }
 
@@ -119,7 +132,7 @@ pub async fn batch<K: Kv + ?Sized>(
     run_items(kv, clock, operations.into_iter().map(BatchItem::from).collect()).await
 }
 
-/// Like [`batch`], with fixed expiry times.
+/// Like [`batch`], with fixed expiry times, conditions and patches.
 pub(crate) async fn run_items<K: Kv + ?Sized>(
     kv: &K,
     clock: &dyn Clock,
@@ -146,8 +159,7 @@ pub(crate) async fn run_items<K: Kv + ?Sized>(
 }
 
 async fn run_operation<K: Kv + ?Sized>(kv: &K, item: BatchItem, spent: Duration, full: bool) -> BatchResult {
-    let BatchItem { operation, expires_at } = item;
-    let left = operation.timeout().saturating_sub(spent);
+    let left = item.timeout().saturating_sub(spent);
     let late = |code| Error::refused(code, "the batch timed out before this operation started; it was not applied");
     let more = || {
         let detail = format!(
@@ -156,25 +168,15 @@ async fn run_operation<K: Kv + ?Sized>(kv: &K, item: BatchItem, spent: Duration,
         );
         Error::refused(ErrorCode::Overloaded, detail)
     };
-    match operation {
-        Operation::Get(..) if full => BatchResult::Read(Err(more())),
-        Operation::Put(_, _, WriteOptions { return_body: true, .. })
-        | Operation::Delete(_, WriteOptions { return_body: true, .. })
-            if full =>
-        {
-            BatchResult::Wrote(Err(more()))
-        }
-        Operation::Get(..) if left.is_zero() => BatchResult::Read(Err(late(ErrorCode::ReadTimeout))),
-        Operation::Put(..) | Operation::Delete(..) if left.is_zero() => {
-            BatchResult::Wrote(Err(late(ErrorCode::WriteTimeout)))
-        }
-        Operation::Get(id, options) => BatchResult::Read(kv.get(id, ReadOptions { timeout: left, ..options }).await),
-        Operation::Put(id, value, options) => {
-            let options = WriteOptions { timeout: left, ..options };
-            BatchResult::Wrote(kv.submit(WriteRequest { options, expires_at, ..WriteRequest::put(id, value) }).await)
-        }
-        Operation::Delete(id, options) => {
-            BatchResult::Wrote(kv.delete(id, WriteOptions { timeout: left, ..options }).await)
+    match item {
+        BatchItem::Read(..) if full => BatchResult::Read(Err(more())),
+        BatchItem::Write(request) if full && request.options.return_body => BatchResult::Wrote(Err(more())),
+        BatchItem::Read(..) if left.is_zero() => BatchResult::Read(Err(late(ErrorCode::ReadTimeout))),
+        BatchItem::Write(_) if left.is_zero() => BatchResult::Wrote(Err(late(ErrorCode::WriteTimeout))),
+        BatchItem::Read(id, options) => BatchResult::Read(kv.get(id, ReadOptions { timeout: left, ..options }).await),
+        BatchItem::Write(mut request) => {
+            request.options.timeout = left;
+            BatchResult::Wrote(kv.submit(request).await)
         }
     }
 }

@@ -3,7 +3,7 @@
 //! [`WriteOptions`] cannot gain fields, so a new option is a field of [`WriteRequest`]. Wrappers pass the request on
 //! whole, and need no change for it.
 
-use super::{Condition, Error, ErrorCode, Kv, Value, WriteAnswer, WriteOptions, check_expiry};
+use super::{Condition, Error, ErrorCode, ErrorReason, Kv, Value, WriteAnswer, WriteOptions, check_expiry};
 use crate::env::BoxFuture;
 use crate::types::{ObjectId, Wall};
 
@@ -94,11 +94,17 @@ impl WriteRequest {
         Self { expires_at: Some(expires_at), ..self }
     }
 
-    /// Validates the options that [`WriteOptions`] lacks. `now` reads the wall clock.
-    pub(crate) fn check(&self, now: impl FnOnce() -> Wall) -> Result<(), Error> {
+    /// Rejects fields that contradict each other.
+    pub(crate) fn check_fields(&self) -> Result<(), Error> {
         if self.value.is_some() && self.patch.is_some() {
             return Err(Error::refused(ErrorCode::BadParameter, "a write has either a value or a patch, not both"));
         }
+        Ok(())
+    }
+
+    /// Validates the options that [`WriteOptions`] lacks. `now` reads the wall clock.
+    pub(crate) fn check(&self, now: impl FnOnce() -> Wall) -> Result<(), Error> {
+        self.check_fields()?;
         match self.expires_at {
             Some(_) if self.is_delete() => Err(expiring_delete()),
             Some(expires_at) => check_expiry(expires_at, self.options.ttl, now()),
@@ -112,7 +118,8 @@ impl WriteRequest {
         if self.is_atomic() {
             let detail =
                 "this Kv implementation supports neither conditions nor increments; it must implement `submit`";
-            return Box::pin(async move { Err(Error::refused(ErrorCode::BadParameter, detail)) });
+            let error = Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotLinearizable);
+            return Box::pin(async move { Err(error) });
         }
         let Self { id, value, options, expires_at, condition: _, patch: _ } = self;
         match (value, expires_at) {

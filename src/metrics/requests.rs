@@ -18,7 +18,7 @@ pub(super) const LEVELS: [&str; 10] =
 /// Values of the `outcome` label, in the order of [`OutcomeLabel`].
 const OUTCOMES: [&str; 4] = ["ok", "not_found", "not_applied", "unknown"];
 /// Values of the `method` label.
-const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "DELETE", "POST", "other"];
+const METHODS: [&str; 7] = ["GET", "HEAD", "PUT", "PATCH", "DELETE", "POST", "other"];
 /// Values of the `status` label.
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
@@ -173,8 +173,8 @@ impl SessionMetrics {
 /// Metrics of the HTTP server.
 #[derive(Debug)]
 pub struct HttpMetrics {
-    total: [[Counter; 5]; 6],
-    latency: [Histogram; 6],
+    total: [[Counter; 5]; METHODS.len()],
+    latency: [Histogram; METHODS.len()],
     /// Connections open now.
     pub connections: Gauge,
     /// Connections rejected because the limit was reached and none was idle.

@@ -13,13 +13,13 @@ use crate::raw_http;
 use crate::raw_http::Response;
 use crate::support::embedded;
 
-struct Cluster {
+pub(crate) struct Cluster {
     nodes: Vec<Node>,
     addresses: Vec<SocketAddr>,
     stop: CancellationToken,
 }
 
-async fn three_nodes() -> Cluster {
+pub(crate) async fn three_nodes() -> Cluster {
     let (nodes, stop, mut addresses) = (embedded::cluster(3).await, CancellationToken::new(), Vec::new());
     for node in &nodes {
         let (env, metrics) = (node.env().clone(), Arc::clone(node.metrics()));
@@ -35,12 +35,19 @@ async fn three_nodes() -> Cluster {
 }
 
 impl Cluster {
-    async fn send(&self, index: usize, verb: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Response {
+    pub(crate) async fn send(
+        &self,
+        index: usize,
+        verb: &str,
+        target: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> Response {
         raw_http::send(self.addresses[index], verb, target, headers, body).await
     }
 
     /// Updates a bucket using its current ETag, or creates it.
-    async fn set(&self, index: usize, bucket: &str, document: &Value) -> Response {
+    pub(crate) async fn set(&self, index: usize, bucket: &str, document: &Value) -> Response {
         let target = format!("/v1/buckets/{bucket}");
         let now = self.send(index, "GET", &target, &[], b"").await;
         let guard = match now.header("etag") {
@@ -55,7 +62,7 @@ impl Cluster {
     }
 
     /// Waits until all nodes report the same bucket settings, and returns them.
-    async fn wait_for_agreement(&self, bucket: &str) -> Value {
+    pub(crate) async fn wait_for_agreement(&self, bucket: &str) -> Value {
         loop {
             let mut views = Vec::new();
             for index in 0..3 {
@@ -82,7 +89,7 @@ impl Cluster {
         self.nodes.iter().map(objects).collect()
     }
 
-    async fn end(self) {
+    pub(crate) async fn end(self) {
         self.stop.cancel();
         embedded::stop(self.nodes).await;
     }

@@ -14,6 +14,7 @@ mod buckets;
 mod client;
 mod cluster;
 mod layouts;
+mod linearizable;
 #[cfg(feature = "client")]
 mod lists;
 mod objects;

@@ -390,9 +390,9 @@ async fn every_error_is_a_problem_with_its_outcome() {
 #[tokio::test]
 async fn unknown_routes_and_methods_return_problem_responses() {
     let server = server().await;
-    let response = server.send("PATCH", "/v1/kv/b/k", &[], b"").await;
+    let response = server.send("POST", "/v1/kv/b/k", &[], b"").await;
     assert_eq!((response.status, response.problem().as_str()), (405, "method_not_allowed"));
-    assert_eq!(response.header("allow"), Some("GET, HEAD, PUT, DELETE"));
+    assert_eq!(response.header("allow"), Some("GET, HEAD, PUT, PATCH, DELETE"));
     for nowhere in ["/", "/v2/kv/b/k", "/v1/kvx", "/v1/bucketsx"] {
         assert_eq!(
             (server.get(nowhere).await.status, server.get(nowhere).await.problem().as_str()),

@@ -115,7 +115,10 @@ fn openapi_ids_are_unique_and_references_resolve() {
 }
 
 /// Operations that may fail on a healthy cluster, with their expected error codes.
-const REFUSED: [(&str, &str); 7] = [
+const REFUSED: [(&str, &str); 9] = [
+    // The example bucket keeps siblings.
+    ("patchObject", "precondition_needs_cas"),
+    ("patchObjectByKeyB64", "precondition_needs_cas"),
     ("skipMembers", "layout_refused"),
     ("abortLayout", "layout_refused"),
     ("forceLayout", "layout_refused"),
@@ -137,8 +140,9 @@ async fn every_openapi_example_succeeds() {
         for (template, item) in document.paths() {
             all.extend(item.as_object().unwrap().iter().map(|(method, operation)| (template, method, operation)));
         }
-        let rank =
-            |method: &str| ["put", "post", "get", "head", "delete"].iter().position(|candidate| *candidate == method);
+        let rank = |method: &str| {
+            ["put", "patch", "post", "get", "head", "delete"].iter().position(|candidate| *candidate == method)
+        };
         all.sort_by_key(|(template, method, _)| {
             (template.ends_with("/purge") || *template == "/admin/drain", rank(method), template.len())
         });

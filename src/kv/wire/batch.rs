@@ -22,14 +22,14 @@ use crate::types::{Bucket, Key, ObjectId, Trace, json};
 
 pub use crate::kv::compat::wire_batch_aliases::*;
 
-/// One operation in a batch request. `op` is `get`, `put` or `delete`. The other fields mean the same as the parameter
-/// or header of that name in a single request.
+/// One operation in a batch request. `op` is `get`, `put`, `patch` or `delete`. The other fields mean the same as the
+/// parameter or header of that name in a single request.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the fields are described in the HTTP reference")]
-#[schemars(transform = describe_expiry)]
+#[schemars(transform = super::batch_item::describe_operation)]
 pub struct OperationDocument {
-    #[schemars(extend("enum" = ["get", "put", "delete"]))]
+    #[schemars(extend("enum" = ["get", "put", "patch", "delete"]))]
     pub op: String,
     pub bucket: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -96,15 +96,6 @@ pub const OPERATION_FIELDS: [&str; 20] = [
     "hedge",
     "return",
 ];
-
-/// The field with a put's fixed expiry time. It is sent among the fields of an [`OperationDocument`].
-pub(crate) const EXPIRY_FIELD: &str = "expires_at";
-
-fn describe_expiry(schema: &mut schemars::Schema) {
-    if let Some(properties) = schema.get_mut("properties") {
-        properties[EXPIRY_FIELD] = serde_json::json!({"type": ["string", "null"], "format": "date-time"});
-    }
-}
 
 /// Body of a batch request.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -175,8 +166,19 @@ impl OperationDocument {
                 self.reject_fields("a delete", &["value", "value_b64", "content_type", "meta", "ttl"])?;
                 Ok(Operation::Delete(id, self.write_options(defaults)?))
             }
-            other => Err(bad_parameter(format!("op must be get, put or delete, got {other:?}"))),
+            "patch" => Err(bad_parameter("a patch needs increment; set it to the amount to add")),
+            other => Err(bad_parameter(format!("op must be get, put, patch or delete, got {other:?}"))),
         }
+    }
+
+    /// Like [`OperationDocument::operation`], for an operation that has an `increment` field.
+    #[cfg(feature = "http")]
+    pub(crate) fn increment(self, amount: i64, defaults: &BatchDefaults) -> Result<crate::kv::WriteRequest, Error> {
+        if self.op != "patch" {
+            return Err(bad_parameter("increment applies only to a patch; set op to patch, or remove it"));
+        }
+        self.reject_fields("a patch", &["value", "value_b64", "content_type", "meta"])?;
+        Ok(crate::kv::WriteRequest::increment(self.id()?, amount).with_options(self.write_options(defaults)?))
     }
 
     /// Rejects fields that do not apply to this operation, so that a typo cannot silently weaken it.
@@ -324,6 +326,7 @@ impl OperationDocument {
 
 /// Result of one operation in a batch response.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = super::batch_item::describe_result)]
 pub struct ResultDocument {
     /// HTTP status the operation would have returned as a single request.
     pub status: u16,
@@ -350,8 +353,8 @@ pub struct ResultDocument {
     /// Expiry time (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
-    /// All siblings. Present for a read that found several, a write with `return`, and every read if the request
-    /// accepts the envelope media type.
+    /// All siblings. Present for a read that found several, a patch, a write with `return`, and every read if the
+    /// request accepts the envelope media type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub siblings: Option<Vec<EnvelopeSibling>>,
     /// Number of siblings after a write.
@@ -594,7 +597,7 @@ mod tests {
             (r#"{"op":"delete","bucket":"b","key_b64":"a+"}"#, "key_b64"),
             (r#"{"op":"delete","bucket":"b","key":""}"#, "key"),
             (r#"{"op":"delete","bucket":"b b","key":"k"}"#, "bucket"),
-            (r#"{"op":"patch","bucket":"b","key":"k"}"#, "op must be get, put or delete"),
+            (r#"{"op":"post","bucket":"b","key":"k"}"#, "op must be get, put, patch or delete"),
         ] {
             let error = read(json).unwrap_err();
             assert!(error.contains(expected), "{json}: {error}");

@@ -18,6 +18,7 @@ use crate::quorum::Explain;
 use crate::types::{ActorId, Digest, Key, ObjectId, Stamp};
 
 pub mod batch;
+pub(crate) mod batch_item;
 pub mod cache;
 pub mod date;
 
@@ -47,6 +48,8 @@ pub const TRACEPARENT: &str = "traceparent";
 pub const EXPIRES_AT: &str = "quorate-expires-at";
 /// `Quorate-Explain`: the per-replica trace, as base64url JSON.
 pub const EXPLAIN: &str = "quorate-explain";
+/// `Quorate-Version`: the key's [`Version`](super::Version) in a linearizable bucket.
+pub const VERSION: &str = "quorate-version";
 /// The media type of an [`Envelope`].
 pub const ENVELOPE_TYPE: &str = "application/vnd.quorate.object+json";
 /// The media type of a [`ProblemDocument`].
@@ -88,6 +91,27 @@ pub fn parse_etag(text: &str) -> Option<ETag> {
         None => (bare, 0),
     };
     Some(ETag { digest: Digest(hex(digest, 32)?.to_be_bytes()), expired })
+}
+
+/// Parses the values of `If-Match` and `If-None-Match` on a write.
+#[cfg(feature = "http")]
+pub(crate) fn parse_condition(
+    if_match: Option<&str>,
+    if_none_match: Option<&str>,
+) -> Result<Option<super::Condition>, Error> {
+    use super::Condition;
+    let invalid = |detail: &str| Error::refused(ErrorCode::BadParameter, detail);
+    match (if_match, if_none_match) {
+        (None, None) => Ok(None),
+        (Some(_), Some(_)) => Err(invalid("a write has one condition; send either If-Match or If-None-Match")),
+        (None, Some("*")) => Ok(Some(Condition::Absent)),
+        (None, Some(_)) => Err(invalid("If-None-Match on a write must be *; use If-Match to compare an ETag")),
+        (Some("*"), None) => Ok(Some(Condition::Exists)),
+        (Some(text), None) => match parse_etag(text) {
+            Some(etag) if etag.expired == 0 => Ok(Some(Condition::Version(etag.version()))),
+            _ => Err(invalid("If-Match on a write must be * or one ETag from an earlier response, with 32 hex digits")),
+        },
+    }
 }
 
 /// Parses exactly `digits` hexadecimal digits.

@@ -40,7 +40,7 @@ fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
         (_, "/v1/batch" | "/v1/buckets" | "/v1/openapi.json") => true,
         ("reader", _) => reads && path.starts_with("/v1"),
         ("writer", "/v1/buckets/{bucket}") => reads,
-        ("writer", _) => !reads && path.starts_with("/v1/kv"),
+        ("writer", _) => !reads && method != "PATCH" && path.starts_with("/v1/kv"),
         ("monitor", _) => reads && !path.starts_with("/v1"),
         ("manager", _) => matches!(path, "/v1/buckets/{bucket}" | "/v1/buckets/{bucket}/purge"),
         ("operator", _) => !path.starts_with("/v1"),
@@ -115,6 +115,28 @@ async fn rights_cover_batches_returned_values_bucket_lists_and_backing_buckets()
     assert_eq!(status("other", "GET /v1/kv/other-cache/k", "").await, 403);
     assert_eq!(status("other", "PUT /v1/kv/other-cache/k", "x").await, 403);
     assert_eq!(send(&site, "root", "GET /v1/kv/other-cache/k", "").await, (200, "private".into()));
+}
+
+#[tokio::test]
+async fn conditions_and_increments_need_the_read_right() {
+    let _cpu = crate::support::cpu::shared().await;
+    let site = start();
+    site.create_token("both", "--read carts --write carts");
+    reload(&site.nodes[0]);
+    assert_eq!(send(&site, "root", "PUT /v1/buckets/carts", r#"{"mode": "linearizable"}"#).await.0, 201);
+    let batch = json!({"ops": [
+        {"op": "put", "bucket": "carts", "key": "a", "value": "x"},
+        {"op": "put", "bucket": "carts", "key": "b", "value": "x", "if_none_match": "*"},
+        {"op": "put", "bucket": "carts", "key": "c", "value": "x", "context": "absent"},
+        {"op": "patch", "bucket": "carts", "key": "d", "increment": 1},
+    ]});
+    for (token, expected) in [("writer", [204, 403, 403, 403]), ("both", [204, 204, 204, 200])] {
+        let answer = send(&site, token, "POST /v1/batch", &batch.to_string()).await.1;
+        let answer: Value = serde_json::from_str(&answer).unwrap();
+        assert_eq!([0, 1, 2, 3].map(|at| answer["results"][at]["status"].as_u64().unwrap()), expected, "{answer}");
+    }
+    let delete = r#"curl -s -X DELETE -H "Authorization: Bearer $(cat writer.token)" -H 'If-Match: *'"#;
+    site.assert_prints(&format!("{delete} $CLIENT/v1/kv/carts/a"), "no read right on bucket carts");
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ use super::source::{BATCH_BYTES, Batch};
 use crate::client::{Client, is_transient};
 use crate::env::Env;
 use crate::kv::batch::{BatchItem, BatchResult, Operation, run_items};
-use crate::kv::{ContextToken, Error, ErrorCode, Outcome, ReadOptions, WriteOptions};
+use crate::kv::{ContextToken, Error, ErrorCode, Outcome, ReadOptions, WriteOptions, WriteRequest};
 use crate::pacing::Backoff;
 use crate::types::{Bucket, ObjectId};
 
@@ -106,7 +106,7 @@ impl Loader<'_> {
     async fn send(&self, items: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
         match &items[..] {
             // A bucket may allow values that exceed the size limit of a batch.
-            [BatchItem { operation: Operation::Put(_, value, _), .. }] if value.bytes.len() > BATCH_BYTES => {
+            [BatchItem::Write(WriteRequest { value: Some(value), .. })] if value.bytes.len() > BATCH_BYTES => {
                 run_items(&self.client, &*self.env.clock, items).await
             }
             _ => self.client.send_items(items).await,
@@ -124,7 +124,7 @@ impl Loader<'_> {
         match (version.value.clone(), version.expiry) {
             (Some(value), Expiry::After(ttl)) => Operation::Put(id, value, WriteOptions { ttl, ..options }).into(),
             (Some(value), Expiry::At(at)) => {
-                BatchItem { operation: Operation::Put(id, value, options), expires_at: Some(at) }
+                BatchItem::Write(WriteRequest::put(id, value).with_options(options).with_expiry(at))
             }
             (None, _) => Operation::Delete(id, options).into(),
         }

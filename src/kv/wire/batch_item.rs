@@ -1,0 +1,87 @@
+//! The fields of a batch's operations and results that the released [`OperationDocument`] and
+//! [`ResultDocument`](super::batch::ResultDocument) cannot gain. They are sent among the fields of those types.
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+#[cfg(any(feature = "http", feature = "client"))]
+use super::batch::OperationDocument;
+
+/// An operation's fields beyond those of an [`OperationDocument`].
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct ExtraFields {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) expires_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) if_match: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) if_none_match: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) increment: Option<i64>,
+}
+
+impl ExtraFields {
+    pub(crate) const NAMES: [&str; 4] = ["expires_at", "if_match", "if_none_match", "increment"];
+}
+
+/// An operation with all its fields.
+#[cfg(any(feature = "http", feature = "client"))]
+#[derive(Serialize)]
+pub(crate) struct ItemDocument {
+    #[serde(flatten)]
+    pub(crate) document: OperationDocument,
+    #[serde(flatten)]
+    pub(crate) extra: ExtraFields,
+}
+
+#[cfg(feature = "client")]
+impl ItemDocument {
+    /// Encodes an operation like [`OperationDocument::of`].
+    pub(crate) fn of(item: crate::kv::batch::BatchItem) -> Result<Self, crate::kv::Error> {
+        use crate::kv::batch::{BatchItem, Operation};
+        use crate::kv::{Condition, Patch, WriteRequest};
+
+        let WriteRequest { id, value, options, expires_at, condition, patch } = match item {
+            BatchItem::Read(id, options) => {
+                let document = OperationDocument::of(Operation::Get(id, options))?;
+                return Ok(Self { document, extra: ExtraFields::default() });
+            }
+            BatchItem::Write(request) => request,
+        };
+        let mut document = OperationDocument::of(match value {
+            Some(value) => Operation::Put(id, value, options),
+            None => Operation::Delete(id, options),
+        })?;
+        let mut extra = ExtraFields { expires_at: expires_at.map(super::date::rfc3339), ..ExtraFields::default() };
+        match condition {
+            None => {}
+            Some(Condition::Absent) => extra.if_none_match = Some("*".to_owned()),
+            Some(Condition::Exists) => extra.if_match = Some("*".to_owned()),
+            Some(Condition::Version(version)) => extra.if_match = Some(version.to_string()),
+        }
+        if let Some(Patch::Increment(amount)) = patch {
+            (document.op, extra.increment) = ("patch".to_owned(), Some(amount));
+        }
+        Ok(Self { document, extra })
+    }
+}
+
+/// Adds the [`ExtraFields`] to the schema of an operation.
+pub(super) fn describe_operation(schema: &mut schemars::Schema) {
+    let descriptions = [
+        json!({"type": ["string", "null"], "format": "date-time"}),
+        json!({"type": ["string", "null"], "description": "An ETag, or `*` for any value."}),
+        json!({"enum": ["*", null], "description": "Write only if the key has no value."}),
+        json!({"type": ["integer", "null"], "format": "int64", "description": "The amount that a `patch` adds."}),
+    ];
+    if let Some(properties) = schema.get_mut("properties") {
+        ExtraFields::NAMES.into_iter().zip(descriptions).for_each(|(name, field)| properties[name] = field);
+    }
+}
+
+/// Adds `version` to the schema of a result.
+pub(super) fn describe_result(schema: &mut schemars::Schema) {
+    if let Some(properties) = schema.get_mut("properties") {
+        properties["version"] = json!({"type": "string", "description": "Same as the `Quorate-Version` header."});
+    }
+}
