@@ -7,6 +7,7 @@
 mod attempts;
 mod history;
 mod operation;
+pub(crate) mod redis;
 mod register;
 mod version;
 

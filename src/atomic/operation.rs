@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Version;
+use super::redis::Program;
 use crate::types::Wall;
 
 /// A key's value with its attributes.
@@ -56,6 +57,8 @@ pub(crate) enum Action {
     Delete,
     /// Adds to a decimal value, starting from 0, and outputs the sum.
     Increment(i64, Expiry),
+    /// Runs Redis commands, and outputs their encoded replies.
+    Redis(Program),
 }
 
 /// The identity of a request that has an idempotency key.
@@ -165,6 +168,8 @@ impl Operation {
                 let counter = || Entry { content_type: Some("text/plain".to_owned()), ..Entry::default() };
                 (written(Entry { value: sum.clone(), ..current.cloned().unwrap_or_else(counter) }, *expiry), sum)
             }
+            // A program checks the size itself, because it may shrink a value that is already too large.
+            Action::Redis(program) => return program.run(current, version, now, self.max_value, self.default_ttl),
         };
         match &change {
             Change::Put(entry) if entry.value.len() as u64 > self.max_value => Err(Rejection::ValueTooLarge),

@@ -8,6 +8,7 @@ use prost::{Message, Oneof};
 
 use super::extension::Extension;
 use super::{QuorumCounts, RefusalReply, Target};
+use crate::atomic::redis::{Program, Protocol};
 use crate::atomic::{Action, Applied, Condition, Entry, Expiry, Idempotency, Operation, Rejection, Version};
 use crate::types::Wall;
 
@@ -100,7 +101,7 @@ impl Extension for ForwardedOperation {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WireOperation {
-    #[prost(oneof = "WireAction", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "WireAction", tags = "1, 2, 3, 4, 5")]
     action: Option<WireAction>,
     /// Absent for [`Expiry::Keep`].
     #[prost(oneof = "WireExpiry", tags = "16, 17, 18")]
@@ -127,6 +128,26 @@ enum WireAction {
     Delete(()),
     #[prost(sint64, tag = "4")]
     Increment(i64),
+    #[prost(message, tag = "5")]
+    Redis(WireProgram),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WireProgram {
+    #[prost(message, repeated, tag = "1")]
+    commands: Vec<WireCommand>,
+    #[prost(bool, tag = "2")]
+    resp3: bool,
+    #[prost(message, optional, tag = "3")]
+    watched: Option<WireVersion>,
+    #[prost(fixed64, tag = "4")]
+    seed: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WireCommand {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    args: Vec<Bytes>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -216,6 +237,21 @@ impl From<WireEntry> for Entry {
     }
 }
 
+impl From<Program> for WireProgram {
+    fn from(Program { commands, protocol, watched, seed }: Program) -> Self {
+        let commands = commands.into_iter().map(|args| WireCommand { args }).collect();
+        Self { commands, resp3: protocol == Protocol::Resp3, watched: watched.map(Into::into), seed }
+    }
+}
+
+impl From<WireProgram> for Program {
+    fn from(WireProgram { commands, resp3, watched, seed }: WireProgram) -> Self {
+        let commands = commands.into_iter().map(|command| command.args).collect();
+        let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        Self { commands, protocol, watched: watched.map(Into::into), seed }
+    }
+}
+
 impl From<Operation> for WireOperation {
     fn from(Operation { action, condition, idempotency, max_value, default_ttl }: Operation) -> Self {
         let (action, expiry) = match action {
@@ -223,6 +259,7 @@ impl From<Operation> for WireOperation {
             Action::Put(entry, expiry) => (WireAction::Put(entry.into()), expiry),
             Action::Delete => (WireAction::Delete(()), Expiry::Keep),
             Action::Increment(amount, expiry) => (WireAction::Increment(amount), expiry),
+            Action::Redis(program) => (WireAction::Redis(program.into()), Expiry::Keep),
         };
         Self {
             action: Some(action),
@@ -259,6 +296,7 @@ impl WireOperation {
                 WireAction::Put(entry) => Action::Put(entry.into(), expiry),
                 WireAction::Delete(()) => Action::Delete,
                 WireAction::Increment(amount) => Action::Increment(amount, expiry),
+                WireAction::Redis(program) => Action::Redis(program.into()),
             },
             condition: self.condition.map(|condition| match condition {
                 WireCondition::Exists(false) => Condition::Absent,

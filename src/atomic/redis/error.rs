@@ -1,0 +1,77 @@
+//! The errors of commands. Where Redis 7 has the same error, the text is the same.
+
+use bytes::Bytes;
+
+use super::program::{MAX_OUTPUT_BYTES, MAX_STEPS};
+use super::{Reply, ValueType};
+
+pub(super) type Outcome<T = Reply> = Result<T, CommandError>;
+
+/// The reason that a command failed. It displays as the error reply, with its prefix.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum CommandError {
+    #[error("ERR unknown command '{name}', with args beginning with: {arguments}")]
+    Unknown { name: String, arguments: String },
+    #[error("ERR unsupported command '{name}': {reason}")]
+    Unsupported { name: &'static str, reason: &'static str },
+    #[error("ERR wrong number of arguments for '{0}' command")]
+    Arity(&'static str),
+    #[error("ERR syntax error")]
+    Syntax,
+    #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
+    WrongType,
+    #[error("ERR value is not an integer or out of range")]
+    NotAnInteger,
+    #[error("ERR value is not a valid float")]
+    NotAFloat,
+    #[error("ERR increment or decrement would overflow")]
+    Overflow,
+    #[error("ERR invalid expire time in '{0}' command")]
+    InvalidExpiry(&'static str),
+    #[error("ERR Unsupported option {0}")]
+    UnknownOption(String),
+    /// Any other invalid argument, with its description.
+    #[error("ERR {0}")]
+    Invalid(&'static str),
+    #[error("ERR the value has the content type of a {} but is not a valid one; replace or delete it", .0.name())]
+    Malformed(ValueType),
+    #[error("ERR string exceeds maximum allowed size (the bucket's max_value)")]
+    StringTooLong,
+    #[error("ERR a script can use only one key, which it must be given in KEYS")]
+    ScriptKeys,
+    #[error("ERR the reply would exceed {} MiB, so nothing was changed; request less", MAX_OUTPUT_BYTES >> 20)]
+    ReplyTooLarge,
+    #[error("ERR the request exceeded its limit of {MAX_STEPS} steps, so nothing was changed")]
+    TooManySteps,
+    #[error("ERR the script exceeded its memory limit, so nothing was changed")]
+    ScriptMemory,
+}
+
+impl CommandError {
+    /// Creates the error for a command that is not in the table, quoting at most 128 bytes of the arguments.
+    pub(super) fn unknown(args: &[Bytes]) -> Self {
+        const QUOTED: usize = 128;
+        let mut arguments = String::new();
+        for arg in args.iter().skip(1) {
+            let Some(room @ 1..) = QUOTED.checked_sub(arguments.len()) else { break };
+            arguments += &format!("'{}' ", excerpt(arg, room));
+        }
+        Self::Unknown { name: args.first().map_or_else(String::new, |name| excerpt(name, QUOTED)), arguments }
+    }
+
+    /// Returns whether the error cancels the whole program, including its earlier commands.
+    pub(super) const fn aborts_program(&self) -> bool {
+        matches!(self, Self::ReplyTooLarge | Self::TooManySteps | Self::ScriptMemory)
+    }
+}
+
+/// Returns the start of an argument, for an error message.
+pub(super) fn excerpt(arg: &[u8], max_len: usize) -> String {
+    String::from_utf8_lossy(&arg[..arg.len().min(max_len)]).into_owned()
+}
+
+impl From<CommandError> for Reply {
+    fn from(error: CommandError) -> Self {
+        Self::Error(error.to_string())
+    }
+}

@@ -1,0 +1,110 @@
+//! Commands for hashes.
+
+use bytes::Bytes;
+
+use super::Reply;
+use super::args::{double, integer};
+use super::error::{CommandError, Outcome};
+use super::number::{add_decimals, parse_double, parse_integer};
+use super::sample::{count_and_option, scan};
+use super::slot::Slot;
+use super::stored::Hash;
+
+pub(super) fn hset(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    insert_pairs(slot, args, "hset").map(Reply::count)
+}
+
+pub(super) fn hmset(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    insert_pairs(slot, args, "hmset").map(|_| Reply::OK)
+}
+
+/// Stores fields and values, and returns the number of new fields.
+fn insert_pairs(slot: &mut Slot<'_>, args: &[Bytes], command: &'static str) -> Outcome<usize> {
+    let (pairs, []) = args.as_chunks() else { return Err(CommandError::Arity(command)) };
+    let hash = slot.edit::<Hash>()?;
+    Ok(pairs.iter().filter(|[field, value]| hash.insert(field.clone(), value.clone()).is_none()).count())
+}
+
+pub(super) fn hsetnx(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    if slot.read::<Hash>()?.contains_key(&args[0]) { Ok(Reply::Integer(0)) } else { hset(slot, args) }
+}
+
+pub(super) fn hdel(slot: &mut Slot<'_>, fields: &[Bytes]) -> Outcome {
+    let hash = slot.edit::<Hash>()?;
+    Ok(Reply::count(fields.iter().filter_map(|field| hash.remove(field)).count()))
+}
+
+pub(super) fn hincrby(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    let amount = integer(&args[1])?;
+    let hash = slot.edit::<Hash>()?;
+    let old = hash.get(&args[0]).map_or(Some(0), |value| parse_integer(value));
+    let old = old.ok_or(CommandError::Invalid("hash value is not an integer"))?;
+    let sum = old.checked_add(amount).ok_or(CommandError::Overflow)?;
+    hash.insert(args[0].clone(), sum.to_string().into());
+    Ok(Reply::Integer(sum))
+}
+
+pub(super) fn hincrbyfloat(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    if double(&args[1])?.is_infinite() {
+        return Err(CommandError::Invalid("value is NaN or Infinity"));
+    }
+    let hash = slot.edit::<Hash>()?;
+    let old = hash.get(&args[0]).map_or(&b"0"[..], |value| value);
+    parse_double(old).ok_or(CommandError::Invalid("hash value is not a float"))?;
+    let sum = Bytes::from(add_decimals(old, &args[1])?);
+    hash.insert(args[0].clone(), sum.clone());
+    Ok(Reply::Bulk(sum))
+}
+
+pub(super) fn hget(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    Ok(Reply::bulk_or_null(slot.read::<Hash>()?.get(&args[0]).cloned()))
+}
+
+pub(super) fn hmget(slot: &mut Slot<'_>, fields: &[Bytes]) -> Outcome {
+    let hash = slot.read::<Hash>()?;
+    Ok(Reply::Array(fields.iter().map(|field| Reply::bulk_or_null(hash.get(field).cloned())).collect()))
+}
+
+pub(super) fn hexists(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    Ok(Reply::flag(slot.read::<Hash>()?.contains_key(&args[0])))
+}
+
+pub(super) fn hstrlen(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    Ok(Reply::count(slot.read::<Hash>()?.get(&args[0]).map_or(0, Bytes::len)))
+}
+
+pub(super) fn hlen(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
+    Ok(Reply::count(slot.read::<Hash>()?.len()))
+}
+
+pub(super) fn hkeys(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
+    Ok(Reply::bulks(slot.read::<Hash>()?.keys().cloned()))
+}
+
+pub(super) fn hvals(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
+    Ok(Reply::bulks(slot.read::<Hash>()?.values().cloned()))
+}
+
+pub(super) fn hgetall(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
+    Ok(Reply::Map(slot.read::<Hash>()?.iter().map(pair).collect()))
+}
+
+fn pair((field, value): (&Bytes, &Bytes)) -> (Reply, Reply) {
+    (Reply::Bulk(field.clone()), Reply::Bulk(value.clone()))
+}
+
+pub(super) fn hrandfield(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    let mut random = slot.random.fork();
+    if args.is_empty() {
+        return Ok(Reply::bulk_or_null(random.choose(slot.read::<Hash>()?.keys()).cloned()));
+    }
+    let (count, with_values) = count_and_option(args, b"withvalues")?;
+    let sample = random.sample(slot.read::<Hash>()?.iter(), count)?.into_iter().map(pair);
+    Ok(if with_values { Reply::Pairs(sample.collect()) } else { Reply::Array(sample.map(|pair| pair.0).collect()) })
+}
+
+pub(super) fn hscan(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    scan(slot, args, |slot| {
+        Ok(slot.read::<Hash>()?.iter().map(|(field, value)| (field.clone(), Some(value.clone()))).collect())
+    })
+}

@@ -1,0 +1,102 @@
+//! A sequence of commands that runs atomically on one key.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::error::{CommandError, Outcome};
+use super::slot::Slot;
+use super::{Access, Protocol, Reply, Scope, find, lookup};
+use crate::atomic::{Change, Entry, Rejection, Version};
+use crate::types::Wall;
+
+/// Maximum size of a program's replies, in addition to the size of the key's value.
+pub(super) const MAX_OUTPUT_BYTES: usize = 8 << 20;
+/// Maximum work of a program. A step is one Lua instruction, or one element that a command visits.
+pub(super) const MAX_STEPS: u64 = 10_000_000;
+
+/// Commands on one key: a single command, or the commands between `MULTI` and `EXEC`.
+///
+/// The output has one encoded reply for each command. As in Redis, a command that fails does not undo the others. A
+/// program changes nothing if
+///
+/// - the key's version is not the watched one ([`Rejection::ConditionFailed`]),
+/// - the final value has grown beyond `max_value` ([`Rejection::ValueTooLarge`]), or
+/// - it exceeds a limit on work, memory or output, which every reply then reports.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Program {
+    /// Each command's name and arguments. A script is an `EVAL` or `EVAL_RO` with its source. The caller must ensure
+    /// that all commands name the same key.
+    pub(crate) commands: Vec<Vec<Bytes>>,
+    pub(crate) protocol: Protocol,
+    /// The version that a read returned at `WATCH`, whether or not the key had a value.
+    pub(crate) watched: Option<Version>,
+    /// The seed of random choices, such as those of `SPOP`.
+    pub(crate) seed: u64,
+}
+
+impl Program {
+    /// Creates a program of one command.
+    pub(crate) fn single(command: Vec<Bytes>, protocol: Protocol, seed: u64) -> Self {
+        Self { commands: vec![command], protocol, watched: None, seed }
+    }
+
+    /// Returns whether no command can change the key, so that [`Program::read`] can run the program.
+    pub(crate) fn is_read_only(&self) -> bool {
+        let mut commands = self.commands.iter().filter_map(|args| find(args.first()?));
+        commands.all(|command| matches!(command.access, Access::None | Access::Read))
+    }
+
+    /// Runs a read-only program on the entry and version that a read returned, and returns its output.
+    pub(crate) fn read(&self, current: Option<&Entry>, version: Version, now: Wall) -> Result<Bytes, Rejection> {
+        self.run(current, version, now, u64::MAX, None).map(|(_, output)| output)
+    }
+
+    /// Computes the change and the output. `current` is the key's unexpired value.
+    pub(crate) fn run(
+        &self,
+        current: Option<&Entry>,
+        version: Version,
+        now: Wall,
+        max_value: u64,
+        default_ttl: Option<Duration>,
+    ) -> Result<(Change, Bytes), Rejection> {
+        if self.watched.is_some_and(|watched| watched != version) {
+            return Err(Rejection::ConditionFailed);
+        }
+        let mut slot = Slot::new(current, now, max_value, default_ttl, self.seed);
+        let mut output = Vec::new();
+        for args in &self.commands {
+            match self.reply_to(args, &mut slot, output.len()) {
+                Ok(reply) => reply.encode(self.protocol, &mut output),
+                Err(error) if error.aborts_program() => return Ok((Change::Keep, self.fail_all(error))),
+                Err(error) => Reply::from(error).encode(self.protocol, &mut output),
+            }
+        }
+        Ok((slot.into_change()?, output.into()))
+    }
+
+    fn reply_to(&self, args: &[Bytes], slot: &mut Slot<'_>, output_len: usize) -> Outcome {
+        let command = lookup(args)?;
+        let reply = match command.scope {
+            Scope::Script => run_script(slot, command, args, self.protocol)?,
+            _ => command.execute(slot, args)?,
+        };
+        slot.check_output(output_len + reply.approximate_len())?;
+        Ok(reply)
+    }
+
+    fn fail_all(&self, error: CommandError) -> Bytes {
+        let mut reply = Vec::new();
+        Reply::from(error).encode(self.protocol, &mut reply);
+        reply.repeat(self.commands.len()).into()
+    }
+}
+
+#[cfg(feature = "redis")]
+use super::script::run as run_script;
+
+#[cfg(not(feature = "redis"))]
+fn run_script(_: &mut Slot<'_>, command: &super::Command, _: &[Bytes], _: Protocol) -> Outcome {
+    Err(CommandError::Unsupported { name: command.name, reason: "the key's node was built without the redis feature" })
+}

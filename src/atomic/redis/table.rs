@@ -1,0 +1,383 @@
+//! The table of all commands.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+
+use super::args::{Keyword, integer};
+use super::error::{CommandError, Outcome};
+use super::slot::Slot;
+use super::{expiry, hash, keys, list, set, sorted_set, string};
+
+/// The right that a command needs on its bucket.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Access {
+    None,
+    Read,
+    Write,
+    Manage,
+}
+
+/// The state that a command works on, which decides where it runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Scope {
+    /// The key in the first argument. It runs in a program.
+    Key,
+    /// A key in every `step` arguments. The listener splits it by key; with one key it also runs in a program.
+    Keys { step: usize },
+    /// At most one key, after a script and the number of keys. It runs in a program once it has its source.
+    Script,
+    /// All keys of a database. The listener runs it.
+    Keyspace,
+    /// The connection or the node. The listener runs it.
+    Connection,
+    /// Nothing, for this reason.
+    Unsupported(&'static str),
+}
+
+/// The implementation of a command. It receives the arguments that follow the key, in a number that fits the arity.
+type Handler = fn(&mut Slot<'_>, &[Bytes]) -> Outcome;
+
+/// One row of the table.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Command {
+    /// The name in lower case.
+    pub(crate) name: &'static str,
+    /// The number of arguments, including the name. A negative number is a minimum.
+    pub(crate) arity: i16,
+    pub(crate) access: Access,
+    pub(crate) scope: Scope,
+    /// Whether a bucket without atomic operations can serve some form of it; see [`Command::is_plain`].
+    pub(crate) plain: bool,
+    /// The difference from Redis, in Markdown, or an empty string.
+    pub(crate) difference: &'static str,
+    handler: Option<Handler>,
+    /// Whether its time grows with the value, whatever the size of its arguments and its reply.
+    is_linear: bool,
+}
+
+/// Returns all commands, including the unsupported ones.
+pub(crate) fn commands() -> impl Iterator<Item = &'static Command> {
+    GROUPS.iter().flat_map(|(_, commands)| *commands).chain(UNSUPPORTED_COMMANDS.iter())
+}
+
+/// Returns the command with this name, in any case.
+pub(crate) fn find(name: &[u8]) -> Option<&'static Command> {
+    static BY_NAME: LazyLock<BTreeMap<Keyword, &Command>> =
+        LazyLock::new(|| commands().map(|command| (Keyword::of(command.name.as_bytes()), command)).collect());
+    BY_NAME.get(&Keyword::of(name)).copied()
+}
+
+/// Returns a request's command, if it is supported and has a valid number of arguments.
+pub(crate) fn lookup(args: &[Bytes]) -> Result<&'static Command, CommandError> {
+    let command = args.first().and_then(|name| find(name)).ok_or_else(|| CommandError::unknown(args))?;
+    let required = usize::from(command.arity.unsigned_abs());
+    match command.scope {
+        Scope::Unsupported(reason) => Err(CommandError::Unsupported { name: command.name, reason }),
+        _ if args.len() < required || (command.arity > 0 && args.len() > required) => {
+            Err(CommandError::Arity(command.name))
+        }
+        Scope::Keys { step } if !(args.len() - 1).is_multiple_of(step) => Err(CommandError::Arity(command.name)),
+        _ => Ok(command),
+    }
+}
+
+impl Command {
+    /// Returns the keys in a request that [`lookup`] accepted. It fails only for a script, whose keys must be equal.
+    pub(crate) fn keys<'a>(
+        &self,
+        args: &'a [Bytes],
+    ) -> Result<impl ExactSizeIterator<Item = &'a Bytes> + Clone + use<'a>, CommandError> {
+        let (keys, step) = match self.scope {
+            Scope::Key => (&args[1..2], 1),
+            Scope::Keys { step } => (&args[1..], step),
+            Scope::Script => (script_keys(args)?, 1),
+            Scope::Keyspace | Scope::Connection | Scope::Unsupported(_) => (&args[..0], 1),
+        };
+        Ok(keys.iter().step_by(step))
+    }
+
+    /// Returns whether an `lww` bucket, or a cache with a source, can serve the request.
+    ///
+    /// Such a request is a read, a delete, or a write whose effect does not depend on the current value. Running that
+    /// write on an absent key gives the entry to store.
+    pub(crate) fn is_plain(&self, args: &[Bytes]) -> bool {
+        let needs_value = |arg: &Bytes| matches!(&*Keyword::of(arg), b"nx" | b"xx" | b"get" | b"keepttl");
+        self.plain && !(self.name == "set" && args.iter().skip(3).any(needs_value))
+    }
+
+    /// Returns whether the command can run in a program, other than as a script.
+    pub(super) const fn has_handler(&self) -> bool {
+        self.handler.is_some()
+    }
+
+    /// Runs a request that [`lookup`] accepted.
+    pub(super) fn execute(&self, slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+        let reason = "it does not work on a single key";
+        let handler = self.handler.ok_or(CommandError::Unsupported { name: self.name, reason })?;
+        let outcome = handler(slot, &args[2..]);
+        slot.finish_command(self.is_linear)?;
+        outcome
+    }
+
+    const fn new(name: &'static str, arity: i16, access: Access, scope: Scope) -> Self {
+        Self { name, arity, access, scope, plain: false, difference: "", handler: None, is_linear: false }
+    }
+
+    const fn plain(self) -> Self {
+        Self { plain: true, ..self }
+    }
+
+    const fn linear(self) -> Self {
+        Self { is_linear: true, ..self }
+    }
+
+    const fn key_every(self, step: usize) -> Self {
+        Self { scope: Scope::Keys { step }, ..self }
+    }
+
+    const fn differs(self, difference: &'static str) -> Self {
+        Self { difference, ..self }
+    }
+}
+
+/// Returns the keys of an `EVAL` or `EVALSHA`.
+pub(super) fn script_keys(args: &[Bytes]) -> Outcome<&[Bytes]> {
+    let count =
+        usize::try_from(integer(&args[2])?).or(Err(CommandError::Invalid("Number of keys can't be negative")))?;
+    let too_many = CommandError::Invalid("Number of keys can't be greater than number of args");
+    let keys = args[3..].get(..count).ok_or(too_many)?;
+    if keys.iter().any(|key| *key != keys[0]) { Err(CommandError::ScriptKeys) } else { Ok(keys) }
+}
+
+const fn read(name: &'static str, arity: i16, handler: Handler) -> Command {
+    Command { handler: Some(handler), ..Command::new(name, arity, Access::Read, Scope::Key) }
+}
+
+const fn write(name: &'static str, arity: i16, handler: Handler) -> Command {
+    Command { access: Access::Write, ..read(name, arity, handler) }
+}
+
+const fn keyspace(name: &'static str, arity: i16, access: Access) -> Command {
+    Command::new(name, arity, access, Scope::Keyspace).plain()
+}
+
+const fn connection(name: &'static str, arity: i16) -> Command {
+    Command::new(name, arity, Access::None, Scope::Connection).plain()
+}
+
+const fn script(name: &'static str, access: Access) -> Command {
+    Command::new(name, -3, access, Scope::Script).differs("One key; see [scripts](#scripts)")
+}
+
+const PER_KEY: &str = "Atomic for each key, not across keys";
+const DECIMAL_SUM: &str = "Adds in decimal with 17 places, so the last digits can differ";
+const BYTE_ORDER: &str = "Fields are in byte order, not in order of insertion";
+const ONE_PAGE: &str = "Returns all matches at once, with cursor 0";
+const SAMPLE_LIMIT: &str = "A negative count is at least -100,000";
+
+/// The supported commands, under the headings of the reference.
+pub(super) static GROUPS: &[(&str, &[Command])] = &[
+    ("Strings", STRINGS),
+    ("Keys", KEYS),
+    ("Expiry", EXPIRY),
+    ("Hashes", HASHES),
+    ("Lists", LISTS),
+    ("Sets", SETS),
+    ("Sorted sets", SORTED_SETS),
+    ("Transactions and scripts", TRANSACTIONS),
+    ("Connection", CONNECTION),
+];
+
+const STRINGS: &[Command] = &[
+    write("append", 3, string::append).linear(),
+    write("decr", 2, string::decr),
+    write("decrby", 3, string::decrby),
+    read("get", 2, string::get).plain(),
+    write("getdel", 2, string::getdel),
+    write("getex", -2, string::getex),
+    read("getrange", 4, string::getrange).plain(),
+    write("getset", 3, string::getset),
+    write("incr", 2, string::incr),
+    write("incrby", 3, string::incrby),
+    write("incrbyfloat", 3, string::incrbyfloat).differs(DECIMAL_SUM),
+    read("mget", -2, string::mget).key_every(1).plain().differs(PER_KEY),
+    write("mset", -3, string::mset).key_every(2).plain().differs(PER_KEY),
+    write("psetex", 4, string::psetex).plain(),
+    write("set", -3, string::set).plain().differs("Not plain with `NX`, `XX`, `GET` or `KEEPTTL`"),
+    write("setex", 4, string::setex).plain(),
+    write("setnx", 3, string::setnx),
+    write("setrange", 4, string::setrange).linear(),
+    read("strlen", 2, string::strlen).plain(),
+    read("substr", 4, string::getrange).plain(),
+];
+
+const KEYS: &[Command] = &[
+    keyspace("dbsize", 1, Access::Read).differs("Counts by listing the keys"),
+    write("del", -2, keys::del).key_every(1).plain().differs(PER_KEY),
+    read("exists", -2, keys::exists).key_every(1).plain().differs(PER_KEY),
+    keyspace("flushall", -1, Access::Manage),
+    keyspace("flushdb", -1, Access::Manage),
+    keyspace("keys", 2, Access::Read).differs("Not a snapshot"),
+    keyspace("scan", -2, Access::Read),
+    read("touch", -2, keys::exists).key_every(1).plain().differs("The same as `EXISTS`"),
+    read("type", 2, keys::type_of).plain(),
+    write("unlink", -2, keys::del).key_every(1).plain().differs("The same as `DEL`"),
+];
+
+const EXPIRY: &[Command] = &[
+    write("expire", -3, expiry::expire),
+    write("expireat", -3, expiry::expireat),
+    read("expiretime", 2, expiry::expiretime).plain(),
+    write("persist", 2, expiry::persist),
+    write("pexpire", -3, expiry::pexpire),
+    write("pexpireat", -3, expiry::pexpireat),
+    read("pexpiretime", 2, expiry::pexpiretime).plain(),
+    read("pttl", 2, expiry::pttl).plain(),
+    read("ttl", 2, expiry::ttl).plain(),
+];
+
+const HASHES: &[Command] = &[
+    write("hdel", -3, hash::hdel),
+    read("hexists", 3, hash::hexists),
+    read("hget", 3, hash::hget),
+    read("hgetall", 2, hash::hgetall).differs(BYTE_ORDER),
+    write("hincrby", 4, hash::hincrby),
+    write("hincrbyfloat", 4, hash::hincrbyfloat).differs(DECIMAL_SUM),
+    read("hkeys", 2, hash::hkeys).differs(BYTE_ORDER),
+    read("hlen", 2, hash::hlen),
+    read("hmget", -3, hash::hmget),
+    write("hmset", -4, hash::hmset),
+    read("hrandfield", -2, hash::hrandfield).linear().differs(SAMPLE_LIMIT),
+    read("hscan", -3, hash::hscan).linear().differs(ONE_PAGE),
+    write("hset", -4, hash::hset),
+    write("hsetnx", 4, hash::hsetnx),
+    read("hstrlen", 3, hash::hstrlen),
+    read("hvals", 2, hash::hvals).differs(BYTE_ORDER),
+];
+
+const LISTS: &[Command] = &[
+    read("lindex", 3, list::lindex),
+    write("linsert", 5, list::linsert).linear(),
+    read("llen", 2, list::llen),
+    write("lpop", -2, list::lpop),
+    read("lpos", -3, list::lpos).linear(),
+    write("lpush", -3, list::lpush),
+    write("lpushx", -3, list::lpushx),
+    read("lrange", 4, list::lrange),
+    write("lrem", 4, list::lrem).linear(),
+    write("lset", 4, list::lset),
+    write("ltrim", 4, list::ltrim),
+    write("rpop", -2, list::rpop),
+    write("rpush", -3, list::rpush),
+    write("rpushx", -3, list::rpushx),
+];
+
+const SETS: &[Command] = &[
+    write("sadd", -3, set::sadd),
+    read("scard", 2, set::scard),
+    read("sismember", 3, set::sismember),
+    read("smembers", 2, set::smembers).differs("Members are in byte order, even if all are integers"),
+    read("smismember", -3, set::smismember),
+    write("spop", -2, set::spop).linear(),
+    read("srandmember", -2, set::srandmember).linear().differs(SAMPLE_LIMIT),
+    write("srem", -3, set::srem),
+    read("sscan", -3, set::sscan).linear().differs(ONE_PAGE),
+];
+
+const SORTED_SETS: &[Command] = &[
+    write("zadd", -4, sorted_set::zadd),
+    read("zcard", 2, sorted_set::zcard),
+    read("zcount", 4, sorted_set::zcount).linear(),
+    write("zincrby", 4, sorted_set::zincrby),
+    read("zlexcount", 4, sorted_set::zlexcount).linear(),
+    read("zmscore", -3, sorted_set::zmscore),
+    write("zpopmax", -2, sorted_set::zpopmax),
+    write("zpopmin", -2, sorted_set::zpopmin),
+    read("zrandmember", -2, sorted_set::zrandmember).linear().differs(SAMPLE_LIMIT),
+    read("zrange", -4, sorted_set::zrange).linear(),
+    read("zrangebylex", -4, sorted_set::zrangebylex).linear(),
+    read("zrangebyscore", -4, sorted_set::zrangebyscore).linear(),
+    read("zrank", 3, sorted_set::zrank).linear(),
+    write("zrem", -3, sorted_set::zrem),
+    write("zremrangebylex", 4, sorted_set::zremrangebylex).linear(),
+    write("zremrangebyrank", 4, sorted_set::zremrangebyrank).linear(),
+    write("zremrangebyscore", 4, sorted_set::zremrangebyscore).linear(),
+    read("zrevrange", -4, sorted_set::zrevrange).linear(),
+    read("zrevrangebylex", -4, sorted_set::zrevrangebylex).linear(),
+    read("zrevrangebyscore", -4, sorted_set::zrevrangebyscore).linear(),
+    read("zrevrank", 3, sorted_set::zrevrank).linear(),
+    read("zscan", -3, sorted_set::zscan).linear().differs(ONE_PAGE),
+    read("zscore", 3, sorted_set::zscore),
+];
+
+const TRANSACTIONS: &[Command] = &[
+    connection("discard", 1),
+    script("eval", Access::Write),
+    script("eval_ro", Access::Read),
+    script("evalsha", Access::Write),
+    script("evalsha_ro", Access::Read),
+    connection("exec", 1).differs("Atomic on one key. Across keys, commands run in order without isolation"),
+    connection("multi", 1),
+    connection("script", -2).differs("`LOAD`, `EXISTS` and `FLUSH`. Each node has its own script cache"),
+    connection("unwatch", 1),
+    Command::new("watch", -2, Access::Read, Scope::Connection).differs("One key, the only one that `EXEC` may use"),
+];
+
+const CONNECTION: &[Command] = &[
+    connection("auth", -2).differs("The password is a token"),
+    connection("client", -2),
+    connection("command", -1),
+    connection("config", -2).differs("`GET` only"),
+    connection("echo", 2),
+    connection("hello", -1),
+    connection("info", -1),
+    connection("ping", -1),
+    connection("quit", -1),
+    connection("reset", 1),
+    connection("select", 2).differs("A database is a bucket"),
+    connection("time", 1),
+];
+
+/// The commands of Redis that Quorate refuses, by reason.
+pub(super) static UNSUPPORTED: &[(&str, &str)] = &[
+    (
+        "commands are atomic on one key only",
+        "copy lcs lmove lmpop move msetnx rename renamenx rpoplpush sdiff sdiffstore sinter sintercard sinterstore \
+         smove sunion sunionstore swapdb zdiff zdiffstore zinter zintercard zinterstore zmpop zrangestore zunion \
+         zunionstore",
+    ),
+    ("commands cannot block; poll instead", "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin"),
+    (
+        "Quorate has no publish and subscribe",
+        "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
+    ),
+    (
+        "Quorate has no streams",
+        "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xsetid xtrim",
+    ),
+    ("Quorate has no bit operations", "bitcount bitfield bitfield_ro bitop bitpos getbit setbit"),
+    ("Quorate has no HyperLogLog", "pfadd pfcount pfdebug pfmerge pfselftest"),
+    (
+        "Quorate has no geospatial indexes",
+        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
+         geosearchstore",
+    ),
+    ("Quorate has no functions or modules; use EVAL", "fcall fcall_ro function module"),
+    ("sort or choose in the client", "randomkey sort sort_ro"),
+    ("Quorate does not use Redis's storage formats", "dump memory migrate object restore restore-asking"),
+    (
+        "any node accepts any key, and the bucket decides replication; connect as to a standalone server",
+        "asking cluster failover psync readonly readwrite replconf replicaof role sentinel slaveof sync wait waitaof",
+    ),
+    (
+        "use the quorate command to administer the cluster",
+        "acl bgrewriteaof bgsave debug lastsave latency lolwut monitor save shutdown slowlog",
+    ),
+];
+
+static UNSUPPORTED_COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
+    let rows = UNSUPPORTED.iter().flat_map(|(reason, names)| names.split(' ').map(move |name| (name, *reason)));
+    rows.map(|(name, reason)| Command::new(name, -1, Access::None, Scope::Unsupported(reason))).collect()
+});
