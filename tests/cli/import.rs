@@ -25,14 +25,14 @@ pub(crate) fn single_node() -> (Process, u16) {
     (Process::start(quorate(["dev", "--nodes", "1", "--base-port", &base.to_string()]), "quorate where"), base)
 }
 
-fn file(content: impl AsRef<[u8]>) -> NamedTempFile {
+pub(crate) fn file(content: impl AsRef<[u8]>) -> NamedTempFile {
     let mut file = NamedTempFile::new().unwrap();
     file.write_all(content.as_ref()).unwrap();
     file
 }
 
 /// Imports `content` from a file. `args` are the bucket and flags.
-fn import(code: i32, base: u16, args: &str, content: impl AsRef<[u8]>) -> Output {
+pub(crate) fn import(code: i32, base: u16, args: &str, content: impl AsRef<[u8]>) -> Output {
     let file = file(content);
     let args: Vec<&str> = ["import"].into_iter().chain(args.split(' ')).chain(file.path().to_str()).collect();
     expect_exit(code, base, &args)
@@ -54,12 +54,12 @@ fn start_import(base: u16, bucket: &str, content: &str) -> Process {
     Process(command.stdin(file(content).reopen().unwrap()).stderr(Stdio::piped()).spawn().unwrap())
 }
 
-fn export(base: u16, bucket: &str) -> String {
+pub(crate) fn export(base: u16, bucket: &str) -> String {
     stdout(&expect_exit(0, base, &["export", bucket, "--timeout", "30s"]))
 }
 
 /// Returns the value of each exported key, and checks that none has siblings.
-fn values(export: &str) -> Vec<String> {
+pub(crate) fn values(export: &str) -> Vec<String> {
     let only_value = |line: &str| {
         let key: serde_json::Value = serde_json::from_str(line).unwrap();
         assert_eq!(key["siblings"].as_array().unwrap().len(), 1, "{line}");
@@ -68,11 +68,11 @@ fn values(export: &str) -> Vec<String> {
     export.lines().map(only_value).collect()
 }
 
-fn numbered_rows(count: usize) -> String {
+pub(crate) fn numbered_rows(count: usize) -> String {
     (0..count).fold("id,name\n".to_owned(), |rows, id| rows + &format!("{id},row {id}\n"))
 }
 
-fn gzip(text: &str) -> Vec<u8> {
+pub(crate) fn gzip(text: &str) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(text.as_bytes()).unwrap();
     encoder.finish().unwrap()
@@ -83,11 +83,12 @@ fn variants_of_a_file_store_the_same_rows() {
     let (_node, base) = single_node();
     let clean = "name,id\nZürich,007\n\"a \"\"b\"\"\nc\",8\n";
     let rows = [r#"{"name":"Zürich","id":"007"}"#, r#"{"name":"a \"b\"\nc","id":"8"}"#];
-    let windows = format!("\u{feff}{}", clean.replace('\n', "\r\n"));
+    let ending_in = |end: &str| clean.replace('\n', end).replace(&format!("{end}c"), "\nc");
+    let windows = format!("\u{feff}{}", ending_in("\r\n"));
     let texts = [
         clean.trim_end().to_owned(),
         windows.clone(),
-        clean.replace('\n', "\r"),
+        ending_in("\r"),
         clean.replace(',', "\t"),
         clean.replace(',', ", "),
         format!("sep=;\n{}", clean.replace(',', ";")),
@@ -134,7 +135,7 @@ fn bad_rows_are_reported_by_line_and_skipped() {
     ] {
         assert!(report.contains(expected), "{expected}\n{report}");
     }
-    assert_eq!(values(&export(base, "b")), [r#"{"id":"1","v":"a\nb"}"#, r#"{"id":"5","v":"ok"}"#]);
+    assert_eq!(values(&export(base, "b")), [r#"{"id":"1","v":"a\r\nb"}"#, r#"{"id":"5","v":"ok"}"#]);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
 
@@ -19,6 +20,7 @@ gzip and UTF-16 are detected. Bad rows and duplicate keys are reported by line a
 Examples:
   quorate import towns data/cities.tsv --key key
   quorate import users users.csv.gz --key id --dry-run
+  quorate import orders page.json --rows data --key customer.id,number
   quorate import towns towns.jsonl                        restore the output of `quorate export`";
 
 #[derive(Args, Debug)]
@@ -52,12 +54,22 @@ pub(in crate::cli) struct ImportArgs {
 /// The file and how to read it.
 #[derive(Args, Debug, Clone)]
 pub(super) struct FileArgs {
-    /// CSV, TSV, JSON Lines or a JSON array; `-` reads stdin.
+    /// CSV, TSV, JSON Lines or a JSON document; `-` reads stdin.
     #[arg(value_name = "FILE")]
     pub(super) path: PathBuf,
-    /// The column or field that contains the key. Omit it to restore an export.
+    /// The key's column or field, such as id or user.id, or several, such as country,id. Omit it to restore an export.
     #[arg(long, value_name = "COLUMN")]
-    pub(super) key: Option<String>,
+    pub(super) key: Vec<String>,
+    /// The text between the parts of a key that has several.
+    #[arg(long, value_name = "TEXT", default_value = "/", value_parser = NonEmptyStringValueParser::new())]
+    pub(super) key_separator: String,
+    /// The array of rows in a JSON document, such as data or result.items. Default: detected.
+    #[arg(long, value_name = "FIELD", value_parser = NonEmptyStringValueParser::new())]
+    pub(super) rows: Option<String>,
+    /// The number of the line with the column names, from 1. Default: detected.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(conflicts_with_all = ["skip_lines", "rows"])]
+    pub(super) header_line: Option<u64>,
     /// Time to live of every value. Default: the bucket's TTL, or the expiry recorded in an export.
     #[arg(long, value_name = "TIME")]
     pub(super) ttl: Option<Lifetime>,

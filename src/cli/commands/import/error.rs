@@ -1,9 +1,10 @@
 //! Errors in an imported file.
 
-use std::io;
+use std::{fmt, io};
 
 use thiserror::Error;
 
+use super::gzip::Damaged;
 use crate::cli::support::export_format::FieldError;
 use crate::types::InvalidKey;
 
@@ -14,6 +15,8 @@ pub(super) enum FileError {
     Open(#[from] io::Error),
     #[error("line {line}: {source}")]
     Read { line: u64, source: io::Error },
+    #[error(transparent)]
+    DamagedStream(Damaged),
     #[error("this is {0}; unpack it or save it as CSV first")]
     Unsupported(&'static str),
     #[error("line {line}: {source}")]
@@ -28,12 +31,33 @@ pub(super) enum FileError {
     KeyForExport,
     #[error("found no header with a column {key:?}; the columns seem to be {columns:?}; check --key and --delimiter")]
     NoHeader { key: String, columns: Vec<String> },
+    #[error(
+        "the header is in doubt: line {line} has {key:?}, but may be a row or a title; correct --key, or name the header \
+         with --header-line. The candidates are:{candidates}"
+    )]
+    AmbiguousHeader { key: String, line: u64, candidates: HeaderCandidates },
+    #[error("the rows could be in any of {0:?}; choose one with --rows, where \".\" is the document itself")]
+    AmbiguousRows(Vec<String>),
+    #[error("line {line}: the document has no array {path:?}; check --rows")]
+    NoRows { line: u64, path: String },
+    #[error("line {line}: more than {max} objects are nested")]
+    TooDeep { line: u64, max: usize },
     #[error("the delimiter could be {0:?} or {1:?}; choose one with --delimiter")]
     AmbiguousDelimiter(char, char),
     #[error("line {line}: the header has two columns named {name:?}; rename one")]
     DuplicateColumn { line: u64, name: String },
     #[error("cannot use a temporary file to detect duplicate keys: {0}; set TMPDIR to a directory with free space")]
     Scratch(io::Error),
+}
+
+/// The number and start of each line that could be the header.
+#[derive(Debug)]
+pub(super) struct HeaderCandidates(pub(super) Vec<(u64, String)>);
+
+impl fmt::Display for HeaderCandidates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|(line, text)| write!(f, "\n  line {line}: {text:?}"))
+    }
 }
 
 /// The reason that one row is skipped.
@@ -53,10 +77,14 @@ pub(super) enum RowError {
     Json(#[from] serde_json::Error),
     #[error("the row must be a JSON object")]
     NotObject,
-    #[error("the row has no field {key:?}; its fields include {fields:?}")]
+    #[error("the row has no field {key:?}; its fields include {fields:?}; for nested data, see --key and --rows")]
     NoKey { key: String, fields: Vec<String> },
     #[error("the key must be a string or a number, got {0}")]
     KeyType(String),
+    #[error("{part:?} contains the key separator {separator:?}; choose another with --key-separator")]
+    SeparatorInKey { part: String, separator: String },
+    #[error("a part of the key is empty")]
+    EmptyKeyPart,
     #[error(transparent)]
     Key(#[from] InvalidKey),
     #[error("duplicate key {key:?}; keeping the row on line {first}")]

@@ -1,34 +1,39 @@
-//! The text of an imported file: decompressed, converted to UTF-8 with LF line endings, and limited in row size.
+//! The text of an imported file: decompressed, converted to UTF-8, and limited in row size.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
+use std::os::fd::AsFd;
 
 use encoding_rs::{Encoding, UTF_8};
-use encoding_rs_io::DecodeReaderBytesBuilder;
-use flate2::read::MultiGzDecoder;
 
 use super::args::FileArgs;
 use super::error::{FileError, RowError};
+use super::gzip;
+use super::transcode::Transcoder;
 use crate::cli::support::output::size;
 use crate::cli::support::text_file::detect_encoding;
 
-/// Bytes examined to detect the format and the header.
-const SAMPLE_BYTES: u64 = 64 << 10;
-const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
-const UNSUPPORTED: [(&[u8], &str); 6] = [
-    (b"PK\x03\x04", "a ZIP archive or an Excel workbook"),
-    (b"\xd0\xcf\x11\xe0", "an Excel workbook"),
-    (b"\x28\xb5\x2f\xfd", "a zstd file"),
-    (b"\xfd7zXZ", "an xz file"),
-    (b"PAR1\x15", "a Parquet file"),
-    (b"\xff\xfe\0\0", "UTF-32 text"),
+/// Signatures of other file types, with their offsets.
+const UNSUPPORTED: [(usize, &[u8], &str); 8] = [
+    (0, b"PK\x03\x04", "a ZIP archive or an Excel workbook"),
+    (0, b"\xd0\xcf\x11\xe0", "an Excel workbook"),
+    (0, b"\x28\xb5\x2f\xfd", "a zstd file"),
+    (0, b"\xfd7zXZ", "an xz file"),
+    (0, b"PAR1\x15", "a Parquet file"),
+    (0, b"\xff\xfe\0\0", "UTF-32 text"),
+    (257, b"ustar\0", "a tar archive"),
+    (257, b"ustar  \0", "a tar archive"),
 ];
+const SIGNATURE_BYTES: u64 = 265;
 
 /// A reader that returns at most one line per call and keeps what it returned since [`Input::start_row`]. Parsers
-/// therefore never read past their row, and the row's text and line number are known exactly.
+/// therefore never read past their row, and the row's text and line number are known exactly. A line ends in LF, CRLF
+/// or CR.
 pub(super) struct Input {
     reader: BufReader<Box<dyn Read>>,
     encoding: &'static Encoding,
+    /// Whether the text is gzip from a pipe, whose checksum can be checked only after its rows were read.
+    pub(super) is_unverified: bool,
     /// Line number of the next byte.
     line: u64,
     after_cr: bool,
@@ -40,41 +45,65 @@ pub(super) struct Input {
 impl Input {
     pub(super) fn open(args: &FileArgs, max_row: u64) -> Result<Self, FileError> {
         let is_stdin = args.path.as_os_str() == "-";
-        let mut reader: Box<dyn Read> =
-            if is_stdin { Box::new(io::stdin()) } else { Box::new(File::open(&args.path)?) };
-        if look_ahead(&mut reader, 2)? == GZIP_MAGIC {
-            reader = Box::new(MultiGzDecoder::new(reader));
+        let file = if is_stdin { io::stdin().as_fd().try_clone_to_owned()?.into() } else { File::open(&args.path)? };
+        let offset = if file.metadata()?.is_file() { Some((&file).stream_position()?) } else { None };
+        let mut reader: Box<dyn Read> = Box::new(file.try_clone()?);
+        let is_gzip = look_ahead(&mut reader, 2)? == gzip::MAGIC;
+        if is_gzip {
+            offset.map_or(Ok(()), |offset| gzip::verify(&file, offset))?;
+            reader = Box::new(gzip::Members::new(reader));
         }
-        let start = look_ahead(&mut reader, 8)?;
-        if let Some((_, kind)) = UNSUPPORTED.into_iter().find(|(magic, _)| start.starts_with(magic)) {
+        let start = look_ahead(&mut reader, SIGNATURE_BYTES)?;
+        let matches = |at: usize, signature| start.get(at..).is_some_and(|rest| rest.starts_with(signature));
+        if let Some((.., kind)) = UNSUPPORTED.into_iter().find(|(at, signature, _)| matches(*at, signature)) {
             return Err(FileError::Unsupported(kind));
         }
         let has_bom = Encoding::for_bom(&start).is_some();
         let encoding = args.encoding.filter(|_| !has_bom).unwrap_or_else(|| detect_encoding(&start));
-        let decoder = DecodeReaderBytesBuilder::new()
-            .encoding(Some(encoding).filter(|encoding| *encoding != UTF_8))
-            .utf8_passthru(true)
-            .strip_bom(true)
-            .build(reader);
-        Ok(Self {
-            reader: BufReader::new(Box::new(decoder)),
-            encoding,
+        let text = Self::new(Box::new(Transcoder::new(reader, encoding)), max_row);
+        Ok(Self { encoding, is_unverified: is_gzip && offset.is_none(), ..text })
+    }
+
+    /// Reads UTF-8 text.
+    pub(super) fn new(reader: Box<dyn Read>, max_row: u64) -> Self {
+        Self {
+            reader: BufReader::new(reader),
+            encoding: UTF_8,
+            is_unverified: false,
             line: 1,
             after_cr: false,
             row: Vec::new(),
             row_line: 1,
             max_row,
-        })
+        }
     }
 
-    /// Returns the start of the remaining text without consuming it.
-    pub(super) fn sample(&mut self) -> Result<String, FileError> {
-        self.peek()?;
-        let mut rest: Box<dyn Read> =
-            Box::new(std::mem::replace(&mut self.reader, BufReader::new(Box::new(io::empty()))));
-        let sample = look_ahead(&mut rest, SAMPLE_BYTES)?;
-        self.reader = BufReader::new(rest);
-        Ok(String::from_utf8_lossy(&sample).replace("\r\n", "\n").replace('\r', "\n"))
+    pub(super) fn line(&self) -> u64 {
+        self.line
+    }
+
+    /// Returns the next `lines` lines with LF endings, without consuming them. The sample ends after the size of a row
+    /// without a line break, or twice that in all, so a first and second line of any valid length are complete.
+    pub(super) fn sample(&mut self, lines: usize) -> Result<String, FileError> {
+        self.finish_crlf()?;
+        let (mut bytes, mut line_feeds, mut returns) = (Vec::new(), 0, 0);
+        let max_row = self.max_row;
+        let is_short =
+            |seen: usize, length: usize| seen < lines && length as u64 <= max_row * if seen == 0 { 1 } else { 2 };
+        while is_short(line_feeds.max(returns), bytes.len()) && self.peek()?.is_some() {
+            let chunk = self.reader.buffer();
+            line_feeds += chunk.iter().filter(|byte| **byte == b'\n').count();
+            returns += chunk.iter().filter(|byte| **byte == b'\r').count();
+            bytes.extend_from_slice(chunk);
+            self.reader.consume(chunk.len());
+        }
+        let mut sample = with_line_feeds(&String::from_utf8_lossy(&bytes));
+        if let Some((end, _)) = sample.match_indices('\n').nth(lines - 1) {
+            sample.truncate(end + 1);
+        }
+        let rest = std::mem::replace(&mut self.reader, BufReader::new(Box::new(io::empty())));
+        self.reader = BufReader::new(Box::new(Cursor::new(bytes).chain(rest)));
+        Ok(sample)
     }
 
     /// Starts a new row at the current position, and returns its line number.
@@ -86,13 +115,12 @@ impl Input {
 
     /// Returns the text read since the row started.
     pub(super) fn row(&self) -> Result<&str, RowError> {
-        // The decoder substitutes U+FFFD for invalid input.
-        let is_intact = |text: &&str| self.encoding == UTF_8 || !text.contains(char::REPLACEMENT_CHARACTER);
-        std::str::from_utf8(&self.row).ok().filter(is_intact).ok_or(RowError::Encoding(self.encoding.name()))
+        std::str::from_utf8(&self.row).map_err(|_| RowError::Encoding(self.encoding.name()))
     }
 
     /// Reads the rest of the line as a new row. Returns its line number, or `None` at the end of the file.
     pub(super) fn next_line(&mut self) -> Result<Option<u64>, FileError> {
+        self.finish_crlf()?;
         let line = self.start_row();
         while self.line == line && self.advance(usize::MAX).map_err(|error| self.error(error))? > 0 {}
         Ok((!self.row.is_empty()).then_some(line))
@@ -117,18 +145,21 @@ impl Input {
         self.advance(1).map(drop).map_err(|error| self.error(error))
     }
 
-    /// Adds the current row's line number to an error.
+    /// Adds the current row's line number to an error, unless gzip data is damaged at an unknown earlier place.
     pub(super) fn error(&self, source: impl Into<io::Error>) -> FileError {
-        FileError::Read { line: self.row_line, source: source.into() }
+        match source.into().downcast::<gzip::Damaged>() {
+            Ok(damage) => FileError::DamagedStream(damage),
+            Err(source) => FileError::Read { line: self.row_line, source },
+        }
     }
 
     fn peek(&mut self) -> Result<Option<u8>, FileError> {
-        let next = self.finish_crlf().and_then(|()| Ok(self.reader.fill_buf()?.first().copied()));
+        let next = self.reader.fill_buf().map(|available| available.first().copied());
         next.map_err(|error| self.error(error))
     }
 
-    fn finish_crlf(&mut self) -> io::Result<()> {
-        if std::mem::take(&mut self.after_cr) && self.reader.fill_buf()?.starts_with(b"\n") {
+    fn finish_crlf(&mut self) -> Result<(), FileError> {
+        if std::mem::take(&mut self.after_cr) && self.peek()? == Some(b'\n') {
             self.reader.consume(1);
         }
         Ok(())
@@ -136,17 +167,16 @@ impl Input {
 
     /// Appends up to `limit` bytes of the current line to the row, and returns their number.
     fn advance(&mut self, limit: usize) -> io::Result<usize> {
-        self.finish_crlf()?;
         let available = self.reader.fill_buf()?;
         let available = &available[..limit.min(available.len())];
         let end = available.iter().position(|byte| matches!(byte, b'\r' | b'\n'));
-        let length = end.map_or(available.len(), |end| end + 1);
-        self.row.extend_from_slice(&available[..end.unwrap_or(length)]);
-        if let Some(end) = end {
-            self.after_cr = available[end] == b'\r';
-            self.row.push(b'\n');
+        let taken = end.map_or(available, |end| &available[..=end]);
+        if end.is_some() && !(self.after_cr && taken == b"\n") {
             self.line += 1;
         }
+        self.after_cr = taken.ends_with(b"\r");
+        self.row.extend_from_slice(taken);
+        let length = taken.len();
         self.reader.consume(length);
         if self.row.len() as u64 > self.max_row {
             let advice = "check for an unclosed quote, or raise the bucket's max_value and max_object";
@@ -162,6 +192,11 @@ impl Read for Input {
         buffer[..length].copy_from_slice(&self.row[self.row.len() - length..]);
         Ok(length)
     }
+}
+
+/// Converts CRLF and CR line endings to LF.
+pub(super) fn with_line_feeds(text: &str) -> String {
+    if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text.to_owned() }
 }
 
 /// Returns the next `length` bytes of `reader`, which will return them again.

@@ -1,16 +1,21 @@
 //! `quorate import`: one thread parses the file into batches, and a bounded number of them are stored concurrently.
 
 mod args;
+mod document;
 mod duplicates;
 mod error;
+mod format;
+mod gzip;
 mod header;
 mod input;
 mod json;
+mod key;
 mod loader;
 mod progress;
 mod row;
 mod source;
 mod table;
+mod transcode;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +27,7 @@ use super::bucket::parse_bucket;
 use crate::cli::support::args::Format;
 use crate::cli::support::connect::client;
 use crate::cli::support::levels::Levels;
-use crate::cli::support::output::{self, Exit, Failure, note, print};
+use crate::cli::support::output::{self, Exit, Failure, note, print, warn};
 use crate::client::Client;
 use crate::env::Env;
 use crate::kv::ErrorCode;
@@ -36,6 +41,8 @@ use source::Limits;
 const MIN_TIMEOUT: Duration = Duration::from_secs(10);
 const REPEAT_WARNING: &str =
     "note: the imported rows remain; importing them again overwrites any newer writes to their keys";
+const UNVERIFIED_WARNING: &str = "any imported row may be wrong, because gzip data from a pipe is verified only at its \
+    end; import an intact copy from a file, and delete the keys that it does not have";
 
 pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
     let levels = Levels::for_write(args.r, args.w, args.consistency, false);
@@ -57,6 +64,9 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
     }
     if !args.dry_run && totals.imported > 0 && (result.is_err() || totals.rejected > 0) {
         note(REPEAT_WARNING);
+    }
+    if !args.dry_run && totals.imported > 0 && progress.is_unverified() {
+        warn("warning:", UNVERIFIED_WARNING);
     }
     result?;
     if totals.rejected > 0 {

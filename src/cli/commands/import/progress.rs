@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::fmt::{self, Display};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -41,12 +42,26 @@ impl Display for Totals {
 pub(super) struct Progress {
     totals: Mutex<Totals>,
     spinner: ProgressBar,
+    /// Whether the rows come from gzip data whose checksum has not been checked yet.
+    unverified: AtomicBool,
 }
 
 impl Progress {
     pub(super) fn new(dry_run: bool) -> Self {
         let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
-        Self { totals: Mutex::new(Totals { dry_run, ..Totals::default() }), spinner }
+        Self {
+            totals: Mutex::new(Totals { dry_run, ..Totals::default() }),
+            spinner,
+            unverified: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn set_unverified(&self, unverified: bool) {
+        self.unverified.store(unverified, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_unverified(&self) -> bool {
+        self.unverified.load(Ordering::Relaxed)
     }
 
     fn totals(&self) -> MutexGuard<'_, Totals> {

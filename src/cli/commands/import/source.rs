@@ -1,17 +1,14 @@
 //! Turns a file into batches of valid rows with distinct keys.
 
-use serde::de::IgnoredAny;
 use tokio::sync::mpsc::Sender;
 
-use super::args::{FileArgs, FileFormat};
+use super::args::FileArgs;
 use super::duplicates::SeenKeys;
 use super::error::{FileError, RowError};
+use super::format::open_reader;
 use super::input::Input;
-use super::json::{DocumentReader, LinesReader};
 use super::progress::Progress;
 use super::row::{Expiry, Row, RowReader};
-use super::table::TableReader;
-use crate::cli::support::export_format::{ExportedKey, INCOMPLETE_MARKER};
 use crate::env::Env;
 use crate::kv::admin::BucketView;
 use crate::kv::batch::MAX_BATCH_OPS;
@@ -71,11 +68,24 @@ pub(super) fn read(
     progress: &Progress,
     batches: &Sender<Batch>,
 ) -> Result<(), FileError> {
-    let mut source =
-        Source { reader: open(args, limits)?, seen: SeenKeys::default(), env: Env::real(), args, limits, progress };
+    let input = Input::open(args, ENCODING_OVERHEAD * limits.max_object.max(Limits::default().max_object))?;
+    progress.set_unverified(input.is_unverified);
+    let mut source = Source {
+        reader: open_reader(input, args)?,
+        seen: SeenKeys::default(),
+        env: Env::real(),
+        args,
+        limits,
+        progress,
+    };
     let (mut batch, mut bytes) = (Batch::new(), 0);
     loop {
         let next = source.next_valid();
+        match next {
+            Ok(None) => progress.set_unverified(false),
+            Err(error @ FileError::DamagedStream(_)) => return Err(error),
+            _ => {}
+        }
         let fits =
             matches!(&next, Ok(Some((_, row))) if batch.len() < MAX_BATCH_OPS && bytes + row.size() <= BATCH_BYTES);
         if !fits && !batch.is_empty() {
@@ -120,39 +130,5 @@ impl Source<'_> {
             }
         }
         Ok(None)
-    }
-}
-
-fn open(args: &FileArgs, limits: &Limits) -> Result<Box<dyn RowReader>, FileError> {
-    let mut input = Input::open(args, ENCODING_OVERHEAD * limits.max_object.max(Limits::default().max_object))?;
-    input.skip_lines(args.skip_lines)?;
-    let sample = input.sample()?;
-    let start = sample.trim_start();
-    let first_line = start.lines().next().unwrap_or_default();
-    // The export of an empty bucket is empty. The sample may end inside the first value.
-    let may_be_export = start.is_empty() || start.contains("\"siblings\"") || first_line == INCOMPLETE_MARKER;
-    let is_export = || serde_json::from_str::<ExportedKey>(first_line).is_ok_and(|line| Row::from_export(line).is_ok());
-    Ok(match (args.format.unwrap_or_else(|| detect_format(start)), args.key.clone()) {
-        (_, Some(_)) if start.is_empty() => return Err(FileError::Empty),
-        (_, Some(_)) if args.format.is_none() && is_export() => return Err(FileError::KeyForExport),
-        (_, None) if !may_be_export => return Err(FileError::KeyRequired(excerpt(start))),
-        (FileFormat::Csv, Some(key)) => Box::new(TableReader::new(input, &sample, &key, args)?),
-        (FileFormat::Json, key) => Box::new(DocumentReader::new(input, key)),
-        (_, key) => Box::new(LinesReader { input, key }),
-    })
-}
-
-fn detect_format(start: &str) -> FileFormat {
-    let is_object = |line: &str| line.starts_with('{') && serde_json::from_str::<IgnoredAny>(line).is_ok();
-    let mut tokens = start.bytes().filter(|byte| !byte.is_ascii_whitespace());
-    match (tokens.next(), tokens.next()) {
-        (Some(b'['), None | Some(b'{' | b'[' | b']' | b'"')) => FileFormat::Json,
-        // The first line may be a bad row.
-        _ if start.lines().take(2).any(is_object) => FileFormat::Jsonl,
-        (Some(b'{'), _) if start.trim_end().contains('\n') => FileFormat::Json,
-        (Some(b'{'), _) => FileFormat::Jsonl,
-        // An array below a comment is reported as invalid JSON, not as CSV without a header.
-        _ if start.lines().nth(1).is_some_and(|line| line == "[" || line.starts_with("[{")) => FileFormat::Json,
-        _ => FileFormat::Csv,
     }
 }

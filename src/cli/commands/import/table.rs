@@ -8,7 +8,8 @@ use serde::Serializer;
 use super::args::FileArgs;
 use super::error::{FileError, RowError};
 use super::header;
-use super::input::Input;
+use super::input::{Input, with_line_feeds};
+use super::key::KeySpec;
 use super::row::{ParsedRow, Row, RowReader};
 use crate::cli::support::output::note;
 use crate::types::parse::excerpt;
@@ -18,23 +19,29 @@ const TOTAL_LABELS: [&str; 4] = ["total", "totals", "subtotal", "grand total"];
 pub(super) struct TableReader {
     csv: csv::Reader<Input>,
     record: ByteRecord,
+    /// The names in the header, some of which may be empty.
     columns: Vec<String>,
-    key_column: usize,
+    /// The JSON field of each column.
+    fields: Vec<String>,
+    key: KeySpec,
+    key_columns: Vec<usize>,
     quoting: bool,
     trim: bool,
 }
 
 impl TableReader {
     /// Reads up to and including the header.
-    pub(super) fn new(mut input: Input, sample: &str, key: &str, args: &FileArgs) -> Result<Self, FileError> {
-        let found = header::find(sample, key, args)?;
+    pub(super) fn new(mut input: Input, sample: &str, key: KeySpec, args: &FileArgs) -> Result<Self, FileError> {
+        let found = header::find(sample, input.line(), &key, args)?;
         input.skip_lines(found.lines_above as u64)?;
         let csv = header::csv_builder(args, found.delimiter).from_reader(input);
         let mut table = Self {
             csv,
             record: ByteRecord::new(),
             columns: Vec::new(),
-            key_column: 0,
+            fields: Vec::new(),
+            key,
+            key_columns: Vec::new(),
             quoting: !args.no_quotes,
             trim: args.trim,
         };
@@ -50,7 +57,9 @@ impl TableReader {
             table.trim = true;
         }
         let missing = FileError::Expected { line, expected: "a header with the key column" };
-        table.key_column = header::key_column(&table.columns, key).ok_or(missing)?;
+        let names: Vec<&str> = table.columns.iter().map(String::as_str).collect();
+        table.key_columns = table.key.columns(&names).ok_or(missing)?;
+        table.fields = field_names(&table.columns);
         Ok(table)
     }
 
@@ -73,7 +82,7 @@ impl TableReader {
         let cells: Result<Vec<&str>, _> = self.record.iter().map(std::str::from_utf8).collect();
         let cells = cells.map_err(|_| RowError::Encoding("UTF-8"))?;
         if self.quoting && text.contains('"') && !is_well_quoted(text, &cells) {
-            return Err(RowError::Quotes(line + text.trim_end().matches('\n').count() as u64));
+            return Err(RowError::Quotes(line + with_line_feeds(text.trim_end()).matches('\n').count() as u64));
         }
         Ok(if self.trim { cells.into_iter().map(str::trim).collect() } else { cells })
     }
@@ -83,21 +92,21 @@ impl TableReader {
         if cells.len() < expected || cells[expected..].iter().any(|extra| !extra.trim().is_empty()) {
             return Err(RowError::Width { expected, got: cells.len() });
         }
-        let fields = || self.columns.iter().zip(&cells);
-        if fields().all(|(name, cell)| name == cell.trim_start_matches('\u{feff}').trim()) {
+        if self.columns.iter().zip(&cells).all(|(name, cell)| name == cell.trim_start_matches('\u{feff}').trim()) {
             return Err(RowError::RepeatedHeader);
         }
-        let key = cells[self.key_column];
-        if key != key.trim() {
-            return Err(RowError::PaddedKey(excerpt(key)));
+        let parts: Vec<String> = self.key_columns.iter().map(|at| cells[*at].to_owned()).collect();
+        if let Some(padded) = parts.iter().find(|part| *part != part.trim()) {
+            return Err(RowError::PaddedKey(excerpt(padded)));
         }
+        let key = self.key.join(&parts)?;
         if TOTAL_LABELS.iter().any(|label| key.eq_ignore_ascii_case(label)) {
             note(&format!("note: line {line} looks like a spreadsheet's total, but is read as the key {key:?}"));
         }
         let mut object = Vec::new();
-        serde_json::Serializer::new(&mut object)
-            .collect_map(fields().filter(|(name, cell)| !(name.is_empty() && cell.is_empty())))?;
-        Row::from_json(key, object)
+        let stored = (0..expected).filter(|at| !(self.columns[*at].is_empty() && cells[*at].is_empty()));
+        serde_json::Serializer::new(&mut object).collect_map(stored.map(|at| (&self.fields[at], cells[at])))?;
+        Row::from_json(&key, object)
     }
 }
 
@@ -112,10 +121,27 @@ fn column_names(cells: &[&str], line: u64) -> Result<Vec<String>, FileError> {
     let width = cells.iter().rposition(|name| !name.trim().is_empty()).map_or(0, |last| last + 1);
     let names: Vec<String> = cells[..width].iter().map(|name| name.trim().to_owned()).collect();
     let mut seen = BTreeSet::new();
-    match names.iter().find(|name| !seen.insert(name.as_str())) {
+    match names.iter().find(|name| !name.is_empty() && !seen.insert(name.as_str())) {
         Some(name) => Err(FileError::DuplicateColumn { line, name: excerpt(name) }),
         None => Ok(names),
     }
+}
+
+/// Returns distinct field names. A single unnamed column keeps its empty name, and several are named by position.
+fn field_names(columns: &[String]) -> Vec<String> {
+    let taken: BTreeSet<&String> = columns.iter().collect();
+    let are_distinct = taken.len() == columns.len();
+    let field = |(at, name): (usize, &String)| {
+        if are_distinct || !name.is_empty() {
+            return name.clone();
+        }
+        let mut field = format!("column_{}", at + 1);
+        while taken.contains(&field) {
+            field.push('_');
+        }
+        field
+    };
+    columns.iter().enumerate().map(field).collect()
 }
 
 /// Returns whether every cell appears in `text` either plainly or quoted as in RFC 4180. The `csv` crate accepts any

@@ -1,0 +1,107 @@
+//! Builds a row's key from the columns or fields that `--key` names.
+
+use std::collections::BTreeMap;
+
+use serde_json::value::RawValue;
+
+use super::args::FileArgs;
+use super::error::RowError;
+use crate::types::parse::excerpt;
+
+/// Maximum number of field names in an error.
+const LISTED_FIELDS: usize = 10;
+
+type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+#[derive(Clone)]
+pub(super) struct KeySpec {
+    /// The value of each `--key`: one name, or several with commas between them.
+    names: Vec<String>,
+    separator: String,
+}
+
+impl KeySpec {
+    /// Returns `None` without `--key`, which means that the file is an export.
+    pub(super) fn of(args: &FileArgs) -> Option<Self> {
+        (!args.key.is_empty()).then(|| Self { names: args.key.clone(), separator: args.key_separator.clone() })
+    }
+
+    pub(super) fn names(&self) -> String {
+        self.names.join(",")
+    }
+
+    /// Returns whether the field at `path` is the key or a part of it.
+    pub(super) fn uses(&self, path: &str) -> bool {
+        self.names.iter().any(|name| name == path || name.split(',').any(|part| part.trim() == path))
+    }
+
+    /// Returns the positions of the key columns, if each has exactly this name.
+    pub(super) fn exact_columns(&self, header: &[&str]) -> Option<Vec<usize>> {
+        self.resolve(|name| header.iter().position(|column| *column == name)).ok()
+    }
+
+    /// Returns the positions of the key columns. A name matches exactly, or else one column that differs in case.
+    pub(super) fn columns(&self, header: &[&str]) -> Option<Vec<usize>> {
+        let find = |name: &str| {
+            let folded = name.trim().to_lowercase();
+            let mut similar = (0..header.len()).filter(|at| header[*at].to_lowercase() == folded);
+            let exact = header.iter().position(|column| *column == name);
+            exact.or_else(|| similar.next().filter(|_| similar.next().is_none())).filter(|_| !folded.is_empty())
+        };
+        self.resolve(find).ok()
+    }
+
+    /// Returns the key of a JSON object.
+    pub(super) fn of_object(&self, object: &str) -> Result<String, RowError> {
+        let fields: Fields<'_> = serde_json::from_str(object)?;
+        let values = self.resolve(|path| field(&fields, path)).map_err(|missing| RowError::NoKey {
+            key: missing.to_owned(),
+            fields: fields.keys().take(LISTED_FIELDS).map(|name| excerpt(name)).collect(),
+        })?;
+        let text = |value: &RawValue| match value.get().as_bytes() {
+            [b'"', ..] => Ok(serde_json::from_str(value.get())?),
+            [b'-' | b'0'..=b'9', ..] => Ok(value.get().to_owned()),
+            _ => Err(RowError::KeyType(excerpt(value.get()))),
+        };
+        self.join(&values.into_iter().map(text).collect::<Result<Vec<String>, _>>()?)
+    }
+
+    /// Joins the parts of a key, unless other parts could give the same key.
+    pub(super) fn join(&self, parts: &[String]) -> Result<String, RowError> {
+        let separator = &self.separator;
+        let hides_boundary = |part: &&String| format!("{part}{separator}").find(separator) != Some(part.len());
+        if let Some(part) = parts.iter().rev().skip(1).find(hides_boundary) {
+            return Err(RowError::SeparatorInKey { part: excerpt(part), separator: separator.clone() });
+        }
+        if parts.len() > 1 && parts.iter().any(String::is_empty) {
+            return Err(RowError::EmptyKeyPart);
+        }
+        Ok(parts.join(separator))
+    }
+
+    /// Looks up each name, or returns the first that is missing. A name is split at commas only if it is missing itself.
+    fn resolve<T>(&self, find: impl Fn(&str) -> Option<T>) -> Result<Vec<T>, &str> {
+        let mut found = Vec::new();
+        for name in &self.names {
+            match find(name) {
+                Some(whole) => found.push(whole),
+                None => {
+                    for part in name.split(',').map(str::trim) {
+                        found.push(find(part).ok_or(part)?);
+                    }
+                }
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Returns the field named `path`, or else the nested field to which its dots lead.
+fn field<'a>(fields: &Fields<'a>, path: &str) -> Option<&'a RawValue> {
+    fields.get(path).copied().or_else(|| {
+        path.match_indices('.').find_map(|(dot, _)| {
+            let inner: &'a RawValue = fields.get(&path[..dot])?;
+            field(&serde_json::from_str(inner.get()).ok()?, &path[dot + 1..])
+        })
+    })
+}
