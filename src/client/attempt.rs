@@ -183,7 +183,7 @@ pub(super) async fn send(
     time: Option<Duration>,
 ) -> Result<SuccessResponse, Failure> {
     let mut url = endpoint.clone();
-    url.set_path(&request.path);
+    url.set_path(&format!("{}{}", endpoint.path().trim_end_matches('/'), request.path));
     {
         let mut query = url.query_pairs_mut();
         query.extend_pairs(request.query.iter().map(|(name, value)| (*name, value.as_str())));

@@ -75,6 +75,8 @@ const PATH_SEGMENT_ESCAPES: AsciiSet = NON_ALPHANUMERIC.remove(b'-');
 pub struct ClientConfig {
     /// Client API URLs (`http://host:port`), nearest first. The client sticks to one that responds and temporarily
     /// avoids failed or slow ones.
+    ///
+    /// A path, as in `http://proxy/db`, is kept as the prefix of every request.
     pub endpoints: Vec<String>,
     /// Admin API URLs, for methods such as [`Client::status`]. They are tried in order.
     pub admin_endpoints: Vec<String>,
@@ -127,8 +129,8 @@ pub enum ClientError {
     /// No endpoint was given.
     #[error("a client needs at least one endpoint, such as http://127.0.0.1:7400")]
     NoEndpoint,
-    /// An endpoint is not of the form `http://host:port`.
-    #[error("invalid endpoint {0:?}; expected http://host:port or, with TLS, https://host:port")]
+    /// An endpoint is not of the form `http://host:port` or `http://host:port/prefix`.
+    #[error("invalid endpoint {0:?}; expected http://host:port or, with TLS, https://host:port, and optionally a path")]
     BadEndpoint(String),
     /// The HTTP library could not be started.
     #[error("cannot create the HTTP client: {0}")]
@@ -158,9 +160,8 @@ impl std::fmt::Debug for Client {
 fn parse_endpoints(texts: &[String]) -> Result<Vec<Url>, ClientError> {
     let supported = |scheme: &str| scheme == "http" || (cfg!(feature = "tls") && scheme == "https");
     let parse = |text: &String| {
-        let url = Url::parse(&parse::endpoint(text))
-            .ok()
-            .filter(|url| supported(url.scheme()) && url.path() == "/" && url.query().is_none());
+        let url =
+            Url::parse(&parse::endpoint(text)).ok().filter(|url| supported(url.scheme()) && url.query().is_none());
         url.ok_or_else(|| ClientError::BadEndpoint(text.clone()))
     };
     texts.iter().map(parse).collect()

@@ -137,7 +137,7 @@ pub(crate) fn endpoint_with_scheme(text: &str, default: &str) -> String {
     let (scheme, rest) = text.trim().split_once("://").unwrap_or((default, text.trim()));
     let rest = rest.trim_end_matches('/');
     // URL parsers would read a bare port as an IPv4 address.
-    let host = if rest.parse::<u16>().is_ok() { "127.0.0.1:" } else { "" };
+    let host = if rest.split('/').next().is_some_and(|port| port.parse::<u16>().is_ok()) { "127.0.0.1:" } else { "" };
     format!("{}://{host}{rest}", scheme.to_ascii_lowercase())
 }
 

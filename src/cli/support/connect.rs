@@ -32,13 +32,18 @@ pub(crate) fn client(connection: &ConnectionArgs, adjust: impl FnOnce(&mut Clien
 
 /// Builds a client with the admin endpoints and token from the arguments.
 pub(crate) fn admin_client(args: &AdminArgs) -> Result<Client, Failure> {
-    let admin = if args.admin.is_empty() {
+    let admin: Vec<String> = if args.admin.is_empty() {
         args.reach.endpoints.iter().filter_map(|url| admin_url(&args.reach.credentials.url(url))).collect()
     } else {
         args.admin.iter().map(|url| url.trim_end_matches('/').to_owned()).collect()
     };
-    let token = admin_token(args)?;
-    client(&args.reach, |config| (config.admin_endpoints, config.admin_token) = (admin, token))
+    let (token, has_address) = (admin_token(args)?, !admin.is_empty());
+    let client = client(&args.reach, |config| (config.admin_endpoints, config.admin_token) = (admin, token))?;
+    if !has_address {
+        let text = "the admin address does not follow from an endpoint that has a path or no port";
+        return Err(Failure::new(Exit::Usage, text, "give it with --admin or QUORATE_ADMIN_ENDPOINTS"));
+    }
+    Ok(client)
 }
 
 /// Reads the admin token file, if one was given.

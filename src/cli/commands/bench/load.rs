@@ -218,7 +218,8 @@ impl<'a> Connection<'a> {
             Op::Get => (Method::GET, &plan.queries[0], Bytes::new()),
             Op::Put => (Method::PUT, &plan.queries[1], plan.value.clone()),
         };
-        let mut request = Request::builder().method(method).uri(format!("{}{key}{query}", plan.path));
+        let mut request =
+            Request::builder().method(method).uri(format!("{}{}{key}{query}", self.node.prefix, plan.path));
         if let Some(context) = context {
             request = request.header(CONTEXT, context);
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::HeaderValue;
+use reqwest::Url;
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -18,6 +19,8 @@ use crate::security::tls::identity::{client_config, server_name};
 pub(super) struct Target {
     /// The node's `host:port`.
     pub(super) address: String,
+    /// The path before `/v1`, for a node behind a proxy.
+    pub(super) prefix: String,
     pub(super) authorization: Option<HeaderValue>,
     tls: Option<Arc<ClientConfig>>,
 }
@@ -25,16 +28,16 @@ pub(super) struct Target {
 impl Target {
     pub(super) fn new(endpoint: &str, credentials: &CredentialArgs) -> Result<Self, Failure> {
         let usage = |problem: &dyn std::fmt::Display| Failure::new(Exit::Usage, problem.to_string(), "");
-        let url = credentials.url(endpoint);
-        let (scheme, address) = url.split_once("://").unwrap_or_default();
-        let tls = match (scheme, &credentials.ca_file) {
+        let url = Url::parse(&credentials.url(endpoint)).map_err(|error| usage(&error))?;
+        let address = format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(0));
+        let tls = match (url.scheme(), &credentials.ca_file) {
             ("https", Some(path)) => Some(Arc::new(client_config(path).map_err(|error| usage(&error))?)),
             ("https", None) => return Err(usage(&"the benchmark needs --ca-file for an https endpoint")),
             _ => None,
         };
         let authorization =
             credentials.token()?.as_deref().map(authorization).transpose().map_err(|error| usage(&error))?;
-        Ok(Self { address: address.to_owned(), authorization, tls })
+        Ok(Self { address, prefix: url.path().trim_end_matches('/').to_owned(), authorization, tls })
     }
 
     pub(super) async fn connect(&self) -> Option<Either<TcpStream, Box<TlsStream<TcpStream>>>> {
