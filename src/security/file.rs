@@ -2,22 +2,33 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Maximum size of a certificate, key or token file.
 pub(crate) const MAX_BYTES: usize = 4 << 20;
 
 /// A file that cannot be used. The message never quotes the contents, which may be secret.
 #[derive(Debug, thiserror::Error)]
-#[error("{}: {cause}", path.display())]
+#[error("{name}: {cause}")]
 pub(crate) struct FileError {
-    path: PathBuf,
+    name: String,
     cause: Box<dyn std::error::Error + Send + Sync>,
 }
 
 impl FileError {
     pub(crate) fn new(path: &Path, cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
-        Self { path: path.to_owned(), cause: cause.into() }
+        Self { name: printable_name(path), cause: cause.into() }
+    }
+}
+
+/// Returns a file's name for an error message. Users sometimes give a secret in place of its file, and a base64 secret
+/// can look like a path, so the name is shown only if the file or one of its directories exists.
+pub(crate) fn printable_name(path: &Path) -> String {
+    // The root directory always exists, so it proves nothing.
+    if path.ancestors().any(|known| known.parent().is_some() && known.symlink_metadata().is_ok()) {
+        path.display().to_string()
+    } else {
+        "the file (name not shown, in case it is the secret itself)".to_owned()
     }
 }
 

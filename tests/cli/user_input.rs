@@ -164,6 +164,44 @@ fn errors_do_not_repeat_a_misplaced_secret() {
     }
 }
 
+#[test]
+fn a_secret_in_place_of_its_file_is_never_printed() {
+    let root = tempfile::tempdir().unwrap();
+    let run = |args: &[&str], variables: &[(&str, &str)]| {
+        let output = quorate(args).envs(variables.iter().copied()).current_dir(&root).output().unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(!text.contains("c2VjcmV0"), "{args:?} {variables:?}\n{text}");
+        text
+    };
+    run(&["cert", "ca"], &[]);
+    run(&["cert", "node", "node"], &[]);
+    let tls = [
+        ("QUORATE_NODE__TLS__CERT_FILE", "certs/node.crt"),
+        ("QUORATE_NODE__TLS__KEY_FILE", "certs/node.key"),
+        ("QUORATE_NODE__TLS__CA_FILE", "certs/ca.crt"),
+    ];
+    let reference = include_str!("../../docs/reference/config.md");
+    let settings: Vec<&str> =
+        reference.lines().filter_map(|line| line.strip_prefix("### ")).filter(|key| key.ends_with("_file")).collect();
+    assert!(settings.len() >= 7, "{settings:?}");
+    for secret in ["c2VjcmV0", "/c2VjcmV0/x+y=", "-----BEGIN c2VjcmV0-----\nc2VjcmV0\n"] {
+        for setting in &settings {
+            let variable = format!("QUORATE_{}", setting.replace('.', "__").to_uppercase());
+            for command in [&["server"][..], &["config", "show"]] {
+                let report = run(command, &[&tls[..], &[(&variable, secret)]].concat());
+                assert!(report.contains(setting) && report.contains("not shown"), "{report}");
+            }
+        }
+        for flag in ["token-file", "admin-token-file", "ca-file"] {
+            assert!(run(&["status", &format!("--{flag}"), secret], &[]).contains("not shown"));
+            let variable = format!("QUORATE_{}", flag.replace('-', "_").to_uppercase());
+            run(&["hints", "wait", "--help"], &[(&variable, secret)]);
+            run(&["status", "--help"], &[(&variable, secret)]);
+        }
+    }
+    assert!(run(&["config", "check", "--set", "cluster.secret_file=certs/typo"], &[]).contains("certs/typo"));
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn a_token_that_cannot_be_printed_is_not_created() {

@@ -13,6 +13,8 @@ use super::{LoadError, OriginRequest, fields};
 use crate::cache::entry::record_of;
 use crate::env::Env;
 use crate::kv::{Error, ErrorCode, Value};
+#[cfg(feature = "tls")]
+use crate::security::tls::error::TlsError;
 use crate::transport::messages::cache::{CacheRecord, Validators};
 
 const MAX_REDIRECTS: usize = 5;
@@ -52,7 +54,12 @@ impl FetchError {
     }
 }
 
-fn root_cause(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    // rustls describes this cause with a dump of every supported algorithm.
+    #[cfg(feature = "tls")]
+    if let Some(cause @ TlsError::UnsupportedSignature(_)) = TlsError::find(error) {
+        return cause.to_string();
+    }
     error.source().map_or_else(|| error.to_string(), root_cause)
 }
 

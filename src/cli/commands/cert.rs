@@ -1,19 +1,24 @@
 //! `quorate cert`: creates a private CA and node certificates, with ECDSA P-256 keys. It needs no running node.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, value_parser};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
-use rustls::pki_types::ServerName;
+use rustls::CertificateError;
+use rustls::pki_types::{CertificateDer, ServerName};
 use time::{Duration, OffsetDateTime};
+use x509_parser::certificate::X509Certificate;
 
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::cli::support::staged_file::{StagedFile, write_failure};
 use crate::env::Env;
 use crate::security::file::FileError;
+use crate::security::tls::error::TlsError;
+use crate::security::tls::identity::verify_issued;
 use crate::security::tls::pem;
 
 pub(super) const CERT: &str = "\
@@ -31,7 +36,8 @@ Examples:
   quorate cert ca --dir certs";
 
 const NODE: &str = "\
-Writes NAME.crt and NAME.key. The certificate is valid for NAME, each --host, and loopback.
+Writes NAME.crt and NAME.key. The certificate is valid for NAME, each --host, and loopback. Nothing is written unless
+it passes the checks that a node would make.
 
 Examples:
   quorate cert node alpha --host alpha.example.net,10.0.0.5
@@ -122,13 +128,13 @@ fn create_node(dir: &Path, args: &NodeCertArgs) -> Result<(), Failure> {
             "use another, with --host ca",
         ));
     }
-    let issuer = PemFiles::new(dir, CA_NAME).read_issuer().map_err(|error| {
-        Failure::new(
-            Exit::Usage,
-            format!("cannot use the CA: {error}"),
-            "check --dir, or create a CA with `quorate cert ca`",
-        )
-    })?;
+    let unusable = |problem: &dyn Display| {
+        let next = "check --dir, or create a CA with `quorate cert ca`";
+        Failure::new(Exit::Usage, format!("cannot use the CA: {problem}"), next)
+    };
+    let ca_files = PemFiles::new(dir, CA_NAME);
+    std::fs::metadata(&ca_files.key).map_err(|error| unusable(&format!("{}: {error}", ca_files.key.display())))?;
+    let (issuer, ca) = ca_files.read_issuer().map_err(|error| unusable(&error))?;
     let files = PemFiles::new(dir, &args.name);
     if !args.force {
         files.ensure_absent("add --force to renew the certificate")?;
@@ -141,7 +147,32 @@ fn create_node(dir: &Path, args: &NodeCertArgs) -> Result<(), Failure> {
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
     let key = KeyPair::generate()?;
-    files.write(&params.signed_by(&key, &issuer)?, &key, args.days)
+    let certificate = params.signed_by(&key, &issuer)?;
+    verify_issued(certificate.der(), &ca).map_err(|error| {
+        let cause = match error {
+            TlsError::UnknownCa => "the CA's subject cannot be copied exactly, as when it repeats DC or OU".to_owned(),
+            TlsError::Other(rustls::Error::InvalidCertificate(CertificateError::Other(cause))) => {
+                format!("the CA does not permit it ({cause})")
+            }
+            other => other.to_string(),
+        };
+        let next = "issue it with your CA's own tools, or create a CA with `quorate cert ca` in another --dir";
+        Failure::new(Exit::Failed, format!("nodes would reject the certificate, so it was not written: {cause}"), next)
+    })?;
+    files.write(&certificate, &key, args.days)
+}
+
+/// Checks what a node does not check in a trusted CA, but clients such as curl do.
+fn check_authority(ca: &X509Certificate<'_>) -> Result<(), &'static str> {
+    let denies_ca = matches!(ca.basic_constraints(), Ok(Some(constraints)) if !constraints.value.ca);
+    let denies_signing = matches!(ca.key_usage(), Ok(Some(usage)) if !usage.value.key_cert_sign());
+    match ca.validity().is_valid() {
+        _ if denies_ca || denies_signing => {
+            Err("the certificate may not sign others; it needs CA:TRUE and keyCertSign")
+        }
+        false => Err("the certificate has expired or is not valid yet"),
+        true => Ok(()),
+    }
 }
 
 fn parameters(name: &str, hosts: Vec<String>, days: i64) -> Result<CertificateParams, rcgen::Error> {
@@ -170,15 +201,17 @@ impl PemFiles {
         }
     }
 
-    /// Loads the key and, from a file that may hold several CAs, the certificate that matches it.
-    fn read_issuer(&self) -> Result<Issuer<'static, KeyPair>, FileError> {
+    /// Loads the key and, from a file that may hold several CAs, the matching certificate that expires last.
+    fn read_issuer(&self) -> Result<(Issuer<'static, KeyPair>, CertificateDer<'static>), FileError> {
         let key = KeyPair::try_from(&pem::private_key(&self.key)?).map_err(|error| FileError::new(&self.key, error))?;
-        let own = pem::certificates(&self.certificate)?.into_iter().find(|der| {
-            x509_parser::parse_x509_certificate(der)
-                .is_ok_and(|(_, ca)| ca.public_key().subject_public_key.data == key.public_key_raw())
-        });
-        let own = own.ok_or_else(|| FileError::new(&self.certificate, "no certificate matches the CA's key"))?;
-        Issuer::from_ca_cert_der(&own, key).map_err(|error| FileError::new(&self.certificate, error))
+        let all = pem::certificates(&self.certificate)?;
+        let (der, ca) = (all.iter().filter_map(|der| Some((der, x509_parser::parse_x509_certificate(der).ok()?.1))))
+            .filter(|(_, ca)| ca.public_key().subject_public_key.data == key.public_key_raw())
+            .max_by_key(|(_, ca)| ca.validity().not_after)
+            .ok_or_else(|| FileError::new(&self.certificate, "no certificate matches the CA's key"))?;
+        check_authority(&ca).map_err(|problem| FileError::new(&self.certificate, problem))?;
+        let issuer = Issuer::from_ca_cert_der(der, key).map_err(|error| FileError::new(&self.certificate, error))?;
+        Ok((issuer, der.clone()))
     }
 
     fn write(&self, certificate: &rcgen::Certificate, key: &KeyPair, days: i64) -> Result<(), Failure> {

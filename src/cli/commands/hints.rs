@@ -67,7 +67,13 @@ struct WaitArgs {
     #[arg(long = "admin", value_name = "URL", env = "QUORATE_ADMIN_ENDPOINTS", value_delimiter = ',')]
     admin: Vec<String>,
     /// The file with the admin token.
-    #[arg(long, value_name = "FILE", env = "QUORATE_ADMIN_TOKEN_FILE")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "QUORATE_ADMIN_TOKEN_FILE",
+        hide_env_values = true,
+        allow_hyphen_values = true
+    )]
     admin_token_file: Option<PathBuf>,
     /// A node's client address.
     #[arg(

@@ -25,6 +25,7 @@ use thiserror::Error;
 use crate::cli::support::text_file;
 use crate::http::AdminToken;
 use crate::node::ConfigError;
+use crate::security::file::printable_name;
 use crate::types::nearest;
 use keys::{AppliesOn, KEYS, SECRET};
 pub(super) use log_filter::unknown_level_warning;
@@ -135,6 +136,11 @@ impl Settings {
         SettingsError(format!("{origin}: {key}: {problem}"))
     }
 
+    fn read_secret(&self, path: &Path, key: &str) -> Result<String, SettingsError> {
+        let unreadable = |error| format!("{} cannot be read: {error}", printable_name(path));
+        text_file::read_secret(path).map_err(|error| self.invalid_setting(key, None, unreadable(error)))
+    }
+
     /// Returns these settings with the reloadable values replaced by those of `wanted`, which must be resolved.
     ///
     /// A reload can rotate the cluster secret or admin token, but cannot add or remove one. Adding one would lock out
@@ -161,7 +167,7 @@ impl Settings {
     pub fn resolve(mut self) -> Result<ResolvedSettings, SettingsError> {
         self.divide_memory()?;
         if let Some(path) = &self.secret_file {
-            let text = read_secret(path, "cluster.secret_file")?;
+            let text = self.read_secret(path, "cluster.secret_file")?;
             self.config.cluster.secrets =
                 text.lines().map(str::trim).filter(|line| !line.is_empty()).map(|line| line.into()).collect();
             if self.config.cluster.secrets.is_empty() {
@@ -177,7 +183,7 @@ impl Settings {
         }
         let admin_token = match &self.admin_token_file {
             None => None,
-            Some(path) => match read_secret(path, "node.admin_token_file")?.trim() {
+            Some(path) => match self.read_secret(path, "node.admin_token_file")?.trim() {
                 "" => {
                     let problem = format!("{} holds no token", path.display());
                     return Err(self.invalid_setting("node.admin_token_file", None, problem));
@@ -257,11 +263,6 @@ fn syntax_error(error: &toml::de::Error, text: &str, origin: &str) -> SettingsEr
     let (line, column) =
         (before.matches('\n').count() + 1, before.chars().rev().take_while(|c| *c != '\n').count() + 1);
     SettingsError(format!("{origin} is not TOML: line {line}, column {column}: {}", error.message()))
-}
-
-fn read_secret(path: &Path, key: &str) -> Result<String, SettingsError> {
-    let read = text_file::read_secret(path);
-    read.map_err(|error| SettingsError(format!("{key}: {} cannot be read: {error}", path.display())))
 }
 
 fn host_name() -> String {

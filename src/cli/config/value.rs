@@ -17,6 +17,8 @@ use crate::types::parse::{self, ParseError};
 pub(super) enum ValueError {
     #[error("must be {expected}, got {got}")]
     Unexpected { expected: String, got: String },
+    #[error("must be a path, as a non-empty string")]
+    Path,
     #[error("must be a consistency level: {0}")]
     Level(LevelError),
     #[error(transparent)]
@@ -147,7 +149,8 @@ impl RawValue {
     }
 
     pub(super) fn path(&self) -> Result<PathBuf, ValueError> {
-        self.text().map(PathBuf::from)
+        // The value is not repeated, because it may be a secret given in place of its file.
+        self.text().map(PathBuf::from).map_err(|_| ValueError::Path)
     }
 
     pub(super) fn level(&self) -> Result<Level, ValueError> {

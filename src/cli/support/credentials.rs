@@ -6,16 +6,18 @@ use clap::Args;
 
 use super::output::{Exit, Failure};
 use super::text_file;
+use crate::security::file::printable_name;
 use crate::security::tokens::SECRET_PREFIX;
 use crate::types::parse;
 
+// Without `hide_env_values` and `allow_hyphen_values`, clap would print a secret given in place of its file.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct CredentialArgs {
     /// The file with a token from `quorate token create`.
-    #[arg(long, value_name = "FILE", env = "QUORATE_TOKEN_FILE", hide_env_values = true)]
+    #[arg(long, value_name = "FILE", env = "QUORATE_TOKEN_FILE", hide_env_values = true, allow_hyphen_values = true)]
     pub(crate) token_file: Option<PathBuf>,
     /// The CA for https endpoints. Default: the system's.
-    #[arg(long, value_name = "FILE", env = "QUORATE_CA_FILE")]
+    #[arg(long, value_name = "FILE", env = "QUORATE_CA_FILE", hide_env_values = true, allow_hyphen_values = true)]
     pub(crate) ca_file: Option<PathBuf>,
 }
 
@@ -43,7 +45,7 @@ pub(crate) fn unreadable_token(flag: &str, path: &Path, error: &std::io::Error) 
     let text = if path.to_string_lossy().starts_with(SECRET_PREFIX) {
         format!("{flag} takes the name of a file, not the token itself")
     } else {
-        format!("the token file {} cannot be read: {error}", path.display())
+        format!("{flag}: {} cannot be read: {error}", printable_name(path))
     };
     Failure::new(Exit::Usage, text, format!("save the token in a file, and pass its name to {flag}"))
 }

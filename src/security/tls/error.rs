@@ -5,6 +5,8 @@ use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
+use x509_parser::asn1_rs::{FromDer, Oid};
+use x509_parser::objects::{oid_registry, oid2sn};
 
 /// Start of a client's error message for a failed handshake.
 pub(crate) const HANDSHAKE_FAILED: &str = "TLS handshake failed";
@@ -25,6 +27,11 @@ pub(crate) enum TlsError {
     UnknownCa,
     #[error("{0}; a node certificate needs the extended key usages serverAuth and clientAuth")]
     WrongUsage(CertificateError),
+    #[error(
+        "the signature algorithm {0} is not supported; sign the certificates with SHA-256 or stronger, using RSA of 2048 \
+         bits or more, ECDSA P-256, P-384 or P-521, or Ed25519"
+    )]
+    UnsupportedSignature(String),
     #[error("the other side rejected this node's certificate: {0}")]
     Rejected(&'static str),
     #[error("the other side uses clear text; set node.tls.cert_file there, or connect without TLS")]
@@ -60,6 +67,15 @@ impl From<rustls::Error> for TlsError {
                 CertificateError::NotValidYetContext { not_before, .. } => Self::NotYetValid(not_before.as_secs()),
                 CertificateError::NotValidForNameContext { .. } => Self::WrongName(cause),
                 CertificateError::InvalidPurposeContext { .. } => Self::WrongUsage(cause),
+                CertificateError::UnsupportedSignatureAlgorithmContext { signature_algorithm_id, .. } => {
+                    Self::UnsupportedSignature(algorithm_name(&signature_algorithm_id))
+                }
+                CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
+                    signature_algorithm_id, ..
+                } => Self::UnsupportedSignature(format!(
+                    "{} with this type of key",
+                    algorithm_name(&signature_algorithm_id)
+                )),
                 // A bad signature usually comes from another CA with the same name.
                 CertificateError::UnknownIssuer | CertificateError::BadSignature => Self::UnknownCa,
                 other => Self::Other(InvalidCertificate(other)),
@@ -71,6 +87,12 @@ impl From<rustls::Error> for TlsError {
             other => Self::Other(other),
         }
     }
+}
+
+/// Returns the usual name of a DER algorithm identifier, or else its dotted number.
+fn algorithm_name(identifier: &[u8]) -> String {
+    let Ok((_, oid)) = Oid::from_der(identifier) else { return "of the certificate".to_owned() };
+    oid2sn(&oid, oid_registry()).map_or_else(|_| oid.to_id_string(), str::to_owned)
 }
 
 /// Formats a certificate's Unix time as RFC 3339.

@@ -117,6 +117,17 @@ impl Identity {
     }
 }
 
+/// Checks that nodes which trust `ca` would accept a certificate that it signed, from a server and from a client.
+pub(crate) fn verify_issued(certificate: &CertificateDer<'_>, ca: &CertificateDer<'_>) -> Result<(), TlsError> {
+    let (mut roots, algorithms) = (RootCertStore::empty(), provider().signature_verification_algorithms);
+    roots.add(ca.clone())?;
+    let parsed = ParsedCertificate::try_from(certificate)?;
+    verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], UnixTime::now(), algorithms.all)?;
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
+    verifier.build().map_err(|_| TlsError::UnknownCa)?.verify_client_cert(certificate, &[], UnixTime::now())?;
+    Ok(())
+}
+
 /// Returns the configuration of an HTTPS client that trusts only the CAs in `ca_file`.
 pub(crate) fn client_config(ca_file: &Path) -> Result<ClientConfig, FileError> {
     let (_, roots) = pem::authorities(ca_file)?;

@@ -94,6 +94,36 @@ fn bad_files_are_rejected_with_the_cause() {
 }
 
 #[test]
+fn cert_node_writes_no_certificate_that_would_be_rejected() {
+    if lacks("openssl") {
+        return;
+    }
+    let site = Site::new(1, &[]);
+    let new_ca =
+        "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -keyout certs/ca.key -out certs/ca.crt";
+    let (renew, before) = ("quorate cert node node --force", site.run("cat certs/node.*"));
+    for (flags, cause) in [
+        ("-subj /DC=test/DC=example/CN=ca", "repeats DC or OU"),
+        ("-subj /CN=ca -addext 'nameConstraints=permitted;DNS:example.test'", "does not permit"),
+        ("-subj /CN=ca -addext keyUsage=digitalSignature", "keyCertSign"),
+    ] {
+        site.assert_fails(&format!("{new_ca} {flags}; {renew}"), cause);
+        assert_eq!(site.run("cat certs/node.*"), before);
+    }
+    site.run(&format!("{new_ca} -subj /O=Example/CN=ca; {renew}; openssl verify -CAfile certs/ca.crt certs/node.crt"));
+}
+
+#[test]
+fn an_unsupported_signature_algorithm_is_named() {
+    if lacks("openssl") {
+        return;
+    }
+    let site = Site::new(1, &[TLS]);
+    site.run(&format!("KEY='rsa:2048 -sha1'{OPENSSL_CHAIN}"));
+    site.assert_fails("quorate config check --config quorate.toml", "algorithm sha1WithRSAEncryption is not supported");
+}
+
+#[test]
 fn member_without_seeds_rejects_a_certificate_that_its_peers_would_refuse() {
     let _cpu = crate::support::cpu::shared_blocking();
     let mut site = with_bad_certificates(1).start();
