@@ -73,7 +73,10 @@ pub enum LevelError {
     #[error("region {0:?} has no replica of this key; use quorum, each_quorum or a number")]
     NoneInRegion(String),
     /// No layout gives this object an owner.
-    #[error("this object has no owners")]
+    #[error(
+        "this object has no owners, because the regions of its bucket have no members; add nodes there, or assign \
+         another region with `quorate bucket set BUCKET regions.REGION=3`"
+    )]
     NoOwners,
     /// A read requested `any`, which is valid only for writes.
     #[error("consistency level any is valid only for writes; read with one or higher")]

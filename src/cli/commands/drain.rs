@@ -25,6 +25,8 @@ Examples:
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args, Debug)]
+#[command(mut_arg("nodes", |arg| arg.help("The member to drain. Required unless --admin is given")))]
+#[command(mut_arg("admin", |arg| arg.help("The admin address of the node to drain, or with --node of any member")))]
 pub(super) struct DrainArgs {
     /// Cancel the drain and accept requests again.
     #[arg(long)]

@@ -4,12 +4,15 @@ use std::io::{IsTerminal, Write};
 
 use clap::Args;
 use comfy_table::Cell;
+use serde_json::json;
 
 use super::bucket::parse_bucket;
 use crate::cli::support::args::{ConnectionArgs, Format};
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::preview;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, note, print_if_open, table};
+use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print, print_if_open, table};
+use crate::client::Client;
+use crate::kv::admin::BucketView;
 use crate::kv::wire::KeyDocument;
 use crate::kv::{GapsSeen, KeyGap, KeyView, ListOptions, MAX_PAGE_KEYS, Pages};
 use crate::quorum::Level;
@@ -23,6 +26,8 @@ and the exit code is 4.
 Examples:
   quorate keys greetings
   quorate keys carts --prefix 'JP/' --limit 100
+  quorate keys carts --count
+  quorate ls carts/JP/                                    the same as --prefix JP/
   quorate keys carts --values -o json                     each key with its siblings' values
   quorate keys carts -r quorum                            merge the keys of a quorum of replicas";
 
@@ -33,10 +38,10 @@ const MAX_LISTED_PARTITIONS: usize = 16;
 
 #[derive(Args, Debug)]
 pub(super) struct KeysArgs {
-    /// The bucket.
-    bucket: String,
+    /// The bucket, or BUCKET/PREFIX. Without it, the buckets are listed.
+    bucket: Option<String>,
     /// List only keys with this prefix.
-    #[arg(long, value_name = "PREFIX", default_value = "")]
+    #[arg(long, value_name = "PREFIX", default_value = "", requires = "bucket")]
     prefix: String,
     /// Maximum number of keys. Default: all.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -44,6 +49,9 @@ pub(super) struct KeysArgs {
     /// Include the values: shortened on a terminal, otherwise whole, with control characters escaped.
     #[arg(long)]
     values: bool,
+    /// Print only the number of keys. This reads the whole listing.
+    #[arg(long, requires = "bucket", conflicts_with_all = ["values", "raw"])]
+    count: bool,
     /// Write the exact bytes of each key to a pipe or file.
     #[arg(long)]
     raw: bool,
@@ -55,12 +63,14 @@ pub(super) struct KeysArgs {
 }
 
 pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
-    let bucket = parse_bucket(&args.bucket)?;
     let client = client(&args.reach, |_| {})?;
-    let mut left = args.limit.unwrap_or(u64::MAX);
+    let Some(path) = &args.bucket else { return list_buckets(&client, &args.reach).await };
+    let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+    let bucket = parse_bucket(bucket)?;
+    let (mut left, mut count) = (args.limit.unwrap_or(u64::MAX), 0);
     let page_of = |left: u64| usize::try_from(left).unwrap_or(MAX_PAGE_KEYS).min(PAGE_SIZE);
     let options = ListOptions {
-        prefix: args.prefix.clone().into(),
+        prefix: format!("{prefix}{}", args.prefix).into(),
         limit: page_of(left),
         cursor: None,
         values: args.values,
@@ -75,7 +85,8 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         && let Some(page) = pages.next().await
     {
         let page = page.map_err(|error| Failure::from_read_error(&error))?;
-        if !print_if_open(&render_page(&page.keys, args.reach.output, args.raw)?)? {
+        count += page.keys.len();
+        if !args.count && !print_if_open(&render_page(&page.keys, args.reach.output, args.raw)?)? {
             return Ok(());
         }
         gaps.add(&page.gaps);
@@ -83,15 +94,34 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         pages.limit(page_of(left.max(1)));
     }
     if gaps.count() == 0 {
-        return Ok(());
+        // An incomplete count is not printed, because it would look like a complete one.
+        return match args.reach.output {
+            _ if !args.count => Ok(()),
+            Some(Format::Json) => print(&json(&json!({ "count": count }))?),
+            _ => print(format!("{count}\n").as_bytes()),
+        };
     }
     gaps.gaps().iter().for_each(|gap| note(&format!("note: {}", gap_line(gap))));
     let text = format!("the keys of {} partitions are missing: too few of their replicas answered", gaps.count());
     Err(Failure::new(Exit::Quorum, text, "check `quorate status` for down nodes, then retry"))
 }
 
+/// Prints the name of each bucket that has settings or data.
+async fn list_buckets(client: &Client, connection: &ConnectionArgs) -> Result<(), Failure> {
+    let list = client.all_buckets(connection.timeout.max(ListOptions::default().timeout)).await;
+    let list = list.map_err(|error| Failure::from_read_error(&error))?;
+    if !list.incomplete.is_empty() {
+        note(&format!("note: buckets stored only on {} may be missing", list.incomplete.join(", ")));
+    }
+    let line = |bucket: &BucketView| match connection.output {
+        Some(Format::Json) => format!("{}\n", json!({ "bucket": bucket.bucket })),
+        _ => format!("{}\n", bucket.bucket),
+    };
+    print(list.buckets.iter().map(line).collect::<String>().as_bytes())
+}
+
 /// Formats one page of keys for stdout.
-fn render_page(keys: &[KeyView], output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
+pub(super) fn render_page(keys: &[KeyView], output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
     let mut text = Vec::new();
     let is_terminal = std::io::stdout().is_terminal();
     let show: fn(&[u8]) -> String = if is_terminal { preview } else { escaped };

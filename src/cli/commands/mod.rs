@@ -5,6 +5,7 @@ mod bucket;
 mod cert;
 mod compact;
 mod config;
+mod delete_prefix;
 mod demo;
 mod dev;
 mod doctor;
@@ -19,6 +20,7 @@ mod layout;
 mod manual;
 mod members;
 mod objects;
+mod ping;
 mod regions;
 mod repair;
 mod restore;
@@ -37,10 +39,12 @@ mod workers;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
-use crate::cli::support::args::{AdminArgs, DeleteArgs, DemoArgs, DevArgs, GetArgs, PutArgs, ServerArgs, WhereArgs};
+use crate::cli::support::args::{
+    AdminArgs, ConnectionArgs, DeleteArgs, DemoArgs, DevArgs, GetArgs, PutArgs, ServerArgs, WhereArgs,
+};
 use crate::cli::support::connect::TargetNodes;
 use crate::cli::support::help::MAX_WIDTH;
-use crate::cli::support::output::Failure;
+use crate::cli::support::output::{Failure, print};
 use bench::{BENCH, BenchArgs};
 use bucket::{BUCKET, BucketArgs};
 use cert::{CERT, CertArgs};
@@ -56,6 +60,7 @@ use keys::{KEYS, KeysArgs};
 use lab::{LAB, LabArgs};
 use layout::LayoutArgs;
 use manual::{COMPLETIONS, CompletionsArgs, MAN, ManArgs};
+use ping::PING;
 use regions::REGIONS;
 use repair::{REPAIR, RepairArgs};
 use restore::{RESTORE, RestoreArgs};
@@ -102,13 +107,13 @@ enum Command {
     #[command(after_help = DEMO)]
     Demo(DemoArgs),
     /// Write a value. Reads the key first, so that only the version it read is overwritten.
-    #[command(after_help = PUT)]
+    #[command(after_help = PUT, visible_alias = "set")]
     Put(PutArgs),
     /// Read a value. Prints the raw bytes unless -o is given.
     #[command(after_help = GET)]
     Get(GetArgs),
-    /// Delete a value. Reads first, as `put` does.
-    #[command(after_help = DELETE)]
+    /// Delete a value, or all keys with a prefix. Reads first, as `put` does.
+    #[command(after_help = DELETE, visible_aliases = ["del", "rm"])]
     Delete(DeleteArgs),
     /// List the concurrent versions (siblings) of a key.
     #[command(after_help = SIBLINGS)]
@@ -116,8 +121,8 @@ enum Command {
     /// Resolve siblings by keeping one or writing a merged value.
     #[command(after_help = RESOLVE)]
     Resolve(ResolveArgs),
-    /// List the keys of a bucket, in byte order.
-    #[command(after_help = KEYS)]
+    /// List or count the keys of a bucket, in byte order.
+    #[command(after_help = KEYS, visible_alias = "ls")]
     Keys(KeysArgs),
     /// Load a CSV, TSV or JSON file, or restore an export.
     #[command(after_help = IMPORT)]
@@ -125,6 +130,9 @@ enum Command {
     /// Write a bucket to stdout as JSON Lines.
     #[command(after_help = EXPORT)]
     Export(ExportArgs),
+    /// Check that the endpoints respond.
+    #[command(after_help = PING)]
+    Ping(ConnectionArgs),
     /// Show cluster health and warnings.
     #[command(after_help = STATUS)]
     Status(AdminArgs),
@@ -204,6 +212,9 @@ enum Command {
     /// Generate man pages.
     #[command(after_help = MAN)]
     Man(ManArgs),
+    /// Print the version of this program.
+    #[command(after_help = VERSION)]
+    Version,
 }
 
 impl Cli {
@@ -224,6 +235,8 @@ impl Cli {
             Command::Doctor(args) => Box::pin(doctor::doctor(*args)).await,
             Command::Completions(args) => manual::completions(&args, Cli::command()),
             Command::Man(args) => manual::man(&args, Cli::command()),
+            Command::Version => print(Cli::command().render_version().as_bytes()),
+            Command::Ping(args) => Box::pin(ping::ping(args)).await,
             Command::Bench(args) => Box::pin(bench::bench(args)).await,
             Command::Lab(args) => Box::pin(lab::lab(args)).await,
             Command::Fault(args) => Box::pin(fault::fault(args)).await,
@@ -295,6 +308,7 @@ If the key has siblings, nothing is written and the exit code is 5. Resolve them
 
 Examples:
   quorate put greetings world hello
+  quorate set greetings/world hello
   echo hello | quorate put greetings world -
   quorate put greetings world hello -w all --explain
   quorate put greetings world hello --blind               skip the read; may create a sibling
@@ -304,15 +318,27 @@ Examples:
 const GET: &str = "\
 Examples:
   quorate get greetings world
+  quorate get greetings/world
   quorate get greetings world -r 1 --explain
   quorate get greetings world -o json                     all siblings and the context
   quorate get greetings world --latest                    only the newest sibling";
 
 const DELETE: &str = "\
+With --prefix, the command counts the keys, asks for confirmation and deletes them one by one. It is not atomic: after
+an error, run it again.
+
 Examples:
   quorate delete greetings world
   quorate delete greetings world -w all
-  quorate delete greetings world --context CONTEXT        delete only the versions CONTEXT covers";
+  quorate delete greetings world --context CONTEXT        delete only the versions CONTEXT covers
+  quorate delete carts --prefix JP/ --dry-run             list the keys that would be deleted
+  quorate rm carts --prefix JP/ --yes";
+
+const VERSION: &str = "\
+`quorate status` shows the version of a running node.
+
+Examples:
+  quorate version";
 
 const STATUS: &str = "\
 Examples:

@@ -8,6 +8,7 @@ use std::io::IsTerminal;
 use comfy_table::Cell;
 use serde_json::json;
 
+use super::delete_prefix::delete_prefix;
 use crate::cli::support::args::{ConnectionArgs, DeleteArgs, Format, GetArgs, PutArgs, WhereArgs, WriteArgs};
 use crate::cli::support::connect::client;
 use crate::cli::support::levels::Levels;
@@ -22,18 +23,27 @@ use crate::env::Env;
 use crate::kv::admin::Owners;
 use crate::kv::cache::{CacheKv, CacheRead};
 use crate::kv::wire::{Envelope, parse_dot};
-use crate::kv::{ContextToken, ErrorCode, Kv, Lifetime, ReadAnswer, ReadOptions, RepairMode, Value, WriteOptions};
+use crate::kv::{
+    ContextToken, ErrorCode, Kv, Lifetime, ReadAnswer, ReadOptions, RepairMode, Value, WriteAnswer, WriteOptions,
+};
 use crate::quorum::{Explain, ExplainedReplica, Level, ReplicaResult};
 use crate::types::{ObjectId, Wall, escape};
 
-pub(super) async fn put(args: PutArgs) -> Result<(), Failure> {
+pub(super) async fn put(mut args: PutArgs) -> Result<(), Failure> {
+    let Some(value) = args.value.take().or_else(|| args.object.take_next_argument()) else {
+        let next = "give BUCKET KEY VALUE, or BUCKET/KEY VALUE; a bucket needs no creation";
+        return Err(Failure::new(Exit::Usage, "the bucket, key or value is missing", next));
+    };
     let id = object_id(&args.object)?;
-    let bytes = value_bytes(&args.value)?;
+    let bytes = value_bytes(&value)?;
     let value = Value { content_type: args.content_type.clone(), ..Value::from(bytes) };
     write(id, Some(value), args.ttl.unwrap_or_default(), &args.write, &args.reach).await
 }
 
 pub(super) async fn delete(args: DeleteArgs) -> Result<(), Failure> {
+    if let Some(prefix) = &args.prefix {
+        return delete_prefix(&args, prefix).await;
+    }
     write(object_id(&args.object)?, None, Lifetime::Unsaid, &args.write, &args.reach).await
 }
 
@@ -64,23 +74,35 @@ async fn write(
             Some(seen.context)
         }
     };
+    let options = WriteOptions { context, ttl, explain: args.explain, ..levels.write_options(connection.timeout) };
+    let answer = send_write(&client, &id, value, options, is_cached).await?;
+    if let Some(explain) = &answer.explain {
+        show_explain(&client, &id, explain).await;
+    }
+    show_written(&id, &answer, connection.output, true)
+}
+
+/// Writes a value, or deletes the key. `is_cached` means that the context came from a cache bucket.
+pub(super) async fn send_write(
+    client: &Client,
+    id: &ObjectId,
+    value: Option<Value>,
+    options: WriteOptions,
+    is_cached: bool,
+) -> Result<WriteAnswer, Failure> {
     let send = async |context| {
-        let options = WriteOptions { context, ttl, explain: args.explain, ..levels.write_options(connection.timeout) };
+        let options = WriteOptions { context, ..options.clone() };
         match value.clone() {
             Some(value) => client.put(id.clone(), value, options).await,
             None => client.delete(id.clone(), options).await,
         }
     };
     // Without a context, a write through a cache also replaces the siblings that the cache hides.
-    let answer = match send(context.clone().filter(|_| !is_cached)).await {
-        Err(error) if is_cached && error.code == ErrorCode::ContextRequired => send(context).await,
+    let answer = match send(options.context.clone().filter(|_| !is_cached)).await {
+        Err(error) if is_cached && error.code == ErrorCode::ContextRequired => send(options.context.clone()).await,
         answer => answer,
     };
-    let answer = answer.map_err(|error| Failure::from_write_error(&error))?;
-    if let Some(explain) = &answer.explain {
-        show_explain(&client, &id, explain).await;
-    }
-    show_written(&id, &answer, connection.output, true)
+    answer.map_err(|error| Failure::from_write_error(&error))
 }
 
 /// Prints the siblings and returns an error that lists the commands to resolve them.

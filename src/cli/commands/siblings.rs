@@ -134,7 +134,11 @@ pub(super) async fn siblings(args: SiblingsArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) async fn resolve(args: ResolveArgs) -> Result<(), Failure> {
+pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
+    let has_choice = args.take.is_some() || args.value.is_some() || args.stdin.is_some() || args.delete;
+    if !has_choice && args.object.key.as_deref() == Some("-") {
+        args.stdin = args.object.take_next_argument();
+    }
     let id = object_id(&args.object)?;
     // The read below may return siblings that the user never saw. Without `--seen` they would be overwritten.
     if args.seen.is_none() && (args.take.is_some() || args.value.is_some() || args.stdin.is_some()) {

@@ -52,10 +52,18 @@ pub(crate) struct ConnectionArgs {
 /// The bucket and key that a command operates on.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct ObjectArgs {
-    /// The bucket.
+    /// The bucket, or BUCKET/KEY.
     pub(crate) bucket: String,
     /// The key, which may contain slashes.
-    pub(crate) key: String,
+    #[arg(allow_negative_numbers = true)]
+    pub(crate) key: Option<String>,
+}
+
+impl ObjectArgs {
+    /// Removes and returns the argument after BUCKET/KEY, which clap has parsed as the key.
+    pub(crate) fn take_next_argument(&mut self) -> Option<String> {
+        self.key.take_if(|_| self.bucket.contains('/'))
+    }
 }
 
 #[derive(Args, Debug, Clone, Default)]
@@ -183,7 +191,7 @@ pub(crate) struct PutArgs {
     pub(crate) object: ObjectArgs,
     /// The value; `-` reads it from stdin.
     #[arg(allow_hyphen_values = true)]
-    pub(crate) value: String,
+    pub(crate) value: Option<String>,
     /// The value's media type.
     #[arg(long, value_name = "TYPE")]
     pub(crate) content_type: Option<String>,
@@ -200,6 +208,15 @@ pub(crate) struct PutArgs {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
+    /// Delete every key with this prefix, and all its siblings.
+    #[arg(long, conflicts_with_all = ["key", "context", "explain"])]
+    pub(crate) prefix: Option<String>,
+    /// With --prefix, list the keys and delete nothing.
+    #[arg(long, requires = "prefix", conflicts_with = "key")]
+    pub(crate) dry_run: bool,
+    /// With --prefix, skip the confirmation prompt.
+    #[arg(long)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) write: WriteArgs,
     #[command(flatten)]
@@ -269,7 +286,13 @@ pub(crate) struct AdminArgs {
     #[arg(long = "admin", value_name = "URL", env = "QUORATE_ADMIN_ENDPOINTS", value_delimiter = ',')]
     pub(crate) admin: Vec<String>,
     /// The file with the admin token.
-    #[arg(long, value_name = "FILE", env = "QUORATE_ADMIN_TOKEN_FILE")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "QUORATE_ADMIN_TOKEN_FILE",
+        hide_env_values = true,
+        allow_hyphen_values = true
+    )]
     pub(crate) admin_token_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,

@@ -11,12 +11,12 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Server", &["dev", "demo", "server", "config", "cert", "token"]),
     (
         "Monitoring",
-        &["status", "top", "doctor", "members", "ring", "where", "regions", "staleness", "hints", "tombstones"],
+        &["status", "ping", "top", "doctor", "members", "ring", "where", "regions", "staleness", "hints", "tombstones"],
     ),
     ("Maintenance", &["layout", "drain", "repair", "compact", "workers"]),
     ("Backup and recovery", &["snapshot", "restore", "salvage"]),
     ("Testing", &["bench", "lab", "fault"]),
-    ("Help", &["completions", "man", "help"]),
+    ("Help", &["completions", "man", "version", "help"]),
 ];
 
 /// The summary of `help`, a command that clap adds only when it parses the arguments.
@@ -32,7 +32,7 @@ pub(crate) fn group_commands(root: Command, width: usize) -> Command {
         let summary = match *name {
             "help" => HELP_SUMMARY.to_owned(),
             // A build without RocksDB has no `salvage`.
-            _ => root.find_subcommand(name)?.get_about()?.to_string(),
+            _ => summary(root.find_subcommand(name)?)?,
         };
         let summary = wrap(&format!("{indent}{summary}"), width).join("\n");
         Some(format!("  {literal}{name:name_width$}{literal:#}  {}\n", summary.trim_start()))
@@ -45,6 +45,12 @@ pub(crate) fn group_commands(root: Command, width: usize) -> Command {
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}\n\
          {header}Options:{header:#}\n{{options}}{{after-help}}"
     ))
+}
+
+/// Returns a command's description, followed by its other names.
+fn summary(command: &Command) -> Option<String> {
+    let (about, aliases) = (command.get_about()?, command.get_visible_aliases().collect::<Vec<_>>().join(", "));
+    Some(if aliases.is_empty() { about.to_string() } else { format!("{about} [also: {aliases}]") })
 }
 
 #[cfg(test)]

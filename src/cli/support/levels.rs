@@ -30,7 +30,7 @@ impl Levels {
     }
 
     /// Returns the read level. A write that is confined to one region must not wait for a read of the others.
-    fn read_level(self) -> Option<Level> {
+    pub(crate) fn read_level(self) -> Option<Level> {
         self.r.or(matches!(self.w, Some(Level::LocalOne | Level::LocalQuorum)).then_some(Level::LocalQuorum))
     }
 

@@ -32,8 +32,13 @@ pub(crate) async fn show_explain(client: &Client, id: &ObjectId, explain: &Expla
 
 pub(crate) fn object_id(object: &ObjectArgs) -> Result<ObjectId, Failure> {
     let usage = |text: String, next: &str| Failure::new(Exit::Usage, text, next);
-    let bucket = Bucket::new(&object.bucket).map_err(|error| usage(error.to_string(), BUCKET_NAME_ADVICE))?;
-    let key = Key::new(object.key.clone().into_bytes()).map_err(|error| usage(error.to_string(), "another key"))?;
+    let (bucket, key) = match &object.key {
+        Some(key) => (object.bucket.as_str(), key.as_str()),
+        None => (object.bucket.split_once('/'))
+            .ok_or_else(|| usage("the key is missing".into(), "give BUCKET KEY, or BUCKET/KEY"))?,
+    };
+    let bucket = Bucket::new(bucket).map_err(|error| usage(error.to_string(), BUCKET_NAME_ADVICE))?;
+    let key = Key::new(key.to_owned()).map_err(|error| usage(error.to_string(), "another key"))?;
     Ok(ObjectId::new(bucket, key))
 }
 

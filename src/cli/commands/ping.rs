@@ -1,0 +1,44 @@
+//! `quorate ping`: checks that endpoints respond to clients.
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use crate::cli::support::args::{ConnectionArgs, Format};
+use crate::cli::support::connect::client;
+use crate::cli::support::output::{Failure, json, micros, print};
+use crate::env::Env;
+
+pub(super) const PING: &str = "\
+Sends one request to each endpoint, and fails unless all of them respond. The time includes connecting. A response
+does not mean that a quorum is available; `quorate status` shows that.
+
+Examples:
+  quorate ping
+  quorate ping --endpoint 127.0.0.1:7400,127.0.0.1:7410";
+
+pub(super) async fn ping(args: ConnectionArgs) -> Result<(), Failure> {
+    let results = join_all(args.endpoints.iter().map(|endpoint| round_trip_micros(endpoint, &args))).await;
+    let responses = args.endpoints.iter().zip(&results);
+    if args.output == Some(Format::Json) {
+        let entries = responses.map(|(endpoint, result)| match result {
+            Ok(time) => json!({ "endpoint": endpoint, "time_us": time }),
+            Err(failure) => json!({ "endpoint": endpoint, "error": failure.text }),
+        });
+        print(&json(&entries.collect::<Vec<_>>())?)?;
+    } else {
+        let lines = responses.filter_map(|(endpoint, result)| {
+            Some(format!("PONG from {endpoint} in {}\n", micros(Some(*result.as_ref().ok()?))))
+        });
+        print(lines.collect::<String>().as_bytes())?;
+    }
+    let failures = results.into_iter().filter_map(Result::err);
+    failures.reduce(|all, next| Failure { text: format!("{}\n{}", all.text, next.text), ..all }).map_or(Ok(()), Err)
+}
+
+async fn round_trip_micros(endpoint: &str, args: &ConnectionArgs) -> Result<u64, Failure> {
+    let client = client(args, |config| (config.endpoints, config.max_attempts) = (vec![endpoint.to_owned()], 1))?;
+    let clock = Env::real().clock;
+    let start = clock.now();
+    client.buckets(args.timeout).await.map_err(|error| Failure::from_read_error(&error))?;
+    Ok(u64::try_from(clock.now().since(start).as_micros()).unwrap_or(u64::MAX))
+}
