@@ -17,7 +17,9 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const KEY: &str = "tea";
 
 /// Commands without a success snapshot, and the reason.
-const NO_SUCCESS_CASE: [(&str, &str); 19] = [
+const NO_SUCCESS_CASE: [(&str, &str); 21] = [
+    ("ping", "prints times that vary; see tests/cli/everyday.rs"),
+    ("version", "changes with each release; see tests/cli/everyday.rs"),
     ("cert", "works on local files; see tests/cli/security"),
     ("cert ca", "works on local files; see tests/cli/security"),
     ("cert node", "works on local files; see tests/cli/security"),
@@ -75,6 +77,8 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(1, "get greetings world --endpoint NOWHERE"),
     expect_exit(1, "keys greetings --endpoint NOWHERE"),
     expect_exit(1, "where greetings world --endpoint NOWHERE"),
+    expect_exit(1, "ping --endpoint NOWHERE"),
+    expect_exit(2, "version 2"),
     expect_exit(1, "status --endpoint NOWHERE"),
     expect_exit(1, "top --endpoint NOWHERE"),
     expect_exit(1, "members --endpoint NOWHERE"),
@@ -115,6 +119,7 @@ const HEALTHY: &[Case] = &[
     expect_exit(0, "where greetings tea -o wide"),
     expect_exit(0, "delete greetings gone").before(&["put greetings gone soon"]),
     expect_exit(3, "delete greetings nobody"),
+    expect_exit(0, "delete greetings --prefix go").before(&["put greetings gone soon"]).typing("[y/N]", "y\n"),
     expect_exit(0, "siblings carts alice").before(TWO_WRITERS),
     expect_exit(0, "siblings carts alice -o wide").before(TWO_WRITERS),
     expect_exit(0, "siblings greetings tea"),
