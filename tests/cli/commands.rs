@@ -59,7 +59,7 @@ fn keys_are_listed_in_order_up_to_the_limit() {
     assert!(stdout(&expect_exit(0, &["keys", "listed", "-o", "table", "-r", "quorum"])).contains("SIBLINGS"));
     assert_eq!(stdout(&expect_exit(0, &["keys", "nothing-there"])), "");
     expect_exit(2, &["keys", "listed", "--limit", "0"]);
-    expect_exit(2, &["keys", "no/bucket"]);
+    expect_exit(2, &["keys", "no bucket"]);
 }
 
 #[test]
