@@ -1,5 +1,5 @@
-//! Generates the reference pages for settings, metrics, commands and HTTP, and compares them with the files in `docs`.
-//! To regenerate the files:
+//! Generates the reference pages for settings, metrics, commands, HTTP and Redis, and compares them with the files in
+//! `docs`. To regenerate the files:
 //!
 //!     QUORATE_WRITE_REFERENCE=1 cargo test --release --test repo reference
 
@@ -279,4 +279,15 @@ fn http_reference_is_up_to_date() {
         let named = [format!(" {path}`"), format!("`{path}?")].iter().any(|spelled| text.contains(spelled));
         assert!(named, "{path} is not in docs/reference/http.md: give it a table of requests");
     }
+}
+
+// -- Redis -----------------------------------------------------------------------------------------------------------
+
+/// Generates the command tables. The text before them is not generated.
+#[test]
+fn redis_reference_is_up_to_date() {
+    let page = read("docs/reference/redis.md");
+    let (introduction, _) = page.split_once("<!-- Generated").expect("the page marks the start of its tables");
+    let text = format!("{introduction}{}{}", note("the command table"), quorate::redis_reference_tables());
+    assert_page_is_current("reference/redis.md", &text);
 }

@@ -28,6 +28,9 @@ mod stored;
 mod string;
 mod table;
 
+#[cfg(test)]
+mod tests;
+
 pub(crate) use error::CommandError;
 pub(crate) use glob::glob_matches;
 pub(crate) use number::parse_integer;

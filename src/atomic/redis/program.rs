@@ -79,7 +79,7 @@ impl Program {
     fn reply_to(&self, args: &[Bytes], slot: &mut Slot<'_>, output_len: usize) -> Outcome {
         let command = lookup(args)?;
         let reply = match command.scope {
-            Scope::Script => run_script(slot, command, args, self.protocol)?,
+            Scope::Script => run_script(slot, command, args)?,
             _ => command.execute(slot, args)?,
         };
         slot.check_output(output_len + reply.approximate_len())?;
@@ -97,6 +97,6 @@ impl Program {
 use super::script::run as run_script;
 
 #[cfg(not(feature = "redis"))]
-fn run_script(_: &mut Slot<'_>, command: &super::Command, _: &[Bytes], _: Protocol) -> Outcome {
+fn run_script(_: &mut Slot<'_>, command: &super::Command, _: &[Bytes]) -> Outcome {
     Err(CommandError::Unsupported { name: command.name, reason: "the key's node was built without the redis feature" })
 }

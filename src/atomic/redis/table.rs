@@ -172,6 +172,8 @@ const fn script(name: &'static str, access: Access) -> Command {
 }
 
 const PER_KEY: &str = "Atomic for each key, not across keys";
+const WATCHED_KEY: &str =
+    "One key, the only one that `EXEC` may use. A cache compares contents, so it misses a change that was undone";
 const DECIMAL_SUM: &str = "Adds in decimal with 17 places, so the last digits can differ";
 const BYTE_ORDER: &str = "Fields are in byte order, not in order of insertion";
 const ONE_PAGE: &str = "Returns all matches at once, with cursor 0";
@@ -322,7 +324,7 @@ const TRANSACTIONS: &[Command] = &[
     connection("multi", 1),
     connection("script", -2).differs("`LOAD`, `EXISTS` and `FLUSH`. Each node has its own script cache"),
     connection("unwatch", 1),
-    Command::new("watch", -2, Access::Read, Scope::Connection).differs("One key, the only one that `EXEC` may use"),
+    Command::new("watch", -2, Access::Read, Scope::Connection).differs(WATCHED_KEY),
 ];
 
 const CONNECTION: &[Command] = &[

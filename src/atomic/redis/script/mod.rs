@@ -1,10 +1,34 @@
-//! Lua scripts.
+//! Lua scripts on one key.
+//!
+//! Each script runs in a new Lua state, so that it cannot affect another. `sandbox.lua` builds its environment,
+//! `meter` limits its work and memory, and `pattern` replaces Lua's pattern matching, which cannot be interrupted.
+
+mod convert;
+mod meter;
+mod pattern;
+
+use std::cell::Cell;
+use std::rc::Rc;
 
 use bytes::Bytes;
+use mlua::chunk::ChunkMode;
+use mlua::{Function, Lua, LuaString, StdLib, Table, Value};
 
-use super::error::{CommandError, Outcome};
+use self::meter::Meter;
+use super::error::{CommandError, Outcome, excerpt};
 use super::slot::Slot;
-use super::{Command, Protocol, Reply};
+use super::table::script_keys;
+use super::{Access, Command, Reply, lookup};
+
+/// Maximum length of a script's source.
+const MAX_SOURCE_BYTES: usize = 256 << 10;
+/// Maximum length of the message of a failed script.
+const MAX_MESSAGE_BYTES: usize = 4096;
+/// Number of steps that creating a Lua state takes.
+const STEPS_TO_START: usize = 2000;
+/// Number of steps that a call from Lua into Rust takes.
+const STEPS_PER_CALL: usize = 20;
+const CHUNK_NAME: &str = "@user_script";
 
 /// Returns the SHA-1 digest that names a script, in lower-case hex.
 pub(crate) fn sha1_hex(source: &[u8]) -> String {
@@ -12,10 +36,176 @@ pub(crate) fn sha1_hex(source: &[u8]) -> String {
 }
 
 /// Compiles a script without running it, for `SCRIPT LOAD`.
-pub(crate) fn check_script(_source: &[u8]) -> Result<(), Reply> {
-    Err(CommandError::Unsupported { name: "script", reason: "scripts are not implemented" }.into())
+pub(crate) fn check_script(source: &[u8]) -> Result<(), Reply> {
+    let lua = meter::new_state(StdLib::NONE).map_err(|error| Reply::Error(format!("ERR {}", message_of(&error))))?;
+    compile(&lua, source).map(drop)
 }
 
-pub(super) fn run(_: &mut Slot<'_>, command: &Command, _: &[Bytes], _: Protocol) -> Outcome {
-    Err(CommandError::Unsupported { name: command.name, reason: "scripts are not implemented" })
+fn compile(lua: &Lua, source: &[u8]) -> Result<Function, Reply> {
+    if source.len() > MAX_SOURCE_BYTES {
+        return Err(Reply::Error(format!("ERR the script is longer than {} KiB", MAX_SOURCE_BYTES >> 10)));
+    }
+    let compiled = lua.load(source).set_name(CHUNK_NAME).set_mode(ChunkMode::Text).into_function();
+    compiled.map_err(|error| Reply::Error(format!("ERR Error compiling script (new function): {}", message_of(&error))))
+}
+
+/// Runs an `EVAL` or `EVAL_RO`. A script that fails keeps its earlier writes, unless it exceeded a limit.
+pub(super) fn run(slot: &mut Slot<'_>, command: &Command, args: &[Bytes]) -> Outcome {
+    if command.name.starts_with("evalsha") {
+        return Ok(Reply::error("NOSCRIPT No matching script. Please use EVAL."));
+    }
+    let keys = script_keys(args)?;
+    let script = Script { source: &args[1], keys, arguments: &args[3 + keys.len()..], access: command.access };
+    slot.spend(STEPS_TO_START + script.source.len())?;
+    let meter = Rc::new(Meter::new(slot.steps_left));
+    // The source can hold a long string.
+    meter.note_object(script.source.len());
+    let result = script.run(slot, &meter);
+    if let Err(error) = &result {
+        meter.observe(error);
+    }
+    slot.steps_left = meter.finish()?;
+    Ok(result.unwrap_or_else(|error| Reply::Error(format!("ERR {}", message_of(&error)))))
+}
+
+struct Script<'a> {
+    source: &'a [u8],
+    /// No key, or one that may be repeated.
+    keys: &'a [Bytes],
+    arguments: &'a [Bytes],
+    access: Access,
+}
+
+impl Script<'_> {
+    fn run(&self, slot: &mut Slot<'_>, meter: &Rc<Meter>) -> mlua::Result<Reply> {
+        let lua = meter::new_state(StdLib::TABLE | StdLib::STRING | StdLib::MATH)?;
+        let main = match compile(&lua, self.source) {
+            Ok(main) => main,
+            Err(reply) => return Ok(reply),
+        };
+        let (max_output, failed_line) = (slot.max_output(), Rc::new(Cell::new(None)));
+        let host = host_functions(&lua, slot, meter, &failed_line)?;
+        let (succeeded, result): (bool, Value) = lua.scope(|scope| {
+            let call = |lua: &Lua, (args, count): (Table, usize)| {
+                let reply = match convert::to_arguments(&args, count, meter)? {
+                    Ok(args) => meter.lend(slot, |slot| self.call(slot, &args))?,
+                    Err(error) => error.into(),
+                };
+                meter.load(lua, &reply)
+            };
+            host.raw_set("call", scope.create_function_mut(call)?)?;
+            let launch: Function = lua.load(include_str!("sandbox.lua")).set_name("=sandbox").call(&host)?;
+            meter.start(&lua)?;
+            let [keys, arguments] = [self.keys, self.arguments].map(|items| Reply::bulks(items.iter().cloned()));
+            launch.call((main, meter.load(&lua, &keys)?, meter.load(&lua, &arguments)?))
+        })?;
+        if succeeded {
+            return convert::to_reply(&result, max_output, meter);
+        }
+        let (message, sha) = (failure_message(&result, meter)?, sha1_hex(self.source));
+        Ok(Reply::Error(match failed_line.get() {
+            Some(line) => format!("{message} script: {sha}, on {CHUNK_NAME}:{line}."),
+            // A tail call has replaced the script's frame.
+            None => format!("{message} script: {sha}"),
+        }))
+    }
+
+    /// Runs a command for `redis.call` or `redis.pcall`.
+    fn call(&self, slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+        let command = lookup(args).map_err(|error| match error {
+            CommandError::Unknown { .. } => CommandError::Invalid("Unknown Redis command called from script"),
+            CommandError::Arity(_) => CommandError::Invalid("Wrong number of args calling Redis command from script"),
+            other => other,
+        })?;
+        let reply = match (command.name, args) {
+            ("time", _) => Reply::bulks([slot.now.0 / 1000, slot.now.0 % 1000 * 1000].map(|n| n.to_string().into())),
+            ("ping", [_]) => Reply::status("PONG"),
+            ("ping" | "echo", [_, message]) => Reply::Bulk(message.clone()),
+            _ if !command.has_handler() => {
+                return Err(CommandError::Invalid("This Redis command is not allowed from script"));
+            }
+            _ if command.access > self.access => {
+                return Err(CommandError::Invalid("Write commands are not allowed from read-only scripts."));
+            }
+            _ if command.keys(args)?.any(|key| Some(key) != self.keys.first()) => return Err(CommandError::ScriptKeys),
+            _ => command.execute(slot, args)?,
+        };
+        slot.check_output(reply.approximate_len())?;
+        Ok(reply)
+    }
+}
+
+/// Creates the functions on which `sandbox.lua` builds, except `call`.
+fn host_functions(
+    lua: &Lua,
+    slot: &mut Slot<'_>,
+    meter: &Rc<Meter>,
+    failed_line: &Rc<Cell<Option<usize>>>,
+) -> mlua::Result<Table> {
+    let host = lua.create_table()?;
+    let metered = Rc::clone(meter);
+    host.raw_set(
+        "spend",
+        lua.create_function(move |_, steps: f64| metered.spend(STEPS_PER_CALL.max(steps as usize)))?,
+    )?;
+    let metered = Rc::clone(meter);
+    host.raw_set("caught", lua.create_function(move |lua, error: Value| metered.catch(lua, error))?)?;
+    let metered = Rc::clone(meter);
+    host.raw_set("search", lua.create_function(move |lua, args| pattern::search(lua, args, &metered))?)?;
+    let metered = Rc::clone(meter);
+    let sha1 = move |_: &Lua, text: LuaString| {
+        metered.spend(STEPS_PER_CALL + text.as_bytes().len()).map(|()| sha1_hex(&text.as_bytes()))
+    };
+    host.raw_set("sha1", lua.create_function(sha1)?)?;
+    host.raw_set("seed", slot.random.next() >> 33)?;
+    let failed_line = Rc::clone(failed_line);
+    let locate = move |lua: &Lua, error: Value| {
+        failed_line.set(current_line(lua));
+        Ok(error)
+    };
+    host.raw_set("locate", lua.create_function(locate)?)?;
+    Ok(host)
+}
+
+/// Returns the line that the script is executing, if one of the innermost calls belongs to it.
+fn current_line(lua: &Lua) -> Option<usize> {
+    (0..16).find_map(|level| {
+        let is_script = |frame: &mlua::debug::Debug<'_>| frame.source().source.as_deref() == Some(CHUNK_NAME);
+        lua.inspect_stack(level, |frame| frame.current_line().filter(|_| is_script(frame)))?
+    })
+}
+
+/// Returns the error reply for the value that a script raised.
+fn failure_message(raised: &Value, meter: &Meter) -> mlua::Result<String> {
+    let text = |text: &LuaString| excerpt(&text.as_bytes(), MAX_MESSAGE_BYTES);
+    Ok(match raised {
+        Value::Table(table) => match table.raw_get("err")? {
+            Value::String(message) => text(&message),
+            _ => "ERR unknown error".to_owned(),
+        },
+        Value::String(message) => {
+            meter.observe_message(&message.as_bytes());
+            format!("ERR {}", text(message))
+        }
+        Value::Error(error) => return Err((**error).clone()),
+        Value::Nil | Value::Boolean(_) | Value::Integer(_) | Value::Number(_) => format!("ERR {}", raised.to_string()?),
+        other => format!("ERR {}", other.type_name()),
+    })
+}
+
+/// Returns an error's innermost cause, without a traceback.
+fn root_cause(error: &mlua::Error) -> &mlua::Error {
+    match error {
+        mlua::Error::CallbackError { cause, .. } => root_cause(cause),
+        other => other,
+    }
+}
+
+fn message_of(error: &mlua::Error) -> String {
+    match root_cause(error) {
+        mlua::Error::SyntaxError { message, .. } | mlua::Error::RuntimeError(message) => {
+            excerpt(message.as_bytes(), MAX_MESSAGE_BYTES)
+        }
+        other => other.to_string(),
+    }
 }

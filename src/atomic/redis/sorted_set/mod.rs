@@ -223,6 +223,15 @@ pub(super) fn zrandmember(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     Ok(members_reply(random.sample(slot.read::<SortedSet>()?.iter(), count)?.into_iter(), with_scores))
 }
 
+/// Prints a score for `ZSCAN`, which unlike other commands gives large integers no exponent.
+fn scanned_score(score: f64) -> String {
+    if score.fract() == 0.0 && score.abs() <= (1_u64 << 62) as f64 {
+        (score as i64).to_string()
+    } else {
+        format_double(score)
+    }
+}
+
 pub(super) fn zscan(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     /// Number of steps that printing a score takes.
     const STEPS_PER_SCORE: usize = 16;
@@ -230,6 +239,6 @@ pub(super) fn zscan(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
         let len = slot.read::<SortedSet>()?.len();
         slot.spend(len * STEPS_PER_SCORE)?;
         let members = slot.read::<SortedSet>()?.iter();
-        Ok(members.map(|(member, score)| (member.clone(), Some(format_double(score).into()))).collect())
+        Ok(members.map(|(member, score)| (member.clone(), Some(scanned_score(score).into()))).collect())
     })
 }

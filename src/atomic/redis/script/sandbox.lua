@@ -1,0 +1,282 @@
+-- Builds a script's environment, and returns the function that runs the script.
+--
+-- It removes everything that reaches outside the Lua state or loads code, and replaces the C functions whose time is
+-- not bounded by the size of their arguments. A script can change the libraries, so the originals are kept in locals.
+
+local host = ...
+local call, caught, search, sha1, spend = host.call, host.caught, host.search, host.sha1, host.spend
+local error, rawget, rawset, select, tonumber, type = error, rawget, rawset, select, tonumber, type
+local raw_pcall, raw_tostring, raw_unpack, raw_xpcall = pcall, tostring, unpack, xpcall
+local concat, sort, rep, sub, floor, ceil = table.concat, table.sort, string.rep, string.sub, math.floor, math.ceil
+local getmetatable, G = getmetatable, _G
+
+for _, name in ipairs {
+  "collectgarbage", "coroutine", "dofile", "gcinfo", "getfenv", "load", "loadfile", "loadstring", "module", "newproxy",
+  "print", "require", "setfenv",
+} do
+  G[name] = nil
+end
+string.dump, string.gfind, table.foreach, table.foreachi, table.setn = nil, nil, nil, nil, nil
+
+-- Arguments
+
+local function expect(wanted, value)
+  if type(value) ~= wanted then error("bad argument (" .. wanted .. " expected, got " .. type(value) .. ")", 3) end
+end
+
+local function text(value)
+  if type(value) == "number" then return raw_tostring(value) end
+  if type(value) ~= "string" then error("bad argument (string expected, got " .. type(value) .. ")", 3) end
+  return value
+end
+
+local function integer(value, default)
+  local number = value == nil and default or tonumber(value or "")
+  if not number or number ~= number then error("bad argument (number expected, got " .. type(value) .. ")", 3) end
+  return number < 0 and ceil(number) or floor(number)
+end
+
+-- Errors. `caught` raises an exceeded limit again.
+
+local function protected(ok, ...)
+  if ok then return true, ... end
+  return false, caught((...))
+end
+
+local function with_message(ok, ...)
+  local raised = ...
+  if not ok and type(raised) == "table" and type(rawget(raised, "err")) == "string" then return false, raised.err end
+  return ok, ...
+end
+
+function pcall(...)
+  return with_message(protected(raw_pcall(...)))
+end
+
+-- Lua would run the handler for an exceeded limit without counting its instructions.
+function xpcall(body, handler)
+  local function handle(ok, ...)
+    if ok then return true, ... end
+    return false, (select(2, protected(raw_pcall(handler, ...))))
+  end
+  return handle(protected(raw_pcall(body)))
+end
+
+-- Values
+
+-- An address would differ between runs.
+function tostring(value)
+  local kind, meta = type(value), getmetatable(value)
+  if kind == "function" or (kind == "table" and not (type(meta) == "table" and rawget(meta, "__tostring"))) then
+    return kind
+  end
+  return raw_tostring(value)
+end
+
+function unpack(list, first, last)
+  expect("table", list)
+  first, last = integer(first, 1), integer(last, #list)
+  if first > last then return end
+  if last - first >= 8000 or first < -2 ^ 30 or last > 2 ^ 30 then error("too many results to unpack", 2) end
+  if last - first > 16 then spend(last - first) end
+  return raw_unpack(list, first, last)
+end
+
+-- Tables. The length of a table with holes can be far larger than the table.
+
+function table.insert(list, ...)
+  expect("table", list)
+  local count, last = select("#", ...), #list + 1
+  if count == 1 then
+    rawset(list, last, (...))
+    return
+  end
+  if count ~= 2 then error("wrong number of arguments to 'insert'", 2) end
+  local position, value = ...
+  position = integer(position)
+  for index = last, position + 1, -1 do rawset(list, index, rawget(list, index - 1)) end
+  rawset(list, position, value)
+end
+
+function table.remove(list, position)
+  expect("table", list)
+  local last = #list
+  position = integer(position, last)
+  if position < 1 or position > last then return end
+  local removed = rawget(list, position)
+  for index = position, last do rawset(list, index, rawget(list, index + 1)) end
+  return removed
+end
+
+function table.concat(list, separator, first, last)
+  expect("table", list)
+  spend((integer(last, #list) - integer(first, 1)) * 4)
+  return concat(list, separator, first, last)
+end
+
+local next = next
+function table.maxn(list)
+  local largest = 0
+  for key in next, list do
+    if type(key) == "number" and key > largest then largest = key end
+  end
+  return largest
+end
+
+function table.sort(list, precedes)
+  sort(list, precedes and function(a, b) return precedes(a, b) end or function(a, b) return a < b end)
+end
+
+-- Strings
+
+function string.rep(part, count)
+  part, count = text(part), integer(count)
+  if part == "" or count < 1 then return "" end
+  spend(#part * count / 4)
+  return rep(part, count)
+end
+
+local function start_of(subject, from)
+  if from < 0 then from = #subject + from + 1 end
+  return from < 1 and 1 or from > #subject and #subject + 1 or from
+end
+
+local function or_nil(first, ...)
+  return first, ...
+end
+
+local function captures(subject, first, last, ...)
+  if not first then return nil end
+  if ... == nil then return sub(subject, first, last) end
+  return ...
+end
+
+function string.find(subject, pattern, from, plain)
+  subject, pattern = text(subject), text(pattern)
+  plain = plain or not search(pattern, "[$*+?.([%%^-]", 1)
+  return or_nil(search(subject, pattern, start_of(subject, integer(from, 1)), plain))
+end
+
+function string.match(subject, pattern, from)
+  subject = text(subject)
+  return captures(subject, search(subject, text(pattern), start_of(subject, integer(from, 1))))
+end
+
+function string.gmatch(subject, pattern)
+  subject, pattern = text(subject), text(pattern)
+  if sub(pattern, 1, 1) == "^" then pattern = "%" .. pattern end
+  local from = 1
+  local function advance(first, last, ...)
+    if not first then return end
+    from = last < first and first + 1 or last + 1
+    return captures(subject, first, last, ...)
+  end
+  return function() return advance(search(subject, pattern, from)) end
+end
+
+local function expand(template, whole, found)
+  local parts, from = {}, 1
+  while true do
+    local at = search(template, "%", from, true)
+    parts[#parts + 1] = sub(template, from, at and at - 1)
+    if not at then return concat(parts) end
+    local escaped = sub(template, at + 1, at + 1)
+    local index = tonumber(escaped)
+    parts[#parts + 1] = index == 0 and whole or not index and escaped or found[index] or error("invalid capture index", 3)
+    from = at + 2
+  end
+end
+
+function string.gsub(subject, pattern, replacement, limit)
+  subject, pattern, limit = text(subject), text(pattern), integer(limit, 1 / 0)
+  local kind, parts, count, from = type(replacement), {}, 0, 1
+  if kind ~= "table" and kind ~= "function" then replacement = text(replacement) end
+  if sub(pattern, 1, 1) == "^" and limit > 1 then limit = 1 end
+  while count < limit do
+    local match = { search(subject, pattern, from) }
+    local first, last = match[1], match[2]
+    if not first then break end
+    local whole, found, value = sub(subject, first, last), { captures(subject, raw_unpack(match)) }, nil
+    if kind == "table" then
+      value = replacement[found[1]]
+    elseif kind == "function" then
+      value = replacement(raw_unpack(found))
+    else
+      value = expand(replacement, whole, found)
+    end
+    -- After an empty match, the search continues one byte later.
+    local skipped = last < first and sub(subject, first, first) or ""
+    parts[count + 1] = sub(subject, from, first - 1) .. text(value or whole) .. skipped
+    count, from = count + 1, last < first and first + 1 or last + 1
+  end
+  parts[count + 1] = sub(subject, from)
+  return concat(parts), count
+end
+
+-- Random numbers. C's generator is shared by the whole process; this is Park and Miller's.
+
+local MODULUS, state = 2 ^ 31 - 1, nil
+
+function math.randomseed(seed)
+  state = integer(seed) % (MODULUS - 1) + 1
+end
+math.randomseed(host.seed)
+
+function math.random(low, high)
+  state = state * 48271 % MODULUS
+  if low == nil then return state / MODULUS end
+  if high == nil then low, high = 1, low end
+  low, high = integer(low), integer(high)
+  if low > high then error("bad argument to 'random' (interval is empty)", 2) end
+  return low + floor(state / MODULUS * (high - low + 1))
+end
+
+-- The `redis` table
+
+redis = { LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3 }
+
+function redis.pcall(...)
+  return call({ ... }, select("#", ...))
+end
+
+function redis.call(...)
+  local reply = call({ ... }, select("#", ...))
+  if type(reply) == "table" and reply.err then error(reply) end
+  return reply
+end
+
+function redis.status_reply(message)
+  return type(message) == "string" and { ok = message } or { err = "ERR wrong number or type of arguments" }
+end
+
+function redis.error_reply(message)
+  if type(message) ~= "string" then return { err = "ERR wrong number or type of arguments" } end
+  if sub(message, 1, 1) == "-" then message = sub(message, 2) end
+  return { err = search(message, " ", 1, true) and message or "ERR " .. message }
+end
+
+function redis.sha1hex(value)
+  return sha1(text(value))
+end
+
+-- A script's effects are always what is replicated.
+function redis.replicate_commands()
+  return true
+end
+
+-- A script has no access to the node's log.
+function redis.log() end
+
+setmetatable(G, {
+  __index = function(_, name)
+    error("Script attempted to access nonexistent global variable '" .. raw_tostring(name) .. "'", 2)
+  end,
+  __newindex = function() error("Attempt to modify a readonly table", 2) end,
+})
+
+return function(main, keys, arguments)
+  rawset(G, "KEYS", keys)
+  rawset(G, "ARGV", arguments)
+  local ok, result = raw_xpcall(main, host.locate)
+  return ok, result
+end
