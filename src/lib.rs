@@ -45,6 +45,9 @@ pub mod options {
     #[cfg(feature = "client")]
     #[doc(inline)]
     pub use crate::client::{ClientBuilder, ClientConfig};
+    #[cfg(feature = "redis")]
+    #[doc(inline)]
+    pub use crate::node::RedisOptions;
     #[doc(inline)]
     pub use crate::{
         atomic::{Condition, Version},
@@ -144,6 +147,8 @@ pub mod client;
 pub mod http;
 #[cfg(feature = "cli")]
 mod lab;
+#[cfg(feature = "redis")]
+mod redis;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod sim;

@@ -30,6 +30,7 @@ mod cache;
 mod compat;
 mod groups;
 mod hints;
+mod redis;
 mod relay;
 mod requests;
 mod security;
@@ -82,6 +83,8 @@ pub struct Metrics {
     pub store: StoreMetrics,
     pub(crate) atomic: atomic::AtomicMetrics,
     pub(crate) cache: cache::CacheMetrics,
+    #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "every build exports the same metrics"))]
+    pub(crate) redis: redis::RedisMetrics,
     pub(crate) upkeep: upkeep::UpkeepMetrics,
     pub(crate) relay: relay::RelayMetrics,
     pub(crate) staleness: staleness::StalenessMetrics,
@@ -120,6 +123,7 @@ impl Metrics {
         Self {
             cache: cache::CacheMetrics::new(at),
             atomic: atomic::AtomicMetrics::new(at),
+            redis: redis::RedisMetrics::new(at),
             security: security::SecurityMetrics::new(&mut registry),
             registry,
             http,

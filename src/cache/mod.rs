@@ -14,6 +14,7 @@ mod catalog;
 mod contact;
 mod entry;
 mod invalidate;
+mod list;
 mod load;
 mod memory;
 mod missed;

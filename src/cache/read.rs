@@ -18,11 +18,12 @@ use crate::transport::messages::cache::{CacheRecord, Lookup, LookupOutcome, Look
 use crate::types::{Bucket, Key, Mono, PartitionId, StoreId};
 
 impl Cache {
-    /// Returns the bytes of a fresh local value.
-    pub(crate) fn local_value(&self, bucket: &Bucket, key: &[u8]) -> Option<Bytes> {
+    /// Returns the bytes of a fresh local value, if its content type is `accepted`.
+    pub(crate) fn local_value(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes> {
         let now = self.env.clock.now();
         let entry = self.table.get(self.catalog().buckets.get(bucket)?, key, now)?;
-        let value = entry.record.value.clone().filter(|_| entry.is_fresh(now))?;
+        let is_usable = entry.is_fresh(now) && accepted(entry.record.content_type.as_deref());
+        let value = entry.record.value.clone().filter(|_| is_usable)?;
         self.metrics.cache.hits.inc();
         Some(value)
     }

@@ -68,6 +68,6 @@ impl Cache {
 }
 
 /// Returns whether no process accepted the call. A full local queue is no evidence about the peer.
-fn is_refused(error: &ExtensionError) -> bool {
+pub(super) fn is_refused(error: &ExtensionError) -> bool {
     matches!(error, ExtensionError::Call(error) if error.is_definitely_undelivered() && !matches!(error, Busy(_)))
 }

@@ -28,6 +28,8 @@ mod convert;
 pub(crate) mod defaults;
 mod error;
 mod handle;
+#[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only the Redis listener calls it"))]
+pub(crate) mod keyspace;
 mod lifetime;
 mod list;
 pub mod mock;

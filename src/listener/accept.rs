@@ -146,7 +146,7 @@ impl Drop for CloseAllOnDrop<'_> {
 }
 
 /// Sends a complete response without parsing the request, then closes the connection.
-pub(super) async fn respond_and_close(mut io: impl Stream, response: &[u8], env: &Env) {
+pub(crate) async fn respond_and_close(mut io: impl Stream, response: &[u8], env: &Env) {
     let respond = async {
         io.write_all(response).await?;
         io.shutdown().await?;

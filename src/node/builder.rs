@@ -171,6 +171,14 @@ impl Builder {
         self
     }
 
+    /// Serves the Redis protocol at `host:port`. With port 0, [`Node::redis_addr`] returns the chosen port.
+    #[cfg(feature = "redis")]
+    #[must_use]
+    pub fn redis_listen(mut self, address: impl Into<String>) -> Self {
+        self.options.redis.listen = Some(address.into());
+        self
+    }
+
     /// Sets the bearer token of the admin API. A non-loopback admin listener requires one.
     #[cfg(feature = "http")]
     #[must_use]
@@ -179,7 +187,7 @@ impl Builder {
         self
     }
 
-    /// Turns on TLS for the HTTP listeners and mutual TLS for peers, from PEM files. [`Node::reload_credentials`]
+    /// Turns on TLS for the listeners and mutual TLS for peers, from PEM files. [`Node::reload_credentials`]
     /// rereads them.
     #[cfg(feature = "tls")]
     #[must_use]
@@ -195,7 +203,7 @@ impl Builder {
         self
     }
 
-    /// Requires a token from this file, which `quorate token` maintains, on the HTTP listeners.
+    /// Requires a token from this file, which `quorate token` maintains, on the client, Redis and admin listeners.
     #[must_use]
     pub fn tokens_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.options.access.tokens_file = Some(path.into());
@@ -271,7 +279,7 @@ impl Builder {
         self.derive_peer_address()?;
         self.config.check()?;
         #[cfg(feature = "http")]
-        let listeners = self.bind_http().await?;
+        let listeners = self.bind_listeners().await?;
         let node = self.start_node().await?;
         #[cfg(feature = "http")]
         listeners.serve(&node);
@@ -291,11 +299,16 @@ impl Builder {
         Ok(())
     }
 
-    /// Binds the HTTP listeners, rejecting an unprotected one that other machines could reach.
+    /// Binds the client and admin listeners, rejecting an unprotected one that other machines could reach.
     #[cfg(feature = "http")]
-    async fn bind_http(&mut self) -> Result<super::listeners::BoundListeners, StartError> {
+    async fn bind_listeners(&mut self) -> Result<super::listeners::BoundListeners, StartError> {
         let http = std::mem::take(&mut self.http);
+        #[cfg(feature = "redis")]
+        let redis = self.options.redis.listen.clone();
+        #[cfg(not(feature = "redis"))]
+        let redis = None;
         for (address, is_set, setting) in [
+            (&redis, !self.config.cluster.secrets.is_empty(), "cluster.secret_file"),
             (&http.client, !self.config.cluster.secrets.is_empty(), "cluster.secret_file"),
             (
                 &http.admin,
@@ -305,11 +318,11 @@ impl Builder {
         ] {
             if let Some(address) = address.as_ref().filter(|address| !is_set && !self.insecure && !is_loopback(address))
             {
-                let problem = format!("is required to serve HTTP at {address}, which is not a loopback address");
+                let problem = format!("is required to serve requests at {address}, which is not a loopback address");
                 return Err(ConfigError::new(setting, problem).into());
             }
         }
-        let listeners = http.bind().await?;
+        let listeners = http.bind(redis.as_deref()).await?;
         if let Some(bound) = listeners.client_addr().filter(|_| !self.fixed_client_address) {
             let node = &mut self.config.node;
             node.client_address = match node.peer_address.rsplit_once(':') {

@@ -15,6 +15,7 @@ use crate::coordinator::{AtomicPlan, AtomicResult};
 use crate::env::{BoxFuture, Env, bugs};
 use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheKv, CacheOutcome, CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
+use crate::kv::keyspace::Keyspace as _;
 use crate::kv::{
     ContextToken, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer,
     WriteOptions, check_write, open_floor,
@@ -25,7 +26,7 @@ use crate::types::{Bucket, ObjectId, Wall};
 
 impl CacheKv for Node {
     fn local_hit(&self, bucket: &Bucket, key: &[u8]) -> Option<Bytes> {
-        if self.inner.draining.load(Ordering::Acquire) { None } else { self.inner.cache.local_value(bucket, key) }
+        self.local_hit_if(bucket, key, |_| true)
     }
 
     fn read_or(&self, id: ObjectId, options: ReadOptions, on_miss: OnMiss) -> BoxFuture<'_, Result<CacheRead, Error>> {
@@ -59,12 +60,7 @@ impl Node {
 
     fn ensure_cache_serving(&self, bucket: &CacheBucket, name: &Bucket) -> Result<(), Error> {
         self.ensure_serving()?;
-        if bucket.source != Source::Unknown {
-            return Ok(());
-        }
-        let detail =
-            format!("the settings of cache bucket {name} have not reached this node; retry, or set them again");
-        Err(Error::refused(ErrorCode::NotServing, detail))
+        if bucket.source == Source::Unknown { Err(unknown_settings_error(name)) } else { Ok(()) }
     }
 
     pub(super) async fn apply_cached(
@@ -232,6 +228,11 @@ fn reject_durable(durable: u32, bucket: &Bucket) -> Result<(), Error> {
         return Err(Error::refused(ErrorCode::BadParameter, detail));
     }
     Ok(())
+}
+
+pub(super) fn unknown_settings_error(cache: &Bucket) -> Error {
+    let detail = format!("the settings of cache bucket {cache} have not reached this node; retry, or set them again");
+    Error::refused(ErrorCode::NotServing, detail)
 }
 
 /// The cache's reference to its node. It is weak because the node owns the cache.

@@ -1,4 +1,4 @@
-//! A node's client and admin HTTP listeners.
+//! A node's client, admin and Redis listeners.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,6 +12,8 @@ use super::{Node, StartError};
 use crate::http::{AdminToken, Api, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve_secured};
 use crate::listener::open_files::connections_beside;
 use crate::listener::socket;
+#[cfg(feature = "redis")]
+use crate::redis::Server as RedisServer;
 use crate::types::Setting;
 
 /// Minimum request header timeout of the admin listener, so that a tight client timeout cannot lock operators out.
@@ -30,9 +32,9 @@ pub(crate) struct ListenerConfig {
 
 impl ListenerConfig {
     /// Binds the addresses. Called before the node starts, so that a bad address fails before any data is touched.
-    pub(super) async fn bind(self) -> Result<BoundListeners, StartError> {
+    pub(super) async fn bind(self, redis: Option<&str>) -> Result<BoundListeners, StartError> {
         let (client, admin) = (bind(self.client.as_deref()).await?, bind(self.admin.as_deref()).await?);
-        Ok(BoundListeners { config: self, client, admin })
+        Ok(BoundListeners { config: self, client, admin, redis: bind(redis).await? })
     }
 }
 
@@ -47,6 +49,7 @@ pub(super) struct BoundListeners {
     config: ListenerConfig,
     client: Option<TcpListener>,
     admin: Option<TcpListener>,
+    redis: Option<TcpListener>,
 }
 
 impl BoundListeners {
@@ -56,7 +59,7 @@ impl BoundListeners {
 
     /// Serves `node` on the sockets until it shuts down.
     pub(super) fn serve(self, node: &Node) {
-        if self.client.is_none() && self.admin.is_none() {
+        if self.client.is_none() && self.admin.is_none() && self.redis.is_none() {
             return;
         }
         let (env, metrics, cluster) = (node.env(), node.metrics(), &node.config().cluster);
@@ -64,6 +67,8 @@ impl BoundListeners {
         let listeners = node.inner.listeners.get_or_init(|| Listeners {
             client_addr: self.client_addr(),
             admin_addr: self.admin.as_ref().and_then(|socket| socket.local_addr().ok()),
+            #[cfg(feature = "redis")]
+            redis_addr: self.redis.as_ref().and_then(|socket| socket.local_addr().ok()),
             requests: RequestLimits { r: cluster.r, w: cluster.w, max_value, ..self.config.requests }.into(),
             clients: client_limits(node, self.config.connections).into(),
             admins: admin_limits(self.config.connections).into(),
@@ -80,6 +85,13 @@ impl BoundListeners {
             let (socket, stop) = (TcpSocket::new(socket, env.clone()), listeners.stop.clone());
             listeners.tasks.spawn(serve_secured(socket, routes, limits, Arc::clone(&api), stop));
         }
+        #[cfg(feature = "redis")]
+        if let Some(socket) = self.redis {
+            let (options, requests) = (&node.options().redis, listeners.requests.clone());
+            let server = RedisServer::new(Arc::new(node.clone()), options, requests, Arc::clone(metrics), env.clone());
+            let socket = TcpSocket::new(socket, env.clone());
+            listeners.tasks.spawn(server.serve(socket, listeners.clients.clone(), listeners.stop.clone()));
+        }
         listeners.tasks.close();
     }
 }
@@ -88,6 +100,8 @@ impl BoundListeners {
 pub(super) struct Listeners {
     client_addr: Option<SocketAddr>,
     admin_addr: Option<SocketAddr>,
+    #[cfg(feature = "redis")]
+    redis_addr: Option<SocketAddr>,
     requests: Setting<RequestLimits>,
     clients: Setting<ServeLimits>,
     admins: Setting<ServeLimits>,
@@ -118,6 +132,13 @@ impl Node {
     #[must_use]
     pub fn admin_addr(&self) -> Option<SocketAddr> {
         self.inner.listeners.get()?.admin_addr
+    }
+
+    /// Returns the bound address of the Redis listener, if the node has one.
+    #[cfg(feature = "redis")]
+    #[must_use]
+    pub fn redis_addr(&self) -> Option<SocketAddr> {
+        self.inner.listeners.get()?.redis_addr
     }
 
     /// Replaces the limits of new requests and connections.

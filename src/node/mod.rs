@@ -14,6 +14,7 @@ mod faults;
 mod handle;
 mod health;
 mod hints;
+mod keyspace;
 mod kv;
 mod layout;
 mod linearizable;
@@ -50,6 +51,8 @@ use tracing::{error, info};
 
 pub use crate::cache::CacheOptions;
 pub use crate::pacing::{InvalidSampleRate, SampleRate};
+#[cfg(feature = "redis")]
+pub use crate::redis::RedisOptions;
 pub use builder::Builder;
 pub use config::{ClusterConfig, Config, ConfigError, NodeConfig};
 pub use faults::FaultHost;

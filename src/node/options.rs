@@ -19,12 +19,15 @@ pub struct NodeOptions {
     pub cache: CacheOptions,
     /// TLS for the listeners and peer connections.
     pub tls: TlsOptions,
-    /// Tokens and browser origins for the HTTP listeners.
+    /// Tokens and browser origins for the listeners.
     pub access: AccessOptions,
     /// Share of weak reads to check for staleness (`node.staleness.sample`).
     pub staleness_sample: SampleRate,
     /// Write buffers, background threads and open files of the storage engine.
     pub resources: ResourceOptions,
+    /// Address and databases of the Redis listener.
+    #[cfg(feature = "redis")]
+    pub redis: super::RedisOptions,
 }
 
 impl NodeOptions {
@@ -33,6 +36,8 @@ impl NodeOptions {
         if let Some((setting, problem)) = self.cache.problem() {
             return Err(ConfigError::new(setting, problem));
         }
+        #[cfg(feature = "redis")]
+        self.redis.buckets().map_err(|error| ConfigError::new("node.redis.databases", error.to_string()))?;
         self.resources.check()
     }
 

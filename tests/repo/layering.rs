@@ -92,9 +92,10 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "transport",
         ],
     ),
-    // Listeners reach the node only through the traits of `kv`. `http` may also import `listener`.
+    // Listeners reach the node only through the traits of `kv`. `http` and `redis` may also import `listener`.
     ("listener", BELOW_SHELL),
     ("http", BELOW_SHELL),
+    ("redis", BELOW_SHELL),
     // The client is linked into applications, so it may use only the API and the types in its signatures.
     ("client", &["kv", "security", "types", "causality", "quorum", "pacing", "env"]),
 ];
@@ -150,11 +151,11 @@ const CLOCKS: &[&str] = &["Instant", "SystemTime"];
 /// Returns the top-level modules that `layer` may import.
 fn allowed(layer: &str) -> BTreeSet<&'static str> {
     if let Some((_, below)) = ALLOWED_IMPORTS.iter().find(|(name, _)| *name == layer) {
-        return below.iter().copied().chain((layer == "http").then_some("listener")).collect();
+        return below.iter().copied().chain(matches!(layer, "http" | "redis").then_some("listener")).collect();
     }
     let mut layers: BTreeSet<_> = BELOW_SHELL.iter().copied().collect();
     if layer == "node" {
-        layers.extend(["listener", "http"]);
+        layers.extend(["listener", "http", "redis"]);
     }
     match SHELL.iter().position(|name| *name == layer) {
         Some(at) => layers.extend(&SHELL[..at]),

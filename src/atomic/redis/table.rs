@@ -332,6 +332,7 @@ const CONNECTION: &[Command] = &[
     connection("client", -2),
     connection("command", -1),
     connection("config", -2).differs("`GET` only"),
+    connection("consistency", -1).differs("Not in Redis. Sets the levels for `lww` buckets and caches with a source"),
     connection("echo", 2),
     connection("hello", -1),
     connection("info", -1),

@@ -64,7 +64,7 @@ pub(super) async fn dev(mut args: DevArgs) -> Result<(), Failure> {
     args.nodes = args.regions.as_ref().map_or(args.nodes, Topology::nodes);
     Logs::start(&LogSettings { filter: "warn".into(), format: LogFormat::Text })?;
     let mut signals = Signals::for_terminal()?;
-    let last = u32::from(args.base_port) + 10 * u32::from(args.nodes - 1) + 2;
+    let last = u32::from(args.base_port) + 10 * u32::from(args.nodes - 1) + 3;
     if last > u32::from(u16::MAX) {
         let text = format!(
             "{} nodes starting at port {} need ports up to {last}, but the highest port is 65535",
@@ -216,6 +216,7 @@ fn node_settings(
         settings.config.node.region = regions.region(node).to_owned();
     }
     settings.options_mut().cache.allowed_origins.clone_from(&args.allow_origin);
+    settings.options_mut().redis.listen = Some(address(3));
     settings.options_mut().staleness_sample = args.staleness_sample.unwrap_or_default();
     settings.config.node.seeds = if args.nodes > 1 { seeds.to_vec() } else { Vec::new() };
     settings.resolve().map_err(|error| Failure::new(Exit::Usage, error.to_string(), ""))
@@ -229,13 +230,18 @@ fn welcome(args: &DevArgs) -> String {
         let name = paint.bold(&format!("n{}", node + 1));
         let region =
             args.regions.as_ref().map_or_else(String::new, |regions| format!("  region {}", regions.region(node)));
-        text += &format!("{name}  http://127.0.0.1:{port}  (admin http://127.0.0.1:{}){region}\n", port + 1);
+        let (admin, redis) = (port + 1, port + 3);
+        text += &format!(
+            "{name}  http://127.0.0.1:{port}  redis://127.0.0.1:{redis}  (admin http://127.0.0.1:{admin}){region}\n"
+        );
     }
     let first = args.base_port;
     let other = first + if args.nodes > 1 { 10 } else { 0 };
     let endpoint = if first == 7400 { String::new() } else { format!(" --endpoint http://127.0.0.1:{first}") };
     text + &format!(
         "\nTry:\n  curl -i -X PUT --data hello http://127.0.0.1:{first}/v1/kv/greetings/world\n  \
-         curl -i http://127.0.0.1:{other}/v1/kv/greetings/world\n  quorate where greetings world{endpoint}\n"
+         curl -i http://127.0.0.1:{other}/v1/kv/greetings/world\n  quorate where greetings world{endpoint}\n  \
+         redis-cli -p {} INCR visits\n",
+        first + 3
     )
 }

@@ -49,6 +49,7 @@ pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
         clients = settings.client_listen,
         admin = settings.admin_listen,
         peers = settings.peer_listen,
+        redis = settings.options().redis.listen,
         data_dir = %settings.data_dir.display(),
         "listening"
     );

@@ -64,13 +64,9 @@ fn check_security(settings: &Settings) -> Result<(), ConfigError> {
     settings.options().load_security(&settings.config).map(drop)
 }
 
-/// Checks that the client, admin and peer listeners have distinct addresses.
+/// Checks that the listeners have distinct addresses.
 fn check_distinct_listeners(settings: &Settings) -> Result<(), ConfigError> {
-    let all = [
-        ("node.client_listen", &settings.client_listen),
-        ("node.admin_listen", &settings.admin_listen),
-        ("node.peer_listen", &settings.peer_listen),
-    ];
+    let all: Vec<_> = settings.listeners().collect();
     for (index, (entry, address)) in all.iter().enumerate() {
         for (other, taken) in &all[..index] {
             if let (Ok(one), Ok(two)) = (host_port(address), host_port(taken))

@@ -205,11 +205,7 @@ impl Settings {
             Err(problem) => Err(self.invalid_setting(key, None, problem)),
         };
         let outside = !self.insecure;
-        for (key, address) in [
-            ("node.client_listen", &self.client_listen),
-            ("node.peer_listen", &self.peer_listen),
-            ("node.admin_listen", &self.admin_listen),
-        ] {
+        for (key, address) in self.listeners() {
             let (host, _) = part(key, address)?;
             if !outside || is_loopback(&host) {
                 continue;

@@ -86,6 +86,16 @@ impl Settings {
     pub fn options_mut(&mut self) -> &mut NodeOptions {
         &mut self.origins.options
     }
+
+    /// Returns the key and address of each listener that is on.
+    pub(in crate::cli) fn listeners(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let always = [
+            ("node.client_listen", &self.client_listen),
+            ("node.admin_listen", &self.admin_listen),
+            ("node.peer_listen", &self.peer_listen),
+        ];
+        always.into_iter().chain(self.options().redis.listen.as_ref().map(|address| ("node.redis_listen", address)))
+    }
 }
 
 impl Default for Settings {

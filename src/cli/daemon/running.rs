@@ -1,4 +1,4 @@
-//! A node with its client and admin HTTP listeners. `server` runs one, and `dev` runs several.
+//! A node with its listeners. `server` runs one, and `dev` runs several.
 
 use std::sync::Arc;
 
@@ -68,6 +68,7 @@ fn listen_failure(address: &str, problem: &str, settings: &Settings) -> Failure 
     let (key, flag) = match address {
         _ if address == settings.client_listen => ("node.client_listen", "--client-listen"),
         _ if address == settings.admin_listen => ("node.admin_listen", "--admin-listen"),
+        _ if Some(address) == settings.options().redis.listen.as_deref() => ("node.redis_listen", "--redis-listen"),
         _ => ("node.peer_listen", "--peer-listen"),
     };
     let next = format!("choose another address with {flag} (or --base-port)");

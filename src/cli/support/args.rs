@@ -86,6 +86,9 @@ pub(crate) struct ServerArgs {
     /// Listen address for other nodes.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) peer_listen: Option<String>,
+    /// Listen address for Redis clients. Off by default.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) redis_listen: Option<String>,
     /// Peer address advertised to other nodes, if it differs from --peer-listen.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
@@ -140,6 +143,7 @@ impl ServerArgs {
             ("node.client_listen", self.client_listen.clone()),
             ("node.admin_listen", self.admin_listen.clone()),
             ("node.peer_listen", self.peer_listen.clone()),
+            ("node.redis_listen", self.redis_listen.clone()),
             ("node.advertise", self.advertise.clone()),
             ("node.seeds", (!self.seeds.is_empty()).then(|| self.seeds.join(","))),
             ("node.bootstrap_expect", self.bootstrap_expect.map(|n| n.to_string())),

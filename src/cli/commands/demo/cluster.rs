@@ -16,8 +16,8 @@ const NAMES: [&str; 3] = ["alpha", "beta", "gamma"];
 /// One node, running or not.
 struct Member {
     name: &'static str,
-    /// Client, admin and peer ports.
-    ports: [u16; 3],
+    /// Client, admin, peer and Redis ports.
+    ports: [u16; 4],
     process: Option<Child>,
 }
 
@@ -50,7 +50,7 @@ impl DemoCluster {
 
     /// Returns the `quorate server` arguments for a node.
     fn arguments(&self, node: usize) -> Vec<String> {
-        let [client, admin, peer] = self.members[node].ports.map(|port| format!("127.0.0.1:{port}"));
+        let [client, admin, peer, redis] = self.members[node].ports.map(|port| format!("127.0.0.1:{port}"));
         let directory = self.directory(node).display().to_string();
         let zone = char::from(b'a' + u8::try_from(node).unwrap_or_default()).to_string();
         let mut arguments: Vec<String> =
@@ -61,6 +61,7 @@ impl DemoCluster {
         for (flag, value) in [("--client-listen", client), ("--admin-listen", admin), ("--peer-listen", peer)] {
             arguments.extend([flag.to_owned(), value]);
         }
+        arguments.extend(["--redis-listen".to_owned(), redis]);
         // The disk may be nearly full, so reserve a small fixed size instead of a percentage.
         arguments.extend(["--set", "node.disk_reserve=64MiB"].map(str::to_owned));
         for member in &self.members {
@@ -123,6 +124,10 @@ impl DemoCluster {
         format!("http://127.0.0.1:{}", self.members[node].ports[1])
     }
 
+    pub(super) fn redis_port(&self, node: usize) -> u16 {
+        self.members[node].ports[3]
+    }
+
     /// Polls `/readyz` until the node is ready, and returns the time taken.
     pub(super) async fn wait_ready(&mut self, node: usize, http: &reqwest::Client) -> Result<Duration, Failure> {
         const READY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -172,8 +177,10 @@ impl DemoCluster {
         let urls: Vec<String> = (0..self.len()).map(|node| self.client_url(node)).collect();
         let place = self.scratch.take().map(ScratchDir::keep).unwrap_or_default();
         text += &format!(
-            "\nTo use it:\n  export QUORATE_ENDPOINTS={}\n  quorate status\n\nTo stop it:\n  kill -9 {}; rm -r {}\n",
+            "\nTo use it:\n  export QUORATE_ENDPOINTS={}\n  quorate status\n  redis-cli -p {} GET lock\n\n\
+             To stop it:\n  kill -9 {}; rm -r {}\n",
             urls.join(","),
+            self.redis_port(0),
             ids.join(" "),
             place.display()
         );
@@ -181,18 +188,18 @@ impl DemoCluster {
     }
 }
 
-/// Binds three consecutive ports, because other commands expect the admin port to be the client port + 1.
-fn bind_consecutive_ports() -> std::io::Result<([u16; 3], Vec<TcpListener>)> {
+/// Binds four consecutive ports, because other commands expect the admin port to be the client port + 1.
+fn bind_consecutive_ports() -> std::io::Result<([u16; 4], Vec<TcpListener>)> {
     const TRIES: u32 = 100;
     let mut last = std::io::Error::from(std::io::ErrorKind::AddrInUse);
     for _ in 0..TRIES {
         let first = TcpListener::bind("127.0.0.1:0")?;
         let port = first.local_addr()?.port();
-        let Some(third) = port.checked_add(2) else { continue };
-        match (port + 1..=third).map(|port| TcpListener::bind(("127.0.0.1", port))).collect::<Result<Vec<_>, _>>() {
+        let Some(fourth) = port.checked_add(3) else { continue };
+        match (port + 1..=fourth).map(|port| TcpListener::bind(("127.0.0.1", port))).collect::<Result<Vec<_>, _>>() {
             Ok(mut others) => {
                 others.push(first);
-                return Ok(([port, port + 1, third], others));
+                return Ok(([port, port + 1, port + 2, fourth], others));
             }
             Err(error) => last = error,
         }

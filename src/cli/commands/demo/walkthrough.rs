@@ -1,4 +1,4 @@
-//! The demo's steps. Each prints an explanation and the equivalent curl command, then checks the result.
+//! The demo's steps. Each prints an explanation and the equivalent command, then checks the result.
 
 use std::time::Duration;
 
@@ -7,6 +7,8 @@ use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use reqwest::Method;
 use reqwest::header::HeaderMap;
 use serde_json::Value as Json;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
 
 use super::cluster::DemoCluster;
 use crate::cli::commands::status::render;
@@ -98,8 +100,10 @@ impl<'a> Walkthrough<'a> {
         self.start_cluster().await?;
         self.load().await?;
         self.write_and_read().await?;
+        self.take_redis_lock().await?;
         self.lose_a_node().await?;
         self.serve_with_node_down().await?;
+        self.check_redis_lock().await?;
         self.conflict().await?;
         self.restart_node().await?;
         self.compare_merkle_trees().await
@@ -169,6 +173,18 @@ impl<'a> Walkthrough<'a> {
         self.check(passed, &format!("{}: {replicas} acknowledged/needed/N", answer.status))?;
         let answer = self.send(DemoRequest::get(2, format!("{TOWN}?r=2"))).await?;
         self.check(answer.body == "Tokyo, 9733276 people", &format!("R + W > N: read at R = 2 as {:?}", answer.body))
+    }
+
+    async fn take_redis_lock(&mut self) -> Result<(), Failure> {
+        self.print_heading("Redis clients work unchanged: Ada takes a lock and counts, through gamma")?;
+        self.check_redis(2, "SET lock ada NX EX 600", "+OK", "OK: Ada holds the lock").await?;
+        self.check_redis(2, "INCR visits", ":1", "the counter is 1").await
+    }
+
+    async fn check_redis_lock(&mut self) -> Result<(), Failure> {
+        self.print_heading("The lock and the counter have survived gamma, without a failover")?;
+        self.check_redis(0, "SET lock bob NX EX 600", "$-1", "nil: Bob does not get the lock").await?;
+        self.check_redis(1, "INCR visits", ":2", "the counter is 2").await
     }
 
     async fn lose_a_node(&mut self) -> Result<(), Failure> {
@@ -390,6 +406,21 @@ impl<'a> Walkthrough<'a> {
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
         let body = response.text().await.map_err(failed)?;
         Ok(DemoResponse { status, headers, body })
+    }
+
+    /// Prints a redis-cli command, sends it, and checks that the reply is the line `expected`.
+    async fn check_redis(&self, node: usize, command: &str, expected: &str, meaning: &str) -> Result<(), Failure> {
+        let port = self.cluster.redis_port(node);
+        self.print_command(&format!("redis-cli -p {port} {command}"))?;
+        let exchange = async {
+            let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", port)).await?);
+            stream.write_all(format!("{command}\r\n").as_bytes()).await?;
+            stream.lines().next_line().await
+        };
+        match self.env.timeout(WAIT_TIMEOUT, exchange).await {
+            Ok(Ok(Some(reply))) if reply == expected => self.check(true, meaning),
+            other => self.check(false, &format!("{other:?}")),
+        }
     }
 
     fn envelope(&self, answer: &DemoResponse) -> Result<Envelope, Failure> {

@@ -20,9 +20,8 @@ fn is_exposed(address: &str) -> bool {
 
 /// Checks the protection of each local listener that other machines can reach.
 pub(super) fn check_listeners(settings: &Settings) -> Vec<Finding> {
-    let Settings { client_listen, admin_listen, peer_listen, .. } = settings;
-    let Some(exposed) = [client_listen, admin_listen, peer_listen].into_iter().find(|address| is_exposed(address))
-    else {
+    let Settings { client_listen, admin_listen, .. } = settings;
+    let Some(exposed) = settings.listeners().map(|(_, address)| address).find(|address| is_exposed(address)) else {
         return vec![Finding::ok("listeners", "on loopback: only this machine reaches them")];
     };
     let has_tokens = settings.options().access.tokens_file.is_some();
@@ -42,9 +41,10 @@ pub(super) fn check_listeners(settings: &Settings) -> Vec<Finding> {
         findings
             .push(Finding::ok("listeners", format!("{exposed} is reachable from other machines, and a secret is set")));
     }
-    if is_exposed(client_listen) && !has_tokens {
+    let client_ports = std::iter::once(client_listen).chain(&settings.options().redis.listen);
+    for address in client_ports.filter(|address| is_exposed(address) && !has_tokens) {
         let text = format!(
-            "the client port {client_listen} is unauthenticated: anyone who reaches it can read or purge every bucket"
+            "the client port {address} is unauthenticated: anyone who reaches it can read or purge every bucket"
         );
         findings.push(Finding::note("tokens", text, TOKENS_ADVICE));
     }

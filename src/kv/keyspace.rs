@@ -1,0 +1,67 @@
+//! The view of buckets that a protocol needs if it presents each as one flat key space.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Error;
+use crate::env::BoxFuture;
+use crate::types::Bucket;
+
+/// The behaviour of a bucket's keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum KeyspaceKind {
+    /// The bucket has no settings yet.
+    Unconfigured,
+    Siblings,
+    LastWriteWins,
+    Linearizable,
+    /// A cache without a source.
+    Cache,
+    OriginCache,
+    BackedCache,
+}
+
+impl KeyspaceKind {
+    pub(crate) const fn is_cache(self) -> bool {
+        matches!(self, Self::Cache | Self::OriginCache | Self::BackedCache)
+    }
+
+    /// Returns whether the bucket supports [`AtomicKv`](super::atomic::AtomicKv).
+    pub(crate) const fn is_atomic(self) -> bool {
+        matches!(self, Self::Linearizable | Self::Cache)
+    }
+}
+
+/// The first `limit` keys that start with `prefix` and sort after `after`.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyRange {
+    pub(crate) prefix: Bytes,
+    pub(crate) after: Bytes,
+    pub(crate) limit: usize,
+}
+
+/// One page of keys, in byte order. It may be short or empty although more follow.
+#[derive(Debug)]
+pub(crate) struct Keys {
+    pub(crate) keys: Vec<Bytes>,
+    /// The `after` of the next page, or `None` on the last.
+    pub(crate) resume_after: Option<Bytes>,
+}
+
+/// Operations that treat buckets of all kinds alike.
+pub(crate) trait Keyspace: Send + Sync {
+    /// Returns the bucket's kind, or an error if the node is not serving it. Does not block.
+    fn kind(&self, bucket: &Bucket) -> Result<KeyspaceKind, Error>;
+
+    /// Like [`CacheKv::local_hit`](super::cache::CacheKv::local_hit), for a value whose content type is `accepted`.
+    fn local_hit_if(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes>;
+
+    /// Lists the keys of a store at a quorum, or those that a cache holds in this region. Fails rather than leave gaps.
+    fn keys<'a>(
+        &'a self,
+        bucket: &'a Bucket,
+        range: &'a KeyRange,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Keys, Error>>;
+}

@@ -1,0 +1,228 @@
+//! A database, which is a bucket, and the reads and writes of one key on each kind of bucket.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::failure::Failure;
+use super::server::Server;
+use super::session::{Call, Session};
+use crate::atomic::redis::{Program, Protocol, Reply, Scope, split_replies};
+use crate::atomic::{Action, Change, Entry, Operation, Rejection, Version};
+use crate::kv::admin::{BucketAdmin, Precondition};
+use crate::kv::defaults::parse_spec;
+use crate::kv::keyspace::KeyspaceKind;
+use crate::kv::{ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
+use crate::listener::limits::RequestLimits;
+use crate::quorum::Level;
+use crate::types::{Bucket, Key, ObjectId};
+
+/// Time limit for creating or purging a bucket, and for one page of keys.
+pub(super) const BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The consistency levels that a connection chose instead of the bucket's.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Levels {
+    pub(super) read: Option<Level>,
+    pub(super) write: Option<Level>,
+}
+
+/// A bucket with its current settings, as one connection uses it.
+pub(super) struct Database<'a> {
+    pub(super) server: &'a Server,
+    pub(super) bucket: &'a Bucket,
+    pub(super) kind: KeyspaceKind,
+    pub(super) limits: RequestLimits,
+    protocol: Protocol,
+    levels: Levels,
+}
+
+/// A key's value at one moment. Only an exact read has the version.
+#[derive(Default)]
+pub(super) struct Snapshot {
+    pub(super) entry: Option<Entry>,
+    pub(super) version: Version,
+}
+
+impl Server {
+    pub(super) fn bucket_admin(&self) -> Result<&dyn BucketAdmin, Failure> {
+        self.node.bucket_admin().ok_or(Failure::invalid("this node cannot change buckets"))
+    }
+
+    pub(super) fn kind_of(&self, bucket: &Bucket) -> Result<KeyspaceKind, Failure> {
+        self.node.kind(bucket).map_err(Failure::of_read)
+    }
+
+    /// Makes an unconfigured bucket linearizable, unless another client configures it first.
+    async fn create(&self, bucket: &Bucket) -> Result<(), Failure> {
+        let waited = self.env.timeout(BUCKET_TIMEOUT, self.creation.lock()).await;
+        let _one_at_a_time = waited.map_err(|_| Failure::TryAgain(format!("bucket {bucket} is being created")))?;
+        if self.kind_of(bucket)? != KeyspaceKind::Unconfigured {
+            return Ok(());
+        }
+        let spec = parse_spec(serde_json::json!({ "mode": "linearizable" })).map_err(Failure::of_read)?;
+        let if_absent = Precondition { matches: None, absent: true };
+        match self.bucket_admin()?.set_bucket(bucket.clone(), spec, if_absent, BUCKET_TIMEOUT).await {
+            Err(mut error) if error.code != ErrorCode::PreconditionFailed => {
+                error.detail = format!("cannot create bucket {bucket}: {error}");
+                Err(Failure::of_read(error))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl<'a> Session<'a> {
+    /// Returns the selected database, and creates its bucket on first use.
+    pub(super) async fn database(&self) -> Result<Database<'a>, Failure> {
+        if let Some(database) = self.existing_database(self.selected)? {
+            return Ok(database);
+        }
+        let bucket = self.bucket();
+        Box::pin(self.manage("create", bucket, self.server.create(bucket))).await?;
+        self.existing_database(self.selected)?.ok_or_else(|| Failure::TryAgain(format!("bucket {bucket} was deleted")))
+    }
+
+    pub(super) fn existing_database(&self, number: usize) -> Result<Option<Database<'a>>, Failure> {
+        let (server, bucket) = (self.server, &self.server.buckets[number]);
+        match server.kind_of(bucket)? {
+            KeyspaceKind::Unconfigured => Ok(None),
+            KeyspaceKind::Siblings => Err(Failure::SiblingBucket(number, bucket.clone())),
+            kind => {
+                let limits = server.limits.get().for_read(&*server.node, bucket);
+                Ok(Some(Database { server, bucket, kind, limits, protocol: self.protocol, levels: self.levels }))
+            }
+        }
+    }
+}
+
+impl Database<'_> {
+    fn id(&self, key: &Bytes) -> Result<ObjectId, Failure> {
+        Ok(ObjectId::new(self.bucket.clone(), Key::new(key.clone())?))
+    }
+
+    /// Fails if the bucket's kind cannot serve the command.
+    pub(super) fn check_supports(&self, call: &Call) -> Result<(), Failure> {
+        if self.kind.is_atomic() || call.command.is_plain(&call.args) {
+            return Ok(());
+        }
+        Err(Failure::NotAtomic(call.command.name, self.bucket.clone()))
+    }
+
+    /// Runs a script that names no key.
+    pub(super) fn run_without_key(session: &Session<'_>, call: Call) -> Result<Reply, Failure> {
+        let env = &session.server.env;
+        let program = Program::single(call.args, session.protocol, env.entropy.u64());
+        let output = program.read(None, Version::default(), env.clock.wall());
+        output.map(Reply::Encoded).map_err(|_| Failure::invalid("a script without a key cannot write"))
+    }
+
+    /// Runs a command that names one key.
+    pub(super) async fn run_one(&self, call: Call) -> Result<Reply, Failure> {
+        self.check_supports(&call)?;
+        let key = call.only_key().ok_or(Failure::SYNTAX)?.clone();
+        if !call.is_write() {
+            return self.evaluate(&self.read(&key, needs_exact_read(&call)).await?, call);
+        }
+        if !self.kind.is_atomic() {
+            return self.write_plain(&key, call).await;
+        }
+        self.run_atomically(&key, vec![call], None).await?.pop().ok_or(Failure::SYNTAX)
+    }
+
+    /// Runs commands on `key` as one step, and returns a reply for each.
+    pub(super) async fn run_atomically(
+        &self,
+        key: &Bytes,
+        calls: Vec<Call>,
+        watched: Option<Version>,
+    ) -> Result<Vec<Reply>, Failure> {
+        let Server { node, env, .. } = self.server;
+        let commands = calls.into_iter().map(|call| call.args).collect();
+        let program = Program { commands, protocol: self.protocol, watched, seed: env.entropy.u64() };
+        let output = if program.is_read_only() {
+            let Snapshot { entry, version } = self.read(key, true).await?;
+            program.read(entry.as_ref(), version, env.clock.wall())
+        } else {
+            // A cache applies its own time to live, which `TTL` does not report.
+            let admin = node.bucket_admin().filter(|_| !self.kind.is_cache());
+            let default_ttl = admin.and_then(|admin| admin.bucket_values(self.bucket).ttl);
+            let max_value = self.limits.max_value as u64;
+            let operation = Operation { max_value, default_ttl, ..Operation::new(Action::Redis(program)) };
+            node.apply(self.id(key)?, operation, self.limits.timeout).await.map_err(Failure::of_write)?.output
+        };
+        Ok(split_replies(output.map_err(|rejection| self.failure_of(rejection))?).map(Reply::Encoded).collect())
+    }
+
+    /// Runs a command that cannot write.
+    pub(super) fn evaluate(&self, snapshot: &Snapshot, call: Call) -> Result<Reply, Failure> {
+        let env = &self.server.env;
+        let program = Program::single(call.args, self.protocol, env.entropy.u64());
+        let output = program.read(snapshot.entry.as_ref(), snapshot.version, env.clock.wall());
+        output.map(Reply::Encoded).map_err(|rejection| self.failure_of(rejection))
+    }
+
+    fn failure_of(&self, rejection: Rejection) -> Failure {
+        match rejection {
+            Rejection::ConditionFailed => Failure::WatchedKeyChanged,
+            Rejection::ValueTooLarge => Failure::ValueTooLarge(self.limits.max_value),
+            other => Failure::Refused(format!("unexpected rejection {other:?}; this is a bug, please report it")),
+        }
+    }
+
+    /// Reads a key without proposing. In a cache, only an `exact` read has the version and the key's own expiry; any
+    /// other can be answered by this node.
+    pub(super) async fn read(&self, key: &Bytes, exact: bool) -> Result<Snapshot, Failure> {
+        let id = self.id(key)?;
+        if self.kind == KeyspaceKind::Linearizable || (exact && self.kind.is_atomic()) {
+            let applied = self.server.node.apply(id, Operation::new(Action::Read), self.limits.timeout).await;
+            let applied = applied.map_err(Failure::of_read)?;
+            return Ok(Snapshot { entry: applied.entry, version: applied.version });
+        }
+        Ok(Snapshot { entry: newest_entry(&self.read_plain(id).await?), ..Snapshot::default() })
+    }
+
+    async fn read_plain(&self, id: ObjectId) -> Result<ReadAnswer, Failure> {
+        let RequestLimits { r, timeout, sloppy, .. } = self.limits;
+        let options = ReadOptions { r: self.levels.read.unwrap_or(r), timeout, sloppy, ..ReadOptions::default() };
+        self.server.node.get(id, options).await.map_err(Failure::of_read)
+    }
+
+    /// Runs a write whose effect does not depend on the current value, as an ordinary put or delete.
+    async fn write_plain(&self, key: &Bytes, call: Call) -> Result<Reply, Failure> {
+        let (id, now) = (self.id(key)?, self.server.env.clock.wall());
+        // A delete reports whether the key had a value. Reading a cache with an origin would load the key.
+        let reports = matches!(call.command.name, "del" | "unlink") && self.kind != KeyspaceKind::OriginCache;
+        let before = if reports { Some(self.read_plain(id.clone()).await?) } else { None };
+        // Run on a placeholder, so that any delete is sent: a weak read may have missed the value.
+        let ran = Program::single(call.args, self.protocol, 0).run(
+            Some(&Entry::default()),
+            Version::default(),
+            now,
+            self.limits.max_value as u64,
+            None,
+        );
+        let (change, output) = ran.map_err(|rejection| self.failure_of(rejection))?;
+        let request = match change {
+            Change::Keep => return Ok(Reply::Encoded(output)),
+            Change::Delete => WriteRequest::delete(id),
+            Change::Put(Entry { value, expires_at, .. }) => WriteRequest { expires_at, ..WriteRequest::put(id, value) },
+        };
+        let RequestLimits { w, timeout, sloppy, .. } = self.limits;
+        let (w, context) = (self.levels.write.unwrap_or(w), before.as_ref().map(|read| read.context.clone()));
+        let options = WriteOptions { w, timeout, sloppy, context, ..WriteOptions::default() };
+        self.server.node.submit(request.with_options(options)).await.map_err(Failure::of_write)?;
+        Ok(before.map_or(Reply::Encoded(output), |read| Reply::flag(newest_entry(&read).is_some())))
+    }
+}
+
+/// Returns whether a read can see the key's expiry.
+pub(super) fn needs_exact_read(call: &Call) -> bool {
+    call.command.scope == Scope::Script || matches!(call.command.name, "ttl" | "pttl" | "expiretime" | "pexpiretime")
+}
+
+fn newest_entry(answer: &ReadAnswer) -> Option<Entry> {
+    let newest = answer.siblings.first()?;
+    let Value { bytes, content_type, meta } = newest.value.clone()?;
+    Some(Entry { value: bytes, content_type, meta, written_at: newest.written_at, expires_at: newest.expires_at })
+}

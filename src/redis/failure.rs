@@ -1,0 +1,97 @@
+//! The errors of the listener, and the translation of a node's errors by their outcome (I-HONEST).
+
+use super::access::Refusal;
+use super::decoder::ProtocolError;
+use super::multi_key::MAX_REPLY_BYTES;
+use crate::atomic::redis::CommandError;
+use crate::kv::{Error, ErrorCode, Outcome};
+use crate::types::{Bucket, InvalidKey};
+
+/// The reason that a command failed. It displays as the error reply, with its prefix.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// A write that may have been applied, wholly or in part.
+    #[error("UNKNOWN {0}")]
+    Unknown(String),
+    /// A command that changed nothing, and that a retry may let succeed.
+    #[error("TRYAGAIN {0}")]
+    TryAgain(String),
+    /// A command that the node refused for a lasting reason.
+    #[error("ERR {0}")]
+    Refused(String),
+    #[error("ERR Protocol error: {0}")]
+    Protocol(ProtocolError),
+    #[error(transparent)]
+    Command(#[from] CommandError),
+    #[error(transparent)]
+    Access(#[from] Refusal),
+    #[error("ERR {}", InvalidKey(*.0))]
+    KeyLength(usize),
+    #[error("ERR the value would exceed the bucket's max_value of {0} bytes, so nothing was changed")]
+    ValueTooLarge(usize),
+    #[error("ERR the reply would exceed {} MiB; request less", MAX_REPLY_BYTES >> 20)]
+    ReplyTooLarge,
+    #[error(
+        "ERR database {0} is bucket {1}, which keeps siblings that Redis clients cannot resolve; in \
+         node.redis.databases, name a bucket with mode=linearizable, mode=lww or role=cache"
+    )]
+    SiblingBucket(usize, Bucket),
+    #[error(
+        "ERR '{0}' needs atomic operations in this form, and bucket {1} has none; use a bucket with mode=linearizable, \
+         or a cache without an origin or backing bucket"
+    )]
+    NotAtomic(&'static str, Bucket),
+    #[error("ERR unsupported subcommand of '{0}', or wrong number of arguments; Quorate has {1}")]
+    Subcommand(&'static str, &'static str),
+    #[error("NOPROTO unsupported protocol version")]
+    ProtocolVersion,
+    #[error("NOSCRIPT No matching script. Please use EVAL.")]
+    NoScript,
+    #[error("EXECABORT Transaction discarded because {0}")]
+    Aborted(&'static str),
+    /// Becomes the null reply of `EXEC`.
+    #[error("ERR the watched key has changed")]
+    WatchedKeyChanged,
+}
+
+impl Failure {
+    pub(super) const SYNTAX: Self = Self::Command(CommandError::Syntax);
+
+    pub(super) const fn invalid(text: &'static str) -> Self {
+        Self::Command(CommandError::Invalid(text))
+    }
+
+    pub(super) fn of_write(error: Error) -> Self {
+        match error.outcome {
+            Outcome::NotApplied => Self::of_read(error),
+            Outcome::Unknown | Outcome::Applied => Self::Unknown(error.detail),
+        }
+    }
+
+    /// Translates the error of a step that cannot have changed a key.
+    pub(super) fn of_read(error: Error) -> Self {
+        use ErrorCode::*;
+        match error.code {
+            QuorumUnavailable | Overloaded | HintsFull | ClockDrift | ReadOnly | NotServing | WriteTimeout
+            | ReadTimeout | SessionUnmet | ReplicasFailed | LayoutConflict | Undecided => Self::TryAgain(error.detail),
+            _ if error.is_origin_failure() => Self::TryAgain(error.detail),
+            _ => Self::Refused(error.detail),
+        }
+    }
+
+    /// Converts the failure of one step of a command whose other steps, described by `done`, may have changed keys.
+    pub(super) fn after_changes(self, done: impl std::fmt::Display) -> Self {
+        match self {
+            Self::Unknown(cause) | Self::TryAgain(cause) | Self::Refused(cause) => {
+                Self::Unknown(format!("{done}, and then one failed: {cause}"))
+            }
+            other => Self::Unknown(format!("{done}, and then one failed: {other}")),
+        }
+    }
+}
+
+impl From<InvalidKey> for Failure {
+    fn from(InvalidKey(length): InvalidKey) -> Self {
+        Self::KeyLength(length)
+    }
+}

@@ -1,0 +1,83 @@
+//! `FLUSHDB` and `FLUSHALL`.
+//!
+//! A purge takes constant time, but it is a layout change: it waits for the previous one, and only a few may be
+//! unfinished while a node is down. A flush therefore deletes key by key, unless there are many and all nodes are up.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::database::{BUCKET_TIMEOUT, Database};
+use super::failure::Failure;
+use super::session::{Session, keyword};
+use crate::atomic::redis::Reply;
+use crate::kv::MAX_PAGE_KEYS;
+use crate::kv::keyspace::{KeyRange, KeyspaceKind};
+use crate::security::tokens::Right;
+
+/// Number of keys above which a purge is preferred.
+const FEW_KEYS: usize = 256;
+/// Time to list a store's few keys above which a purge is preferred, because it also drops earlier flushes' tombstones.
+const SLOW_LISTING: Duration = Duration::from_millis(100);
+
+impl Session<'_> {
+    pub(super) async fn flush(
+        &self,
+        name: &'static str,
+        numbers: Range<usize>,
+        args: &[Bytes],
+    ) -> Result<Reply, Failure> {
+        if args.len() > 1 || args.iter().any(|mode| !matches!(keyword(mode).as_str(), "sync" | "async")) {
+            return Err(Failure::SYNTAX);
+        }
+        let mut databases = Vec::new();
+        for number in numbers {
+            let Some(database) = self.existing_database(number)? else { continue };
+            self.caller(name, database.bucket)?.require(Right::Manage, database.bucket)?;
+            databases.push(database);
+        }
+        for (flushed, database) in databases.iter().enumerate() {
+            match self.manage(name, database.bucket, database.flush()).await {
+                Ok(()) => {}
+                Err(failure) if flushed == 0 => return Err(failure),
+                Err(failure) => return Err(failure.after_changes(format_args!("{flushed} databases were flushed"))),
+            }
+        }
+        Ok(Reply::OK)
+    }
+}
+
+impl Database<'_> {
+    async fn flush(&self) -> Result<(), Failure> {
+        // Deleting its keys would delete them from the backing bucket.
+        if self.kind == KeyspaceKind::BackedCache {
+            return self.purge().await;
+        }
+        let (clock, node) = (&self.server.env.clock, &self.server.node);
+        let mut range = KeyRange { prefix: Bytes::new(), after: Bytes::new(), limit: FEW_KEYS };
+        let began = clock.now();
+        let mut page = self.page(&range).await?;
+        let is_slow = !self.kind.is_cache() && clock.now().since(began) > SLOW_LISTING;
+        if (page.resume_after.is_some() || is_slow) && node.status().members.iter().all(|member| member.state == "up") {
+            match self.purge().await {
+                // Another layout change is in progress.
+                Err(Failure::TryAgain(_) | Failure::Refused(_)) => {}
+                result => return result,
+            }
+        }
+        self.delete_all(&page.keys).await?;
+        let partly = |failure: Failure| failure.after_changes("some deletes have run");
+        while let Some(after) = page.resume_after {
+            (range.after, range.limit) = (after, MAX_PAGE_KEYS);
+            page = self.page(&range).await.map_err(partly)?;
+            self.delete_all(&page.keys).await.map_err(partly)?;
+        }
+        Ok(())
+    }
+
+    async fn purge(&self) -> Result<(), Failure> {
+        let purged = self.server.bucket_admin()?.purge_bucket(self.bucket.clone(), BUCKET_TIMEOUT).await;
+        purged.map(drop).map_err(Failure::of_write)
+    }
+}

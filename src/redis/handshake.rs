@@ -1,0 +1,122 @@
+//! Commands that change the state of the connection.
+
+use bytes::Bytes;
+
+use super::failure::Failure;
+use super::info::REDIS_VERSION;
+use super::session::{Session, keyword};
+use crate::atomic::redis::{CommandError, Protocol, Reply, parse_integer};
+use crate::quorum::{Level, LevelError};
+
+const MAX_NAME_BYTES: usize = 1024;
+
+impl Session<'_> {
+    const fn protocol_version(&self) -> i64 {
+        match self.protocol {
+            Protocol::Resp2 => 2,
+            Protocol::Resp3 => 3,
+        }
+    }
+
+    /// Runs `HELLO [version [AUTH username password] [SETNAME name]]`.
+    pub(super) fn hello(&mut self, args: &[Bytes]) -> Result<Reply, Failure> {
+        let protocol = match args.first().map(|version| parse_integer(version)) {
+            None => self.protocol,
+            Some(Some(2)) => Protocol::Resp2,
+            Some(Some(3)) => Protocol::Resp3,
+            Some(Some(_)) => return Err(Failure::ProtocolVersion),
+            Some(None) => return Err(Failure::invalid("Protocol version is not an integer or out of range")),
+        };
+        let (mut options, mut name) = (args.get(1..).unwrap_or_default(), None);
+        while let [option, rest @ ..] = options {
+            options = match (keyword(option).as_str(), rest) {
+                ("auth", [_, _, after @ ..]) => self.auth(&rest[..2]).map(|_| after)?,
+                ("setname", [given, after @ ..]) => {
+                    name = Some(given);
+                    after
+                }
+                _ => return Err(Failure::invalid("Syntax error in HELLO option")),
+            };
+        }
+        self.caller("hello", self.bucket())?;
+        name.map(|name| self.set_name(name)).transpose()?;
+        self.protocol = protocol;
+        let fields = [
+            ("server", Reply::bulk("redis")),
+            ("version", Reply::bulk(REDIS_VERSION)),
+            ("proto", Reply::Integer(self.protocol_version())),
+            ("id", Reply::Integer(self.id)),
+            ("mode", Reply::bulk("standalone")),
+            ("role", Reply::bulk("master")),
+            ("modules", Reply::Array(Vec::new())),
+        ];
+        Ok(Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into()))
+    }
+
+    fn set_name(&mut self, name: &Bytes) -> Result<Reply, Failure> {
+        if !name.iter().all(u8::is_ascii_graphic) {
+            return Err(Failure::invalid("Client names cannot contain spaces, newlines or special characters."));
+        }
+        if name.len() > MAX_NAME_BYTES {
+            return Err(Failure::Refused(format!("a client name can have at most {MAX_NAME_BYTES} bytes")));
+        }
+        self.name = Some(name.clone()).filter(|name| !name.is_empty());
+        Ok(Reply::OK)
+    }
+
+    pub(super) fn client(&mut self, args: &[Bytes]) -> Result<Reply, Failure> {
+        match (keyword(&args[0]).as_str(), &args[1..]) {
+            ("id", []) => Ok(Reply::Integer(self.id)),
+            ("getname", []) => Ok(Reply::bulk_or_null(self.name.clone())),
+            ("setname", [name]) => self.set_name(name),
+            ("setinfo", [_, _]) => Ok(Reply::OK),
+            ("info", []) => {
+                let (id, db, resp) = (self.id, self.selected, self.protocol_version());
+                let address = self.remote.map(|address| address.to_string()).unwrap_or_default();
+                let name = String::from_utf8_lossy(self.name.as_deref().unwrap_or_default());
+                Ok(Reply::Verbatim(format!("id={id} addr={address} name={name} db={db} resp={resp}\n").into()))
+            }
+            _ => Err(Failure::Subcommand("client", "ID, GETNAME, SETNAME, SETINFO and INFO")),
+        }
+    }
+
+    pub(super) fn select(&mut self, number: &[u8]) -> Result<Reply, Failure> {
+        let number = usize::try_from(parse_integer(number).ok_or(CommandError::NotAnInteger)?).ok();
+        let number = number.filter(|number| *number < self.server.buckets.len());
+        self.selected = number.ok_or(Failure::invalid("DB index is out of range"))?;
+        Ok(Reply::OK)
+    }
+
+    /// Runs `CONSISTENCY [READ level] [WRITE level]`. Without arguments it returns the connection's levels.
+    pub(super) fn consistency(&mut self, args: &[Bytes]) -> Result<Reply, Failure> {
+        let mut levels = self.levels;
+        if args.is_empty() {
+            let text = |level: Option<Level>| level.map_or_else(|| "default".to_owned(), |level| level.to_string());
+            let fields = [("read", levels.read), ("write", levels.write)];
+            return Ok(Reply::Map(fields.map(|(name, level)| (Reply::bulk(name), Reply::bulk(text(level)))).into()));
+        }
+        let invalid = |error: LevelError| Failure::Refused(error.to_string());
+        for option in args.chunks(2) {
+            let [name, level] = option else { return Err(Failure::SYNTAX) };
+            let level = Some(keyword(level)).filter(|level| level != "default");
+            match (keyword(name).as_str(), level.map(|level| level.parse()).transpose().map_err(invalid)?) {
+                ("read", Some(Level::Any)) => return Err(invalid(LevelError::AnyReads)),
+                ("read", level) => levels.read = level,
+                ("write", level) => levels.write = level,
+                _ => return Err(Failure::SYNTAX),
+            }
+        }
+        self.levels = levels;
+        Ok(Reply::OK)
+    }
+
+    pub(super) fn reset(&mut self) -> Reply {
+        *self = Self { id: self.id, ..Self::new(self.server, self.remote) };
+        Reply::status("RESET")
+    }
+
+    pub(super) const fn quit(&mut self) -> Reply {
+        self.has_quit = true;
+        Reply::OK
+    }
+}

@@ -1,0 +1,26 @@
+//! The Redis protocol. It reaches the node only through the traits of `kv`.
+//!
+//! A `connection` runs the `decoder` and passes each command to its `session`, which checks the caller's `access`.
+//! Commands on one key wait in a `pipeline`, and then run on their `database` as pure programs of `atomic::redis`. The
+//! other files hold the commands that concern several keys, the connection or the node.
+
+mod access;
+mod connection;
+mod database;
+mod decoder;
+mod failure;
+mod flush;
+mod handshake;
+mod info;
+mod multi_key;
+mod options;
+mod output;
+mod pipeline;
+mod scan;
+mod scripts;
+mod server;
+mod session;
+mod transaction;
+
+pub use options::RedisOptions;
+pub(crate) use server::Server;

@@ -1,0 +1,103 @@
+//! Commands that name several keys. Each key is a separate operation.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join_all};
+
+use super::database::Database;
+use super::failure::Failure;
+use super::pipeline::MAX_IN_FLIGHT;
+use super::session::Call;
+use crate::atomic::redis::{Reply, ValueType};
+
+/// Maximum size of a reply that is assembled from several keys.
+pub(super) const MAX_REPLY_BYTES: usize = 64 << 20;
+
+impl Database<'_> {
+    pub(super) async fn run_on_each_key(&self, call: &Call) -> Result<Reply, Failure> {
+        let args = &call.args[1..];
+        match call.command.name {
+            "mget" => self.mget(args).await,
+            "mset" => self.mset(args).await,
+            "del" | "unlink" => self.delete_all(args).await.map(Reply::count),
+            _ => self.count_existing(args).await,
+        }
+    }
+
+    /// Returns the content type and value of each key.
+    pub(super) async fn read_all(&self, keys: &[Bytes]) -> Result<Vec<Option<(ValueType, Bytes)>>, Failure> {
+        let snapshots = try_join_all(keys.iter().map(|key| self.read(key, false))).await?;
+        let entries = snapshots.into_iter().map(|snapshot| snapshot.entry);
+        Ok(entries
+            .map(|entry| entry.map(|entry| (ValueType::of(entry.content_type.as_deref()), entry.value)))
+            .collect())
+    }
+
+    async fn mget(&self, keys: &[Bytes]) -> Result<Reply, Failure> {
+        let (mut values, mut size) = (Vec::new(), 0);
+        for keys in keys.chunks(MAX_IN_FLIGHT) {
+            for found in self.read_all(keys).await? {
+                let string = found.filter(|(kind, _)| *kind == ValueType::String).map(|(_, value)| value);
+                size += string.as_ref().map_or(0, Bytes::len);
+                values.push(Reply::bulk_or_null(string));
+            }
+            if size > MAX_REPLY_BYTES {
+                return Err(Failure::ReplyTooLarge);
+            }
+        }
+        Ok(Reply::Array(values))
+    }
+
+    async fn count_existing(&self, keys: &[Bytes]) -> Result<Reply, Failure> {
+        let mut count = 0;
+        for keys in keys.chunks(MAX_IN_FLIGHT) {
+            count += self.read_all(keys).await?.iter().flatten().count();
+        }
+        Ok(Reply::count(count))
+    }
+
+    /// Writes the keys in order, and stops at the first failure.
+    async fn mset(&self, pairs: &[Bytes]) -> Result<Reply, Failure> {
+        if self.server.refuse_cross_key {
+            return Err(Failure::invalid("MSET of several keys is not atomic, and node.redis.refuse_cross_key is set"));
+        }
+        let (pairs, _) = pairs.as_chunks();
+        if pairs.iter().any(|[_, value]| value.len() > self.limits.max_value) {
+            return Err(Failure::ValueTooLarge(self.limits.max_value));
+        }
+        for (written, [key, value]) in pairs.iter().enumerate() {
+            match self.run_one(Call::new(vec!["set".into(), key.clone(), value.clone()])?).await {
+                Ok(_) => {}
+                Err(failure) if written == 0 => return Err(failure),
+                Err(failure) => return Err(failure.after_changes(format_args!("the first {written} keys were set"))),
+            }
+        }
+        Ok(Reply::OK)
+    }
+
+    /// Deletes keys, and returns how many had a value.
+    pub(super) async fn delete_all(&self, keys: &[Bytes]) -> Result<usize, Failure> {
+        let keys = Vec::from_iter(BTreeSet::from_iter(keys));
+        let (mut deleted, mut may_have_changed) = (0, false);
+        for keys in keys.chunks(MAX_IN_FLIGHT) {
+            let mut failed = None;
+            for result in join_all(keys.iter().map(|key| self.delete(key))).await {
+                may_have_changed |= matches!(result, Ok(_) | Err(Failure::Unknown(_)));
+                deleted += usize::from(matches!(result, Ok(true)));
+                failed = failed.or(result.err());
+            }
+            match failed {
+                None => {}
+                Some(failure) if may_have_changed => return Err(failure.after_changes("some deletes may have run")),
+                Some(failure) => return Err(failure),
+            }
+        }
+        Ok(deleted)
+    }
+
+    async fn delete(&self, key: &Bytes) -> Result<bool, Failure> {
+        let reply = self.run_one(Call::new(vec!["del".into(), key.clone()])?).await?;
+        Ok(reply == Reply::flag(true) || reply == Reply::Encoded(":1\r\n".into()))
+    }
+}

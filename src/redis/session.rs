@@ -1,0 +1,174 @@
+//! The state of a connection, and the dispatch of its commands.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::database::{Database, Levels};
+use super::failure::Failure;
+use super::output::Output;
+use super::pipeline::Pipeline;
+use super::server::Server;
+use super::transaction::Transaction;
+use crate::atomic::redis::{Access, Command, CommandError, Protocol, Reply, Scope, ValueType, lookup};
+use crate::security::tokens::Right;
+use crate::types::{Bucket, Key};
+
+/// A supported command whose number of arguments is valid.
+#[derive(Clone)]
+pub(super) struct Call {
+    pub(super) command: &'static Command,
+    /// The name, and then the arguments.
+    pub(super) args: Vec<Bytes>,
+}
+
+impl Call {
+    pub(super) fn new(args: Vec<Bytes>) -> Result<Self, CommandError> {
+        Ok(Self { command: lookup(&args)?, args })
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.command.keys(&self.args).into_iter().flatten()
+    }
+
+    /// Returns the command's key, if it names one and no other.
+    pub(super) fn only_key(&self) -> Option<&Bytes> {
+        self.keys().next().filter(|first| self.keys().all(|key| key == *first))
+    }
+
+    pub(super) fn is_write(&self) -> bool {
+        self.command.access >= Access::Write
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.args.iter().map(Bytes::len).sum()
+    }
+}
+
+/// Returns an option or subcommand in lower case. An argument that is too long to be one is cut.
+pub(super) fn keyword(arg: &[u8]) -> String {
+    String::from_utf8_lossy(&arg[..arg.len().min(32)]).to_ascii_lowercase()
+}
+
+pub(super) struct Session<'a> {
+    pub(super) server: &'a Server,
+    pub(super) remote: Option<SocketAddr>,
+    pub(super) id: i64,
+    pub(super) name: Option<Bytes>,
+    pub(super) protocol: Protocol,
+    /// The token that `AUTH` accepted.
+    pub(super) secret: Option<Bytes>,
+    /// The number of the selected database.
+    pub(super) selected: usize,
+    pub(super) levels: Levels,
+    pub(super) transaction: Transaction,
+    pub(super) has_quit: bool,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(server: &'a Server, remote: Option<SocketAddr>) -> Self {
+        Self {
+            server,
+            remote,
+            id: server.last_client_id.fetch_add(1, Ordering::Relaxed) + 1,
+            name: None,
+            protocol: Protocol::default(),
+            secret: None,
+            selected: 0,
+            levels: Levels::default(),
+            transaction: Transaction::default(),
+            has_quit: false,
+        }
+    }
+
+    pub(super) fn bucket(&self) -> &'a Bucket {
+        &self.server.buckets[self.selected]
+    }
+
+    /// Answers `GET` from this node's cache without allocating. `may_read` remembers that the right was checked.
+    pub(super) fn get_locally(&self, key: &[u8], may_read: &mut bool) -> Option<Reply> {
+        if self.transaction.is_open() {
+            return None;
+        }
+        let bucket = self.bucket();
+        if !*may_read {
+            match self.caller("get", bucket).and_then(|caller| caller.require(Right::Read, bucket)) {
+                Ok(()) => *may_read = true,
+                Err(refusal) => return Some(self.server.reply(Err(refusal.into()))),
+            }
+        }
+        let is_string = |content_type: Option<&str>| ValueType::of(content_type) == ValueType::String;
+        self.server.node.local_hit_if(bucket, key, is_string).map(Reply::Bulk)
+    }
+
+    /// Adds a command to the pipeline, or runs the pipeline and then the command.
+    pub(super) async fn receive(&mut self, args: Vec<Bytes>, pipeline: &mut Pipeline, output: &mut Output) {
+        let result = match self.admit(args) {
+            Ok(call) if self.transaction.queues(&call) => self.transaction.queue(call),
+            Ok(call) if call.only_key().is_some() => {
+                pipeline.push(call);
+                if pipeline.is_full() {
+                    Box::pin(pipeline.run(self, output)).await;
+                }
+                return;
+            }
+            Ok(call) => {
+                Box::pin(pipeline.run(self, output)).await;
+                match call.command.name {
+                    "exec" => Box::pin(self.exec()).await,
+                    _ => Box::pin(self.execute(call)).await,
+                }
+            }
+            Err(failure) => {
+                Box::pin(pipeline.run(self, output)).await;
+                self.transaction.reject();
+                Err(failure)
+            }
+        };
+        output.push(&self.server.reply(result), self.protocol);
+    }
+
+    /// Checks a command's form, rights and keys, and replaces a script's hash by its source.
+    fn admit(&self, args: Vec<Bytes>) -> Result<Call, Failure> {
+        let call = Call::new(args)?;
+        self.authorize(&call)?;
+        let call = if call.command.scope == Scope::Script { self.server.scripts.resolve(call)? } else { call };
+        call.command.keys(&call.args)?.try_for_each(|key| Key::new(key.clone()).map(drop))?;
+        Ok(call)
+    }
+
+    /// Runs any admitted command but `EXEC`.
+    pub(super) async fn execute(&mut self, call: Call) -> Result<Reply, Failure> {
+        let args = &call.args[1..];
+        match (call.command.scope, call.command.name) {
+            _ if call.only_key().is_some() => self.database().await?.run_one(call).await,
+            (Scope::Script, _) => Database::run_without_key(self, call),
+            (Scope::Keys { .. }, _) => self.database().await?.run_on_each_key(&call).await,
+            (_, "dbsize") => self.database().await?.dbsize().await,
+            (_, "keys") => self.database().await?.keys(&args[0]).await,
+            (_, "scan") => self.database().await?.scan(args).await,
+            (_, "flushdb") => self.flush("flushdb", self.selected..self.selected + 1, args).await,
+            (_, "flushall") => self.flush("flushall", 0..self.server.buckets.len(), args).await,
+            (_, "watch") => self.watch(&call).await,
+            (_, "unwatch") => Ok(self.transaction.unwatch()),
+            (_, "multi") => self.transaction.begin(),
+            (_, "discard") => self.transaction.discard(),
+            (_, "script") => self.server.scripts.command(args),
+            (_, "auth") => self.auth(args),
+            (_, "hello") => self.hello(args),
+            (_, "client") => self.client(args),
+            (_, "select") => self.select(&args[0]),
+            (_, "consistency") => self.consistency(args),
+            (_, "reset") => Ok(self.reset()),
+            (_, "quit") => Ok(self.quit()),
+            (_, "ping") if args.is_empty() => Ok(Reply::status("PONG")),
+            (_, "ping" | "echo") if args.len() == 1 => Ok(Reply::Bulk(args[0].clone())),
+            (_, "info") => Ok(self.info(args)),
+            (_, "config") => self.config(args),
+            (_, "command") => super::info::command(args),
+            (_, "time") => Ok(super::info::time(self.server.env.clock.wall())),
+            (_, name) => Err(CommandError::Arity(name).into()),
+        }
+    }
+}

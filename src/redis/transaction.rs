@@ -1,0 +1,207 @@
+//! `MULTI`, `EXEC` and `WATCH`.
+//!
+//! The commands of a transaction on one key run as one program. Any other transaction runs in order without isolation,
+//! and cannot be combined with `WATCH`.
+
+use bytes::Bytes;
+
+use super::decoder::Limits;
+use super::failure::Failure;
+use super::multi_key::MAX_REPLY_BYTES;
+use super::session::{Call, Session};
+use crate::atomic::Version;
+use crate::atomic::redis::{Reply, Scope};
+
+/// Maximum number of queued commands. Their arguments together have the limits of one command.
+const MAX_QUEUED: usize = 10_000;
+
+#[derive(Default)]
+pub(super) struct Transaction {
+    /// The commands since `MULTI`.
+    queue: Option<Queue>,
+    watch: Watch,
+}
+
+#[derive(Default)]
+struct Queue {
+    calls: Vec<Call>,
+    arguments: usize,
+    bytes: usize,
+    has_error: bool,
+}
+
+#[derive(Default)]
+enum Watch {
+    #[default]
+    None,
+    Key {
+        database: usize,
+        key: Bytes,
+        version: Version,
+    },
+    /// `WATCH` failed. A client that pipelines has not seen that, so its transaction must not run.
+    Failed,
+}
+
+impl Transaction {
+    pub(super) const fn is_open(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    /// Returns whether the command must wait for `EXEC`.
+    pub(super) fn queues(&self, call: &Call) -> bool {
+        self.is_open() && !matches!(call.command.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
+    }
+
+    pub(super) fn begin(&mut self) -> Result<Reply, Failure> {
+        if self.is_open() {
+            return Err(Failure::invalid("MULTI calls can not be nested"));
+        }
+        self.queue = Some(Queue::default());
+        Ok(Reply::OK)
+    }
+
+    pub(super) fn queue(&mut self, call: Call) -> Result<Reply, Failure> {
+        let (queue, Limits { arguments, bytes }) = (self.queue.get_or_insert_default(), Limits::AUTHENTICATED);
+        queue.arguments += call.args.len();
+        queue.bytes += call.size();
+        let failure = if matches!(call.command.name, "select" | "auth" | "hello") {
+            Failure::invalid("Command not allowed inside a transaction")
+        } else if queue.calls.len() == MAX_QUEUED || queue.arguments > arguments || queue.bytes > bytes {
+            let limits = format!("{MAX_QUEUED} commands, {arguments} arguments and {bytes} bytes");
+            Failure::Refused(format!("a transaction can have at most {limits}"))
+        } else {
+            queue.calls.push(call);
+            return Ok(Reply::status("QUEUED"));
+        };
+        self.reject();
+        Err(failure)
+    }
+
+    /// Records that a command was refused, which makes an open transaction fail.
+    pub(super) fn reject(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.has_error = true;
+        }
+    }
+
+    pub(super) fn discard(&mut self) -> Result<Reply, Failure> {
+        self.queue.take().ok_or(Failure::invalid("DISCARD without MULTI"))?;
+        Ok(self.unwatch())
+    }
+
+    pub(super) fn unwatch(&mut self) -> Reply {
+        self.watch = Watch::None;
+        Reply::OK
+    }
+}
+
+impl Session<'_> {
+    pub(super) async fn watch(&mut self, call: &Call) -> Result<Reply, Failure> {
+        if self.transaction.is_open() {
+            return Err(Failure::invalid("WATCH inside MULTI is not allowed"));
+        }
+        let (keys, earlier) = (&call.args[1..], std::mem::replace(&mut self.transaction.watch, Watch::Failed));
+        let key = keys[0].clone();
+        let is_cross_key = Failure::invalid("WATCH of several keys is unsupported: transactions are atomic on one key");
+        self.transaction.watch = match earlier {
+            _ if keys.iter().any(|other| *other != key) => return Err(is_cross_key),
+            Watch::Key { database, key: ref watched, .. } if database == self.selected && *watched == key => earlier,
+            Watch::Key { .. } => return Err(is_cross_key),
+            Watch::None | Watch::Failed => {
+                let database = self.database().await?;
+                database.check_supports(call)?;
+                Watch::Key { database: self.selected, version: database.read(&key, true).await?.version, key }
+            }
+        };
+        Ok(Reply::OK)
+    }
+
+    pub(super) async fn exec(&mut self) -> Result<Reply, Failure> {
+        let queue = self.transaction.queue.take().ok_or(Failure::invalid("EXEC without MULTI"))?;
+        let (calls, watch) = (queue.calls, std::mem::take(&mut self.transaction.watch));
+        if queue.has_error {
+            return Err(Failure::Aborted("of previous errors."));
+        }
+        // The token's rights may have changed since the commands were queued.
+        calls.iter().try_for_each(|call| self.authorize(call))?;
+        let first_key = calls.iter().flat_map(Call::keys).next().cloned();
+        let stays_on = |key: Option<&Bytes>| {
+            calls.iter().all(|call| call.command.scope != Scope::Keyspace && call.keys().all(|own| Some(own) == key))
+        };
+        match (watch, first_key) {
+            (Watch::Failed, _) => Err(Failure::Aborted("WATCH had failed")),
+            (Watch::Key { database, key, version }, _) if database == self.selected && stays_on(Some(&key)) => {
+                self.exec_on_key(&key, calls, Some(version)).await
+            }
+            (Watch::Key { .. }, _) => {
+                Err(Failure::Aborted("WATCH is unsupported across keys; use only the watched key"))
+            }
+            (Watch::None, None) if stays_on(None) => self.exec_in_order(calls).await,
+            (Watch::None, key) => {
+                let database = self.database().await?;
+                calls.iter().try_for_each(|call| database.check_supports(call))?;
+                match key.filter(|key| database.kind.is_atomic() && stays_on(Some(key))) {
+                    Some(key) => self.exec_on_key(&key, calls, None).await,
+                    None if self.server.refuse_cross_key => {
+                        Err(Failure::Aborted("it would not be atomic, and node.redis.refuse_cross_key is set"))
+                    }
+                    None => self.exec_in_order(calls).await,
+                }
+            }
+        }
+    }
+
+    /// Runs the commands that name the key atomically, and then those that name none.
+    async fn exec_on_key(&mut self, key: &Bytes, calls: Vec<Call>, watched: Option<Version>) -> Result<Reply, Failure> {
+        let on_key = calls.iter().filter(|call| call.only_key().is_some()).cloned().collect();
+        let mut atomic = match self.database().await?.run_atomically(key, on_key, watched).await {
+            Err(Failure::WatchedKeyChanged) => return Ok(Reply::NullArray),
+            result => result?.into_iter(),
+        };
+        let mut replies = Replies::default();
+        for call in calls {
+            replies.push(match call.only_key().and_then(|_| atomic.next()) {
+                Some(reply) => reply,
+                None => self.server.reply(self.execute(call).await),
+            });
+        }
+        Ok(Reply::Array(replies.all))
+    }
+
+    /// Runs the commands one by one. As in Redis, an error does not stop the others, but a failure of the cluster does.
+    async fn exec_in_order(&mut self, calls: Vec<Call>) -> Result<Reply, Failure> {
+        let (mut replies, mut has_written) = (Replies::default(), false);
+        for (ran, call) in calls.into_iter().enumerate() {
+            let is_write = call.is_write();
+            match self.execute(call).await {
+                Err(failure @ (Failure::Unknown(_) | Failure::TryAgain(_))) if has_written => {
+                    return Err(failure.after_changes(format_args!("the first {ran} commands ran")));
+                }
+                Err(failure @ (Failure::Unknown(_) | Failure::TryAgain(_))) => return Err(failure),
+                result => replies.push(self.server.reply(result)),
+            }
+            has_written |= is_write;
+        }
+        Ok(Reply::Array(replies.all))
+    }
+}
+
+/// The replies of a transaction, within the limit on a reply's size.
+#[derive(Default)]
+struct Replies {
+    all: Vec<Reply>,
+    bytes: usize,
+}
+
+impl Replies {
+    fn push(&mut self, reply: Reply) {
+        let bytes = self.bytes + reply.approximate_len();
+        if bytes > MAX_REPLY_BYTES {
+            self.all.push(Reply::error("ERR the command ran, but its reply does not fit in that of the transaction"));
+        } else {
+            self.all.push(reply);
+            self.bytes = bytes;
+        }
+    }
+}
