@@ -47,6 +47,12 @@ impl World {
         Ok(String::from_utf8_lossy(&written.siblings.unwrap()[0].value.as_ref().unwrap().bytes).parse().unwrap())
     }
 
+    /// Kills a node and waits for its connections to reset. A request forwarded to it before that ends `unknown`.
+    async fn kill_noticeably(&self, machine: usize) {
+        self.kill(machine);
+        self.time.sleep(SECOND / 20).await;
+    }
+
     /// Retries an increment while it is refused.
     async fn increment_when_available(&self, machine: usize) -> Result<i64, Error> {
         for _ in 0..100 {
@@ -72,7 +78,7 @@ async fn new_proposer_adopts_a_value_that_it_missed(time: SimTime, bug: Bug) -> 
     let (world, [first, second, ..]) = start(time, bug).await;
     world.lose(move |_, to, request| to == second && (is_vote(request) || is_repair(request)));
     assert_eq!(world.increment(first).await, Ok(1));
-    world.kill(first);
+    world.kill_noticeably(first).await;
     world.increment_when_available(second).await == Ok(2)
 }
 
@@ -222,7 +228,7 @@ fn listing_shows_one_value_with_its_version_beside_a_stranded_promise() {
         let (world, [first, second, ..]) = start(time, None).await;
         let version = world.submit(first, WriteRequest::put(id("k"), "value")).await.unwrap();
         world.submit(first, WriteRequest::delete(id("deleted"))).await.unwrap();
-        world.kill(first);
+        world.kill_noticeably(first).await;
         world.lose(|_, _, request| is_vote(request));
         assert_eq!(world.increment(second).await.unwrap_err().outcome, Outcome::NotApplied);
         for (r, values) in [(Level::One, false), (Level::Quorum, true)] {
