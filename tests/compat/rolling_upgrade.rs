@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate::env::Env;
-use quorate::{Bucket, Client, ClientConfig, Key, Kv, Level, ObjectId, ReadOptions, WriteOptions};
+use quorate::{Bucket, BucketHandle, Client, ClientConfig, HandleError, Key, Kv, Level, ObjectId, ReadOptions, WriteOptions};
 
 use crate::cache_upgrade::Caches;
 use crate::support::server::{Server, pause, start_all};
@@ -103,14 +103,37 @@ async fn upgrade_from(release: Release) {
             run_cli(server, "hints wait --timeout 60s");
         }
         check_caches(&servers, format!("n{} upgraded", index + 1)).await;
+        if index + 1 < servers.len() {
+            let refusal = create_linearizable(&servers[index]).await.unwrap_err().to_string();
+            assert!(refusal.contains("runs a release without linearizable buckets"), "{refusal}");
+        }
     }
     load.wait_for_more_writes().await;
     load.stop.store(true, Ordering::Relaxed);
     clients.join_all().await;
+
+    // The cluster has no linearizable bucket, so the release can still open its data.
+    assert!(servers[0].terminate().success());
+    servers[0].binary = release.binary();
+    servers[0].start();
+    for server in &servers {
+        server.wait_until_up(servers.len()).await;
+    }
+    servers[0].wait_until_ready().await;
 
     let (writes, client) = (load.writes.load(Ordering::Relaxed), servers[0].client());
     for n in 0..writes {
         assert_stored(&client, n, Level::All).await;
     }
     println!("{writes} writes acknowledged during the upgrade from {}, all readable afterwards", release.version());
+
+    assert!(servers[0].terminate().success());
+    servers[0].binary = env!("CARGO_BIN_EXE_quorate").into();
+    servers[0].start();
+    servers[0].wait_until_ready().await;
+    create_linearizable(&servers[0]).await.unwrap();
+}
+
+async fn create_linearizable(server: &Server) -> Result<(), HandleError> {
+    BucketHandle::new(server.client(), "locks")?.configure(serde_json::json!({"mode": "linearizable"})).await
 }
