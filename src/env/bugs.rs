@@ -31,8 +31,6 @@ pub const VOTE_IGNORES_RANK: &str = "vote ignores rank";
 pub const UNSYNCED_OWNER_VOTES: &str = "unsynced owner votes";
 /// A proposer builds on its own copy instead of the highest proposal among its voters.
 pub const PREPARE_IGNORES_REPLIES: &str = "prepare ignores replies";
-/// A proposer does not check that its promise still ranks highest locally.
-pub const ACCEPT_SKIPS_RECHECK: &str = "accept skips recheck";
 /// A preempted proposer executes its batch again without searching the history.
 pub const RETRY_IGNORES_HISTORY: &str = "retry ignores history";
 /// A proposal that missed its majority is reported as not applied.

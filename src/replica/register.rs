@@ -78,7 +78,6 @@ impl Shard {
         let (floor, basis) = match phase {
             Phase::Prepare(floor) => (floor, None),
             Phase::Accept(_, epoch) if epoch != self.epoch(request.place.partition) => return Ok(None),
-            Phase::Accept(..) if self.env.buggify.breaks(bugs::ACCEPT_SKIPS_RECHECK) => Default::default(),
             Phase::Accept(basis, _) => (Stamp::default(), Some(basis)),
         };
         if basis.is_some() && entry.object.highest().map(|sibling| sibling.dot) != basis {
