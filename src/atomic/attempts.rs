@@ -21,14 +21,6 @@ pub(crate) struct Attempts {
     made: Vec<Attempt>,
 }
 
-/// The proposer's next step.
-pub(crate) enum Decision {
-    /// Propose the state, and return the results once it is chosen.
-    Propose(Register, Vec<Applied>),
-    /// An earlier attempt may be part of the adopted state, but the evidence is gone.
-    Unknown,
-}
-
 impl Attempts {
     pub(crate) const fn new(proposer: u64) -> Self {
         Self { proposer, made: Vec::new() }
@@ -44,23 +36,24 @@ impl Attempts {
         self.made.retain(|attempt| attempt.id != id);
     }
 
-    /// Decides what to propose on top of `adopted`. `id` is a random ID for a new attempt.
+    /// Returns the state to propose on top of `adopted`, and the results once it is chosen. `id` is a random ID for a new
+    /// attempt. Returns `None` if an earlier attempt may be part of `adopted`, but the evidence is gone.
     pub(crate) fn next<'a>(
         &mut self,
         mut adopted: Register,
         operations: impl IntoIterator<Item = (&'a Operation, u16)>,
         id: u64,
         moment: Moment,
-    ) -> Decision {
+    ) -> Option<(Register, Vec<Applied>)> {
         let latest = adopted.history.latest_attempt_of(self.proposer);
         if let Some(earlier) = self.made.iter().find(|attempt| Some(attempt.id) == latest) {
-            return Decision::Propose(adopted, earlier.results.clone());
+            return Some((adopted, earlier.results.clone()));
         }
         // GC removes a deleted key's history, but only after every owner has raised its epoch.
         let is_untraceable =
             |attempt: &Attempt| attempt.version <= adopted.history.evicted || attempt.gc_epoch < moment.gc_epoch;
         if self.made.iter().any(is_untraceable) {
-            return Decision::Unknown;
+            return None;
         }
         let before = adopted.version;
         let results = adopted.execute_all(operations, moment);
@@ -69,6 +62,6 @@ impl Attempts {
             adopted.history.add_attempt(AttemptRecord { proposer: self.proposer, attempt: id, version });
             self.made.push(Attempt { id, version, gc_epoch: moment.gc_epoch, results: results.clone() });
         }
-        Decision::Propose(adopted, results)
+        Some((adopted, results))
     }
 }

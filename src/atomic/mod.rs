@@ -14,7 +14,7 @@ mod version;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use attempts::{Attempts, Decision};
+pub(crate) use attempts::Attempts;
 pub use operation::Condition;
 pub(crate) use operation::{Action, Applied, Change, Entry, Expiry, Idempotency, Operation, Rejection};
 pub(crate) use register::{Moment, Register};

@@ -26,10 +26,8 @@ fn run(register: &mut Register, operation: &Operation, moment: Moment) -> Applie
 }
 
 fn propose(attempts: &mut Attempts, adopted: &Register, id: u64, moment: Moment) -> Option<(Register, Applied)> {
-    match attempts.next(adopted.clone(), [(&increment(1), 0)], id, moment) {
-        Decision::Propose(state, mut results) => Some((state, results.remove(0))),
-        Decision::Unknown => None,
-    }
+    let (state, mut results) = attempts.next(adopted.clone(), [(&increment(1), 0)], id, moment)?;
+    Some((state, results.remove(0)))
 }
 
 /// Adds a promise or proposal to an acceptor's state.
@@ -128,7 +126,7 @@ fn preempted_batch_applies_once_or_ends_unknown() {
 fn stored_form_is_stable() {
     let mut attempts = Attempts::new(1);
     let operation = keyed(2, Operation::new(Action::Increment(5, Expiry::At(Wall(9_000)))));
-    let Decision::Propose(state, _) = attempts.next(Register::default(), [(&operation, 3)], 4, START) else { panic!() };
+    let (state, _) = attempts.next(Register::default(), [(&operation, 3)], 4, START).unwrap();
     let hex: String = state.history.encode().iter().map(|byte| format!("{byte:02x}")).collect();
     let version = "00000000000000010000000000000001";
     let attempt = format!("01 0000000000000001 0000000000000004 {version}");

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate::env::Env;
-use quorate::{Bucket, BucketHandle, Client, ClientConfig, HandleError, Key, Kv, Level, ObjectId, ReadOptions, WriteOptions};
+use quorate::{
+    Bucket, BucketHandle, Client, ClientConfig, HandleError, Key, Kv, Level, ObjectId, ReadOptions, WriteOptions,
+};
 
 use crate::cache_upgrade::Caches;
 use crate::support::server::{Server, pause, start_all};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::AtomicResult;
 use super::queue::Queued;
 use super::votes::{BallotBox, Candidate, Defeat};
-use crate::atomic::{Applied, Attempts, Decision, Moment, Register};
+use crate::atomic::{Applied, Attempts, Moment, Register};
 use crate::causality::{self, Dot, Object, Payload, Supersedes, VersionVector, decode_object};
 use crate::coordinator::object_route::ObjectRoute;
 use crate::coordinator::state::{Coordinator, time_left};
@@ -205,8 +205,8 @@ impl<'a> Batch<'a> {
         }
         let operations = self.operations.iter().map(|queued| (&queued.plan.operation, queued.route));
         match self.attempts.next(state, operations, attempt, moment) {
-            Decision::Propose(state, results) => Ok((state.into_proposal(adopted.ballot), results)),
-            Decision::Unknown => {
+            Some((state, results)) => Ok((state.into_proposal(adopted.ballot), results)),
+            None => {
                 let detail = "other nodes changed the key, and its history no longer shows whether they included it";
                 Err(Error::refused(ErrorCode::WriteTimeout, detail).into())
             }
