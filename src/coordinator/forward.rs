@@ -200,7 +200,9 @@ impl Coordinator {
                     }
                     Some(ReplyBody::Failed(failed)) => {
                         let error = error_of(&failed.error);
-                        if error.outcome != Outcome::NotApplied || !can_retry_elsewhere(error.code) {
+                        // An owner that has just started, or is cut off, sees fewer replicas than the next one may.
+                        let may_succeed = error.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(error.code);
+                        if error.outcome != Outcome::NotApplied || !may_succeed {
                             return Err(error);
                         }
                         last = error;

@@ -10,7 +10,7 @@ use quorate::kv::{ReadOptions, WriteOptions};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::{CrashKind, Link};
 
-use crate::sloppy::{SECOND, id, sim};
+use crate::sloppy::{SECOND, id, owners_and_fallbacks, sim};
 use crate::sweep::{scenario_seeds, search_seeds};
 
 /// What happens to each node between its stop and its start.
@@ -157,6 +157,32 @@ fn rolling_restart_needs_every_rule() {
             .find_map(|seed| Some((seed, rolling_restart(seed, nodes, restart, Some(bug)).err()?)));
         let (seed, failure) = caught.unwrap_or_else(|| panic!("no seed fails with the bug {bug:?}"));
         eprintln!("{bug}: seed {seed}: {failure}");
+    }
+}
+
+/// Peers forward writes to a restarted node before it is ready.
+#[test]
+fn forwarded_write_passes_over_an_owner_that_sees_no_other_owner_yet() {
+    for restarted in 0..3 {
+        sim(1, |time| async move {
+            let cluster = ready_cluster(time, Setup::new(1, 4)).await;
+            let (mut owners, others) = owners_and_fallbacks(&cluster, "k");
+            let restarted = owners.remove(restarted);
+            cluster.stop(restarted).await.unwrap();
+            for owner in owners {
+                cluster.net().partition(&[&cluster.address(restarted)], &[&cluster.address(owner)]);
+            }
+            // A fast link makes the restarted node the preferred owner.
+            let (from, to) = (cluster.address(others[0]), cluster.address(restarted));
+            cluster.net().set_link(&from, &to, Some(Link::default()));
+            cluster.net().set_link(&to, &from, Some(Link::default()));
+            cluster.start(restarted).await.unwrap();
+            for _ in 0..30 {
+                put(&cluster, others[0], "k").await.unwrap();
+                cluster.time().sleep(SECOND / 10).await;
+            }
+            cluster.end();
+        });
     }
 }
 
