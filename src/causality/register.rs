@@ -73,7 +73,8 @@ impl Object {
         !self.siblings.is_empty() && self.siblings.iter().all(|sibling| sibling.ballot_entry().is_some())
     }
 
-    /// Returns whether a promise ranks highest. The proposal below it may not be chosen, so GC must not remove either.
+    /// Returns whether the object has a promise, which merge keeps only while it ranks highest. The proposal below it may
+    /// not be chosen, so GC must not remove either.
     pub(crate) fn has_promise(&self) -> bool {
         self.siblings.iter().any(Sibling::is_promise)
     }
@@ -86,6 +87,13 @@ impl Object {
     /// Returns the proposal with the highest rank.
     pub(crate) fn proposal(&self) -> Option<&Sibling> {
         self.siblings.iter().filter(|sibling| !sibling.is_promise()).max_by_key(|sibling| sibling.rank())
+    }
+
+    /// Returns whether `payload` proposes the version that this object already has. A read may need such a proposal, so
+    /// it is stored even if the disk's remaining space is reserved.
+    pub(crate) fn is_repeated_by(&self, payload: &Payload) -> bool {
+        let stored = || self.proposal()?.payloads.first()?.proposed_version();
+        payload.proposed_version().is_some_and(|version| stored() == Some(version))
     }
 
     /// Removes the promises and proposals that can no longer affect a vote.

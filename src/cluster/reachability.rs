@@ -1,4 +1,5 @@
 //! Checks that the members can connect to a joiner. An unreachable one would count toward quorums and never answer.
+//! So would one that cannot decode the layout.
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use crate::peers::{Caller, Peers};
 use crate::ring::Layout;
 use crate::transport::Hello;
 use crate::transport::messages::addresses::{ReachJoiner, Reachability, StoreAddress};
+use crate::transport::messages::atomic::SupportProbe;
 use crate::types::StoreId;
 
 /// Timeout for another member's check, which includes its connection attempt.
@@ -20,6 +22,11 @@ pub(super) async fn check(peers: &Peers, layout: &Layout, joiner: &Hello) -> Rea
     let own = connect(peers, &joiner.peer_address, joiner.store).await;
     if own.problem.is_some() {
         return own;
+    }
+    if layout.needs_bucket_kinds()
+        && let Err(error) = peers.send_to_address(&joiner.peer_address, &SupportProbe {}, CHECK_TIMEOUT).await
+    {
+        return Reachability { problem: Some(format!("the cluster has a linearizable bucket, but {error}")) };
     }
     let store = Bytes::copy_from_slice(joiner.store.as_bytes());
     let request = ReachJoiner { joiner: StoreAddress { store, address: joiner.peer_address.clone() } };

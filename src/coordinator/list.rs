@@ -120,6 +120,8 @@ struct ListRules {
     now: Wall,
     /// Whether to keep objects in the page after merging.
     values: bool,
+    /// Whether the replies for a key come from a majority of its replicas.
+    is_majority: bool,
 }
 
 impl Keys for ListRules {
@@ -131,6 +133,7 @@ impl Keys for ListRules {
     }
 
     fn join(&self, _: &Bytes, reply: Vec<FoundKey>) -> Option<FoundKey> {
+        let is_chosen = self.is_majority && reply.windows(2).all(|pair| pair[0].digest == pair[1].digest);
         let mut reply = reply.into_iter();
         let mut joined = reply.next()?;
         for other in reply {
@@ -146,7 +149,10 @@ impl Keys for ListRules {
         if let Some(settled) = joined.object.as_ref().and_then(|object| object.resolved_by_lww(&self.merge)) {
             joined = FoundKey::of(settled, self.now, joined.bytes);
         }
-        if let Some(object) = joined.object.as_ref().filter(|object| object.is_register()) {
+        // The version of a proposal that may not be chosen must not be used in a condition.
+        if let Some(object) =
+            joined.object.as_ref().filter(|object| is_chosen && object.is_register() && !object.has_promise())
+        {
             joined.digest = ETag::from(Register::to_read(object).version).digest;
         }
         if !self.values {
@@ -278,8 +284,10 @@ impl Coordinator {
         let requirements = requirements.map_err(to_error)?;
         let votes = |groups: &[crate::quorum::Group]| groups.iter().map(|group| group.need).sum::<usize>();
         let joins = requirements.iter().any(|requirement| votes(requirement.groups()) > 1);
+        let is_majority = matches!(plan.r, Level::Quorum | Level::All) && snapshot.chain.live().len() == 1;
         let merge = settings.kind().merge_rules(self.inner.idempotency_window);
-        let rules = ListRules { bucket: plan.bucket.clone(), grid, merge, now: plan.now, values: plan.values };
+        let rules =
+            ListRules { bucket: plan.bucket.clone(), grid, merge, now: plan.now, values: plan.values, is_majority };
         let wanted = PageBounds { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes };
         let mut core = ListCore::new(rules, wanted, Cover::new(self.inner.me, requirements), grid.q());
         let (mut pending, mut under): (Pending<StreamReply>, PartitionEpochs) =

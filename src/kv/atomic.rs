@@ -20,6 +20,8 @@ use crate::types::{ActorId, Digest, ObjectId, Stamp, Wall};
 
 /// The context of a key without a value.
 const ABSENT: &str = "absent";
+/// The context of a read below a majority, which no write accepts.
+const UNCONFIRMED: &str = "unconfirmed";
 /// The session floor of every response. A read that carries it is linearizable at any level.
 const FLOOR: &str = "linearizable";
 
@@ -60,8 +62,9 @@ impl WriteRequest {
     /// Validates the request and converts it to an operation under the bucket's rules.
     pub(crate) fn to_operation(&self, rules: &BucketRules) -> Result<Operation, Error> {
         let Self { id, value, options, expires_at, patch, .. } = self;
-        let has_ttl = patch.map(|_| Value::default());
-        check_write(value.as_ref().or(has_ttl.as_ref()), options, rules.max_value)?;
+        // A patch is validated like a put, so that it may have a TTL.
+        let placeholder = patch.map(|_| Value::default());
+        check_write(value.as_ref().or(placeholder.as_ref()), options, rules.max_value)?;
         let condition = self.effective_condition()?;
         if condition.is_none() && patch.is_none() && rules.blind_writes == BlindWrites::Reject {
             let detail = "this bucket rejects unconditional writes; send If-Match or If-None-Match";
@@ -91,7 +94,7 @@ impl WriteRequest {
         if context == ABSENT {
             return Ok(Some(Condition::Absent));
         }
-        let foreign = "the context was not issued by a linearizable bucket; read the key to get a new one";
+        let foreign = "the context is not from a linearizable read; read the key at quorum to get a new one";
         let version = context.parse().map_err(|_| Error::refused(ErrorCode::BadContext, foreign))?;
         Ok(Some(Condition::Version(version)))
     }
@@ -164,6 +167,14 @@ impl Applied {
             counted,
             explain,
         }
+    }
+}
+
+impl ReadAnswer {
+    /// Removes the version of a value that may not be chosen. A rival proposal can have the same one, so a condition on
+    /// it could replace a value that the client never saw.
+    pub(crate) fn without_version(self) -> Self {
+        Self { etag: None, context: ContextToken(UNCONFIRMED.to_owned()), ..self }
     }
 }
 

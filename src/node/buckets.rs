@@ -226,6 +226,10 @@ impl Node {
             let chained = after.settings(&bucket);
             let (values, kept) = (spec.values(&defaults, chained.replicas_in(after))?, chained.effective_n(after));
             if chained.kind() == BucketKind::Linearizable {
+                if !current.is_configured() {
+                    // A node may have joined since the first check.
+                    self.check_members_support_linearizable(newest)?;
+                }
                 let regions = after.regions().filter(|region| chained.n_in(region) > 0).count();
                 check_majority_defaults(&values, kept, regions)?;
             }

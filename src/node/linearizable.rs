@@ -39,7 +39,8 @@ impl Node {
             let found = self.inner.coordinator.get(id, options, None).await?;
             let mut state = found.object.as_deref().map(Register::to_read).unwrap_or_default();
             state.entry.take_if(|entry| entry.is_expired(self.corrected_wall_time()));
-            return Ok(state.into_read().into_read_answer(found.counted, with_trace_id(options.trace, found.explain)));
+            let answer = state.into_read().into_read_answer(found.counted, with_trace_id(options.trace, found.explain));
+            return Ok(answer.without_version());
         }
         let plan = AtomicPlan {
             operation: Operation::new(Action::Read),
@@ -115,7 +116,7 @@ impl Node {
     }
 
     /// Checks the release that each member last gossiped. An older node cannot decode a layout with such a bucket.
-    fn check_members_support_linearizable(&self, layout: &Layout) -> Result<(), Error> {
+    pub(super) fn check_members_support_linearizable(&self, layout: &Layout) -> Result<(), Error> {
         let (gossip, me) = (self.gossip_state(), self.inner.replica.identity().store());
         for member in layout.members().iter().filter(|member| member.store != me) {
             let name = &member.name;

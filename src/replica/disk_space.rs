@@ -146,7 +146,11 @@ impl DiskSpaceTracker {
             MergeCause::Repair | MergeCause::Anew => !self.below_half_reserve.load(Ordering::Acquire),
             MergeCause::Mend => true,
         };
-        free || incoming.siblings().iter().all(|sibling| sibling.is_tombstone() || local.context().covers(sibling.dot))
+        free || incoming.siblings().iter().all(|sibling| {
+            sibling.is_tombstone()
+                || local.context().covers(sibling.dot)
+                || sibling.payloads.iter().all(|payload| local.is_repeated_by(payload))
+        })
     }
 }
 

@@ -17,9 +17,9 @@ use crate::types::Stamp;
 pub(crate) enum Phase {
     /// A promise, whose timestamp must exceed this one.
     Prepare(Stamp),
-    /// A proposal. The node's own promise or proposal with this dot must still rank highest. The GC epoch must be
+    /// A proposal. The node's own promise or proposal `basis` must still rank highest. The GC epoch must be
     /// unchanged, or a proposal that renews a value could undo the collection of that value.
-    Accept(Dot, Epoch),
+    Accept { basis: Dot, gc_epoch: Epoch },
 }
 
 /// An acceptor's answer after it has merged a promise or proposal.
@@ -77,8 +77,8 @@ impl Shard {
         let entry = self.load_for_write(loaded, request)?;
         let (floor, basis) = match phase {
             Phase::Prepare(floor) => (floor, None),
-            Phase::Accept(_, epoch) if epoch != self.epoch(request.place.partition) => return Ok(None),
-            Phase::Accept(basis, _) => (Stamp::default(), Some(basis)),
+            Phase::Accept { gc_epoch, .. } if gc_epoch != self.epoch(request.place.partition) => return Ok(None),
+            Phase::Accept { basis, .. } => (Stamp::default(), Some(basis)),
         };
         if basis.is_some() && entry.object.highest().map(|sibling| sibling.dot) != basis {
             return Ok(None);

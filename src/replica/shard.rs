@@ -631,7 +631,10 @@ impl Shard {
                 return replay(local, found, fingerprint, epoch);
             }
         }
-        if write.payload.value.is_some() && self.health.disk_space().is_below_reserve() {
+        if write.payload.value.is_some()
+            && self.health.disk_space().is_below_reserve()
+            && !local.is_repeated_by(&write.payload)
+        {
             return Err(self.reject_for_disk_space());
         }
         // Check for write blocks before advancing the clock: an issued dot must be committed.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::{BucketSettings, Mode, Role};
+use super::{BucketSettings, Layout, Mode, Role};
 use crate::causality::MergeRules;
 
 /// The bits of a bucket ID that hold a kind which has no [`Mode`]. Such a bucket's mode is `Siblings`.
@@ -62,6 +62,13 @@ impl BucketKind {
             Self::Siblings | Self::Cache | Self::Linearizable => false,
         };
         MergeRules { last_write_wins, idempotency_window }
+    }
+}
+
+impl Layout {
+    /// Returns whether some bucket has a kind that releases before 0.3.0 lack.
+    pub(crate) fn needs_bucket_kinds(&self) -> bool {
+        self.spec().buckets.values().any(BucketSettings::has_kind_bits)
     }
 }
 

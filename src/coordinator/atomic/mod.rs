@@ -22,6 +22,7 @@ use crate::atomic::{Applied, Operation};
 use crate::kv::{Counted, Error, ErrorCode};
 use crate::quorum::{Explain, Level, OwnersIn, Requirement};
 use crate::ring::BucketKind;
+use crate::transport::messages::atomic::SupportProbe;
 use crate::types::{ObjectId, Stamp, TraceId};
 
 /// An operation on a key in a linearizable bucket, with its request options.
@@ -48,6 +49,7 @@ pub(crate) struct AtomicResult {
 impl Coordinator {
     /// Registers the handlers for votes and forwarded operations.
     pub(crate) fn serve_linearizable_buckets(&self) {
+        self.inner.peers.register((), |(), _, _: SupportProbe| async {});
         self.inner.peers.register(self.clone(), Self::serve_vote);
         self.inner.peers.register(self.clone(), Self::serve_operation);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::AtomicResult;
 use super::queue::Queued;
-use super::votes::{BallotBox, Candidate, Defeat};
+use super::votes::{Candidate, VoteCollector, VoteError};
 use crate::atomic::{Applied, Attempts, Moment, Register};
 use crate::causality::{self, Dot, Object, Payload, Supersedes, VersionVector, decode_object};
 use crate::coordinator::object_route::ObjectRoute;
@@ -22,13 +22,13 @@ use crate::types::{Mono, ObjectId, Stamp};
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(2), cap: Duration::from_millis(100) };
 
 /// The reason that a round ended without a result.
-enum Setback {
+enum RoundError {
     /// Another round may succeed. The error is returned if there is no time for one.
     Retry(Error),
     Fatal(Error),
 }
 
-impl From<Error> for Setback {
+impl From<Error> for RoundError {
     fn from(error: Error) -> Self {
         Self::Fatal(error)
     }
@@ -91,8 +91,8 @@ impl<'a> Batch<'a> {
         let error = loop {
             let error = match self.round().await {
                 Ok(chosen) => return self.reply(chosen),
-                Err(Setback::Fatal(error)) => break error,
-                Err(Setback::Retry(error)) => error,
+                Err(RoundError::Fatal(error)) => break error,
+                Err(RoundError::Retry(error)) => error,
             };
             let delay = BACKOFF.delay(retries, env.entropy.u64());
             if time_left(self.deadline, env.clock.now()) <= delay {
@@ -103,7 +103,7 @@ impl<'a> Batch<'a> {
             retries += 1;
         };
         let error = if self.attempts.may_have_applied() && !env.buggify.breaks(bugs::DEFEAT_MEANS_NOT_APPLIED) {
-            let detail = format!("an attempt at the write may have been applied, and then: {}", error.detail);
+            let detail = format!("the write may have been applied; read the key to check (cause: {})", error.detail);
             Error { code: ErrorCode::WriteTimeout, outcome: Outcome::Unknown, detail, ..error }
         } else {
             error
@@ -119,7 +119,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    async fn round(&mut self) -> Result<Chosen, Setback> {
+    async fn round(&mut self) -> Result<Chosen, RoundError> {
         let (coordinator, in_flight) = (self.coordinator, self.coordinator.inner.layout_manager.in_flight());
         // Register as in flight before reading the layouts; see `InFlightOps`.
         let guard = in_flight.take();
@@ -138,10 +138,10 @@ impl<'a> Batch<'a> {
         let gc_epoch = coordinator.inner.replica.epoch(located.place.partition);
         // The epoch of a later layout would give this bucket generation the versions of the next one.
         if gc_epoch.layout() != located.version() {
-            return Err(Setback::Retry(coordinator.client_error(&ReplicaError::Syncing)));
+            return Err(RoundError::Retry(coordinator.client_error(&ReplicaError::Syncing)));
         }
         let (proposal, results) = self.execute(&adopted, attempt, gc_epoch)?;
-        let sent = self.send_proposal(&located, &requirement, &adopted, proposal, gc_epoch).await;
+        let sent = self.store_proposal(&located, &requirement, &adopted, proposal, gc_epoch).await;
         let (mut votes, _) = sent.inspect_err(|_| self.attempts.withdraw(attempt))?;
         coordinator.inner.metrics.atomic.proposals.inc();
         let outcome = self.collect(&located, &mut votes).await;
@@ -168,7 +168,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Gets a promise voted for, and adopts the highest proposal among the voters.
-    async fn prepare(&mut self, located: &Arc<ObjectRoute>, requirement: &Requirement) -> Result<Adopted, Setback> {
+    async fn prepare(&mut self, located: &Arc<ObjectRoute>, requirement: &Requirement) -> Result<Adopted, RoundError> {
         self.coordinator.inner.metrics.atomic.prepares.inc();
         let phase = Phase::Prepare(self.min_ballot);
         let (mut votes, mut object) =
@@ -188,7 +188,7 @@ impl<'a> Batch<'a> {
         adopted: &Adopted,
         attempt: u64,
         gc_epoch: Epoch,
-    ) -> Result<(Payload, Vec<Applied>), Setback> {
+    ) -> Result<(Payload, Vec<Applied>), RoundError> {
         let inner = &self.coordinator.inner;
         if !std::mem::replace(&mut self.is_claimed, true) {
             self.operations.retain(Queued::claim);
@@ -203,35 +203,37 @@ impl<'a> Batch<'a> {
         if inner.env.buggify.breaks(bugs::RETRY_IGNORES_HISTORY) {
             self.attempts = Attempts::new(inner.me.bits() as u64);
         }
-        let operations = self.operations.iter().map(|queued| (&queued.plan.operation, queued.route));
+        let operations = self.operations.iter().map(|queued| (&queued.plan.operation, queued.route_hash));
         match self.attempts.next(state, operations, attempt, moment) {
             Some((state, results)) => Ok((state.into_proposal(adopted.ballot), results)),
             None => {
-                let detail = "other nodes changed the key, and its history no longer shows whether they included it";
+                let detail = "the key's history no longer shows whether other proposers adopted the write";
                 Err(Error::refused(ErrorCode::WriteTimeout, detail).into())
             }
         }
     }
 
     /// Stores the proposal locally. After an error, it is neither stored nor sent.
-    async fn send_proposal(
+    async fn store_proposal(
         &mut self,
         located: &Arc<ObjectRoute>,
         requirement: &Requirement,
         adopted: &Adopted,
         proposal: Payload,
         gc_epoch: Epoch,
-    ) -> Result<(BallotBox, Object), Setback> {
+    ) -> Result<(VoteCollector, Object), RoundError> {
         if proposal.value.is_some()
+            && !adopted.object.is_repeated_by(&proposal)
             && let Err(short) = requirement.feasible(|store| self.coordinator.accepts_write(store, true))
         {
             return Err(self.coordinator.disk_full_error(located, &short).into());
         }
         let context = adopted.object.context().clone();
-        self.add_sibling(located, requirement, proposal, context, Phase::Accept(adopted.basis, gc_epoch)).await
+        self.add_sibling(located, requirement, proposal, context, Phase::Accept { basis: adopted.basis, gc_epoch })
+            .await
     }
 
-    /// Adds a sibling to the local replica. Returns a ballot box that awaits its commit, and the resulting object.
+    /// Adds a sibling to the local replica. Returns a vote collector that awaits its commit, and the resulting object.
     async fn add_sibling(
         &mut self,
         located: &Arc<ObjectRoute>,
@@ -239,7 +241,7 @@ impl<'a> Batch<'a> {
         payload: Payload,
         context: VersionVector,
         phase: Phase,
-    ) -> Result<(BallotBox, Object), Setback> {
+    ) -> Result<(VoteCollector, Object), RoundError> {
         let flush = self.operations.iter().any(|queued| queued.plan.durable > 0);
         let request = ClientWriteRequest {
             place: located.place.clone(),
@@ -258,19 +260,19 @@ impl<'a> Batch<'a> {
         let explain = self.operations.iter().any(|queued| queued.plan.explain);
         let (recorder, _) = self.coordinator.recorder(explain, self.began);
         let candidate = Candidate { record: write.record, dot: write.dot, epoch: write.epoch, flush };
-        let mut votes = BallotBox::new(self.coordinator, located, requirement.clone(), candidate, recorder);
+        let mut votes = VoteCollector::new(self.coordinator, located, requirement.clone(), candidate, recorder);
         votes.count_local_commit(commit);
         Ok((votes, write.object))
     }
 
-    async fn collect(&mut self, located: &ObjectRoute, votes: &mut BallotBox) -> Result<(), Setback> {
+    async fn collect(&mut self, located: &ObjectRoute, votes: &mut VoteCollector) -> Result<(), RoundError> {
         match votes.collect(self.deadline).await {
             Ok(()) => Ok(()),
-            Err(Defeat::Outranked(highest)) => {
+            Err(VoteError::Outranked(highest)) => {
                 self.min_ballot = self.min_ballot.max(highest.next());
                 Err(preempted())
             }
-            Err(Defeat::TooFewVotes) => {
+            Err(VoteError::TooFewVotes) => {
                 let Counted { answered, needed, n, layout, .. } = votes.counted();
                 let detail = format!("only {answered} of {needed} required replicas voted");
                 let mut error = Error::refused(ErrorCode::WriteTimeout, detail);
@@ -278,7 +280,7 @@ impl<'a> Batch<'a> {
                     (Some(needed), Some(answered), Some(n), Some(layout));
                 located.report_replicas(&mut error, &self.coordinator.inner.region, votes.states().into_iter());
                 error.explain = votes.explain().map(Box::new);
-                Err(Setback::Retry(error))
+                Err(RoundError::Retry(error))
             }
         }
     }
@@ -290,6 +292,6 @@ impl<'a> Batch<'a> {
     }
 }
 
-fn preempted() -> Setback {
-    Setback::Retry(Error::refused(ErrorCode::WriteTimeout, "other nodes kept proposing changes to the key; retry"))
+fn preempted() -> RoundError {
+    RoundError::Retry(Error::refused(ErrorCode::WriteTimeout, "other nodes kept proposing changes to the key; retry"))
 }

@@ -20,7 +20,7 @@ const MAX_BATCH: usize = 128;
 pub(super) struct Queued {
     pub(super) plan: AtomicPlan,
     /// Hash of the node that received the request and of this node.
-    pub(super) route: u16,
+    pub(super) route_hash: u16,
     pub(super) min_ballot: Stamp,
     pub(super) deadline: Mono,
     pub(super) reply: oneshot::Sender<Result<AtomicResult, Error>>,
@@ -57,7 +57,10 @@ impl KeyQueues {
     fn push(&self, id: &ObjectId, queued: Queued) -> bool {
         let mut queues = self.lock();
         let is_idle = !queues.contains_key(id);
-        queues.entry(id.clone()).or_default().push_back(queued);
+        let queue = queues.entry(id.clone()).or_default();
+        // Callers that have timed out no longer count against the limit, and a hung disk must not let them pile up.
+        while queue.pop_front_if(|first| first.reply.is_closed()).is_some() {}
+        queue.push_back(queued);
         is_idle
     }
 
@@ -75,6 +78,17 @@ impl KeyQueues {
     }
 }
 
+/// Makes a key idle if its task panics, so that later operations start a new one.
+struct ReleaseOnPanic<'a>(&'a KeyQueues, &'a ObjectId);
+
+impl Drop for ReleaseOnPanic<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.lock().remove(self.1);
+        }
+    }
+}
+
 impl Coordinator {
     /// Proposes an operation that node `origin` received from a client.
     pub(super) async fn propose(
@@ -87,11 +101,12 @@ impl Coordinator {
     ) -> Result<AtomicResult, Error> {
         let env = &self.inner.env;
         let ((reply, replied), claimed) = (oneshot::channel(), Claim::default());
-        let route = (origin.bits() ^ self.inner.me.bits() >> 16) as u16;
-        let queued = Queued { plan, route, min_ballot, deadline, reply, claimed: claimed.clone() };
+        let route_hash = (origin.bits() ^ self.inner.me.bits() >> 16) as u16;
+        let queued = Queued { plan, route_hash, min_ballot, deadline, reply, claimed: claimed.clone() };
         if self.inner.key_queues.push(id, queued) {
             let (this, id) = (self.clone(), id.clone());
             env.tasks.spawn(async move {
+                let _release = ReleaseOnPanic(&this.inner.key_queues, &id);
                 while let Some(operations) = this.inner.key_queues.next_batch(&id) {
                     Batch::new(&this, &id, operations).run().await;
                 }
@@ -100,7 +115,7 @@ impl Coordinator {
         let (code, cause) = match env.timeout(time_left(deadline, env.clock.now()), replied).await {
             Ok(Ok(result)) => return result,
             Ok(Err(_)) => (ErrorCode::NotServing, "the node stopped"),
-            Err(_) => (ErrorCode::WriteTimeout, "no majority of the replicas voted in time"),
+            Err(_) => (ErrorCode::WriteTimeout, "the request timed out waiting for a majority of the replicas"),
         };
         if claimed.take() {
             return Err(Error::refused(code, format!("{cause}; nothing was written")));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::votes::{BallotBox, Candidate};
+use super::votes::{Candidate, VoteCollector};
 use super::{AtomicPlan, AtomicResult};
 use crate::atomic::Register;
 use crate::causality::encode_object;
@@ -54,7 +54,7 @@ impl Coordinator {
             self.inner.metrics.atomic.read_votes.inc();
             let requirement = self.votes_needed(&located, plan.level).map_err(|_| any_ballot)?;
             let candidate = Candidate { record: encode_object(object), dot: highest.dot, epoch, flush: false };
-            let mut votes = BallotBox::new(self, &Arc::new(located), requirement, candidate, None);
+            let mut votes = VoteCollector::new(self, &Arc::new(located), requirement, candidate, None);
             Box::pin(votes.collect(deadline)).await.map_err(|_| any_ballot)?;
             counted = votes.counted();
         }

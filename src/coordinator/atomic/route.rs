@@ -14,7 +14,7 @@ use crate::peers::{Caller, ExtensionError};
 use crate::quorum::Level;
 use crate::transport::messages::atomic::{ForwardedOperation, OperationReply};
 use crate::transport::messages::{RefusalCode, RefusalReply};
-use crate::types::{Mono, ObjectId, Stamp, StoreId};
+use crate::types::{Mono, ObjectId, Stamp, StoreId, Wall};
 
 impl Coordinator {
     pub(super) async fn route_operation(
@@ -125,6 +125,7 @@ impl Coordinator {
         self.inner.metrics.quorum.handovers.inc();
         // The proposer would evaluate a regional level in its own region. Such a level is at least a majority here.
         let level = if self.level_means_same_on(located, plan.level, proposer) { plan.level } else { Level::Quorum };
+        let budget = time_left(deadline, self.inner.env.clock.now());
         let message = ForwardedOperation {
             target: located.target(),
             operation: plan.operation.clone().into(),
@@ -132,8 +133,9 @@ impl Coordinator {
             flush: plan.durable > 0,
             explain: plan.explain,
             min_ballot: min_ballot.0,
+            needs_proposal: self.is_synced_owner(located),
+            abandoned_at_ms: plan.operation.idempotency.map(|_| (self.inner.env.clock.wall() + budget).0),
         };
-        let budget = time_left(deadline, self.inner.env.clock.now());
         let reply = match self.inner.peers.traced(plan.trace).send(proposer, &message, budget).await {
             Ok(reply) => reply,
             Err(ExtensionError::Call(error)) if !error.is_definitely_undelivered() => {
@@ -186,6 +188,11 @@ impl Coordinator {
         let deadline = self.inner.env.clock.now() + caller.budget;
         self.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
         self.check_sender(&caller.hello)?;
+        // After a pause, the history may no longer hold the retry that another proposer has applied.
+        if message.abandoned_at_ms.is_some_and(|at| Wall(at) < self.inner.env.clock.wall()) {
+            let detail = "by this node's clock, the request arrived after its deadline";
+            return Err(RefusalReply::new(RefusalCode::ClockDrift, detail));
+        }
         let id = self.locate_as_owner(message.target)?.id;
         let unknown = || RefusalReply::new(RefusalCode::Unknown, "this node does not know the operation; upgrade it");
         let plan = AtomicPlan {
@@ -201,7 +208,7 @@ impl Coordinator {
             Err(error) => return Ok(Err(error)),
         };
         let mut min_ballot = Stamp(message.min_ballot);
-        if plan.operation.is_read() && min_ballot == Stamp::default() {
+        if plan.operation.is_read() && !message.needs_proposal {
             match Box::pin(self.read_without_proposer(&id, &plan, deadline)).await {
                 Ok(result) => return Ok(Ok(result)),
                 Err(promise) => min_ballot = promise,

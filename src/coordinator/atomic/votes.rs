@@ -1,6 +1,6 @@
 //! Collects the votes for one promise or proposal.
 //!
-//! A ballot box is bound to one set of layouts. Unlike the acks of an ordinary write, votes are never carried over to
+//! A collector is bound to one set of layouts. Unlike the acks of an ordinary write, votes are never carried over to
 //! new layouts, because a joiner's early reply may lack chosen values.
 
 use std::sync::Arc;
@@ -32,14 +32,14 @@ pub(super) struct Candidate {
 
 /// The reason that a candidate has no majority.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Defeat {
+pub(super) enum VoteError {
     /// An acceptor has a higher sibling. The next ballot must exceed this timestamp.
     Outranked(Stamp),
     /// Too many acceptors failed, the layouts changed, or the deadline passed.
     TooFewVotes,
 }
 
-pub(super) struct BallotBox {
+pub(super) struct VoteCollector {
     coordinator: Coordinator,
     located: Arc<ObjectRoute>,
     candidate: Candidate,
@@ -53,7 +53,7 @@ pub(super) struct BallotBox {
     pub(super) reported: Vec<Object>,
 }
 
-impl BallotBox {
+impl VoteCollector {
     pub(super) fn new(
         coordinator: &Coordinator,
         located: &Arc<ObjectRoute>,
@@ -95,7 +95,7 @@ impl BallotBox {
     }
 
     /// Asks the owners for votes, and waits for a majority and for the local replica.
-    pub(super) async fn collect(&mut self, deadline: Mono) -> Result<(), Defeat> {
+    pub(super) async fn collect(&mut self, deadline: Mono) -> Result<(), VoteError> {
         let (me, clock) = (self.coordinator.inner.me, Arc::clone(&self.coordinator.inner.env.clock));
         let (has_local_commit, now, up) = (!self.pending.is_empty(), clock.now(), self.coordinator.inner.peers.up());
         for owner in self.missing.clone() {
@@ -128,7 +128,7 @@ impl BallotBox {
         if let Some(recorder) = &mut self.recorder {
             recorder.decided(clock.now(), |owner| !self.missing.contains(&owner));
         }
-        if self.tally.is_met() { Ok(()) } else { Err(Defeat::TooFewVotes) }
+        if self.tally.is_met() { Ok(()) } else { Err(VoteError::TooFewVotes) }
     }
 
     fn request_vote(&mut self, owner: StoreId, budget: std::time::Duration) {
@@ -167,7 +167,7 @@ impl BallotBox {
         }));
     }
 
-    fn count(&mut self, from: StoreId, reply: Result<VoteReply, NoVote>) -> Result<(), Defeat> {
+    fn count(&mut self, from: StoreId, reply: Result<VoteReply, NoVote>) -> Result<(), VoteError> {
         let reply = reply.and_then(|reply| {
             let reported = reply.record.clone().map(decode_object).transpose().map_err(|_| NoVote::Failed)?;
             Ok((reply, reported))
@@ -177,7 +177,7 @@ impl BallotBox {
             recorder.answered(self.coordinator.inner.env.clock.now(), from, result, None);
         }
         match reply {
-            Ok((VoteReply { outranked_by: Some(highest), .. }, _)) => return Err(Defeat::Outranked(Stamp(highest))),
+            Ok((VoteReply { outranked_by: Some(highest), .. }, _)) => return Err(VoteError::Outranked(Stamp(highest))),
             Ok((VoteReply { layouts, .. }, reported)) => {
                 self.missing.retain(|owner| *owner != from);
                 self.tally.acknowledged(from, &layouts, false);
@@ -189,7 +189,7 @@ impl BallotBox {
         self.tally.failed(from);
         let is_outdated = || self.coordinator.layouts_changed(&self.located.snapshot);
         if !self.tally.is_fully_acked(from) && !self.tally.is_met() && is_outdated() {
-            return Err(Defeat::TooFewVotes);
+            return Err(VoteError::TooFewVotes);
         }
         Ok(())
     }

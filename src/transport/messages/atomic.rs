@@ -12,6 +12,16 @@ use crate::atomic::redis::{Program, Protocol};
 use crate::atomic::{Action, Applied, Condition, Entry, Expiry, Idempotency, Operation, Rejection, Version};
 use crate::types::Wall;
 
+/// Asks a joiner whether it knows linearizable buckets. An older node reports the message as unsupported.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct SupportProbe {}
+
+impl Extension for SupportProbe {
+    const NAME: &'static str = "atomic.supported";
+    const MEMBERS_ONLY: bool = false;
+    type Reply = ();
+}
+
 /// Merges an object, and asks whether one of its siblings then ranks highest.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct VoteRequest {
@@ -75,6 +85,12 @@ pub(crate) struct ForwardedOperation {
     /// The timestamp of a promise that the sender saw, which the proposer's ballot must not be below.
     #[prost(fixed64, tag = "6")]
     pub(crate) min_ballot: u64,
+    /// Whether the sender has already tried to serve this read without a proposal.
+    #[prost(bool, tag = "7")]
+    pub(crate) needs_proposal: bool,
+    /// For a request that may be sent again, the wall-clock time in milliseconds at which the sender stops waiting.
+    #[prost(uint64, optional, tag = "8")]
+    pub(crate) abandoned_at_ms: Option<u64>,
 }
 
 /// Either a refusal, a client error in JSON, or a result.

@@ -186,6 +186,41 @@ needs! {
 }
 
 #[test]
+fn paused_proposer_drops_a_request_whose_retry_was_applied_and_evicted() {
+    sim(1, |time| async move {
+        let (world, [first, second, ..]) = start(time, None).await;
+        let keyed = |number: usize| {
+            let options = WriteOptions { idempotency_key: Some(number.to_string().into()), ..WriteOptions::default() };
+            world.submit(second, WriteRequest::increment(id("k"), 1).with_options(options))
+        };
+        keyed(0).await.unwrap();
+        world.cluster.pause(first);
+        assert_eq!(keyed(1).await.unwrap_err().outcome, Outcome::Unknown);
+        time.sleep(2 * SECOND).await;
+        for number in 1..200 {
+            keyed(number).await.unwrap();
+        }
+        world.cluster.resume(first);
+        time.sleep(3 * SECOND).await;
+        assert_eq!(world.read(first, id("k")).await.unwrap(), "200");
+    });
+}
+
+#[test]
+fn key_stays_readable_after_a_write_is_refused_for_disk_space() {
+    sim(1, |time| async move {
+        let (world, [first, second, third, _]) = start(time, None).await;
+        assert_eq!(world.increment(first).await, Ok(1));
+        for machine in [first, second] {
+            crate::scenarios::fill(&world.cluster, machine);
+        }
+        time.sleep(10 * SECOND).await;
+        assert_eq!(world.increment(third).await.unwrap_err().code, ErrorCode::DiskFull);
+        assert_eq!(world.read(third, id("k")).await.unwrap(), "1");
+    });
+}
+
+#[test]
 fn queued_operations_share_a_proposal_and_only_the_first_prepares() {
     sim(1, |time| async move {
         let (world, _) = start(time, None).await;
@@ -217,25 +252,34 @@ fn minority_refuses_all_but_stale_reads_and_catches_up_after_the_cut() {
         let stale = ReadOptions { r: Level::One, ..ReadOptions::default() };
         let stale = world.cluster.kv(first).unwrap().get(id("k"), stale).await.unwrap();
         assert_eq!(stale.siblings[0].value.as_ref().unwrap().bytes, "1");
+        assert_eq!(stale.etag, None, "the value may not be chosen");
+        let options = WriteOptions { context: Some(stale.context), ..WriteOptions::default() };
+        let overwrite = WriteRequest::put(id("k"), "9").with_options(options);
+        assert_eq!(world.submit(second, overwrite).await.unwrap_err().code, ErrorCode::BadContext);
         world.heal();
         assert_eq!(world.increment_when_available(first).await, Ok(3));
     });
 }
 
 #[test]
-fn listing_shows_one_value_with_its_version_beside_a_stranded_promise() {
+fn listing_shows_one_value_beside_a_promise_and_only_a_chosen_version() {
     sim(1, |time| async move {
         let (world, [first, second, ..]) = start(time, None).await;
         let version = world.submit(first, WriteRequest::put(id("k"), "value")).await.unwrap();
         world.submit(first, WriteRequest::delete(id("deleted"))).await.unwrap();
+        let list = async |r, values| {
+            let options = ListOptions { r, values, ..ListOptions::default() };
+            world.cluster.kv(second).unwrap().list(Bucket::new(BUCKET).unwrap(), options).await.unwrap()
+        };
+        time.sleep(SECOND).await;
+        assert_eq!(list(Level::Quorum, false).await.keys[0].etag.version(), version);
         world.kill_noticeably(first).await;
         world.lose(|_, _, request| is_vote(request));
         assert_eq!(world.increment(second).await.unwrap_err().outcome, Outcome::NotApplied);
         for (r, values) in [(Level::One, false), (Level::Quorum, true)] {
-            let options = ListOptions { r, values, ..ListOptions::default() };
-            let page = world.cluster.kv(second).unwrap().list(Bucket::new(BUCKET).unwrap(), options).await.unwrap();
+            let page = list(r, values).await;
             let [key] = &page.keys[..] else { panic!("{page:?}") };
-            assert_eq!((key.siblings, key.etag.version()), (1, version));
+            assert!(key.siblings == 1 && key.etag.version() != version, "{key:?}");
             assert!(key.values.iter().flatten().all(|view| view.value == Some("value".into())), "{key:?}");
         }
     });
