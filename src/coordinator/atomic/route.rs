@@ -78,7 +78,10 @@ impl Coordinator {
             };
             let Err(error) = result else { return result };
             let tries_next = if error.outcome == Outcome::NotApplied {
-                can_retry_elsewhere(error.code) || plan.operation.is_read()
+                // A proposer that has just started may not see its peers as up yet.
+                can_retry_elsewhere(error.code)
+                    || error.code == ErrorCode::QuorumUnavailable
+                    || plan.operation.is_read()
             } else {
                 uncertain.get_or_insert_with(|| error.clone());
                 is_repeatable(plan)
