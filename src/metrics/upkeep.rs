@@ -21,7 +21,11 @@ impl UpkeepMetrics {
                 "store_damaged",
                 "1 if a data file is corrupt and the store needs a salvage",
             ),
-            log_lines_dropped: counter(registry, "log_lines_dropped", "Log lines dropped because stderr was blocked"),
+            log_lines_dropped: counter(
+                registry,
+                "log_lines_dropped",
+                "Log lines dropped because stderr was blocked or failed",
+            ),
         }
     }
 }

@@ -1,8 +1,9 @@
 //! A bounded queue between the logging threads and stderr, so that a stalled log reader cannot stall the node. While
-//! the queue is full, new lines are dropped and counted.
+//! the queue is full, new lines are dropped and counted. So are lines that cannot be written.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 
@@ -18,12 +19,13 @@ const MAX_QUEUED_LINES: usize = 4096;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
+static FAILED_WRITES: AtomicU64 = AtomicU64::new(0);
 static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
 
 /// Starts the writer thread and returns its queue. Call once per process.
 pub(crate) fn start() -> NonBlocking {
     let builder = NonBlockingBuilder::default().buffered_lines_limit(MAX_QUEUED_LINES).lossy(true).thread_name("log");
-    let (queue, writer) = builder.finish(Stderr { reported: 0 });
+    let (queue, writer) = builder.finish(Stderr { reported: 0, is_failing: false });
     DROPPED.get_or_init(|| queue.error_counter());
     *WRITER.lock().unwrap_or_else(PoisonError::into_inner) = Some(writer);
     queue
@@ -39,7 +41,7 @@ pub(crate) async fn count_drops(env: Env, metrics: Arc<Metrics>) {
 }
 
 fn dropped_lines() -> u64 {
-    DROPPED.get().map_or(0, |counter| counter.dropped_lines() as u64)
+    DROPPED.get().map_or(0, |counter| counter.dropped_lines() as u64) + FAILED_WRITES.load(Ordering::Relaxed)
 }
 
 /// Writes any queued lines and the command's error, and returns the exit code.
@@ -65,19 +67,24 @@ pub(crate) fn finish(result: Result<(), Failure>) -> ExitCode {
 struct Stderr {
     /// Number of dropped lines already reported.
     reported: u64,
+    /// Whether the last write failed. A report would fail too, and cause another.
+    is_failing: bool,
 }
 
 impl Write for Stderr {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        io::stderr().write(bytes)
+    /// Writes one line, or counts it as dropped.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.is_failing = io::stderr().write_all(line).is_err();
+        FAILED_WRITES.fetch_add(self.is_failing.into(), Ordering::Relaxed);
+        Ok(line.len())
     }
 
     /// Reports dropped lines. The writer thread calls this whenever it has emptied the queue.
     fn flush(&mut self) -> io::Result<()> {
         let dropped = dropped_lines() - self.reported;
-        if dropped > 0 {
+        if dropped > 0 && !self.is_failing {
             self.reported += dropped;
-            warn!(dropped, "dropped log lines because stderr was not read fast enough");
+            warn!(dropped, "dropped log lines because stderr was blocked or could not be written");
         }
         Ok(())
     }

@@ -78,6 +78,17 @@ async fn dropped_log_lines_are_counted_and_reported() {
     assert!(BufReader::new(&node.log).lines().any(|line| line.unwrap().contains("dropped log lines")));
 }
 
+#[tokio::test]
+async fn log_lines_that_cannot_be_written_are_counted() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let server = &mut cluster(1, root.path())[0];
+    server.runner = ["sh", "-c", r#"exec "$@" 2>/dev/full"#, "sh"].map(String::from).into();
+    start_all(std::slice::from_mut(server)).await;
+    let dropped = async || metric(server, "quorate_log_lines_dropped_total").await;
+    until("drops are counted", async || dropped().await > 0).await;
+    assert!(dropped().await < 1000, "a failed report of drops must not cause another");
+}
+
 /// Lists one key at a time at quorum and returns the number of keys. Lengthens the timeout if it allows no progress.
 async fn list_singly(server: &Server, timeout: Duration) -> usize {
     let mut options = ListOptions { limit: 1, r: Level::Quorum, timeout, ..ListOptions::default() };
