@@ -135,6 +135,8 @@ impl<P: Platform> Target for LabCluster<'_, P> {
 
     async fn run_faults(&self, start: Mono) -> Result<(), LabError> {
         self.network.start_timeline(start);
+        // The probes ran without it. A flush delays their acks and replicas alike, so it would only make them queue.
+        self.platform.set_flush_time(self.spec.disk.flush.0);
         try_join_all((0..self.nodes.len()).map(|node| self.crash_and_restart(node, start))).await.map(drop)
     }
 }

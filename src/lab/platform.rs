@@ -27,6 +27,8 @@ pub(super) trait Platform {
     async fn transport(&self, env: &Env, address: &str) -> Result<Arc<dyn Transport>, LabError>;
     /// Gives a node its storage, which survives crashes.
     fn attach_storage(&self, node: usize, builder: Builder) -> Result<Builder, StartError>;
+    /// Makes each flush take `time`, if the disks are simulated.
+    fn set_flush_time(&self, _time: Duration) {}
 }
 
 /// Disks in memory, one per node.
@@ -45,7 +47,7 @@ impl MemoryDisks {
     }
 }
 
-/// Virtual time and the simulator's network. Computation and disk access take no time.
+/// Virtual time and the simulator's network. Computation and disk reads take no time.
 pub(super) struct Simulated {
     time: SimTime,
     net: SimNet,
@@ -89,6 +91,10 @@ impl Platform for Simulated {
 
     fn attach_storage(&self, node: usize, builder: Builder) -> Result<Builder, StartError> {
         self.disks.attach(node, builder)
+    }
+
+    fn set_flush_time(&self, time: Duration) {
+        self.disks.0.iter().for_each(|disk| disk.set_flush_time(time));
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::spec::{QuorumSetting, Spec};
+use super::spec::{QuorumSetting, Spec, Time};
 use super::stats::{Latency, Proportion, rounded};
 
 /// The kind of nodes that an experiment runs on.
@@ -27,6 +27,8 @@ pub(crate) struct Results {
     pub(crate) engine: Engine,
     /// Whether every setting of the sweep was measured.
     pub(crate) complete: bool,
+    /// The flush time of the simulated disks. Missing for other engines, and in results of releases without one.
+    pub(crate) simulated_flush: Option<Time>,
     pub(crate) spec: Spec,
     pub(crate) settings: Vec<Measurement>,
 }
@@ -35,14 +37,32 @@ impl Results {
     /// Sorts the measurements and marks the best trade-offs.
     pub(crate) fn new(engine: Engine, spec: Spec, mut settings: Vec<Measurement>) -> Self {
         settings.sort_by_key(|measurement| measurement.setting);
-        let costs: Vec<_> = settings.iter().filter_map(Measurement::cost).collect();
-        for measurement in &mut settings {
-            measurement.best = measurement
-                .cost()
-                .is_some_and(|own| !costs.iter().any(|&other| other != own && other.0 <= own.0 && other.1 <= own.1));
-        }
+        let comparable = || settings.iter().filter(|measured| measured.cost().is_some());
+        let any_differ =
+            comparable().any(|one| comparable().any(|other| one.is_faster_than(other) || one.is_fresher_than(other)));
+        let is_best =
+            |own: &Measurement| any_differ && own.cost().is_some() && !comparable().any(|other| other.beats(own));
+        let best: Vec<bool> = settings.iter().map(is_best).collect();
+        settings.iter_mut().zip(best).for_each(|(measured, best)| measured.best = best);
         let complete = settings.len() == spec.sweep.settings().len();
-        Self { quorate_version: env!("CARGO_PKG_VERSION").into(), engine, complete, spec, settings }
+        let simulated_flush = (engine == Engine::Sim).then_some(spec.disk.flush);
+        Self { quorate_version: env!("CARGO_PKG_VERSION").into(), engine, complete, simulated_flush, spec, settings }
+    }
+
+    /// States what the measurements leave out.
+    pub(crate) fn limits(&self) -> String {
+        match self.engine {
+            Engine::Sim => format!(
+                "These results are simulated: every disk flush takes {}, and CPU work, disk reads and HTTP take no \
+                 time. Real latency can be several milliseconds higher. Confirm it with `quorate lab run --engine \
+                 real` or `--endpoint`.",
+                self.simulated_flush.unwrap_or(Time(std::time::Duration::ZERO))
+            ),
+            Engine::Real => "These nodes shared one process and one disk, and had no HTTP listener. Confirm the \
+                             latency on your cluster with `quorate lab run --endpoint`."
+                .into(),
+            Engine::Endpoint => "These results apply to this workload, on the cluster as it was during the run.".into(),
+        }
     }
 }
 
@@ -51,7 +71,7 @@ impl Results {
 pub(crate) struct Measurement {
     #[serde(flatten)]
     pub(crate) setting: QuorumSetting,
-    /// Whether the setting is on the Pareto frontier of latency and staleness.
+    /// Whether no other setting [beats](Self::beats) this one. False for all if no two settings differ measurably.
     pub(crate) best: bool,
     /// Latency of successful requests, or `None` if there were none.
     pub(crate) read_ms: Option<Latency>,
@@ -79,6 +99,32 @@ impl Measurement {
     /// Returns the higher of the read and write p99.
     pub(crate) fn p99_ms(&self) -> Option<f64> {
         self.read_ms.iter().chain(&self.write_ms).map(|latency| latency.p99).reduce(f64::max)
+    }
+
+    /// Returns whether the quorums rule out stale reads, and none occurred.
+    pub(crate) const fn is_never_stale(&self) -> bool {
+        self.setting.overlaps() && !self.setting.sloppy && self.stale.count == 0
+    }
+
+    /// Returns whether the confidence interval of the p99 lies wholly below that of `other`.
+    pub(crate) fn is_faster_than(&self, other: &Self) -> bool {
+        let bound = |measured: &Self, end: usize| {
+            let latencies = measured.read_ms.iter().chain(&measured.write_ms);
+            latencies.map(|latency| latency.p99_ci95[end]).reduce(f64::max).unwrap_or(f64::INFINITY)
+        };
+        bound(self, 1) < bound(other, 0)
+    }
+
+    /// Returns whether the confidence interval of the stale share lies wholly below that of `other`.
+    fn is_fresher_than(&self, other: &Self) -> bool {
+        let highest = if self.is_never_stale() { 0.0 } else { self.stale.ci95[1] };
+        other.stale.count > 0 && highest < other.stale.ci95[0]
+    }
+
+    /// Returns whether this setting is measurably better in latency or staleness, and not measurably worse in the other.
+    fn beats(&self, other: &Self) -> bool {
+        (self.is_faster_than(other) || self.is_fresher_than(other))
+            && !(other.is_faster_than(self) || other.is_fresher_than(self))
     }
 
     /// Returns the two quantities that are traded off: p99 latency and the share of stale reads.

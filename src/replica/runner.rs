@@ -57,6 +57,10 @@ pub(super) async fn run_inline(mut shard: Shard, mut queue: mpsc::Receiver<Op>) 
                 // Let other replicas see the dot while a crash could still lose it here.
                 shard.env.clock.sleep(std::time::Duration::from_micros(shard.env.entropy.below(20_000))).await;
             }
+            let flush_time = shard.storage.simulated_flush_time();
+            if !flush_time.is_zero() && prepared.needs_flush() {
+                shard.env.clock.sleep(flush_time).await;
+            }
             let (stall, finished) = shard.commit(prepared);
             if !stall.is_zero() {
                 shard.env.clock.sleep(stall).await;

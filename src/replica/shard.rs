@@ -183,6 +183,12 @@ pub(super) struct Prepared {
     changes: Vec<Change>,
 }
 
+impl Prepared {
+    pub(super) fn needs_flush(&self) -> bool {
+        self.durability == Durability::Flush && !self.batch.is_empty()
+    }
+}
+
 pub(super) struct Shard {
     pub(super) storage: Arc<dyn Storage>,
     pub(super) identity: Arc<Identity>,

@@ -68,6 +68,7 @@ struct State {
     faults: Faults,
     snapshots: Snapshots,
     flushes: u64,
+    flush_time: Duration,
     /// Point-in-time copies of the store, by name.
     copies: BTreeMap<String, copies::StoredCopy>,
     /// If set, only `live` is maintained and nothing survives a crash.
@@ -230,6 +231,12 @@ impl MemoryDisk {
             damage(&mut state, keyspace, Bytes::copy_from_slice(key));
         }
         found
+    }
+
+    /// Sets the virtual time that each flush takes.
+    #[cfg(feature = "cli")]
+    pub(crate) fn set_flush_time(&self, time: Duration) {
+        self.drive.write().flush_time = time;
     }
 
     /// Returns the number of flushes so far.
@@ -408,5 +415,9 @@ impl Storage for MemoryStorage {
 
     fn copies(&self) -> Option<&dyn Copies> {
         Some(self)
+    }
+
+    fn simulated_flush_time(&self) -> Duration {
+        self.drive.read().flush_time
     }
 }

@@ -220,6 +220,12 @@ pub trait Storage: Send + Sync + 'static {
     fn maintenance(&self) -> Option<&dyn Maintenance> {
         None
     }
+
+    /// Returns the virtual time that a simulated replica waits before each commit that flushes. Unlike
+    /// [`Committed::stall`], it passes before the data becomes readable, as on a real disk.
+    fn simulated_flush_time(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
 }
 
 /// Decodes a stored value as a 128-bit sum.

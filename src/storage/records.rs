@@ -172,6 +172,10 @@ impl Storage for RecordCache {
     fn maintenance(&self) -> Option<&dyn Maintenance> {
         self.store.maintenance()
     }
+
+    fn simulated_flush_time(&self) -> Duration {
+        self.store.simulated_flush_time()
+    }
 }
 
 /// Cache weigher that estimates an entry's memory use.

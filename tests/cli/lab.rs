@@ -99,9 +99,44 @@ fn only_overlapping_quorums_prevent_stale_reads_under_faults() {
 #[test]
 fn latency_follows_from_the_delays() {
     let spec = "faults = [{ kind = 'slow', node = 3, at = '0s', for = '1s', by = '30ms' }]";
-    let settings = Lab::new(spec).settings("run spec.toml -r 1 --delay 10ms --duration 1s --rate 200 --probes 0");
+    let settings =
+        Lab::new(spec).settings("run spec.toml -r 1 --delay 10ms --flush 0s --duration 1s --rate 200 --probes 0");
     let medians: Vec<f64> = settings.iter().map(|setting| number(setting, "/write_ms/50").round()).collect();
     assert_eq!(medians, [0.0, 20.0, 80.0]);
+}
+
+#[test]
+fn writes_wait_for_a_flush_and_the_advice_states_the_limits_of_the_simulator() {
+    let lab = Lab::new("");
+    let run = "run -r 1 -w 1,2 --delay 10ms --duration 5s --rate 20 --keys 5 --probes 0";
+    let medians = |flags: &str| -> Vec<f64> {
+        lab.settings(&format!("{run} {flags}")).iter().map(|setting| number(setting, "/write_ms/50").round()).collect()
+    };
+    assert_eq!(medians("--flush 7ms"), [7.0, 27.0]);
+    assert_eq!(medians(""), [2.0, 22.0]);
+    let none = lab.expect(1, "advise --p99 1ms");
+    assert!(stderr(&none).contains("every disk flush takes 2ms"), "{}", stderr(&none));
+    let page = lab.file("report.html");
+    assert!(page.contains("every disk flush takes 2ms") && page.contains("<dt>MAX BEHIND</dt>"));
+    assert!(page.matches("\nR=1 W=2\n</text>").count() >= 3, "each chart must name its series");
+    lab.expect(2, &format!("{run} --flush 1ms --engine real"));
+}
+
+#[test]
+fn a_flush_does_not_hide_stale_reads_on_fast_links() {
+    let run = "run -r 1 -w 1 --delay 1ms --flush 2ms --duration 3s --rate 300 --keys 1 --probes 0";
+    assert!(number(&Lab::new("").settings(run)[0], "/stale/share") > 0.02);
+}
+
+#[test]
+fn settings_within_each_others_confidence_intervals_have_no_best() {
+    // Without loss, read repair changes nothing but the order of the random draws.
+    let run = "run -r 2 -w 1 --read-repair off,async --duration 1s --rate 300 --keys 5 --probes 0";
+    let settings = Lab::new("").settings(run);
+    assert_ne!(settings[0]["read_ms"]["99"], settings[1]["read_ms"]["99"]);
+    assert!(settings.iter().all(|setting| setting["best"] == false), "{settings:?}");
+    let settings = Lab::new("").settings("run -r 1,2 -w 1,2 --duration 2s --keys 1 --probes 0");
+    assert!(settings[0]["best"] == true && settings[3]["best"] == true, "{settings:?}");
 }
 
 #[test]

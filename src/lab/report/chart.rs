@@ -16,6 +16,8 @@ const SIZE: (u32, u32) = (960, 380);
 const FONT: (&str, u32) = ("sans-serif", 16);
 const LINE_HEIGHT: i32 = 19;
 const CHARACTER_WIDTH: i32 = 10;
+const MARGIN: i32 = 12;
+const LEADER_WIDTH: i32 = 24;
 const INK: RGBColor = RGBColor(55, 62, 72);
 const PALETTE: [u32; 10] =
     [0xd55e00, 0x0072b2, 0x8c6d31, 0xcc3f97, 0x00875f, 0x6f4cc3, 0xc28a00, 0x1f9fc4, 0x556070, 0x7a9a01];
@@ -35,6 +37,8 @@ pub(super) struct Chart {
     pub(super) bands: Vec<(Range<f64>, String)>,
     /// A grey line through the best trade-offs.
     pub(super) frontier: Vec<(f64, f64)>,
+    /// Whether the series are lines, which are labelled in the right margin, or single points.
+    pub(super) has_lines: bool,
     /// One series per setting.
     pub(super) series: Vec<Series>,
 }
@@ -45,7 +49,6 @@ pub(super) struct Series {
     pub(super) points: Vec<Point>,
     /// A dashed curve to compare the points with. Without one, a solid line joins the points.
     pub(super) reference: Vec<(f64, f64)>,
-    /// Text beside the first point.
     pub(super) label: Option<String>,
     pub(super) ringed: bool,
 }
@@ -77,11 +80,51 @@ impl Chart {
                 targets.extend(
                     series.points.iter().map(|point| hover_target(plot.backend_coord(&point.at), &point.tooltip)),
                 );
-                series.draw(plot, RGBColor(red, green, blue), &mut labels)
+                let colour = RGBColor(red, green, blue);
+                series.draw(plot, colour)?;
+                match series.label.as_ref().zip(series.points.last()) {
+                    Some((text, end)) if self.has_lines => self.draw_line_label(plot, setting, text, end.at, colour),
+                    Some((text, point)) => labels.draw(plot, text, point.at, colour),
+                    None => Ok(()),
+                }
             })?;
             svg += &format!("<g data-setting=\"{setting}\">{layer}{targets}</g>\n");
         }
         Ok(svg + "</svg>\n")
+    }
+
+    /// Draws a line's name in the right margin, with a leader from its end. Names are in the order of the line ends.
+    fn draw_line_label(
+        &self,
+        plot: &mut Plot<'_, '_>,
+        setting: usize,
+        text: &str,
+        end: (f64, f64),
+        colour: RGBColor,
+    ) -> Result<(), DrawError> {
+        let labelled = self.series.iter().enumerate().filter(|(_, series)| series.label.is_some());
+        let mut rows: Vec<(i32, usize)> = labelled
+            .filter_map(|(index, series)| Some((plot.backend_coord(&series.points.last()?.at).1, index)))
+            .collect();
+        rows.sort_unstable();
+        let (mut row, lowest) = (i32::MIN, plot.backend_coord(&(0.0, self.y_range.start)).1);
+        for (rank, (y, index)) in rows.iter().enumerate() {
+            let space_below = (rows.len() - 1 - rank) as i32 * LINE_HEIGHT;
+            row = (*y).max(row + LINE_HEIGHT).min(lowest - space_below);
+            if *index == setting {
+                break;
+            }
+        }
+        let (x, y) = plot.backend_coord(&end);
+        let (across, down) = (SIZE.0 as i32 - self.right_margin() + LEADER_WIDTH - x, row - y);
+        let leader = PathElement::new([(0, 0), (across - 3, down)], colour.mix(0.4));
+        let text = Text::new(text.to_owned(), (across, down - LINE_HEIGHT / 3), FONT.into_font().color(&colour));
+        plot.draw_series([EmptyElement::at(end) + leader + text]).map(drop)
+    }
+
+    fn right_margin(&self) -> i32 {
+        let labels = self.series.iter().filter_map(|series| series.label.as_ref()).filter(|_| self.has_lines);
+        labels.map(|label| LEADER_WIDTH + CHARACTER_WIDTH * label.chars().count() as i32).fold(MARGIN, i32::max)
     }
 
     fn layer(&self, draw: impl FnOnce(&mut Plot<'_, '_>) -> Result<(), DrawError>) -> Result<String, DrawError> {
@@ -90,7 +133,12 @@ impl Chart {
             let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
             let (x, y) = (padded(0.0..self.x_max, 0.015), padded(self.y_range.clone(), 0.06));
             let mut builder = ChartBuilder::on(&area);
-            builder.margin(12).margin_top(24).x_label_area_size(45).y_label_area_size(70);
+            builder
+                .margin(MARGIN)
+                .margin_top(24)
+                .margin_right(self.right_margin())
+                .x_label_area_size(45)
+                .y_label_area_size(70);
             draw(&mut builder.build_cartesian_2d(x, y)?)?;
             area.present()?;
         }
@@ -113,6 +161,15 @@ impl Chart {
             .draw()?;
         plot.draw_series(LineSeries::new(self.frontier.clone(), INK.mix(0.2).stroke_width(2)))?;
         let y = plot.y_range();
+        if !self.frontier.is_empty() {
+            let caption = "Rings and grey line: best trade-offs";
+            let caption = Text::new(
+                caption,
+                (-CHARACTER_WIDTH * caption.len() as i32 * 3 / 4, -20),
+                FONT.into_font().color(&INK),
+            );
+            plot.draw_series([EmptyElement::at((self.x_max, y.end)) + caption])?;
+        }
         for (x, name) in &self.bands {
             plot.draw_series([Rectangle::new([(x.start, y.start), (x.end, y.end)], INK.mix(0.09).filled())])?;
             labels.draw(plot, name, (x.start, y.end), INK)?;
@@ -122,7 +179,7 @@ impl Chart {
 }
 
 impl Series {
-    fn draw(&self, plot: &mut Plot<'_, '_>, colour: RGBColor, labels: &mut Labels) -> Result<(), DrawError> {
+    fn draw(&self, plot: &mut Plot<'_, '_>, colour: RGBColor) -> Result<(), DrawError> {
         let positions = || self.points.iter().map(|point| point.at);
         if self.reference.is_empty() {
             plot.draw_series(LineSeries::new(positions(), colour.stroke_width(2)))?;
@@ -135,7 +192,7 @@ impl Series {
         if self.ringed {
             plot.draw_series(positions().map(|at| Circle::new(at, 9, colour.stroke_width(2))))?;
         }
-        self.label.as_ref().zip(positions().next()).map_or(Ok(()), |(text, at)| labels.draw(plot, text, at, colour))
+        Ok(())
     }
 }
 

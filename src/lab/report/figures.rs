@@ -21,7 +21,7 @@ pub(super) fn tradeoff(results: &Results) -> Chart {
                 error_bar: Some(measured.stale.ci95),
                 tooltip,
             })),
-            label: (measured.best || results.settings.len() <= MAX_LABELS).then(|| label(results, measured)),
+            label: label(results, measured),
             ringed: measured.best,
             ..Series::default()
         }
@@ -32,6 +32,7 @@ pub(super) fn tradeoff(results: &Results) -> Chart {
     frontier.sort_by(|a, b| a.0.total_cmp(&b.0));
     Chart {
         frontier,
+        has_lines: false,
         x_label: "p99 latency of reads or writes, whichever is higher (ms)",
         y_label: "Stale reads",
         x_max: largest_x(&series) * 1.15,
@@ -41,11 +42,16 @@ pub(super) fn tradeoff(results: &Results) -> Chart {
     }
 }
 
-/// Names a setting, without its N if all settings share it.
-fn label(results: &Results, Measurement { setting, .. }: &Measurement) -> String {
+/// Names a setting, without its N if all settings share it. Returns `None` if the chart has no space for the name.
+fn label(results: &Results, Measurement { setting, best, .. }: &Measurement) -> Option<String> {
+    let is_crowded = results.settings.len() > MAX_LABELS;
+    let mut labelled = results.settings.iter().filter(|other| other.best).take(MAX_LABELS);
+    if is_crowded && !(*best && labelled.any(|other| other.setting == *setting)) {
+        return None;
+    }
     let shares_n = results.settings.iter().all(|other| other.setting.n == setting.n);
     let name = setting.to_string();
-    if shares_n { name.replace(&format!("N={} ", setting.n), "") } else { name }
+    Some(if shares_n { name.replace(&format!("N={} ", setting.n), "") } else { name })
 }
 
 /// Charts measured and predicted freshness after a write.
@@ -59,12 +65,14 @@ pub(super) fn freshness(results: &Results) -> Chart {
         Series {
             points: measured.freshness.iter().filter_map(point).collect(),
             reference: measured.freshness.iter().filter_map(|point| Some((point.t_ms, point.predicted?))).collect(),
+            label: label(results, measured),
             ..Series::default()
         }
     };
     let series: Vec<Series> = results.settings.iter().map(series).collect();
     Chart {
         frontier: Vec::new(),
+        has_lines: true,
         x_label: "Time from the write's acknowledgement to the read (ms)",
         y_label: "Probability of a fresh read",
         x_max: largest_x(&series),
@@ -91,11 +99,16 @@ fn timeline(results: &Results, y_label: &'static str, value: fn(&TimelinePoint) 
             let tooltip = format!("{} at {:.2} s: {}", measured.setting, point.second, estimate(value(point)));
             Some(Point { at: (point.second, value(point).share?), error_bar: None, tooltip })
         };
-        Series { points: measured.timeline.iter().filter_map(point).collect(), ..Series::default() }
+        Series {
+            points: measured.timeline.iter().filter_map(point).collect(),
+            label: label(results, measured),
+            ..Series::default()
+        }
     };
     let faults = results.spec.faults.iter();
     Chart {
         frontier: Vec::new(),
+        has_lines: true,
         x_label: "Time from the start of the workload (s)",
         y_label,
         x_max: results.spec.workload.duration.0.as_secs_f64(),

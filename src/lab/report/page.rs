@@ -14,13 +14,14 @@ pub(super) fn render(results: &Results, spec: &str) -> Result<String, DrawError>
         script = include_str!("page.js"),
         name = encode_text(&results.spec.name),
         summary = encode_text(&summary(results)),
+        limits = encode_text(&results.limits().replace('`', "")),
         choices = choices(results),
         tradeoff = figure(&figures::tradeoff(results))?,
         freshness = figure(&figures::freshness(results))?,
         availability = figure(&figures::availability(results))?,
         staleness = figure(&figures::staleness(results))?,
-        settings = table(tables::settings(&results.settings, true)),
-        faults = tables::faults(results).map(table).unwrap_or_default(),
+        settings = table(tables::settings(&results.settings, true), &tables::SETTING_COLUMNS),
+        faults = tables::faults(results).map(|faults| table(faults, &tables::FAULT_COLUMNS)).unwrap_or_default(),
         spec = encode_text(spec),
         version = encode_text(&results.quorate_version),
     ))
@@ -58,11 +59,13 @@ fn figure(chart: &Chart) -> Result<String, DrawError> {
     Ok(format!("<figure>{}</figure>", chart.render()?))
 }
 
-fn table(Table { header, rows }: Table) -> String {
+fn table(Table { header, rows }: Table, columns: &[(&str, &str)]) -> String {
     let mut html = format!("<div class=\"scroll\"><table>\n<tr><th>{}</th></tr>\n", header.join("</th><th>"));
     for (setting, cells) in rows {
         let cells: Vec<_> = cells.iter().map(encode_text).collect();
         html += &format!("<tr data-setting=\"{setting}\"><td>{}</td></tr>\n", cells.join("</td><td>"));
     }
-    html + "</table></div>"
+    html += "</table></div>\n<dl>\n";
+    html.extend(columns.iter().map(|(heading, meaning)| format!("<dt>{heading}</dt><dd>{meaning}</dd>\n")));
+    html + "</dl>"
 }

@@ -29,6 +29,27 @@ const COLUMNS: [Column; 13] = [
     ("MODEL RMSE", true, |row| percent(row.prediction_rmse)),
 ];
 
+/// The meaning of the columns of [`settings`].
+pub(super) const SETTING_COLUMNS: [(&str, &str); 10] = [
+    ("SETTING", "N replicas, of which a read waits for R and a write for W. * marks a best trade-off."),
+    ("P50, P99", "The time within which half, or 99%, of the successful requests completed."),
+    ("READS", "The number of successful reads."),
+    ("STALE", "The share of them that missed a write acknowledged before they started."),
+    ("95% CI", "The confidence interval of that share."),
+    ("MAX BEHIND", "The most writes that one read missed."),
+    ("SIBLINGS", "The share of reads that returned concurrent versions."),
+    ("AVAILABLE", "The share of all requests that succeeded."),
+    ("CONVERGED", "The longest time until the replicas agreed after a fault or the workload; - if over 60 s."),
+    ("MODEL RMSE", "The root-mean-square difference between measured and predicted freshness."),
+];
+
+/// The meaning of the columns of [`faults`].
+pub(super) const FAULT_COLUMNS: [(&str, &str); 3] = [
+    ("READS OK, WRITES OK", "The shares of the requests due during the fault that succeeded."),
+    ("STALE", "The share of those reads that were stale."),
+    ("CONVERGED", "The time from the end of the fault until the replicas agreed; - if over 60 s."),
+];
+
 /// Builds a table with one row per setting.
 pub(crate) fn settings<'a>(measurements: impl IntoIterator<Item = &'a Measurement>, wide: bool) -> Table {
     let columns = || COLUMNS.iter().filter(|(_, wide_only, _)| wide || !wide_only);

@@ -28,6 +28,7 @@ impl Spec {
         ensure(fits, "nodes", format!("must be from the largest N ({n}) to {MAX_NODES}, got {nodes}"))?;
         self.workload.check()?;
         in_range("network.loss", self.network.loss, Share { percent: 0.0 }, Share { percent: 50.0 })?;
+        in_range("disk.flush", self.disk.flush, ms(0), ms(1000))?;
         in_range("probes.count", self.probes.count.unwrap_or(0), 0, MAX_PROBES)?;
         self.probes.window.map_or(Ok(()), |window| in_range("probes.window", window, ms(1), ms(10_000)))?;
         ensure(self.faults.len() <= MAX_FAULTS, "faults", format!("must have at most {MAX_FAULTS} entries"))?;

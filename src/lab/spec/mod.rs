@@ -27,6 +27,7 @@ pub(crate) struct Spec {
     pub(crate) sweep: Sweep,
     pub(crate) workload: Workload,
     pub(crate) network: NetworkSpec,
+    pub(crate) disk: DiskSpec,
     pub(crate) probes: Probes,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) faults: Vec<Fault>,
@@ -34,8 +35,8 @@ pub(crate) struct Spec {
 
 impl Default for Spec {
     fn default() -> Self {
-        let (sweep, workload, network, probes, faults) = Default::default();
-        Self { name: "experiment".into(), seed: 1, nodes: None, sweep, workload, network, probes, faults }
+        let (sweep, workload, network, disk, probes, faults) = Default::default();
+        Self { name: "experiment".into(), seed: 1, nodes: None, sweep, workload, network, disk, probes, faults }
     }
 }
 
@@ -104,6 +105,20 @@ impl Default for NetworkSpec {
 impl NetworkSpec {
     pub(crate) fn write_delay(&self) -> &Delay {
         self.write_delay.as_ref().unwrap_or(&self.delay)
+    }
+}
+
+/// The behaviour of every simulated disk.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct DiskSpec {
+    /// Time to make a batch of writes durable.
+    pub(crate) flush: Time,
+}
+
+impl Default for DiskSpec {
+    fn default() -> Self {
+        Self { flush: Time(Duration::from_millis(2)) }
     }
 }
 

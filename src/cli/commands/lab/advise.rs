@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args};
 use serde_json::json;
 
-use super::{DEFAULT_OUT, render};
+use super::{DEFAULT_OUT, LEGEND, render};
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Exit, Failure, json, note, print};
 use crate::cli::support::text_file;
@@ -18,7 +18,8 @@ use crate::lab::stats::to_ms;
 
 pub(super) const HELP: &str = "\
 A setting meets --stale if the upper end of its 95% confidence interval does, or if it is a strict quorum with R + W >
-N and had no stale read. The exit code is 1 if no setting qualifies.
+N and had no stale read. Of the settings whose p99 ties with the fastest, the one with the fewest stale reads is
+recommended. The exit code is 1 if no setting qualifies.
 
 Examples:
   quorate lab advise --p99 10ms --stale 0.1%
@@ -47,12 +48,12 @@ pub(super) struct AdviseArgs {
 impl AdviseArgs {
     /// Describes each limit that a setting misses.
     fn missed_limits(&self, measured: &Measurement) -> Vec<String> {
-        let Measurement { setting, stale, availability, .. } = measured;
+        let Measurement { stale, availability, .. } = measured;
         let mut objections = Vec::new();
         if self.p99.is_some_and(|limit| p99(measured) > to_ms(limit.0)) {
             objections.push(format!("p99 {}", time(measured.p99_ms())));
         }
-        let guaranteed = setting.overlaps() && !setting.sloppy && stale.count == 0;
+        let guaranteed = measured.is_never_stale();
         if let Some(limit) = self.stale.map(Share::fraction).filter(|limit| !guaranteed && stale.ci95[1] > *limit) {
             objections.push(match stale.share {
                 Some(share) if share > limit => format!("stale {}", percent(share)),
@@ -67,30 +68,46 @@ impl AdviseArgs {
 }
 
 pub(super) fn advise(args: &AdviseArgs) -> Result<(), Failure> {
-    let Results { mut settings, complete, .. } = load(&args.results)?;
+    let results = load(&args.results)?;
+    let limits = results.limits();
+    let Results { mut settings, complete, .. } = results;
     if !complete {
         note("note: the run stopped early, so some settings were not measured");
     }
     settings.sort_by(|a, b| p99(a).total_cmp(&p99(b)));
     let (qualifying, rejected): (Vec<_>, Vec<_>) =
         settings.iter().partition(|measured| args.missed_limits(measured).is_empty());
-    let recommended = qualifying.first().map(|measured| measured.setting);
+    let recommended = recommend(&qualifying);
     if args.output == Some(Format::Json) {
         let qualifying: Vec<_> = qualifying.iter().map(|measured| measured.setting).collect();
         let explain =
             |measured: &Measurement| json!({ "setting": measured.setting, "reasons": args.missed_limits(measured) });
         let rejected: Vec<_> = rejected.into_iter().map(explain).collect();
-        print(&json(&json!({ "recommended": recommended, "qualifying": qualifying, "rejected": rejected }))?)?;
+        print(&json(
+            &json!({ "recommended": recommended, "qualifying": qualifying, "rejected": rejected, "limits": limits }),
+        )?)?;
     } else if let Some(setting) = recommended {
         let table = render(tables::settings(qualifying, args.output == Some(Format::Wide)));
-        print(format!("{}\nQualifying settings, fastest first:\n{table}", instructions(setting)).as_bytes())?;
+        print(format!("{}\nQualifying settings, fastest first:\n{table}{LEGEND}", instructions(setting)).as_bytes())?;
     } else {
         let rows =
             rejected.iter().map(|measured| vec![measured.setting.to_string(), args.missed_limits(measured).join("; ")]);
         print(render(Table { header: vec!["SETTING", "REJECTED FOR"], rows: rows.enumerate().collect() }).as_bytes())?;
     }
+    if args.output != Some(Format::Json) {
+        note(&limits);
+    }
     let next = "relax --p99, --stale or --availability, or measure other settings";
     recommended.map(drop).ok_or_else(|| Failure::new(Exit::Failed, "none of the measured settings qualifies", next))
+}
+
+/// Returns the least stale of the settings that are not measurably slower than the first.
+fn recommend(fastest_first: &[&Measurement]) -> Option<QuorumSetting> {
+    let fastest = fastest_first.first()?;
+    let tied = fastest_first.iter().filter(|measured| !fastest.is_faster_than(measured));
+    let staleness = |measured: &Measurement| (!measured.is_never_stale(), measured.stale.share.unwrap_or(1.0));
+    let least_stale = tied.reduce(|best, other| if staleness(other) < staleness(best) { other } else { best });
+    least_stale.map(|measured| measured.setting)
 }
 
 fn p99(measured: &Measurement) -> f64 {

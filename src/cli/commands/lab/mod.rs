@@ -47,6 +47,13 @@ pub(super) async fn lab(args: LabArgs) -> Result<(), Failure> {
     }
 }
 
+/// The text below a table of settings. The report explains every column.
+const LEGEND: &str = "\
+* best trade-off of p99 and staleness; differences within the 95% CI are ties
+STALE: share of the successful READS that missed an acknowledged write
+AVAILABLE: share of all requests that succeeded
+";
+
 fn render(Table { header, rows }: Table) -> String {
     let rows = rows.into_iter().map(|(_, cells)| cells.into_iter().map(Cell::new).collect());
     table(&header, rows.collect(), OutputStyle::stdout())

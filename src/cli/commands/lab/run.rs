@@ -6,7 +6,7 @@ use clap::{Arg, Args};
 
 use super::runner::measure_all;
 use super::spec_args::{SpecArgs, set};
-use super::{DEFAULT_OUT, render};
+use super::{DEFAULT_OUT, LEGEND, render};
 use crate::cli::support::args::{ConnectionArgs, Format};
 use crate::cli::support::output::{Exit, Failure, json, note, print};
 use crate::lab::report::{self, PAGE_FILE, tables};
@@ -62,6 +62,9 @@ pub(super) struct RunArgs {
     /// Share of messages between nodes that are lost, such as 0.5%.
     #[arg(long, value_name = "PERCENT")]
     loss: Option<Share>,
+    /// Time that a simulated disk takes to flush a batch of writes. Default: 2ms.
+    #[arg(long, value_name = "TIME", conflicts_with = "endpoints")]
+    flush: Option<Time>,
     /// A crash, pause, partition or slow node, such as 'partition n1,n2 at 2s for 5s' or 'slow n3 at 2s for 5s by
     /// 50ms'. May be repeated. Replaces the spec's faults.
     #[arg(long = "fault", value_name = "FAULT")]
@@ -102,6 +105,11 @@ fn read_share(text: &str) -> Result<Share, ValueError> {
 impl RunArgs {
     fn engine(&self) -> Result<Engine, Failure> {
         match (self.engine, self.connection.endpoints.is_empty()) {
+            (Some(Engine::Real), true) if self.flush.is_some() => Err(Failure::new(
+                Exit::Usage,
+                "--flush applies only to the simulator; real nodes flush to a real disk",
+                "remove --flush or --engine",
+            )),
             (engine, true) => Ok(engine.unwrap_or(Engine::Sim)),
             (Some(Engine::Sim), false) => Err(Failure::new(
                 Exit::Usage,
@@ -127,6 +135,7 @@ impl RunArgs {
         set(&mut spec.workload.value_size, self.value_size);
         set(&mut spec.workload.timeout.0, Some(self.connection.timeout).filter(|timeout| !timeout.is_zero()));
         set(&mut spec.network.loss, self.loss);
+        set(&mut spec.disk.flush, self.flush);
         set(&mut spec.probes.count, self.probes.map(Some));
         set(&mut spec.faults, self.faults.clone());
         if self.no_faults || (is_preset && engine == Engine::Endpoint) {
@@ -166,5 +175,7 @@ fn show(results: &Results, format: Option<Format>) -> Result<(), Failure> {
     }
     let settings = render(tables::settings(&results.settings, format == Some(Format::Wide)));
     let faults = tables::faults(results).map(|table| format!("\n{}", render(table))).unwrap_or_default();
-    print(format!("{settings}* best trade-off of p99 and staleness\n{faults}").as_bytes())
+    print(format!("{settings}{LEGEND}{faults}").as_bytes())?;
+    note(&results.limits());
+    Ok(())
 }
