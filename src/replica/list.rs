@@ -8,6 +8,8 @@
 //!
 //! **A listing never silently omits keys.** It reports each partition that is unsynced or has an unreadable key.
 
+mod deferred;
+
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -80,6 +82,18 @@ pub struct Listing {
     pub unable: Vec<(PartitionId, ReplicaError)>,
 }
 
+impl LocalListEntry {
+    fn record_bytes(&self) -> usize {
+        self.record.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+impl Listing {
+    fn has_failed(&self, partition: PartitionId) -> bool {
+        self.unable.iter().any(|(failed, _)| *failed == partition)
+    }
+}
+
 /// Keys read from one partition, and the key up to which they are complete.
 type ListChunk = (Vec<(Bytes, LocalListEntry)>, Option<Bytes>);
 /// The chunks read by one storage job, with their stream indexes.
@@ -106,15 +120,14 @@ impl Replica {
         }
         let likely = wanted.keys.div_ceil(streams.len().max(1));
         let piece = (likely + 2 * likely.isqrt() + 1).min(wanted.keys.max(1));
-        let (mut keys, mut bytes, mut failed): (Vec<(usize, Bytes, LocalListEntry)>, usize, Vec<usize>) =
-            Default::default();
+        let (mut keys, mut bytes, mut loaded_bytes) = (Vec::new(), 0, 0);
         loop {
             match merge.advance() {
                 MergeStep::Done => break,
                 MergeStep::Key(key, entries) => {
                     for (at, listed) in entries {
-                        bytes += key.len() + listed.record.as_ref().map_or(0, Bytes::len);
-                        keys.push((at, key.clone(), listed));
+                        bytes += key.len() + listed.record_bytes();
+                        keys.push((streams[at], key.clone(), listed));
                     }
                     if keys.len() >= wanted.keys || bytes >= wanted.bytes {
                         listing.whole = Some(key);
@@ -130,16 +143,18 @@ impl Replica {
                         (index, streams[index], merge.complete_up_to(index).cloned().unwrap_or_default())
                     };
                     let requested = wants.into_iter().map(chunk_request).collect();
-                    for (at, read) in self.read_list_chunks(requested, wanted, piece).await? {
+                    let records = wanted.records && loaded_bytes < wanted.bytes;
+                    let query = LocalListQuery { records, ..wanted.clone() };
+                    for (at, read) in self.read_list_chunks(requested, &query, piece).await? {
                         match read {
                             Ok((keys, whole)) => {
+                                loaded_bytes += keys.iter().map(|(_, listed)| listed.record_bytes()).sum::<usize>();
                                 if !merge.feed(at, keys, whole) {
                                     return Err(ReplicaError::Damaged);
                                 }
                             }
                             Err(error) => {
                                 merge.close(at);
-                                failed.push(at);
                                 listing.unable.push((streams[at], error));
                             }
                         }
@@ -147,14 +162,17 @@ impl Replica {
                 }
             }
         }
+        if wanted.records && keys.iter().any(|(.., listed)| listed.record.is_none()) {
+            keys = self.load_deferred_records(keys, wanted, deadline, &mut listing).await?;
+        }
         // Drop partial results of failed partitions. Also drop fully expired objects, to agree with replicas that have
         // removed them.
-        let is_included = |index: &usize, listed: &LocalListEntry| {
+        let is_included = |partition: PartitionId, listed: &LocalListEntry| {
             let outlived =
                 wanted.dead && listed.record.is_some() && self.hide_if_expired(listed.record.clone()).is_none();
-            !failed.contains(index) && !outlived
+            !listing.has_failed(partition) && !outlived
         };
-        keys.retain(|(at, _, listed)| is_included(at, listed));
+        keys.retain(|(partition, _, listed)| is_included(*partition, listed));
         listing.keys = keys.into_iter().map(|(_, key, listed)| (key, listed)).collect();
         Ok(listing)
     }
