@@ -10,6 +10,7 @@ use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedRead, ReadRequirements, SessionFloor};
 use super::pending::Pending;
+use super::read_memory::RecordPermit;
 use super::replies::{classify_call_error, is_layout_mismatch, reply_of_body, reply_of_read};
 use super::state::{Coordinator, Inner, time_left};
 use crate::causality::{Object, encode_object};
@@ -33,6 +34,8 @@ const SEAL_NOTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
 enum Event {
     Replied(StoreId, ReplicaReply, GcEpochs),
+    /// The local replica replied after a load from disk.
+    Loaded(ReplicaReply, GcEpochs, RecordPermit),
     Repaired(StoreId, bool),
     /// The replica rejected a read repair because it has sealed a GC epoch since the data was read.
     Sealed(StoreId),
@@ -312,9 +315,10 @@ impl Coordinator {
             divergent: false,
             epochs: GcEpochs { epoch: hints.epoch, ..NO_EPOCHS },
             invalidated: false,
+            memory: RecordPermit::default(),
         };
         run.run_until_answered(options.hedge.then_some(options.r)).await;
-        drop(counting);
+        drop((counting, std::mem::take(&mut run.memory)));
         let answer = match run.answer.take() {
             None => Ok(Err(run.epochs.sealed)),
             Some(answer) => answer.map(|found| Ok((found, run.divergent))),
@@ -374,6 +378,8 @@ struct ReadAttempt {
     epochs: GcEpochs,
     /// Whether a GC seal has invalidated this attempt.
     invalidated: bool,
+    /// The reservation for the local record, held until the read has a result or, if it arrives later, ends.
+    memory: RecordPermit,
 }
 
 impl ReadAttempt {
@@ -494,6 +500,10 @@ impl ReadAttempt {
                 self.epochs = all;
                 self.core.on_reply(now, from, reply)
             }
+            Event::Loaded(reply, under, memory) => {
+                self.memory = memory;
+                self.handle_event(now, Event::Replied(self.coordinator.inner.me, reply, under))
+            }
             Event::Sealed(from) => {
                 self.coordinator.inner.metrics.quorum.read_repair_failures.inc();
                 self.invalidated = self.answer.is_none();
@@ -519,10 +529,12 @@ impl ReadAttempt {
                     }
                     // An undecodable record is read again below and quarantined.
                     if let Some((found, under)) = self.try_read_local(to)
+                        && let Some(memory) = self.coordinator.inner.read_memory.try_keep(&found)
                         && let whole = found.is_ok()
                         && let reply = reply_of_read(found)
                         && !(whole && matches!(reply, ReplicaReply::NoVote(_)))
                     {
+                        self.memory = memory;
                         // Reading the clock has a cost, so do it only for explain.
                         let now = if self.explain { self.now() } else { now };
                         let actions = self.handle_event(now, Event::Replied(to, reply, under));
@@ -613,11 +625,12 @@ impl ReadAttempt {
         if to == inner.me {
             let (replica, place) = (inner.replica.clone(), self.located.place.clone());
             let validation = self.coordinator.validate_local_read(&self.located);
+            let memory = inner.read_memory.clone();
             return Box::pin(async move {
                 let epoch = replica.epoch(place.partition);
-                let found = match validation {
-                    Ok(()) => replica.read_after_miss(place.clone()).await,
-                    Err(error) => Err(error),
+                let (found, memory) = match validation {
+                    Ok(()) => memory.load(replica.read_after_miss(place.clone())).await,
+                    Err(error) => (Err(error), RecordPermit::default()),
                 };
                 let under = GcEpochs { epoch, sealed: replica.sealed(place.partition) };
                 let whole = found.is_ok();
@@ -625,7 +638,7 @@ impl ReadAttempt {
                 if whole && matches!(reply, ReplicaReply::NoVote(_)) {
                     replica.quarantine_key(place).await;
                 }
-                Event::Replied(to, reply, under)
+                Event::Loaded(reply, under, memory)
             });
         }
         let have = have.map(|digest| Bytes::copy_from_slice(&digest.0));

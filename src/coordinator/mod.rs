@@ -33,6 +33,7 @@ mod object_route;
 mod operation;
 mod pending;
 mod put;
+mod read_memory;
 mod relay;
 mod relay_buffer;
 mod replies;

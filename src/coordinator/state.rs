@@ -12,6 +12,7 @@ use super::admission::{Admission, Permit};
 use super::atomic::KeyQueues;
 use super::injected_bugs;
 use super::object_route::ObjectRoute;
+use super::read_memory::ReadMemory;
 use super::relay_buffer::RelayBuffer;
 use super::route::Routes;
 use crate::causality::{MergeRules, RequestId};
@@ -65,6 +66,7 @@ pub(super) struct Inner {
     /// Number of in-flight writes that have responded and are waiting for late acks.
     pub(super) late: AtomicUsize,
     pub(super) reads: Arc<Admission>,
+    pub(super) read_memory: ReadMemory,
     pub(super) writes: Arc<Admission>,
     pub(super) lists: AtomicUsize,
     pub(super) requests: Mutex<BTreeSet<RequestId>>,
@@ -117,6 +119,7 @@ impl Coordinator {
             in_flight: AtomicUsize::new(0),
             late: AtomicUsize::new(0),
             reads: Arc::default(),
+            read_memory: ReadMemory::new(),
             writes: Arc::default(),
             lists: AtomicUsize::new(0),
             requests: Mutex::default(),
@@ -136,6 +139,11 @@ impl Coordinator {
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.inner.in_flight.load(Ordering::Relaxed)
+    }
+
+    /// Limits the memory of the local records that running reads hold. Call once, before the first read.
+    pub(crate) fn limit_read_memory(&self, bytes: usize) {
+        self.inner.read_memory.limit_to(bytes);
     }
 
     /// Sets the maximum number of in-flight operations.

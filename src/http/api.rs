@@ -15,6 +15,7 @@ use crate::kv::Kv;
 use crate::kv::admin::NodeView;
 use crate::listener::access::AccessControl;
 use crate::listener::limits::RequestLimits;
+use crate::listener::response_budget::{DEFAULT_LIMIT, ResponseBudget};
 use crate::metrics::Metrics;
 use crate::security::Security;
 use crate::types::{Bucket, Mono, RequestName, Setting, Trace, TraceId};
@@ -52,6 +53,7 @@ pub struct Api {
     boot: u64,
     requests: AtomicU64,
     pub(super) bodies: BodyBudget,
+    pub(super) responses: Arc<ResponseBudget>,
     pub(super) security: Arc<Security>,
     pub(super) access: AccessControl,
 }
@@ -77,6 +79,7 @@ impl Api {
         let access =
             AccessControl::new(Arc::clone(&node), Arc::clone(&security), Arc::clone(&metrics), Arc::clone(&env.clock));
         Self {
+            responses: ResponseBudget::new(DEFAULT_LIMIT, env.clone(), Arc::clone(&metrics)),
             kv,
             node,
             metrics,
@@ -88,6 +91,11 @@ impl Api {
             security,
             access,
         }
+    }
+
+    /// Counts responses against a budget that other listeners can share.
+    pub(crate) fn with_response_budget(self, responses: Arc<ResponseBudget>) -> Self {
+        Self { responses, ..self }
     }
 
     /// Returns the limits and defaults with the bucket's overrides applied.

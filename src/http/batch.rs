@@ -22,8 +22,9 @@ use super::headers::SERVER_TIMING;
 use super::kv::{accepts_envelope, not_found, siblings_conflict};
 use super::params::{self, Query, check_header_safe, idempotency_key};
 use super::problem::Problem;
+use super::response_size;
 use super::route_table::{Call, Reply, json};
-use crate::kv::batch::{BatchItem, BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, check_count, run_items};
+use crate::kv::batch::{BatchItem, BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, check_count, run_items_with};
 use crate::kv::wire::batch::{BatchDefaults, OPERATION_FIELDS, ResultDocument, derive_idempotency_key};
 use crate::kv::wire::batch_item::{ExtraFields, ItemDocument};
 use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, ReadAnswer, wire};
@@ -210,7 +211,9 @@ async fn run_operations(
             Err(problem) => results.push(Err(problem)),
         }
     }
-    let mut done = run_items(&*api.kv, &*api.env.clock, operations).await?.into_iter();
+    let mut reservation = api.responses.reservation();
+    let limit = response_size::limit_batch(&mut reservation);
+    let mut done = run_items_with(&*api.kv, &*api.env.clock, operations, limit).await?.into_iter();
     let encode = |result: Result<ObjectId, Problem>| match result {
         Err(invalid) => Some(ItemResult::failed(invalid)),
         Ok(id) => done.next().map(|done| encode_result(api, &id, done, as_envelope)),

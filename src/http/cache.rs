@@ -1,5 +1,7 @@
 //! The parts of object requests that are specific to cache buckets: status headers and load leases.
 
+use futures_util::TryFutureExt;
+use futures_util::future::Either;
 use http::{HeaderMap, HeaderValue, header};
 
 use super::api::Api;
@@ -9,6 +11,7 @@ use crate::kv::cache::{CacheRead, Lease, LeaseUpdate, OnMiss};
 use crate::kv::wire::cache::{CACHE_STATUS, LEASE, status_text};
 use crate::kv::{Lifetime, ReadAnswer, ReadOptions, Value};
 use crate::listener::limits::RequestLimits;
+use crate::listener::response_budget::Reservation;
 use crate::types::{Bucket, ObjectId};
 
 fn bad_lease() -> Problem {
@@ -22,23 +25,33 @@ pub(super) fn read_limits(api: &Api, bucket: &Bucket) -> RequestLimits {
     api.limits.get().for_read(&*api.node, bucket)
 }
 
-/// Reads an object. For a cache bucket, also returns the headers to add to the response.
-pub(super) async fn read(
-    api: &Api,
-    id: ObjectId,
+/// Reads an object and reserves the `size` of its response. For a cache bucket, also returns the headers to add.
+pub(super) async fn read<'a>(
+    api: &'a Api,
+    id: &ObjectId,
     options: ReadOptions,
     request: &HeaderMap,
-) -> Result<(ReadAnswer, Option<HeaderMap>), Problem> {
+    size: impl Fn(&ReadAnswer) -> usize,
+) -> Result<(ReadAnswer, Option<HeaderMap>, Reservation<'a>), Problem> {
     let on_miss = match header_text(request, LEASE)? {
         None => OnMiss::Report,
         Some("acquire") => OnMiss::Lease,
         Some(_) => return Err(bad_lease()),
     };
-    let read = match api.kv.as_cache() {
-        Some(cache) => cache.read_or(id, options, on_miss).await,
-        None => api.kv.get(id, options).await.map(CacheRead::from),
+    let read = |timeout| {
+        let (id, options) = (id.clone(), ReadOptions { timeout, ..options.clone() });
+        match api.kv.as_cache() {
+            Some(cache) => Either::Left(cache.read_or(id, options, on_miss)),
+            None => Either::Right(api.kv.get(id, options).map_ok(CacheRead::from)),
+        }
     };
-    let CacheRead { answer, status, lease } = read.map_err(Problem::of_read)?;
+    // A granted lease must reach its holder. If the stale value beside it does not fit, the lease is sent alone.
+    let size_without_lease = |read: &CacheRead| if read.lease.is_some() { 0 } else { size(&read.answer) };
+    let (CacheRead { mut answer, status, lease }, mut reservation) =
+        api.responses.load(0, options.timeout, read, size_without_lease).await.map_err(Problem::of_read)?;
+    if lease.is_some() && reservation.grow_to(size(&answer)).is_err() {
+        (answer.siblings, answer.etag) = (Vec::new(), None);
+    }
     let headers = status.map(|status| {
         let mut headers = HeaderMap::new();
         headers.insert(CACHE_STATUS, HeaderValue::from_static(status_text(status.outcome)));
@@ -48,7 +61,7 @@ pub(super) async fn read(
         }
         headers
     });
-    Ok((answer, headers))
+    Ok((answer, headers, reservation))
 }
 
 /// Handles a PUT or DELETE whose `Quorate-Lease` header is `text`. Such a request never acts as an ordinary write.

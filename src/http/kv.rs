@@ -25,6 +25,7 @@ use super::fields;
 use super::headers::{self, Headers};
 use super::params::{self, Query};
 use super::problem::{Overloaded, Problem};
+use super::response_size;
 use super::uri::object_id;
 use crate::kv::wire::date;
 use crate::kv::wire::{self, Envelope};
@@ -168,7 +169,12 @@ async fn handle_object(
     let (head, envelope) = (parts.method == Method::HEAD, accepts_envelope(&parts.headers));
     let show = ReadFormat { head, latest, envelope, has_version: atomic::is_linearizable(api, &id.bucket) };
     let headers = parts.headers;
-    let (mut answer, cache_headers) = cache::read(api, id.clone(), options, &headers).await?;
+    let size = |answer: &ReadAnswer| {
+        let unchanged = || answer.etag.is_some_and(|etag| matches_etag(&headers, &header::IF_NONE_MATCH, etag));
+        let has_no_body = show.head || (answer.siblings.len() == 1 && unchanged());
+        if has_no_body { 0 } else { response_size::of_object(&answer.siblings, show.envelope) }
+    };
+    let (mut answer, cache_headers, _reservation) = cache::read(api, &id, options, &headers, size).await?;
     let explain = Explanation::take(api, &mut answer.explain, start.at);
     match (read_response(&id, answer, show, headers, explain), cache_headers) {
         (result, None) => result,
@@ -228,6 +234,8 @@ async fn write(
     }
     let (id, has_version) = (request.id.clone(), atomic::is_linearizable(api, &request.id.bucket));
     let mut answer = api.kv.submit(request).await.map_err(|error| atomic::write_problem(error, has_version))?;
+    let mut reservation = api.responses.reservation();
+    reservation.grow_or_omit_siblings(response_size::of_write(&answer, wants_envelope), &mut answer);
     let explain = Explanation::take(api, &mut answer.explain, started);
     write_response(&id, answer, wants_envelope, has_version, headers, explain)
 }
@@ -326,7 +334,9 @@ fn read_response(
             }
             insert_explain(&mut headers, explain.as_ref());
             add_value_headers(&mut headers, sibling);
-            Ok(with_headers(StatusCode::OK, headers, value.bytes.clone()))
+            // Siblings share one buffer, which a slice would keep in memory until the response is sent.
+            let body = if siblings.len() == 1 { value.bytes.clone() } else { Bytes::copy_from_slice(&value.bytes) };
+            Ok(with_headers(StatusCode::OK, headers, body))
         }
         None => {
             show_context(&mut headers);

@@ -15,9 +15,11 @@ use serde::Serialize;
 use super::api::Api;
 use super::params;
 use super::problem::Problem;
+use super::response_size;
 use super::route_table::{Call, Reply, json, typed_response};
 use crate::kv::wire::{KeyDocument, LINES_TYPE, ListTrailer, PageDocument, TrailerLine};
 use crate::kv::{Error, GapsSeen, KeyPage, ListOptions, MAX_PAGE_KEYS};
+use crate::listener::response_budget::Reservation;
 use crate::types::Bucket;
 
 pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
@@ -28,7 +30,7 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     let options = ListOptions { trace: call.begun.trace(&call.parts.headers), ..options };
     let to_head = call.parts.method == Method::HEAD;
     drop(call);
-    let page = api.kv.list(bucket.clone(), options.clone()).await.map_err(Problem::of_read)?;
+    let (page, _reservation) = fetch_page(api, &bucket, &options).await.map_err(Problem::of_read)?;
     if !by_line {
         return json(&document(&bucket, &page));
     }
@@ -46,6 +48,16 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
         *answer.body_mut() = lines.into_body();
     }
     Ok(answer)
+}
+
+/// Fetches a page and reserves the memory of its response.
+async fn fetch_page<'a>(
+    api: &'a Api,
+    bucket: &Bucket,
+    options: &ListOptions,
+) -> Result<(KeyPage, Reservation<'a>), Error> {
+    let list = |timeout| api.kv.list(bucket.clone(), ListOptions { timeout, ..options.clone() });
+    api.responses.load(response_size::expected_of_page(options), options.timeout, list, response_size::of_page).await
 }
 
 fn document(bucket: &Bucket, page: &KeyPage) -> PageDocument {
@@ -87,7 +99,7 @@ impl KeyStream {
                 Some(page) => Ok(page),
                 None => {
                     self.options.limit = usize::try_from(self.left).unwrap_or(MAX_PAGE_KEYS).min(self.options.limit);
-                    self.api.kv.list(self.bucket.clone(), self.options.clone()).await
+                    fetch_page(&self.api, &self.bucket, &self.options).await.map(|(page, _)| page)
                 }
             };
             let page = match page {

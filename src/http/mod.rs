@@ -30,6 +30,7 @@ pub mod openapi;
 mod option_headers;
 mod params;
 mod problem;
+mod response_size;
 mod route_table;
 mod routes;
 mod serve;

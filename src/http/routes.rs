@@ -18,6 +18,7 @@ use super::api::{Api, TruncatedTarget};
 use super::browsers::{self, AllowedOrigin};
 use super::kv::{self, ObjectResponse, ShedRequest};
 use crate::listener::connections::Connection;
+use crate::listener::response_budget::ResponseBudget;
 
 /// Response body from either the object handlers or the router.
 pub(super) type AnyBody = Either<Full<Bytes>, Body>;
@@ -38,6 +39,11 @@ impl Routes {
 
     pub(super) fn serves_objects(&self) -> bool {
         self.objects.is_some()
+    }
+
+    /// Returns the response budget, if this listener serves objects.
+    pub(super) fn response_budget(&self) -> Option<&Arc<ResponseBudget>> {
+        self.objects.as_ref().map(|api| &api.responses)
     }
 
     /// Returns a rejection if this is an object request and the node is overloaded.

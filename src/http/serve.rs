@@ -28,6 +28,7 @@ use super::shed::Shed;
 use crate::env::Env;
 use crate::listener::accept::{Accept, Protocol, ServeLimits, Stream, accept_loop};
 use crate::listener::connections::{CloseSignal, Connection};
+use crate::listener::response_budget::ResponseBudget;
 use crate::listener::socket::TcpSocket;
 #[cfg(feature = "tls")]
 use crate::listener::tls::TlsListener;
@@ -112,6 +113,10 @@ impl Protocol for Http {
         refusal.render(&self.env.entropy, true, false)
     }
 
+    fn response_budget(&self) -> Option<Arc<ResponseBudget>> {
+        self.routes.response_budget().cloned()
+    }
+
     fn serve<Io: Stream>(
         &self,
         io: Io,
@@ -136,7 +141,9 @@ impl Protocol for Http {
                 let guard = connection.begin_request();
                 async move {
                     let answer = routes.handle(&guard.0, request).await;
-                    Ok::<_, Infallible>(answer.map(|body| GuardedBody::new(body, guard)))
+                    Ok::<_, Infallible>(
+                        answer.map(|body| GuardedBody::new(body, guard).tracked_by(routes.response_budget())),
+                    )
                 }
             });
             drive(http.serve_connection(TokioIo::new(io), service), &connection).await;

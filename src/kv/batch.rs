@@ -138,6 +138,16 @@ pub(crate) async fn run_items<K: Kv + ?Sized>(
     clock: &dyn Clock,
     operations: Vec<BatchItem>,
 ) -> Result<Vec<BatchResult>, Error> {
+    run_items_with(kv, clock, operations, |_| {}).await
+}
+
+/// Like [`run_items`], but lets `limit` change each result as soon as it arrives.
+pub(crate) async fn run_items_with<K: Kv + ?Sized>(
+    kv: &K,
+    clock: &dyn Clock,
+    operations: Vec<BatchItem>,
+    mut limit: impl FnMut(&mut BatchResult),
+) -> Result<Vec<BatchResult>, Error> {
     check_count(operations.len())?;
     let began = clock.now();
     let mut done: Vec<Option<BatchResult>> = operations.iter().map(|_| None).collect();
@@ -151,8 +161,9 @@ pub(crate) async fn run_items<K: Kv + ?Sized>(
             let (spent, full) = (clock.now().since(began), read >= MAX_RETURNED_BYTES);
             in_flight.push(async move { (at, run_operation(kv, operation, spent, full).await) });
         }
-        let Some((at, result)) = in_flight.next().await else { break };
+        let Some((at, mut result)) = in_flight.next().await else { break };
         read += result.bytes();
+        limit(&mut result);
         done[at] = Some(result);
     }
     Ok(done.into_iter().flatten().collect())

@@ -16,14 +16,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::connections::{CloseSignal, Connection, Connections};
+use super::response_budget::ResponseBudget;
 use super::write_timeout::WriteTimeout;
 use crate::env::Env;
 use crate::metrics::Metrics;
 use crate::types::Setting;
-
-/// Write timeout as a multiple of [`ServeLimits::head_time`]. The kernel accepts more data only after much of its
-/// buffer has drained, which can take minutes for a slow reader.
-const WRITE_TIMEOUT_FACTOR: u32 = 10;
 
 /// Maximum number of excess connections being sent a refusal at once. Further ones are closed without a response.
 const MAX_CONCURRENT_REJECTIONS: usize = 64;
@@ -74,6 +71,12 @@ pub(crate) trait Protocol {
     /// Returns the reply to a connection that exceeds the limit.
     fn too_many_connections(&self) -> Vec<u8>;
 
+    /// Returns the budget that the protocol's responses count against. Stalled clients are disconnected sooner while it
+    /// refuses responses.
+    fn response_budget(&self) -> Option<Arc<ResponseBudget>> {
+        None
+    }
+
     /// Serves one connection. The future must mark its requests on `connection`, obey its [`CloseSignal`] and enforce
     /// the `head_time` and `max_head` of `limits`.
     fn serve<Io: Stream>(
@@ -114,7 +117,7 @@ pub(crate) async fn accept_loop(
         };
         metrics.http.connections.inc();
         connection.remote = remote;
-        let io = WriteTimeout::new(io, limits.head_time * WRITE_TIMEOUT_FACTOR, Arc::clone(&env.clock));
+        let io = WriteTimeout::new(io, limits.head_time, Arc::clone(&env.clock), protocol.response_budget());
         // Boxed, because a future that is moved into another one and awaited there takes its space twice.
         let (served, metrics) = (Box::pin(protocol.serve(io, Arc::new(connection), limits)), Arc::clone(&metrics));
         tracker.spawn(async move {

@@ -13,6 +13,11 @@ use crate::env::Env;
 /// burst of clients wait a second or more to retransmit.
 const BACKLOG: u32 = 65_535;
 
+/// Unsent bytes that the kernel accepts per connection. By default it takes megabytes from a node whose client reads
+/// slowly, and they count against the node's cgroup but not its response budget. Bytes in flight are not limited.
+#[cfg(target_os = "linux")]
+const MAX_UNSENT_BYTES: u32 = 128 << 10;
+
 /// Listens on the first usable address that `address` (`host:port`) resolves to.
 pub(crate) async fn bind(address: &str) -> io::Result<TcpListener> {
     let unresolved = Err(io::Error::new(io::ErrorKind::InvalidInput, "the host name has no address"));
@@ -37,6 +42,11 @@ impl TcpSocket {
     /// Wraps a bound listener.
     #[must_use]
     pub fn new(listener: TcpListener, env: Env) -> Self {
+        // Accepted sockets inherit the option.
+        #[cfg(target_os = "linux")]
+        if let Err(error) = socket2::SockRef::from(&listener).set_tcp_notsent_lowat(MAX_UNSENT_BYTES) {
+            tracing::debug!(%error, "cannot limit the unsent bytes of client sockets");
+        }
         Self { listener, env }
     }
 

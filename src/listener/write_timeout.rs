@@ -1,7 +1,8 @@
 //! A socket wrapper with a write timeout.
 //!
 //! Without one, a client that requests large values and never reads would pin them in memory. A write that stalls for
-//! too long closes the connection. The timer is created only when a write blocks.
+//! too long closes the connection, and sooner if other clients were refused for lack of memory meanwhile. The timer is
+//! created only when a write blocks.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
@@ -11,19 +12,26 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::response_budget::ResponseBudget;
 use crate::env::{BoxFuture, Clock};
+
+/// Intervals after which a stalled write fails in any case. The kernel accepts more data only after much of its buffer
+/// has drained, which can take minutes for a slow reader.
+const MAX_INTERVALS: u32 = 10;
 
 pub(super) struct WriteTimeout<Io> {
     io: Io,
-    max: Duration,
+    interval: Duration,
     clock: Arc<dyn Clock>,
-    /// Set while a write is blocked.
+    budget: Option<Arc<ResponseBudget>>,
+    /// Set while a write is blocked. Completes when the write has to fail.
     stall_timer: Option<BoxFuture<'static, ()>>,
 }
 
 impl<Io> WriteTimeout<Io> {
-    pub(super) fn new(io: Io, max: Duration, clock: Arc<dyn Clock>) -> Self {
-        Self { io, max, clock, stall_timer: None }
+    /// Wraps a socket whose stalled writes are checked once per `interval`.
+    pub(super) fn new(io: Io, interval: Duration, clock: Arc<dyn Clock>, budget: Option<Arc<ResponseBudget>>) -> Self {
+        Self { io, interval, clock, budget, stall_timer: None }
     }
 
     fn apply_timeout<T>(&mut self, cx: &mut Context<'_>, wrote: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -31,9 +39,20 @@ impl<Io> WriteTimeout<Io> {
             self.stall_timer = None;
             return wrote;
         }
-        let (max, clock) = (self.max, &self.clock);
-        ready!(self.stall_timer.get_or_insert_with(|| clock.sleep(max)).as_mut().poll(cx));
+        let start = || Box::pin(wait_out_stall(self.interval, Arc::clone(&self.clock), self.budget.clone())) as _;
+        ready!(self.stall_timer.get_or_insert_with(start).as_mut().poll(cx));
         Poll::Ready(Err(io::Error::new(ErrorKind::TimedOut, "the client stopped reading the response")))
+    }
+}
+
+async fn wait_out_stall(interval: Duration, clock: Arc<dyn Clock>, budget: Option<Arc<ResponseBudget>>) {
+    let refusals = || budget.as_ref().map(|budget| budget.refusals());
+    let before = refusals();
+    for _ in 0..MAX_INTERVALS {
+        clock.sleep(interval).await;
+        if refusals() != before {
+            return;
+        }
     }
 }
 

@@ -179,6 +179,10 @@ pub struct HttpMetrics {
     pub connections: Gauge,
     /// Connections rejected because the limit was reached and none was idle.
     pub connections_refused: Counter,
+    #[cfg(feature = "http")]
+    pub(crate) response_bytes: Gauge,
+    #[cfg(feature = "http")]
+    pub(crate) responses_refused: Counter,
 }
 
 impl HttpMetrics {
@@ -196,6 +200,14 @@ impl HttpMetrics {
                 registry,
                 "http_connections_refused",
                 "HTTP connections rejected at the connection limit",
+            ),
+            #[cfg(feature = "http")]
+            response_bytes: gauge(registry, "response_bytes", "Memory of large responses not yet sent to clients"),
+            #[cfg(feature = "http")]
+            responses_refused: counter(
+                registry,
+                "responses_refused",
+                "Large responses refused or shortened at `node.limits.responses`",
             ),
         }
     }

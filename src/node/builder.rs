@@ -81,6 +81,9 @@ impl Builder {
             (&mut self.config.node.record_cache, node.record_cache, shares.records),
             (&mut self.options.cache.size, options.cache.size, cache_size),
             (&mut self.options.resources.write_buffers, options.resources.write_buffers, shares.write_buffers),
+            (&mut self.options.resources.responses, options.resources.responses, shares.responses),
+            #[cfg(feature = "http")]
+            (&mut self.http.requests.max_bodies, crate::http::RequestLimits::default().max_bodies, shares.bodies),
         ] {
             if *size == default {
                 *size = share;
@@ -424,6 +427,12 @@ pub(super) fn open_damaged_storage(
     let storage = crate::storage::rocks::RocksStorage::open_damaged(path)?;
     let refusal = storage.refusal();
     Ok((Box::new(storage), refusal))
+}
+
+/// Checks the closed store in `path` and reads all of its data.
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+pub(super) fn read_whole_store(path: &std::path::Path) -> Result<(), StorageError> {
+    crate::storage::rocks::read_all(path)
 }
 
 #[cfg(not(feature = "rocksdb"))]

@@ -11,6 +11,7 @@ use tokio_util::task::TaskTracker;
 use super::{Node, StartError};
 use crate::http::{AdminToken, Api, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve_secured};
 use crate::listener::open_files::connections_beside;
+use crate::listener::response_budget::ResponseBudget;
 use crate::listener::socket;
 #[cfg(feature = "redis")]
 use crate::redis::Server as RedisServer;
@@ -72,11 +73,13 @@ impl BoundListeners {
             requests: RequestLimits { r: cluster.r, w: cluster.w, max_value, ..self.config.requests }.into(),
             clients: client_limits(node, self.config.connections).into(),
             admins: admin_limits(self.config.connections).into(),
+            responses: ResponseBudget::new(node.options().resources.responses, env.clone(), Arc::clone(metrics)),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         });
         let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
-        let api = Arc::new(Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone()));
+        let api = Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone());
+        let api = Arc::new(api.with_response_budget(Arc::clone(&listeners.responses)));
         for (socket, routes, limits) in [
             (self.client, client_router(Arc::clone(&api)), listeners.clients.clone()),
             (self.admin, admin_router(Arc::clone(&api), self.config.admin_token), listeners.admins.clone()),
@@ -105,6 +108,7 @@ pub(super) struct Listeners {
     requests: Setting<RequestLimits>,
     clients: Setting<ServeLimits>,
     admins: Setting<ServeLimits>,
+    responses: Arc<ResponseBudget>,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
@@ -146,6 +150,7 @@ impl Node {
     pub(crate) fn set_http_limits(&self, requests: RequestLimits, connections: ServeLimits) {
         let Some(listeners) = self.inner.listeners.get() else { return };
         listeners.requests.set(requests);
+        listeners.responses.set_limit(self.options().resources.responses);
         listeners.clients.set(client_limits(self, connections));
         listeners.admins.set(admin_limits(connections));
     }

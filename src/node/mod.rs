@@ -38,6 +38,8 @@ mod slow_log;
 mod snapshots;
 mod staleness;
 mod tombstones;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+pub(crate) mod verify_snapshot;
 mod view;
 mod workers;
 
@@ -266,6 +268,7 @@ impl Node {
         };
         let (manager, counts) = (layout_manager.clone(), Arc::clone(&metrics));
         let coordinator = Coordinator::new(&env, replica.clone(), peers.clone(), manager, counts, limits);
+        coordinator.limit_read_memory(node_options.resources.responses);
         let auto_join = Setting::from(node.auto_join);
         let options = bootstrap_options(&config, &identity, auto_join.clone());
         let cluster_service = ClusterService::new(&env, peers.clone(), layout_manager.clone(), options);

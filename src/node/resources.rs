@@ -16,18 +16,26 @@ pub struct ResourceOptions {
     pub background_jobs: u16,
     /// Data files kept open (`node.storage.open_files`).
     pub open_files: u16,
+    /// Bytes of large responses that the client listeners hold in memory (`node.limits.responses`).
+    pub responses: usize,
 }
 
 impl Default for ResourceOptions {
     fn default() -> Self {
-        Self { memory: None, write_buffers: 64 * MIB, background_jobs: 2, open_files: 512 }
+        Self {
+            memory: None,
+            write_buffers: 64 * MIB,
+            background_jobs: 2,
+            open_files: 512,
+            responses: MemoryShares::MAX_IN_FLIGHT,
+        }
     }
 }
 
 impl ResourceOptions {
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         let invalid = |setting, problem| Err(ConfigError::new(setting, problem));
-        let Self { memory, write_buffers, background_jobs, open_files } = *self;
+        let Self { memory, write_buffers, background_jobs, open_files, responses: _ } = *self;
         if let Some(bytes) = memory.filter(|bytes| *bytes < MemoryShares::MIN_BUDGET) {
             return invalid(
                 "node.memory",
@@ -54,6 +62,9 @@ pub(crate) struct MemoryShares {
     pub(crate) blocks: usize,
     pub(crate) records: usize,
     pub(crate) cache_buckets: usize,
+    /// Limits on request bodies and responses. They are rarely reached, so they overlap the other shares.
+    pub(crate) bodies: usize,
+    pub(crate) responses: usize,
 }
 
 impl MemoryShares {
@@ -62,13 +73,22 @@ impl MemoryShares {
     const FIXED: usize = 40 * MIB;
     /// Larger write buffers would lengthen the log replay after a crash.
     const MAX_WRITE_BUFFERS: usize = 256 * MIB;
+    const MAX_IN_FLIGHT: usize = 256 * MIB;
 
     /// Divides `budget`, leaving a tenth for requests in flight and allocator overhead.
     pub(crate) fn of(budget: usize) -> Self {
         let available_mib = (budget.max(Self::MIN_BUDGET) - Self::FIXED) / MIB;
         let percent = |share: usize| available_mib * share / 100 * MIB;
         let write_buffers = percent(30).min(Self::MAX_WRITE_BUFFERS);
-        Self { write_buffers, blocks: percent(60) - write_buffers, records: percent(10), cache_buckets: percent(20) }
+        let in_flight = |divisor: usize| (budget.max(Self::MIN_BUDGET) / divisor / MIB * MIB).min(Self::MAX_IN_FLIGHT);
+        Self {
+            write_buffers,
+            blocks: percent(60) - write_buffers,
+            records: percent(10),
+            cache_buckets: percent(20),
+            bodies: in_flight(4),
+            responses: in_flight(8),
+        }
     }
 }
 
@@ -79,7 +99,7 @@ mod tests {
     #[test]
     fn shares_fit_the_budget_and_meet_their_minimums() {
         for budget in [MemoryShares::MIN_BUDGET, 100_000_000, 1 << 30, usize::MAX] {
-            let MemoryShares { write_buffers, blocks, records, cache_buckets } = MemoryShares::of(budget);
+            let MemoryShares { write_buffers, blocks, records, cache_buckets, .. } = MemoryShares::of(budget);
             let shares = [write_buffers, blocks, records, cache_buckets];
             let total = MemoryShares::FIXED + shares.iter().sum::<usize>();
             assert!((budget / 5 * 4..budget).contains(&total), "{shares:?} of {budget}");

@@ -102,10 +102,16 @@ fn with_path<T>(path: &Path, result: io::Result<T>) -> Result<T, RestoreError> {
     result.map_err(|error| StorageError::Io(format!("{}: {error}", path.display())).into())
 }
 
-fn read_manifest(from: &Path) -> Result<Manifest, RestoreError> {
+pub(super) fn read_manifest(from: &Path) -> Result<Manifest, RestoreError> {
     let no_copy = |problem: String| RestoreError::NoCopy { path: from.to_owned(), problem };
     let note = fs::read(from.join(NOTE)).map_err(|error| no_copy(format!("{NOTE}: {error}")))?;
     Manifest::decode(&note).map_err(|error: ManifestError| no_copy(format!("{NOTE}: {error}")))
+}
+
+pub(super) fn read_layout(manifest: &Manifest) -> Result<Layout, RestoreError> {
+    let damaged = |reason: &dyn std::fmt::Display| RestoreError::Damaged(format!("the layout in {NOTE}: {reason}"));
+    let bytes = manifest.layout_bytes().ok_or_else(|| damaged(&"expected hexadecimal digits"))?;
+    Layout::decode(&bytes).map_err(|error| damaged(&error))
 }
 
 fn ensure_empty(data_dir: &Path) -> Result<(), RestoreError> {
@@ -157,8 +163,7 @@ pub fn restore(options: &RestoreOptions) -> Result<RestoredNode, RestoreError> {
     }
     ensure_empty(data_dir)?;
     let damaged = |reason: String| RestoreError::Damaged(reason);
-    let layout = manifest.layout_bytes().ok_or_else(|| damaged("its layout cannot be read".to_owned()))?;
-    let layout = Layout::decode(&layout).map_err(|error| damaged(error.to_string()))?;
+    let layout = read_layout(&manifest)?;
     let seed = [manifest.id.as_bytes(), b"/", name.as_bytes()].concat();
     let restored_layouts = restored(&layout, manifest.newest, &seed, moved).map_err(|error| match error {
         ChainError::Layout(error) => {

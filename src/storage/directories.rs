@@ -230,16 +230,21 @@ fn file_checksum(path: &Path) -> Result<String, StorageError> {
 fn read_checksums(copy: &Path) -> Result<BTreeMap<String, String>, StorageError> {
     let path = copy.join(SUMS);
     let text = with_path(&path, fs::read_to_string(&path))?;
-    let line = |line: &str| line.split_once("  ").map(|(sum, file)| (file.to_owned(), sum.to_owned()));
-    let sums: Option<_> = text.lines().map(line).collect();
-    sums.ok_or_else(|| {
-        StorageError::Io(format!("{} has a malformed line; expected a checksum and a file name", path.display()))
-    })
+    let parse = |(index, line): (usize, &str)| match line.split_once("  ") {
+        Some((sum, file)) if blake3::Hash::from_hex(sum).is_ok() => Ok((file.to_owned(), sum.to_ascii_lowercase())),
+        _ => Err(StorageError::Io(format!(
+            "line {} of {} is malformed; expected a checksum, two spaces and a file name",
+            index + 1,
+            path.display()
+        ))),
+    };
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
+    lines.filter(|(_, line)| !line.is_empty()).map(parse).collect()
 }
 
 /// Returns the names and checksums of the files listed in `SUMS`. Ignores other files: a copy moved elsewhere may have
 /// picked some up, for example from an older copy of the same name.
-fn listed_files(copy: &Path) -> Result<Vec<(String, String)>, StorageError> {
+pub(crate) fn listed_files(copy: &Path) -> Result<Vec<(String, String)>, StorageError> {
     let own = |(file, sum): (String, String)| {
         let name = file.strip_prefix(STORE).and_then(|name| name.strip_prefix('/')).filter(|name| !name.contains('/'));
         let refused =
@@ -254,19 +259,18 @@ fn listed_files(copy: &Path) -> Result<Vec<(String, String)>, StorageError> {
 /// # Errors
 /// [`StorageError::Io`] naming the first missing or damaged file.
 pub fn verify(copy: &Path) -> Result<u64, StorageError> {
-    let mut all = 0;
-    for (name, sum) in listed_files(copy)? {
-        let path = copy.join(STORE).join(name);
-        let to_error = |what: &str| StorageError::Io(format!("{} {what}", path.display()));
-        match fs::metadata(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(to_error("is missing")),
-            found => all += with_path(&path, found)?.len(),
-        }
-        if file_checksum(&path)? != sum {
-            return Err(to_error("is damaged: checksum mismatch"));
-        }
-    }
-    Ok(all)
+    listed_files(copy)?.iter().map(|(name, sum)| verify_file(copy, name, sum)).sum()
+}
+
+/// Verifies the checksum of one file in a copy and returns its size.
+pub(crate) fn verify_file(copy: &Path, name: &str, sum: &str) -> Result<u64, StorageError> {
+    let path = copy.join(STORE).join(name);
+    let to_error = |what: &str| StorageError::Io(format!("{} {what}", path.display()));
+    let size = match fs::metadata(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(to_error("is missing")),
+        found => with_path(&path, found)?.len(),
+    };
+    if file_checksum(&path)? == sum { Ok(size) } else { Err(to_error("is damaged: checksum mismatch")) }
 }
 
 /// Restores the files listed in a copy's `SUMS` into the empty directory `to`. Hard-links SST files where possible.

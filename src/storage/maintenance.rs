@@ -13,7 +13,7 @@ pub trait Maintenance {
     /// Returns the first corruption found in the store's files, by this process or an earlier one.
     fn damage(&self) -> Option<&str>;
 
-    /// Fails if the store is damaged or a background error has stopped its writes.
+    /// Fails if the store is damaged, lacks a table file, or has stopped its writes after a background error.
     fn check(&self) -> Result<(), StorageError>;
 
     /// Estimates the size of the store and of the deleted data in it.

@@ -25,6 +25,7 @@ mod garbage;
 mod lock;
 mod maintenance;
 mod open;
+mod tables;
 mod tuning;
 mod watermark;
 
@@ -49,6 +50,8 @@ use super::{
 use damage::DamageMarker;
 use garbage::Garbage;
 use lock::StoreLock;
+#[cfg(feature = "cli")]
+pub(crate) use open::read_all;
 use watermark::SyncWatermark;
 
 /// The directory of the store inside a node's data directory.
@@ -316,11 +319,13 @@ impl Storage for RocksStorage {
 /// Copies are RocksDB checkpoints: memtables are flushed, then SST files are hard-linked.
 impl Copies for RocksStorage {
     fn make(&self, name: &str) -> Result<(), StorageError> {
+        // A copy of a damaged store could not be restored in full, yet would displace the older, intact ones.
+        self.check()?;
         self.writable()?;
         self.copies.make(name, |path| {
             let covered = self.db.latest_sequence_number();
             let checkpoint = Checkpoint::new(&self.db).map_err(|error| write_error(&error))?;
-            checkpoint.create_checkpoint(path).map_err(|error| write_error(&error))?;
+            checkpoint.create_checkpoint(path).map_err(|error| write_error(self.observe(&error)))?;
             // Lets the copy detect a truncated WAL, as the store itself does.
             SyncWatermark::create(path, covered).map(drop)
         })
@@ -457,13 +462,11 @@ fn open_error(error: &Error) -> StorageError {
 }
 
 fn read_error(keyspace: Keyspace, error: &Error) -> StorageError {
-    match error.kind() {
-        // A damaged footer can claim a format that does not exist.
-        ErrorKind::Corruption | ErrorKind::NotSupported => {
-            StorageError::Corrupt { keyspace, detail: error.as_ref().to_owned() }
-        }
-        _ => write_error(error),
+    // A damaged footer can claim a format that does not exist.
+    if matches!(error.kind(), ErrorKind::Corruption | ErrorKind::NotSupported) || tables::is_missing(error) {
+        return StorageError::Corrupt { keyspace, detail: error.as_ref().to_owned() };
     }
+    write_error(error)
 }
 
 /// Classifies a write error. RocksDB has no error kind for a full disk, so this matches the OS error text.

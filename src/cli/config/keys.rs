@@ -88,6 +88,7 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     ("node.limits.connections", Reload, |s, v| set(&mut s.serve.max_connections, v.number())),
     ("node.limits.requests", Reload, |s, v| set(&mut s.config.node.max_operations, v.number())),
     ("node.limits.bodies", Reload, |s, v| set(&mut s.requests.max_bodies, v.size())),
+    ("node.limits.responses", Reload, |s, v| set(&mut s.options_mut().resources.responses, v.size())),
     ("node.limits.transfer_rate", Reload, |s, v| set(&mut s.config.node.transfer_rate, v.size())),
     ("node.limits.header_timeout", Reload, |s, v| set(&mut s.serve.head_time, v.duration())),
     ("node.limits.body_timeout", Reload, |s, v| set(&mut s.requests.body_time, v.duration())),

@@ -23,7 +23,7 @@ impl Settings {
         Ok(self)
     }
 
-    /// Divides `node.memory` among the caches and buffers whose size is not set.
+    /// Divides `node.memory` among the caches, buffers and limits whose size is not set.
     pub(super) fn divide_memory(&mut self) -> Result<(), SettingsError> {
         let Some(shares) = self.options().resources.memory.map(MemoryShares::of) else { return Ok(()) };
         [
@@ -31,6 +31,8 @@ impl Settings {
             ("node.cache.blocks", shares.blocks),
             ("node.cache.records", shares.records),
             ("node.cache.buckets", shares.cache_buckets),
+            ("node.limits.bodies", shares.bodies),
+            ("node.limits.responses", shares.responses),
         ]
         .into_iter()
         .try_for_each(|(key, bytes)| self.derive(key, &mebibytes(bytes), "node.memory"))

@@ -156,6 +156,10 @@ impl Settings {
                 _ => *applies_on == AppliesOn::Reload,
             };
             let from = if follows { wanted } else { self };
+            // A reloadable limit that follows from `node.memory` is derived again, from the budget in effect.
+            if follows && from.origins.derived.contains(*key) {
+                continue;
+            }
             if let Some((given, origin)) = from.origins.given(key) {
                 next.set(key, given, origin)?;
             }

@@ -40,7 +40,7 @@ fn reference_file_lists_exactly_the_known_keys() {
 }
 
 /// A non-default value for every reloadable setting, and for one that needs a restart.
-const CHANGES: [(&str, &str); 28] = [
+const CHANGES: [(&str, &str); 29] = [
     ("node.origins.allow", "127.0.0.1:8080"),
     ("node.origins.headers_file", "HEADERS"),
     ("cluster.secret_file", "FILE"),
@@ -54,6 +54,7 @@ const CHANGES: [(&str, &str); 28] = [
     ("node.limits.connections", "8"),
     ("node.limits.requests", "8"),
     ("node.limits.bodies", "2MiB"),
+    ("node.limits.responses", "2MiB"),
     ("node.limits.transfer_rate", "2MiB"),
     ("node.limits.header_timeout", "2s"),
     ("node.limits.body_timeout", "2s"),

@@ -7,7 +7,7 @@ use rocksdb::{
 };
 use tracing::warn;
 
-use super::{RocksStorage, successor, write_error};
+use super::{RocksStorage, successor, tables, write_error};
 use crate::storage::{Batch, Change, CompactionStep, Keyspace, Maintenance, Storage, StorageError, Usage};
 
 /// Table files of the last level, of about 64 MiB each, per compaction step.
@@ -27,7 +27,11 @@ impl Maintenance for RocksStorage {
 
     fn check(&self) -> Result<(), StorageError> {
         let probe = if self.background_errors() > 0 { self.probe_writes() } else { Ok(()) };
-        self.damage().map_or(probe, |detail| {
+        let tables = tables::check(&self.db, &self.path);
+        if let Err(StorageError::Corrupt { detail, .. }) = &tables {
+            self.record_damage(detail);
+        }
+        self.damage().map_or(probe.and(tables), |detail| {
             Err(StorageError::Io(format!("a data file is corrupt ({detail}); stop the node and run `quorate salvage`")))
         })
     }
@@ -88,19 +92,24 @@ impl Maintenance for RocksStorage {
 }
 
 impl RocksStorage {
-    /// Records `error` if it reports corruption, and then turns compaction off: RocksDB stops all writes once a
-    /// compaction reads a corrupt block.
+    /// Records `error` as damage if it reports corruption or an unreadable table file.
     pub(super) fn observe<'e>(&self, error: &'e Error) -> &'e Error {
-        if error.kind() == ErrorKind::Corruption
-            && self.damage.as_ref().is_some_and(|marker| marker.record(error.as_ref()))
+        if self.damage().is_none() && (error.kind() == ErrorKind::Corruption || tables::is_unreadable(&self.db, error))
         {
+            self.record_damage(error.as_ref());
+        }
+        error
+    }
+
+    /// Records damage and turns compaction off: RocksDB stops all writes once a compaction fails to read a file.
+    fn record_damage(&self, detail: &str) {
+        if self.damage.as_ref().is_some_and(|marker| marker.record(detail)) {
             for family in Keyspace::ALL.into_iter().filter_map(|keyspace| self.family(keyspace).ok()) {
                 if let Err(error) = self.db.set_options_cf(family, &[("disable_auto_compactions", "true")]) {
                     warn!(%error, "cannot turn compaction off; this node may become read-only");
                 }
             }
         }
-        error
     }
 
     /// Adds a batch's deletions to the garbage estimates. Call before committing it.

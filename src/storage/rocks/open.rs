@@ -11,7 +11,7 @@ use super::garbage::Garbage;
 use super::lock::StoreLock;
 use super::tuning::{db_options, families};
 use super::watermark::SyncWatermark;
-use super::{COPIES, DIRECTORY, RocksOptions, RocksStorage, create_durably, disk_space, open_error};
+use super::{COPIES, DIRECTORY, RocksOptions, RocksStorage, create_durably, disk_space, open_error, tables};
 use crate::storage::directories::{self, Directories, with_path};
 use crate::storage::{Keyspace, StorageError};
 
@@ -109,13 +109,23 @@ fn open_read_only(path: &Path, db: &Options, options: &RocksOptions) -> Result<D
     DB::open_cf_descriptors_read_only(db, path, families(options, 0, false), false).map_err(|error| open_error(&error))
 }
 
-/// Checks that the store has every synced write and that its node state is readable. Changes no file.
+/// Checks that the store has every table file and synced write, and that its node state is readable. Changes no file.
 fn verify(path: &Path, options: &RocksOptions) -> Result<(), StorageError> {
-    let synced = SyncWatermark::read(path)?;
-    if synced == 0 {
-        return Ok(());
+    match SyncWatermark::read(path)? {
+        0 => Ok(()),
+        synced => open_and_read(path, options, synced, &[Keyspace::Meta]),
     }
+}
+
+/// Checks the closed store in `path` as a start would, and reads all of its data. Changes no file.
+#[cfg(feature = "cli")]
+pub(crate) fn read_all(path: &Path) -> Result<(), StorageError> {
+    open_and_read(path, &RocksOptions::default(), SyncWatermark::read(path)?, &Keyspace::ALL)
+}
+
+fn open_and_read(path: &Path, options: &RocksOptions, synced: u64, keyspaces: &[Keyspace]) -> Result<(), StorageError> {
     let db = open_read_only(path, &db_options(options), options)?;
+    tables::check(&db, path)?;
     let recovered = db.latest_sequence_number();
     if recovered < synced {
         let detail = format!(
@@ -123,7 +133,7 @@ fn verify(path: &Path, options: &RocksOptions) -> Result<(), StorageError> {
         );
         return Err(StorageError::Corrupt { keyspace: Keyspace::Meta, detail });
     }
-    let meta = db.cf_handle(Keyspace::Meta.name());
-    let unreadable = meta.and_then(|meta| db.iterator_cf(meta, IteratorMode::Start).find_map(Result::err));
+    let mut families = keyspaces.iter().filter_map(|keyspace| db.cf_handle(keyspace.name()));
+    let unreadable = families.find_map(|family| db.iterator_cf(family, IteratorMode::Start).find_map(Result::err));
     unreadable.map_or(Ok(()), |error| Err(open_error(&error)))
 }

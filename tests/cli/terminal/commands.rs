@@ -17,7 +17,7 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const KEY: &str = "tea";
 
 /// Commands without a success snapshot, and the reason.
-const NO_SUCCESS_CASE: [(&str, &str); 21] = [
+const NO_SUCCESS_CASE: [(&str, &str); 22] = [
     ("ping", "prints times that vary; see tests/cli/everyday.rs"),
     ("version", "changes with each release; see tests/cli/everyday.rs"),
     ("cert", "works on local files; see tests/cli/security"),
@@ -35,6 +35,7 @@ const NO_SUCCESS_CASE: [(&str, &str); 21] = [
     ("salvage", "needs a stopped node; see tests/cluster/upkeep/damage.rs"),
     ("compact", "prints sizes that vary; see tests/cluster/upkeep/space.rs"),
     ("restore", "needs a snapshot of a durable node; see tests/cluster/snapshots.rs"),
+    ("snapshot verify", "needs a snapshot of a durable node; see tests/cluster/upkeep/lost_files.rs"),
     ("fault kill", "an in-memory node would have to rejoin after each run; same output as `fault cut`"),
     ("layout skip", "needs another permanently lost member for each run; same output as `layout commit`"),
     ("layout abort", "needs a stalled layout change; same output as `layout commit`"),
@@ -93,6 +94,7 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(1, "fault show --endpoint NOWHERE"),
     expect_exit(1, "bucket list --endpoint NOWHERE"),
     expect_exit(1, "snapshot list --endpoint NOWHERE"),
+    expect_exit(3, "snapshot verify nowhere"),
 ];
 
 const TWO_WRITERS: &[&str] =

@@ -22,8 +22,12 @@ const SIZE: usize = 1000;
 
 /// Flips a bit of a key's value in the files with this extension, and returns whether any contains it.
 fn flip(server: &Server, extension: &str, key: u64) -> bool {
+    flip_in(&server.directory.join("store"), extension, key)
+}
+
+pub(super) fn flip_in(store: &Path, extension: &str, key: u64) -> bool {
     let needle = &value(key, SIZE)[500..516];
-    files(&server.directory.join("store")).filter(|path| path.extension() == Some(extension.as_ref())).any(|path| {
+    files(store).filter(|path| path.extension() == Some(extension.as_ref())).any(|path| {
         let mut bytes = fs::read(&path).unwrap();
         let Some(index) = bytes.windows(needle.len()).position(|window| window == needle) else { return false };
         bytes[index] ^= 1;
@@ -54,7 +58,7 @@ fn salvage(server: &Server) -> Output {
 }
 
 /// Salvages a stopped node, checks both stores, and returns the command's diagnostics.
-fn salvage_and_check(server: &Server) -> String {
+pub(super) fn salvage_and_check(server: &Server) -> String {
     let before = checksums(&server.directory.join("store"));
     let output = salvage(server);
     assert!(output.status.success(), "{}", stderr(&output));
@@ -64,7 +68,7 @@ fn salvage_and_check(server: &Server) -> String {
     stderr(&output)
 }
 
-async fn start_and_sync(server: &mut Server, members: usize) {
+pub(super) async fn start_and_sync(server: &mut Server, members: usize) {
     server.start();
     server.wait_until_up(members).await;
     server.wait_for("it has resynced", |status| !has_warning(status, "syncing")).await;
@@ -85,7 +89,7 @@ async fn corrupt_table(server: &mut Server, members: usize) {
     start_and_sync(server, members).await;
 }
 
-async fn assert_refused_unchanged(server: &mut Server) {
+pub(super) async fn assert_refused_unchanged(server: &mut Server) {
     let (before, logged) = (checksums(&server.directory.join("store")), server.log().len());
     server.start();
     until("the start is refused", async || server.log()[logged..].contains("next:")).await;

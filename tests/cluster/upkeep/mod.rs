@@ -1,6 +1,8 @@
-//! Server processes with damaged files, deleted data, blocked logs and unusual clients.
+//! Server processes with damaged files, deleted data, blocked logs, large responses and unusual clients.
 
 mod damage;
+mod lost_files;
+mod memory;
 mod space;
 mod stalls;
 

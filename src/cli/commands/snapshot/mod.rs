@@ -1,4 +1,6 @@
-//! `quorate snapshot`: creates, lists and deletes cluster-wide snapshots.
+//! `quorate snapshot`: creates, lists, verifies and deletes cluster-wide snapshots.
+
+mod verify;
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -27,6 +29,7 @@ Examples:
   quorate snapshot                             list snapshots
   quorate snapshot create
   quorate snapshot create --name before-upgrade
+  quorate snapshot verify /var/lib/quorate/snapshots/before-upgrade
   quorate snapshot delete before-upgrade --yes";
 
 const CREATE: &str = "\
@@ -71,6 +74,9 @@ enum SnapshotCommand {
     /// List snapshots.
     #[command(after_help = LIST)]
     List(AdminArgs),
+    /// Check that snapshot directories on this machine are intact.
+    #[command(after_help = verify::HELP)]
+    Verify(verify::VerifyArgs),
     /// Delete a snapshot from all members.
     #[command(after_help = DELETE)]
     Delete(DeleteArgs),
@@ -104,6 +110,7 @@ pub(super) async fn snapshot(args: SnapshotArgs) -> Result<(), Failure> {
         None => list(&args.admin).await,
         Some(SnapshotCommand::List(admin)) => list(&admin).await,
         Some(SnapshotCommand::Create(args)) => create(args).await,
+        Some(SnapshotCommand::Verify(args)) => verify::verify(&args),
         Some(SnapshotCommand::Delete(args)) => {
             confirm(&format!("Snapshot {} will be deleted from all members. Continue?", args.name), args.yes)?;
             let left = admin_client(&args.admin)?.remove_snapshot(&args.name).await;

@@ -1,0 +1,186 @@
+//! The memory that a node with `node.memory=128MiB` uses for large responses.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::time::Duration;
+
+use quorate::kv::{ErrorCode, Kv, WriteOptions};
+use quorate::quorum::Level;
+use socket2::{Domain, Socket, Type};
+
+use super::{cluster, id, until};
+use crate::support::cpu;
+use crate::support::data::{read, write};
+use crate::support::process::quorate;
+use crate::support::server::{Server, start_all};
+
+const CLIENTS: u64 = 400;
+const SIZE: usize = 1_000_000;
+/// A container of 256 MiB, less 40 MiB for the program's code, whose size depends on the build.
+const MAX_MIB: u64 = 216;
+
+async fn start(size: usize, root: &Path) -> Vec<Server> {
+    let mut servers = cluster(size, root);
+    for server in &mut servers {
+        server.set("node.memory", "128MiB");
+        server.set("node.storage.threads", "1");
+        server.runner = ["env", "TOKIO_WORKER_THREADS=2"].map(String::from).into();
+    }
+    start_all(&mut servers).await;
+    servers
+}
+
+/// Stores values that compress well, so that the test writes little to disk. Those of even keys are text.
+async fn fill(server: &Server, keys: impl Iterator<Item = u64>) {
+    let client = server.client();
+    for key in keys {
+        client
+            .put(id(key), vec![if key % 2 == 0 { b'v' } else { 0xff }; SIZE].into(), write(Level::All))
+            .await
+            .unwrap();
+    }
+}
+
+/// Returns the peak resident memory without the program's code, plus the data in the node's client sockets.
+fn peak_mib(server: &Server) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+    let kib = |name| status.split_whitespace().skip_while(|word| *word != name).nth(1).unwrap().parse::<u64>().unwrap();
+    let port = format!(":{:04X}", server.ports.client);
+    let unsent = |line: &str| {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        u64::from_str_radix(fields[4].split_once(':')?.0, 16).ok().filter(|_| fields[1].ends_with(&port))
+    };
+    let in_sockets: u64 = std::fs::read_to_string("/proc/net/tcp").unwrap().lines().filter_map(unsent).sum();
+    (kib("VmHWM:") - kib("RssFile:")) / 1024 + (in_sockets >> 20)
+}
+
+fn request(method: &str, target: &str, headers: &str, body: &str) -> String {
+    format!("{method} {target} HTTP/1.1\r\nhost: node\r\ncontent-length: {}\r\n{headers}\r\n{body}", body.len())
+}
+
+fn get(bucket: &str, key: u64) -> String {
+    request("GET", &format!("/v1/kv/{bucket}/k{key:06}"), "", "")
+}
+
+/// Sends each request on its own connection, and reads no more than the status of each response.
+fn stall(server: &Server, requests: impl Iterator<Item = String>) -> Vec<(TcpStream, u16)> {
+    let address: SocketAddr = server.client_address().parse().unwrap();
+    let connect = |request| {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.set_recv_buffer_size(4096).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        socket.connect(&address.into()).unwrap();
+        (TcpStream::from(socket), request)
+    };
+    let mut clients: Vec<(TcpStream, String)> = requests.map(connect).collect();
+    clients.iter_mut().for_each(|(stream, request)| stream.write_all(request.as_bytes()).unwrap());
+    let read_status = |(mut stream, _): (TcpStream, String)| {
+        let mut start = [0; "HTTP/1.1 200".len()];
+        stream.read_exact(&mut start).unwrap();
+        (stream, String::from_utf8_lossy(&start[9..]).parse().unwrap())
+    };
+    clients.into_iter().map(read_status).collect()
+}
+
+async fn until_nothing_is_buffered(server: &Server) {
+    let client = server.client();
+    // A release without the metric passes, and fails on its memory instead.
+    let is_buffering = |line: &str| line.strip_prefix("quorate_response_bytes ").is_some_and(|bytes| bytes != "0");
+    until("the responses are released", async || !client.metrics().await.unwrap().lines().any(is_buffering)).await;
+}
+
+/// Checks the node's memory under stalled clients, of which at least one must get the status `served`.
+async fn check_stalled(server: &Server, kind: &str, served: u16, requests: impl Iterator<Item = String>) {
+    let clients = stall(server, requests);
+    let (peak, statuses) = (peak_mib(server), Vec::from_iter(clients.iter().map(|(_, status)| *status)));
+    println!("{kind}: {peak} MiB");
+    assert!(peak < MAX_MIB, "{kind}: {peak} MiB");
+    let is_expected = |status: &u16| [served, 503, 504].contains(status);
+    assert!(statuses.contains(&served) && statuses.iter().all(is_expected), "{kind}: {statuses:?}");
+    drop(clients);
+    until_nothing_is_buffered(server).await;
+}
+
+#[tokio::test]
+async fn single_values_fit_in_memory_one_after_another_and_with_stalled_clients() {
+    let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
+    let server = &start(1, root.path()).await[0];
+    fill(server, 0..CLIENTS).await;
+    let client = server.client();
+    for key in 0..CLIENTS {
+        let found = client.get(id(key), read(Level::One)).await.unwrap();
+        assert_eq!(found.siblings[0].value.as_ref().unwrap().bytes.len(), SIZE);
+    }
+    println!("sequential: {} MiB", peak_mib(server));
+    assert!(peak_mib(server) < 160, "{} MiB", peak_mib(server));
+    check_stalled(server, "values", 200, (0..CLIENTS).map(|key| get("cities", key))).await;
+}
+
+#[tokio::test]
+async fn quorum_reads_of_stalled_clients_fit_in_memory() {
+    let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
+    let server = &start(2, root.path()).await[0];
+    fill(server, 0..80).await;
+    check_stalled(server, "quorum reads", 200, (0..CLIENTS).map(|key| get("cities", key % 80))).await;
+}
+
+#[tokio::test]
+async fn siblings_and_batches_fit_in_memory() {
+    let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
+    let server = &start(1, root.path()).await[0];
+    fill(server, (0..10).chain([10, 10, 10])).await;
+    let batch = |_| {
+        let reads = (0..10).map(|key| format!(r#"{{"op":"get","bucket":"cities","key":"k{key:06}"}}"#));
+        request("POST", "/v1/batch?timeout=30s", "", &format!(r#"{{"ops":[{}]}}"#, Vec::from_iter(reads).join(",")))
+    };
+    check_stalled(server, "batches", 200, (0..24).map(batch)).await;
+    check_stalled(server, "siblings", 409, (0..40).map(|_| get("cities", 10))).await;
+}
+
+#[tokio::test]
+async fn listings_with_values_fit_in_memory() {
+    let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
+    let server = &start(1, root.path()).await[0];
+    fill(server, 0..100).await;
+    for (kind, accept) in [("pages", ""), ("streams", "accept: application/x-ndjson\r\n")] {
+        let list = |_| request("GET", "/v1/buckets/cities/keys?values=true&timeout=2s", accept, "");
+        check_stalled(server, kind, 200, (0..50).map(list)).await;
+    }
+}
+
+#[tokio::test]
+async fn cache_reads_fit_in_memory() {
+    let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
+    let server = &start(1, root.path()).await[0];
+    let mut command = quorate(["bucket", "set", "cities", "role=cache", "ttl=1h", "--timeout=20s", "--endpoint"]);
+    assert!(command.arg(format!("http://{}", server.client_address())).output().unwrap().status.success());
+    fill(server, 0..1).await;
+    let accept = "accept: application/vnd.quorate.object+json\r\n";
+    let reads = (0..CLIENTS).map(|_| request("GET", "/v1/kv/cities/k000000", accept, ""));
+    check_stalled(server, "cache reads", 200, reads).await;
+}
+
+#[tokio::test]
+async fn full_budget_affects_only_large_responses_until_the_stalled_client_is_disconnected() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let server = &mut cluster(1, root.path())[0];
+    server.set("node.limits.responses", "1MiB");
+    // Without refusals, a stalled client would stay for ten times as long, which is longer than `until` waits.
+    server.set("node.limits.header_timeout", "7s");
+    start_all(std::slice::from_mut(server)).await;
+    fill(server, 0..2).await;
+    let (client, stalled) = (server.client(), stall(server, [get("cities", 0)].into_iter()));
+    let quick = || quorate::kv::ReadOptions { timeout: Duration::from_millis(400), ..read(Level::One) };
+    assert_eq!(client.get(id(1), quick()).await.unwrap_err().code, ErrorCode::Overloaded);
+
+    let with_body = || WriteOptions { return_body: true, ..write(Level::One) };
+    assert!(client.put(id(2), "small".into(), with_body()).await.unwrap().siblings.is_some());
+    assert_eq!(client.get(id(2), quick()).await.unwrap().siblings.len(), 1);
+    assert_eq!(stall(server, [request("HEAD", "/v1/kv/cities/k000001", "", "")].into_iter())[0].1, 200);
+    let applied = client.put(id(1), "sibling".into(), with_body()).await.unwrap();
+    assert_eq!((applied.sibling_count, applied.siblings, applied.context), (2, None, None));
+
+    until("large reads succeed again", async || client.get(id(1), quick()).await.is_ok()).await;
+    drop(stalled);
+}
