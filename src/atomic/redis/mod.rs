@@ -5,7 +5,7 @@
 //! commands in one file, and `stored` defines how its values are stored.
 
 // Without the listener, a node only runs the programs that its peers forward.
-#![allow(dead_code, unused_imports)]
+#![cfg_attr(not(feature = "redis"), allow(dead_code, unused_imports))]
 
 mod args;
 mod error;

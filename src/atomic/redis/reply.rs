@@ -25,7 +25,6 @@ pub(crate) enum Reply {
     /// Text for people, as from `INFO`.
     Verbatim(Bytes),
     Double(f64),
-    Boolean(bool),
     Null,
     /// A null in place of an array, which RESP2 distinguishes.
     NullArray,
@@ -83,8 +82,6 @@ impl Reply {
             (Self::Verbatim(bytes), Resp3) => put_string(b'=', b"txt:", bytes, out),
             (Self::Double(number), Resp2) => put_string(b'$', b"", format_double(*number).as_bytes(), out),
             (Self::Double(number), Resp3) => put_line(b',', &format_double(*number), out),
-            (Self::Boolean(value), Resp2) => put_number(b':', false, (*value).into(), out),
-            (Self::Boolean(value), Resp3) => put_line(b'#', if *value { "t" } else { "f" }, out),
             (Self::Null, Resp2) => out.put_slice(b"$-1\r\n"),
             (Self::NullArray, Resp2) => out.put_slice(b"*-1\r\n"),
             (Self::Null | Self::NullArray, Resp3) => out.put_slice(b"_\r\n"),
@@ -119,7 +116,7 @@ impl Reply {
                 Self::Status(text) => text.len(),
                 Self::Error(text) => text.len(),
                 Self::Bulk(bytes) | Self::Verbatim(bytes) | Self::Encoded(bytes) => bytes.len(),
-                Self::Integer(_) | Self::Double(_) | Self::Boolean(_) | Self::Null | Self::NullArray => 0,
+                Self::Integer(_) | Self::Double(_) | Self::Null | Self::NullArray => 0,
                 Self::Array(items) | Self::Set(items) => items.iter().map(Self::approximate_len).sum(),
                 Self::Map(pairs) | Self::Pairs(pairs) => {
                     pairs.iter().map(|(first, second)| first.approximate_len() + second.approximate_len()).sum()

@@ -14,6 +14,9 @@ use crate::types::Wall;
 /// Number of bytes that take about one step to copy or compare.
 pub(super) const BYTES_PER_STEP: usize = 64;
 
+/// The longest time to live of any value. `quorate import` would refuse a later expiry.
+const LONGEST_TTL: Duration = Duration::from_secs(3650 * 86_400);
+
 /// A key's working copy. A collection is decoded on first use, and encoded once when the program ends.
 pub(super) struct Slot<'a> {
     original: Option<&'a Entry>,
@@ -71,12 +74,12 @@ impl<'a> Slot<'a> {
         self.entry.as_ref()?.expires_at
     }
 
-    /// Sets or removes the expiry of the value. A time that has passed deletes it.
+    /// Sets or removes the expiry of the value. A time that has passed deletes it, and one too far ahead is capped.
     pub(super) fn set_expiry(&mut self, expires_at: Option<Wall>) {
         if expires_at.is_some_and(|at| at <= self.now) {
             self.delete();
         } else if let Some(entry) = &mut self.entry {
-            entry.expires_at = expires_at;
+            entry.expires_at = expires_at.map(|at| at.min(self.now + LONGEST_TTL));
         }
     }
 

@@ -168,6 +168,13 @@ fn default_ttl_applies_to_new_and_replaced_values() {
 }
 
 #[test]
+fn expiry_is_capped_at_the_latest_that_import_accepts() {
+    let mut key = Key::new();
+    key.run("SET k v PXAT 9223372036854775807");
+    assert_eq!(key.entry.unwrap().expires_at, Some(NOW + crate::kv::LONGEST_TTL));
+}
+
+#[test]
 fn float_increments_are_decimal() {
     assert_eq!(Key::new().run("INCRBYFLOAT k 0.1; INCRBYFLOAT k .2; INCRBYFLOAT k -3e-1"), "$3 0.1 $3 0.3 $1 0");
 }

@@ -54,7 +54,6 @@ pub(super) fn to_lua(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Result<Va
         Reply::Status(text) => record("ok", text),
         Reply::Error(text) => record("err", text),
         Reply::Integer(number) => Ok(Value::Number(*number as f64)),
-        Reply::Boolean(value) => Ok(Value::Number(u8::from(*value).into())),
         Reply::Bulk(bytes) | Reply::Verbatim(bytes) | Reply::Encoded(bytes) => string(bytes),
         Reply::Double(number) => string(format_double(*number).as_bytes()),
         Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
