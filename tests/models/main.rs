@@ -18,6 +18,7 @@ mod explore;
 mod gc;
 mod generations;
 mod handoff;
+mod linearizable;
 mod paxos;
 mod records;
 mod recovery;
