@@ -21,6 +21,8 @@ mod layouts;
 mod leaks;
 mod library;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod linearizable;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod membership;
 #[cfg(feature = "cli")]
 mod operations;

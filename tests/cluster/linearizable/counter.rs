@@ -1,0 +1,98 @@
+//! Many clients increment one key while a node fails. They retry under the same idempotency key until they get a result.
+
+use std::cell::{Cell, RefCell};
+
+use futures_util::future::join_all;
+use quorate::client::Client;
+use quorate::kv::{Kv, WriteOptions, WriteRequest};
+
+use super::{BUCKET, NAMES, POLL_INTERVAL, id, number, read_options, start_cluster, sum, wait_until, write_options};
+use crate::support::cpu;
+use crate::support::server::{Server, pause};
+
+const CLIENTS: usize = 64;
+/// Number of increments before the failure, and again after it.
+const INCREMENTS: usize = 640;
+
+#[derive(Default)]
+struct Counter {
+    results: RefCell<Vec<i64>>,
+    retries: Cell<usize>,
+    is_stopping: Cell<bool>,
+}
+
+impl Counter {
+    /// Runs one client. It moves to the next node after an error.
+    async fn increment(&self, client: usize, nodes: &[Client]) {
+        let mut node = client % nodes.len();
+        for request in (0..).take_while(|_| !self.is_stopping.get()) {
+            let options =
+                WriteOptions { idempotency_key: Some(format!("{client}-{request}").into()), ..write_options() };
+            let request = WriteRequest::increment(id(BUCKET, "counter"), 1).with_options(options);
+            let mut attempts = 0;
+            let written = loop {
+                match nodes[node].submit(request.clone()).await {
+                    Ok(written) => break written,
+                    Err(error) => assert!(attempts < 3000, "{error:?}"),
+                }
+                (node, attempts) = ((node + 1) % nodes.len(), attempts + 1);
+                pause(POLL_INTERVAL).await;
+            };
+            self.retries.set(self.retries.get() + attempts);
+            self.results.borrow_mut().push(sum(&written));
+        }
+    }
+
+    async fn wait_for_increments(&self) {
+        let wanted = self.results.borrow().len() + INCREMENTS;
+        wait_until("the clients make progress", async || self.results.borrow().len() >= wanted).await;
+    }
+}
+
+async fn proposals(node: &Client) -> u64 {
+    let metrics = node.metrics().await.unwrap();
+    let sample = metrics.lines().find(|line| line.starts_with("quorate_linearizable_proposals_total")).unwrap();
+    sample.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+/// Kills the owner with this position in the key's order of preference. The first owner is the proposer.
+async fn count_while_killing(owner: usize) {
+    let _cpu = cpu::exclusive().await;
+    let root = tempfile::tempdir().unwrap();
+    let mut servers = start_cluster(root.path(), &[]).await;
+    let nodes: Vec<Client> = servers.iter().map(Server::client).collect();
+    let owners = nodes[0].owners(&id(BUCKET, "counter")).await.unwrap().owners;
+    let victim = NAMES.iter().position(|name| *name == owners[owner].node).unwrap();
+
+    let counter = Counter::default();
+    let failure = async {
+        counter.wait_for_increments().await;
+        assert!(proposals(&nodes[victim]).await > 0 || owner > 0, "the first owner must be the proposer");
+        servers[victim].kill();
+        counter.wait_for_increments().await;
+        counter.is_stopping.set(true);
+    };
+    tokio::join!(join_all((0..CLIENTS).map(|client| counter.increment(client, &nodes))), failure);
+
+    let mut results = counter.results.take();
+    results.sort_unstable();
+    let total = i64::try_from(results.len()).unwrap();
+    let wrong = results.iter().zip(1..).find(|(result, expected)| **result != *expected);
+    assert_eq!(wrong, None, "the results must be 1 to {total}, each once");
+    assert!(counter.retries.get() > 0, "the failure must interrupt some requests");
+    servers[victim].start();
+    for (server, node) in servers.iter().zip(&nodes) {
+        server.wait_until_up(3).await;
+        assert_eq!(number(&node.get(id(BUCKET, "counter"), read_options()).await.unwrap()), Some(total));
+    }
+}
+
+#[tokio::test]
+async fn counter_is_exact_when_its_proposer_is_killed() {
+    count_while_killing(0).await;
+}
+
+#[tokio::test]
+async fn counter_is_exact_when_another_node_is_killed() {
+    count_while_killing(1).await;
+}
