@@ -105,9 +105,19 @@ impl Cluster {
 
     /// Applies a load. Its cost includes the background work that it leaves behind, such as compaction.
     pub(crate) async fn measure(&mut self, load: Load) -> Result<Measurement> {
+        self.measure_with(async |cluster, port| cluster.generator.run(cluster.protocol, port, load).await).await
+    }
+
+    /// Like [`Cluster::measure`], for a load that `apply` generates on the given entry port.
+    pub(crate) async fn measure_with(
+        &mut self,
+        apply: impl AsyncFnOnce(&Self, u16) -> Result<Measurement>,
+    ) -> Result<Measurement> {
         let port = self.entry_port().await?;
         let (cpu_before, disk_before) = (self.cpu_seconds(), self.disk_bytes()?);
-        let measurement = self.apply_at(port, load).await?;
+        let result = apply(self, port).await;
+        self.check_running()?;
+        let measurement = result?;
         self.wait_until_idle((measurement.elapsed / 10).clamp(POLL_INTERVAL, POLL_INTERVAL * 5)).await;
         let (cpu_seconds, disk_bytes) = (self.cpu_seconds() - cpu_before, self.disk_bytes()? - disk_before);
         Ok(Measurement { cpu_seconds, disk_bytes, ..measurement })
@@ -116,10 +126,6 @@ impl Cluster {
     /// Applies a load and returns only the client's part of the measurement, without waiting for background work.
     pub(crate) async fn apply(&mut self, load: Load) -> Result<Measurement> {
         let port = self.entry_port().await?;
-        self.apply_at(port, load).await
-    }
-
-    async fn apply_at(&mut self, port: u16, load: Load) -> Result<Measurement> {
         let result = self.generator.run(self.protocol, port, load).await;
         self.check_running()?;
         result

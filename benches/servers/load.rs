@@ -14,7 +14,7 @@ use crate::Result;
 use crate::client::{Client, Protocol, RequestError};
 use crate::measurement::Measurement;
 
-const CONNECTIONS: u64 = 64;
+pub(crate) const CONNECTIONS: u64 = 64;
 const YCSB_SKEW: f64 = 0.99;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(30);

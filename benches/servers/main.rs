@@ -1,4 +1,4 @@
-//! Benchmarks of real server processes: `scripts/bench peers`, `scale`, `join` and `hints`.
+//! Benchmarks of real server processes: `scripts/bench peers`, `scale`, `join`, `hints` and `linearizable`.
 //!
 //! They use no code of the `quorate` library, so they can measure any build. `docs/performance.md` has the method.
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
@@ -9,6 +9,7 @@ mod cluster;
 mod hints;
 mod join;
 mod launch;
+mod linearizable;
 mod load;
 mod measurement;
 mod options;
@@ -53,6 +54,8 @@ enum Benchmark {
     Join(Options),
     /// Measure the replay of hints under client load
     Hints(Options),
+    /// Compare a linearizable bucket with an ordinary one and with etcd
+    Linearizable(Options),
 }
 
 async fn run(benchmark: Benchmark) -> Result<()> {
@@ -60,6 +63,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Peers { filter, options } => (options, filter.is_empty()),
         Benchmark::Scale { part, options } => (options, part.is_empty()),
         Benchmark::Join(options) | Benchmark::Hints(options) => (options, true),
+        Benchmark::Linearizable(options) => (options, false),
     };
     check_disk_space(if options.quick { 2.0 } else { 12.0 })?;
     let (mut report, started) = (Report::new(options, unfiltered)?, Instant::now());
@@ -68,6 +72,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Scale { part, .. } => scale::run(options, part, &mut report).await?,
         Benchmark::Join(_) => join::run(options, &report).await?,
         Benchmark::Hints(_) => hints::run(options, &report).await?,
+        Benchmark::Linearizable(_) => linearizable::run(options, &report).await?,
     }
     eprintln!("finished in {} s", started.elapsed().as_secs());
     report.finish()

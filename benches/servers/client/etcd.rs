@@ -35,6 +35,66 @@ struct KeyValue {
     value: Bytes,
 }
 
+#[derive(Message)]
+struct TxnRequest {
+    #[prost(message, optional, tag = "1")]
+    compare: Option<Compare>,
+    #[prost(message, optional, tag = "2")]
+    success: Option<RequestOp>,
+}
+
+/// A test for equality, which is the default comparison.
+#[derive(Message)]
+struct Compare {
+    #[prost(int32, tag = "2")]
+    target: i32,
+    #[prost(string, tag = "3")]
+    key: String,
+    #[prost(int64, optional, tag = "6")]
+    mod_revision: Option<i64>,
+}
+
+/// The `target` that compares `mod_revision`.
+const MOD_REVISION: i32 = 2;
+
+#[derive(Message)]
+struct RequestOp {
+    #[prost(message, optional, tag = "2")]
+    put: Option<PutRequest>,
+}
+
+#[derive(Message)]
+struct TxnResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<ResponseHeader>,
+    #[prost(bool, tag = "2")]
+    succeeded: bool,
+}
+
+#[derive(Message)]
+struct ResponseHeader {
+    #[prost(int64, tag = "3")]
+    revision: i64,
+}
+
+/// Replaces a key that was last changed at `revision`, or creates it if that is 0. Returns its new revision.
+pub(super) async fn compare_and_set(
+    channel: &mut Channel,
+    key: &str,
+    revision: i64,
+    value: &[u8],
+) -> Result<i64, RequestError> {
+    let request = TxnRequest {
+        compare: Some(Compare { target: MOD_REVISION, key: key.into(), mod_revision: Some(revision) }),
+        success: Some(RequestOp { put: Some(PutRequest { key: key.into(), value: value.into() }) }),
+    };
+    let response = channel.call("/etcdserverpb.KV/Txn", &request.encode_to_vec()).await?;
+    match TxnResponse::decode(response).map_err(RequestError::unexpected)? {
+        TxnResponse { header: Some(header), succeeded: true } => Ok(header.revision),
+        _ => Err(RequestError::Unexpected(format!("{key} does not have revision {revision}"))),
+    }
+}
+
 pub(super) async fn put(channel: &mut Channel, key: &str, value: &[u8]) -> Result<(), RequestError> {
     let request = PutRequest { key: key.into(), value: value.into() };
     channel.call("/etcdserverpb.KV/Put", &request.encode_to_vec()).await.map(drop)

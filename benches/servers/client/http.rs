@@ -8,13 +8,26 @@ use super::socket::{RequestError, Socket};
 
 /// Sends a request and returns the body of a 2xx response.
 pub(super) async fn call(socket: &mut Socket, method: &str, path: &str, body: &[u8]) -> Result<Bytes, RequestError> {
-    write!(socket.output, "{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", body.len())?;
+    Ok(call_with_headers(socket, method, path, "", body).await?.1)
+}
+
+/// Like [`call`], with further header lines. Returns the response's head and body.
+pub(super) async fn call_with_headers(
+    socket: &mut Socket,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &[u8],
+) -> Result<(Bytes, Bytes), RequestError> {
+    let length = body.len();
+    write!(socket.output, "{method} {path} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {length}\r\n\r\n")?;
     socket.output.extend_from_slice(body);
-    let (status, length) = parse_head(&socket.read_until(b"\r\n\r\n").await?)?;
+    let head = socket.read_until(b"\r\n\r\n").await?;
+    let (status, length) = parse_head(&head)?;
     let body = socket.read(length).await?;
     let describe = || format!("HTTP {status} {:.300}", String::from_utf8_lossy(&body));
     match status {
-        200..300 => Ok(body),
+        200..300 => Ok((head, body)),
         429 | 503 | 504 => Err(RequestError::Unavailable(describe())),
         _ => Err(RequestError::Unexpected(describe())),
     }

@@ -1,5 +1,6 @@
 //! Minimal clients for each system. They share the cores with the servers, so they do as little as possible.
 
+pub(crate) mod atomic;
 mod etcd;
 mod grpc;
 mod http;
@@ -9,7 +10,7 @@ mod socket;
 pub(crate) use socket::RequestError;
 use socket::Socket;
 
-const BUCKET: &str = "bench";
+pub(crate) const BUCKET: &str = "bench";
 
 #[derive(Clone, Copy)]
 pub(crate) enum Protocol {

@@ -1,0 +1,59 @@
+//! Requests to a named Quorate bucket, and compare-and-set on Quorate and etcd.
+
+use serde_json::Value;
+
+use super::socket::{RequestError, Socket};
+use super::{Client, etcd, http};
+
+/// The linearizable bucket.
+pub(crate) const STRICT: &str = "strict";
+
+/// A key's version in Quorate, or its revision in etcd. It is 0 for an absent key.
+pub(crate) type Version = u128;
+
+impl Client {
+    /// Sends a request for an object. `target` is `BUCKET/KEY`, and may have a query.
+    pub(crate) async fn send(&mut self, method: &str, target: &str, body: &[u8]) -> Result<(), RequestError> {
+        http::call(self.quorate()?, method, &format!("/v1/kv/{target}"), body).await.map(drop)
+    }
+
+    /// Replaces a value that has the `expected` version, and returns the new one. A conflict is an error.
+    pub(crate) async fn compare_and_set(
+        &mut self,
+        target: &str,
+        expected: Version,
+        value: &[u8],
+    ) -> Result<Version, RequestError> {
+        if let Self::EtcdGrpc(channel) = self {
+            return Ok(etcd::compare_and_set(channel, target, expected as i64, value).await? as Version);
+        }
+        let condition = match expected {
+            0 => "If-None-Match: *\r\n".to_owned(),
+            _ => format!("If-Match: \"{expected:032x}\"\r\n"),
+        };
+        let path = format!("/v1/kv/{target}");
+        let (head, _) = http::call_with_headers(self.quorate()?, "PUT", &path, &condition, value).await?;
+        let text = String::from_utf8_lossy(&head);
+        let version = text.lines().find_map(|line| line.strip_prefix("quorate-version: "));
+        version.and_then(|hex| Version::from_str_radix(hex, 16).ok()).ok_or_else(|| RequestError::unexpected(&text))
+    }
+
+    pub(crate) async fn create_linearizable_bucket(&mut self) -> Result<(), RequestError> {
+        let path = format!("/v1/buckets/{STRICT}?timeout=20s");
+        http::call(self.quorate()?, "PUT", &path, br#"{"mode":"linearizable"}"#).await.map(drop)
+    }
+
+    /// Returns the name of the first owner of a key in the linearizable bucket.
+    pub(crate) async fn proposer(&mut self, key: &str) -> Result<String, RequestError> {
+        let body = http::call(self.quorate()?, "GET", &format!("/v1/owners/{STRICT}/{key}"), &[]).await?;
+        let owners: Value = serde_json::from_slice(&body).map_err(RequestError::unexpected)?;
+        owners["owners"][0]["node"].as_str().map(str::to_owned).ok_or_else(|| RequestError::unexpected(&owners))
+    }
+
+    fn quorate(&mut self) -> Result<&mut Socket, RequestError> {
+        match self {
+            Self::Quorate(socket) => Ok(socket),
+            _ => Err(RequestError::unexpected("only Quorate has this request")),
+        }
+    }
+}
