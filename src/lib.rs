@@ -27,8 +27,8 @@ pub use bytes::Bytes;
 pub use client::Client;
 #[doc(inline)]
 pub use kv::{
-    BucketHandle, ContextToken, Error, ErrorCode, Json, Kv, NearCache, NearCacheStats, Outcome, ReadAnswer, Session,
-    SiblingView, Value, WriteAnswer, mock::MockKv,
+    BucketHandle, ContextToken, Error, ErrorCode, Json, Kv, LockGuard, NearCache, NearCacheStats, Outcome, ReadAnswer,
+    Session, SiblingView, Value, WriteAnswer, mock::MockKv,
 };
 #[doc(inline)]
 pub use node::{Builder, Node};
@@ -162,3 +162,8 @@ pub struct Guide;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/guides/caching.md")]
 pub struct CachingGuide;
+
+/// Runs the examples in the guide to linearizable buckets as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/guides/linearizable.md")]
+struct LinearizableGuide;

@@ -6,7 +6,7 @@ use super::{Client, ClientConfig, ClientError};
 use crate::env::Env;
 use crate::kv::defaults::{CONFIGURE_TIMEOUT, replace_any};
 use crate::kv::{BucketDefaults, BucketHandle, Error, HandleError};
-use crate::types::Bucket;
+use crate::types::{Bucket, parse};
 
 impl Client {
     /// Creates a client with default settings for these URLs, nearest first. It connects on the first request.
@@ -28,7 +28,8 @@ impl Client {
 
     pub(super) async fn request_defaults(&self, bucket: Bucket, timeout: Duration) -> Result<BucketDefaults, Error> {
         let details = self.bucket_details(&bucket, timeout).await?;
-        BucketDefaults::of(&details.view, details.cache.as_ref())
+        let max_clock_drift = details.max_clock_drift.and_then(|text| parse::duration(&text).ok());
+        Ok(BucketDefaults { max_clock_drift, ..BucketDefaults::of(&details.view, details.cache.as_ref())? })
     }
 
     pub(super) async fn replace_settings(&self, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {

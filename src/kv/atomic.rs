@@ -46,6 +46,13 @@ impl ETag {
     }
 }
 
+impl FloorToken {
+    /// Returns whether the token is from a linearizable bucket, where it demands the latest state.
+    pub(crate) fn demands_latest(&self) -> bool {
+        self.0 == FLOOR
+    }
+}
+
 impl Error {
     /// Returns the version of the key's value after a failed [`Condition`], or `None` if it has no value.
     #[must_use]

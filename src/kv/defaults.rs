@@ -47,11 +47,20 @@ pub struct BucketDefaults {
     pub needs_context: bool,
     /// Extra time that a read needs if a cache loads the key from its origin or backing bucket.
     pub load_timeout: Duration,
+    /// For a linearizable bucket, the time by which a value may expire early. Locks need it.
+    pub max_clock_drift: Option<Duration>,
 }
 
 impl Default for BucketDefaults {
     fn default() -> Self {
-        Self { r: Level::Quorum, w: Level::Quorum, sloppy: false, needs_context: true, load_timeout: Duration::ZERO }
+        Self {
+            r: Level::Quorum,
+            w: Level::Quorum,
+            sloppy: false,
+            needs_context: true,
+            load_timeout: Duration::ZERO,
+            max_clock_drift: None,
+        }
     }
 }
 
@@ -66,7 +75,7 @@ impl BucketDefaults {
             BlindWrites::Reject => true,
         };
         let r = if is_cache { Level::One } else { rules.r };
-        Self { r, w: rules.w, sloppy: rules.sloppy, needs_context, load_timeout }
+        Self { r, w: rules.w, sloppy: rules.sloppy, needs_context, load_timeout, max_clock_drift: None }
     }
 
     /// Extracts the defaults from the settings that a node has resolved and reported.

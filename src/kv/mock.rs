@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::atomic::Register;
 use crate::causality::{
     Dot, MergeRules, NodeClock, Object, Supersedes, TokenKeys, TokenKind, VersionVector, Write, write,
 };
@@ -29,8 +30,10 @@ use crate::kv::{
     writes_through_submit,
 };
 use crate::quorum::{Level, LevelError};
+use crate::ring::BucketKind;
 use crate::types::{ActorId, Bucket, Key, ObjectId, Setting, Stamp, Wall};
 
+mod atomic;
 mod buckets;
 mod layouts;
 
@@ -67,6 +70,9 @@ struct State {
     objects: BTreeMap<ObjectId, Object>,
     /// Stale copies returned to reads with R = 1.
     lagging: BTreeMap<ObjectId, Object>,
+    /// The keys of linearizable buckets, and their stale copies.
+    registers: BTreeMap<ObjectId, Register>,
+    lagging_registers: BTreeMap<ObjectId, Register>,
     clock: NodeClock,
     wall: Wall,
     failures: VecDeque<(Error, bool)>,
@@ -97,6 +103,8 @@ impl MockKv {
         let state = State {
             objects: BTreeMap::new(),
             lagging: BTreeMap::new(),
+            registers: BTreeMap::new(),
+            lagging_registers: BTreeMap::new(),
             clock,
             wall: START,
             failures: VecDeque::new(),
@@ -108,7 +116,7 @@ impl MockKv {
     }
 
     /// Returns a handle to a bucket. Of the settings given to [`BucketHandle::configure`], the mock applies the levels,
-    /// the TTL and `backing`.
+    /// the TTL, `backing` and `mode=linearizable`.
     pub fn open_bucket(self: &Arc<Self>, name: &str) -> Result<BucketHandle, HandleError> {
         BucketHandle::new(Arc::clone(self), name)
     }
@@ -144,7 +152,8 @@ impl MockKv {
     /// Returns the number of stored objects, including tombstones.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.state().objects.len()
+        let state = self.state();
+        state.objects.len() + state.registers.len()
     }
 
     /// Returns whether the store is empty.
@@ -159,6 +168,8 @@ impl MockKv {
         let mut state = self.state();
         let now = state.objects.get(id).cloned().unwrap_or_default();
         state.lagging.insert(id.clone(), now);
+        let register = state.registers.get(id).cloned().unwrap_or_default();
+        state.lagging_registers.insert(id.clone(), register);
     }
 
     /// Merges a state into an object, as repair would.
@@ -176,6 +187,9 @@ impl MockKv {
         let failure = state.failures.pop_front();
         if let Some((error, _)) = failure {
             return Err(error);
+        }
+        if state.buckets.kind(&id.bucket) == BucketKind::Linearizable {
+            return state.read_register(id, options);
         }
         let id = &state.buckets.stored_id(id);
         let counted = read_quorum(options.r)?;
@@ -212,10 +226,15 @@ impl MockKv {
         let (after, now) = (options.start_after(bucket)?, state.wall);
         let mut page = KeyPage { gaps: state.gaps.clone(), layout: 1, ..KeyPage::default() };
         let (mut bytes, mut last) = (0, None);
-        let in_scope = |id: &ObjectId| id.bucket == *bucket && id.key.as_bytes().starts_with(&options.prefix);
-        let objects = state.objects.iter().filter(|(id, _)| in_scope(id) && *id.key.as_bytes() > after);
-        for (id, object) in objects {
-            let shown = views(object, now);
+        let in_scope = |id: &ObjectId| {
+            id.bucket == *bucket && id.key.as_bytes().starts_with(&options.prefix) && *id.key.as_bytes() > after
+        };
+        let objects = state.objects.iter().filter(|(id, _)| in_scope(id));
+        let objects = objects.map(|(id, object)| (id, (views(object, now), etag_of(object, now))));
+        // A bucket has either objects or registers, so the keys stay in order.
+        let registers = state.registers.iter().filter(|(id, _)| in_scope(id));
+        let registers = registers.filter_map(|(id, register)| Some((id, atomic::listed(register, now)?)));
+        for (id, (shown, etag)) in objects.chain(registers) {
             if shown.is_empty() {
                 continue;
             }
@@ -228,7 +247,7 @@ impl MockKv {
             let values = options.values.then_some(live);
             let sizes = values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
             bytes += id.key.as_bytes().len() + sizes.map(|value| value.bytes.len()).sum::<usize>();
-            page.keys.push(KeyView { key: id.key.clone(), etag: etag_of(object, now), siblings, values });
+            page.keys.push(KeyView { key: id.key.clone(), etag, siblings, values });
             last = Some(id.key.clone());
         }
         Ok(page)
@@ -247,9 +266,17 @@ impl MockKv {
             return Err(error);
         }
         request.check(|| state.wall)?;
-        if request.is_atomic() {
-            return Err(super::atomic::not_atomic_error(&request.id));
-        }
+        let has_backing = state.buckets.stored_id(&request.id) != request.id;
+        let result = match state.buckets.kind(&request.id.bucket) {
+            BucketKind::Linearizable => self.write_register(&mut state, request),
+            _ if !request.is_atomic() => self.write_object(&mut state, request),
+            BucketKind::Cache if !has_backing => self.write_cache_entry(&mut state, request),
+            _ => Err(super::atomic::not_atomic_error(&request.id)),
+        };
+        result.and_then(|answer| failure.map_or(Ok(answer), |(error, _)| Err(error)))
+    }
+
+    fn write_object(&self, state: &mut State, request: WriteRequest) -> Result<WriteAnswer, Error> {
         let WriteRequest { id, value, ref options, expires_at, .. } = request;
         let id = &state.buckets.stored_id(&id);
         let counted = quorum_counts(options.w)?;
@@ -279,8 +306,7 @@ impl MockKv {
                 let detail = "this Idempotency-Key was used for another request; use a new key";
                 return Err(Error::refused(ErrorCode::IdempotencyReused, detail));
             }
-            let answer = self.answer(id, &local, found.dot, true, counted, options, state.wall);
-            return failure.map_or(Ok(answer), |(error, _)| Err(error));
+            return Ok(self.answer(id, &local, found.dot, true, counted, options, state.wall));
         }
         state.wall = Wall(state.wall.0 + 1);
         let wall = state.wall;
@@ -303,10 +329,7 @@ impl MockKv {
         }
         let answer = self.answer(id, &minted.object, minted.dot, false, counted, options, wall);
         state.objects.insert(id.clone(), minted.object);
-        match failure {
-            Some((error, _)) => Err(error),
-            None => Ok(answer),
-        }
+        Ok(answer)
     }
 
     #[allow(clippy::too_many_arguments, reason = "each argument is part of the response")]
@@ -359,7 +382,11 @@ impl Kv for MockKv {
     }
 
     fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { self.state().buckets.configure(bucket, settings) })
+        Box::pin(async move {
+            let mut state = self.state();
+            let has_data = state.objects.keys().any(|id| id.bucket == bucket);
+            state.buckets.configure(bucket, settings, has_data)
+        })
     }
 }
 

@@ -46,7 +46,7 @@ pub(crate) use convert::{check_expiry, requested_lifetime};
 pub use convert::{check_write, etag_of, expired, open_context, open_floor, payload_of, request_of, views};
 pub use defaults::BucketDefaults;
 pub use error::{Error, ErrorCode, ReplicaReport};
-pub use handle::{BoxError, BucketHandle, Codec, HandleError, Json};
+pub use handle::{BoxError, BucketHandle, Codec, HandleError, Json, LockGuard};
 pub use lifetime::{LONGEST_TTL, Lifetime, LifetimeError};
 pub use list::{
     GapsSeen, KeyGap, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, Pages,

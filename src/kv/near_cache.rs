@@ -16,8 +16,8 @@ use quick_cache::{Equivalent, OptionsBuilder, Weighter};
 use super::admin::LARGEST_OBJECT;
 use super::cache::CacheKv;
 use super::{
-    BucketDefaults, Error, ErrorCode, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, Session, SiblingView,
-    WriteAnswer, WriteRequest, writes_through_submit,
+    BucketDefaults, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, Session,
+    SiblingView, WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::env::{BoxFuture, Clock, SystemClock};
 use crate::quorum::Level;
@@ -139,7 +139,8 @@ impl NearCache {
 
     /// Returns whether `entry` may answer a read. Session tokens are opaque, so only an equal one is known to be met.
     fn satisfies(&self, entry: &Entry, options: &ReadOptions) -> bool {
-        self.is_fresh(entry) && options.floor.as_ref().is_none_or(|floor| *floor == entry.answer.floor)
+        let is_met = |floor: &FloorToken| *floor == entry.answer.floor && !floor.demands_latest();
+        self.is_fresh(entry) && options.floor.as_ref().is_none_or(is_met)
     }
 
     async fn read(&self, id: ObjectId, mut options: ReadOptions) -> Result<ReadAnswer, Error> {

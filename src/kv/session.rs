@@ -140,6 +140,9 @@ impl<K> Session<K> {
     /// For an object the session has not seen or has evicted, a put follows the bucket's blind-write policy. A delete
     /// fails with [`ErrorCode::ContextRequired`], because it would remove unseen values. Use [`Session::inner`] for a
     /// deliberate blind delete.
+    ///
+    /// In a linearizable bucket the context makes a write fail if the key has changed since. A patch or a conditional
+    /// write gets no context.
     #[must_use]
     pub fn with_context_tracking(mut self) -> Self {
         self.keeps_contexts = true;
@@ -256,10 +259,11 @@ impl<K: Kv> Session<K> {
     }
 
     async fn write(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
+        let needs_context = self.keeps_contexts && !request.is_atomic();
         let (entry, options) = (self.entry(&request.id), &mut request.options);
         let mut tokens = self.lock_entry(&entry, &mut options.timeout, ErrorCode::WriteTimeout).await?;
         options.floor = tokens.floor_with(options.floor.take());
-        if self.keeps_contexts && options.context.is_none() {
+        if needs_context && options.context.is_none() {
             options.context = tokens.context.clone();
             if request.value.is_none() && options.context.is_none() {
                 let detail = "cannot delete: this session has no context for the key; read the object first";

@@ -311,6 +311,10 @@ impl BucketAdmin for Node {
         self.kind_of(bucket) == Some(BucketKind::Linearizable)
     }
 
+    fn lock_clock_drift(&self, bucket: &Bucket) -> Option<Duration> {
+        self.is_linearizable(bucket).then(|| self.config().cluster.max_clock_drift)
+    }
+
     fn cache_view(&self, bucket: &Bucket) -> Option<CacheView> {
         let cache = self.inner.cache.bucket(bucket)?;
         (cache.source != Source::Unknown).then(|| CacheView::from(&cache.settings))

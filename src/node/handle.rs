@@ -15,7 +15,9 @@ impl Node {
     pub(super) fn request_defaults(&self, bucket: &Bucket) -> Result<BucketDefaults, Error> {
         self.ensure_serving()?;
         let kind = self.newest_layout()?.settings(bucket).kind();
-        Ok(BucketDefaults::new(&self.rules_of(bucket), Some(kind), self.load_timeout(bucket).unwrap_or_default()))
+        let load_timeout = self.load_timeout(bucket).unwrap_or_default();
+        let defaults = BucketDefaults::new(&self.rules_of(bucket), Some(kind), load_timeout);
+        Ok(BucketDefaults { max_clock_drift: self.lock_clock_drift(bucket), ..defaults })
     }
 
     pub(super) async fn replace_settings(&self, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {

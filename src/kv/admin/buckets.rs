@@ -153,6 +153,9 @@ pub struct BucketDetails {
     /// The cache settings, or `None` for a store bucket.
     #[serde(flatten)]
     pub cache: Option<CacheView>,
+    /// For a linearizable bucket, `cluster.max_clock_drift`: a lock may expire this much early. It cannot be set here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_clock_drift: Option<String>,
 }
 
 /// Fields of [`BucketView`] that are informational and cannot be set.
@@ -254,6 +257,8 @@ pub struct BucketSpec {
     waits_for: IgnoredAny,
     #[schemars(with = "serde_json::Value")]
     etag: IgnoredAny,
+    #[schemars(with = "serde_json::Value")]
+    max_clock_drift: IgnoredAny,
 }
 
 /// A consistency level in JSON: `"quorum"`, `"2"` or `2`.
@@ -438,6 +443,10 @@ pub trait BucketAdmin: Send + Sync {
     /// Returns whether the bucket has `mode=linearizable`. Does not block.
     fn is_linearizable(&self, _bucket: &Bucket) -> bool {
         false
+    }
+    /// Returns the cluster's `max_clock_drift` if the bucket is linearizable. Does not block.
+    fn lock_clock_drift(&self, _bucket: &Bucket) -> Option<Duration> {
+        None
     }
     /// Returns the store bucket that a cache bucket reads and writes, if any. Does not block.
     fn backing_bucket(&self, _bucket: &Bucket) -> Option<Bucket> {

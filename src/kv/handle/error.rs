@@ -1,6 +1,6 @@
 //! The error type of bucket handles.
 
-use crate::kv::{Error, Outcome};
+use crate::kv::{Error, Outcome, Version};
 use crate::types::{InvalidBucket, InvalidKey};
 
 /// An error from a loader or codec.
@@ -24,6 +24,20 @@ pub enum HandleError {
         /// Number of values.
         siblings: usize,
     },
+    /// A conditional write was not applied, because the key was in another state.
+    #[error("the condition does not hold: key {key:?} has {}", describe(*.current))]
+    ConditionFailed {
+        /// The key.
+        key: String,
+        /// The version of the key's value, or `None` if it has no value.
+        current: Option<Version>,
+    },
+    /// A lock was lost before it was released, so another client may have held it meanwhile.
+    #[error("the lock {key:?} was lost before it was released")]
+    LockLost {
+        /// The lock's key.
+        key: String,
+    },
     /// The value could not be serialized.
     #[error("cannot encode the value: {0}")]
     Encode(#[source] BoxError),
@@ -41,6 +55,10 @@ pub enum HandleError {
     /// The request to the database failed.
     #[error(transparent)]
     Kv(Box<Error>),
+}
+
+fn describe(version: Option<Version>) -> String {
+    version.map_or_else(|| "no value".to_owned(), |version| format!("version {version}"))
 }
 
 impl From<Error> for HandleError {

@@ -1,8 +1,10 @@
 //! The convenient API for one bucket, built on [`Kv`].
 
+mod atomic;
 mod codec;
 mod error;
 mod failures;
+mod lock;
 mod options;
 
 use std::fmt;
@@ -17,6 +19,7 @@ use serde::de::DeserializeOwned;
 pub use codec::{Codec, Json};
 pub use error::{BoxError, HandleError};
 use failures::LoadFailures;
+pub use lock::LockGuard;
 use options::{DefaultsCache, Overrides};
 
 use super::cache::{DEFAULT_MAX_WAIT, LoadError, Waiting, get_or_load_with, is_outage};
@@ -111,7 +114,8 @@ impl<C: Codec> BucketHandle<C> {
     /// Reads the key, passes its values to `merge`, and replaces exactly those with the result, which it returns.
     ///
     /// `merge` receives no value for a missing key, and several, newest first, after concurrent writes. This is not a
-    /// transaction: concurrent updates both succeed, and the next one merges their results.
+    /// transaction: concurrent updates both succeed, and the next one merges their results. In a linearizable bucket
+    /// all but one of them fail instead; use [`update_atomically`](Self::update_atomically) there.
     pub async fn update(&self, key: &str, merge: impl FnOnce(Vec<C::Item>) -> C::Item) -> Result<C::Item, HandleError> {
         let (id, defaults) = (self.id(key)?, self.defaults().await?);
         let (read, mut write) = (self.overrides.read(defaults), self.overrides.write(defaults));

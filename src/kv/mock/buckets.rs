@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::causality::DriftRule;
 use crate::kv::admin::{BucketRules, BucketValues, BucketView, DEFAULT_CACHE_TTL};
 use crate::kv::defaults::parse_spec;
 use crate::kv::{BucketDefaults, Error, ErrorCode};
-use crate::ring::BucketSettings;
+use crate::ring::{BucketKind, BucketSettings};
 use crate::types::{Bucket, ObjectId};
 
 /// The settings of the configured buckets.
@@ -18,11 +19,22 @@ pub(super) struct MockBuckets {
 }
 
 impl MockBuckets {
-    pub(super) fn configure(&mut self, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {
+    pub(super) fn configure(
+        &mut self,
+        bucket: Bucket,
+        settings: serde_json::Value,
+        has_data: bool,
+    ) -> Result<(), Error> {
         let (spec, (current, _)) = (parse_spec(settings)?, self.settings(&bucket));
         let wanted = spec.layout_settings(&current, &BucketSettings::default())?;
         let values = spec.values(&BucketRules::BUILT_IN, wanted.n.into())?;
-        let settings = BucketSettings { role: wanted.role, ..current };
+        let kind = spec.kind(&current)?;
+        let was_linearizable = current.kind() == BucketKind::Linearizable;
+        if was_linearizable != (kind == BucketKind::Linearizable) && (was_linearizable || has_data) {
+            let detail = format!("the mode of {bucket} is fixed; only an empty bucket can become linearizable");
+            return Err(Error::refused(ErrorCode::BadParameter, detail));
+        }
+        let settings = BucketSettings { role: wanted.role, id: current.id | kind.id_bits(), ..current };
         let backing = spec.backing.as_deref().filter(|_| settings.kind().is_cache()).map(Bucket::new).transpose();
         match backing.map_err(|error| Error::refused(ErrorCode::BadParameter, format!("backing: {error}")))? {
             Some(backing) => self.backing.insert(bucket.clone(), backing),
@@ -40,8 +52,17 @@ impl MockBuckets {
     pub(super) fn defaults(&self, bucket: &Bucket) -> Result<BucketDefaults, Error> {
         let (settings, values) = self.settings(bucket);
         let defaults = BucketDefaults::of(&BucketView::new(bucket, &settings, &values, &BucketRules::BUILT_IN), None)?;
-        // The mock keeps siblings in every bucket.
-        Ok(BucketDefaults { needs_context: true, ..defaults })
+        Ok(match settings.kind() {
+            BucketKind::Linearizable => {
+                BucketDefaults { max_clock_drift: Some(DriftRule::default().max_clock_drift), ..defaults }
+            }
+            // The mock keeps siblings in every other bucket.
+            _ => BucketDefaults { needs_context: true, ..defaults },
+        })
+    }
+
+    pub(super) fn kind(&self, bucket: &Bucket) -> BucketKind {
+        self.settings.get(bucket).map_or(BucketKind::Siblings, |(settings, _)| settings.kind())
     }
 
     pub(super) fn ttl(&self, bucket: &Bucket) -> Option<Duration> {

@@ -1,5 +1,6 @@
 //! The API for applications: the builder, bucket handles, the near cache and the examples.
 
+mod atomic;
 #[cfg(feature = "cli")]
 mod builder;
 mod examples;

@@ -246,7 +246,8 @@ fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, 
         _ => Map::new(),
     };
     document.retain(|name, _| {
-        !READ_ONLY_FIELDS.contains(&name.as_str()) && !before.view.defaults.iter().any(|unset| unset == name)
+        let is_read_only = READ_ONLY_FIELDS.contains(&name.as_str()) || name == "max_clock_drift";
+        !is_read_only && !before.view.defaults.iter().any(|unset| unset == name)
     });
     if !before.view.configured {
         // An unconfigured bucket inherits everything, including n and mode.
@@ -418,10 +419,12 @@ mod tests {
 
     fn document(before: &BucketView, settings: &[&str]) -> Result<Value, String> {
         let settings: Vec<String> = settings.iter().map(|text| (*text).to_owned()).collect();
-        apply_settings(&BucketDetails { view: before.clone(), cache: None }, &settings).map_err(|failure| {
-            assert_eq!(failure.exit, Exit::Usage);
-            failure.text
-        })
+        apply_settings(&BucketDetails { view: before.clone(), cache: None, max_clock_drift: None }, &settings).map_err(
+            |failure| {
+                assert_eq!(failure.exit, Exit::Usage);
+                failure.text
+            },
+        )
     }
 
     #[test]

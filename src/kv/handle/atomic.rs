@@ -1,0 +1,154 @@
+//! A handle's atomic operations, for linearizable buckets and caches without a source.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{BucketHandle, Codec, HandleError, Json, sole_value};
+use crate::env::Env;
+use crate::kv::{
+    Condition, ETag, Error, ErrorCode, Lifetime, Outcome, ReadOptions, Value, Version, WriteAnswer, WriteRequest,
+};
+use crate::pacing::Backoff;
+use crate::quorum::Level;
+
+/// Delay before an update that lost to another writer tries again.
+const CONFLICT_BACKOFF: Backoff = Backoff { base: Duration::from_millis(1), cap: Duration::from_millis(100) };
+
+impl BucketHandle {
+    /// Stores a value and returns its version, or fails with [`HandleError::ConditionFailed`] if the key has a value.
+    pub async fn put_if_absent(&self, key: &str, value: impl Into<Value>) -> Result<Version, HandleError> {
+        self.put_if(key, Condition::Absent, value.into()).await
+    }
+
+    /// Replaces the value that has version `expected` and returns the new version, or fails with
+    /// [`HandleError::ConditionFailed`].
+    ///
+    /// ```
+    /// use quorate::{BucketHandle, HandleError, MockKv};
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), HandleError> {
+    /// let names = BucketHandle::new(MockKv::default(), "names")?;
+    /// names.configure(serde_json::json!({"mode": "linearizable"})).await?;
+    /// let first = names.put_if_absent("ada", "user 1").await?;
+    /// names.compare_and_set("ada", first, "user 2").await?;
+    /// let stale = names.compare_and_set("ada", first, "user 3").await;
+    /// assert!(matches!(stale, Err(HandleError::ConditionFailed { .. })));
+    /// # Ok(()) }
+    /// ```
+    pub async fn compare_and_set(
+        &self,
+        key: &str,
+        expected: Version,
+        value: impl Into<Value>,
+    ) -> Result<Version, HandleError> {
+        self.put_if(key, Condition::Version(expected), value.into()).await
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> BucketHandle<Json<T>> {
+    /// Stores `value` as JSON and returns its version, or fails with [`HandleError::ConditionFailed`] if the key has a
+    /// value.
+    pub async fn put_if_absent(&self, key: &str, value: &T) -> Result<Version, HandleError> {
+        self.put_if(key, Condition::Absent, Json::<T>::encode(value).map_err(HandleError::Encode)?).await
+    }
+
+    /// Replaces the value that has version `expected` and returns the new version, or fails with
+    /// [`HandleError::ConditionFailed`].
+    pub async fn compare_and_set(&self, key: &str, expected: Version, value: &T) -> Result<Version, HandleError> {
+        self.put_if(key, Condition::Version(expected), Json::<T>::encode(value).map_err(HandleError::Encode)?).await
+    }
+}
+
+impl<C: Codec> BucketHandle<C> {
+    /// Returns the key's value and the version to pass to `compare_and_set`. It reads a quorum whatever the handle's
+    /// level, and bypasses a near cache.
+    pub async fn get_with_version(&self, key: &str) -> Result<Option<(C::Item, Version)>, HandleError> {
+        let options = ReadOptions { r: Level::Quorum, ..self.overrides.read(self.defaults().await?) };
+        let found = self.kv.get(self.id(key)?, options).await?;
+        let version = found.etag.map(ETag::version);
+        sole_value(key, found)?
+            .zip(version)
+            .map(|(bytes, version)| Ok((Self::decode(key, bytes)?, version)))
+            .transpose()
+    }
+
+    /// Replaces the key's value with the result of `change`, and returns that result. If `change` returns `None`,
+    /// nothing is written.
+    ///
+    /// If another client writes first, `change` is called again with the newer value, without a limit. A write whose
+    /// [outcome](HandleError::outcome) is unknown is never repeated, so the change applies at most once.
+    ///
+    /// ```
+    /// use quorate::{BucketHandle, MockKv};
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), quorate::HandleError> {
+    /// let stock = BucketHandle::new(MockKv::default(), "stock")?.json::<u32>();
+    /// stock.configure(serde_json::json!({"mode": "linearizable"})).await?;
+    /// stock.increment("tea", 3).await?;
+    /// assert_eq!(stock.update_atomically("tea", |left| left?.checked_sub(2)).await?, Some(1));
+    /// assert_eq!(stock.update_atomically("tea", |left| left?.checked_sub(2)).await?, None);
+    /// # Ok(()) }
+    /// ```
+    pub async fn update_atomically(
+        &self,
+        key: &str,
+        mut change: impl FnMut(Option<C::Item>) -> Option<C::Item>,
+    ) -> Result<Option<C::Item>, HandleError> {
+        let mut conflicts = 0;
+        loop {
+            let (current, version) = self.get_with_version(key).await?.unzip();
+            let Some(changed) = change(current) else { return Ok(None) };
+            let value = C::encode(&changed).map_err(HandleError::Encode)?;
+            match self.put_if(key, version.map_or(Condition::Absent, Condition::Version), value).await {
+                Err(HandleError::ConditionFailed { .. }) => {}
+                result => return result.map(|_| Some(changed)),
+            }
+            let env = self.env();
+            env.clock.sleep(CONFLICT_BACKOFF.delay(conflicts, env.entropy.u64())).await;
+            conflicts = conflicts.saturating_add(1);
+        }
+    }
+}
+
+impl<C> BucketHandle<C> {
+    /// Adds `amount` to the key's decimal value, starting from 0, and returns the sum. The key keeps its expiry unless
+    /// the handle has a [`ttl`](Self::ttl).
+    pub async fn increment(&self, key: &str, amount: i64) -> Result<i64, HandleError> {
+        let answer = self.submit(key, WriteRequest::increment(self.id(key)?, amount)).await?;
+        let sum = answer.siblings.into_iter().flatten().find_map(|sibling| sibling.value);
+        let missing = || Error::new(ErrorCode::Internal, Outcome::Applied, "the response to an increment has no sum");
+        Ok(sum.and_then(|sum| std::str::from_utf8(&sum.bytes).ok()?.parse().ok()).ok_or_else(missing)?)
+    }
+
+    /// Deletes the value that has version `expected`, or fails with [`HandleError::ConditionFailed`].
+    pub async fn compare_and_delete(&self, key: &str, expected: Version) -> Result<(), HandleError> {
+        let request = WriteRequest::delete(self.id(key)?).with_condition(Condition::Version(expected));
+        self.submit(key, request).await.map(drop)
+    }
+
+    pub(super) async fn put_if(&self, key: &str, condition: Condition, value: Value) -> Result<Version, HandleError> {
+        let request = WriteRequest::put(self.id(key)?, value).with_condition(condition);
+        Ok(self.submit(key, request).await?.etag.version())
+    }
+
+    async fn submit(&self, key: &str, mut request: WriteRequest) -> Result<WriteAnswer, HandleError> {
+        request.options = self.overrides.write(self.defaults().await?);
+        if request.is_delete() {
+            request.options.ttl = Lifetime::Unsaid;
+        }
+        self.kv.submit(request).await.map_err(|error| match (error.code, error.outcome) {
+            // With an unknown outcome, the condition may have failed because an earlier attempt was applied.
+            (ErrorCode::PreconditionFailed, Outcome::NotApplied) => {
+                HandleError::ConditionFailed { key: key.into(), current: error.current_version() }
+            }
+            _ => error.into(),
+        })
+    }
+
+    /// Returns the environment of the node or client, or a real one for any other store.
+    pub(super) fn env(&self) -> Env {
+        self.kv.as_cache().map_or_else(Env::real, |cache| cache.lease_env().clone())
+    }
+}

@@ -1,0 +1,91 @@
+//! The mock's linearizable buckets and atomic cache writes. They execute operations with the same code as a node.
+
+use super::{MockKv, State, quorum_counts, read_quorum};
+use crate::atomic::{Applied, Entry, Moment, Operation, Register};
+use crate::causality::{BlindWrites, MergeRules};
+use crate::kv::admin::BucketRules;
+use crate::kv::{
+    ContextToken, Counted, ETag, Error, ErrorCode, Lifetime, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer,
+    WriteOptions, WriteRequest, etag_of, views,
+};
+use crate::types::{Bucket, ObjectId, Wall};
+
+impl State {
+    pub(super) fn read_register(&mut self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
+        let counted = read_quorum(options.r)?;
+        reject_weak(options.sloppy, &id.bucket)?;
+        let stale = self.lagging_registers.get(id).filter(|_| counted.needed == 1 && options.floor.is_none());
+        let register = stale.or(self.registers.get(id)).cloned().unwrap_or_default();
+        Ok(read(register, self.wall).into_read_answer(counted, options.explain.then(Default::default)))
+    }
+}
+
+/// Returns the siblings and entity tag that a listing shows for a register, unless it has no value.
+pub(super) fn listed(register: &Register, now: Wall) -> Option<(Vec<SiblingView>, ETag)> {
+    let answer = read(register.clone(), now).into_read_answer(Counted::default(), None);
+    Some((answer.siblings, answer.etag?))
+}
+
+fn read(mut register: Register, now: Wall) -> Applied {
+    register.entry.take_if(|entry| entry.is_expired(now));
+    register.into_read()
+}
+
+impl MockKv {
+    pub(super) fn write_register(&self, state: &mut State, request: WriteRequest) -> Result<WriteAnswer, Error> {
+        let counted = quorum_counts(request.options.w)?;
+        reject_weak(request.options.sloppy || counted.needed == 1, &request.id.bucket)?;
+        let operation = self.operation(state, &request)?;
+        state.wall = Wall(state.wall.0 + 1);
+        let applied = execute(state.registers.entry(request.id.clone()).or_default(), &operation, state.wall);
+        let explain = request.options.explain.then(Default::default);
+        request.into_answer(applied, counted, explain, state.wall)
+    }
+
+    /// Evaluates a condition or patch on a cache entry, and stores the result as an ordinary write.
+    pub(super) fn write_cache_entry(&self, state: &mut State, request: WriteRequest) -> Result<WriteAnswer, Error> {
+        let (id, now) = (&request.id, state.wall);
+        let object = state.objects.get(id).cloned().unwrap_or_default();
+        let mut register = Register::default();
+        register.version = etag_of(&object, now).version();
+        register.entry =
+            views(&object, now).into_iter().find_map(|SiblingView { value, written_at, expires_at, .. }| {
+                let Value { bytes, content_type, meta } = value?;
+                Some(Entry { value: bytes, content_type, meta, written_at, expires_at })
+            });
+        let applied = execute(&mut register, &self.operation(state, &request)?, now);
+        let options = WriteOptions {
+            context: Some(ContextToken(self.keys.sign(crate::causality::TokenKind::Context, id, object.context()))),
+            ttl: if applied.exists && applied.expires_at.is_none() { Lifetime::Forever } else { Lifetime::Unsaid },
+            return_body: request.options.return_body || request.patch.is_some(),
+            ..request.options.clone()
+        };
+        let value =
+            register.entry.map(|Entry { value, content_type, meta, .. }| Value { bytes: value, content_type, meta });
+        let plain = WriteRequest { value, options, expires_at: applied.expires_at, ..WriteRequest::delete(id.clone()) };
+        request.into_answer(applied, Counted::default(), None, now)?;
+        self.write_object(state, plain)
+    }
+
+    fn operation(&self, state: &State, request: &WriteRequest) -> Result<Operation, Error> {
+        request.to_operation(&BucketRules {
+            max_value: self.rules.max_value as u64,
+            ttl: state.buckets.ttl(&request.id.bucket),
+            blind_writes: if self.rules.reject_blind { BlindWrites::Reject } else { BlindWrites::Overwrite },
+            ..BucketRules::BUILT_IN
+        })
+    }
+}
+
+fn execute(register: &mut Register, operation: &Operation, now: Wall) -> Applied {
+    let moment = Moment { now, gc_epoch: 0, idempotency_window: MergeRules::default().idempotency_window };
+    register.execute_all([(operation, 0)], moment).swap_remove(0)
+}
+
+fn reject_weak(is_weak: bool, bucket: &Bucket) -> Result<(), Error> {
+    if is_weak {
+        let detail = format!("bucket {bucket} is linearizable and needs a majority of its replicas; omit sloppy and w");
+        return Err(Error::refused(ErrorCode::BadParameter, detail));
+    }
+    Ok(())
+}
