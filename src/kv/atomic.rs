@@ -53,6 +53,13 @@ impl FloorToken {
     }
 }
 
+impl WriteAnswer {
+    /// Returns the result of an increment.
+    pub(crate) fn sum(&self) -> Option<i64> {
+        std::str::from_utf8(&self.siblings.as_ref()?.first()?.value.as_ref()?.bytes).ok()?.parse().ok()
+    }
+}
+
 impl Error {
     /// Returns the version of the key's value after a failed [`Condition`], or `None` if it has no value.
     #[must_use]

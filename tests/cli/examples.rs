@@ -98,18 +98,30 @@ fn the_security_guide_sets_up_a_secure_cluster() {
     run_page("docs/guides/security.md", include_str!("../../docs/guides/security.md"), 5);
 }
 
+#[test]
+fn the_recipes_for_linearizable_buckets_work() {
+    let (_dev, base) = Process::dev();
+    run_page_at("docs/guides/linearizable.md", include_str!("../../docs/guides/linearizable.md"), 10, base);
+}
+
 /// Runs a page verbatim in one shell and an empty directory, and returns the directory.
 fn run_page(name: &str, page: &str, min_expectations: usize) -> tempfile::TempDir {
+    run_page_at(name, page, min_expectations, crate::support::ports::free_base())
+}
+
+/// Like [`run_page`], with `base` in place of port 7400.
+fn run_page_at(name: &str, page: &str, min_expectations: usize, base: u16) -> tempfile::TempDir {
     let _cpu = crate::support::cpu::shared_blocking();
     let dir = tempfile::tempdir().unwrap();
     let blocks = blocks(page);
     let all: Vec<_> = blocks.iter().flat_map(|(_, block)| steps(block)).collect();
     // Kill the nodes even if a step fails.
     let ended = "trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT\n";
-    let script = format!("{ended}{}", script(&all, crate::support::ports::free_base()));
+    let script = format!("{ended}{}", script(&all, base));
     let program = std::path::Path::new(env!("CARGO_BIN_EXE_quorate")).parent().unwrap().to_owned();
     let path = format!("{}:{}", program.display(), std::env::var("PATH").unwrap());
     let mut shell = Command::new("bash");
+    shell.env("QUORATE_ENDPOINTS", format!("http://127.0.0.1:{base}"));
     // The default reserve is a percentage and may exceed the free space on a large disk.
     shell.env("PATH", path).env("NO_COLOR", "1").env("QUORATE_NODE__DISK_RESERVE", "64MiB");
     let output = shell.args(["-euo", "pipefail", "-c", &script]).current_dir(&dir).output().unwrap();

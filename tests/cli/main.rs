@@ -17,6 +17,7 @@ mod import;
 mod import_detection;
 mod lab;
 mod layouts;
+mod linearizable;
 mod manual;
 mod mock_servers;
 mod regions;

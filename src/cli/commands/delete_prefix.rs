@@ -11,7 +11,7 @@ use super::keys::{gap_line, render_page};
 use super::objects::send_write;
 use crate::cli::support::args::{DeleteArgs, Format};
 use crate::cli::support::connect::client;
-use crate::cli::support::levels::Levels;
+use crate::cli::support::levels::{Levels, overwrites_without_context};
 use crate::cli::support::output::{Exit, Failure, confirm, json, note, print, print_if_open};
 use crate::client::Client;
 use crate::kv::{KeyView, ListOptions, Pages, WriteOptions};
@@ -98,16 +98,16 @@ impl Deletion {
     /// Deletes all siblings of a key. Returns `false` if it no longer has a value.
     async fn delete(&self, listed: &KeyView) -> Result<bool, Failure> {
         let (id, timeout) = (ObjectId::new(self.bucket.clone(), listed.key.clone()), self.listing.timeout);
-        let (mut context, mut is_cached) = (None, false);
+        let (mut context, mut overwrites) = (None, false);
         if !self.blind {
             let seen = self.levels.read_before_write(&self.client, &id, timeout).await?;
             if seen.answer.siblings.is_empty() {
                 return Ok(false);
             }
-            (context, is_cached) = (Some(seen.answer.context), seen.status.is_some());
+            (overwrites, context) = (overwrites_without_context(&seen), Some(seen.answer.context));
         }
         let options = WriteOptions { context, ..self.levels.write_options(timeout) };
-        send_write(&self.client, &id, None, options, is_cached).await.map(|_| true)
+        send_write(&self.client, &id, None, options, overwrites).await.map(|_| true)
     }
 }
 

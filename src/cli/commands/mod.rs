@@ -1,5 +1,6 @@
 //! The commands, one per module, and their top-level clap definition with usage examples.
 
+mod atomic;
 mod bench;
 mod bucket;
 mod cert;
@@ -17,6 +18,7 @@ mod import;
 mod keys;
 mod lab;
 mod layout;
+mod lock;
 mod manual;
 mod members;
 mod objects;
@@ -45,6 +47,7 @@ use crate::cli::support::args::{
 use crate::cli::support::connect::TargetNodes;
 use crate::cli::support::help::MAX_WIDTH;
 use crate::cli::support::output::{Failure, print};
+use atomic::{INCR, IncrArgs};
 use bench::{BENCH, BenchArgs};
 use bucket::{BUCKET, BucketArgs};
 use cert::{CERT, CertArgs};
@@ -59,6 +62,7 @@ use import::{IMPORT, ImportArgs};
 use keys::{KEYS, KeysArgs};
 use lab::{LAB, LabArgs};
 use layout::LayoutArgs;
+use lock::{LOCK, LockArgs};
 use manual::{COMPLETIONS, CompletionsArgs, MAN, ManArgs};
 use ping::PING;
 use regions::REGIONS;
@@ -75,7 +79,8 @@ use top::{TOP, TopArgs};
 use workers::{WORKERS, WorkersArgs};
 
 const CODES: &str = "\
-Exit codes: 0 success, 1 failed, 2 usage, 3 not found, 4 quorum not met, 5 siblings, 6 outcome unknown.
+Exit codes: 0 success, 1 failed, 2 usage, 3 not found, 4 quorum not met, 5 siblings, 6 outcome unknown,
+7 condition failed or lock taken, 8 lock lost.
 
 Examples:
   quorate dev                                  start a local three-node cluster
@@ -115,6 +120,12 @@ enum Command {
     /// Delete a value, or all keys with a prefix. Reads first, as `put` does.
     #[command(after_help = DELETE, visible_aliases = ["del", "rm"])]
     Delete(DeleteArgs),
+    /// Add to a counter atomically, and print the sum.
+    #[command(after_help = INCR)]
+    Incr(IncrArgs),
+    /// Run a command while holding a lock.
+    #[command(after_help = LOCK)]
+    Lock(LockArgs),
     /// List the concurrent versions (siblings) of a key.
     #[command(after_help = SIBLINGS)]
     Siblings(SiblingsArgs),
@@ -227,6 +238,8 @@ impl Cli {
             Command::Put(args) => Box::pin(objects::put(args)).await,
             Command::Get(args) => Box::pin(objects::get(args)).await,
             Command::Delete(args) => Box::pin(objects::delete(args)).await,
+            Command::Incr(args) => Box::pin(atomic::incr(args)).await,
+            Command::Lock(args) => Box::pin(lock::lock(args)).await,
             Command::Siblings(args) => Box::pin(siblings::siblings(args)).await,
             Command::Resolve(args) => Box::pin(siblings::resolve(args)).await,
             Command::Config(args) => config::config(args),
@@ -305,6 +318,7 @@ Examples:
 
 const PUT: &str = "\
 If the key has siblings, nothing is written and the exit code is 5. Resolve them with `quorate resolve`.
+If --if-absent or --if-match does not hold, it is 7.
 
 Examples:
   quorate put greetings world hello
@@ -313,7 +327,8 @@ Examples:
   quorate put greetings world hello -w all --explain
   quorate put greetings world hello --blind               skip the read; may create a sibling
   quorate put greetings world hello --ttl 10m              expire after ten minutes
-  quorate put greetings world hello --context CONTEXT     overwrite the versions CONTEXT covers";
+  quorate put greetings world hello --context CONTEXT     overwrite the versions CONTEXT covers
+  quorate put names ada user-17 --if-absent               in a linearizable bucket";
 
 const GET: &str = "\
 Examples:
@@ -370,7 +385,7 @@ Examples:
 
 const WHERE: &str = "\
 Reads from all reachable replicas, without read repair. HOLDS is a prefix of the digest of the replica's object, as in
-its ETag. Replicas with the same digest are in sync.
+its ETag unless the bucket is linearizable. Replicas with the same digest are in sync.
 
 Examples:
   quorate where greetings world

@@ -8,10 +8,11 @@ use std::io::IsTerminal;
 use comfy_table::Cell;
 use serde_json::json;
 
+use super::atomic::{write_failure, write_if};
 use super::delete_prefix::delete_prefix;
 use crate::cli::support::args::{ConnectionArgs, DeleteArgs, Format, GetArgs, PutArgs, WhereArgs, WriteArgs};
 use crate::cli::support::connect::client;
-use crate::cli::support::levels::Levels;
+use crate::cli::support::levels::{Levels, overwrites_without_context};
 use crate::cli::support::object_io::{
     not_found, object_id, quoted_key, render_siblings, resolve_commands, show_explain, show_written, value_bytes,
 };
@@ -25,6 +26,7 @@ use crate::kv::cache::{CacheKv, CacheRead};
 use crate::kv::wire::{Envelope, parse_dot};
 use crate::kv::{
     ContextToken, ErrorCode, Kv, Lifetime, ReadAnswer, ReadOptions, RepairMode, Value, WriteAnswer, WriteOptions,
+    WriteRequest,
 };
 use crate::quorum::{Explain, ExplainedReplica, Level, ReplicaResult};
 use crate::types::{ObjectId, Wall, escape};
@@ -54,17 +56,21 @@ async fn write(
     args: &WriteArgs,
     connection: &ConnectionArgs,
 ) -> Result<(), Failure> {
+    if let Some(condition) = args.condition() {
+        let request = WriteRequest { value, ..WriteRequest::delete(id) }.with_condition(condition);
+        return write_if(request, ttl, args, connection).await;
+    }
     let levels = Levels::for_write(args.r, args.w, args.consistency, args.sloppy);
     let client = levels.apply_to(&client(connection, |_| {})?);
     let verb = if value.is_some() { "put" } else { "delete" };
-    let mut is_cached = false;
+    let mut overwrites = false;
     let context = match (&args.context, args.blind) {
         (Some(context), _) => Some(ContextToken(context.clone())),
         (None, true) => None,
         (None, false) => {
-            let CacheRead { answer: seen, status, .. } =
-                levels.read_before_write(&client, &id, connection.timeout).await?;
-            is_cached = status.is_some();
+            let read = levels.read_before_write(&client, &id, connection.timeout).await?;
+            overwrites = overwrites_without_context(&read);
+            let seen = read.answer;
             if seen.siblings.len() > 1 {
                 return Err(siblings_failure(&id, &seen, verb));
             }
@@ -75,20 +81,20 @@ async fn write(
         }
     };
     let options = WriteOptions { context, ttl, explain: args.explain, ..levels.write_options(connection.timeout) };
-    let answer = send_write(&client, &id, value, options, is_cached).await?;
+    let answer = send_write(&client, &id, value, options, overwrites).await?;
     if let Some(explain) = &answer.explain {
         show_explain(&client, &id, explain).await;
     }
     show_written(&id, &answer, connection.output, true)
 }
 
-/// Writes a value, or deletes the key. `is_cached` means that the context came from a cache bucket.
+/// Writes a value, or deletes the key. With `overwrites`, sends the context only if the bucket demands it.
 pub(super) async fn send_write(
     client: &Client,
     id: &ObjectId,
     value: Option<Value>,
     options: WriteOptions,
-    is_cached: bool,
+    overwrites: bool,
 ) -> Result<WriteAnswer, Failure> {
     let send = async |context| {
         let options = WriteOptions { context, ..options.clone() };
@@ -97,12 +103,11 @@ pub(super) async fn send_write(
             None => client.delete(id.clone(), options).await,
         }
     };
-    // Without a context, a write through a cache also replaces the siblings that the cache hides.
-    let answer = match send(options.context.clone().filter(|_| !is_cached)).await {
-        Err(error) if is_cached && error.code == ErrorCode::ContextRequired => send(options.context.clone()).await,
+    let answer = match send(options.context.clone().filter(|_| !overwrites)).await {
+        Err(error) if overwrites && error.code == ErrorCode::ContextRequired => send(options.context.clone()).await,
         answer => answer,
     };
-    answer.map_err(|error| Failure::from_write_error(&error))
+    answer.map_err(|error| write_failure(id, &error))
 }
 
 /// Prints the siblings and returns an error that lists the commands to resolve them.

@@ -4,12 +4,13 @@ use super::keys::KEYS;
 use crate::types::nearest;
 
 /// `QUORATE_*` variables that belong to other commands and that the server ignores silently.
-const NON_SERVER_VARIABLES: [&str; 6] = [
+const NON_SERVER_VARIABLES: [&str; 7] = [
     "QUORATE_CA_FILE",
     "QUORATE_TOKEN_FILE",
     "QUORATE_ENDPOINTS",
     "QUORATE_ADMIN_ENDPOINTS",
     "QUORATE_ADMIN_TOKEN_FILE",
+    "QUORATE_FENCING_TOKEN",
     "QUORATE_TARGET_DIR",
 ];
 

@@ -8,8 +8,8 @@ use clap::{Args, ValueEnum};
 use super::credentials::CredentialArgs;
 use super::topology::{Topology, parse_round_trip};
 use crate::cli::config;
-use crate::kv::Lifetime;
 use crate::kv::admin::plans::quoted;
+use crate::kv::{Condition, InvalidVersion, Lifetime};
 use crate::node::SampleRate;
 use crate::quorum::Level;
 
@@ -213,7 +213,7 @@ pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
     /// Delete every key with this prefix, and all its siblings.
-    #[arg(long, conflicts_with_all = ["key", "context", "explain"])]
+    #[arg(long, conflicts_with_all = ["key", "context", "explain", "if_absent", "if_match"])]
     pub(crate) prefix: Option<String>,
     /// With --prefix, list the keys and delete nothing.
     #[arg(long, requires = "prefix", conflicts_with = "key")]
@@ -248,9 +248,25 @@ pub(crate) struct WriteArgs {
     /// Send no context: a put may create a sibling, and a delete removes the versions that the coordinator sees.
     #[arg(long)]
     pub(crate) blind: bool,
+    /// Succeed only if the key has no value. Needs a linearizable bucket, or a cache without a source.
+    #[arg(long, conflicts_with_all = ["context", "blind", "if_match"])]
+    if_absent: bool,
+    /// Succeed only if the key's value has this ETag, or for `*` if it has any value.
+    #[arg(long, value_name = "ETAG", value_parser = parse_if_match, conflicts_with_all = ["context", "blind"])]
+    if_match: Option<Condition>,
     /// Print a per-replica trace to stderr.
     #[arg(long)]
     pub(crate) explain: bool,
+}
+
+impl WriteArgs {
+    pub(crate) fn condition(&self) -> Option<Condition> {
+        self.if_match.or(self.if_absent.then_some(Condition::Absent))
+    }
+}
+
+fn parse_if_match(text: &str) -> Result<Condition, InvalidVersion> {
+    if text == "*" { Ok(Condition::Exists) } else { text.trim_matches('"').parse().map(Condition::Version) }
 }
 
 #[derive(Args, Debug)]

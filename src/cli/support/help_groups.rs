@@ -7,7 +7,7 @@ use super::terminal::wrap;
 
 /// Each heading with its commands, in the order shown.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Data", &["put", "get", "delete", "keys", "siblings", "resolve", "import", "export", "bucket"]),
+    ("Data", &["put", "get", "delete", "incr", "lock", "keys", "siblings", "resolve", "import", "export", "bucket"]),
     ("Server", &["dev", "demo", "server", "config", "cert", "token"]),
     (
         "Monitoring",

@@ -83,3 +83,10 @@ impl Levels {
 fn readable(level: Level) -> Level {
     if level == Level::Any { Level::One } else { level }
 }
+
+/// Returns whether a write after this read should omit its context, because the bucket overwrites without one. Through
+/// a cache, such a write also replaces the siblings that the cache hides. In a linearizable bucket, a context would make
+/// it fail after a concurrent write.
+pub(crate) fn overwrites_without_context(seen: &CacheRead) -> bool {
+    seen.status.is_some() || seen.answer.floor.demands_latest()
+}

@@ -29,6 +29,10 @@ pub(crate) enum Exit {
     Siblings = 5,
     /// The operation may have been applied, or may still be applied later.
     Unknown = 6,
+    /// The condition of a write does not hold, or a lock is taken.
+    Condition = 7,
+    /// A lock was lost while its command ran.
+    LockLost = 8,
 }
 
 /// A command error with its exit code, message and suggested next step.

@@ -117,9 +117,8 @@ impl<C> BucketHandle<C> {
     /// the handle has a [`ttl`](Self::ttl).
     pub async fn increment(&self, key: &str, amount: i64) -> Result<i64, HandleError> {
         let answer = self.submit(key, WriteRequest::increment(self.id(key)?, amount)).await?;
-        let sum = answer.siblings.into_iter().flatten().find_map(|sibling| sibling.value);
         let missing = || Error::new(ErrorCode::Internal, Outcome::Applied, "the response to an increment has no sum");
-        Ok(sum.and_then(|sum| std::str::from_utf8(&sum.bytes).ok()?.parse().ok()).ok_or_else(missing)?)
+        Ok(answer.sum().ok_or_else(missing)?)
     }
 
     /// Deletes the value that has version `expected`, or fails with [`HandleError::ConditionFailed`].

@@ -10,6 +10,7 @@ use crate::cli::support::scratch_bucket::{self, down_nodes, owners};
 use crate::client::Client;
 use crate::env::Env;
 use crate::kv::admin::BucketView;
+use crate::ring::BucketKind;
 use crate::types::Bucket;
 
 /// A pessimistic preload rate and a margin, so that no key expires before the run ends.
@@ -52,7 +53,12 @@ impl BenchBucket {
     /// Fails unless a blind write replaces the value. Read-only runs need that too, to preload the keys.
     fn require_overwrites(self) -> Result<Self, Failure> {
         let Self { name, settings, .. } = &self;
-        if settings.role == "cache" || settings.mode != "siblings" || settings.blind_writes == "overwrite" {
+        let overwrites = match settings.kind() {
+            Some(BucketKind::Cache) => true,
+            Some(BucketKind::Siblings) => settings.blind_writes == "overwrite",
+            Some(BucketKind::LastWriteWins | BucketKind::Linearizable) | None => settings.blind_writes != "reject",
+        };
+        if overwrites {
             return Ok(self);
         }
         let text = format!("the benchmark's blind writes would pile up as siblings in {name}, or be rejected");

@@ -25,6 +25,7 @@ use crate::env::Env;
 use crate::kv::admin::plans::quoted;
 use crate::kv::admin::{BucketDetails, BucketView, Buckets, CacheView, Precondition, READ_ONLY_FIELDS};
 use crate::kv::{Error, ErrorCode, Outcome};
+use crate::ring::BucketKind;
 use crate::types::{Bucket, Mono, parse};
 pub(super) use args::{BUCKET, BucketArgs};
 use args::{BucketCommand, ListArgs, PurgeOrDeleteArgs, SetArgs, ShowArgs};
@@ -308,7 +309,7 @@ fn render_bucket_table(buckets: &Buckets, wide: bool, paint: OutputStyle) -> Str
         let mut row = vec![
             Cell::new(&view.bucket),
             Cell::new(view.n),
-            Cell::new(if view.role == "cache" { &view.role } else { &view.mode }),
+            Cell::new(if view.kind().is_some_and(BucketKind::is_cache) { &view.role } else { &view.mode }),
             Cell::new(&view.r),
             Cell::new(&view.w),
             Cell::new(&view.blind_writes),

@@ -145,6 +145,12 @@ impl PendingRow {
             self.replayed = true;
             return Ok(Some(Step::Read));
         }
+        // In a linearizable bucket the context is a condition. Its failure is remembered under the idempotency key.
+        if let Err(Error { code: ErrorCode::PreconditionFailed, outcome, .. }) = written {
+            self.replayed = true;
+            let detail = "the key keeps changing; stop other writers";
+            return Err(Error::new(ErrorCode::IdempotencyInFlight, outcome, detail));
+        }
         let (stored, expected) = (written?.sibling_count as usize, self.row.versions.len());
         match &self.step {
             Step::Write { context, version } if version + 1 < expected => {

@@ -13,7 +13,7 @@ use crate::env::Env;
 use crate::kv::admin::BucketView;
 use crate::kv::batch::MAX_BATCH_OPS;
 use crate::node::Config;
-use crate::ring::Mode;
+use crate::ring::BucketKind;
 use crate::types::parse::excerpt;
 
 /// Maximum size of the values in a batch. A larger row gets a batch of its own.
@@ -44,7 +44,10 @@ impl Default for Limits {
 
 impl Limits {
     pub(super) fn of(bucket: &BucketView) -> Self {
-        let max_siblings = if bucket.mode == Mode::Lww.as_str() { 1 } else { bucket.max_siblings as usize };
+        let max_siblings = match bucket.kind() {
+            Some(BucketKind::LastWriteWins | BucketKind::Linearizable) => 1,
+            Some(BucketKind::Siblings | BucketKind::Cache) | None => bucket.max_siblings as usize,
+        };
         Self { max_value: bucket.max_value, max_object: bucket.max_object, max_siblings }
     }
 

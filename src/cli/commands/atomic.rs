@@ -1,0 +1,105 @@
+//! `quorate incr`, and the conditional forms of `put` and `delete`.
+
+use clap::Args;
+use serde_json::json;
+
+use crate::cli::support::args::{ConnectionArgs, Format, ObjectArgs, WriteArgs};
+use crate::cli::support::connect::client;
+use crate::cli::support::levels::Levels;
+use crate::cli::support::object_io::{object_id, quoted_key, show_explain, show_written};
+use crate::cli::support::output::{Exit, Failure, json, print};
+use crate::kv::{Error, ErrorCode, ErrorReason, Kv, Lifetime, Outcome, WriteAnswer, WriteOptions, WriteRequest};
+use crate::types::ObjectId;
+use crate::types::parse::excerpt;
+
+pub(super) const INCR: &str = "\
+The bucket must have mode=linearizable, or be a cache without a source. A key without a value counts as 0.
+
+Examples:
+  quorate incr stats visits
+  quorate incr stock tea -2
+  quorate incr limits ada --ttl 1m                        expire a minute from now";
+
+#[derive(Args, Debug)]
+pub(super) struct IncrArgs {
+    #[command(flatten)]
+    object: ObjectArgs,
+    /// The amount to add, which may be negative. Default: 1.
+    #[arg(allow_negative_numbers = true)]
+    amount: Option<String>,
+    /// A new time to live. Default: keep the key's expiry.
+    #[arg(long, value_name = "TIME")]
+    ttl: Option<Lifetime>,
+    /// Print a per-replica trace to stderr.
+    #[arg(long)]
+    explain: bool,
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+pub(super) async fn incr(mut args: IncrArgs) -> Result<(), Failure> {
+    let amount = args.amount.take().or_else(|| args.object.take_next_argument()).unwrap_or_else(|| "1".into());
+    let amount = amount.parse().map_err(|_| {
+        let text = format!("the amount must be a signed 64-bit integer, got {:?}", excerpt(&amount));
+        Failure::new(Exit::Usage, text, "")
+    })?;
+    let (id, levels) = (object_id(&args.object)?, Levels::for_write(None, None, None, false));
+    let request = WriteRequest::increment(id.clone(), amount);
+    let answer = submit(request, args.ttl.unwrap_or_default(), levels, args.explain, &args.reach).await?;
+    let Some(sum) = answer.sum() else {
+        return Err(Failure::new(Exit::Unknown, "the increment was applied, but the response has no sum", ""));
+    };
+    match args.reach.output {
+        Some(Format::Json) => print(&json(&json!({
+            "bucket": id.bucket.as_str(), "key": String::from_utf8_lossy(id.key.as_bytes()), "value": sum,
+            "etag": answer.etag.to_string(), "write": answer.counted, "explain": answer.explain,
+        }))?),
+        _ => print(format!("{sum}\n").as_bytes()),
+    }
+}
+
+/// Sends a put or delete with a condition, without reading first.
+pub(super) async fn write_if(
+    request: WriteRequest,
+    ttl: Lifetime,
+    args: &WriteArgs,
+    connection: &ConnectionArgs,
+) -> Result<(), Failure> {
+    let (id, levels) = (request.id.clone(), Levels::for_write(args.r, args.w, args.consistency, args.sloppy));
+    let answer = submit(request, ttl, levels, args.explain, connection).await?;
+    show_written(&id, &answer, connection.output, false)
+}
+
+async fn submit(
+    request: WriteRequest,
+    ttl: Lifetime,
+    levels: Levels,
+    explain: bool,
+    connection: &ConnectionArgs,
+) -> Result<WriteAnswer, Failure> {
+    let (id, client) = (request.id.clone(), levels.apply_to(&client(connection, |_| {})?));
+    let options = WriteOptions { ttl, explain, ..levels.write_options(connection.timeout) };
+    let answer = client.submit(request.with_options(options)).await.map_err(|error| write_failure(&id, &error))?;
+    if let Some(explain) = &answer.explain {
+        show_explain(&client, &id, explain).await;
+    }
+    Ok(answer)
+}
+
+/// Converts the error of a write to one key, with the exit code and advice for conditions and increments.
+pub(super) fn write_failure(id: &ObjectId, error: &Error) -> Failure {
+    let failure = Failure::from_write_error(error);
+    let show = format!("`quorate get {} {} -o wide` shows the current value and its ETag", id.bucket, quoted_key(id));
+    // An unknown outcome keeps its exit code.
+    let exit = |exit| if error.outcome == Outcome::NotApplied { exit } else { failure.exit };
+    match (error.code, error.reason()) {
+        (ErrorCode::PreconditionFailed, _) => Failure::new(exit(Exit::Condition), failure.text.clone(), show),
+        (_, Some(ErrorReason::NotAnInteger | ErrorReason::Overflow)) => {
+            Failure::new(exit(Exit::Failed), failure.text.clone(), show)
+        }
+        (_, Some(ErrorReason::NotLinearizable)) => {
+            Failure { next: "`quorate bucket set BUCKET mode=linearizable` creates such a bucket".into(), ..failure }
+        }
+        _ => failure,
+    }
+}
