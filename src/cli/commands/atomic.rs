@@ -79,7 +79,7 @@ async fn submit(
 ) -> Result<WriteAnswer, Failure> {
     let (id, client) = (request.id.clone(), levels.apply_to(&client(connection, |_| {})?));
     let options = WriteOptions { ttl, explain, ..levels.write_options(connection.timeout) };
-    let answer = client.submit(request.with_options(options)).await.map_err(|error| write_failure(&id, &error))?;
+    let answer = client.submit(request.with_options(options)).await.map_err(|error| atomic_failure(&id, &error))?;
     if let Some(explain) = &answer.explain {
         show_explain(&client, &id, explain).await;
     }
@@ -101,5 +101,15 @@ pub(super) fn write_failure(id: &ObjectId, error: &Error) -> Failure {
             Failure { next: "`quorate bucket set BUCKET mode=linearizable` creates such a bucket".into(), ..failure }
         }
         _ => failure,
+    }
+}
+
+/// Like [`write_failure`], for a request that a weaker consistency level cannot help.
+pub(super) fn atomic_failure(id: &ObjectId, error: &Error) -> Failure {
+    match write_failure(id, error) {
+        failure if failure.exit == Exit::Quorum => {
+            Failure { next: "`quorate status` shows which nodes are down".into(), ..failure }
+        }
+        failure => failure,
     }
 }

@@ -17,7 +17,9 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const KEY: &str = "tea";
 
 /// Commands without a success snapshot, and the reason.
-const NO_SUCCESS_CASE: [(&str, &str); 22] = [
+const NO_SUCCESS_CASE: [(&str, &str); 24] = [
+    ("incr", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
+    ("lock", "prints only the output of its command; see tests/cli/linearizable.rs"),
     ("ping", "prints times that vary; see tests/cli/everyday.rs"),
     ("version", "changes with each release; see tests/cli/everyday.rs"),
     ("cert", "works on local files; see tests/cli/security"),
@@ -70,6 +72,8 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(1, "compact --endpoint NOWHERE"),
     expect_exit(2, "put greetings world"),
     expect_exit(2, "put greet/ings world hello"),
+    expect_exit(2, "incr stats visits 1.5"),
+    expect_exit(1, "lock locks leader --endpoint NOWHERE -- true"),
     expect_exit(2, "bench --reads 101"),
     expect_exit(0, "lab predict --preset disk -r 1,2 -w 1 --trials 1000"),
     expect_exit(2, "lab predict -r 4"),

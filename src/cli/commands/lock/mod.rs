@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::Args;
 use rustix::process::Signal;
 
-use super::atomic::write_failure;
+use super::atomic::atomic_failure;
 use crate::cli::config;
 use crate::cli::support::args::{ConnectionArgs, ObjectArgs};
 use crate::cli::support::connect::client;
@@ -72,7 +72,7 @@ pub(super) async fn lock(args: LockArgs) -> Result<(), Failure> {
 
 async fn acquire(id: &ObjectId, args: &LockArgs, env: &Env) -> Result<LockGuard, Failure> {
     let failure = |error| match error {
-        HandleError::Kv(error) => write_failure(id, &error),
+        HandleError::Kv(error) => atomic_failure(id, &error),
         other => Failure::new(Exit::Failed, other.to_string(), ""),
     };
     let bucket = BucketHandle::new(client(&args.reach, |_| {})?, id.bucket.as_str()).map_err(failure)?;
