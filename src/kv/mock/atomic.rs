@@ -14,9 +14,11 @@ impl State {
     pub(super) fn read_register(&mut self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
         let counted = read_quorum(options.r)?;
         reject_weak(options.sloppy, &id.bucket)?;
-        let stale = self.lagging_registers.get(id).filter(|_| counted.needed == 1 && options.floor.is_none());
+        let is_weak = counted.needed == 1 && options.floor.is_none();
+        let stale = self.lagging_registers.get(id).filter(|_| is_weak);
         let register = stale.or(self.registers.get(id)).cloned().unwrap_or_default();
-        Ok(read(register, self.wall).into_read_answer(counted, options.explain.then(Default::default)))
+        let answer = read(register, self.wall).into_read_answer(counted, options.explain.then(Default::default));
+        Ok(if is_weak { answer.without_version() } else { answer })
     }
 }
 

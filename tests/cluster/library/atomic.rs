@@ -180,6 +180,8 @@ async fn mock_lists_expires_and_guards_a_linearizable_bucket() {
     mock.advance(SHORT_TTL);
     let keys = mock.list(id("b", "k").bucket, ListOptions::default()).await.unwrap().keys;
     assert_eq!(Vec::from_iter(keys.iter().map(|listed| listed.etag.version())), [version]);
+    let weak = ReadOptions { r: Level::One, ..ReadOptions::default() };
+    assert_eq!(mock.get(id("b", "kept"), weak).await.unwrap().etag, None);
     assert!(bucket.level(Level::One).put("k", "v").await.is_err());
     assert!(bucket.configure(json!({"mode": "lww"})).await.is_err());
     let used = mock.open_bucket("used").unwrap();
