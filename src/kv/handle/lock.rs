@@ -160,7 +160,7 @@ struct Lease {
 
 impl Lease {
     fn remaining(&self) -> Duration {
-        self.update(|renewed_at| Some(renewed_at))
+        self.update(Some)
     }
 
     /// Applies `change` unless the lease has ended, and returns the time that then remains.
