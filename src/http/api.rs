@@ -7,13 +7,13 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, header};
 
-use super::body_budget::BodyBudget;
 use super::headers;
 use super::problem::Problem;
 use crate::env::Env;
 use crate::kv::Kv;
 use crate::kv::admin::NodeView;
 use crate::listener::access::AccessControl;
+use crate::listener::body_budget::BodyBudget;
 use crate::listener::limits::RequestLimits;
 use crate::listener::response_budget::{DEFAULT_LIMIT, ResponseBudget};
 use crate::metrics::Metrics;
@@ -52,8 +52,8 @@ pub struct Api {
     /// Request ID prefix: 48 random bits chosen at startup.
     boot: u64,
     requests: AtomicU64,
-    pub(super) bodies: BodyBudget,
     pub(super) responses: Arc<ResponseBudget>,
+    pub(crate) bodies: Arc<BodyBudget>,
     pub(super) security: Arc<Security>,
     pub(super) access: AccessControl,
 }
@@ -87,7 +87,7 @@ impl Api {
             limits,
             boot,
             requests: AtomicU64::new(0),
-            bodies: BodyBudget::default(),
+            bodies: Arc::default(),
             security,
             access,
         }

@@ -15,11 +15,11 @@ use hyper::body::Body as _;
 use serde::de::DeserializeOwned;
 
 use super::api::Api;
-use super::body_budget::{BodyReservation, SMALL_BODY_BYTES};
 use super::codes;
 use super::problem::Problem;
 use crate::kv::admin::LARGEST_OBJECT;
 use crate::kv::{Error, ErrorCode};
+use crate::listener::body_budget::{BodyReservation, SMALL_BODY_BYTES};
 use crate::types::json;
 use crate::types::secret::without_bom;
 

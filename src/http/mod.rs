@@ -13,7 +13,6 @@ mod api;
 mod atomic;
 mod batch;
 mod body;
-mod body_budget;
 mod browsers;
 mod buckets;
 mod cache;

@@ -27,7 +27,7 @@ use super::routes::{AnyBody, Routes};
 use super::shed::Shed;
 use crate::env::Env;
 use crate::listener::accept::{Accept, Protocol, ServeLimits, Stream, accept_loop};
-use crate::listener::connections::{CloseSignal, Connection};
+use crate::listener::connections::{CloseSignal, Connection, Connections};
 use crate::listener::response_budget::ResponseBudget;
 use crate::listener::socket::TcpSocket;
 #[cfg(feature = "tls")]
@@ -46,13 +46,14 @@ pub async fn serve<L: Listener>(
     shutdown: CancellationToken,
 ) {
     let http = Http { routes: Arc::new(routes.into()), env: env.clone() };
-    accept_loop(AxumListener(listener), http, limits.into(), env, metrics, shutdown).await;
+    accept_loop(AxumListener(listener), http, Connections::new(), limits.into(), env, metrics, shutdown).await;
 }
 
 /// Like [`serve`], but applies the node's TLS policy and records client addresses for the audit log.
 pub(crate) async fn serve_secured(
     socket: TcpSocket,
     routes: Routes,
+    connections: Arc<Connections>,
     limits: Setting<ServeLimits>,
     api: Arc<Api>,
     shutdown: CancellationToken,
@@ -60,7 +61,7 @@ pub(crate) async fn serve_secured(
     #[cfg(feature = "tls")]
     let socket = TlsListener::new(socket, Arc::clone(&api.security), api.env.clone(), tls_required);
     let http = Http { routes: Arc::new(routes), env: api.env.clone() };
-    accept_loop(socket, http, limits, api.env.clone(), Arc::clone(&api.metrics), shutdown).await;
+    accept_loop(socket, http, connections, limits, api.env.clone(), Arc::clone(&api.metrics), shutdown).await;
 }
 
 /// Returns the response to a request in clear text when the node requires TLS.

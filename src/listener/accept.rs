@@ -88,16 +88,16 @@ pub(crate) trait Protocol {
 }
 
 /// Serves `protocol` on `listener` until `shutdown`, then drains. Returns when all connections have closed. Updated
-/// limits apply to new connections only.
+/// limits apply to new connections only. Loops that share `connections` share their limit, and must stop together.
 pub(crate) async fn accept_loop(
     mut listener: impl Accept,
     protocol: impl Protocol,
+    connections: Arc<Connections>,
     limits: Setting<ServeLimits>,
     env: Env,
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,
 ) {
-    let connections = Connections::new();
     let (tracker, refusing) = (TaskTracker::new(), TaskTracker::new());
     let _close_on_drop = CloseAllOnDrop(&connections);
     loop {

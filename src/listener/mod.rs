@@ -7,6 +7,7 @@
 pub(crate) mod accept;
 pub(crate) mod access;
 pub(crate) mod admin_token;
+pub(crate) mod body_budget;
 pub(crate) mod connections;
 pub(crate) mod limits;
 pub(crate) mod open_files;

@@ -10,6 +10,7 @@ use tokio_util::task::TaskTracker;
 
 use super::{Node, StartError};
 use crate::http::{AdminToken, Api, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve_secured};
+use crate::listener::connections::Connections;
 use crate::listener::open_files::connections_beside;
 use crate::listener::response_budget::ResponseBudget;
 use crate::listener::socket;
@@ -80,20 +81,33 @@ impl BoundListeners {
         let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
         let api = Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone());
         let api = Arc::new(api.with_response_budget(Arc::clone(&listeners.responses)));
-        for (socket, routes, limits) in [
-            (self.client, client_router(Arc::clone(&api)), listeners.clients.clone()),
-            (self.admin, admin_router(Arc::clone(&api), self.config.admin_token), listeners.admins.clone()),
+        let clients = Connections::new();
+        for (socket, routes, connections, limits) in [
+            (self.client, client_router(Arc::clone(&api)), Arc::clone(&clients), listeners.clients.clone()),
+            (
+                self.admin,
+                admin_router(Arc::clone(&api), self.config.admin_token),
+                Connections::new(),
+                listeners.admins.clone(),
+            ),
         ] {
             let Some(socket) = socket else { continue };
             let (socket, stop) = (TcpSocket::new(socket, env.clone()), listeners.stop.clone());
-            listeners.tasks.spawn(serve_secured(socket, routes, limits, Arc::clone(&api), stop));
+            listeners.tasks.spawn(serve_secured(socket, routes, connections, limits, Arc::clone(&api), stop));
         }
         #[cfg(feature = "redis")]
         if let Some(socket) = self.redis {
             let (options, requests) = (&node.options().redis, listeners.requests.clone());
-            let server = RedisServer::new(Arc::new(node.clone()), options, requests, Arc::clone(metrics), env.clone());
+            let server = RedisServer::new(
+                Arc::new(node.clone()),
+                options,
+                requests,
+                (Arc::clone(&api.bodies), Arc::clone(&listeners.responses)),
+                Arc::clone(metrics),
+                env.clone(),
+            );
             let socket = TcpSocket::new(socket, env.clone());
-            listeners.tasks.spawn(server.serve(socket, listeners.clients.clone(), listeners.stop.clone()));
+            listeners.tasks.spawn(server.serve(socket, clients, listeners.clients.clone(), listeners.stop.clone()));
         }
         listeners.tasks.close();
     }

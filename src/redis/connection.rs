@@ -21,6 +21,7 @@ use super::session::Session;
 use crate::atomic::redis::Reply;
 use crate::env::BoxFuture;
 use crate::listener::accept::{ServeLimits, Stream, respond_and_close};
+use crate::listener::body_budget::{BodyReservation, SMALL_BODY_BYTES};
 use crate::listener::connections::{CloseSignal, Connection};
 
 /// Size of the input buffer, unless a command needs more.
@@ -34,8 +35,9 @@ pub(super) async fn serve(server: Arc<Server>, io: impl Stream, connection: Arc<
         io,
         input: Vec::new(),
         decoder: Decoder::default(),
-        output: Output::default(),
+        output: Output::new(&server.responses),
         state: InputState::Incomplete,
+        reservation: None,
         deadline: None,
         waker: None,
     };
@@ -67,8 +69,10 @@ struct Client<'a, Io> {
     io: Io,
     input: Vec<u8>,
     decoder: Decoder,
-    output: Output,
+    output: Output<'a>,
     state: InputState,
+    /// The memory of an unfinished command and of a transaction's queue, if they are large.
+    reservation: Option<BodyReservation<'a>>,
     deadline: Option<BoxFuture<'static, ()>>,
     waker: Option<Waker>,
 }
@@ -78,6 +82,7 @@ impl<Io: Stream> Client<'_, Io> {
         while poll_fn(|cx| self.poll_socket(cx)).await? {
             let _busy = self.connection.begin_request();
             self.run_commands().await;
+            self.reserve_memory();
         }
         Box::pin(respond_and_close(self.io, b"", &self.session.server.env)).await;
         Ok(())
@@ -115,6 +120,20 @@ impl<Io: Stream> Client<'_, Io> {
         };
         ready!(self.deadline.get_or_insert_with(|| server.env.clock.sleep(time)).as_mut().poll(cx));
         Poll::Ready(io::Error::new(ErrorKind::TimedOut, "the client did not authenticate or finish a command in time"))
+    }
+
+    /// Counts the buffered commands against the node's budget, and ends the connection if they do not fit.
+    fn reserve_memory(&mut self) {
+        let (server, bytes) = (self.session.server, self.input.len() + self.session.transaction.queued_bytes());
+        self.reservation = None;
+        if bytes <= SMALL_BODY_BYTES || self.state != InputState::Incomplete {
+            return;
+        }
+        if !self.reservation.insert(BodyReservation::new(&server.bodies)).grow(bytes, server.limits.get().max_bodies) {
+            let detail = "the node has reached its memory limit for large requests (node.limits.bodies); reconnect";
+            self.output.push(&server.reply(Err(Failure::TryAgain(detail.into()))), self.session.protocol);
+            self.state = InputState::Ended;
+        }
     }
 
     /// Runs the whole commands in the input, and queues their replies.

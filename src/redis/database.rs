@@ -12,7 +12,7 @@ use crate::atomic::{Action, Change, Entry, Operation, Rejection, Version};
 use crate::kv::admin::{BucketAdmin, Precondition};
 use crate::kv::defaults::parse_spec;
 use crate::kv::keyspace::KeyspaceKind;
-use crate::kv::{ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
+use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
 use crate::listener::limits::RequestLimits;
 use crate::quorum::Level;
 use crate::types::{Bucket, Key, ObjectId};
@@ -173,19 +173,24 @@ impl Database<'_> {
     /// Reads a key without proposing. In a cache, only an `exact` read has the version and the key's own expiry; any
     /// other can be answered by this node.
     pub(super) async fn read(&self, key: &Bytes, exact: bool) -> Result<Snapshot, Failure> {
-        let id = self.id(key)?;
-        if self.kind == KeyspaceKind::Linearizable || (exact && self.kind.is_atomic()) {
-            let applied = self.server.node.apply(id, Operation::new(Action::Read), self.limits.timeout).await;
-            let applied = applied.map_err(Failure::of_read)?;
-            return Ok(Snapshot { entry: applied.entry, version: applied.version });
-        }
-        Ok(Snapshot { entry: newest_entry(&self.read_plain(id).await?), ..Snapshot::default() })
+        let id = &self.id(key)?;
+        let size = |snapshot: &Snapshot| snapshot.entry.as_ref().map_or(0, |entry| entry.value.len());
+        // The reservation only delays large values while memory is short. `Output` counts the reply.
+        let loaded = self.server.responses.load(0, self.limits.timeout, |time| self.fetch(id, exact, time), size).await;
+        loaded.map(|(snapshot, _reservation)| snapshot).map_err(Failure::of_read)
     }
 
-    async fn read_plain(&self, id: ObjectId) -> Result<ReadAnswer, Failure> {
-        let RequestLimits { r, timeout, sloppy, .. } = self.limits;
-        let options = ReadOptions { r: self.levels.read.unwrap_or(r), timeout, sloppy, ..ReadOptions::default() };
-        self.server.node.get(id, options).await.map_err(Failure::of_read)
+    async fn fetch(&self, id: &ObjectId, exact: bool, timeout: Duration) -> Result<Snapshot, Error> {
+        if self.kind == KeyspaceKind::Linearizable || (exact && self.kind.is_atomic()) {
+            let applied = self.server.node.apply(id.clone(), Operation::new(Action::Read), timeout).await?;
+            return Ok(Snapshot { entry: applied.entry, version: applied.version });
+        }
+        Ok(Snapshot { entry: newest_entry(&self.read_plain(id, timeout).await?), ..Snapshot::default() })
+    }
+
+    async fn read_plain(&self, id: &ObjectId, timeout: Duration) -> Result<ReadAnswer, Error> {
+        let (r, sloppy) = (self.levels.read.unwrap_or(self.limits.r), self.limits.sloppy);
+        self.server.node.get(id.clone(), ReadOptions { r, timeout, sloppy, ..ReadOptions::default() }).await
     }
 
     /// Runs a write whose effect does not depend on the current value, as an ordinary put or delete.
@@ -193,7 +198,8 @@ impl Database<'_> {
         let (id, now) = (self.id(key)?, self.server.env.clock.wall());
         // A delete reports whether the key had a value. Reading a cache with an origin would load the key.
         let reports = matches!(call.command.name, "del" | "unlink") && self.kind != KeyspaceKind::OriginCache;
-        let before = if reports { Some(self.read_plain(id.clone()).await?) } else { None };
+        let before = if reports { Some(self.read_plain(&id, self.limits.timeout).await) } else { None };
+        let before = before.transpose().map_err(Failure::of_read)?;
         // Run on a placeholder, so that any delete is sent: a weak read may have missed the value.
         let ran = Program::single(call.args, self.protocol, 0).run(
             Some(&Entry::default()),

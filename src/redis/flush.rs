@@ -59,7 +59,9 @@ impl Database<'_> {
         let began = clock.now();
         let mut page = self.page(&range).await?;
         let is_slow = !self.kind.is_cache() && clock.now().since(began) > SLOW_LISTING;
-        if (page.resume_after.is_some() || is_slow) && node.status().members.iter().all(|member| member.state == "up") {
+        // Expired entries are not listed, but can be served while an origin fails.
+        let prefers_purge = page.resume_after.is_some() || is_slow || self.kind == KeyspaceKind::OriginCache;
+        if prefers_purge && node.status().members.iter().all(|member| member.state == "up") {
             match self.purge().await {
                 // Another layout change is in progress.
                 Err(Failure::TryAgain(_) | Failure::Refused(_)) => {}

@@ -3,40 +3,49 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
 use tokio::io::AsyncWrite;
 
 use crate::atomic::redis::{Protocol, Reply};
+use crate::listener::response_budget::{ResponseBudget, SMALL_RESPONSE_BYTES};
 
 /// Unread bytes at which a connection stops running commands. Many clients send a whole pipeline before they read.
 const MAX_UNREAD_BYTES: usize = 64 << 20;
-/// Size above which the buffer becomes a chunk, whose memory is freed once it is sent.
-const CHUNK_BYTES: usize = 64 << 10;
 
-#[derive(Default)]
-pub(super) struct Output {
+pub(super) struct Output<'a> {
+    budget: &'a Arc<ResponseBudget>,
+    /// Full buffers, which count against the budget until they are sent.
     chunks: VecDeque<Bytes>,
     chunk_bytes: usize,
     /// The newest replies. Its allocation is reused.
     buffer: Vec<u8>,
     needs_flush: bool,
+    /// Whether a chunk exceeded the budget, so that the client has to read all of them first.
+    is_over_budget: bool,
 }
 
-impl Output {
+impl<'a> Output<'a> {
+    pub(super) fn new(budget: &'a Arc<ResponseBudget>) -> Self {
+        let (chunks, buffer) = (VecDeque::new(), Vec::new());
+        Self { budget, chunks, chunk_bytes: 0, buffer, needs_flush: false, is_over_budget: false }
+    }
+
     pub(super) fn push(&mut self, reply: &Reply, protocol: Protocol) {
         reply.encode(protocol, &mut self.buffer);
         self.needs_flush = true;
-        if self.buffer.len() > CHUNK_BYTES {
+        if self.buffer.len() > SMALL_RESPONSE_BYTES {
+            self.is_over_budget |= self.budget.reservation().grow_to(self.buffer.len()).is_err();
             self.chunk_bytes += self.buffer.len();
-            self.chunks.push_back(std::mem::take(&mut self.buffer).into());
+            self.chunks.push_back(self.budget.track(std::mem::take(&mut self.buffer).into_boxed_slice().into()));
         }
     }
 
     /// Returns whether the connection may run more commands before the client reads.
     pub(super) fn has_capacity(&self) -> bool {
-        self.chunk_bytes < MAX_UNREAD_BYTES
+        self.chunk_bytes < MAX_UNREAD_BYTES && !self.is_over_budget
     }
 
     /// Writes and flushes all replies.
@@ -55,6 +64,7 @@ impl Output {
             self.chunk_bytes -= written;
             self.chunks.pop_front_if(|chunk| chunk.is_empty());
         }
+        self.is_over_budget = false;
         while !self.buffer.is_empty() {
             let written = ready!(write(&self.buffer))?;
             self.buffer.drain(..written);

@@ -43,7 +43,7 @@ impl Pipeline {
     }
 
     /// Runs the commands and queues their replies, which empties the pipeline.
-    pub(super) async fn run(&mut self, session: &Session<'_>, output: &mut Output) {
+    pub(super) async fn run(&mut self, session: &Session<'_>, output: &mut Output<'_>) {
         if self.is_empty() {
             return;
         }

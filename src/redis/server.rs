@@ -18,8 +18,10 @@ use crate::kv::atomic::AtomicKv;
 use crate::kv::keyspace::Keyspace;
 use crate::listener::accept::{Protocol, ServeLimits, Stream, accept_loop};
 use crate::listener::access::AccessControl;
-use crate::listener::connections::Connection;
+use crate::listener::body_budget::BodyBudget;
+use crate::listener::connections::{Connection, Connections};
 use crate::listener::limits::RequestLimits;
+use crate::listener::response_budget::ResponseBudget;
 use crate::listener::socket::TcpSocket;
 use crate::metrics::Metrics;
 use crate::security::Security;
@@ -36,6 +38,8 @@ pub(crate) struct Server {
     pub(super) access: AccessControl,
     pub(super) security: Arc<Security>,
     pub(super) limits: Setting<RequestLimits>,
+    pub(super) bodies: Arc<BodyBudget>,
+    pub(super) responses: Arc<ResponseBudget>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) env: Env,
     /// The bucket of each database.
@@ -55,6 +59,7 @@ impl Server {
         node: Arc<dyn Backend>,
         options: &RedisOptions,
         limits: Setting<RequestLimits>,
+        (bodies, responses): (Arc<BodyBudget>, Arc<ResponseBudget>),
         metrics: Arc<Metrics>,
         env: Env,
     ) -> Self {
@@ -71,19 +76,27 @@ impl Server {
             node,
             security,
             limits,
+            bodies,
+            responses,
             metrics,
             env,
         }
     }
 
     /// Serves `socket` until `shutdown`, then drains.
-    pub(crate) async fn serve(self, socket: TcpSocket, limits: Setting<ServeLimits>, shutdown: CancellationToken) {
+    pub(crate) async fn serve(
+        self,
+        socket: TcpSocket,
+        connections: Arc<Connections>,
+        limits: Setting<ServeLimits>,
+        shutdown: CancellationToken,
+    ) {
         let (env, metrics) = (self.env.clone(), Arc::clone(&self.metrics));
         #[cfg(feature = "tls")]
         let socket = crate::listener::tls::TlsListener::new(socket, Arc::clone(&self.security), env.clone(), |cause| {
             format!("-ERR {cause}; use rediss:// or --tls\r\n").into_bytes()
         });
-        accept_loop(socket, Arc::new(self), limits, env, metrics, shutdown).await;
+        accept_loop(socket, Arc::new(self), connections, limits, env, metrics, shutdown).await;
     }
 
     /// Converts a command's result to its reply, and counts the failures that an operator should see.
@@ -106,6 +119,10 @@ impl Server {
 impl Protocol for Arc<Server> {
     fn too_many_connections(&self) -> Vec<u8> {
         b"-ERR max number of clients reached\r\n".to_vec()
+    }
+
+    fn response_budget(&self) -> Option<Arc<ResponseBudget>> {
+        Some(Arc::clone(&self.responses))
     }
 
     fn serve<Io: Stream>(

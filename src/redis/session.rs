@@ -12,6 +12,7 @@ use super::pipeline::Pipeline;
 use super::server::Server;
 use super::transaction::Transaction;
 use crate::atomic::redis::{Access, Command, CommandError, Protocol, Reply, Scope, ValueType, lookup};
+use crate::listener::response_budget::SMALL_RESPONSE_BYTES;
 use crate::security::tokens::Right;
 use crate::types::{Bucket, Key};
 
@@ -99,11 +100,13 @@ impl<'a> Session<'a> {
             }
         }
         let is_string = |content_type: Option<&str>| ValueType::of(content_type) == ValueType::String;
-        self.server.node.local_hit_if(bucket, key, is_string).map(Reply::Bulk)
+        let value = self.server.node.local_hit_if(bucket, key, is_string)?;
+        // A large value must wait for the response budget.
+        (value.len() <= SMALL_RESPONSE_BYTES).then_some(Reply::Bulk(value))
     }
 
     /// Adds a command to the pipeline, or runs the pipeline and then the command.
-    pub(super) async fn receive(&mut self, args: Vec<Bytes>, pipeline: &mut Pipeline, output: &mut Output) {
+    pub(super) async fn receive(&mut self, args: Vec<Bytes>, pipeline: &mut Pipeline, output: &mut Output<'_>) {
         let result = match self.admit(args) {
             Ok(call) if self.transaction.queues(&call) => self.transaction.queue(call),
             Ok(call) if call.only_key().is_some() => {

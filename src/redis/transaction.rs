@@ -48,6 +48,10 @@ impl Transaction {
         self.queue.is_some()
     }
 
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| queue.bytes + queue.arguments * size_of::<Bytes>())
+    }
+
     /// Returns whether the command must wait for `EXEC`.
     pub(super) fn queues(&self, call: &Call) -> bool {
         self.is_open() && !matches!(call.command.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")

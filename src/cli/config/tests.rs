@@ -255,6 +255,10 @@ fn range_errors_name_key_value_source_and_valid_range() {
         ("NODE__SEEDS", "a:1,a:1", "node.seeds: must not contain duplicates, got a:1 twice"),
         ("NODE__BOOTSTRAP_EXPECT", "2", "node.bootstrap_expect: must be 1 to the number of node.seeds (0), got 2"),
         ("NODE__ADMIN_LISTEN", "127.0.0.1:7400", "node.admin_listen: must differ from node.client_listen"),
+        ("NODE__REDIS_LISTEN", "127.0.0.1:7400", "node.redis_listen: must differ from node.client_listen"),
+        ("NODE__REDIS_LISTEN", "0.0.0.0:6379", "node.redis_listen: 0.0.0.0:6379 is not a loopback address"),
+        ("NODE__REDIS__DATABASES", "sessions", "node.redis.databases: must be N=BUCKET"),
+        ("NODE__REDIS__DATABASES", "1=a,1=b", "node.redis.databases: names database 1 twice"),
         ("NODE__PEER_LISTEN", "127.0.0.1:7401", "node.peer_listen: must differ from node.admin_listen"),
     ];
     for (name, value, wanted) in cases {

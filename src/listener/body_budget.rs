@@ -1,28 +1,28 @@
-//! Memory accounting for buffered request bodies.
+//! Memory accounting for buffered requests (`node.limits.bodies`), which all client protocols of a node share.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Size up to which a body is accepted even if the budget is exhausted.
-pub(super) const SMALL_BODY_BYTES: usize = 64 << 10;
+pub(crate) const SMALL_BODY_BYTES: usize = 64 << 10;
 
 /// Total bytes of request bodies currently buffered.
 #[derive(Default)]
-pub(super) struct BodyBudget(AtomicUsize);
+pub(crate) struct BodyBudget(AtomicUsize);
 
 /// One request's share of the body budget, released on drop.
-pub(super) struct BodyReservation<'a> {
+pub(crate) struct BodyReservation<'a> {
     budget: &'a BodyBudget,
     bytes: usize,
 }
 
 impl<'a> BodyReservation<'a> {
     /// Starts an empty reservation.
-    pub(super) fn new(budget: &'a BodyBudget) -> Self {
+    pub(crate) fn new(budget: &'a BodyBudget) -> Self {
         Self { budget, bytes: 0 }
     }
 
     /// Adds `bytes` to the reservation and returns whether the request may continue.
-    pub(super) fn grow(&mut self, bytes: usize, max: usize) -> bool {
+    pub(crate) fn grow(&mut self, bytes: usize, max: usize) -> bool {
         self.bytes += bytes;
         let all = self.budget.0.fetch_add(bytes, Ordering::Relaxed) + bytes;
         // A body is always accepted if it is the only one, however low the limit.
