@@ -26,6 +26,8 @@ mod linearizable;
 mod membership;
 #[cfg(feature = "cli")]
 mod operations;
+#[cfg(feature = "redis")]
+mod redis_listener;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod restarts;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]

@@ -3,6 +3,7 @@
 mod browsers;
 mod certificates;
 mod doctor;
+mod redis;
 mod rights;
 mod rollout;
 mod site;

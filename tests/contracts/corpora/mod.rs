@@ -2,6 +2,7 @@
 //!
 //! To regenerate the seed inputs from real encodings: `QUORATE_WRITE_CORPORA=1 cargo test --test contracts corpora`.
 
+mod resp;
 mod stored;
 mod wire;
 

@@ -1,0 +1,161 @@
+//! Counters and locks through every node, while server processes are killed and paused.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::client::Connection;
+use crate::support::ports::free_addresses;
+use crate::support::server::{Server, pause, start_all};
+use crate::support::{cpu, is_full_run};
+
+/// Deletes the lock only if the caller holds it, so that it is safe to repeat.
+const UNLOCK: &str = "\"if redis.call('GET', KEYS[1]) == ARGV[1] then redis.call('DEL', KEYS[1]) end return 1\"";
+
+#[derive(Default)]
+struct History {
+    is_over: AtomicBool,
+    /// The replies to acknowledged increments.
+    counts: Mutex<BTreeSet<usize>>,
+    uncertain_increments: AtomicUsize,
+    is_locked: AtomicBool,
+    grants: AtomicUsize,
+}
+
+enum Outcome {
+    Replied(String),
+    NotApplied,
+    Unknown,
+}
+
+/// A client that moves to the next node after a failure.
+struct Client {
+    addresses: Vec<String>,
+    home: usize,
+    failures: usize,
+    connection: Option<Connection>,
+}
+
+impl Client {
+    async fn call(&mut self, command: &str) -> Outcome {
+        let address = &self.addresses[(self.home + self.failures) % self.addresses.len()];
+        if self.connection.is_none() {
+            self.connection = Connection::open(address).await.ok();
+        }
+        let outcome = match &mut self.connection {
+            None => Outcome::NotApplied,
+            Some(connection) => match connection.try_call(command).await {
+                Ok(reply) if reply.starts_with("-TRYAGAIN ") => Outcome::NotApplied,
+                Ok(reply) if reply.starts_with("-UNKNOWN ") => Outcome::Unknown,
+                Ok(reply) if reply.starts_with('-') => panic!("{command}: {reply}"),
+                Ok(reply) => return Outcome::Replied(reply),
+                Err(_) => Outcome::Unknown,
+            },
+        };
+        (self.connection, self.failures) = (None, self.failures + 1);
+        pause(Duration::from_millis(10)).await;
+        outcome
+    }
+
+    async fn repeat_until_replied(&mut self, command: &str) -> String {
+        loop {
+            if let Outcome::Replied(reply) = self.call(command).await {
+                return reply;
+            }
+        }
+    }
+
+    /// Returns to the client's own node, so that each node gets requests from the moment it is back.
+    fn go_home(&mut self) {
+        if self.failures > 0 {
+            (self.connection, self.failures) = (None, 0);
+        }
+    }
+}
+
+async fn count(mut client: Client, history: Arc<History>) {
+    while !history.is_over.load(SeqCst) {
+        client.go_home();
+        let earlier = history.counts.lock().unwrap().last().copied().unwrap_or(0);
+        match client.call("INCR counter").await {
+            Outcome::Replied(reply) => {
+                let count = reply.parse().unwrap();
+                assert!(count > earlier, "INCR returned {count} after {earlier} was acknowledged");
+                assert!(history.counts.lock().unwrap().insert(count), "two increments returned {count}");
+            }
+            Outcome::Unknown => drop(history.uncertain_increments.fetch_add(1, SeqCst)),
+            Outcome::NotApplied => {}
+        }
+    }
+}
+
+/// Takes and releases a lock without an expiry. A `SET` of unknown outcome may take it later, so the client also
+/// releases a lock that it finds under its own name.
+async fn lock(mut client: Client, history: Arc<History>) {
+    let prefix = format!("client{}-", client.home);
+    for attempt in (0..).take_while(|_| !history.is_over.load(SeqCst)) {
+        client.go_home();
+        let name = format!("{prefix}{attempt}");
+        if matches!(client.call(&format!("SET lock {name} NX")).await, Outcome::Replied(reply) if reply == "OK") {
+            assert!(!history.is_locked.swap(true, SeqCst), "two clients hold the lock");
+            assert_eq!(client.repeat_until_replied("GET lock").await, name, "the holder lost the lock");
+            history.grants.fetch_add(1, SeqCst);
+            history.is_locked.store(false, SeqCst);
+        }
+        let holder = client.repeat_until_replied("GET lock").await;
+        if holder.starts_with(&prefix) {
+            client.repeat_until_replied(&format!("EVAL {UNLOCK} 1 lock {holder}")).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kills_and_pauses_lose_no_increment_and_grant_no_lock_twice() {
+    let _cpu = cpu::exclusive().await;
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(3));
+    let mut servers = Server::cluster(3, dir.path());
+    for (server, address) in servers.iter_mut().zip(&addresses) {
+        server.set("node.redis_listen", address);
+        server.set("cluster.partitions", "16");
+    }
+    start_all(&mut servers).await;
+    let client = |home| Client { addresses: addresses.clone(), home, failures: 0, connection: None };
+    client(0).repeat_until_replied("SET counter 0").await;
+    let (history, mut clients) = (Arc::new(History::default()), tokio::task::JoinSet::new());
+    for home in 0..3 {
+        clients.spawn(count(client(home), Arc::clone(&history)));
+        clients.spawn(lock(client(home), Arc::clone(&history)));
+    }
+    // The client of a paused node may hold the lock, so only the counter must advance during a pause.
+    let mut progress = async |increments: usize, grants: usize| {
+        let done = || (history.counts.lock().unwrap().len(), history.grants.load(SeqCst));
+        let (before, deadline) = (done(), std::time::Instant::now() + Duration::from_secs(60));
+        while done().0 < before.0 + increments || done().1 < before.1 + grants {
+            assert!(std::time::Instant::now() < deadline, "no progress from {before:?} to {:?}", done());
+            assert!(clients.try_join_next().is_none(), "a client failed");
+            pause(Duration::from_millis(10)).await;
+        }
+    };
+    for victim in (0..3).cycle().take(if is_full_run() { 18 } else { 3 }) {
+        progress(10, 2).await;
+        servers[victim].kill();
+        progress(10, 2).await;
+        servers[victim].start();
+        servers[victim].wait_until_up(3).await;
+        servers[victim].signal("STOP");
+        progress(10, 0).await;
+        servers[victim].signal("CONT");
+    }
+    progress(10, 2).await;
+    history.is_over.store(true, SeqCst);
+    clients.join_all().await;
+
+    servers.iter_mut().for_each(Server::kill);
+    start_all(&mut servers).await;
+    let total: usize = client(0).repeat_until_replied("GET counter").await.parse().unwrap();
+    let (counts, uncertain) = (history.counts.lock().unwrap(), history.uncertain_increments.load(SeqCst));
+    println!("{} acknowledged, {uncertain} uncertain, {} locks", counts.len(), history.grants.load(SeqCst));
+    assert!(total >= *counts.last().unwrap(), "an acknowledged increment was lost");
+    assert!(total <= counts.len() + uncertain, "an increment was applied twice, or despite TRYAGAIN");
+}

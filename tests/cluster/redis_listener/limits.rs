@@ -1,0 +1,77 @@
+//! The limits that the Redis listener shares with HTTP.
+
+use super::client::Connection;
+use crate::support::cpu;
+use crate::support::ports::free_addresses;
+use crate::support::server::{Server, start_all};
+
+async fn start(root: &std::path::Path, settings: &[(&str, &str)]) -> (Server, String) {
+    let (mut servers, address) = (Server::cluster(1, root), free_addresses(1).remove(0));
+    for (key, value) in [("node.redis_listen", address.as_str()), ("cluster.partitions", "16")].iter().chain(settings) {
+        servers[0].set(key, value);
+    }
+    start_all(&mut servers).await;
+    (servers.remove(0), address)
+}
+
+#[tokio::test]
+async fn http_client_evicts_an_idle_redis_connection_at_the_shared_limit() {
+    let _cpu = cpu::shared().await;
+    let dir = tempfile::tempdir().unwrap();
+    let (server, address) = start(dir.path(), &[("node.limits.connections", "1")]).await;
+    let mut idle = Connection::open(&address).await.unwrap();
+    assert_eq!(idle.call("PING").await, "PONG");
+    while reqwest::get(format!("http://{}/v1/kv/b/k", server.client_address())).await.unwrap().status() == 503 {}
+    assert!(idle.try_call("PING").await.is_err());
+}
+
+#[tokio::test]
+async fn unfinished_commands_are_bounded_in_memory_and_time() {
+    let _cpu = cpu::shared().await;
+    let dir = tempfile::tempdir().unwrap();
+    let settings = [("node.limits.bodies", "1MiB"), ("node.limits.body_timeout", "2s")];
+    let (_server, address) = start(dir.path(), &settings).await;
+    let mut clients = Vec::new();
+    for _ in 0..3 {
+        clients.push(Connection::open(&address).await.unwrap());
+    }
+    clients[0].expect(&[("MULTI", "OK")]).await;
+    assert_eq!(clients[0].set_long("k", 900 << 10).await, "QUEUED");
+    assert!(clients[1].set_long("k", 900 << 10).await.contains("node.limits.bodies"));
+    clients[2].send("*2\r\n$3\r\nGET").await.unwrap();
+    assert!(clients[2].reply().await.is_err());
+    clients[0].expect(&[("EXEC", "[OK]")]).await;
+}
+
+#[tokio::test]
+async fn unread_replies_delay_only_large_reads_of_other_clients() {
+    let _cpu = cpu::shared().await;
+    let dir = tempfile::tempdir().unwrap();
+    let (_server, address) = start(dir.path(), &[("node.limits.responses", "4MiB")]).await;
+    let (mut slow, mut other) = (Connection::open(&address).await.unwrap(), Connection::open(&address).await.unwrap());
+    assert_eq!(other.set_long("big", 1 << 20).await, "OK");
+    slow.send(&"GET big\r\n".repeat(32)).await.unwrap();
+    while !other.call("GET big").await.contains("node.limits.responses") {}
+    other.expect(&[("SET small 1", "OK"), ("GET small", "1")]).await;
+    for _ in 0..32 {
+        assert_eq!(slow.reply().await.unwrap().len(), 1 << 20);
+    }
+    assert_eq!(other.call("GET big").await.len(), 1 << 20);
+}
+
+#[tokio::test]
+async fn without_a_majority_commands_report_that_nothing_changed() {
+    let _cpu = cpu::shared().await;
+    let mut nodes = super::cluster(3, |_| {}).await;
+    let mut client = super::connect(&nodes[0]).await;
+    assert_eq!(client.call("SET a 1").await, "OK");
+    crate::support::embedded::stop(nodes.split_off(1)).await;
+    while quorate::kv::admin::NodeView::status(&nodes[0]).members.iter().filter(|node| node.state == "down").count() < 2
+    {
+        tokio::task::yield_now().await;
+    }
+    let commands = ["GET a", "INCR a", "MSET a 2 b 2", "DEL a b", "DBSIZE", "FLUSHDB", "WATCH a"];
+    client.expect(&commands.map(|command| (command, "-TRYAGAIN"))).await;
+    client.expect(&[("MULTI", "OK"), ("INCR a", "QUEUED"), ("EXEC", "-EXECABORT")]).await;
+    crate::support::embedded::stop(nodes).await;
+}

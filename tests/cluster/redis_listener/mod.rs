@@ -1,0 +1,42 @@
+//! The Redis listener on real nodes: connections, databases, pipelines, transactions and faults.
+
+mod client;
+mod connections;
+mod databases;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod faults;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod limits;
+mod transactions;
+
+use quorate::options::NodeOptions;
+use quorate::{Bucket, Kv, Node};
+
+use crate::support::embedded::{config, wait_until_all_up};
+use crate::support::ports::free_addresses;
+use client::Connection;
+
+/// Starts in-memory nodes with Redis listeners.
+async fn cluster(size: usize, adjust: impl Fn(&mut NodeOptions)) -> Vec<Node> {
+    let (addresses, mut nodes) = (free_addresses(size), Vec::new());
+    for (index, address) in addresses.iter().enumerate() {
+        let mut options = NodeOptions::default();
+        adjust(&mut options);
+        let seeds = if size == 1 { Vec::new() } else { addresses.clone() };
+        let builder = Node::builder().config(config(&format!("n{index}"), address, seeds)).options(options);
+        nodes.push(builder.redis_listen("127.0.0.1:0").start().await.unwrap());
+    }
+    wait_until_all_up(&nodes).await;
+    nodes
+}
+
+async fn connect(node: &Node) -> Connection {
+    Connection::open(node.redis_addr().unwrap()).await.unwrap()
+}
+
+/// Configures a bucket, and waits until every node has its settings.
+async fn configure(nodes: &[Node], bucket: &str, settings: serde_json::Value) {
+    for node in nodes {
+        node.configure_bucket(Bucket::new(bucket).unwrap(), settings.clone()).await.unwrap();
+    }
+}
