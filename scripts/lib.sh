@@ -136,6 +136,14 @@ need_test_tools() {
   apt_get install "for the tests" "${packages[@]}"
 }
 
+# Debian's redis-server is a link to redis-check-rdb. Installing that package would also start a system service.
+need_redis() {
+  if have redis-server && have redis-cli; then return; fi
+  have redis-check-rdb || apt_get install "for redis-cli and redis-server" redis-tools
+  mkdir -p "$TOOLS"
+  ln -sf "$(command -v redis-check-rdb)" "$TOOLS/redis-server"
+}
+
 need_promtool() {
   have apt-get || return 0
   need_unpacked promtool prometheus "19 MB, to test the alert rules" ||
@@ -288,6 +296,32 @@ need_released_binary() {
   mkdir -p "$QUORATE_RELEASES"
   cp "$CARGO_TARGET_DIR/release/quorate" "$QUORATE_RELEASES/quorate-$1"
   take_over_target
+}
+
+# Repeats a Redis command until it returns OK. $1: port. Then: arguments of redis-cli.
+wait_for_ok() {
+  local deadline=$((SECONDS + 60)) reply
+  until reply=$(redis-cli -p "$@" 2>&1) && [ "$reply" = OK ]; do
+    [ "$SECONDS" -lt "$deadline" ] || die "port $1 is not ready: $reply"
+    sleep 0.1
+  done
+}
+
+# Starts three servers, whose Redis database 0 is linearizable and 1 is a cache. Sets REDIS_PORTS, and SERVER_PIDS and
+# SERVER_DIR, which are removed at exit. $1: binary. $2: first port.
+start_redis_cluster() {
+  local port seeds="127.0.0.1:$(($2 + 2)),127.0.0.1:$(($2 + 12)),127.0.0.1:$(($2 + 22))"
+  SERVER_DIR=$(mktemp -d) SERVER_PIDS=() REDIS_PORTS=()
+  trap 'kill "${SERVER_PIDS[@]}" 2>/dev/null || true; wait; rm -rf "$SERVER_DIR"' EXIT
+  for port in "$2" $(($2 + 10)) $(($2 + 20)); do
+    "$1" server --data-dir "$SERVER_DIR/$port" --client-listen "127.0.0.1:$port" --admin-listen "127.0.0.1:$((port + 1))" \
+      --peer-listen "127.0.0.1:$((port + 2))" --redis-listen "127.0.0.1:$((port + 3))" --set "node.seeds=$seeds" \
+      --set node.disk_reserve=64MiB --set node.log.filter=error >/dev/null &
+    SERVER_PIDS+=($!) REDIS_PORTS+=($((port + 3)))
+  done
+  for port in "${REDIS_PORTS[@]}"; do wait_for_ok "$port" SET ready 1; done
+  "$1" bucket set redis1 role=cache ttl=1h --endpoint "http://127.0.0.1:$2" >/dev/null
+  for port in "${REDIS_PORTS[@]}"; do wait_for_ok "$port" -n 1 FLUSHDB; done
 }
 
 # -- Read-only checks shared by scripts/test and scripts/check --
