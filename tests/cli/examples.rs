@@ -50,8 +50,9 @@ fn script(steps: &[(String, Vec<String>)], base: u16) -> String {
             let (documented, port) = (7400 + 10 * node + service, base + 10 * node + service);
             script = script.replace(&format!("127.0.0.1:{documented}"), &format!("127.0.0.1:{port}"));
         }
+        script = script.replace(&format!("-p {}", 7403 + 10 * node), &format!("-p {}", base + 3 + 10 * node));
     }
-    assert!(!script.contains("127.0.0.1:74"), "a port that no node has:\n{script}");
+    assert!(!script.contains("127.0.0.1:74") && !script.contains("-p 74"), "a port that no node has:\n{script}");
     script
 }
 
