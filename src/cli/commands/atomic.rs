@@ -41,7 +41,7 @@ pub(super) async fn incr(mut args: IncrArgs) -> Result<(), Failure> {
     let amount = args.amount.take().or_else(|| args.object.take_next_argument()).unwrap_or_else(|| "1".into());
     let amount = amount.parse().map_err(|_| {
         let text = format!("the amount must be a signed 64-bit integer, got {:?}", excerpt(&amount));
-        Failure::new(Exit::Usage, text, "")
+        Failure::new(Exit::Usage, text, "give a whole number, such as 5 or -2")
     })?;
     let (id, levels) = (object_id(&args.object)?, Levels::for_write(None, None, None, false));
     let request = WriteRequest::increment(id.clone(), amount);
