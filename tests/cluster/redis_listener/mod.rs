@@ -3,6 +3,9 @@
 mod client;
 mod connections;
 mod databases;
+mod differential;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod export;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod faults;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]

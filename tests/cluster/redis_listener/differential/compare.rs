@@ -1,0 +1,302 @@
+//! Sends the same requests to Quorate and to Redis, and compares the replies byte for byte.
+//!
+//! The exceptions are replies that depend on a clock, on chance, on an unspecified order or on the precision of C's
+//! `long double`. Each has its own comparison, after which both servers have the same state again.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::UNIX_EPOCH;
+
+use super::generate::{Generator, MULTI_KEY, is_one_of, later_seconds, sets_relative_expiry};
+use super::wire::{Connection, Frame, Text};
+
+const RANDOM: &str = "SPOP SRANDMEMBER HRANDFIELD ZRANDMEMBER";
+const SCANS: &str = "HSCAN SSCAN ZSCAN";
+const UNORDERED: &str = "HKEYS HVALS HGETALL SMEMBERS";
+const INEXACT: &str = "TTL PTTL INCRBYFLOAT HINCRBYFLOAT";
+const EXPIRING: &str = "SET SETEX PSETEX GETEX EXPIRE PEXPIRE EXPIREAT PEXPIREAT";
+/// Largest accepted difference between the times at which the two servers run a command.
+const CLOCK_TOLERANCE_MS: i64 = 120_000;
+
+/// Applies each function with patterns to `ARGV`. Only the fact of an error is compared.
+const PATTERN_SCRIPT: &str = "
+    local s, p, r, n = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
+    local function try(...) local all = {pcall(...)} return all[1] and all end
+    local function each() local all = {} for a, b in s:gmatch(p) do all[#all + 1] = {a, b} end return all end
+    if not pcall(string.match, s, p) then return 'malformed' end
+    return {try(string.find, s, p, n), try(string.find, s, p, n, true), try(string.match, s, p, n), try(each),
+        try(string.gsub, s, p, r), try(string.gsub, s, p, r, n), try(string.gsub, s, p, {a = 1, b = false}),
+        try(string.gsub, s, p, function(a, b) return b and a .. b end)}";
+
+/// Scripts whose replies, including errors, must be equal.
+const SCRIPTS: &[&str] = &[
+    "return {1, 2.9, -2.9, 'a', true, false, {ok = 'fine'}, {err = 'MY error'}, {{}}, nil, 3}",
+    "return {{double = 1.5}, {map = {a = 1}}, {set = {a = true}}, KEYS, ARGV, #KEYS}",
+    "return {redis.status_reply('A B'), redis.error_reply('A B'), redis.error_reply('A'), redis.error_reply('-A B')}",
+    "return {redis.sha1hex(''), redis.sha1hex(1), redis.call('PING'), redis.call('ECHO', 0.1), #redis.call('TIME')}",
+    "redis.replicate_commands() redis.log(redis.LOG_DEBUG, 'x')",
+    "return redis.call('SET', KEYS[1], 1e15) and {redis.call('GET', KEYS[1]), redis.pcall('LPOP', KEYS[1])}",
+    "redis.call('SET', KEYS[1], 'kept')\nredis.call('INCR', KEYS[1])",
+    "return {pcall(redis.call, 'INCR', KEYS[1])}",
+    "return {redis.pcall(), redis.pcall('NOSUCH'), redis.pcall('GET'), redis.pcall('GET', {}), redis.pcall('MULTI')}",
+    "error('plain')",
+    "error({err = 'MY error'})",
+    "local a = nil\n\nreturn a.b",
+    "return missing",
+    "created = 1",
+    "return (",
+    "return {xpcall(function() error('a', 0) end, function(e) return e .. 'b' end)}",
+    "return {select(2, pcall(error, 'a')), select('#', pcall(unpack, {1, 2, 3}, 2)), unpack({1, 2, 3}, -1 + 2, 2)}",
+    "local t = {3, 1, 2} table.insert(t, 9) table.insert(t, 1, 7) local r = table.remove(t, 2) table.sort(t) \
+     local u = {unpack(t)} table.sort(u, function(a, b) return a > b end) \
+     return {r, table.remove(t), table.concat(t, ','), u, table.maxn({[7] = 1}), select('#', table.remove({}))}",
+    "return {('ab'):rep(3), ('ab'):rep(-1), string.format('%5.2f %q', 1.5, 'a'), tostring(1e100), tostring(nil), \
+     tostring(setmetatable({}, {__tostring = function() return 'x' end})), math.random(3, 3), math.floor(-1.5)}",
+];
+
+/// Two connections with the same protocol, to empty databases.
+pub(super) struct Pair {
+    quorate: Connection,
+    redis: Connection,
+    /// The seed and the protocol.
+    label: String,
+    recent: VecDeque<Vec<Text>>,
+    /// The commands that have returned something other than an error.
+    succeeded: BTreeSet<Text>,
+}
+
+fn words(command: &str) -> Vec<Text> {
+    command.split(' ').map(Text::from).collect()
+}
+
+fn on_key(name: &str, key: &Text, rest: &[Text]) -> Vec<Text> {
+    [&[name.into(), key.clone()], rest].concat()
+}
+
+/// Runs `count` random requests and the fixed scripts. Returns the names of the commands that succeeded.
+pub(super) fn run(quorate: &str, redis: &str, protocol: u8, seed: u64, count: usize) -> BTreeSet<Text> {
+    let [quorate, redis] = [quorate, redis].map(|address| Connection::open(address).unwrap());
+    let label = format!("QUORATE_SEED={seed}, RESP{protocol}");
+    let mut pair = Pair { quorate, redis, label, recent: VecDeque::new(), succeeded: BTreeSet::new() };
+    assert!(!pair.both(&words(&format!("HELLO {protocol}"))).0.is_error());
+    pair.both(&words("DEL string hash list set zset lex"));
+    let mut generator = Generator::new(seed);
+    for _ in 0..count {
+        let key = generator.key();
+        match generator.below(20) {
+            0 => pair.transaction(&mut generator, key),
+            1 => pair.scripted(&mut generator, key),
+            2 => drop(
+                pair.same(&[vec!["EVAL".into(), PATTERN_SCRIPT.into(), "0".into()], generator.pattern_case()].concat()),
+            ),
+            _ => pair.command(&generator.command(key)),
+        }
+        if generator.below(4) == 0 {
+            pair.compare_state(key);
+        }
+    }
+    for script in SCRIPTS {
+        pair.same(&["EVAL", script, "1", "string", "argument"].map(Text::from));
+    }
+    pair.succeeded
+}
+
+/// Returns a command on `key` alone whose reply and effect are the same on both servers, apart from order.
+fn exact_command(generator: &mut Generator, key: &str) -> Vec<Text> {
+    loop {
+        let args = generator.command(key);
+        let is_inexact = [RANDOM, SCANS, INEXACT].iter().any(|names| is_one_of(&args, names));
+        let may_be_capped = is_one_of(&args, EXPIRING) && args.iter().any(|arg| arg.number() > Some(later_seconds()));
+        if !(is_inexact
+            || may_be_capped
+            || sets_relative_expiry(&args)
+            || (is_one_of(&args, MULTI_KEY) && args.len() > 2))
+        {
+            return args;
+        }
+    }
+}
+
+fn in_order(args: &[Text], reply: Frame) -> Frame {
+    if is_one_of(args, UNORDERED) { reply.sorted(if args[0].is("HGETALL") { 2 } else { 1 }) } else { reply }
+}
+
+impl Pair {
+    fn both(&mut self, args: &[Text]) -> (Frame, Frame) {
+        self.record(args);
+        (self.quorate.call(args), self.redis.call(args))
+    }
+
+    fn record(&mut self, args: &[Text]) {
+        self.recent.push_back(args.to_vec());
+        self.recent.drain(..self.recent.len().saturating_sub(12));
+    }
+
+    fn check(&self, agree: bool, ours: &Frame, theirs: &Frame) {
+        let recent = || self.recent.iter().map(|args| format!("  {args:?}\n")).collect::<String>();
+        assert!(agree, "{}: after\n{}Quorate: {ours:?}\nRedis:   {theirs:?}", self.label, recent());
+    }
+
+    fn same(&mut self, args: &[Text]) -> Frame {
+        let (ours, theirs) = self.both(args);
+        let (ours, theirs) = (in_order(args, ours), in_order(args, theirs));
+        self.check(ours == theirs, &ours, &theirs);
+        ours
+    }
+
+    /// Compares numbers with a tolerance, and anything else exactly. Returns both replies.
+    fn close(&mut self, args: &[Text], tolerance: impl Fn(f64) -> f64) -> (Frame, Frame) {
+        let (ours, theirs) = self.both(args);
+        let is_close =
+            ours.number::<f64>().zip(theirs.number::<f64>()).is_some_and(|(a, b)| (a - b).abs() <= tolerance(b));
+        self.check(ours == theirs || (is_close && ours.shape() == theirs.shape()), &ours, &theirs);
+        (ours, theirs)
+    }
+
+    fn close_in_time(&mut self, args: &[Text], unit_ms: i64) -> Frame {
+        self.close(args, |time| if time < 0.0 { 0.0 } else { (CLOCK_TOLERANCE_MS / unit_ms) as f64 }).0
+    }
+
+    fn command(&mut self, args: &[Text]) {
+        let reply = match args {
+            _ if is_one_of(args, RANDOM) => self.random(args),
+            _ if is_one_of(args, SCANS) => self.scan(args),
+            _ if args[0].is("TTL") => self.close_in_time(args, 1000),
+            _ if args[0].is("PTTL") => self.close_in_time(args, 1),
+            _ if is_one_of(args, INEXACT) => self.add_float(args),
+            _ => self.same(args),
+        };
+        if !reply.is_error() {
+            self.succeeded.insert(Text(args[0].0.to_ascii_uppercase()));
+            if is_one_of(args, EXPIRING) {
+                self.align_expiry(&args[1], sets_relative_expiry(args));
+            }
+        }
+    }
+
+    /// Compares the expiries, then replaces one that depends on a clock or that Quorate has capped.
+    fn align_expiry(&mut self, key: &Text, is_relative: bool) {
+        let (ours, theirs) = self.both(&on_key("PEXPIRETIME", key, &[]));
+        let [our_time, their_time] = [&ours, &theirs].map(|reply| reply.number::<i64>().unwrap());
+        let latest = (UNIX_EPOCH.elapsed().unwrap() + quorate::kv::LONGEST_TTL).as_millis() as i64;
+        let is_inexact = their_time > latest || (is_relative && their_time > 0);
+        let tolerance = if is_inexact { CLOCK_TOLERANCE_MS } else { 0 };
+        self.check((our_time - their_time.min(latest)).abs() <= tolerance, &ours, &theirs);
+        if is_inexact {
+            self.same(&on_key("EXPIREAT", key, &words(&later_seconds().to_string())));
+        }
+    }
+
+    fn add_float(&mut self, args: &[Text]) -> Frame {
+        // The error of a `long double` is relative to the operands, which can be far larger than their sum.
+        let amount = args.last().and_then(Text::number::<f64>).unwrap_or(0.0);
+        let (ours, theirs) = self.close(args, |sum| (sum.abs() + amount.abs()) * 1e-15 + 1e-16);
+        if ours != theirs {
+            let sum = ours.leaves().remove(0);
+            self.same(&match args {
+                [_, key, field, _] => on_key("HSET", key, &[field.clone(), sum]),
+                _ => on_key("SET", &args[1], &[sum, "KEEPTTL".into()]),
+            });
+        }
+        ours
+    }
+
+    /// Checks that the reply has the shape of Redis's, and holds elements of the collection.
+    fn random(&mut self, args: &[Text]) -> Frame {
+        self.record(args);
+        let (key, copy) = (&args[1], Text::from("copy"));
+        self.redis.call(&on_key("DEL", &copy, &[]));
+        self.redis.call(&on_key("COPY", key, std::slice::from_ref(&copy)));
+        let (ours, theirs) =
+            (self.quorate.call(args), self.redis.call(&[&[args[0].clone(), copy], &args[2..]].concat()));
+        self.check(ours.shape() == theirs.shape(), &ours, &theirs);
+        let leaves = ours.leaves();
+        if ours.is_error() || leaves.is_empty() {
+            return ours;
+        }
+        let (all, group) = match args[0].0[0].to_ascii_uppercase() {
+            b'H' => (on_key("HGETALL", key, &[]), 2),
+            b'Z' => (on_key("ZRANGE", key, &words("0 -1 WITHSCORES")), 2),
+            _ => (on_key("SMEMBERS", key, &[]), 1),
+        };
+        let all = self.redis.call(&all);
+        let (elements, chosen) = (all.leaves(), leaves.chunks(if args.len() == 4 { 2 } else { 1 }));
+        let may_repeat = args.get(2).is_some_and(|count| count.0.starts_with(b"-"));
+        let is_distinct = chosen.clone().collect::<BTreeSet<_>>().len() == chosen.len();
+        let are_members = chosen.clone().all(|one| elements.chunks(group).any(|element| element.starts_with(one)));
+        self.check(are_members && (may_repeat || is_distinct), &ours, &all);
+        if args[0].is("SPOP") {
+            self.redis.call(&on_key("SREM", key, &leaves));
+        }
+        ours
+    }
+
+    /// Compares Quorate's only page with all pages of Redis.
+    fn scan(&mut self, args: &[Text]) -> Frame {
+        let (ours, theirs) = self.both(args);
+        if ours.is_error() || theirs.is_error() {
+            self.check(ours == theirs, &ours, &theirs);
+            return ours;
+        }
+        let (mut next, mut found) = (args.to_vec(), Vec::new());
+        next[2] = "0".into();
+        let cursor = loop {
+            let page = self.redis.call(&next);
+            found.extend_from_slice(page.items()[1].items());
+            next[2] = page.leaves().remove(0);
+            if next[2].is("0") {
+                break page.items()[0].clone();
+            }
+        };
+        let group = if args[0].is("SSCAN") { 1 } else { 2 };
+        let mut expected = Frame::Aggregate('*', found).sorted(group);
+        if let (Frame::Aggregate(_, members), 1) = (&mut expected, group) {
+            // Redis can return a member twice while it resizes a table.
+            members.dedup();
+        }
+        self.check(ours.items()[0] == cursor && ours.items()[1].clone().sorted(group) == expected, &ours, &expected);
+        ours
+    }
+
+    fn transaction(&mut self, generator: &mut Generator, key: &str) {
+        let commands: Vec<_> = (0..generator.below(5)).map(|_| exact_command(generator, key)).collect();
+        if generator.below(2) == 0 {
+            self.same(&on_key("WATCH", &key.into(), &[]));
+        }
+        self.same(&words("MULTI"));
+        commands.iter().for_each(|args| drop(self.same(args)));
+        let replies = self.both(&words("EXEC"));
+        let [ours, theirs] = [replies.0, replies.1].map(|reply| match reply {
+            Frame::Aggregate(marker, replies) if replies.len() == commands.len() => {
+                Frame::Aggregate(marker, commands.iter().zip(replies).map(|(args, one)| in_order(args, one)).collect())
+            }
+            other => other,
+        });
+        self.check(ours == theirs, &ours, &theirs);
+    }
+
+    fn scripted(&mut self, generator: &mut Generator, key: &str) {
+        let args = exact_command(generator, key);
+        if !is_one_of(&args, UNORDERED) {
+            let script =
+                ["return (redis.call(unpack(ARGV)))", "return {redis.pcall(unpack(ARGV))}"][generator.below(2)];
+            let name = if generator.below(4) == 0 { "EVAL_RO" } else { "EVAL" };
+            self.same(&[[name, script, "1", key].map(Text::from).to_vec(), args].concat());
+        }
+    }
+
+    /// Compares the type, the whole value and the expiry. A key that has another type than its name is then deleted.
+    fn compare_state(&mut self, key: &str) {
+        let value_type = self.same(&words(&format!("TYPE {key}"))).leaves().remove(0);
+        self.same(&words(&match &value_type.0[..] {
+            b"hash" => format!("HGETALL {key}"),
+            b"list" => format!("LRANGE {key} 0 -1"),
+            b"set" => format!("SMEMBERS {key}"),
+            b"zset" => format!("ZRANGE {key} 0 -1 WITHSCORES"),
+            _ => format!("GET {key}"),
+        }));
+        self.same(&words(&format!("PEXPIRETIME {key}")));
+        if key != "lex" && !value_type.is(key) {
+            self.same(&words(&format!("DEL {key}")));
+        }
+    }
+}

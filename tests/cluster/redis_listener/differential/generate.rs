@@ -1,0 +1,232 @@
+//! Random commands with awkward arguments.
+
+use std::sync::LazyLock;
+use std::time::UNIX_EPOCH;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+
+use super::wire::Text;
+
+pub(super) const MULTI_KEY: &str = "DEL UNLINK EXISTS TOUCH MGET";
+
+/// The keys that change their type. In `lex` all scores are equal, as ranges by member require.
+const KEYS: &[&str] = &["string", "hash", "list", "set", "zset"];
+
+/// Each key with the commands that are mostly sent to it. `@` is the key. A word in lower case names a pool of
+/// arguments, and may have the suffix `?` (optional), `*` (up to three) or `+` (one to four).
+const TEMPLATES: &[(&str, &str)] = &[
+    (
+        "string",
+        "SET @ value; SET @ int; SET @ value set_option*; SETNX @ value; SETEX @ time value; PSETEX @ time value; \
+         GET @; GETSET @ value; GETDEL @; GETEX @ set_option*; APPEND @ value; STRLEN @; GETRANGE @ int int; \
+         SUBSTR @ int int; SETRANGE @ int value; INCR @; DECR @; INCRBY @ int; DECRBY @ int; INCRBYFLOAT @ float; \
+         MGET @ key*; MSET @ value",
+    ),
+    (
+        "any",
+        "DEL @; UNLINK @ key?; EXISTS @ key*; TOUCH @ key?; TYPE @; EXPIRE @ time expire_option*; \
+         PEXPIRE @ time expire_option?; EXPIREAT @ time expire_option?; PEXPIREAT @ time expire_option*; PERSIST @; \
+         TTL @; PTTL @; EXPIRETIME @; PEXPIRETIME @",
+    ),
+    (
+        "hash",
+        "HSET @ field_value+; HMSET @ field_value+; HSETNX @ member value; HDEL @ member+; HGET @ member; \
+         HMGET @ member+; HEXISTS @ member; HSTRLEN @ member; HLEN @; HKEYS @; HVALS @; HGETALL @; \
+         HINCRBY @ member int; HINCRBYFLOAT @ member float; HRANDFIELD @ int?; HRANDFIELD @ int WITHVALUES; \
+         HSCAN @ 0 scan_option*",
+    ),
+    (
+        "list",
+        "LPUSH @ member+; RPUSH @ member+ member+; LPUSHX @ member+; RPUSHX @ member+; LPOP @ int?; RPOP @ int?; \
+         LLEN @; LINDEX @ int; LSET @ int member; LRANGE @ int int; LTRIM @ int int; LINSERT @ side member member; \
+         LREM @ int member; LPOS @ member lpos_option*",
+    ),
+    (
+        "set",
+        "SADD @ member+; SADD @ member+; SREM @ member+; SCARD @; SISMEMBER @ member; SMISMEMBER @ member+; \
+         SMEMBERS @; SPOP @ int?; SRANDMEMBER @ int?; SSCAN @ 0 scan_option*",
+    ),
+    (
+        "zset",
+        "ZADD @ score_member+; ZADD @ score_member+; ZADD @ zadd_option* score_member; ZINCRBY @ float member; \
+         ZADD @ zadd_option* score_member+; ZREM @ member+; ZCARD @; ZSCORE @ member; ZMSCORE @ member+; \
+         ZRANK @ member; ZREVRANK @ member; ZCOUNT @ bound bound; ZPOPMIN @ int?; ZPOPMAX @ int?; \
+         ZRANGE @ int int range_option*; ZRANGE @ bound bound BYSCORE range_option*; \
+         ZREVRANGE @ int int range_option?; ZRANGEBYSCORE @ bound bound range_option*; \
+         ZREVRANGEBYSCORE @ bound bound range_option*; ZREMRANGEBYRANK @ int int; ZREMRANGEBYSCORE @ bound bound; \
+         ZRANDMEMBER @ int?; ZRANDMEMBER @ int WITHSCORES; ZSCAN @ 0 scan_option*",
+    ),
+    (
+        "lex",
+        "ZADD @ 0 member 0 member 0 member; ZLEXCOUNT @ edge edge; ZRANGEBYLEX @ edge edge range_option?; \
+         ZREVRANGEBYLEX @ edge edge range_option?; ZRANGE @ edge edge BYLEX range_option*; ZREMRANGEBYLEX @ edge edge",
+    ),
+];
+
+/// Each pool's alternatives, which are templates themselves. `_` is the empty string and `~` a space; `BINARY` and
+/// `LONG` stand for such values, and `LATER` for [`later_seconds`].
+const POOLS: &[(&str, &str)] = &[
+    ("key", "string|hash|list|set|zset"),
+    ("small", "0|1|2|3|5|-1|-2|-3|-1|0"),
+    ("int", "small|small|small|small|small|small|10|-10|100|odd_int"),
+    (
+        "odd_int",
+        "9223372036854775807|-9223372036854775808|9223372036854775808|-9223372036854775807|4611686018427387904|\
+         2147483648|-0|+1|01|1.0|~1|1~|_|x|1e2",
+    ),
+    ("float", "small|small|1.5|-0.25|0.1|3.0e3|odd_float"),
+    ("odd_float", "inf|-inf|+inf|Infinity|nan|-0|.5|5.|+2|1e17|1e-5|123456789.123456789|1e|~1|1~|_|x|--1|."),
+    ("member", "a|b|c|a|b|c|ab|B|1|10|-1|_|odd_member"),
+    ("odd_member", "BINARY|LONG|é|\"\\|{\"base64\":\"YQ==\"}|a~b|\r\n|*|[a]|nx"),
+    ("value", "member|int|float"),
+    ("field_value", "member value"),
+    ("score_member", "float member"),
+    ("time", "5000000|7000000|LATER|LATER|LATER000|LATER499|LATER500|0|-1|odd_int"),
+    ("set_option", "NX|XX|GET|KEEPTTL|PERSIST|EX time|PX time|EXAT time|PXAT time"),
+    ("expire_option", "NX|XX|GT|LT"),
+    ("side", "BEFORE|AFTER"),
+    ("lpos_option", "RANK int|COUNT int|MAXLEN int"),
+    ("scan_option", "MATCH glob|MATCH glob|COUNT int"),
+    ("glob", "*|a*|?|*b|[a-c]|[^a]*|[c-a]?|\\*|\\[a]|[a|*1*|[]|[\\]a]|a\\|_|?*?"),
+    ("zadd_option", "NX|XX|GT|LT|CH|INCR"),
+    ("bound", "float|float|-inf|+inf|-inf|+inf|(0|(1|(1.5|(-inf|(inf|(|(x|1e999"),
+    ("edge", "-|+|-|+|[a|(a|[b|(c|[ab|[|(|[1|a|_|+a"),
+    ("range_option", "WITHSCORES|REV|LIMIT small small|LIMIT int int"),
+    ("junk", "value|odd_int|set_option|zadd_option|range_option|scan_option"),
+];
+
+/// The parts of random Lua patterns, subjects and replacements.
+const PATTERN_PARTS: &str =
+    "a b a . %a %d %s %W [ab] [^a] [a-c] []] [%d-] * + - ? ( ) (a) (.) () ^ $ % %1 %b() %f[%w] [";
+const SUBJECT_PARTS: &str = "a a b c 1 ( ) ] - ^ ~ %";
+const REPLACEMENT_PARTS: &str = "x %0 %1 %2 %% %x";
+
+pub(super) struct Generator(StdRng);
+
+impl Generator {
+    pub(super) fn new(seed: u64) -> Self {
+        Self(StdRng::seed_from_u64(seed))
+    }
+
+    pub(super) fn below(&mut self, bound: usize) -> usize {
+        self.0.random_range(0..bound)
+    }
+
+    fn pick<'a>(&mut self, choices: impl Iterator<Item = &'a str>) -> &'a str {
+        choices.collect::<Vec<_>>().choose(&mut self.0).unwrap()
+    }
+
+    /// Returns the names of all commands that are generated.
+    pub(super) fn names() -> impl Iterator<Item = &'static str> {
+        TEMPLATES.iter().flat_map(|(_, templates)| templates.split("; ")).map(|one| one.split(' ').next().unwrap())
+    }
+
+    pub(super) fn key(&mut self) -> &'static str {
+        if self.below(8) == 0 { "lex" } else { self.pick(KEYS.iter().copied()) }
+    }
+
+    /// Returns a command on `key`, usually one for the type after which the key is named.
+    pub(super) fn command(&mut self, key: &str) -> Vec<Text> {
+        loop {
+            let group = match self.below(20) {
+                _ if key == "lex" => key,
+                0 => self.pick(KEYS.iter().copied()),
+                1..=4 => "any",
+                _ => key,
+            };
+            let template = self.pick(TEMPLATES.iter().find(|(name, _)| *name == group).unwrap().1.split("; "));
+            let mut args = Vec::new();
+            self.expand(template, &mut args);
+            args[1] = key.into();
+            if self.below(8) == 0 && !(key == "lex" && args[0].is("ZADD")) {
+                self.damage(&mut args);
+            }
+            if self.below(4) == 0 {
+                args.iter_mut().for_each(|arg| arg.0.make_ascii_lowercase());
+            }
+            if is_comparable(&args) {
+                return args;
+            }
+        }
+    }
+
+    fn expand(&mut self, template: &str, args: &mut Vec<Text>) {
+        for word in template.split(' ') {
+            let Some((_, pool)) = POOLS.iter().find(|(name, _)| *name == word.trim_end_matches(['?', '*', '+'])) else {
+                args.push(match word {
+                    "BINARY" => Text(b"\xff\xc3\x01".to_vec()),
+                    "LONG" => Text(vec![b'z'; 60]),
+                    _ if word.starts_with("LATER") => Text(format!("{}{}", later_seconds(), &word[5..]).into()),
+                    _ => word.replace('_', "").replace('~', " ").as_str().into(),
+                });
+                continue;
+            };
+            let count = match word.chars().last() {
+                Some('?') => self.below(2),
+                Some('*') => self.below(4),
+                Some('+') => 1 + self.below(4),
+                _ => 1,
+            };
+            for _ in 0..count {
+                let alternative = self.pick(pool.split('|'));
+                self.expand(alternative, args);
+            }
+        }
+    }
+
+    /// Removes, inserts or replaces an argument after the key.
+    fn damage(&mut self, args: &mut Vec<Text>) {
+        let (at, mut junk) = (2 + self.below(args.len() - 1), Vec::new());
+        if self.below(3) > 0 {
+            self.expand("junk", &mut junk);
+        }
+        let end = args.len().min(at + self.below(2));
+        args.splice(at..end, junk);
+    }
+
+    /// Returns a subject, a Lua pattern, a replacement and a start position.
+    pub(super) fn pattern_case(&mut self) -> Vec<Text> {
+        let mut join = |parts: &'static str, max| {
+            let text: String = (0..self.below(max)).map(|_| self.pick(parts.split(' '))).collect();
+            Text(text.replace('~', " ").into())
+        };
+        let mut args = vec![join(SUBJECT_PARTS, 9), join(PATTERN_PARTS, 5), join(REPLACEMENT_PARTS, 3)];
+        self.expand("small", &mut args);
+        args
+    }
+}
+
+/// Returns a round Unix time about a year ahead.
+pub(super) fn later_seconds() -> i64 {
+    static LATER: LazyLock<u64> =
+        LazyLock::new(|| (UNIX_EPOCH.elapsed().unwrap().as_secs() / 10_000_000 + 4) * 10_000_000);
+    *LATER as i64
+}
+
+pub(super) fn is_one_of(args: &[Text], names: &str) -> bool {
+    names.split(' ').any(|name| args[0].is(name))
+}
+
+/// Returns whether the command can set an expiry that depends on the clock.
+pub(super) fn sets_relative_expiry(args: &[Text]) -> bool {
+    is_one_of(args, "SETEX PSETEX EXPIRE PEXPIRE")
+        || (is_one_of(args, "SET GETEX") && args.iter().any(|arg| arg.is("EX") || arg.is("PX")))
+}
+
+/// Excludes expiries that pass during the test, and sizes that only Quorate limits.
+fn is_comparable(args: &[Text]) -> bool {
+    let has = |range: std::ops::RangeInclusive<i64>| {
+        args.iter().filter_map(Text::number).any(|number| range.contains(&number))
+    };
+    let is_large = is_one_of(args, "SETRANGE") && has(1000..=i64::MAX);
+    let repeats_much = is_one_of(args, "SRANDMEMBER HRANDFIELD ZRANDMEMBER") && has(i64::MIN + 1..=-1000);
+    let is_soon = sets_relative_expiry(args) && has(1..=1_000_000);
+    // Other arguments of these commands would become keys of their own.
+    let is_other_key = args[0].is("MSET") && args.len() > 3;
+    // Redis 7.0 overflows when it negates this rank. Quorate refuses it, as later versions do.
+    let overflows = args[0].is("LPOS") && has(i64::MIN..=i64::MIN);
+    let has_empty_key = is_one_of(args, MULTI_KEY) && args.iter().any(|arg| arg.0.is_empty());
+    !(has_empty_key || overflows || is_large || repeats_much || is_soon || is_other_key)
+}

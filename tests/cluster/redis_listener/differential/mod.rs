@@ -1,0 +1,86 @@
+//! Sends seeded random requests to Quorate and to redis-server, and compares the replies.
+//!
+//! `QUORATE_SEED` and `QUORATE_SEEDS` give the first seed and the number of seeds.
+
+mod compare;
+mod generate;
+mod wire;
+
+use std::collections::BTreeSet;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use super::{cluster, configure};
+use crate::support::ports::reserve;
+use crate::support::skip::skip;
+use crate::support::{cpu, is_full_run};
+use generate::Generator;
+use wire::{Connection, Text};
+
+/// A redis-server on loopback that stores nothing on disk.
+struct Redis {
+    process: Child,
+    address: String,
+}
+
+impl Redis {
+    /// Starts the server, or marks the test as skipped.
+    fn start() -> Option<Self> {
+        // Later versions print scores differently and reword some errors.
+        let version = Command::new("redis-server").arg("--version").output().map(|output| output.stdout);
+        if !version.is_ok_and(|text| String::from_utf8_lossy(&text).contains("v=7.0.")) {
+            skip("redis-server 7.0 is not installed");
+            return None;
+        }
+        let port = reserve(1)[0].to_string();
+        let args = ["--bind", "127.0.0.1", "--port", &port, "--save", ""];
+        let process = Command::new("redis-server").args(args).stdout(Stdio::null()).spawn().unwrap();
+        let redis = Self { process, address: format!("127.0.0.1:{port}") };
+        let is_listening = (0..3000).any(|_| {
+            std::thread::sleep(Duration::from_millis(10));
+            Connection::open(&redis.address).is_ok()
+        });
+        assert!(is_listening, "redis-server does not listen on {}", redis.address);
+        Some(redis)
+    }
+}
+
+impl Drop for Redis {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Compares Redis with three nodes whose database 0 has these settings. Each seed uses another node, so that some keys
+/// are forwarded.
+async fn replies_agree(settings: serde_json::Value, default_first_seed: u64) {
+    let _cpu = cpu::shared().await;
+    let Some(redis) = Redis::start() else { return };
+    let nodes = cluster(3, |_| {}).await;
+    configure(&nodes, "redis0", settings).await;
+    let variable = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let first = variable("QUORATE_SEED").unwrap_or(default_first_seed);
+    let seeds = variable("QUORATE_SEEDS").unwrap_or(if is_full_run() { 20 } else { 2 });
+    let requests = if is_full_run() { 3000 } else { 800 };
+    let mut succeeded = BTreeSet::new();
+    for seed in first..first + seeds {
+        let (ours, theirs) = (nodes[seed as usize % 3].redis_addr().unwrap().to_string(), redis.address.clone());
+        let run = move || compare::run(&ours, &theirs, 2 + (seed % 2) as u8, seed, requests);
+        succeeded.extend(tokio::task::spawn_blocking(run).await.unwrap());
+    }
+    if seeds > 1 {
+        let missing: Vec<_> = Generator::names().filter(|name| !succeeded.contains(&Text::from(*name))).collect();
+        assert!(missing.is_empty(), "these commands never succeeded: {missing:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn linearizable_bucket_replies_as_redis_does() {
+    replies_agree(serde_json::json!({"mode": "linearizable"}), 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cache_bucket_replies_as_redis_does() {
+    replies_agree(serde_json::json!({"role": "cache", "ttl": "1h"}), 1000).await;
+}

@@ -1,0 +1,47 @@
+//! Collections survive `quorate export` and `quorate import` exactly.
+
+use super::client::Connection;
+use crate::support::cpu;
+use crate::support::ports::free_addresses;
+use crate::support::process::{quorate, stderr};
+use crate::support::server::{Server, start_all};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_restores_binary_members_exact_scores_and_expiries() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let (mut servers, address) = (Server::cluster(1, root.path()), free_addresses(1).remove(0));
+    servers[0].set("node.redis_listen", &address);
+    start_all(&mut servers).await;
+    let mut connection = Connection::open(&address).await.unwrap();
+    connection
+        .expect(&[
+            (r#"HSET hash "\xff\x00" "\xfe" text "\"""#, "2"),
+            (r#"RPUSH list "" "\xff" """#, "3"),
+            (r#"SADD set "\xff" "\xfe""#, "2"),
+            (r#"ZADD zset -inf "\xff" 0.30000000000000004 sum inf last"#, "3"),
+            ("EXPIRE set 9999999999", "1"),
+        ])
+        .await;
+    let expiry = connection.call("PEXPIRETIME set").await;
+    connection.expect(&[("SELECT 1", "OK"), ("SET creates-the-bucket 1", "OK")]).await;
+
+    let (endpoint, file) = (format!("http://{}", servers[0].client_address()), root.path().join("export.jsonl"));
+    let exported = quorate(["export", "redis0", "--endpoint", &endpoint]).output().unwrap();
+    assert!(exported.status.success(), "{}", stderr(&exported));
+    std::fs::write(&file, exported.stdout).unwrap();
+    let imported = quorate(["import", "redis1", file.to_str().unwrap(), "--endpoint", &endpoint]).output().unwrap();
+    assert!(imported.status.success(), "{}", stderr(&imported));
+
+    connection
+        .expect(&[
+            (r#"EVAL "return redis.call('HGET', KEYS[1], ARGV[1]) == ARGV[2]" 1 hash "\xff\x00" "\xfe""#, "1"),
+            ("HGET hash text", "\""),
+            (r#"LPOS list "" COUNT 0"#, "[0, 2]"),
+            (r#"LPOS list "\xff""#, "1"),
+            (r#"SMISMEMBER set "\xff" "\xfe" "\xfd""#, "[1, 1, 0]"),
+            (r#"ZMSCORE zset "\xff" sum last"#, "[-inf, 0.30000000000000004, inf]"),
+            ("PEXPIRETIME set", &expiry),
+        ])
+        .await;
+}
