@@ -302,8 +302,7 @@ pub(super) fn write_answer(answer: &SuccessResponse, options: &WriteOptions) -> 
     let malformed = |detail: &str| Error { outcome: Outcome::Applied, ..malformed_response(detail) };
     let etag =
         header(answer, "etag").and_then(wire::parse_etag).ok_or_else(|| malformed("the response has no valid etag"))?;
-    // A node that is short of memory for responses leaves the siblings out.
-    let envelope: Option<Envelope> = if options.return_body && !answer.body.is_empty() {
+    let envelope: Option<Envelope> = if options.return_body {
         Some(
             serde_json::from_slice(&answer.body)
                 .map_err(|error| malformed(&format!("invalid response body: {error}")))?,

@@ -629,7 +629,7 @@ impl ReadAttempt {
             return Box::pin(async move {
                 let epoch = replica.epoch(place.partition);
                 let (found, memory) = match validation {
-                    Ok(()) => memory.load(replica.read_after_miss(place.clone())).await,
+                    Ok(()) => memory.load(|| replica.read_after_miss(place.clone())).await,
                     Err(error) => (Err(error), RecordPermit::default()),
                 };
                 let under = GcEpochs { epoch, sealed: replica.sealed(place.partition) };

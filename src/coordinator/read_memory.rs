@@ -1,7 +1,7 @@
 //! The limit on the memory of the local records that reads hold while they wait for other replicas.
 //!
-//! A record's size is unknown until it has been loaded. A load from disk therefore reserves [`ASSUMED_BYTES`], and
-//! returns what it does not need. Small cached records, which most reads find, need no reservation.
+//! A record's size is unknown until it has been loaded. Loads from disk therefore have their own limit, and a large
+//! record that does not fit is dropped and loaded again once there is memory for it. Small records never wait for large ones.
 
 use std::sync::Arc;
 
@@ -18,9 +18,14 @@ const MIN_LIMIT: usize = 8 * ASSUMED_BYTES;
 
 type LocalRead = Result<Option<Bytes>, ReplicaError>;
 
-/// A semaphore of bytes. Clones share it.
+/// Clones share the limits.
 #[derive(Clone)]
-pub(super) struct ReadMemory(Arc<Semaphore>);
+pub(super) struct ReadMemory {
+    /// Bytes of the large records that reads hold.
+    held: Arc<Semaphore>,
+    /// Loads of unknown size.
+    loads: Arc<Semaphore>,
+}
 
 /// One read's share of [`ReadMemory`], released on drop.
 #[derive(Default)]
@@ -30,12 +35,15 @@ pub(super) struct RecordPermit {
 
 impl ReadMemory {
     pub(super) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)))
+        let unlimited = || Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
+        Self { held: unlimited(), loads: unlimited() }
     }
 
     /// Sets the limit. Call once, before the first read.
     pub(super) fn limit_to(&self, bytes: usize) {
-        self.0.forget_permits(Semaphore::MAX_PERMITS.saturating_sub(bytes.max(MIN_LIMIT)));
+        let bytes = bytes.max(MIN_LIMIT);
+        self.held.forget_permits(Semaphore::MAX_PERMITS.saturating_sub(bytes));
+        self.loads.forget_permits(Semaphore::MAX_PERMITS - bytes / ASSUMED_BYTES);
     }
 
     /// Reserves memory for a record that is already loaded. Returns `None` if the read has to drop it and wait.
@@ -43,15 +51,22 @@ impl ReadMemory {
         match counted_bytes(found) {
             0 => Some(RecordPermit::default()),
             bytes => {
-                Some(RecordPermit { _permit: Some(Arc::clone(&self.0).try_acquire_many_owned(bytes as u32).ok()?) })
+                Some(RecordPermit { _permit: Some(Arc::clone(&self.held).try_acquire_many_owned(bytes as u32).ok()?) })
             }
         }
     }
 
-    /// Waits for memory, and then runs `load`.
-    pub(super) async fn load(self, load: impl Future<Output = LocalRead>) -> (LocalRead, RecordPermit) {
-        let permit = self.0.acquire_many_owned(ASSUMED_BYTES as u32).await.ok();
-        let found = load.await;
+    /// Runs `load` and reserves memory for its record, which may take a wait and a second run.
+    pub(super) async fn load<F: Future<Output = LocalRead>>(self, load: impl Fn() -> F) -> (LocalRead, RecordPermit) {
+        {
+            let _loading = self.loads.acquire().await;
+            let found = load().await;
+            if let Some(permit) = self.try_keep(&found) {
+                return (found, permit);
+            }
+        }
+        let permit = self.held.acquire_many_owned(ASSUMED_BYTES as u32).await.ok();
+        let found = load().await;
         let needed = counted_bytes(&found);
         (found, RecordPermit { _permit: permit.and_then(|mut permit| permit.split(needed)) })
     }

@@ -203,7 +203,14 @@ async fn run_operations(
     let mut operations = Vec::with_capacity(documents.len());
     for (index, document) in documents.into_iter().enumerate() {
         let parsed = operation(api, query, document, trace, key.map(|key| derive_idempotency_key(key, index)));
-        match parsed.and_then(|item| Ok((authorize(api, caller, &item)?, item))) {
+        let admit = |item| {
+            let id = authorize(api, caller, &item)?;
+            if matches!(&item, BatchItem::Write(request) if request.options.return_body) {
+                api.responses.check_not_full()?;
+            }
+            Ok((id, item))
+        };
+        match parsed.and_then(admit) {
             Ok((id, item)) => {
                 results.push(Ok(id));
                 operations.push(item);

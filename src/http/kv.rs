@@ -233,9 +233,12 @@ async fn write(
         return Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()));
     }
     let (id, has_version) = (request.id.clone(), atomic::is_linearizable(api, &request.id.bucket));
+    if request.options.return_body {
+        api.responses.check_not_full()?;
+    }
     let mut answer = api.kv.submit(request).await.map_err(|error| atomic::write_problem(error, has_version))?;
     let mut reservation = api.responses.reservation();
-    reservation.grow_or_omit_siblings(response_size::of_write(&answer, wants_envelope), &mut answer);
+    reservation.force(response_size::of_write(&answer, wants_envelope));
     let explain = Explanation::take(api, &mut answer.explain, started);
     write_response(&id, answer, wants_envelope, has_version, headers, explain)
 }

@@ -55,7 +55,7 @@ pub(super) const fn expected_of_page(options: &ListOptions) -> usize {
     if options.values { base64_size(LIST_BYTES) } else { 0 }
 }
 
-/// Returns a function that adds each result of a batch to `reservation`, and removes its values if they do not fit.
+/// Returns a function that adds each result of a batch to `reservation`, and refuses a read that does not fit.
 pub(super) fn limit_batch(reservation: &mut Reservation<'_>) -> impl FnMut(&mut BatchResult) {
     let mut total = 0;
     move |result| {
@@ -66,10 +66,9 @@ pub(super) fn limit_batch(reservation: &mut Reservation<'_>) -> impl FnMut(&mut 
         };
         match result {
             _ if size <= SMALL_RESULT_BYTES => {}
-            BatchResult::Wrote(Ok(answer)) => {
-                if reservation.grow_or_omit_siblings(total + size, answer) {
-                    total += size;
-                }
+            BatchResult::Wrote(_) => {
+                total += size;
+                reservation.force(total);
             }
             _ => match reservation.grow_to(total + size) {
                 Ok(()) => total += size,

@@ -157,8 +157,7 @@ pub struct WriteOptions {
     pub idempotency_key: Option<Bytes>,
     /// Time to live. Must be left at its default for a delete.
     pub ttl: Lifetime,
-    /// Whether to return the resulting siblings. The response then includes a context, unless the node is at
-    /// `node.limits.responses` and leaves out both.
+    /// Whether to return the resulting siblings. The response then always includes a context.
     pub return_body: bool,
     /// Whether to include a per-replica trace in the response.
     pub explain: bool,

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tokio::sync::{Mutex, Notify};
 
 use crate::env::Env;
-use crate::kv::{Error, ErrorCode, SiblingView, WriteAnswer};
+use crate::kv::{Error, ErrorCode, SiblingView};
 use crate::metrics::Metrics;
 
 /// The limit of a node without a memory budget.
@@ -29,6 +29,8 @@ pub(crate) struct ResponseBudget {
     used: AtomicUsize,
     /// Orders the requests that wait for memory. Its holder is the next to get some.
     queue: Mutex<()>,
+    /// Number of requests that wait for memory.
+    waiting: AtomicUsize,
     released: Notify,
     refusals: AtomicU64,
     env: Env,
@@ -37,8 +39,8 @@ pub(crate) struct ResponseBudget {
 
 impl ResponseBudget {
     pub(crate) fn new(limit: usize, env: Env, metrics: Arc<Metrics>) -> Arc<Self> {
-        let (used, queue, released, refusals) = Default::default();
-        Arc::new(Self { limit: limit.into(), used, queue, released, refusals, env, metrics })
+        let (used, queue, waiting, released, refusals) = Default::default();
+        Arc::new(Self { limit: limit.into(), used, queue, waiting, released, refusals, env, metrics })
     }
 
     #[cfg(feature = "cli")]
@@ -86,6 +88,12 @@ impl ResponseBudget {
         }
     }
 
+    /// Fails if the budget is used up. Call it before a write that returns siblings, whose response cannot be refused.
+    pub(crate) fn check_not_full(&self) -> Result<(), Error> {
+        let is_full = self.used.load(Ordering::Relaxed) >= self.limit.load(Ordering::Relaxed).max(1);
+        if is_full { Err(self.refuse()) } else { Ok(()) }
+    }
+
     /// Counts a large part of a response against the limit until its last clone is dropped.
     pub(crate) fn track(self: &Arc<Self>, data: Bytes) -> Bytes {
         if data.len() <= SMALL_RESPONSE_BYTES {
@@ -120,26 +128,26 @@ pub(crate) struct Reservation<'a> {
 impl Reservation<'_> {
     /// Reserves `bytes` in total, or fails without waiting. For a response that is assembled from several results.
     pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), Error> {
-        if self.try_grow(bytes) { Ok(()) } else { Err(self.budget.refuse()) }
+        if self.covers(bytes) || self.take_if_free(bytes) { Ok(()) } else { Err(self.budget.refuse()) }
     }
 
-    /// Reserves `bytes` in total for the response to a write. If they do not fit, removes the siblings from `answer`
-    /// instead of failing, because the write has been applied. Returns whether they fit.
-    pub(crate) fn grow_or_omit_siblings(&mut self, bytes: usize, answer: &mut WriteAnswer) -> bool {
-        let fits = answer.siblings.is_none() || self.grow_to(bytes).is_ok();
-        if !fits {
-            // A context must cover only versions that the client has seen.
-            (answer.siblings, answer.context) = (None, None);
+    /// Reserves `bytes` in total even beyond the limit, for the response to a write that has been applied.
+    pub(crate) fn force(&mut self, bytes: usize) {
+        if !self.covers(bytes) {
+            self.budget.used.fetch_add(bytes - self.bytes, Ordering::Relaxed);
+            self.budget.metrics.http.response_bytes.inc_by((bytes - self.bytes) as i64);
+            self.bytes = bytes;
         }
-        fits
+    }
+
+    fn covers(&self, bytes: usize) -> bool {
+        bytes <= self.bytes.max(SMALL_RESPONSE_BYTES)
     }
 
     fn try_grow(&mut self, bytes: usize) -> bool {
-        if bytes <= self.bytes.max(SMALL_RESPONSE_BYTES) {
-            return true;
-        }
         // A new reservation must not overtake those that wait.
-        (self.bytes > 0 || self.budget.queue.try_lock().is_ok()) && self.take_if_free(bytes)
+        let may_take = self.bytes > 0 || self.budget.waiting.load(Ordering::Relaxed) == 0;
+        self.covers(bytes) || may_take && self.take_if_free(bytes)
     }
 
     fn take_if_free(&mut self, bytes: usize) -> bool {
@@ -156,6 +164,7 @@ impl Reservation<'_> {
 
     async fn wait_for(&mut self, bytes: usize, timeout: Duration) -> Result<(), Error> {
         let budget = self.budget;
+        let _counted = Waiter::new(&budget.waiting);
         let wait = async {
             let _first = budget.queue.lock().await;
             while !self.take_if_free(bytes) {
@@ -171,6 +180,22 @@ impl Drop for Reservation<'_> {
         if self.bytes > 0 {
             self.budget.release(self.bytes);
         }
+    }
+}
+
+/// Guard that counts one request as waiting.
+struct Waiter<'a>(&'a AtomicUsize);
+
+impl<'a> Waiter<'a> {
+    fn new(waiting: &'a AtomicUsize) -> Self {
+        waiting.fetch_add(1, Ordering::Relaxed);
+        Self(waiting)
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -225,7 +250,9 @@ mod tests {
         assert!(load(&budget, SMALL_RESPONSE_BYTES, Duration::ZERO).await.is_ok());
         let refused = load(&budget, SMALL_RESPONSE_BYTES + 1, Duration::ZERO).await.err().unwrap();
         assert_eq!((refused.code, budget.refusals()), (ErrorCode::Overloaded, 1));
+        assert!(budget.check_not_full().is_err());
         drop(unsent);
+        assert!(budget.check_not_full().is_ok());
         assert_eq!((budget.used.load(Ordering::Relaxed), budget.metrics.http.response_bytes.get()), (0, 0));
     }
 

@@ -114,6 +114,8 @@ impl Node {
         let down = snapshot.newest().members().iter().filter(|member| !up.is_up(member.store));
         let mut gaps: Vec<String> = down.map(|member| format!("{} is down", member.name)).collect();
         gaps.extend(self.check_replicas(&snapshot).err().map(|obstacle| obstacle.to_string()));
+        let voting = self.check_voting(&snapshot).err().filter(|obstacle| *obstacle == Obstacle::NotVoting);
+        gaps.extend(voting.map(|obstacle| obstacle.to_string()));
         let health = self.inner.replica.health();
         if health.is_read_only() || health.disk_space().is_below_reserve() {
             gaps.push("this node stores no new values, because its disk is full or has failed".into());
@@ -121,8 +123,7 @@ impl Node {
         gaps
     }
 
-    /// Returns whether this empty node waits for something that starting it cannot bring about: the other nodes of a
-    /// new cluster, or an operator's plan.
+    /// Returns whether this empty node waits for the other nodes of a new cluster, or for an operator's plan.
     #[cfg(feature = "cli")]
     pub(crate) fn awaits_operator(&self) -> bool {
         matches!(self.join_state(), JoinState::Waiting(_))

@@ -91,9 +91,10 @@ impl Peers {
     /// nothing at an unrecorded address, where a copy has not been marked for resync.
     pub(crate) async fn claim_directory(&self) -> Result<(), ReplicaError> {
         let (hello, replica) = (self.hello(), &self.inner.replica);
-        let is_at_home = self.member(hello.store).is_some_and(|me| self.address_of(&me) == hello.peer_address);
+        let is_at_recorded_address =
+            self.member(hello.store).is_some_and(|me| self.address_of(&me) == hello.peer_address);
         match replica.storage().directory_id() {
-            Some(id) if is_at_home && !self.is_original_directory() => {
+            Some(id) if is_at_recorded_address && !self.is_original_directory() => {
                 replica.persist_meta(vec![(Bytes::from_static(DIRECTORY_ID), id)]).await
             }
             _ => Ok(()),

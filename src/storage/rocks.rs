@@ -325,7 +325,10 @@ impl Copies for RocksStorage {
         self.copies.make(name, |path| {
             let covered = self.db.latest_sequence_number();
             let checkpoint = Checkpoint::new(&self.db).map_err(|error| write_error(&error))?;
-            checkpoint.create_checkpoint(path).map_err(|error| write_error(self.observe(&error)))?;
+            // The error names the same table whether this disk or the destination failed, so it does not prove damage.
+            checkpoint
+                .create_checkpoint(path)
+                .map_err(|error| self.check().err().unwrap_or_else(|| write_error(&error)))?;
             // Lets the copy detect a truncated WAL, as the store itself does.
             SyncWatermark::create(path, covered).map(drop)
         })

@@ -56,6 +56,8 @@ fn a_doubtful_header_is_refused_with_its_candidates() {
         "state\nCA\nID\nNY\n",
         "number,note\n1,\"two\nid,lines\"\n",
         "2,Bob,ID\n3,Cy,NY\n",
+        "Bob,42,ID\nCy,17,NY\n",
+        ",lang\nIndonesia,id\nFrance,fr\n",
         "ID,Report\n\nid,name\n1,Ann\n",
         "id,name,\nid,first,last\n1,Ann,Lee\n",
     ];

@@ -35,7 +35,7 @@ pub(super) async fn delete_prefix(args: &DeleteArgs, prefix: &str) -> Result<(),
     let deletion = Deletion::new(args, prefix).await?;
     let (bucket, is_json) = (&deletion.bucket, args.reach.output == Some(Format::Json));
     let (mut pages, mut found) = (deletion.pages(), 0);
-    while let Some(keys) = next_keys(&mut pages).await.map_err(|failure| after(0, failure))? {
+    while let Some(keys) = next_keys(&mut pages).await.map_err(|failure| with_deleted_count(0, failure))? {
         found += keys.len() as u64;
         if args.dry_run && !is_json && !print_if_open(&render_page(&keys, args.reach.output, false)?)? {
             return Ok(());
@@ -43,8 +43,11 @@ pub(super) async fn delete_prefix(args: &DeleteArgs, prefix: &str) -> Result<(),
     }
     let mut deleted = 0;
     if !args.dry_run && found > 0 {
-        confirm(&format!("delete {} with the prefix {prefix:?} from {bucket}?", key_count(found)), args.yes)?;
-        deletion.delete_all(&mut deleted).await.map_err(|failure| after(deleted, failure))?;
+        confirm(
+            &format!("delete all keys with the prefix {prefix:?} from {bucket} (now {})?", key_count(found)),
+            args.yes,
+        )?;
+        deletion.delete_all(&mut deleted).await.map_err(|failure| with_deleted_count(deleted, failure))?;
     }
     match (is_json, args.dry_run) {
         (true, dry_run) => print(&json(&json!({ "matched": found, "deleted": deleted, "dry_run": dry_run }))?)?,
@@ -123,7 +126,7 @@ async fn next_keys(pages: &mut Pages<'_>) -> Result<Option<Vec<KeyView>>, Failur
 }
 
 /// Adds the number of keys deleted so far to an error.
-fn after(deleted: u64, failure: Failure) -> Failure {
+fn with_deleted_count(deleted: u64, failure: Failure) -> Failure {
     Failure { text: format!("stopped after deleting {}: {}", key_count(deleted), failure.text), ..failure }
 }
 

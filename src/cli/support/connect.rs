@@ -40,7 +40,7 @@ pub(crate) fn admin_client(args: &AdminArgs) -> Result<Client, Failure> {
     let (token, has_address) = (admin_token(args)?, !admin.is_empty());
     let client = client(&args.reach, |config| (config.admin_endpoints, config.admin_token) = (admin, token))?;
     if !has_address {
-        let text = "the admin address does not follow from an endpoint that has a path or no port";
+        let text = "cannot derive the admin address from an endpoint that has a path or no port";
         return Err(Failure::new(Exit::Usage, text, "give it with --admin or QUORATE_ADMIN_ENDPOINTS"));
     }
     Ok(client)

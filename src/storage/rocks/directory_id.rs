@@ -11,7 +11,8 @@ use super::watermark::SyncWatermark;
 /// Returns the inode numbers and birth times of the store's directory and its `SYNCED` file, or `None` if the file
 /// system records no birth times. Inode numbers alone repeat across file systems, and device numbers change at a reboot.
 ///
-/// The directory reveals a copy made of hard links, and the file a copy that was restored into the same directory.
+/// The directory reveals a copy made of hard links, and the file a copy that replaced the directory's contents. A copy
+/// that overwrites the files in place keeps both.
 pub(super) fn read(store: &Path) -> Option<Bytes> {
     let mut id = BytesMut::new();
     for path in [store, &store.join(SyncWatermark::FILE)] {

@@ -173,8 +173,8 @@ impl Search<'_> {
         });
         let rivals: Vec<usize> = earlier.map(|line| line.index).chain(later.map(|(_, line)| line.index)).collect();
         // The file may have no header at all.
-        let is_numbered_row = header.key == KeyMatch::IgnoringCase && header.first_number == Some(0);
-        (is_numbered_row || !rivals.is_empty()).then_some(rivals)
+        let resembles_row = header.key == KeyMatch::IgnoringCase && header.first_number.is_some();
+        (resembles_row || !rivals.is_empty()).then_some(rivals)
     }
 }
 
@@ -188,7 +188,9 @@ fn is_title(line: &Line, header: &Line, is_adjacent: bool) -> bool {
         (_, true) if line.key != KeyMatch::Missing => false,
         _ if is_sentence => true,
         (true, true) => line.width == 1,
-        (true, false) | (false, true) => line.filled == 1,
+        // A header's first column may be unnamed, but a title starts there.
+        (true, false) => line.used_width == 1,
+        (false, true) => line.filled == 1,
         (false, false) => true,
     }
 }
