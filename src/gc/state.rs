@@ -7,6 +7,7 @@ use thiserror::Error;
 
 use super::{Epoch, GcCandidate, GcRound, GcRoundId, MAX_KEYS_PER_ROUND};
 use crate::causality::{Dot, Object, VersionVector};
+use crate::types::Stamp;
 
 /// Maximum number of rounds in a [`GcState`]. Further rounds cannot be marked until some are finished or discarded.
 pub const MAX_GC_ROUNDS: usize = 16;
@@ -210,6 +211,11 @@ impl GcState {
             let past = |entry: &Dot| dropped.iter().any(|dot| dot.actor == entry.actor && dot.stamp >= entry.stamp);
             *shown = shown.iter().filter(|entry| !past(entry)).collect();
         }
+    }
+
+    /// Returns the highest timestamp that a sealed or dropped round lists for a key.
+    pub(crate) fn highest_sealed_stamp(&self, stored: &Bytes) -> Option<Stamp> {
+        self.dots_of(stored, GcStage::Sealed).iter().map(|dot| dot.stamp).max()
     }
 
     /// Returns the dots listed for a key by rounds at stage `from` or later.

@@ -163,6 +163,12 @@ impl FailureDetector {
         self.peers.get(&peer).map(|watched| watched.phi(&self.rules, silence(watched)))
     }
 
+    /// Returns whether this node stalled until less than `within` ago.
+    pub(crate) fn has_stalled(&mut self, now: Mono, within: Duration) -> bool {
+        self.detect_local_stall(now);
+        self.resumed.is_some_and(|resumed| now.since(resumed) < within)
+    }
+
     fn detect_local_stall(&mut self, now: Mono) {
         if self.observed.is_some_and(|before| now.since(before) > self.rules.stall) {
             self.resumed = Some(now);

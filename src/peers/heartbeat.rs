@@ -30,6 +30,11 @@ pub(super) enum DownCause {
 }
 
 impl Peers {
+    /// Returns whether this process was paused or overloaded for half a second, until less than `within` ago.
+    pub(crate) fn has_stalled(&self, within: Duration) -> bool {
+        self.detector().has_stalled(self.inner.env.clock.now(), within)
+    }
+
     pub(super) fn down_causes(&self) -> MutexGuard<'_, BTreeMap<StoreId, DownCause>> {
         self.inner.down_causes.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -76,7 +76,12 @@ impl Shard {
         self.check_can_start(request)?;
         let entry = self.load_for_write(loaded, request)?;
         let (floor, basis) = match phase {
-            Phase::Prepare(floor) => (floor, None),
+            Phase::Prepare(floor) => {
+                // A key that was recovered between seal and drop has neither the collected ballots nor the watermark.
+                let gc_state = self.gc_states.of(request.place.partition);
+                let sealed = gc_state.and_then(|gc_state| gc_state.highest_sealed_stamp(&request.place.stored));
+                (floor.max(sealed.unwrap_or_default()), None)
+            }
             Phase::Accept { gc_epoch, .. } if gc_epoch != self.epoch(request.place.partition) => return Ok(None),
             Phase::Accept { basis, .. } => (Stamp::default(), Some(basis)),
         };

@@ -25,6 +25,9 @@ use crate::ring::BucketKind;
 use crate::transport::messages::atomic::SupportProbe;
 use crate::types::{ObjectId, Stamp, TraceId};
 
+/// Time after a pause in which a node works off the requests that waited for it.
+const STALE_REQUEST_TIME: Duration = Duration::from_millis(500);
+
 /// An operation on a key in a linearizable bucket, with its request options.
 #[derive(Clone, Debug)]
 pub(crate) struct AtomicPlan {
@@ -56,6 +59,14 @@ impl Coordinator {
 
     /// Applies an operation atomically, on this node or by forwarding it.
     pub(crate) async fn apply(&self, id: &ObjectId, plan: AtomicPlan) -> Result<AtomicResult, Error> {
+        // The request may have waited in a socket while its retry was applied elsewhere, and evicted from the history.
+        if plan.operation.idempotency.is_some() && self.inner.peers.has_stalled(STALE_REQUEST_TIME) {
+            let detail = "this node has just resumed from a pause, and cannot tell how old the request is; retry";
+            return Err(Error {
+                retry_after: Some(STALE_REQUEST_TIME),
+                ..Error::refused(ErrorCode::NotServing, detail)
+            });
+        }
         let _admitted = self.admit()?;
         let deadline = self.inner.env.clock.now() + plan.timeout;
         let admission = if plan.operation.is_read() { &self.inner.reads } else { &self.inner.writes };

@@ -191,7 +191,11 @@ impl<'a> Batch<'a> {
     ) -> Result<(Payload, Vec<Applied>), RoundError> {
         let inner = &self.coordinator.inner;
         if !std::mem::replace(&mut self.is_claimed, true) {
-            self.operations.retain(Queued::claim);
+            // After a pause, this task can run before the timers of the callers.
+            let now = inner.env.clock.now();
+            for late in self.operations.extract_if(.., |queued| queued.deadline <= now || !queued.claim()) {
+                let _ = late.reply.send(Err(self.coordinator.client_error(&ReplicaError::TooLate)));
+            }
         }
         let state =
             Register::of(&adopted.object).map_err(|why| Error::refused(ErrorCode::Internal, why.to_string()))?;

@@ -1,6 +1,7 @@
 //! Many clients increment one key while a node fails. They retry under the same idempotency key until they get a result.
 
 use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::client::Client;
@@ -19,6 +20,8 @@ struct Counter {
     results: RefCell<Vec<i64>>,
     retries: Cell<usize>,
     is_stopping: Cell<bool>,
+    /// The clients' timeout, if they are to give up on a paused node soon.
+    timeout: Option<Duration>,
 }
 
 impl Counter {
@@ -26,8 +29,9 @@ impl Counter {
     async fn increment(&self, client: usize, nodes: &[Client]) {
         let mut node = client % nodes.len();
         for request in (0..).take_while(|_| !self.is_stopping.get()) {
-            let options =
-                WriteOptions { idempotency_key: Some(format!("{client}-{request}").into()), ..write_options() };
+            let idempotency_key = Some(format!("{client}-{request}").into());
+            let timeout = self.timeout.unwrap_or(write_options().timeout);
+            let options = WriteOptions { idempotency_key, timeout, ..write_options() };
             let request = WriteRequest::increment(id(BUCKET, "counter"), 1).with_options(options);
             let mut attempts = 0;
             let written = loop {
@@ -55,8 +59,14 @@ async fn proposals(node: &Client) -> u64 {
     sample.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
-/// Kills the owner with this position in the key's order of preference. The first owner is the proposer.
-async fn count_while_killing(owner: usize) {
+#[derive(Clone, Copy, PartialEq)]
+enum Fault {
+    Kill,
+    Pause,
+}
+
+/// Kills or pauses the owner with this position in the key's order of preference. The first owner is the proposer.
+async fn count_during(fault: Fault, owner: usize) {
     let _cpu = cpu::exclusive().await;
     let root = tempfile::tempdir().unwrap();
     let mut servers = start_cluster(root.path(), &[]).await;
@@ -64,11 +74,19 @@ async fn count_while_killing(owner: usize) {
     let owners = nodes[0].owners(&id(BUCKET, "counter")).await.unwrap().owners;
     let victim = NAMES.iter().position(|name| *name == owners[owner].node).unwrap();
 
-    let counter = Counter::default();
+    let counter = Counter { timeout: (fault == Fault::Pause).then_some(Duration::from_secs(1)), ..Counter::default() };
     let failure = async {
         counter.wait_for_increments().await;
         assert!(proposals(&nodes[victim]).await > 0 || owner > 0, "the first owner must be the proposer");
-        servers[victim].kill();
+        if fault == Fault::Kill {
+            servers[victim].kill();
+        } else {
+            // Requests wait in the node's sockets while their retries are applied and evicted.
+            servers[victim].signal("STOP");
+            wait_until("clients give up on the node", async || counter.retries.get() > 0).await;
+            counter.wait_for_increments().await;
+            servers[victim].signal("CONT");
+        }
         counter.wait_for_increments().await;
         counter.is_stopping.set(true);
     };
@@ -80,7 +98,9 @@ async fn count_while_killing(owner: usize) {
     let wrong = results.iter().zip(1..).find(|(result, expected)| **result != *expected);
     assert_eq!(wrong, None, "the results must be 1 to {total}, each once");
     assert!(counter.retries.get() > 0, "the failure must interrupt some requests");
-    servers[victim].start();
+    if fault == Fault::Kill {
+        servers[victim].start();
+    }
     for (server, node) in servers.iter().zip(&nodes) {
         server.wait_until_up(3).await;
         assert_eq!(number(&node.get(id(BUCKET, "counter"), read_options()).await.unwrap()), Some(total));
@@ -89,10 +109,16 @@ async fn count_while_killing(owner: usize) {
 
 #[tokio::test]
 async fn counter_is_exact_when_its_proposer_is_killed() {
-    count_while_killing(0).await;
+    count_during(Fault::Kill, 0).await;
 }
 
 #[tokio::test]
 async fn counter_is_exact_when_another_node_is_killed() {
-    count_while_killing(1).await;
+    count_during(Fault::Kill, 1).await;
+}
+
+#[tokio::test]
+async fn counter_is_exact_when_a_node_is_paused() {
+    count_during(Fault::Pause, 0).await;
+    count_during(Fault::Pause, 1).await;
 }

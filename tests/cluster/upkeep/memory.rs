@@ -175,11 +175,16 @@ async fn full_budget_affects_only_large_responses_until_the_stalled_client_is_di
     assert_eq!(client.get(id(1), quick()).await.unwrap_err().code, ErrorCode::Overloaded);
 
     let with_body = || WriteOptions { return_body: true, ..write(Level::One) };
-    assert!(client.put(id(2), "small".into(), with_body()).await.unwrap().siblings.is_some());
+    client.put(id(2), "small".into(), write(Level::One)).await.unwrap();
     assert_eq!(client.get(id(2), quick()).await.unwrap().siblings.len(), 1);
     assert_eq!(stall(server, [request("HEAD", "/v1/kv/cities/k000001", "", "")].into_iter())[0].1, 200);
-    let applied = client.put(id(1), "sibling".into(), with_body()).await.unwrap();
-    assert_eq!((applied.sibling_count, applied.siblings, applied.context), (2, None, None));
+    // A write that is admitted gets its siblings even beyond the limit. Later ones are then refused before they apply.
+    let sibling = request("PUT", "/v1/kv/cities/k000001?return=body", "", "sibling");
+    let over_the_limit = stall(server, [sibling].into_iter());
+    let refused = client.put(id(2), "other".into(), with_body()).await.unwrap_err();
+    assert_eq!((refused.code, refused.outcome), (ErrorCode::Overloaded, quorate::Outcome::NotApplied));
+    assert_eq!(client.get(id(2), quick()).await.unwrap().siblings.len(), 1);
+    drop(over_the_limit);
 
     until("large reads succeed again", async || client.get(id(1), quick()).await.is_ok()).await;
     drop(stalled);

@@ -52,7 +52,7 @@ impl Scenario {
             if holds_ballot && state.sent.last().is_some_and(|last| last.rank.ballot() == highest.ballot()) {
                 continue;
             }
-            let has_watermark = local.gc == GcStage::Dropped && self.bug != Bug::DropKeepsWatermark;
+            let has_watermark = local.gc >= GcStage::Sealed && self.bug != Bug::DropKeepsWatermark;
             let floor = if has_watermark { highest.max(state.listed.highest) } else { highest };
             let is_free = |ballot: &u8| *ballot > floor.ballot() && !state.was_sent(Rank::promise(*ballot));
             let ballots = (INITIAL_BALLOT + 1..=INITIAL_BALLOT + self.prepares).chain(self.collects.then_some(1));

@@ -186,24 +186,30 @@ needs! {
 }
 
 #[test]
-fn paused_proposer_drops_a_request_whose_retry_was_applied_and_evicted() {
-    sim(1, |time| async move {
-        let (world, [first, second, ..]) = start(time, None).await;
-        let keyed = |number: usize| {
-            let options = WriteOptions { idempotency_key: Some(number.to_string().into()), ..WriteOptions::default() };
-            world.submit(second, WriteRequest::increment(id("k"), 1).with_options(options))
-        };
-        keyed(0).await.unwrap();
-        world.cluster.pause(first);
-        assert_eq!(keyed(1).await.unwrap_err().outcome, Outcome::Unknown);
-        time.sleep(2 * SECOND).await;
-        for number in 1..200 {
-            keyed(number).await.unwrap();
-        }
-        world.cluster.resume(first);
-        time.sleep(3 * SECOND).await;
-        assert_eq!(world.read(first, id("k")).await.unwrap(), "200");
-    });
+fn paused_node_drops_a_request_whose_retry_was_applied_and_evicted() {
+    // The request waits at the proposer or at the node that receives it.
+    for (paused, receiver) in [(0, 1), (2, 2)] {
+        sim(1, |time| async move {
+            let (world, machines) = start(time, None).await;
+            let keyed = |number: usize, via: usize| {
+                let options =
+                    WriteOptions { idempotency_key: Some(number.to_string().into()), ..WriteOptions::default() };
+                world.submit(machines[via], WriteRequest::increment(id("k"), 1).with_options(options))
+            };
+            keyed(0, 1).await.unwrap();
+            world.cluster.pause(machines[paused]);
+            let retry_and_evict = async {
+                time.sleep(3 * SECOND).await;
+                for number in 1..200 {
+                    keyed(number, 1).await.unwrap();
+                }
+                world.cluster.resume(machines[paused]);
+                time.sleep(3 * SECOND).await;
+            };
+            assert!(tokio::join!(keyed(1, receiver), Box::pin(retry_and_evict)).0.is_err());
+            assert_eq!(world.read(machines[0], id("k")).await.unwrap(), "200");
+        });
+    }
 }
 
 #[test]
