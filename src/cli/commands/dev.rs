@@ -231,9 +231,7 @@ fn welcome(args: &DevArgs) -> String {
         let region =
             args.regions.as_ref().map_or_else(String::new, |regions| format!("  region {}", regions.region(node)));
         let (admin, redis) = (port + 1, port + 3);
-        text += &format!(
-            "{name}  http://127.0.0.1:{port}  redis://127.0.0.1:{redis}  (admin http://127.0.0.1:{admin}){region}\n"
-        );
+        text += &format!("{name}  http://127.0.0.1:{port}  (admin http://127.0.0.1:{admin}, Redis :{redis}){region}\n");
     }
     let first = args.base_port;
     let other = first + if args.nodes > 1 { 10 } else { 0 };
