@@ -57,7 +57,8 @@ pub(crate) trait Keyspace: Send + Sync {
     /// Like [`CacheKv::local_hit`](super::cache::CacheKv::local_hit), for a value whose content type is `accepted`.
     fn local_hit_if(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes>;
 
-    /// Lists the keys of a store at a quorum, or those that a cache holds in this region. Fails rather than leave gaps.
+    /// Lists the keys of a store at a quorum, and fails rather than leave gaps. For a cache, lists the keys on this region's
+    /// reachable nodes.
     fn keys<'a>(
         &'a self,
         bucket: &'a Bucket,

@@ -90,6 +90,15 @@ impl<Io: Stream> Client<'_, Io> {
 
     /// Sends replies and reads input. Returns `true` if there may be commands to run, and `false` to close.
     fn poll_socket(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
+        // Checked first, because a client that keeps sending never leaves a read pending.
+        if !self.session.is_authenticated() {
+            if self.output.is_large() {
+                return Poll::Ready(Err(io::Error::other("the client sent many commands without authenticating")));
+            }
+            if let Poll::Ready(error) = self.poll_deadline(cx) {
+                return Poll::Ready(Err(error));
+            }
+        }
         let sent = self.output.poll_send(Pin::new(&mut self.io), cx)?;
         if sent.is_ready() {
             self.connection.mark_flushed();
@@ -113,7 +122,7 @@ impl<Io: Stream> Client<'_, Io> {
 
     fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let server = self.session.server;
-        let time = match (self.session.is_authenticated(), self.input.is_empty()) {
+        let time = match (self.session.is_authenticated(), self.input.is_empty() && self.reservation.is_none()) {
             (true, true) => return Poll::Pending,
             (true, false) => server.limits.get().body_time,
             (false, _) => self.limits.head_time,
@@ -140,7 +149,7 @@ impl<Io: Stream> Client<'_, Io> {
     async fn run_commands(&mut self) {
         let Self { session, input, decoder, output, .. } = self;
         let (mut pipeline, mut consumed, mut commands) = (Pipeline::default(), 0, 0);
-        // Both are checked again after any command but a cache hit.
+        // The limits and the right to read are checked again after any command but a cache hit.
         let (mut limits, mut may_read) = (limits_of(session), false);
         let ended = loop {
             if !output.has_capacity() {

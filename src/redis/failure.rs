@@ -37,7 +37,7 @@ pub(super) enum Failure {
     )]
     SiblingBucket(usize, Bucket),
     #[error(
-        "ERR '{0}' needs atomic operations in this form, and bucket {1} has none; use a bucket with mode=linearizable, \
+        "ERR this form of '{0}' needs atomic operations, and bucket {1} has none; use a bucket with mode=linearizable, \
          or a cache without an origin or backing bucket"
     )]
     NotAtomic(&'static str, Bucket),
@@ -83,9 +83,9 @@ impl Failure {
     pub(super) fn after_changes(self, done: impl std::fmt::Display) -> Self {
         match self {
             Self::Unknown(cause) | Self::TryAgain(cause) | Self::Refused(cause) => {
-                Self::Unknown(format!("{done}, and then one failed: {cause}"))
+                Self::Unknown(format!("{done}; the next step failed: {cause}"))
             }
-            other => Self::Unknown(format!("{done}, and then one failed: {other}")),
+            other => Self::Unknown(format!("{done}; the next step failed: {other}")),
         }
     }
 }

@@ -13,7 +13,7 @@ use super::failure::Failure;
 use super::session::{Session, keyword};
 use crate::atomic::redis::Reply;
 use crate::kv::MAX_PAGE_KEYS;
-use crate::kv::keyspace::{KeyRange, KeyspaceKind};
+use crate::kv::keyspace::KeyRange;
 use crate::security::tokens::Right;
 
 /// Number of keys above which a purge is preferred.
@@ -50,18 +50,19 @@ impl Session<'_> {
 
 impl Database<'_> {
     async fn flush(&self) -> Result<(), Failure> {
-        // Deleting its keys would delete them from the backing bucket.
-        if self.kind == KeyspaceKind::BackedCache {
+        let (clock, members) = (&self.server.env.clock, self.server.node.status().members);
+        // A listing shows neither the entries in other regions, nor the expired ones that are served while an origin
+        // fails. Deleting a backed cache's keys would delete them from its backing bucket.
+        let has_regions = members.windows(2).any(|pair| pair[0].region != pair[1].region);
+        if self.kind.is_cache() && (has_regions || !self.kind.is_atomic()) {
             return self.purge().await;
         }
-        let (clock, node) = (&self.server.env.clock, &self.server.node);
         let mut range = KeyRange { prefix: Bytes::new(), after: Bytes::new(), limit: FEW_KEYS };
         let began = clock.now();
         let mut page = self.page(&range).await?;
         let is_slow = !self.kind.is_cache() && clock.now().since(began) > SLOW_LISTING;
-        // Expired entries are not listed, but can be served while an origin fails.
-        let prefers_purge = page.resume_after.is_some() || is_slow || self.kind == KeyspaceKind::OriginCache;
-        if prefers_purge && node.status().members.iter().all(|member| member.state == "up") {
+        let prefers_purge = page.resume_after.is_some() || is_slow;
+        if prefers_purge && members.iter().all(|member| member.state == "up") {
             match self.purge().await {
                 // Another layout change is in progress.
                 Err(Failure::TryAgain(_) | Failure::Refused(_)) => {}

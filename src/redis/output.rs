@@ -13,7 +13,7 @@ use crate::atomic::redis::{Protocol, Reply};
 use crate::listener::response_budget::{ResponseBudget, SMALL_RESPONSE_BYTES};
 
 /// Unread bytes at which a connection stops running commands. Many clients send a whole pipeline before they read.
-const MAX_UNREAD_BYTES: usize = 64 << 20;
+pub(super) const MAX_UNREAD_BYTES: usize = 64 << 20;
 
 pub(super) struct Output<'a> {
     budget: &'a Arc<ResponseBudget>,
@@ -46,6 +46,11 @@ impl<'a> Output<'a> {
     /// Returns whether the connection may run more commands before the client reads.
     pub(super) fn has_capacity(&self) -> bool {
         self.chunk_bytes < MAX_UNREAD_BYTES && !self.is_over_budget
+    }
+
+    /// Returns whether unread replies count against the budget.
+    pub(super) const fn is_large(&self) -> bool {
+        self.chunk_bytes > 0
     }
 
     /// Writes and flushes all replies.

@@ -4,13 +4,14 @@
 //! that their writes share flushes. Adjacent reads of a key share one read, and adjacent writes share one proposal.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::database::{Database, needs_exact_read};
 use super::failure::Failure;
-use super::output::Output;
+use super::output::{MAX_UNREAD_BYTES, Output};
 use super::session::{Call, Session};
 use crate::atomic::redis::{Reply, Scope};
 
@@ -18,6 +19,22 @@ use crate::atomic::redis::{Reply, Scope};
 pub(super) const MAX_IN_FLIGHT: usize = 64;
 
 type Results = Vec<Result<Reply, Failure>>;
+
+/// The bytes of the replies that a pipeline holds until all its commands have run.
+#[derive(Default)]
+struct HeldReplies(AtomicUsize);
+
+impl HeldReplies {
+    /// Counts the result of a read, or refuses it if the earlier ones have reached the limit.
+    fn admit(&self, result: Result<Reply, Failure>) -> Result<Reply, Failure> {
+        match &result {
+            Ok(Reply::Encoded(bytes)) if self.0.fetch_add(bytes.len(), Ordering::Relaxed) >= MAX_UNREAD_BYTES => {
+                Err(Failure::TryAgain("the replies to this pipeline are too large; send fewer reads at once".into()))
+            }
+            _ => result,
+        }
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Pipeline {
@@ -50,8 +67,9 @@ impl Pipeline {
         let Self { by_key, len } = std::mem::take(self);
         let mut results: Vec<_> = match &session.database().await {
             Ok(database) => {
+                let held = &HeldReplies::default();
                 let keys = by_key.into_iter().map(|(key, (positions, calls))| async move {
-                    positions.into_iter().zip(database.run_in_order(&key, &calls).await)
+                    positions.into_iter().zip(database.run_in_order(&key, &calls, held).await)
                 });
                 join_all(keys).await.into_iter().flatten().collect()
             }
@@ -65,7 +83,7 @@ impl Pipeline {
 }
 
 impl Database<'_> {
-    async fn run_in_order(&self, key: &Bytes, calls: &[Call]) -> Results {
+    async fn run_in_order(&self, key: &Bytes, calls: &[Call], held: &HeldReplies) -> Results {
         let can_share = |first: &Call, second: &Call| {
             let is_shareable = |call: &Call| self.kind.is_atomic() && call.command.scope != Scope::Script;
             is_shareable(first) && is_shareable(second) && first.is_write() == second.is_write()
@@ -76,13 +94,14 @@ impl Database<'_> {
             let shared = match group {
                 [_] => None,
                 _ if group.iter().any(Call::is_write) => self.write_together(key, group).await,
-                _ => Some(self.read_together(key, group).await),
+                _ => Some(self.read_together(key, group, held).await),
             };
             match shared {
                 Some(shared) => results.extend(shared),
                 None => {
                     for call in group {
-                        results.push(self.run_one(call.clone()).await);
+                        let result = self.run_one(call.clone()).await;
+                        results.push(if call.is_write() { result } else { held.admit(result) });
                     }
                 }
             }
@@ -90,9 +109,9 @@ impl Database<'_> {
         results
     }
 
-    async fn read_together(&self, key: &Bytes, calls: &[Call]) -> Results {
+    async fn read_together(&self, key: &Bytes, calls: &[Call], held: &HeldReplies) -> Results {
         match self.read(key, calls.iter().any(needs_exact_read)).await {
-            Ok(snapshot) => calls.iter().map(|call| self.evaluate(&snapshot, call.clone())).collect(),
+            Ok(snapshot) => calls.iter().map(|call| held.admit(self.evaluate(&snapshot, call.clone()))).collect(),
             Err(failure) => vec![Err(failure); calls.len()],
         }
     }

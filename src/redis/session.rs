@@ -107,6 +107,7 @@ impl<'a> Session<'a> {
 
     /// Adds a command to the pipeline, or runs the pipeline and then the command.
     pub(super) async fn receive(&mut self, args: Vec<Bytes>, pipeline: &mut Pipeline, output: &mut Output<'_>) {
+        let is_watch = args.first().is_some_and(|name| name.eq_ignore_ascii_case(b"watch"));
         let result = match self.admit(args) {
             Ok(call) if self.transaction.queues(&call) => self.transaction.queue(call),
             Ok(call) if call.only_key().is_some() => {
@@ -126,6 +127,9 @@ impl<'a> Session<'a> {
             Err(failure) => {
                 Box::pin(pipeline.run(self, output)).await;
                 self.transaction.reject();
+                if is_watch {
+                    self.transaction.reject_watch();
+                }
                 Err(failure)
             }
         };
@@ -146,7 +150,11 @@ impl<'a> Session<'a> {
         let args = &call.args[1..];
         match (call.command.scope, call.command.name) {
             _ if call.only_key().is_some() => self.database().await?.run_one(call).await,
-            (Scope::Script, _) => Database::run_without_key(self, call),
+            (Scope::Script, _) => {
+                // Such a script awaits nothing, so a pipeline of them would keep the thread.
+                tokio::task::yield_now().await;
+                Database::run_without_key(self, call)
+            }
             (Scope::Keys { .. }, _) => self.database().await?.run_on_each_key(&call).await,
             (_, "dbsize") => self.database().await?.dbsize().await,
             (_, "keys") => self.database().await?.keys(&args[0]).await,

@@ -14,6 +14,8 @@ use crate::atomic::redis::{Reply, Scope};
 
 /// Maximum number of queued commands. Their arguments together have the limits of one command.
 const MAX_QUEUED: usize = 10_000;
+/// Maximum number of scripts in a transaction. Each has its own limit on work, and they run without interruption.
+const MAX_QUEUED_SCRIPTS: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Transaction {
@@ -67,6 +69,7 @@ impl Transaction {
 
     pub(super) fn queue(&mut self, call: Call) -> Result<Reply, Failure> {
         let (queue, Limits { arguments, bytes }) = (self.queue.get_or_insert_default(), Limits::AUTHENTICATED);
+        let is_script = |call: &Call| call.command.scope == Scope::Script;
         queue.arguments += call.args.len();
         queue.bytes += call.size();
         let failure = if matches!(call.command.name, "select" | "auth" | "hello") {
@@ -74,6 +77,8 @@ impl Transaction {
         } else if queue.calls.len() == MAX_QUEUED || queue.arguments > arguments || queue.bytes > bytes {
             let limits = format!("{MAX_QUEUED} commands, {arguments} arguments and {bytes} bytes");
             Failure::Refused(format!("a transaction can have at most {limits}"))
+        } else if is_script(&call) && queue.calls.iter().filter(|call| is_script(call)).count() == MAX_QUEUED_SCRIPTS {
+            Failure::Refused(format!("a transaction can have at most {MAX_QUEUED_SCRIPTS} scripts"))
         } else {
             queue.calls.push(call);
             return Ok(Reply::status("QUEUED"));
@@ -85,8 +90,13 @@ impl Transaction {
     /// Records that a command was refused, which makes an open transaction fail.
     pub(super) fn reject(&mut self) {
         if let Some(queue) = &mut self.queue {
-            queue.has_error = true;
+            *queue = Queue { has_error: true, ..Queue::default() };
         }
+    }
+
+    /// Records that a `WATCH` was refused, which makes the next transaction fail.
+    pub(super) fn reject_watch(&mut self) {
+        self.watch = Watch::Failed;
     }
 
     pub(super) fn discard(&mut self) -> Result<Reply, Failure> {
@@ -112,7 +122,9 @@ impl Session<'_> {
             _ if keys.iter().any(|other| *other != key) => return Err(is_cross_key),
             Watch::Key { database, key: ref watched, .. } if database == self.selected && *watched == key => earlier,
             Watch::Key { .. } => return Err(is_cross_key),
-            Watch::None | Watch::Failed => {
+            // A change since the failed `WATCH` would go unnoticed.
+            Watch::Failed => Watch::Failed,
+            Watch::None => {
                 let database = self.database().await?;
                 database.check_supports(call)?;
                 Watch::Key { database: self.selected, version: database.read(&key, true).await?.version, key }

@@ -172,8 +172,7 @@ const fn script(name: &'static str, access: Access) -> Command {
 }
 
 const PER_KEY: &str = "Atomic for each key, not across keys";
-const WATCHED_KEY: &str =
-    "One key, the only one that `EXEC` may use. A cache compares contents, so it misses a change that was undone";
+const WATCHED_KEY: &str = "One key, the only one that `EXEC` may use. A cache compares contents, and can miss a change";
 const DECIMAL_SUM: &str = "Adds in decimal with 17 places, so the last digits can differ";
 const BYTE_ORDER: &str = "Fields are in byte order, not in order of insertion";
 const ONE_PAGE: &str = "Returns all matches at once, with cursor 0";
