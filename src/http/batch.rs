@@ -35,6 +35,11 @@ use crate::types::{ObjectId, Trace, closest};
 
 pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
     let Call { api, caller, parts, query, body, begun, .. } = call;
+    if [http::header::IF_MATCH, http::header::IF_NONE_MATCH].iter().any(|name| parts.headers.contains_key(name)) {
+        return Err(Problem::bad_parameter(
+            "a batch takes no conditional header; set if_match or if_none_match on each operation",
+        ));
+    }
     // An invalid query parameter affects every operation, so it fails the whole batch.
     let explain = query.batch_options(&api.limits.get())?.explain;
     let (as_envelope, key) = (accepts_envelope(&parts.headers), idempotency_key(&parts.headers)?);

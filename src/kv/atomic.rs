@@ -100,13 +100,17 @@ impl WriteRequest {
         Ok(Operation { action, condition, idempotency, max_value: rules.max_value, default_ttl: rules.ttl })
     }
 
-    /// Returns the request's condition, or else the one that its context stands for.
+    /// Returns the request's condition if that names one state, and otherwise the one that its context stands for.
     fn effective_condition(&self) -> Result<Option<Condition>, Error> {
-        let Some(ContextToken(context)) = self.options.context.as_ref().filter(|_| self.condition.is_none()) else {
+        let is_open = matches!(self.condition, None | Some(Condition::Exists));
+        let Some(ContextToken(context)) = self.options.context.as_ref().filter(|_| is_open) else {
             return Ok(self.condition);
         };
         if context == ABSENT {
-            return Ok(Some(Condition::Absent));
+            let contradiction = "the context is of a missing key, but the condition requires a value";
+            return self
+                .condition
+                .map_or(Ok(Some(Condition::Absent)), |_| Err(Error::refused(ErrorCode::BadParameter, contradiction)));
         }
         let foreign = "the context is not from a linearizable read; read the key at quorum to get a new one";
         let version = context.parse().map_err(|_| Error::refused(ErrorCode::BadContext, foreign))?;
@@ -223,10 +227,7 @@ fn rejection_error(id: &ObjectId, rejection: Rejection, applied: &Applied) -> Er
 
 /// Returns the error for a condition or patch in a bucket that has no atomic operations.
 pub(crate) fn not_atomic_error(id: &ObjectId) -> Error {
-    let detail = format!(
-        "bucket {} supports neither conditions nor increments; use a bucket with mode=linearizable, or send the \
-         context of a read",
-        id.bucket
-    );
+    let detail =
+        format!("bucket {} supports neither conditions nor increments; use a bucket with mode=linearizable", id.bucket);
     Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotLinearizable)
 }

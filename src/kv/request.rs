@@ -40,7 +40,7 @@ pub struct WriteRequest {
     pub options: WriteOptions,
     /// Fixed time at which the value expires, which may have passed. It excludes a TTL in `options`.
     pub expires_at: Option<Wall>,
-    /// The state that the key must be in, in a linearizable bucket. It takes precedence over a context.
+    /// The state that the key must be in, in a linearizable bucket. A version or absence takes precedence over a context.
     pub condition: Option<Condition>,
     /// The change to apply instead of a put or delete, in a linearizable bucket. The response has the new value.
     pub patch: Option<Patch>,

@@ -303,7 +303,8 @@ impl Holder {
 
     async fn renew(&mut self, remaining: Duration) -> Result<(), HandleError> {
         let Lock { bucket, key, env, .. } = &self.lock;
-        let bucket = bucket.timeout(bucket.overrides.timeout().min(remaining));
+        // Leave time to try another node if this one is paused.
+        let bucket = bucket.timeout(bucket.overrides.timeout().min(remaining / 3));
         let sent = Timestamp::now(&*env.clock);
         match bucket.put_if(key, Condition::Version(self.version), self.id.clone().into()).await {
             Ok(version) => {

@@ -31,6 +31,7 @@ use crate::cli::support::output::{self, Exit, Failure, note, print, warn};
 use crate::client::Client;
 use crate::env::Env;
 use crate::kv::ErrorCode;
+use crate::quorum::Level;
 use crate::types::Bucket;
 pub(super) use args::{IMPORT, ImportArgs};
 use loader::Loader;
@@ -45,10 +46,13 @@ const UNVERIFIED_WARNING: &str = "any imported row may be wrong, because gzip da
     end; import an intact copy from a file, and delete the keys that it does not have";
 
 pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
-    let levels = Levels::for_write(args.r, args.w, args.consistency, false);
-    let (bucket, client) = (parse_bucket(&args.bucket)?, levels.apply_to(&client(&args.reach, |_| {})?));
+    let (bucket, client) = (parse_bucket(&args.bucket)?, client(&args.reach, |_| {})?);
     let timeout = args.reach.timeout.max(MIN_TIMEOUT);
     let limits = fetch_limits(&client, &bucket, timeout, &args).await?;
+    // In a linearizable bucket, a weaker read returns no context.
+    let r = if limits.is_linearizable { Some(Level::Quorum) } else { args.r };
+    let levels = Levels::for_write(r, args.w, args.consistency, false);
+    let client = levels.apply_to(&client);
     let (env, progress) = (Env::real(), Arc::new(Progress::new(args.dry_run)));
     let (read, write) = (levels.read_options(timeout), levels.write_options(timeout));
     let loader = Loader { client, bucket, read, write, retry_for: args.retry_for, env: &env, progress: &progress };

@@ -29,6 +29,7 @@ pub(super) struct Limits {
     max_value: u64,
     max_object: u64,
     max_siblings: usize,
+    pub(super) is_linearizable: bool,
 }
 
 impl Default for Limits {
@@ -38,6 +39,7 @@ impl Default for Limits {
             max_value: node.max_value as u64,
             max_object: node.max_object as u64,
             max_siblings: node.max_siblings as usize,
+            is_linearizable: false,
         }
     }
 }
@@ -48,7 +50,8 @@ impl Limits {
             Some(BucketKind::LastWriteWins | BucketKind::Linearizable) => 1,
             Some(BucketKind::Siblings | BucketKind::Cache) | None => bucket.max_siblings as usize,
         };
-        Self { max_value: bucket.max_value, max_object: bucket.max_object, max_siblings }
+        let is_linearizable = bucket.kind() == Some(BucketKind::Linearizable);
+        Self { max_value: bucket.max_value, max_object: bucket.max_object, max_siblings, is_linearizable }
     }
 
     fn check(&self, row: Row) -> Result<Row, RowError> {

@@ -6,8 +6,10 @@ use std::process::{ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::process::{Child, Command};
+use tokio::signal::unix::SignalKind;
 
 use crate::cli::support::output::{Exit, Failure, warn};
+use crate::cli::support::signals::listen_for;
 use crate::kv::Version;
 
 const TOKEN_VARIABLE: &str = "QUORATE_FENCING_TOKEN";
@@ -23,6 +25,10 @@ pub(super) struct Job {
 impl Job {
     pub(super) fn start(words: &[OsString], fencing_token: Version) -> Result<Self, Failure> {
         let (program, has_group) = (&words[0], !std::io::stdin().is_terminal());
+        if has_group {
+            // Ctrl-Z would stop only this process, and leave the command running without renewals. The handler stays.
+            listen_for(SignalKind::from_raw(Signal::TSTP.as_raw()))?;
+        }
         let mut command = Command::new(program);
         command.args(&words[1..]).env(TOKEN_VARIABLE, fencing_token.to_string());
         if has_group {
@@ -37,6 +43,8 @@ impl Job {
 
     pub(super) async fn wait(&mut self) -> Result<ExitStatus, Failure> {
         let status = self.child.wait().await;
+        // The command's children must not outlive the lock either.
+        self.signal(Signal::KILL);
         if let Some(watchdog) = &mut self.watchdog {
             let _ = watchdog.kill().await;
         }

@@ -61,7 +61,7 @@ pub(super) async fn lock(args: LockArgs) -> Result<(), Failure> {
     match released {
         Ok(()) => {}
         Err(HandleError::LockLost { .. }) => return Err(lost(&id, "before the command ended")),
-        Err(error) => warn("warning:", &format!("cannot release {id}, so it stays taken until it expires: {error}")),
+        Err(error) => warn("warning:", &format!("cannot release {id}, so it may stay taken until it expires: {error}")),
     }
     // A shell reports death by a signal in the same way.
     match status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default()) {
@@ -113,7 +113,7 @@ async fn run(command: &[OsString], guard: &LockGuard, id: &ObjectId, env: &Env) 
     // Half of the time that is left, so that the command is gone before the lock expires.
     let _ = env.timeout(grace / 2, job.wait()).await;
     job.kill().await;
-    Err(lost(id, "or could not be renewed in time, so the command was stopped"))
+    Err(lost(id, "while the command ran, so the command was stopped"))
 }
 
 fn lost(id: &ObjectId, detail: &str) -> Failure {
