@@ -27,7 +27,7 @@ impl Job {
         let (program, has_group) = (&words[0], !std::io::stdin().is_terminal());
         if has_group {
             // Ctrl-Z would stop only this process, and leave the command running without renewals. The handler stays.
-            listen_for(SignalKind::from_raw(Signal::TSTP.as_raw()))?;
+            drop(listen_for(SignalKind::from_raw(Signal::TSTP.as_raw()))?);
         }
         let mut command = Command::new(program);
         command.args(&words[1..]).env(TOKEN_VARIABLE, fencing_token.to_string());
