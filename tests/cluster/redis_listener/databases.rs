@@ -10,7 +10,8 @@ use serde_json::json;
 use super::client::Connection;
 use super::{cluster, configure, connect};
 use crate::support::cpu;
-use crate::support::embedded::stop;
+use crate::support::embedded::{config, stop, wait_until_all_up};
+use crate::support::ports::free_addresses;
 
 fn id(bucket: &str, key: &'static str) -> ObjectId {
     ObjectId::new(Bucket::new(bucket).unwrap(), Key::new(key).unwrap())
@@ -82,6 +83,24 @@ async fn bucket_kind_decides_which_commands_run() {
     client.expect(&steps).await;
     // Alone, this read is answered from the node's memory.
     client.expect(&[("SELECT 3", "OK"), ("GET h", "-WRONGTYPE")]).await;
+    stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn flush_of_a_cache_reaches_other_regions() {
+    let _cpu = cpu::shared().await;
+    let (addresses, mut nodes) = (free_addresses(2), Vec::new());
+    for (region, address) in ["eu", "us"].into_iter().zip(&addresses) {
+        let mut config = config(region, address, addresses.clone());
+        config.node.region = region.into();
+        nodes.push(quorate::Node::builder().config(config).redis_listen("127.0.0.1:0").start().await.unwrap());
+    }
+    wait_until_all_up(&nodes).await;
+    configure(&nodes, "redis0", json!({"role": "cache"})).await;
+    let (mut eu, mut us) = (connect(&nodes[0]).await, connect(&nodes[1]).await);
+    us.expect(&[("SET k 1", "OK"), ("GET k", "1")]).await;
+    eu.expect(&[("FLUSHDB", "OK")]).await;
+    us.expect(&[("GET k", "nil")]).await;
     stop(nodes).await;
 }
 

@@ -58,6 +58,8 @@ async fn transaction_that_cannot_keep_its_promise_runs_nothing() {
     client.expect(&[("WATCH a b", "-ERR"), MULTI, set, aborted, unchanged]).await;
     client.expect(&[("WATCH a", "OK"), ("WATCH b", "-ERR"), MULTI, set, aborted, unchanged]).await;
     client.expect(&[("WATCH a", "OK"), MULTI, set, aborted, unchanged]).await;
+    client.expect(&[("WATCH a b", "-ERR"), ("WATCH b", "OK"), MULTI, set, aborted, unchanged]).await;
+    client.expect(&[(&format!("WATCH {}", "k".repeat(2000)), "-ERR"), MULTI, set, aborted, unchanged]).await;
     client.expect(&[("WATCH b", "OK"), ("SELECT 1", "OK"), MULTI, set, aborted, unchanged]).await;
     client.expect(&[MULTI, set, ("GET", "-ERR wrong number"), aborted, unchanged]).await;
     client.expect(&[MULTI, set, ("MULTI", "-ERR MULTI calls"), ("DISCARD", "OK"), unchanged]).await;
