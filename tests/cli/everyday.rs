@@ -56,7 +56,7 @@ fn deletion_by_prefix_needs_confirmation_and_spares_other_keys() {
     }
     let listed = typed(0, base, "delete b --prefix old/109 --dry-run");
     assert!(listed.starts_with("old/109\nold/1090\n") && listed.ends_with("11 keys would be deleted\n"), "{listed}");
-    assert!(typed(2, base, "delete b --prefix old/").contains("delete 1,100 keys"));
+    assert!(typed(2, base, "delete b --prefix old/").contains("(now 1,100 keys)"));
     for line in ["delete b --prefix= --yes", "delete b older --dry-run", "delete b/older --dry-run"] {
         typed(2, base, line);
     }

@@ -59,14 +59,6 @@ impl Coordinator {
 
     /// Applies an operation atomically, on this node or by forwarding it.
     pub(crate) async fn apply(&self, id: &ObjectId, plan: AtomicPlan) -> Result<AtomicResult, Error> {
-        // The request may have waited in a socket while its retry was applied elsewhere, and evicted from the history.
-        if plan.operation.idempotency.is_some() && self.inner.peers.has_stalled(STALE_REQUEST_TIME) {
-            let detail = "this node has just resumed from a pause, and cannot tell how old the request is; retry";
-            return Err(Error {
-                retry_after: Some(STALE_REQUEST_TIME),
-                ..Error::refused(ErrorCode::NotServing, detail)
-            });
-        }
         let _admitted = self.admit()?;
         let deadline = self.inner.env.clock.now() + plan.timeout;
         let admission = if plan.operation.is_read() { &self.inner.reads } else { &self.inner.writes };
@@ -89,6 +81,19 @@ impl Coordinator {
         let located = self.locate(id)?;
         let requirement = self.write_requirement(&located, level)?;
         Ok(located.route.live.first().is_none_or(|newest| !has_majority(&requirement, newest)))
+    }
+
+    /// Refuses a request with an idempotency key just after a pause of this node. Its retry may since have been applied
+    /// elsewhere, and evicted from the key's history.
+    fn check_not_stale(&self, plan: &AtomicPlan) -> Result<(), Error> {
+        if plan.operation.idempotency.is_some() && self.inner.peers.has_stalled(STALE_REQUEST_TIME) {
+            let detail = "a node has just resumed from a pause, and cannot tell how old the request is; retry";
+            return Err(Error {
+                retry_after: Some(STALE_REQUEST_TIME),
+                ..Error::refused(ErrorCode::NotServing, detail)
+            });
+        }
+        Ok(())
     }
 
     fn locate_register(&self, id: &ObjectId, trace: Option<TraceId>) -> Result<ObjectRoute, Error> {

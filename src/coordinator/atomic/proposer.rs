@@ -134,6 +134,7 @@ impl<'a> Batch<'a> {
             Some(adopted) => adopted,
             None => self.prepare(&located, &requirement).await?,
         };
+        self.operations.iter().try_for_each(|queued| coordinator.check_not_stale(&queued.plan))?;
         let attempt = coordinator.inner.env.entropy.u64();
         let gc_epoch = coordinator.inner.replica.epoch(located.place.partition);
         // The epoch of a later layout would give this bucket generation the versions of the next one.

@@ -69,6 +69,7 @@ impl Coordinator {
             if now >= deadline && last.is_some() {
                 break;
             }
+            self.check_not_stale(plan)?;
             // A read can be tried elsewhere at any time, so a silent proposer gets only half of the timeout.
             let has_next = plan.operation.is_read() && index + 1 < proposers.len();
             let deadline = if has_next { now + time_left(deadline, now) / 2 } else { deadline };

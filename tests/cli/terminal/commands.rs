@@ -322,6 +322,9 @@ impl TestCluster {
             if case.line.starts_with("layout ") || case.line.starts_with("bucket ") {
                 self.wait_for_stable_layout();
             }
+            if case.line.starts_with("workers") && !case.line.contains("--") {
+                self.until("workers", |workers| !workers.contains("running"));
+            }
             self.words(case.line)
         });
         (text.replace(&self.key, KEY), problems)
