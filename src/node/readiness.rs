@@ -113,9 +113,8 @@ impl Node {
         let up = self.inner.peers.up();
         let down = snapshot.newest().members().iter().filter(|member| !up.is_up(member.store));
         let mut gaps: Vec<String> = down.map(|member| format!("{} is down", member.name)).collect();
-        gaps.extend(self.check_replicas(&snapshot).err().map(|obstacle| obstacle.to_string()));
-        let voting = self.check_voting(&snapshot).err().filter(|obstacle| *obstacle == Obstacle::NotVoting);
-        gaps.extend(voting.map(|obstacle| obstacle.to_string()));
+        let voting = || self.check_voting(&snapshot).err().filter(|obstacle| *obstacle == Obstacle::NotVoting);
+        gaps.extend(self.check_replicas(&snapshot).err().or_else(voting).map(|obstacle| obstacle.to_string()));
         let health = self.inner.replica.health();
         if health.is_read_only() || health.disk_space().is_below_reserve() {
             gaps.push("this node stores no new values, because its disk is full or has failed".into());

@@ -297,7 +297,7 @@ fn settings_mismatch_after_bootstrap_is_a_warning() {
 }
 
 /// Shrinks a disk until free space is below the reserve but still enough for deletes.
-pub(crate) fn fill(cluster: &Cluster, node: usize) {
+fn fill(cluster: &Cluster, node: usize) {
     cluster.disk(node, |disk| disk.limit(Some(1 << 40)));
     let space = cluster.node(node).unwrap().replica().storage().space().unwrap();
     cluster.disk(node, |disk| disk.limit(Some((space.total - space.free) * 100 / 97)));

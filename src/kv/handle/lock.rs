@@ -44,8 +44,9 @@ impl<C> BucketHandle<C> {
     /// locks.configure(serde_json::json!({"mode": "linearizable"})).await?;
     /// let guard = locks.lock("leader", Duration::from_secs(10)).await?;
     /// tokio::select! {
-    ///     () = work(guard.fencing_token()) => {}
+    ///     biased;
     ///     () = guard.lost() => eprintln!("no longer the leader"),
+    ///     () = work(guard.fencing_token()) => {}
     /// }
     /// guard.release().await?;
     /// # Ok(()) }

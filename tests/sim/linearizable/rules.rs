@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::admin::BucketAdmin as _;
+use quorate::replica::Reserve;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::faults::SimFault;
 use quorate::sim::time::SimTime;
@@ -218,7 +219,11 @@ fn key_stays_readable_after_a_write_is_refused_for_disk_space() {
         let (world, [first, second, third, _]) = start(time, None).await;
         assert_eq!(world.increment(first).await, Ok(1));
         for machine in [first, second] {
-            crate::scenarios::fill(&world.cluster, machine);
+            world.cluster.stop(machine).await.unwrap();
+            // Reserve more space than the disk has.
+            world.cluster.disk(machine, |disk| disk.limit(Some(1 << 40)));
+            world.cluster.configure(machine, |config| config.node.disk_reserve = Reserve::Bytes(1 << 42));
+            world.revive(machine).await;
         }
         time.sleep(10 * SECOND).await;
         assert_eq!(world.increment(third).await.unwrap_err().code, ErrorCode::DiskFull);
