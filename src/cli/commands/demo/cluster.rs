@@ -189,18 +189,18 @@ impl DemoCluster {
 }
 
 /// Binds four consecutive ports, because other commands expect the admin port to be the client port + 1.
+///
+/// They are below the kernel's ephemeral range, in which an outgoing connection could take the port of a killed node.
 fn bind_consecutive_ports() -> std::io::Result<([u16; 4], Vec<TcpListener>)> {
-    const TRIES: u32 = 100;
+    const FIRST_PORT: u16 = 31_000;
+    const GROUPS: u16 = 440;
+    // Start at random, so that another demo is unlikely to choose a killed node's ports either.
+    let start = u16::try_from(crate::env::Entropy::system().below(GROUPS.into())).unwrap_or_default();
     let mut last = std::io::Error::from(std::io::ErrorKind::AddrInUse);
-    for _ in 0..TRIES {
-        let first = TcpListener::bind("127.0.0.1:0")?;
-        let port = first.local_addr()?.port();
-        let Some(fourth) = port.checked_add(3) else { continue };
-        match (port + 1..=fourth).map(|port| TcpListener::bind(("127.0.0.1", port))).collect::<Result<Vec<_>, _>>() {
-            Ok(mut others) => {
-                others.push(first);
-                return Ok(([port, port + 1, port + 2, fourth], others));
-            }
+    for group in start..start + GROUPS {
+        let ports = [0, 1, 2, 3].map(|offset| FIRST_PORT + group % GROUPS * 4 + offset);
+        match ports.iter().map(|port| TcpListener::bind(("127.0.0.1", *port))).collect() {
+            Ok(listeners) => return Ok((ports, listeners)),
             Err(error) => last = error,
         }
     }
