@@ -26,6 +26,7 @@ const UNCONFIRMED: &str = "unconfirmed";
 const FLOOR: &str = "linearizable";
 
 /// A node's atomic operation, on which conditions, increments and client protocols are built.
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis listener calls it"))]
 pub(crate) trait AtomicKv: Send + Sync {
     /// Applies a pure function to a key's current value and expiry, in a linearizable bucket or a cache without a
     /// source. In any other bucket it fails with [`ErrorReason::NotLinearizable`].

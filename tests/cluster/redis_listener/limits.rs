@@ -38,9 +38,11 @@ async fn unfinished_commands_are_bounded_in_memory_and_time() {
     clients[0].expect(&[("MULTI", "OK")]).await;
     assert_eq!(clients[0].set_long("k", 900 << 10).await, "QUEUED");
     assert!(clients[1].set_long("k", 900 << 10).await.contains("node.limits.bodies"));
+    clients[0].expect(&[("EXEC", "[OK]"), ("MULTI", "OK")]).await;
+    assert_eq!(clients[0].set_long("k", 900 << 10).await, "QUEUED");
     clients[2].send("*2\r\n$3\r\nGET").await.unwrap();
     assert!(clients[2].reply().await.is_err());
-    clients[0].expect(&[("EXEC", "[OK]")]).await;
+    assert!(clients[0].reply().await.is_err(), "an idle transaction must not keep its share of the budget");
 }
 
 #[tokio::test]
