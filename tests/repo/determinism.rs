@@ -9,7 +9,8 @@ const EXEMPT: [&str; 4] = ["src/cli/", "src/client/", "src/http/", "src/transpor
 #[test]
 fn every_select_in_node_code_is_biased() {
     for path in files("src", ".rs").iter().filter(|path| !EXEMPT.iter().any(|module| path.starts_with(module))) {
-        let biased = read(path).split("tokio::select! {").skip(1).all(|body| body.trim_start().starts_with("biased;"));
+        let code: String = read(path).lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+        let biased = code.split("tokio::select! {").skip(1).all(|body| body.trim_start().starts_with("biased;"));
         assert!(biased, "{path} has a select! that does not start with `biased;`");
     }
 }
