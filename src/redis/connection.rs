@@ -141,6 +141,7 @@ impl<Io: Stream> Client<'_, Io> {
         if !self.reservation.insert(BodyReservation::new(&server.bodies)).grow(bytes, server.limits.get().max_bodies) {
             let detail = "the node has reached its memory limit for large requests (node.limits.bodies); reconnect";
             self.output.push(&server.reply(Err(Failure::TryAgain(detail.into()))), self.session.protocol);
+            self.reservation = None;
             self.state = InputState::Ended;
         }
     }
