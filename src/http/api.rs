@@ -7,8 +7,8 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, header};
 
-use super::headers;
 use super::problem::Problem;
+use super::{discovery, headers};
 use crate::env::Env;
 use crate::kv::Kv;
 use crate::kv::admin::NodeView;
@@ -109,16 +109,17 @@ impl Api {
         RequestStart { name, at: self.env.clock.now() }
     }
 
-    /// Rejects a request whose target contained `#` or whose headers exceed the limits. A head too large for the
-    /// connection buffer never gets here: hyper returns a bare 431.
-    pub(super) fn check_head(&self, Parts { headers, extensions, .. }: &Parts) -> Result<(), Problem> {
+    /// Rejects a request whose target contained `#`, whose headers exceed the limits, or that is meant for another
+    /// member. A head too large for the connection buffer never gets here: hyper returns a bare 431.
+    pub(super) fn check_head(&self, request: &Parts) -> Result<(), Problem> {
+        let Parts { headers, extensions, .. } = request;
         if extensions.get::<TruncatedTarget>().is_some() {
             return Err(Problem::bad_parameter("the request path or query contains #; encode it as %23"));
         }
         let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
         let limits = self.limits.get();
         if headers.len() <= limits.max_headers && bytes <= limits.max_header_bytes {
-            return Ok(());
+            return discovery::check_member(self, request);
         }
         let (max, max_bytes) = (limits.max_headers, limits.max_header_bytes);
         Err(Problem::headers_too_large(format!(

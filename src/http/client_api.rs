@@ -11,9 +11,9 @@ use super::route_table::{
     typed_response,
 };
 use super::uri::object_id;
-use super::{batch, buckets, lists};
+use super::{batch, buckets, discovery, lists};
 use crate::kv::ErrorCode;
-use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, Owners};
+use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Owners, RoutingTable};
 use crate::kv::wire::batch::{BatchDocument, Results};
 use crate::kv::wire::{ENVELOPE_TYPE, Envelope, KeyDocument, LINES_TYPE, PageDocument, TrailerLine};
 use crate::listener::access::Requirement;
@@ -308,6 +308,26 @@ pub(super) const TABLE: &[Endpoint] = &[
         answers: &[ok(&[json_of::<Owners>()])],
         problems: &[BUCKET, &[codes::BAD_KEY]],
         serve: Some(|call| immediate(owners(&call))),
+        ..GET
+    },
+    Endpoint {
+        path: "/v1/routing",
+        id: "getRouting",
+        requires: Requirement::AnyToken,
+        description: "Get the members of this node's region and the owners of each partition there",
+        answers: &[ok(&[json_of::<RoutingTable>()])],
+        problems: &[&[of(ErrorCode::NotServing)]],
+        serve: Some(|call| immediate(discovery::routing_table(&call))),
+        ..GET
+    },
+    Endpoint {
+        path: "/v1/identity",
+        id: "getIdentity",
+        requires: Requirement::Public,
+        description: "Get this node's opaque ID in `/v1/routing`, to check an address. Needs no token",
+        answers: &[ok(&[json_of::<MemberIdentity>()])],
+        problems: &[&[of(ErrorCode::NotServing)]],
+        serve: Some(|call| immediate(discovery::identity(&call))),
         ..GET
     },
     Endpoint {

@@ -18,6 +18,7 @@ mod buckets;
 mod cache;
 mod client_api;
 mod codes;
+mod discovery;
 mod explain;
 mod fields;
 mod guarded_body;

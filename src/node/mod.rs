@@ -30,6 +30,7 @@ mod repairs;
 mod resources;
 #[cfg(feature = "rocksdb")]
 pub mod restore;
+mod routing;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 pub(crate) mod salvage;
 mod security;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use crate::cluster::JoinState;
 use crate::kv::admin::{
     Addresses, BucketAdmin, HintsLeft, MemberView, NodeView, OlderRing, OwnerView, Owners, PartitionView, RegionsView,
-    RingView, StalenessView, Status,
+    RingView, RoutingSource, StalenessView, Status,
 };
 use crate::kv::{Error, ErrorCode, date};
 use crate::metrics::{TransportMetrics, set_counter};
@@ -144,6 +144,10 @@ impl NodeView for Node {
         Some(self)
     }
 
+    fn routing(&self) -> Option<&dyn RoutingSource> {
+        Some(self)
+    }
+
     fn security(&self) -> Arc<Security> {
         Arc::clone(&self.inner.security)
     }
@@ -199,7 +203,7 @@ impl Node {
     }
 
     /// Returns the client address that the member last advertised, which may differ from the one in the layout.
-    fn client_address(&self, member: &Member) -> String {
+    pub(super) fn client_address(&self, member: &Member) -> String {
         let own = Some(self.inner.peers.hello()).filter(|hello| hello.store == member.store);
         let hello = own.or_else(|| self.inner.peers.up().get(member.store)?.hello.clone());
         hello

@@ -14,6 +14,7 @@ pub mod plans;
 pub mod progress;
 mod regions;
 mod repairs;
+mod routing;
 mod snapshots;
 mod staleness;
 mod status;
@@ -35,6 +36,9 @@ pub use hints::{HintAdmin, HintTarget, HintsLeft, HintsView, HintsWaited};
 pub use layouts::LayoutAdmin;
 pub use regions::{Reachability, RegionView, RegionsView};
 pub use repairs::{REPAIR_ID, RepairAdmin, RepairBegun, RepairRequest, RepairView, unknown_repair};
+#[cfg(any(feature = "http", feature = "client"))]
+pub(crate) use routing::MEMBER_HEADER;
+pub use routing::{MemberIdentity, RoutingMember, RoutingSource, RoutingTable};
 pub use snapshots::{
     SNAPSHOT_ID, SnapshotAdmin, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView,
     UnreachableMember, unknown_snapshot,

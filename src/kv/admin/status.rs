@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::layouts::WaitView;
 use super::{
-    BucketAdmin, DrainAdmin, FaultAdmin, HintAdmin, HintsLeft, LayoutAdmin, RegionsView, RepairAdmin, SnapshotAdmin,
-    StalenessView, TombstoneAdmin, WorkerAdmin,
+    BucketAdmin, DrainAdmin, FaultAdmin, HintAdmin, HintsLeft, LayoutAdmin, RegionsView, RepairAdmin, RoutingSource,
+    SnapshotAdmin, StalenessView, TombstoneAdmin, WorkerAdmin,
 };
 use crate::kv::Error;
 use crate::security::Security;
@@ -56,6 +56,10 @@ pub trait NodeView:
     }
     /// Returns the bucket administration interface, if supported.
     fn bucket_admin(&self) -> Option<&dyn BucketAdmin> {
+        None
+    }
+    /// Returns the source of routing tables for clients, if supported.
+    fn routing(&self) -> Option<&dyn RoutingSource> {
         None
     }
 }

@@ -35,9 +35,9 @@ async fn send(site: &Site, token: &str, line: &str, body: &str) -> (u16, String)
 fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
     let reads = matches!(method, "GET" | "HEAD");
     let allowed = match (token, path) {
-        ("root", _) | (_, "/livez" | "/readyz") => true,
+        ("root", _) | (_, "/livez" | "/readyz" | "/v1/identity") => true,
         ("none" | "wrong", _) => return Some(401),
-        (_, "/v1/batch" | "/v1/buckets" | "/v1/openapi.json") => true,
+        (_, "/v1/batch" | "/v1/buckets" | "/v1/routing" | "/v1/openapi.json") => true,
         ("reader", _) => reads && path.starts_with("/v1"),
         ("writer", "/v1/buckets/{bucket}") => reads,
         ("writer", _) => !reads && method != "PATCH" && path.starts_with("/v1/kv"),

@@ -1,0 +1,68 @@
+//! The information with which a client sends each request to an owner of its key. The types are also JSON bodies.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::kv::Error;
+
+/// The request header that names the member for which a request is meant.
+#[cfg(any(feature = "http", feature = "client"))]
+pub(crate) const MEMBER_HEADER: &str = "quorate-member";
+
+/// The part of a node that clients query to route their requests.
+pub trait RoutingSource: Send + Sync {
+    /// Returns the members and owners in this node's region.
+    fn routing_table(&self) -> Result<RoutingTable, Error>;
+    /// Returns this node's identity, if it is serving requests.
+    fn member_identity(&self) -> Result<MemberIdentity, Error>;
+    /// Checks that this node may serve a request that a client has routed to the member with this ID.
+    fn check_routed_request(&self, member: &[u8], writes: bool) -> Result<(), Error>;
+}
+
+/// The members and owners in the responding node's region.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct RoutingTable {
+    /// The cluster's ID.
+    pub cluster: String,
+    /// The region of the responding node.
+    pub region: String,
+    /// The ID of the responding node, as in `members`.
+    pub member: String,
+    /// The newest layout version that the node knows.
+    pub layout: u64,
+    /// Whether a layout change is in progress. The owners can then change without a new version.
+    pub changing: bool,
+    /// The members in the region.
+    pub members: Vec<RoutingMember>,
+    /// Each partition's owners in order of preference, as indexes into `members`. A bucket uses the first N.
+    pub partitions: Vec<Vec<u16>>,
+    /// N in this region for a bucket that is not in `buckets`.
+    pub default_n: u8,
+    /// N in this region for each bucket that differs from `default_n` and on which the caller has a right.
+    pub buckets: BTreeMap<String, u8>,
+}
+
+/// A member in a [`RoutingTable`].
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct RoutingMember {
+    /// An opaque ID, which differs between clusters and changes when the member is replaced.
+    pub id: String,
+    /// The node's name.
+    pub name: String,
+    /// The advertised client address: `host:port`.
+    pub address: String,
+    /// Whether the responding node considers the member up.
+    pub up: bool,
+}
+
+/// The identity of the responding node.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct MemberIdentity {
+    /// The node's opaque ID in routing tables.
+    pub member: String,
+}

@@ -1,0 +1,81 @@
+//! Supplies clients with a routing table, and checks the requests that they route with it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Node;
+use crate::cluster::LayoutSnapshot;
+use crate::kv::admin::{MemberIdentity, RoutingMember, RoutingSource, RoutingTable};
+use crate::kv::{Error, ErrorCode};
+use crate::ring::{Layout, MemberIndex};
+use crate::types::StoreId;
+
+/// Time after a pause in which a routed write may be one that waited in a socket during the pause.
+const STALE_WRITE_TIME: Duration = Duration::from_millis(500);
+
+/// Returns a member's ID in routing tables. It is served without a token, so it reveals neither of its inputs.
+fn member_id(layout: &Layout, store: StoreId) -> String {
+    let mut input = [0; 32];
+    input[..16].copy_from_slice(layout.cluster().as_bytes());
+    input[16..].copy_from_slice(store.as_bytes());
+    blake3::hash(&input).to_hex()[..32].to_owned()
+}
+
+impl Node {
+    fn serving_snapshot(&self) -> Result<Arc<LayoutSnapshot>, Error> {
+        self.ensure_serving()?;
+        let not_joined = || Error::refused(ErrorCode::NotServing, "this node is not in a cluster yet");
+        self.inner.layout_manager.snapshot().ok_or_else(not_joined)
+    }
+}
+
+impl RoutingSource for Node {
+    fn routing_table(&self) -> Result<RoutingTable, Error> {
+        let snapshot = self.serving_snapshot()?;
+        // The owners in a newer layout forward requests until they have their data.
+        let layout = snapshot.view().read_layout();
+        let (region, up) = (&self.inner.config.node.region, self.inner.peers.up());
+        let (indexes, members): (Vec<_>, Vec<_>) =
+            (0..).map(MemberIndex).zip(layout.members()).filter(|(_, member)| member.region == *region).unzip();
+        let members = members.into_iter().map(|member| RoutingMember {
+            id: member_id(layout, member.store),
+            name: member.name.clone(),
+            address: self.client_address(member),
+            up: member.store == snapshot.me || up.is_up(member.store),
+        });
+        let position = |owner| u16::try_from(indexes.binary_search_by_key(&owner, |index| index.0).ok()?).ok();
+        let owners = |partition| {
+            layout.owners_in(region, partition, u8::MAX).iter().filter_map(|owner| position(owner.0)).collect()
+        };
+        let default_n = layout.spec().default_bucket.n_in(region);
+        let buckets = layout.spec().buckets.iter().map(|(name, bucket)| (name.to_string(), bucket.n_in(region)));
+        Ok(RoutingTable {
+            cluster: layout.cluster().to_string(),
+            region: region.clone(),
+            member: member_id(layout, snapshot.me),
+            layout: snapshot.newest().version(),
+            changing: layout.version() != snapshot.newest().version(),
+            members: members.collect(),
+            partitions: layout.grid().partitions().map(owners).collect(),
+            default_n,
+            buckets: buckets.filter(|(_, n)| *n != default_n).collect(),
+        })
+    }
+
+    fn member_identity(&self) -> Result<MemberIdentity, Error> {
+        let snapshot = self.serving_snapshot()?;
+        Ok(MemberIdentity { member: member_id(snapshot.newest(), snapshot.me) })
+    }
+
+    fn check_routed_request(&self, member: &[u8], writes: bool) -> Result<(), Error> {
+        let detail = if self.member_identity()?.member.as_bytes() != member {
+            "this node is not the member in Quorate-Member; fetch /v1/routing again"
+        } else if writes && self.inner.peers.has_stalled(STALE_WRITE_TIME) {
+            // The client may have retried the write elsewhere, and deduplication is best effort.
+            "this node has just resumed from a pause, and cannot tell how old the write is; use another node"
+        } else {
+            return Ok(());
+        };
+        Err(Error::refused(ErrorCode::NotServing, detail))
+    }
+}
