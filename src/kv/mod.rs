@@ -23,6 +23,7 @@ pub mod admin;
 pub(crate) mod atomic;
 pub mod batch;
 pub mod cache;
+mod changes;
 mod compat;
 mod convert;
 pub(crate) mod defaults;
@@ -41,6 +42,7 @@ pub mod wire;
 
 pub use crate::atomic::{Condition, InvalidVersion, Version};
 pub use crate::quorum::{Counted, Repair as RepairMode};
+pub use changes::{Change, ChangeCursor, ChangeOptions, ChangePage, MAX_CHANGES_WAIT};
 pub use compat::*;
 pub(crate) use convert::{check_expiry, requested_lifetime};
 pub use convert::{check_write, etag_of, expired, open_context, open_floor, payload_of, request_of, views};
@@ -314,6 +316,16 @@ pub trait Kv: Send + Sync {
         Box::pin(async move { Err(Error::refused(ErrorCode::BadParameter, detail)) })
     }
 
+    /// Returns one page of a bucket's change feed, waiting up to [`ChangeOptions::wait`] if there is no change yet.
+    ///
+    /// Fails with [`ErrorReason::CursorExpired`] if changes after the cursor can no longer be delivered. The default
+    /// implementation rejects the request.
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        let _ = options;
+        let detail = format!("cannot follow bucket {bucket}: this Kv implementation has no change feed");
+        Box::pin(async { Err(Error::refused(ErrorCode::NotYet, detail)) })
+    }
+
     /// Returns a bucket's request defaults. The default implementation reports quorum reads and writes.
     fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
         let _ = (bucket, timeout);
@@ -357,6 +369,10 @@ impl<K: Kv + ?Sized> Kv for std::sync::Arc<K> {
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         (**self).list(bucket, options)
+    }
+
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        (**self).changes(bucket, options)
     }
 
     fn as_cache(&self) -> Option<&dyn cache::CacheKv> {

@@ -37,6 +37,10 @@ pub enum ErrorReason {
     NotAnInteger,
     /// The result of an increment does not fit in a signed 64-bit integer.
     Overflow,
+    /// Changes after the cursor can no longer be delivered (410). Discard the copy and start without a cursor.
+    CursorExpired,
+    /// The bucket does not have `changes=true`.
+    ChangesDisabled,
 }
 
 impl ErrorReason {

@@ -18,9 +18,9 @@ use crate::kv::admin::{BucketAdmin, BucketRules};
 use crate::kv::atomic::AtomicKv;
 use crate::kv::cache::{CacheKv, OnMiss};
 use crate::kv::{
-    BucketDefaults, ContextToken, ETag, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions, Outcome, ReadAnswer,
-    ReadOptions, Value, WriteAnswer, WriteOptions, WriteRequest, check_write, expired, open_context, open_floor,
-    payload_of, request_of, requested_lifetime, views, writes_through_submit,
+    BucketDefaults, ChangeOptions, ChangePage, ContextToken, ETag, Error, ErrorCode, FloorToken, KeyPage, Kv,
+    ListOptions, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions, WriteRequest, check_write,
+    expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views, writes_through_submit,
 };
 use crate::metrics::{OperationMetrics, OutcomeLabel};
 use crate::peers::trace::{RequestSpan, is_on};
@@ -57,6 +57,13 @@ impl Kv for Node {
         match self.start_span(options.trace, "list", &bucket) {
             None => Box::pin(self.list_with_metrics(bucket, options)),
             Some(traced) => Box::pin(traced.run(self.list_with_metrics(bucket, options))),
+        }
+    }
+
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        match self.start_span(options.trace, "changes", &bucket) {
+            None => Box::pin(self.changes_with_metrics(bucket, options)),
+            Some(traced) => Box::pin(traced.run(self.changes_with_metrics(bucket, options))),
         }
     }
 

@@ -7,6 +7,7 @@ mod buckets;
 mod builder;
 mod cache;
 mod cache_admin;
+mod changes;
 mod compat;
 mod config;
 mod drain;

@@ -120,7 +120,7 @@ struct Inner {
     hints: Arc<HintStats>,
     gc_states: Arc<gc::GcStates>,
     snapshotting: Arc<snapshot::Snapshotting>,
-    observer: observer::Observer,
+    observers: observer::Observers,
     metrics: Arc<Metrics>,
     queues: Vec<mpsc::Sender<Op>>,
     readers: Readers,
@@ -174,7 +174,7 @@ impl Replica {
         metrics.hints.unreadable.inc_by(hints.unreadable());
         let books = Arc::new(gc::GcStates::open(&*storage, options.partitions)?);
         let snapshotting = Arc::<snapshot::Snapshotting>::default();
-        let observer = observer::Observer::default();
+        let observers = observer::Observers::default();
         let mut queues = Vec::new();
         let mut threads = Vec::new();
         let mut readers = Readers::default();
@@ -193,7 +193,7 @@ impl Replica {
             shard.classes = class::Classes::new(recorded.clone());
             shard.gc_states = Arc::clone(&books);
             shard.snapshotting = Arc::clone(&snapshotting);
-            shard.observer = observer.clone();
+            shard.observers = observers.clone();
             match env.blocking {
                 Blocking::Inline => env.tasks.spawn(run_inline(shard, ops)),
                 Blocking::Threads => {
@@ -217,7 +217,7 @@ impl Replica {
                 hints,
                 gc_states: books,
                 snapshotting,
-                observer,
+                observers,
                 metrics: Arc::clone(metrics),
                 queues,
                 readers,
@@ -231,9 +231,9 @@ impl Replica {
         })
     }
 
-    /// Reports all later commits to `observer`. A replica has one observer.
+    /// Reports all later commits to `observer`. Observers are never removed.
     pub(crate) fn observe_commits(&self, observer: impl CommitObserver + 'static) {
-        self.inner.observer.set(observer);
+        self.inner.observers.add(observer);
     }
 
     /// Returns the store's identity.

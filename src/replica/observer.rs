@@ -1,7 +1,8 @@
 //! Notification of the changes that this replica commits, whether they come from clients, peers or repair.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 
 use super::place::{bucket_name_of, name_of};
@@ -24,27 +25,36 @@ pub(crate) trait CommitObserver: Send + Sync {
     fn committed(&self, change: Change);
 }
 
-/// The observer, shared by all shards.
+/// The observers, shared by all shards.
 #[derive(Clone, Default)]
-pub(super) struct Observer(Arc<OnceLock<Box<dyn CommitObserver>>>);
+pub(super) struct Observers(Arc<ArcSwap<Vec<Arc<dyn CommitObserver>>>>);
 
-impl Observer {
-    pub(super) fn set(&self, observer: impl CommitObserver + 'static) {
-        self.0.get_or_init(|| Box::new(observer));
+/// The changes of one batch, each with the observer to report it to.
+#[derive(Default)]
+pub(super) struct Reports(Vec<(Arc<dyn CommitObserver>, Change)>);
+
+impl Observers {
+    pub(super) fn add(&self, observer: impl CommitObserver + 'static) {
+        let observer: Arc<dyn CommitObserver> = Arc::new(observer);
+        self.0.rcu(|observers| observers.iter().chain([&observer]).cloned().collect::<Vec<_>>());
     }
 
-    /// Returns the change to report after `object` is committed, or `None` if its bucket is not observed.
-    pub(super) fn change_of(&self, stored: &Bytes, object: &Object) -> Option<Change> {
-        if !self.0.get()?.observes(bucket_name_of(stored)?) {
-            return None;
+    /// Returns the reports to send once `objects` are committed.
+    pub(super) fn reports<'a>(&self, objects: impl Iterator<Item = (&'a Bytes, &'a Object)>) -> Reports {
+        let (observers, mut reports) = (self.0.load(), Reports::default());
+        for (stored, object) in objects {
+            let Some(bucket) = bucket_name_of(stored) else { continue };
+            for observer in observers.iter().filter(|observer| observer.observes(bucket)) {
+                let Some((id, generation)) = name_of(stored) else { continue };
+                reports.0.push((Arc::clone(observer), Change { id, generation, context: object.context().clone() }));
+            }
         }
-        let (id, generation) = name_of(stored)?;
-        Some(Change { id, generation, context: object.context().clone() })
+        reports
     }
+}
 
-    pub(super) fn report(&self, changes: Vec<Change>) {
-        if let Some(observer) = self.0.get() {
-            changes.into_iter().for_each(|change| observer.committed(change));
-        }
+impl Reports {
+    pub(super) fn send(self) {
+        self.0.into_iter().for_each(|(observer, change)| observer.committed(change));
     }
 }

@@ -24,7 +24,7 @@ use super::health::Health;
 use super::hints::{HintOp, HintStats, HintWork};
 use super::identity::{Identity, Renewal, WriteBlockReason};
 use super::index::{index_digest, index_entry, needs_pruning, needs_tombstone_gc};
-use super::observer::{Change, Observer};
+use super::observer::{Observers, Reports};
 use super::place::{self, Place};
 use super::recent::RecentWrites;
 use super::register::{Added, Phase, Vote};
@@ -180,7 +180,7 @@ pub(super) struct Prepared {
     /// Keys whose quarantine ends with this commit.
     mended: Vec<Bytes>,
     hints: HintWork,
-    changes: Vec<Change>,
+    changes: Reports,
 }
 
 impl Prepared {
@@ -205,7 +205,7 @@ pub(super) struct Shard {
     /// Maximum clock difference between nodes.
     pub(super) drift: Duration,
     pub(super) replies: ReplySender,
-    pub(super) observer: Observer,
+    pub(super) observers: Observers,
     recent: Mutex<RecentWrites>,
     clock: NodeClock,
     era: u64,
@@ -239,7 +239,7 @@ impl Shard {
             snapshotting: Arc::default(),
             drift,
             replies: ReplySender::default(),
-            observer: Observer::default(),
+            observers: Observers::default(),
             recent,
             clock,
             era: u64::MAX,
@@ -310,7 +310,7 @@ impl Shard {
         self.replies.send(versioned);
         self.replies.send(added);
         let changed = loaded.iter().filter(|(_, entry)| entry.is_dirty());
-        let changes = changed.filter_map(|(stored, entry)| self.observer.change_of(stored, &entry.object)).collect();
+        let changes = self.observers.reports(changed.map(|(stored, entry)| (stored, &entry.object)));
         let mut batch = self.batch_of(loaded);
         hints.write(&mut batch);
         let durability = match (data, flush) {
@@ -355,7 +355,7 @@ impl Shard {
                     self.health.release(&mended);
                 }
                 self.hints_committed(hints);
-                self.observer.report(changes);
+                changes.send();
                 (committed.stall, CommitReplies { waiting, result: Ok(durability == Durability::Flush) })
             }
             Err(error) => {

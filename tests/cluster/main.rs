@@ -16,6 +16,8 @@ mod disk_full;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod durability;
 mod embedding;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod feed_mirror;
 mod hints;
 mod layouts;
 mod leaks;

@@ -1,0 +1,207 @@
+//! The change feed of a store bucket with `changes=true`.
+//!
+//! A consumer that applies each [`Change`] in the order received, and resumes from the cursor of the last page that it
+//! applied, converges on the bucket's contents (I-FEED). See `docs/internals/changes.md`.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{ETag, Error, ErrorCode, ErrorReason, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, SiblingView};
+use crate::types::{Bucket, Key, Trace, Wall};
+
+/// Longest time for which one request waits for a change.
+pub const MAX_CHANGES_WAIT: Duration = Duration::from_secs(300);
+
+/// Opaque position in a change feed, bound to a bucket and prefix. It is URL-safe text and valid on any node.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
+pub struct ChangeCursor(String);
+
+impl ChangeCursor {
+    const NOW: &str = "now";
+
+    /// Wraps the text of a cursor. The node that receives it validates it.
+    #[must_use]
+    pub fn new(text: impl Into<String>) -> Self {
+        Self(text.into())
+    }
+
+    /// Returns the cursor that skips the existing keys and starts with the next change.
+    #[must_use]
+    pub fn now() -> Self {
+        Self::new(Self::NOW)
+    }
+
+    /// Returns whether this is [`ChangeCursor::now`].
+    #[must_use]
+    pub fn is_now(&self) -> bool {
+        self.0 == Self::NOW
+    }
+
+    /// Returns the text to store or to put in a URL.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for ChangeCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl FromStr for ChangeCursor {
+    type Err = Infallible;
+
+    fn from_str(text: &str) -> Result<Self, Infallible> {
+        Ok(Self::new(text))
+    }
+}
+
+/// Options for [`Kv::changes`](super::Kv::changes).
+#[derive(Clone, PartialEq, Debug)]
+#[non_exhaustive]
+pub struct ChangeOptions {
+    /// Cursor from the previous page, [`ChangeCursor::now`], or `None` to start with the existing keys.
+    pub cursor: Option<ChangeCursor>,
+    /// Key prefix to match. Empty matches all keys.
+    pub prefix: Bytes,
+    /// Maximum changes per page, from 1 to [`MAX_PAGE_KEYS`].
+    pub limit: usize,
+    /// Whether to include the values of live siblings.
+    pub values: bool,
+    /// Time to wait for a change if there is none, at most [`MAX_CHANGES_WAIT`].
+    pub wait: Duration,
+    /// Time limit for reading the page, in addition to `wait`.
+    pub timeout: Duration,
+    /// Trace context; see [`super::ReadOptions::trace`].
+    pub trace: Option<Trace>,
+}
+
+impl Default for ChangeOptions {
+    fn default() -> Self {
+        Self {
+            cursor: None,
+            prefix: Bytes::new(),
+            limit: 1000,
+            values: false,
+            wait: Duration::ZERO,
+            timeout: Duration::from_secs(5),
+            trace: None,
+        }
+    }
+}
+
+impl ChangeOptions {
+    /// Sets the position to resume from.
+    #[must_use]
+    pub fn with_cursor(self, cursor: impl Into<Option<ChangeCursor>>) -> Self {
+        Self { cursor: cursor.into(), ..self }
+    }
+
+    /// Sets the key prefix.
+    #[must_use]
+    pub fn with_prefix(self, prefix: impl Into<Bytes>) -> Self {
+        Self { prefix: prefix.into(), ..self }
+    }
+
+    /// Sets the maximum number of changes per page.
+    #[must_use]
+    pub fn with_limit(self, limit: usize) -> Self {
+        Self { limit, ..self }
+    }
+
+    /// Includes the values.
+    #[must_use]
+    pub fn with_values(self) -> Self {
+        Self { values: true, ..self }
+    }
+
+    /// Sets the time to wait for a change.
+    #[must_use]
+    pub fn with_wait(self, wait: Duration) -> Self {
+        Self { wait, ..self }
+    }
+
+    /// Validates the limit, the prefix length and the wait.
+    pub fn check(&self) -> Result<(), Error> {
+        let refused = |detail: String| Err(Error::refused(ErrorCode::BadParameter, detail));
+        if !(1..=MAX_PAGE_KEYS).contains(&self.limit) {
+            return refused(format!("limit must be 1 to {MAX_PAGE_KEYS} changes per page, got {}", self.limit));
+        }
+        if self.prefix.len() > MAX_PREFIX_BYTES {
+            return refused(format!("prefix must be at most {MAX_PREFIX_BYTES} bytes, got {}", self.prefix.len()));
+        }
+        if self.wait > MAX_CHANGES_WAIT {
+            return refused(format!("wait must be at most {MAX_CHANGES_WAIT:?}, got {:?}", self.wait));
+        }
+        Ok(())
+    }
+}
+
+/// The state of a key after one or more changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Change {
+    /// The key.
+    pub key: Key,
+    /// Whether the key has no live value: it was deleted, or has expired.
+    pub deleted: bool,
+    /// The entity tag that a read returns. `None` if the key is deleted.
+    pub etag: Option<ETag>,
+    /// Number of live values.
+    pub siblings: u32,
+    /// Time at which the last live value expires, if all have a TTL. No change is reported at that time.
+    pub expires_at: Option<Wall>,
+    /// Live values, newest first, if they were requested and the key is not deleted.
+    pub values: Option<Vec<SiblingView>>,
+}
+
+impl Change {
+    /// Creates the change for a key without a live value.
+    #[must_use]
+    pub fn deleted(key: Key) -> Self {
+        Self { key, deleted: true, etag: None, siblings: 0, expires_at: None, values: None }
+    }
+
+    /// Creates the change for a key with `siblings` live values, without the values or an expiry time.
+    #[must_use]
+    pub fn written(key: Key, etag: ETag, siblings: u32) -> Self {
+        Self { key, deleted: false, etag: Some(etag), siblings, expires_at: None, values: None }
+    }
+}
+
+/// One page of a change feed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ChangePage {
+    /// The changes, with each key at most once.
+    pub changes: Vec<Change>,
+    /// Cursor for the next page. Keep it even if the page is empty, because older cursors expire sooner.
+    pub cursor: ChangeCursor,
+    /// Whether more changes may be ready now. If not, the consumer has caught up.
+    pub more: bool,
+}
+
+impl ChangePage {
+    /// Creates a page.
+    #[must_use]
+    pub fn new(changes: Vec<Change>, cursor: ChangeCursor, more: bool) -> Self {
+        Self { changes, cursor, more }
+    }
+}
+
+impl Error {
+    pub(crate) fn changes_disabled(bucket: &Bucket) -> Self {
+        let detail =
+            format!("bucket {bucket} has no change feed; enable it with `quorate bucket update {bucket} --changes`");
+        Self::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::ChangesDisabled)
+    }
+}
