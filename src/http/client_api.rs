@@ -327,7 +327,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         description: "Get this node's opaque ID in `/v1/routing`, to check an address. Needs no token",
         answers: &[ok(&[json_of::<MemberIdentity>()])],
         problems: &[&[of(ErrorCode::NotServing)]],
-        serve: Some(|call| immediate(discovery::identity(&call))),
+        serve: Some(|call| Box::pin(discovery::identity(call))),
         ..GET
     },
     Endpoint {

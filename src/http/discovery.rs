@@ -20,8 +20,8 @@ pub(super) fn routing_table(call: &Call<'_>) -> Result<Reply, Problem> {
     json(&table)
 }
 
-pub(super) fn identity(call: &Call<'_>) -> Result<Reply, Problem> {
-    json(&source(call.api)?.member_identity()?)
+pub(super) async fn identity(call: Call<'_>) -> Result<Reply, Problem> {
+    json(&source(call.api)?.member_identity().await?)
 }
 
 /// Rejects a routed request that this node must not serve.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Node;
 use crate::cluster::LayoutSnapshot;
+use crate::env::BoxFuture;
 use crate::kv::admin::{MemberIdentity, RoutingMember, RoutingSource, RoutingTable};
 use crate::kv::{Error, ErrorCode};
 use crate::ring::{Layout, MemberIndex};
@@ -26,6 +27,10 @@ impl Node {
         self.ensure_serving()?;
         let not_joined = || Error::refused(ErrorCode::NotServing, "this node is not in a cluster yet");
         self.inner.layout_manager.snapshot().ok_or_else(not_joined)
+    }
+
+    fn own_member_id(&self) -> Result<String, Error> {
+        self.serving_snapshot().map(|snapshot| member_id(snapshot.newest(), snapshot.me))
     }
 }
 
@@ -62,13 +67,15 @@ impl RoutingSource for Node {
         })
     }
 
-    fn member_identity(&self) -> Result<MemberIdentity, Error> {
-        let snapshot = self.serving_snapshot()?;
-        Ok(MemberIdentity { member: member_id(snapshot.newest(), snapshot.me) })
+    fn member_identity(&self) -> BoxFuture<'_, Result<MemberIdentity, Error>> {
+        Box::pin(async move {
+            self.wait_while_paused().await;
+            Ok(MemberIdentity { member: self.own_member_id()? })
+        })
     }
 
     fn check_routed_request(&self, member: &[u8], writes: bool) -> Result<(), Error> {
-        let detail = if self.member_identity()?.member.as_bytes() != member {
+        let detail = if self.own_member_id()?.as_bytes() != member {
             "this node is not the member in Quorate-Member; fetch /v1/routing again"
         } else if writes && self.inner.peers.has_stalled(STALE_WRITE_TIME) {
             // The client may have retried the write elsewhere, and deduplication is best effort.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::env::BoxFuture;
 use crate::kv::Error;
 
 /// The request header that names the member for which a request is meant.
@@ -15,8 +16,8 @@ pub(crate) const MEMBER_HEADER: &str = "quorate-member";
 pub trait RoutingSource: Send + Sync {
     /// Returns the members and owners in this node's region.
     fn routing_table(&self) -> Result<RoutingTable, Error>;
-    /// Returns this node's identity, if it is serving requests.
-    fn member_identity(&self) -> Result<MemberIdentity, Error>;
+    /// Returns this node's identity, if it is serving requests. Clients also use this to detect a frozen node.
+    fn member_identity(&self) -> BoxFuture<'_, Result<MemberIdentity, Error>>;
     /// Checks that this node may serve a request that a client has routed to the member with this ID.
     fn check_routed_request(&self, member: &[u8], writes: bool) -> Result<(), Error>;
 }
