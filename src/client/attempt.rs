@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode};
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue, StatusCode};
 use reqwest::{Method, Url};
 
 use super::inherit::Inherit;
 use super::is_url_safe;
 use super::retry::Failure;
+use crate::kv::admin::MEMBER_HEADER;
 use crate::kv::wire::{self, Envelope, ProblemBody};
 use crate::kv::{
     ContextToken, Counted, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, RepairMode,
@@ -33,6 +35,24 @@ pub(super) struct Request {
     query: Params,
     pub(super) headers: Vec<(String, Vec<u8>)>,
     pub(super) body: Option<Bytes>,
+    /// The time for which the node may hold the request, in addition to its timeout.
+    pub(super) wait: Duration,
+}
+
+/// A node's URL, with the headers that depend on the node.
+#[derive(Clone, Copy)]
+pub(super) struct Destination<'a> {
+    pub(super) url: &'a Url,
+    /// The client's token. A request's own `Authorization` header takes precedence.
+    pub(super) authorization: Option<&'a HeaderValue>,
+    /// The ID of the discovered member that must serve the request.
+    pub(super) member: Option<&'a HeaderValue>,
+}
+
+impl<'a> Destination<'a> {
+    pub(super) const fn anonymous(url: &'a Url) -> Self {
+        Self { url, authorization: None, member: None }
+    }
 }
 
 /// A successful HTTP response.
@@ -46,7 +66,7 @@ pub(super) struct SuccessResponse {
 
 impl Request {
     pub(super) fn new(method: Method, (path, query): (String, Params)) -> Self {
-        Self { method, path, query, headers: Vec::new(), body: None }
+        Self { method, path, query, headers: Vec::new(), body: None, wait: Duration::ZERO }
     }
 
     pub(super) fn header(&mut self, name: &str, value: impl Into<Vec<u8>>) {
@@ -178,7 +198,7 @@ pub(super) fn write_request(
 /// Sends a request once. `time` is passed to the node as the `timeout` parameter.
 pub(super) async fn send(
     http: &reqwest::Client,
-    endpoint: &Url,
+    Destination { url: endpoint, authorization, member }: Destination<'_>,
     request: &Request,
     time: Option<Duration>,
 ) -> Result<SuccessResponse, Failure> {
@@ -201,9 +221,15 @@ pub(super) async fn send(
     if let Some(body) = &request.body {
         builder = builder.body(body.clone());
     }
-    let built = builder.build().map_err(|error| {
+    if let Some(member) = member {
+        builder = builder.header(MEMBER_HEADER, member);
+    }
+    let mut built = builder.build().map_err(|error| {
         Failure::Rejected(Error::refused(ErrorCode::BadParameter, format!("cannot build the HTTP request: {error}")))
     })?;
+    if let Some(token) = authorization {
+        built.headers_mut().entry(AUTHORIZATION).or_insert_with(|| token.clone());
+    }
     let mut response = http.execute(built).await.map_err(|error| {
         let not_sent = error.is_connect();
         #[cfg(feature = "tls")]

@@ -1,31 +1,54 @@
-//! Client support for batches: one request, retried as a whole when that is safe.
+//! Client support for batches: one request for each owner, retried as a whole when that is safe.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use reqwest::Method;
 use serde::Serialize;
 
 use super::attempt::Request;
+use super::target::Route;
 use super::{Client, decode_json};
 use crate::kv::batch::{BatchItem, BatchResult, Operation, check_count};
 use crate::kv::wire::ENVELOPE_TYPE;
 use crate::kv::wire::batch::{ResultDocument, Results};
 use crate::kv::wire::batch_item::ItemDocument;
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, WriteRequest};
+use crate::types::ObjectId;
 
 #[derive(Serialize)]
 struct BatchBody {
     ops: Vec<ItemDocument>,
 }
 
+/// The operations of a batch that go to one node.
+struct Part {
+    /// The object by which the part is routed.
+    first: ObjectId,
+    /// Each operation's position in the batch, and whether it is a read.
+    operations: Vec<(usize, bool)>,
+    request: Request,
+    safe: bool,
+}
+
+const fn object_of(item: &BatchItem) -> &ObjectId {
+    match item {
+        BatchItem::Read(id, _) | BatchItem::Write(WriteRequest { id, .. }) => id,
+    }
+}
+
 impl Client {
-    /// Sends up to 100 operations (4 MiB) to one node, which runs them concurrently as in
+    /// Sends up to 100 operations (4 MiB), split by owner. Each node runs its part concurrently as in
     /// [`kv::batch::batch`](crate::kv::batch::batch). Results are in request order. The batch is not atomic.
     ///
-    /// By default every write gets an idempotency key, so the batch can be retried on another node. Individual failed
+    /// By default every write gets an idempotency key, so a part can be retried on another node. Individual failed
     /// operations are not retried; check each error's outcome. The longest timeout of any operation applies to all.
     ///
     /// # Errors
-    /// Fails if the whole batch is rejected or no node responds. The error's outcome then applies to every write.
+    /// Fails if every part is rejected or gets no response. The error's outcome then applies to every write. If only some
+    /// parts fail, each of their operations has the part's error.
     pub async fn batch(&self, operations: Vec<Operation>) -> Result<Vec<BatchResult>, Error> {
         self.send_items(operations.into_iter().map(BatchItem::from).collect()).await
     }
@@ -34,10 +57,38 @@ impl Client {
     pub(crate) async fn send_items(&self, operations: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
         check_count(operations.len())?;
         let budget = operations.iter().map(BatchItem::timeout).max().unwrap_or(ReadOptions::default().timeout);
-        let (mut reads, mut ops) = (Vec::with_capacity(operations.len()), Vec::with_capacity(operations.len()));
+        let mut by_owner = BTreeMap::<_, Vec<_>>::new();
+        for (position, item) in operations.into_iter().enumerate() {
+            by_owner.entry(self.routed_address(object_of(&item))).or_default().push((position, item));
+        }
+        // Encode all parts first, so that an invalid operation fails the batch before any is sent.
+        let parts: Vec<_> = by_owner.into_values().map(|items| self.encode_part(items)).collect::<Result<_, _>>()?;
+        let responses = join_all(parts.iter().map(|part| self.send_part(part, budget))).await;
+        if responses.iter().all(Result::is_err) {
+            let errors = responses.into_iter().filter_map(Result::err);
+            return errors.max_by_key(|error| error.outcome != Outcome::NotApplied).map_or(Ok(Vec::new()), Err);
+        }
+        let mut results = BTreeMap::new();
+        for (part, response) in parts.iter().zip(responses) {
+            let failed = |error: Error| {
+                let result = |&(_, read): &(usize, bool)| match read {
+                    true => BatchResult::Read(Err(error.clone())),
+                    false => BatchResult::Wrote(Err(error.clone())),
+                };
+                part.operations.iter().map(result).collect()
+            };
+            results.extend(part.operations.iter().map(|(position, _)| *position).zip(response.unwrap_or_else(failed)));
+        }
+        Ok(results.into_values().collect())
+    }
+
+    /// Builds the request for some operations, of which there is at least one.
+    fn encode_part(&self, items: Vec<(usize, BatchItem)>) -> Result<Part, Error> {
+        let first = object_of(&items[0].1).clone();
+        let (mut operations, mut ops) = (Vec::with_capacity(items.len()), Vec::with_capacity(items.len()));
         let (mut explain, mut safe, mut trace) = (false, true, None);
-        for mut item in operations {
-            reads.push(matches!(item, BatchItem::Read(..)));
+        for (position, mut item) in items {
+            operations.push((position, matches!(item, BatchItem::Read(..))));
             match &mut item {
                 BatchItem::Read(_, options) => {
                     explain |= options.explain;
@@ -46,17 +97,16 @@ impl Client {
                 BatchItem::Write(WriteRequest { options, .. }) => {
                     explain |= options.explain;
                     trace = trace.or(options.trace);
-                    if options.idempotency_key.is_none() && self.0.config.idempotent {
-                        options.idempotency_key = Some(Bytes::from(format!("{:032x}", self.0.env.entropy.u128())));
+                    if options.idempotency_key.is_none() && self.inner.config.idempotent {
+                        options.idempotency_key = Some(Bytes::from(format!("{:032x}", self.inner.env.entropy.u128())));
                     }
                     safe &= options.idempotency_key.is_some();
                 }
             }
             let ItemDocument { mut document, extra } = ItemDocument::of(item)?;
-            let Self(_, inherit) = self;
-            document.r.take_if(|_| inherit.r);
-            document.w.take_if(|_| inherit.w);
-            document.sloppy.take_if(|_| inherit.sloppy);
+            document.r.take_if(|_| self.inherit.r);
+            document.w.take_if(|_| self.inherit.w);
+            document.sloppy.take_if(|_| self.inherit.sloppy);
             ops.push(ItemDocument { document, extra });
         }
         let mut request = Request::new(Method::POST, ("/v1/batch".to_owned(), Vec::new()));
@@ -69,21 +119,26 @@ impl Client {
             Error::refused(ErrorCode::BadParameter, format!("cannot encode the request as JSON: {error}"))
         })?;
         request.json(body);
-        let answer = self.execute(&self.0.endpoints, request, budget, safe, true).await?;
-        let Results { results } = decode_json(&answer)?;
-        if results.len() != reads.len() {
-            let detail = format!("the server returned {} results for {} operations", results.len(), reads.len());
+        Ok(Part { first, operations, request, safe })
+    }
+
+    async fn send_part(&self, part: &Part, budget: Duration) -> Result<Vec<BatchResult>, Error> {
+        let response = self.execute(Route::Owners(&part.first), part.request.clone(), budget, part.safe, true).await?;
+        let Results { results } = decode_json(&response)?;
+        let (returned, sent) = (results.len(), part.operations.len());
+        if returned != sent {
+            let detail = format!("the server returned {returned} results for {sent} operations");
             return Err(Error::new(ErrorCode::Internal, Outcome::Unknown, detail));
         }
-        let done = |(result, read): (ResultDocument, bool)| match result.done(read) {
+        let decode = |(result, &(_, read)): (ResultDocument, &(usize, bool))| match result.done(read) {
             // An earlier attempt may have applied a write that this one rejected.
             BatchResult::Wrote(Err(error))
-                if answer.other_attempt_may_apply && error.outcome == Outcome::NotApplied =>
+                if response.other_attempt_may_apply && error.outcome == Outcome::NotApplied =>
             {
                 BatchResult::Wrote(Err(Error { outcome: Outcome::Unknown, ..error }))
             }
-            done => done,
+            result => result,
         };
-        Ok(results.into_iter().zip(reads).map(done).collect())
+        Ok(results.into_iter().zip(&part.operations).map(decode).collect())
     }
 }

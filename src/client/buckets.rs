@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::Client;
 use super::attempt::{Request, SuccessResponse};
+use super::target::Route;
 use crate::kv::admin::{BucketDetails, BucketList, BucketView, Buckets, Precondition};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::types::Bucket;
@@ -83,7 +84,7 @@ impl Client {
 
     async fn send_bucket_request<T: DeserializeOwned>(&self, request: Request, timeout: Duration) -> Result<T, Error> {
         let safe = request.method == Method::GET;
-        let answer: SuccessResponse = self.execute(&self.0.endpoints, request, timeout, safe, true).await?;
+        let answer: SuccessResponse = self.execute(Route::AnyNode, request, timeout, safe, true).await?;
         let outcome = if safe { Outcome::NotApplied } else { Outcome::Applied };
         let malformed = |error| Error::new(ErrorCode::Internal, outcome, format!("invalid response body: {error}"));
         serde_json::from_slice(&answer.body).map_err(malformed)

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use http::{HeaderMap, HeaderValue, header};
+use http::HeaderValue;
 
 use super::{Client, ClientConfig, ClientError};
 use crate::env::Env;
@@ -68,7 +68,8 @@ impl std::fmt::Debug for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Sends a bearer token with every request. For the admin API, [`ClientConfig::admin_token`] takes precedence.
+    /// Sends a bearer token to the configured endpoints, and to discovered members once their address is confirmed.
+    /// For the admin API, [`ClientConfig::admin_token`] takes precedence.
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.token = Some(token.into());
         self
@@ -87,14 +88,13 @@ impl ClientBuilder {
     /// Creates the client without connecting.
     pub fn build(self) -> Result<Client, ClientBuildError> {
         let token = self.token.as_deref().map(authorization).transpose()?;
-        let http = http_builder(&self.config)
-            .default_headers(HeaderMap::from_iter(token.map(|value| (header::AUTHORIZATION, value))));
+        let http = http_builder(&self.config);
         #[cfg(feature = "tls")]
         let http = match self.ca_file.as_deref().map(crate::security::tls::identity::client_config) {
             Some(tls) => http.tls_backend_preconfigured(tls.map_err(|error| ClientBuildError::CaFile(error.into()))?),
             None => http,
         };
-        Ok(Client::with_http(self.config, Env::real(), http)?)
+        Ok(Client::with_http(self.config, Env::real(), http, token)?)
     }
 }
 

@@ -6,6 +6,7 @@ use reqwest::Method;
 
 use super::Client;
 use super::attempt::{self, header};
+use super::target::Route;
 use crate::env::{BoxFuture, Env};
 use crate::kv::cache::{CacheKv, CacheRead, CacheStatus, LEASE_TIME, Lease, LeaseUpdate, OnMiss};
 use crate::kv::wire::cache::{CACHE_STATUS, LEASE, parse_status};
@@ -15,11 +16,11 @@ use crate::types::ObjectId;
 impl CacheKv for Client {
     fn read_or(&self, id: ObjectId, options: ReadOptions, on_miss: OnMiss) -> BoxFuture<'_, Result<CacheRead, Error>> {
         Box::pin(async move {
-            let mut request = attempt::read_request(&id, &options)?.inheriting(self.1);
+            let mut request = attempt::read_request(&id, &options)?.inheriting(self.inherit);
             if on_miss == OnMiss::Lease {
                 request.header(LEASE, "acquire");
             }
-            let response = self.execute(&self.0.endpoints, request, options.timeout, true, true).await?;
+            let response = self.execute(Route::Owners(&id), request, options.timeout, true, true).await?;
             let age = Duration::from_secs(header(&response, "age").and_then(|age| age.parse().ok()).unwrap_or(0));
             Ok(CacheRead {
                 answer: attempt::read_answer(&response)?,
@@ -43,11 +44,11 @@ impl CacheKv for Client {
             let mut request =
                 attempt::write_request(method, &id, value, &WriteOptions { ttl, ..WriteOptions::default() })?;
             request.header(LEASE, format!("{action} {lease}"));
-            client.execute(&client.0.endpoints, request, LEASE_TIME, true, true).await.map(drop)
+            client.execute(Route::Owners(&id), request, LEASE_TIME, true, true).await.map(drop)
         })
     }
 
     fn lease_env(&self) -> &Env {
-        &self.0.env
+        &self.inner.env
     }
 }

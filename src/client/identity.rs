@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use reqwest::Method;
 
+use super::target::Route;
 use super::{Client, decode_json};
 use crate::kv::admin::Status;
 use crate::kv::{Error, ErrorCode};
@@ -37,18 +38,20 @@ impl Client {
     #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the CLI discovers addresses"))]
     pub(crate) fn expect_member(&self, cluster: &str, name: &str) {
         let (cluster, name) = (cluster.to_owned(), name.to_owned());
-        self.0.expected.get_or_init(|| ExpectedMember { cluster, name, confirmed: AtomicBool::new(false) });
+        self.inner.expected.get_or_init(|| ExpectedMember { cluster, name, confirmed: AtomicBool::new(false) });
     }
 
     /// Checks the node's identity before the first query and before every action.
     pub(super) async fn check_expected_member(&self, method: &Method) -> Result<(), Error> {
-        let Some(expected) = self.0.expected.get() else { return Ok(()) };
+        let Some(expected) = self.inner.expected.get() else { return Ok(()) };
         let read_only = method == Method::GET;
         if read_only && expected.confirmed.load(Ordering::Relaxed) {
             return Ok(());
         }
         let request = self.admin_request(Method::GET, "/admin/status")?;
-        let response = self.execute_unchecked(&self.0.admin, request, self.0.config.admin_timeout, true, false).await?;
+        let response = self
+            .execute_unchecked(Route::Admin(&self.inner.admin), request, self.inner.config.admin_timeout, true, false)
+            .await?;
         if let Some(mismatch) = expected.mismatch(&decode_json(&response)?, read_only) {
             let detail = format!(
                 "the node at the address of {} {mismatch}, so the request was not sent; check \

@@ -4,6 +4,7 @@
 use reqwest::Method;
 
 use super::attempt::{Request, SuccessResponse};
+use super::target::Route;
 use super::{Client, decode_json};
 use crate::kv::wire::{self, KeyDocument, PageDocument};
 use crate::kv::{Error, ErrorCode, KeyPage, ListOptions, Outcome};
@@ -25,7 +26,7 @@ impl Client {
             request.param("cursor", cursor.0.clone());
         }
         request.trace(options.trace);
-        let answer: SuccessResponse = self.execute(&self.0.endpoints, request, options.timeout, true, true).await?;
+        let answer: SuccessResponse = self.execute(Route::AnyNode, request, options.timeout, true, true).await?;
         let PageDocument { keys, cursor, gaps, layout, .. } = decode_json(&answer)?;
         let keys: Option<Vec<_>> = keys.into_iter().map(KeyDocument::view).collect();
         let malformed = || Error::new(ErrorCode::Internal, Outcome::Unknown, "the response has a malformed key entry");

@@ -1,13 +1,9 @@
 //! The HTTP client: a [`Kv`] backed by a remote cluster.
 //!
-//! The client fails over between endpoints when that is safe: the request was definitely not applied, is a read, or has
-//! an idempotency key. By default it generates a key for every write. If any attempt has an unknown outcome, so does a
-//! failed call (I-HONEST). The call's timeout covers all attempts and backoff, and the remaining time is sent to the
-//! node.
-//!
-//! If an endpoint has not responded after half the time, the next is tried. A read stays open on the first endpoint. A
-//! write is limited to that half, because two nodes coordinating it at once could each create a version. Endpoints are
-//! ordered by health and latency.
+//! The client discovers the members of its region, and sends each request to an owner of its key. It fails over to
+//! other members and to its configured endpoints when that is safe, and by default makes every write safe to retry with
+//! an idempotency key. If any attempt has an unknown outcome, so does a failed call (I-HONEST).
+//! `docs/guides/rust-client.md` has the details.
 //!
 //! Keys that are not URL-safe are sent as `key_b64`, since URL libraries collapse `.`, `..` and even `%2e%2e`.
 
@@ -15,8 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use http::HeaderValue;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, Url};
 use serde::Serialize;
@@ -39,7 +34,7 @@ use crate::kv::{
     BucketDefaults, Condition, Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome, Patch, ReadAnswer, ReadOptions,
     WriteAnswer, WriteRequest, writes_through_submit,
 };
-use crate::types::{Bucket, Mono, ObjectId, Wall, parse};
+use crate::types::{Bucket, ObjectId, Wall, parse};
 
 mod attempt;
 mod batch;
@@ -47,23 +42,29 @@ mod buckets;
 pub(crate) mod builder;
 mod cache;
 mod compat;
+mod failover;
 mod handle;
 mod health;
 mod identity;
 mod inherit;
 mod lists;
+mod liveness;
 mod retry;
+mod routing;
+mod target;
 
-use attempt::{Request, SuccessResponse};
+use attempt::{Destination, Request, SuccessResponse};
 pub use builder::{ClientBuildError, ClientBuilder};
 use health::Health;
 pub(crate) use inherit::Inherit;
+use liveness::Liveness;
 #[cfg(feature = "cli")]
 pub(crate) use retry::is_transient;
-use retry::{Failure, Retry, RetryDecision};
+use routing::Router;
+use target::Route;
 
-/// Extra time to wait for a response beyond the timeout sent to the node.
-const GRACE: Duration = Duration::from_millis(250);
+/// Time after which an unused connection is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest request timeout a node accepts.
 const MAX_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -73,8 +74,8 @@ const PATH_SEGMENT_ESCAPES: AsciiSet = NON_ALPHANUMERIC.remove(b'-');
 /// Endpoints and retry settings of a [`Client`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientConfig {
-    /// Client API URLs (`http://host:port`), nearest first. The client sticks to one that responds and temporarily
-    /// avoids failed or slow ones.
+    /// Client API URLs (`http://host:port`), nearest first. The client discovers the other members of the region
+    /// through them, and uses them for the requests that no discovered member serves.
     ///
     /// A path, as in `http://proxy/db`, is kept as the prefix of every request.
     pub endpoints: Vec<String>,
@@ -139,21 +140,37 @@ pub enum ClientError {
 
 /// A client of a cluster. Clones share connections.
 #[derive(Clone)]
-pub struct Client(Arc<Inner>, Inherit);
+pub struct Client {
+    inner: Arc<Inner>,
+    inherit: Inherit,
+    /// Whether to discover members and send requests to them.
+    routes: bool,
+}
 
 struct Inner {
     http: reqwest::Client,
     endpoints: Vec<Url>,
     admin: Vec<Url>,
     config: ClientConfig,
+    authorization: Option<HeaderValue>,
     health: Health,
+    /// The liveness of each configured endpoint.
+    liveness: Vec<Liveness>,
+    router: Router,
     expected: OnceLock<identity::ExpectedMember>,
     env: Env,
 }
 
+impl Inner {
+    /// Returns the destination of a request with the client's token.
+    fn destination<'a>(&'a self, url: &'a Url) -> Destination<'a> {
+        Destination { url, authorization: self.authorization.as_ref(), member: None }
+    }
+}
+
 impl std::fmt::Debug for Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Client").field("endpoints", &self.0.config.endpoints).finish_non_exhaustive()
+        f.debug_struct("Client").field("endpoints", &self.inner.config.endpoints).finish_non_exhaustive()
     }
 }
 
@@ -171,10 +188,15 @@ impl Client {
     /// Creates a client without connecting. `env` supplies the clock, and randomness for idempotency keys and backoff.
     pub fn new(config: ClientConfig, env: Env) -> Result<Self, ClientError> {
         let http = builder::http_builder(&config);
-        Self::with_http(config, env, http)
+        Self::with_http(config, env, http, None)
     }
 
-    fn with_http(config: ClientConfig, env: Env, http: reqwest::ClientBuilder) -> Result<Self, ClientError> {
+    fn with_http(
+        config: ClientConfig,
+        env: Env,
+        http: reqwest::ClientBuilder,
+        authorization: Option<HeaderValue>,
+    ) -> Result<Self, ClientError> {
         let (nodes, admin) = (parse_endpoints(&config.endpoints)?, parse_endpoints(&config.admin_endpoints)?);
         if nodes.is_empty() {
             return Err(ClientError::NoEndpoint);
@@ -182,27 +204,35 @@ impl Client {
         let http = http
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
-            .pool_idle_timeout(Duration::from_secs(20))
+            .pool_idle_timeout(IDLE_TIMEOUT)
             .connect_timeout(Duration::from_secs(1))
             .tcp_nodelay(true)
             .build()?;
-        let health = Health::new(nodes.len(), env.clock.now());
-        Ok(Self(
-            Arc::new(Inner { http, endpoints: nodes, admin, config, health, expected: OnceLock::new(), env }),
-            Inherit::default(),
-        ))
+        let inner = Inner {
+            http,
+            health: Health::new(nodes.len(), env.clock.now()),
+            liveness: nodes.iter().map(|_| Liveness::default()).collect(),
+            endpoints: nodes,
+            admin,
+            config,
+            authorization,
+            router: Router::default(),
+            expected: OnceLock::new(),
+            env,
+        };
+        Ok(Self { inner: Arc::new(inner), inherit: Inherit::default(), routes: true })
     }
 
     /// Returns a client on the same connections whose reads, writes and batches leave some options to the bucket.
     #[cfg(feature = "cli")]
     pub(crate) fn inheriting(&self, inherit: Inherit) -> Self {
-        Self(Arc::clone(&self.0), inherit)
+        Self { inherit, ..self.clone() }
     }
 
     /// Returns the replicas of an object.
     pub async fn owners(&self, id: &ObjectId) -> Result<Owners, Error> {
         let request = Request::new(Method::GET, attempt::object_path("owners", id)?);
-        self.fetch_json(&self.0.endpoints, request).await
+        self.fetch_json(Route::AnyNode, request).await
     }
 
     /// Returns the cluster status as seen by the first admin endpoint that responds.
@@ -218,7 +248,9 @@ impl Client {
     /// Returns the metrics text of the first admin endpoint that responds.
     pub async fn metrics(&self) -> Result<String, Error> {
         let request = self.admin_request(Method::GET, "/metrics")?;
-        let answer = self.execute(&self.0.admin, request, self.0.config.admin_timeout, true, false).await?;
+        let answer = self
+            .execute(Route::Admin(&self.inner.admin), request, self.inner.config.admin_timeout, true, false)
+            .await?;
         String::from_utf8(answer.body.into())
             .map_err(|_| Error::refused(ErrorCode::Unexpected, "the metrics response is not valid UTF-8"))
     }
@@ -262,7 +294,10 @@ impl Client {
     /// Returns the progress of a layout change, repair or snapshot from the first admin endpoint that knows it.
     pub async fn operation(&self, id: &str) -> Result<OperationView, Error> {
         let path = format!("/admin/operations/{id}");
-        self.try_each_admin(async |admin| self.fetch_json(admin, self.admin_request(Method::GET, &path)?).await).await
+        self.try_each_admin(async |admin| {
+            self.fetch_json(Route::Admin(admin), self.admin_request(Method::GET, &path)?).await
+        })
+        .await
     }
 
     /// Returns the hints pending on the first admin endpoint that responds.
@@ -279,7 +314,7 @@ impl Client {
         if let Some(Wall(until)) = until {
             request.param("until", until.to_string());
         }
-        decode_json(&self.execute(&self.0.admin, request, MAX_TIMEOUT, true, false).await?)
+        decode_json(&self.execute(Route::Admin(&self.inner.admin), request, MAX_TIMEOUT, true, false).await?)
     }
 
     /// Returns the tombstone GC backlog of the first admin endpoint that responds.
@@ -306,7 +341,7 @@ impl Client {
     pub async fn control_worker(&self, name: &str, command: WorkerCommand) -> Result<WorkerView, Error> {
         let name = utf8_percent_encode(name, &PATH_SEGMENT_ESCAPES);
         let request = self.admin_request(Method::POST, &format!("/admin/workers/{name}/{}", command.as_str()))?;
-        self.fetch_json(&self.0.admin, request).await
+        self.fetch_json(Route::Admin(&self.inner.admin), request).await
     }
 
     /// Returns the drain progress of the first admin endpoint that responds.
@@ -319,7 +354,7 @@ impl Client {
         let method = if drains { Method::POST } else { Method::DELETE };
         let request = self.admin_request(method, "/admin/drain")?;
         // No failover, which would drain the wrong node.
-        self.fetch_json(&self.0.admin[..1], request).await
+        self.fetch_json(Route::Admin(&self.inner.admin[..1]), request).await
     }
 
     /// Lists the injected faults of the first admin endpoint that responds.
@@ -345,26 +380,26 @@ impl Client {
     /// Lists the snapshots on all members.
     pub async fn snapshots(&self) -> Result<SnapshotsView, Error> {
         let request = self.admin_request(Method::GET, "/admin/snapshots")?;
-        decode_json(&self.execute(&self.0.admin, request, MAX_TIMEOUT, true, false).await?)
+        decode_json(&self.execute(Route::Admin(&self.inner.admin), request, MAX_TIMEOUT, true, false).await?)
     }
 
     /// Removes a snapshot from all members and returns the remaining ones.
     pub async fn remove_snapshot(&self, name: &str) -> Result<SnapshotsView, Error> {
         let name = utf8_percent_encode(name, &PATH_SEGMENT_ESCAPES);
         let request = self.admin_request(Method::DELETE, &format!("/admin/snapshots/{name}"))?;
-        decode_json(&self.execute(&self.0.admin, request, MAX_TIMEOUT, true, false).await?)
+        decode_json(&self.execute(Route::Admin(&self.inner.admin), request, MAX_TIMEOUT, true, false).await?)
     }
 
     async fn admin_get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         let request = self.admin_request(Method::GET, path)?;
-        self.fetch_json(&self.0.admin, request).await
+        self.fetch_json(Route::Admin(&self.inner.admin), request).await
     }
 
     /// Tries each admin endpoint for a plan or operation that only one node may know. Returns `not_known` only if every
     /// endpoint reports it, and otherwise prefers an error with an unknown outcome.
     async fn try_each_admin<T>(&self, operation: impl AsyncFn(&[Url]) -> Result<T, Error>) -> Result<T, Error> {
         let mut best: Option<Error> = None;
-        for admin in self.0.admin.chunks(1) {
+        for admin in self.inner.admin.chunks(1) {
             match operation(admin).await {
                 Err(error)
                     if matches!(error.code, ErrorCode::NotKnown | ErrorCode::NotServing | ErrorCode::Unreachable) =>
@@ -390,7 +425,7 @@ impl Client {
         document: &impl Serialize,
         safe: bool,
     ) -> Result<T, Error> {
-        self.admin_post_to(&self.0.admin, path, document, safe).await
+        self.admin_post_to(&self.inner.admin, path, document, safe).await
     }
 
     async fn admin_post_to<T: DeserializeOwned>(
@@ -405,159 +440,25 @@ impl Client {
             Error::refused(ErrorCode::BadParameter, format!("cannot encode the request as JSON: {error}"))
         })?;
         request.json(body);
-        let answer = self.execute(endpoints, request, MAX_TIMEOUT, safe, false).await?;
+        let answer = self.execute(Route::Admin(endpoints), request, MAX_TIMEOUT, safe, false).await?;
         decode_json(&answer)
     }
 
     fn admin_request(&self, method: Method, path: &str) -> Result<Request, Error> {
-        if self.0.admin.is_empty() {
+        if self.inner.admin.is_empty() {
             return Err(no_admin_endpoint());
         }
         let mut request = Request::new(method, (path.to_owned(), Vec::new()));
-        if let Some(token) = &self.0.config.admin_token {
+        if let Some(token) = &self.inner.config.admin_token {
             request.headers.push(("authorization".to_owned(), format!("Bearer {token}").into_bytes()));
         }
         Ok(request)
     }
 
-    async fn fetch_json<T: DeserializeOwned>(&self, endpoints: &[Url], request: Request) -> Result<T, Error> {
-        let is_admin = !std::ptr::eq(endpoints, self.0.endpoints.as_slice());
-        let budget = if is_admin { self.0.config.admin_timeout } else { ReadOptions::default().timeout };
-        let answer = self.execute(endpoints, request, budget, true, false).await?;
-        decode_json(&answer)
-    }
-
-    /// Sends a request with failover and retries until it succeeds, fails permanently or exhausts `budget`. `safe`
-    /// means it is idempotent. `timed` sends the remaining time to the node.
-    async fn execute(
-        &self,
-        endpoints: &[Url],
-        request: Request,
-        budget: Duration,
-        safe: bool,
-        timed: bool,
-    ) -> Result<SuccessResponse, Error> {
-        if !std::ptr::eq(endpoints, self.0.endpoints.as_slice()) {
-            Box::pin(self.check_expected_member(&request.method)).await?;
-        }
-        self.execute_unchecked(endpoints, request, budget, safe, timed).await
-    }
-
-    /// Like [`Client::execute`], but does not check which node is at the endpoint.
-    async fn execute_unchecked(
-        &self,
-        endpoints: &[Url],
-        request: Request,
-        budget: Duration,
-        safe: bool,
-        timed: bool,
-    ) -> Result<SuccessResponse, Error> {
-        let Inner { http, config, env, health, .. } = &*self.0;
-        let health = std::ptr::eq(endpoints, self.0.endpoints.as_slice()).then_some(health);
-        let start = env.clock.now();
-        let left = || budget.saturating_sub(env.clock.now().since(start));
-        let order = health.map_or_else(|| (0..endpoints.len()).collect(), |health| health.order(start));
-        let send = |index: usize, began: Mono, (time, grace): (Duration, Duration)| {
-            let (endpoint, request) = (&endpoints[index], &request);
-            let time = time.clamp(Duration::from_millis(1), MAX_TIMEOUT);
-            async move {
-                let sent = attempt::send(http, endpoint, request, timed.then_some(time));
-                let late = |_| Err(Failure::NoResponse(format!("{endpoint} did not respond in time")));
-                (index, began, env.timeout(time + grace, sent).await.unwrap_or_else(late))
-            }
-        };
-        let mut retry = Retry::new(safe, config.max_attempts);
-        let reads = request.method == Method::GET;
-        let (mut started, mut in_flight) = (0, FuturesUnordered::new());
-        let (mut pending, mut probe): (Vec<(usize, Mono)>, _) = (Vec::new(), None);
-        // Start time of the next attempt. `None` means wait until an in-flight attempt fails.
-        let mut next = Some(start);
-        loop {
-            let wait = next.map(|at| at.since(env.clock.now()));
-            if wait.is_some_and(|wait| wait.is_zero()) {
-                let now = if started == 0 { start } else { env.clock.now() };
-                let at = order[started % order.len()];
-                if started == 0 && reads {
-                    probe = health.and_then(|health| health.next_probe(at, now));
-                }
-                // Reserve time for the endpoints not yet tried.
-                let others = safe && started + 1 < order.len() && retry.may_begin(started + 1);
-                let half = left() / 2;
-                let time = if others && !reads { (half, GRACE.min(half / 4)) } else { (left(), GRACE) };
-                for at in [Some(at), probe.filter(|_| started == 0)].into_iter().flatten() {
-                    in_flight.push(send(at, now, time));
-                    pending.push((at, now));
-                }
-                started += 1;
-                next = (others && reads).then_some(now + half);
-            }
-            let wait = next.map(|at| at.since(env.clock.now()));
-            let (at, began, result) = tokio::select! {
-                biased;
-                Some(done) = in_flight.next() => done,
-                () = env.clock.sleep(wait.unwrap_or(MAX_TIMEOUT)), if wait.is_some() => continue,
-            };
-            pending.retain(|one| *one != (at, began));
-            let now = env.clock.now();
-            // This was only a latency probe, so keep waiting for the main attempt.
-            if let Some(health) = health.filter(|_| probe == Some(at) && began == start && !pending.is_empty()) {
-                match result {
-                    Ok(_) => health.record_probe_win(at, now),
-                    Err(Failure::NotSent(_) | Failure::NoResponse(_)) => health.record_failure(at, now),
-                    Err(Failure::Rejected(_)) => {}
-                }
-                probe = None;
-                continue;
-            }
-            let failure = match result {
-                Ok(mut answer) => {
-                    if let Some(health) = health {
-                        health.record_success(at, now);
-                        probe.into_iter().for_each(|slower| health.record_probe_loss(slower));
-                        pending
-                            .iter()
-                            .filter(|(_, earlier)| *earlier < began)
-                            .for_each(|(at, _)| health.record_failure(*at, now));
-                    }
-                    answer.other_attempt_may_apply = retry.is_unknown() || !pending.is_empty();
-                    return Ok(answer);
-                }
-                Err(failure) => failure,
-            };
-            if let (Some(health), Failure::NotSent(_) | Failure::NoResponse(_)) = (health, &failure) {
-                health.record_failure(at, now);
-            }
-            let min = match &failure {
-                Failure::Rejected(error) => error.retry_after.unwrap_or_default(),
-                Failure::NotSent(_) | Failure::NoResponse(_) => Duration::ZERO,
-            };
-            match retry.on_failure(failure) {
-                // A write still in flight on another endpoint may yet be applied.
-                RetryDecision::GiveUp(error) if reads || pending.is_empty() => return Err(error),
-                RetryDecision::GiveUp(error) => return Err(Error { outcome: Outcome::Unknown, ..error }),
-                RetryDecision::Again => {}
-            }
-            let wait = self.retry_delay(retry.attempts(), order.len(), min);
-            let wait = if pending.is_empty() { wait } else { wait.max(left() / 2) };
-            next = (left() > wait && retry.may_begin(started)).then(|| env.clock.now() + wait);
-            if pending.is_empty() && next.is_none() {
-                return Err(retry.final_error());
-            }
-        }
-    }
-
-    /// Returns zero while untried endpoints remain, then the server's minimum delay `min` plus exponential backoff
-    /// with full jitter.
-    fn retry_delay(&self, attempts: u32, endpoints: usize, min: Duration) -> Duration {
-        let Inner { config, env, .. } = &*self.0;
-        let endpoints = u32::try_from(endpoints).unwrap_or(u32::MAX);
-        if attempts < endpoints {
-            return Duration::ZERO;
-        }
-        let round = (attempts / endpoints).saturating_sub(1).min(16);
-        let cap = config.backoff.saturating_mul(1 << round).min(config.max_backoff);
-        let micros = u64::try_from(cap.as_micros()).unwrap_or(u64::MAX).max(1);
-        min + Duration::from_micros(env.entropy.below(micros))
+    async fn fetch_json<T: DeserializeOwned>(&self, route: Route<'_>, request: Request) -> Result<T, Error> {
+        let is_admin = matches!(route, Route::Admin(_));
+        let budget = if is_admin { self.inner.config.admin_timeout } else { ReadOptions::default().timeout };
+        decode_json(&self.execute(route, request, budget, true, false).await?)
     }
 
     async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
@@ -569,11 +470,11 @@ impl Client {
             (None, None) => Method::DELETE,
         };
         options.return_body |= patch.is_some();
-        if options.idempotency_key.is_none() && self.0.config.idempotent {
-            options.idempotency_key = Some(Bytes::from(format!("{:032x}", self.0.env.entropy.u128())));
+        if options.idempotency_key.is_none() && self.inner.config.idempotent {
+            options.idempotency_key = Some(Bytes::from(format!("{:032x}", self.inner.env.entropy.u128())));
         }
         let safe = options.idempotency_key.is_some();
-        let mut request = attempt::write_request(method, &id, value, &options)?.inheriting(self.1);
+        let mut request = attempt::write_request(method, &id, value, &options)?.inheriting(self.inherit);
         if let Some(at) = expires_at {
             request.param("expires_at", date::rfc3339(at));
         }
@@ -586,7 +487,7 @@ impl Client {
         if let Some(Patch::Increment(amount)) = patch {
             request.json(format!(r#"{{"increment":{amount}}}"#).into_bytes());
         }
-        let answer = self.execute(&self.0.endpoints, request, options.timeout, safe, true).await?;
+        let answer = self.execute(Route::Owners(&id), request, options.timeout, safe, true).await?;
         attempt::write_answer(&answer, &options)
     }
 }
@@ -598,8 +499,8 @@ impl Kv for Client {
 
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         Box::pin(async move {
-            let request = attempt::read_request(&id, &options)?.inheriting(self.1);
-            let answer = self.execute(&self.0.endpoints, request, options.timeout, true, true).await?;
+            let request = attempt::read_request(&id, &options)?.inheriting(self.inherit);
+            let answer = self.execute(Route::Owners(&id), request, options.timeout, true, true).await?;
             attempt::read_answer(&answer)
         })
     }

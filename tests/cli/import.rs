@@ -241,7 +241,7 @@ async fn expiry_is_exact_when_writes_are_forwarded_to_an_owner() {
     let at = quorate::kv::wire::date::rfc3339(Env::real().clock.wall() + Duration::from_secs(3600));
     let line = |key| format!(r#"{{"key":"{key}","siblings":[{{"value":"v","expires_at":"{at}"}}]}}"#) + "\n";
     let exported: String = (10..60).map(line).collect();
-    import(0, base, "b", &exported);
+    import(0, base, "b --no-routing", &exported);
     assert_eq!(export(base, "b"), exported);
 }
 

@@ -88,7 +88,8 @@ async fn upgrade_from(release: Release) {
     let mut clients = tokio::task::JoinSet::new();
     for _ in &servers {
         endpoints.rotate_left(1);
-        clients.spawn(Arc::clone(&load).run(Client::new(ClientConfig::new(endpoints.clone()), Env::real()).unwrap()));
+        let client = Client::new(ClientConfig::new(endpoints.clone()), Env::real()).unwrap();
+        clients.spawn(Arc::clone(&load).run(client.without_routing()));
     }
 
     for index in 0..servers.len() {

@@ -83,11 +83,12 @@ async fn silent(tasks: &Tasks) -> (String, Arc<AtomicUsize>) {
     (url, taken)
 }
 
+/// Returns a client without discovery, whose requests would disturb the counts of the scripted endpoints.
 fn client(endpoints: Vec<String>, change: impl FnOnce(&mut ClientConfig)) -> Client {
     let mut config = ClientConfig::new(endpoints);
     config.backoff = Duration::from_millis(1);
     change(&mut config);
-    Client::new(config, Env::real()).unwrap()
+    Client::new(config, Env::real()).unwrap().without_routing()
 }
 
 fn id(key: &[u8]) -> ObjectId {

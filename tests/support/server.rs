@@ -179,7 +179,7 @@ impl Server {
         config.admin_endpoints = vec![self.admin_address()];
         config.max_attempts = 1;
         config.idempotent = false;
-        Client::new(config, Env::real()).unwrap()
+        Client::new(config, Env::real()).unwrap().without_routing()
     }
 
     /// Returns the node's log so far.

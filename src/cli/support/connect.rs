@@ -12,13 +12,31 @@ use crate::client::{Client, ClientBuildError, ClientBuilder, ClientConfig, Clien
 use crate::kv::admin::Status;
 use crate::types::parse;
 
-/// Builds a client for the given endpoints, after `adjust` has modified its configuration.
+/// The choice of nodes for a command that sends many requests.
+#[derive(Args, Debug, Clone, Copy)]
+pub(crate) struct RoutingArgs {
+    /// Send requests only to the given endpoints, not to the owners of each key.
+    #[arg(long)]
+    no_routing: bool,
+}
+
+/// Builds a client that uses only the given endpoints, after `adjust` has modified its configuration.
 pub(crate) fn client(connection: &ConnectionArgs, adjust: impl FnOnce(&mut ClientConfig)) -> Result<Client, Failure> {
+    routed_client(connection, RoutingArgs { no_routing: true }, adjust)
+}
+
+/// Like [`client`], but sends each request to an owner of its key unless `routing` turns that off.
+pub(crate) fn routed_client(
+    connection: &ConnectionArgs,
+    routing: RoutingArgs,
+    adjust: impl FnOnce(&mut ClientConfig),
+) -> Result<Client, Failure> {
     let mut config = ClientConfig::new(connection.endpoints.iter().map(|url| url.trim_end_matches('/')));
     config.admin_timeout = connection.timeout;
     adjust(&mut config);
     let builder = connection.credentials.token()?.into_iter().fold(ClientBuilder::from(config), ClientBuilder::token);
-    connection.credentials.ca_file.iter().fold(builder, ClientBuilder::ca_file).build().map_err(|error| {
+    let built = connection.credentials.ca_file.iter().fold(builder, ClientBuilder::ca_file).build();
+    built.map(|client| if routing.no_routing { client.without_routing() } else { client }).map_err(|error| {
         let next = match error {
             ClientBuildError::Token => "--token-file needs the token itself, not the nodes' file of hashes",
             ClientBuildError::CaFile(_) | ClientBuildError::Client(ClientError::Http(_)) => {

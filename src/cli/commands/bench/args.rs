@@ -6,6 +6,7 @@ use clap::Args;
 
 use crate::cli::config::{duration, size};
 use crate::cli::support::args::ConnectionArgs;
+use crate::cli::support::connect::RoutingArgs;
 use crate::lab::spec::KeyDistribution;
 use crate::quorum::Level;
 
@@ -15,18 +16,20 @@ maximum throughput. With --rate, requests follow a fixed schedule and latency is
 (open loop), so a stall shows in every request that it delays.
 
 Writes overwrite each other in a temporary bucket that is deleted after the run. With --keep or --bucket, the keys
-`bench/0`, `bench/1` and so on remain. Give several endpoints to spread the clients over them. While a node is down,
-no bucket is created: writes then carry contexts and a TTL, and concurrent ones can leave siblings.
+`bench/0`, `bench/1` and so on remain. While a node is down, no bucket is created: writes then carry contexts and a
+TTL, and concurrent ones can leave siblings.
+
+Each request goes to an owner of its key. With --no-routing, the clients are spread over the given endpoints.
 
 Examples:
   quorate bench                                           10 s, 64 clients, half reads, half writes
   quorate bench --reads 95 --value-size 4KiB --duration 30s
   quorate bench --rate 2000 --reads 100 -r one            latency at a fixed request rate
-  quorate bench --endpoint http://n1:7400,http://n2:7400,http://n3:7400 -o json";
+  quorate bench --no-routing --endpoint http://n1:7400,http://n2:7400 -o json";
 
 #[derive(Args, Debug, Clone)]
 pub(in crate::cli) struct BenchArgs {
-    /// Number of connections, each with one request in flight.
+    /// Number of clients, each with one request in flight.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(super) clients: u32,
     /// Total requests per second. Default: unlimited.
@@ -62,6 +65,8 @@ pub(in crate::cli) struct BenchArgs {
     /// Leave the bucket and its keys in place.
     #[arg(long)]
     pub(super) keep: bool,
+    #[command(flatten)]
+    pub(super) routing: RoutingArgs,
     #[command(flatten)]
     pub(super) reach: ConnectionArgs,
 }

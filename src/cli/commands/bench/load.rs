@@ -1,7 +1,7 @@
 //! The load generator. It uses hyper directly, because the typed client's overhead would dominate the measurement.
 //!
-//! Connections are divided among a few threads, each with its own runtime, so a request never changes threads. In
-//! open-loop mode a pacer releases requests on schedule, any free connection takes the next one, and latency is
+//! Clients are divided among a few threads, each with its own runtime and connections, so a request never changes threads. In
+//! open-loop mode a pacer releases requests on schedule, any free client takes the next one, and latency is
 //! measured from the scheduled time.
 
 use std::collections::BTreeMap;
@@ -13,14 +13,13 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::Semaphore;
 
+use super::pool::Pool;
 use super::results::{BenchOutcome, BenchResults, Op};
-use super::target::Target;
+use super::target::{Nodes, Target};
 use crate::env::Env;
 use crate::kv::Outcome;
 use crate::kv::wire::{CONTEXT, ProblemDocument};
@@ -40,7 +39,7 @@ type ContextsByKey = BTreeMap<u64, Vec<u8>>;
 /// Parameters of the generated load.
 #[derive(Clone, Debug)]
 pub(super) struct BenchWorkload {
-    pub(super) nodes: Vec<Target>,
+    pub(super) nodes: Nodes,
     /// URL prefix of the keys: `/v1/kv/BUCKET/bench/`.
     pub(super) path: String,
     /// Query strings for reads and for writes, such as `?r=one`.
@@ -132,7 +131,8 @@ pub(super) fn start(
         let (plan, run) = (Arc::clone(plan), Arc::clone(run));
         running.push(std::thread::Builder::new().name(format!("load-{thread}")).spawn(move || {
             let clients = (thread..plan.clients).step_by(threads);
-            runtime.block_on(join_all(clients.map(|client| run_client(&plan, &run, thread, client))));
+            let pool = Pool::new(&run.env, clients.len());
+            runtime.block_on(join_all(clients.map(|client| run_client(&plan, &run, &pool, thread, client))));
         })?);
     }
     if let Some(rate) = plan.rate {
@@ -143,16 +143,16 @@ pub(super) fn start(
 }
 
 /// Sends one client's requests sequentially until the run stops.
-async fn run_client(plan: &BenchWorkload, run: &BenchRun, thread: usize, client: usize) {
-    let node = &plan.nodes[client % plan.nodes.len()];
-    let mut connection = Connection::new(node, &run.env);
+async fn run_client(plan: &BenchWorkload, run: &BenchRun, pool: &Pool, thread: usize, client: usize) {
     let mut rng = StdRng::seed_from_u64(run.env.entropy.u64());
     while let Some(from) = run.next(plan.rate).await {
         let op = if plan.mix.draw_is_read(&mut rng) { Op::Get } else { Op::Put };
-        let end = connection.execute(plan, op, plan.mix.draw_key(&mut rng)).await;
+        let key = plan.mix.draw_key(&mut rng);
+        let mut exchange = Exchange::new(plan.nodes.route(client, key), pool, &run.env);
+        let end = exchange.execute(plan, op, key).await;
         let time = run.env.clock.now().since(from);
         run.tallies[thread].lock().unwrap_or_else(PoisonError::into_inner).record(op, end, time);
-        if connection.sender.is_none() {
+        if exchange.is_disconnected {
             run.env.clock.sleep(RETRY_DELAY).await;
         }
     }
@@ -161,19 +161,18 @@ async fn run_client(plan: &BenchWorkload, run: &BenchRun, thread: usize, client:
 /// Writes every key once, so that reads find a value. Returns the worst outcome.
 pub(super) async fn preload_keys(plan: &BenchWorkload, env: &Env) -> BenchOutcome {
     let clients = plan.clients.min(64);
+    let pool = &Pool::new(env, clients);
     let one = |client: usize| async move {
-        let mut connection = Connection::new(&plan.nodes[client % plan.nodes.len()], env);
         let mut worst = BenchOutcome::Ok;
         for key in (client as u64..plan.keys).step_by(clients) {
-            let mut end = connection.execute(plan, Op::Put, key).await;
+            let mut end = Exchange::new(plan.nodes.route(client, key), pool, env).execute(plan, Op::Put, key).await;
             for attempt in 1..=20 {
                 if end == BenchOutcome::Ok {
                     break;
                 }
                 env.clock.sleep(RETRY_DELAY).await;
                 // Try the next node, in case this one is down.
-                connection = Connection::new(&plan.nodes[(client + attempt) % plan.nodes.len()], env);
-                end = connection.execute(plan, Op::Put, key).await;
+                end = Exchange::new(plan.nodes.endpoint(client + attempt), pool, env).execute(plan, Op::Put, key).await;
             }
             worst = worst.max(end);
             if worst != BenchOutcome::Ok {
@@ -185,18 +184,20 @@ pub(super) async fn preload_keys(plan: &BenchWorkload, env: &Env) -> BenchOutcom
     join_all((0..clients).map(one)).await.into_iter().max().unwrap_or(BenchOutcome::Ok)
 }
 
-/// An HTTP connection that is opened lazily and reopened after a failure.
-struct Connection<'a> {
-    node: &'a Target,
+/// The requests of one operation, which all go to one node.
+struct Exchange<'a> {
+    node: Target,
+    pool: &'a Pool,
     env: &'a Env,
-    sender: Option<SendRequest<Full<Bytes>>>,
+    /// Whether the latest request got no response.
+    is_disconnected: bool,
     /// The context in the latest response.
     context: Option<HeaderValue>,
 }
 
-impl<'a> Connection<'a> {
-    const fn new(node: &'a Target, env: &'a Env) -> Self {
-        Self { node, env, sender: None, context: None }
+impl<'a> Exchange<'a> {
+    const fn new(node: Target, pool: &'a Pool, env: &'a Env) -> Self {
+        Self { node, pool, env, is_disconnected: false, context: None }
     }
 
     async fn execute(&mut self, plan: &BenchWorkload, op: Op, key: u64) -> BenchOutcome {
@@ -205,7 +206,7 @@ impl<'a> Connection<'a> {
         let known = contexts().get(&key).filter(|_| op == Op::Put).cloned();
         let outcome = self.request(plan, op, key, known).await;
         // A write that leaves siblings returns no context. Read one, so that the next write resolves them.
-        if op == Op::Put && self.context.is_none() && self.sender.is_some() {
+        if op == Op::Put && self.context.is_none() && !self.is_disconnected {
             self.request(plan, Op::Get, key, None).await;
         }
         contexts().extend(self.context.take().map(|context| (key, context.as_bytes().to_vec())));
@@ -226,34 +227,24 @@ impl<'a> Connection<'a> {
         if let Some(token) = &self.node.authorization {
             request = request.header(header::AUTHORIZATION, token);
         }
-        let Ok(request) = request.header(header::HOST, &self.node.address).body(Full::new(body)) else {
+        let Ok(request) = request.header(header::HOST, &*self.node.address).body(Full::new(body)) else {
             return BenchOutcome::NotApplied;
         };
         let env = self.env;
-        match env.timeout(REQUEST_TIMEOUT, self.send(request)).await {
-            Ok(Some(end)) => end,
-            Ok(None) | Err(_) => {
-                self.sender = None;
-                BenchOutcome::Unknown
-            }
-        }
+        let outcome = env.timeout(REQUEST_TIMEOUT, self.send(request)).await.ok().flatten();
+        self.is_disconnected = outcome.is_none();
+        outcome.unwrap_or(BenchOutcome::Unknown)
     }
 
     /// Sends a request. Returns `None` if the connection is no longer usable.
     async fn send(&mut self, request: Request<Full<Bytes>>) -> Option<BenchOutcome> {
-        if self.sender.as_ref().is_none_or(SendRequest::is_closed) {
-            let stream = self.node.connect().await?;
-            let (sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
-            // The task exits when the sender is dropped.
-            self.env.tasks.spawn(async move { drop(connection.await) });
-            self.sender = Some(sender);
-        }
-        let sender = self.sender.as_mut()?;
+        let mut sender = self.pool.take(&self.node).await?;
         sender.ready().await.ok()?;
         let answer = sender.send_request(request).await.ok()?;
         let status = answer.status();
         self.context = answer.headers().get(CONTEXT).cloned();
         let body = Limited::new(answer.into_body(), MAX_RESPONSE_BYTES).collect().await.ok()?.to_bytes();
+        self.pool.put_back(&self.node, sender);
         Some(classify_response(status, &body))
     }
 }

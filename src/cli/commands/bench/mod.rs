@@ -5,9 +5,11 @@
 mod args;
 mod bucket;
 mod load;
+mod pool;
 mod results;
 mod target;
 
+use std::convert::Infallible;
 use std::io::IsTerminal;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,7 @@ use serde_json::json;
 pub(super) use args::{BENCH, BenchArgs};
 
 use crate::cli::support::args::Format;
-use crate::cli::support::connect::client;
+use crate::cli::support::connect::routed_client;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, json, micros, note, print};
 use crate::cli::support::signals::Signals;
 use crate::client::Client;
@@ -31,23 +33,31 @@ use crate::types::{Key, ObjectId};
 use bucket::BenchBucket;
 use load::{BenchRun, BenchWorkload, preload_keys, start};
 use results::{BenchOutcome, BenchResults, render};
-use target::Target;
+use target::Nodes;
 
 /// Timeout for each trial request before the load starts.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of load threads. More do not increase throughput.
 const MAX_THREADS: usize = 8;
 
 pub(super) async fn bench(args: BenchArgs) -> Result<(), Failure> {
-    let (env, client) = (Env::real(), client(&args.reach, |config| config.idempotent = false)?);
+    let (env, client) = (Env::real(), routed_client(&args.reach, args.routing, |config| config.idempotent = false)?);
     let mut signals = Signals::for_terminal()?;
     let bucket = BenchBucket::open(&client, &args, &env).await?;
     let settings = &bucket.settings;
     let level = |flag: Option<Level>, default: &str| flag.or_else(|| default.parse().ok()).unwrap_or(Level::Quorum);
     let (r, w) = (level(args.r, &settings.r), level(args.w, &settings.w));
     let measured = match try_requests(&client, &bucket, &args, (r, w)).await {
-        Ok(()) => run_benchmark(&args, &env, &bucket, &mut signals).await,
+        Ok(()) => {
+            client.discover().await;
+            tokio::select! {
+                biased;
+                measured = run_benchmark(&args, &env, &client, &bucket, &mut signals) => measured,
+                never = follow_members(&client, &env) => match never {},
+            }
+        }
         Err(failure) => Err(failure),
     };
     bucket.close(&client, &args).await;
@@ -71,6 +81,14 @@ pub(super) async fn bench(args: BenchArgs) -> Result<(), Failure> {
     match done {
         0 => Err(Failure::new(Exit::Failed, "no request succeeded", "check `quorate status`")),
         _ => Ok(()),
+    }
+}
+
+/// Keeps the client's routing current, because the load generator's requests bypass the client.
+async fn follow_members(client: &Client, env: &Env) -> Infallible {
+    loop {
+        env.clock.sleep(DISCOVERY_INTERVAL).await;
+        client.discover().await;
     }
 }
 
@@ -116,15 +134,15 @@ async fn try_requests(
 async fn run_benchmark(
     args: &BenchArgs,
     env: &Env,
+    client: &Client,
     bucket: &BenchBucket,
     signals: &mut Signals,
 ) -> Result<(BenchResults, Duration), Failure> {
     let ttl = bucket.ttl.map(|ttl| format!("ttl={}s", ttl.as_secs()));
     let value: Vec<u8> =
         (0..args.value_size).map(|_| b' ' + 1 + u8::try_from(env.entropy.below(94)).unwrap_or(0)).collect();
-    let nodes = args.reach.endpoints.iter().map(|url| Target::new(url, &args.reach.credentials));
     let plan = Arc::new(BenchWorkload {
-        nodes: nodes.collect::<Result<_, _>>()?,
+        nodes: Nodes::new(&args.reach, client.clone(), bucket.name.clone())?,
         path: format!("/v1/kv/{}/bench/", bucket.name),
         queries: [query([args.r.map(|r| format!("r={r}"))]), query([args.w.map(|w| format!("w={w}")), ttl])],
         contexts: bucket.ttl.map(|_| Arc::default()),

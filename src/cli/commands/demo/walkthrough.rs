@@ -340,7 +340,9 @@ impl<'a> Walkthrough<'a> {
     fn clients(&self) -> Result<Vec<Client>, Failure> {
         let nodes = self.cluster.len();
         let urls = |first: usize| (0..nodes).map(move |node| self.cluster.client_url((first + node) % nodes));
-        let client = |first| Client::new(ClientConfig::new(urls(first)), self.env.clone());
+        let client = |first| {
+            Client::new(ClientConfig::new(urls(first)), self.env.clone()).map(|client| client.without_routing())
+        };
         let clients: Result<Vec<Client>, _> = (0..nodes).map(client).collect();
         clients.map_err(|error| Failure::new(Exit::Failed, error.to_string(), ""))
     }

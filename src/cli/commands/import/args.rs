@@ -8,6 +8,7 @@ use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
 
 use crate::cli::support::args::ConnectionArgs;
+use crate::cli::support::connect::RoutingArgs;
 use crate::kv::Lifetime;
 use crate::quorum::Level;
 use crate::types::parse;
@@ -47,6 +48,8 @@ pub(in crate::cli) struct ImportArgs {
     /// Stop once a batch has made no progress for this long.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse::duration)]
     pub(super) retry_for: Duration,
+    #[command(flatten)]
+    pub(super) routing: RoutingArgs,
     #[command(flatten)]
     pub(super) reach: ConnectionArgs,
 }

@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 
 use super::bucket::parse_bucket;
 use crate::cli::support::args::Format;
-use crate::cli::support::connect::client;
+use crate::cli::support::connect::routed_client;
 use crate::cli::support::levels::Levels;
 use crate::cli::support::output::{self, Exit, Failure, note, print, warn};
 use crate::client::Client;
@@ -40,13 +40,15 @@ use source::Limits;
 
 /// Minimum timeout of a batch, which takes longer than the single request that `--timeout` is sized for.
 const MIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait for discovery before the first batch. Only unreachable addresses take this long.
+const DISCOVERY_WAIT: Duration = Duration::from_millis(500);
 const REPEAT_WARNING: &str =
     "note: the imported rows remain; importing them again overwrites any newer writes to their keys";
 const UNVERIFIED_WARNING: &str = "any imported row may be wrong, because gzip data from a pipe is verified only at its \
     end; import an intact copy from a file, and delete the keys that it does not have";
 
 pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
-    let (bucket, client) = (parse_bucket(&args.bucket)?, client(&args.reach, |_| {})?);
+    let (bucket, client) = (parse_bucket(&args.bucket)?, routed_client(&args.reach, args.routing, |_| {})?);
     let timeout = args.reach.timeout.max(MIN_TIMEOUT);
     let limits = fetch_limits(&client, &bucket, timeout, &args).await?;
     // In a linearizable bucket, a weaker read returns no context.
@@ -54,6 +56,9 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
     let levels = Levels::for_write(r, args.w, args.consistency, false);
     let client = levels.apply_to(&client);
     let (env, progress) = (Env::real(), Arc::new(Progress::new(args.dry_run)));
+    if !args.dry_run {
+        let _continues_in_background = env.timeout(DISCOVERY_WAIT, client.discover()).await;
+    }
     let (read, write) = (levels.read_options(timeout), levels.write_options(timeout));
     let loader = Loader { client, bucket, read, write, retry_for: args.retry_for, env: &env, progress: &progress };
     let result = tokio::select! {

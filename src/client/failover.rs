@@ -1,0 +1,173 @@
+//! Runs the attempts of one call.
+//!
+//! The client fails over between nodes when that is safe: the request was definitely not applied, is a read, or has an
+//! idempotency key. If any attempt has an unknown outcome, so does a failed call (I-HONEST). The call's timeout covers
+//! all attempts and backoff, and the remaining time is sent to the node.
+//!
+//! If a node has not responded after half the time, the next is tried. A read stays open on the first node, and moves
+//! on sooner if that node is frozen. A write is limited to that half and never moves on sooner, because two nodes
+//! coordinating it at once could each create a version.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::OptionFuture;
+use futures_util::stream::FuturesUnordered;
+use reqwest::Method;
+
+use super::attempt::{Request, SuccessResponse, header};
+use super::retry::{Failure, Retry, RetryDecision};
+use super::target::{Route, Target};
+use super::{Client, Inner, MAX_TIMEOUT};
+use crate::kv::{Error, Outcome, wire};
+use crate::types::Mono;
+
+/// Extra time to wait for a response beyond the timeout sent to the node.
+const GRACE: Duration = Duration::from_millis(250);
+
+impl Client {
+    /// Sends a request with failover and retries until it succeeds, fails permanently or exhausts `budget`. `safe`
+    /// means it is idempotent. `timed` sends the remaining time to the node.
+    pub(super) async fn execute(
+        &self,
+        route: Route<'_>,
+        request: Request,
+        budget: Duration,
+        safe: bool,
+        timed: bool,
+    ) -> Result<SuccessResponse, Error> {
+        if matches!(route, Route::Admin(_)) {
+            Box::pin(self.check_expected_member(&request.method)).await?;
+        }
+        self.execute_unchecked(route, request, budget, safe, timed).await
+    }
+
+    /// Like [`Client::execute`], but does not check which node is at an admin endpoint.
+    pub(super) async fn execute_unchecked(
+        &self,
+        route: Route<'_>,
+        request: Request,
+        budget: Duration,
+        safe: bool,
+        timed: bool,
+    ) -> Result<SuccessResponse, Error> {
+        let inner @ Inner { config, env, .. } = &*self.inner;
+        let start = env.clock.now();
+        let left = || budget.saturating_sub(env.clock.now().since(start).saturating_sub(request.wait));
+        let targets = self.targets(route, start);
+        let send = |at: usize, began: Mono, (time, grace): (Duration, Duration)| {
+            let (target, request) = (&targets[at], &request);
+            let time = time.clamp(Duration::from_millis(1), MAX_TIMEOUT);
+            async move {
+                let sent = target.send(inner, request, timed.then_some(time));
+                let late = |_| Err(Failure::NoResponse(format!("{} did not respond in time", target.url(inner))));
+                (at, began, env.timeout(request.wait + time + grace, sent).await.unwrap_or_else(late))
+            }
+        };
+        let mut retry = Retry::new(safe, config.max_attempts);
+        let reads = request.method == Method::GET;
+        let (mut started, mut in_flight) = (0, FuturesUnordered::new());
+        let mut pending: Vec<(usize, Mono)> = Vec::new();
+        let mut probe = if reads { self.latency_probe(&targets, start) } else { None };
+        // The latest attempt's target, and a future that completes if it is frozen.
+        let mut watched = None;
+        // Start time of the next attempt. `None` means wait until an in-flight attempt fails.
+        let mut next = Some(start);
+        loop {
+            if next.is_some_and(|at| at <= env.clock.now()) {
+                let now = if started == 0 { start } else { env.clock.now() };
+                let at = started % targets.len();
+                // Reserve time for the nodes not yet tried.
+                let others = safe && started + 1 < targets.len() && retry.may_begin(started + 1);
+                let half = left() / 2;
+                let time = if others && !reads { (half, GRACE.min(half / 4)) } else { (left(), GRACE) };
+                for at in [Some(at), probe.filter(|_| started == 0)].into_iter().flatten() {
+                    in_flight.push(send(at, now, time));
+                    pending.push((at, now));
+                }
+                watched = (self.routes && targets.len() > 1).then(|| (at, Box::pin(targets[at].until_frozen(inner))));
+                started += 1;
+                next = (others && reads).then_some(now + request.wait + half);
+            }
+            let wait = next.map(|at| at.since(env.clock.now()));
+            let (at, began, result) = tokio::select! {
+                biased;
+                Some(done) = in_flight.next() => done,
+                () = env.clock.sleep(wait.unwrap_or(MAX_TIMEOUT)), if wait.is_some() => continue,
+                Some(()) = OptionFuture::from(watched.as_mut().map(|(_, frozen)| frozen)) => {
+                    let now = env.clock.now();
+                    watched.take().into_iter().for_each(|(at, _)| targets[at].avoid(inner, now));
+                    next = next.map(|_| now);
+                    continue;
+                }
+            };
+            pending.retain(|one| *one != (at, began));
+            watched.take_if(|(watched, _)| *watched == at);
+            let now = env.clock.now();
+            // This was only a latency probe, so keep waiting for the main attempt.
+            if probe == Some(at) && began == start && !pending.is_empty() {
+                match (result, targets[at].endpoint_index()) {
+                    (Err(failure), _) => targets[at].record_failure(inner, &failure, now),
+                    (Ok(_), index) => index.into_iter().for_each(|index| inner.health.record_probe_win(index, now)),
+                }
+                probe = None;
+                continue;
+            }
+            let failure = match result {
+                Ok(mut response) => {
+                    targets[at].record_success(inner, now);
+                    if let Some(slower) = probe.and_then(|at| targets[at].endpoint_index()) {
+                        inner.health.record_probe_loss(slower);
+                    }
+                    let overtaken = pending.iter().filter(|(_, earlier)| *earlier < began);
+                    overtaken.for_each(|(at, _)| targets[*at].avoid(inner, now));
+                    if let Some(version) = header(&response, wire::LAYOUT).and_then(|text| text.parse().ok()) {
+                        inner.router.observe_layout(version);
+                    }
+                    response.other_attempt_may_apply = retry.is_unknown() || !pending.is_empty();
+                    return Ok(response);
+                }
+                Err(failure) => failure,
+            };
+            targets[at].record_failure(inner, &failure, now);
+            let min = match &failure {
+                Failure::Rejected(error) => error.retry_after.unwrap_or_default(),
+                Failure::NotSent(_) | Failure::NoResponse(_) => Duration::ZERO,
+            };
+            match retry.on_failure(failure) {
+                // A write still in flight on another node may yet be applied.
+                RetryDecision::GiveUp(error) if reads || pending.is_empty() => return Err(error),
+                RetryDecision::GiveUp(error) => return Err(Error { outcome: Outcome::Unknown, ..error }),
+                RetryDecision::Again => {}
+            }
+            let wait = self.retry_delay(retry.attempts(), &targets, min);
+            // A read that is still open elsewhere may yet succeed, but must not delay a node that is untried.
+            let wait = if pending.is_empty() || started < targets.len() { wait } else { wait.max(left() / 2) };
+            next = (left() > wait && retry.may_begin(started)).then(|| env.clock.now() + wait);
+            if pending.is_empty() && next.is_none() {
+                return Err(retry.final_error());
+            }
+        }
+    }
+
+    /// Returns the position of a configured endpoint whose latency to compare with the first target's, if that is due.
+    fn latency_probe(&self, targets: &[Target<'_>], now: Mono) -> Option<usize> {
+        let probed = self.inner.health.next_probe(targets.first()?.endpoint_index()?, now)?;
+        targets.iter().position(|target| target.endpoint_index() == Some(probed))
+    }
+
+    /// Returns zero while untried nodes remain, then the server's minimum delay `min` plus exponential backoff with
+    /// full jitter.
+    fn retry_delay(&self, attempts: u32, targets: &[Target<'_>], min: Duration) -> Duration {
+        let Inner { config, env, .. } = &*self.inner;
+        if (attempts as usize) < targets.len() {
+            return Duration::ZERO;
+        }
+        // Discovered members do not lengthen a round, so that the attempts span as long an outage as without them.
+        let configured = targets.iter().filter(|target| !matches!(target, Target::Member(_))).count();
+        let round = (attempts as usize / configured).saturating_sub(1).min(16);
+        let cap = config.backoff.saturating_mul(1 << round).min(config.max_backoff);
+        let micros = u64::try_from(cap.as_micros()).unwrap_or(u64::MAX).max(1);
+        min + Duration::from_micros(env.entropy.below(micros))
+    }
+}
