@@ -19,6 +19,7 @@ WORKDIR /src
 COPY .cargo .cargo
 COPY Cargo.toml Cargo.lock build.rs ./
 COPY src src
+COPY console console
 COPY data data
 COPY config/quorate.toml config/quorate.toml
 # sed removes the targets whose files are not copied. touch stops cargo, which compares modification times, from reusing

@@ -45,7 +45,8 @@ impl Request for HttpRequest<'_> {
 
     fn logged_path(&self) -> &str {
         let path = self.0.uri.path();
-        let has_key = path.starts_with("/v1/kv/") || path.starts_with("/v1/owners/");
+        let has_key =
+            ["/v1/kv/", "/v1/owners/", "/v1/replicas/", "/nodes/"].iter().any(|start| path.starts_with(start));
         path.match_indices('/').nth(3).filter(|_| has_key).map_or(path, |(at, _)| &path[..at])
     }
 

@@ -19,9 +19,9 @@ use crate::kv::admin::layouts::{
     SkipRequest,
 };
 use crate::kv::admin::{
-    DrainView, FaultRequest, FaultsView, HintsView, HintsWaited, LayoutAdmin, Members, REPAIR_ID, RegionsView,
-    RepairBegun, RepairRequest, RingView, SNAPSHOT_ID, SnapshotBegun, SnapshotRequest, SnapshotsView, StalenessView,
-    Status, TombstonesView, WorkerView, WorkersView,
+    DrainView, FaultRequest, FaultsView, HintsView, HintsWaited, LayoutAdmin, Members, NodesView, REPAIR_ID,
+    RegionsView, RepairBegun, RepairRequest, RingView, SNAPSHOT_ID, SnapshotBegun, SnapshotRequest, SnapshotsView,
+    StalenessView, Status, TombstonesView, WorkerView, WorkersView,
 };
 use crate::kv::{Error, ErrorCode};
 use crate::listener::access::Requirement;
@@ -32,6 +32,9 @@ const POST: Endpoint = Endpoint { requires: Requirement::Admin, ..route_table::P
 
 /// Default timeout of `/admin/hints/wait`.
 const HINT_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Default time for which `/admin/nodes` waits for a member's report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn string_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "string"})
@@ -105,6 +108,16 @@ pub(super) const TABLE: &[Endpoint] = &[
         description: "List the members as this node sees them",
         answers: &[ok(&[json_of::<Members>()])],
         serve: Some(|call| immediate(json(&Members { members: call.api.node.status().members }))),
+        ..GET
+    },
+    Endpoint {
+        path: "/admin/nodes",
+        id: "getNodes",
+        description: "Get every member's version, disk use, request counters and warnings, waiting at most `timeout` \
+            (default 1s)",
+        parameters: &["timeout"],
+        answers: &[ok(&[json_of::<NodesView>()])],
+        serve: Some(|call| Box::pin(collect_reports(call))),
         ..GET
     },
     Endpoint {
@@ -401,6 +414,12 @@ fn operation(call: &Call<'_>) -> Result<Reply, Problem> {
         id if id.starts_with(SNAPSHOT_ID) => node.snapshot_operation(id)?,
         id => LayoutAdmin::operation(&**node, id)?,
     })
+}
+
+async fn collect_reports(call: Call<'_>) -> Result<Reply, Problem> {
+    let (node, timeout) = (&call.api.node, call.timeout(REPORT_TIMEOUT)?);
+    drop(call);
+    json(&node.nodes_view(timeout).await)
 }
 
 async fn wait_for_hints(call: Call<'_>) -> Result<Reply, Problem> {

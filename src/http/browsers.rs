@@ -1,18 +1,22 @@
 //! Protection against cross-site requests, and CORS for the allowed origins.
 //!
 //! Any web page can make a browser send a POST, even to loopback. Browsers add `Origin` to every request that is not a
-//! GET or HEAD, so such a request is refused unless the origin is allowed. The node's own origin is no exception: it
-//! serves no application, and DNS rebinding can give that origin to a foreign page.
+//! GET or HEAD, so such a request is refused unless the origin is allowed. The only other exception is the console, on the
+//! admin listener. DNS rebinding can give a foreign page that same origin, but neither a token nor an IP address as its
+//! host name.
+
+use std::net::IpAddr;
 
 use axum::body::Body;
 use http::request::Parts;
+use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
 use super::codes;
 use super::problem::Problem;
 use crate::security::Security;
 
-/// Request extension with the `Origin` header of a page that may use the client API.
+/// Request extension with the `Origin` header of a page that may make changes.
 #[derive(Clone)]
 pub(super) struct AllowedOrigin(HeaderValue);
 
@@ -22,12 +26,48 @@ impl AllowedOrigin {
         security.policy().origins.iter().any(|allowed| origin == allowed).then(|| Self(origin.clone()))
     }
 
+    /// Returns the origin of a request if it comes from the console that this listener serves.
+    pub(super) fn of_console(request: &HeaderMap, needs_token: bool) -> Option<Self> {
+        let origin = request.get(header::ORIGIN)?;
+        let (_, authority) = origin.to_str().ok()?.split_once("://")?;
+        let is_same_origin = request.get(header::HOST)? == authority && is_from_script(request);
+        (is_same_origin && (needs_token || host(request) != Host::Name)).then(|| Self(origin.clone()))
+    }
+
     /// Lets the page read the response.
     pub(super) fn expose(self, response: &mut HeaderMap) {
         response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, self.0);
         response.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
         response.append(header::VARY, HeaderValue::from_static("origin"));
     }
+}
+
+/// The kind of host that a request is addressed to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Host {
+    /// `localhost` or a loopback address.
+    Loopback,
+    /// Another IP address.
+    Address,
+    /// A DNS name, whose owner can point it at any address, or no valid host.
+    Name,
+}
+
+pub(super) fn host(request: &HeaderMap) -> Host {
+    let authority = request.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    let host = authority.as_ref().map_or("", Authority::host);
+    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(address) if address.is_loopback() => Host::Loopback,
+        Ok(_) => Host::Address,
+        Err(_) if host.eq_ignore_ascii_case("localhost") => Host::Loopback,
+        Err(_) => Host::Name,
+    }
+}
+
+/// Returns whether the request has the header that the console sends. A page of another origin could send it only after
+/// a CORS preflight, which the admin listener never grants.
+pub(super) fn is_from_script(request: &HeaderMap) -> bool {
+    request.contains_key("x-requested-with")
 }
 
 /// Answers the CORS preflight of an allowed origin.

@@ -5,7 +5,7 @@
 //! administration. `serve` runs either one, with limits on connections and on the size and duration of headers and
 //! bodies. Every error is an RFC 9457 problem that includes an [`Outcome`](crate::kv::Outcome) (I-HONEST).
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 mod access;
 mod admin;
@@ -18,6 +18,7 @@ mod buckets;
 mod cache;
 mod client_api;
 mod codes;
+mod console;
 mod discovery;
 mod explain;
 mod fields;
@@ -30,6 +31,7 @@ pub mod openapi;
 mod option_headers;
 mod params;
 mod problem;
+mod replicas;
 mod response_size;
 mod route_table;
 mod routes;
@@ -38,6 +40,7 @@ mod shed;
 mod uri;
 
 pub use api::Api;
+pub(crate) use console::ListenAddresses;
 #[cfg(feature = "cli")]
 pub(crate) use params::check_header_safe;
 pub use routes::Routes;
@@ -49,16 +52,23 @@ pub use crate::listener::admin_token::AdminToken;
 pub use crate::listener::limits::RequestLimits;
 pub use crate::listener::open_files::connections_within_files;
 pub use crate::listener::socket::TcpSocket;
-use route_table::RouteTable;
+use route_table::{Endpoint, RouteTable};
+
+fn client_table() -> &'static [Endpoint] {
+    static TABLE: LazyLock<Vec<Endpoint>> = LazyLock::new(|| [client_api::TABLE, replicas::TABLE].concat());
+    &TABLE
+}
 
 /// Builds the routes of the client API: objects, batches, buckets and owners.
 pub fn client_router(api: Arc<Api>) -> Routes {
-    let table = client_api::TABLE;
+    let table = client_table();
     let served = RouteTable { api: Arc::clone(&api), table, openapi: openapi::client, token: None };
     Routes::with_objects(api, served.router())
 }
 
-/// Builds the routes of the admin API: health, metrics, status and cluster changes.
+/// Builds the routes of the admin API: health, metrics, status and cluster changes. They include the web console,
+/// which shows data only on the listeners that a node runs itself.
 pub fn admin_router(api: Arc<Api>, token: Option<AdminToken>) -> Routes {
-    RouteTable { api, table: admin::TABLE, openapi: openapi::admin, token }.router().into()
+    let console = console::Console { api: Arc::clone(&api), admin_token: token.clone(), addresses: None };
+    Routes::with_console(console, RouteTable { api, table: admin::TABLE, openapi: openapi::admin, token }.router())
 }

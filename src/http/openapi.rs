@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::codes::{self, Code, of};
 use super::fields::{self, FieldSpec};
 use super::route_table::{BodyFormat, Endpoint, Success, Verb};
-use super::{admin, client_api};
+use super::{admin, client_table};
 use crate::kv::wire::{Envelope, PROBLEM_TYPE, ProblemDocument};
 use crate::kv::{ErrorCode, ErrorReason};
 use crate::listener::access::Requirement;
@@ -49,7 +49,7 @@ pub fn client() -> Bytes {
     static DOCUMENT: OnceLock<Bytes> = OnceLock::new();
     let description = "Objects in buckets, with per-request consistency levels. An unknown or repeated parameter \
         returns 400, so a typo in `w` cannot weaken a write.";
-    DOCUMENT.get_or_init(|| document("Quorate", description, client_api::TABLE, "token")).clone()
+    DOCUMENT.get_or_init(|| document("Quorate", description, client_table(), "token")).clone()
 }
 
 /// Returns the OpenAPI document of the admin API, served at `/admin/openapi.json`.

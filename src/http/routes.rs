@@ -16,6 +16,7 @@ use hyper_util::service::TowerToHyperService;
 
 use super::api::{Api, TruncatedTarget};
 use super::browsers::{self, AllowedOrigin};
+use super::console::{Console, Dispatch, ListenAddresses};
 use super::kv::{self, ObjectResponse, ShedRequest};
 use crate::listener::connections::Connection;
 use crate::listener::response_budget::ResponseBudget;
@@ -29,12 +30,28 @@ pub struct Routes {
     /// State for the object handlers, if this listener serves objects.
     objects: Option<Arc<Api>>,
     rest: TowerToHyperService<Router>,
+    /// The web console, if this is an admin listener.
+    console: Option<Console>,
+    /// The client listener's routes, to which the console may pass requests.
+    client: Option<Arc<Routes>>,
 }
 
 impl Routes {
     /// Serves objects from `api` and all other paths from `rest`.
     pub(super) fn with_objects(api: Arc<Api>, rest: Router) -> Self {
-        Self { objects: Some(api), rest: TowerToHyperService::new(rest) }
+        Self { objects: Some(api), ..rest.into() }
+    }
+
+    /// Serves the web console, and all other paths from `rest`.
+    pub(super) fn with_console(console: Console, rest: Router) -> Self {
+        Self { console: Some(console), ..rest.into() }
+    }
+
+    /// Lets the console use the routes of the client listener, as far as the listeners' addresses allow.
+    pub(crate) fn connect_console(&mut self, client: Self, addresses: ListenAddresses) {
+        if let Some(console) = &mut self.console {
+            (console.addresses, self.client) = (Some(addresses), Some(Arc::new(client)));
+        }
     }
 
     pub(super) fn serves_objects(&self) -> bool {
@@ -51,11 +68,32 @@ impl Routes {
         ShedRequest::if_overloaded(self.objects.as_ref()?, method, target)
     }
 
+    pub(super) fn has_console(&self) -> bool {
+        self.console.is_some()
+    }
+
+    /// Lets the console answer a request or choose its API. Also returns the budget that the response counts against.
+    pub(super) async fn handle_with_console(
+        &self,
+        connection: &Connection,
+        mut request: Request<Incoming>,
+    ) -> (Response<AnyBody>, Option<&Arc<ResponseBudget>>) {
+        mark_if_truncated(connection, &mut request);
+        let dispatch = match &self.console {
+            Some(console) => console.dispatch(request, connection.remote).await,
+            None => Dispatch::AdminApi(request),
+        };
+        let (routes, request) = match dispatch {
+            Dispatch::Answered(response) => return (response.map(Either::Right), None),
+            Dispatch::ClientApi(request) => (self.client.as_deref().unwrap_or(self), request),
+            Dispatch::AdminApi(request) => (self, request),
+        };
+        (routes.handle(connection, request).await, routes.response_budget())
+    }
+
     /// Handles one request received on `connection`.
     pub(super) async fn handle(&self, connection: &Connection, mut request: Request<Incoming>) -> Response<AnyBody> {
-        if connection.take_malformed_flag() {
-            request.extensions_mut().insert(TruncatedTarget);
-        }
+        mark_if_truncated(connection, &mut request);
         let origin = self.objects.as_ref().and_then(|api| AllowedOrigin::of(&api.security, request.headers()));
         if let Some(origin) = &origin {
             request.extensions_mut().insert(origin.clone());
@@ -84,7 +122,13 @@ impl Routes {
 
 impl From<Router> for Routes {
     fn from(rest: Router) -> Self {
-        Self { objects: None, rest: TowerToHyperService::new(rest) }
+        Self { objects: None, rest: TowerToHyperService::new(rest), console: None, client: None }
+    }
+}
+
+fn mark_if_truncated(connection: &Connection, request: &mut Request<Incoming>) {
+    if connection.take_malformed_flag() {
+        request.extensions_mut().insert(TruncatedTarget);
     }
 }
 

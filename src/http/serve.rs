@@ -141,10 +141,12 @@ impl Protocol for Http {
             let service = service_fn(|request| {
                 let guard = connection.begin_request();
                 async move {
-                    let answer = routes.handle(&guard.0, request).await;
-                    Ok::<_, Infallible>(
-                        answer.map(|body| GuardedBody::new(body, guard).tracked_by(routes.response_budget())),
-                    )
+                    let (answer, budget) = match routes.has_console() {
+                        // Boxed, so that it does not enlarge the future of every client request.
+                        true => Box::pin(routes.handle_with_console(&guard.0, request)).await,
+                        false => (routes.handle(&guard.0, request).await, routes.response_budget()),
+                    };
+                    Ok::<_, Infallible>(answer.map(|body| GuardedBody::new(body, guard).tracked_by(budget)))
                 }
             });
             drive(http.serve_connection(TokioIo::new(io), service), &connection).await;

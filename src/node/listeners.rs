@@ -9,7 +9,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::{Node, StartError};
-use crate::http::{AdminToken, Api, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve_secured};
+use crate::http::{
+    AdminToken, Api, ListenAddresses, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve_secured,
+};
 use crate::listener::connections::Connections;
 use crate::listener::open_files::connections_beside;
 use crate::listener::response_budget::ResponseBudget;
@@ -61,6 +63,8 @@ impl BoundListeners {
 
     /// Serves `node` on the sockets until it shuts down.
     pub(super) fn serve(self, node: &Node) {
+        // Another member's admin listener may collect the report, even if this node has no listener.
+        node.serve_reports();
         if self.client.is_none() && self.admin.is_none() && self.redis.is_none() {
             return;
         }
@@ -82,14 +86,14 @@ impl BoundListeners {
         let api = Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone());
         let api = Arc::new(api.with_response_budget(Arc::clone(&listeners.responses)));
         let clients = Connections::new();
+        let client_routes = client_router(Arc::clone(&api));
+        let mut admin_routes = admin_router(Arc::clone(&api), self.config.admin_token);
+        if let (Some(client), Some(admin)) = (listeners.client_addr, listeners.admin_addr) {
+            admin_routes.connect_console(client_routes.clone(), ListenAddresses { client, admin });
+        }
         for (socket, routes, connections, limits) in [
-            (self.client, client_router(Arc::clone(&api)), Arc::clone(&clients), listeners.clients.clone()),
-            (
-                self.admin,
-                admin_router(Arc::clone(&api), self.config.admin_token),
-                Connections::new(),
-                listeners.admins.clone(),
-            ),
+            (self.client, client_routes, Arc::clone(&clients), listeners.clients.clone()),
+            (self.admin, admin_routes, Connections::new(), listeners.admins.clone()),
         ] {
             let Some(socket) = socket else { continue };
             let (socket, stop) = (TcpSocket::new(socket, env.clone()), listeners.stop.clone());

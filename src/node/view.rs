@@ -1,12 +1,17 @@
 //! Read-only views of the node and cluster: key owners, status, ring, readiness and metrics.
 
+mod replicas;
+mod reports;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use crate::cluster::JoinState;
+use crate::env::BoxFuture;
 use crate::kv::admin::{
-    Addresses, BucketAdmin, HintsLeft, MemberView, NodeView, OlderRing, OwnerView, Owners, PartitionView, RegionsView,
-    RingView, RoutingSource, StalenessView, Status,
+    Addresses, BucketAdmin, HintsLeft, MemberView, NodeView, NodesView, OlderRing, OwnerView, Owners, PartitionView,
+    RegionsView, ReplicasView, RingView, RoutingSource, StalenessView, Status,
 };
 use crate::kv::{Error, ErrorCode, date};
 use crate::metrics::{TransportMetrics, set_counter};
@@ -138,6 +143,14 @@ impl NodeView for Node {
 
     fn staleness_view(&self) -> StalenessView {
         self.summarize_staleness()
+    }
+
+    fn nodes_view(&self, timeout: Duration) -> BoxFuture<'_, NodesView> {
+        Box::pin(self.collect_reports(timeout))
+    }
+
+    fn replicas(&self, id: ObjectId, timeout: Duration) -> BoxFuture<'_, Result<ReplicasView, Error>> {
+        Box::pin(self.read_replicas(id, timeout))
     }
 
     fn bucket_admin(&self) -> Option<&dyn BucketAdmin> {

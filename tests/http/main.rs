@@ -13,6 +13,7 @@ mod buckets;
 #[cfg(feature = "client")]
 mod client;
 mod cluster;
+mod console;
 mod layouts;
 mod linearizable;
 #[cfg(feature = "client")]

@@ -237,9 +237,10 @@ fn welcome(args: &DevArgs) -> String {
     let other = first + if args.nodes > 1 { 10 } else { 0 };
     let endpoint = if first == 7400 { String::new() } else { format!(" --endpoint http://127.0.0.1:{first}") };
     text + &format!(
-        "\nTry:\n  curl -i -X PUT --data hello http://127.0.0.1:{first}/v1/kv/greetings/world\n  \
+        "\nConsole: http://127.0.0.1:{}/console/\n\nTry:\n  curl -i -X PUT --data hello http://127.0.0.1:{first}/v1/kv/greetings/world\n  \
          curl -i http://127.0.0.1:{other}/v1/kv/greetings/world\n  quorate where greetings world{endpoint}\n  \
          redis-cli -p {} INCR visits\n",
+        first + 1,
         first + 3
     )
 }

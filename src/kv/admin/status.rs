@@ -1,21 +1,22 @@
 //! Node and cluster status: ownership, membership, health and readiness. The types are also the JSON response bodies.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::layouts::WaitView;
 use super::{
-    BucketAdmin, DrainAdmin, FaultAdmin, HintAdmin, HintsLeft, LayoutAdmin, RegionsView, RepairAdmin, RoutingSource,
-    SnapshotAdmin, StalenessView, TombstoneAdmin, WorkerAdmin,
+    BucketAdmin, DrainAdmin, FaultAdmin, HintAdmin, HintsLeft, LayoutAdmin, NodesView, RegionsView, RepairAdmin,
+    ReplicasView, RoutingSource, SnapshotAdmin, StalenessView, TombstoneAdmin, WorkerAdmin,
 };
-use crate::kv::Error;
+use crate::env::BoxFuture;
+use crate::kv::{Error, ErrorCode};
 use crate::security::Security;
 use crate::types::ObjectId;
 
-/// The admin interface of a node. Its own methods read in-memory state and never block. Slow operations belong to
-/// [`LayoutAdmin`], [`HintAdmin`] and [`SnapshotAdmin`].
+/// The admin interface of a node. Methods that return no future read in-memory state and never block.
 pub trait NodeView:
     LayoutAdmin + HintAdmin + WorkerAdmin + RepairAdmin + SnapshotAdmin + TombstoneAdmin + DrainAdmin + FaultAdmin
 {
@@ -49,6 +50,14 @@ pub trait NodeView:
     /// Returns the results of staleness sampling.
     fn staleness_view(&self) -> StalenessView {
         StalenessView::default()
+    }
+    /// Collects a report from every member that responds within `timeout`.
+    fn nodes_view(&self, _timeout: Duration) -> BoxFuture<'_, NodesView> {
+        Box::pin(async { NodesView::default() })
+    }
+    /// Reads each owner's copy of an object, waiting at most `timeout`.
+    fn replicas(&self, _id: ObjectId, _timeout: Duration) -> BoxFuture<'_, Result<ReplicasView, Error>> {
+        Box::pin(async { Err(Error::refused(ErrorCode::NotServing, "this node cannot show its replicas")) })
     }
     /// Returns the certificates and tokens that the HTTP listeners enforce. The default is none.
     fn security(&self) -> Arc<Security> {

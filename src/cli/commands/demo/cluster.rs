@@ -177,8 +177,9 @@ impl DemoCluster {
         let urls: Vec<String> = (0..self.len()).map(|node| self.client_url(node)).collect();
         let place = self.scratch.take().map(ScratchDir::keep).unwrap_or_default();
         text += &format!(
-            "\nTo use it:\n  export QUORATE_ENDPOINTS={}\n  quorate status\n  redis-cli -p {} GET lock\n\n\
+            "\nConsole: {}/console/\n\nTo use it:\n  export QUORATE_ENDPOINTS={}\n  quorate status\n  redis-cli -p {} GET lock\n\n\
              To stop it:\n  kill -9 {}; rm -r {}\n",
+            self.admin_url(0),
             urls.join(","),
             self.redis_port(0),
             ids.join(" "),

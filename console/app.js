@@ -1,0 +1,78 @@
+// The frame around every page: navigation, the token prompt and the warning when the node does not respond.
+
+import { get, session } from './lib/api.js';
+import { useCluster } from './lib/cluster.js';
+import { time } from './lib/format.js';
+import { useResource } from './lib/resource.js';
+import { link, useRoute } from './lib/route.js';
+import { html, render, useEffect, useRef, useState } from './lib/ui.js';
+import { DataPage } from './pages/data.js';
+import { OverviewPage } from './pages/overview.js';
+import { QuorumPage } from './pages/quorum.js';
+import { RingPage } from './pages/ring.js';
+import { Loaded, Notice, State } from './parts/basics.js';
+import { Confirmation } from './parts/confirm.js';
+import { TokenForm } from './parts/token-form.js';
+
+const PAGES = [
+  { name: 'overview', title: 'Overview', Page: OverviewPage },
+  { name: 'ring', title: 'Ring', Page: RingPage },
+  { name: 'data', title: 'Data', Page: DataPage },
+  { name: 'quorum', title: 'Try a quorum', Page: QuorumPage },
+];
+
+function App() {
+  const access = useResource(() => get('console/access.json'), [], 2000);
+  const [hasToken, setHasToken] = useState(session.hasToken());
+  const setToken = (token) => {
+    session.setToken(token);
+    setHasToken(session.hasToken());
+  };
+  return html`<${Loaded} resource=${access}>
+    ${(rules) =>
+      rules.needs_token && !hasToken
+        ? html`<${TokenForm} onToken=${setToken} />`
+        : html`<${Console} access=${rules} isOffline=${access.error} signOut=${hasToken && (() => setToken(null))} />`}
+  <//>`;
+}
+
+function Console({ access, isOffline, signOut }) {
+  const route = useRoute();
+  const cluster = useCluster();
+  const status = cluster.status.data;
+  const current = PAGES.find((page) => page.name === route.page) ?? PAGES[0];
+  const main = useRef();
+  useEffect(() => {
+    document.title = [current.title, status?.node, 'Quorate'].filter(Boolean).join(' · ');
+  }, [current, status?.node]);
+
+  return html`
+    <button class="skip" onClick=${() => main.current.focus()}>Skip to content</button>
+    <header class="top">
+      <a class="brand" href=${link('overview')}><img src="icon.svg" alt="" />Quorate</a>
+      <nav aria-label="Pages">
+        ${PAGES.map(
+          (page) => html`<a href=${link(page.name)} aria-current=${page === current && 'page'}>${page.title}</a>`,
+        )}
+      </nav>
+      <div class="row">
+        ${status && html`<span class="muted">Connected to <b>${status.node}</b></span>`}
+        ${(status || isOffline) && html`<${State} name=${isOffline ? 'unreachable' : status.health} />`}
+        ${signOut && html`<button class="small" onClick=${signOut}>Forget token</button>`}
+      </div>
+    </header>
+    <main ref=${main} tabindex="-1">
+      ${isOffline &&
+      html`<${Notice} tone="bad" title="${status?.node ?? 'The node'} does not respond">
+        ${cluster.status.at && `This page shows what it reported at ${time(cluster.status.at)}. `}The console keeps
+        trying. Other nodes serve the same console on their admin ports.
+      <//>`}
+      <div class="stack ${isOffline ? 'outdated' : ''}">
+        <${current.Page} params=${route.params} cluster=${cluster} access=${access} />
+      </div>
+    </main>
+    <${Confirmation} />
+  `;
+}
+
+render(html`<${App} />`, document.getElementById('app'));

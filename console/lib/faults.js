@@ -1,0 +1,67 @@
+// Fault injection on the nodes of a local test cluster, and views of the nodes that a fault has cut off.
+
+import { get, request } from './api.js';
+import { names } from './format.js';
+import { getReplicas } from './objects.js';
+
+export const SLOW_MS = 100;
+const REPAIR_WORKERS = ['hints', 'anti-entropy'];
+
+const setFault = (via, json) => request('POST', 'admin/faults', { json, via });
+
+export const cut = (node) => setFault(node, { kind: 'cut' });
+export const slow = (node) => setFault(node, { kind: 'slow', ms: SLOW_MS });
+
+/** Clears a node's faults, and the other ends of its links, which `quorate fault` also sets. */
+export async function heal(node, members) {
+  const peers = members.filter(({ name }) => name !== node);
+  await Promise.allSettled(peers.map(({ name }) => setFault(name, { kind: 'heal', peer: node })));
+  try {
+    await setFault(node, { kind: 'heal' });
+  } catch (error) {
+    // `quorate dev` can restart a node that was killed.
+    await setFault(undefined, { kind: 'heal', node }).catch(() => Promise.reject(error));
+  }
+}
+
+/** Pauses or resumes the background repair of every member that responds. */
+export async function pauseRepair(isPaused, members) {
+  const verb = isPaused ? 'pause' : 'resume';
+  const send = (via) => REPAIR_WORKERS.map((worker) => request('POST', `admin/workers/${worker}/${verb}`, { via }));
+  const results = await Promise.allSettled(members.flatMap(({ name }) => send(name)));
+  const denied = results.find(({ reason }) => reason?.isDenied);
+  if (denied) throw denied.reason;
+}
+
+export async function isRepairPaused() {
+  const { workers } = await get('admin/workers');
+  return workers.some(({ name, state }) => name === 'hints' && state === 'paused');
+}
+
+/** Returns every owner's copy with its `faults` and pending `hints`, asking directly those that are cut off. */
+export async function inspectThroughRelay(id) {
+  const inspect = async (copy) => {
+    try {
+      const [{ faults }, { targets }, seen] = await Promise.all([
+        get('admin/faults', {}, copy.node),
+        get('admin/hints', {}, copy.node),
+        copy.state === 'unreachable' ? getReplicas(id, copy.node) : [],
+      ]);
+      return { ...copy, ...seen.find(({ node }) => node === copy.node), faults, hints: targets };
+    } catch {
+      return copy;
+    }
+  };
+  return Promise.all((await getReplicas(id)).map(inspect));
+}
+
+/** Describes a node's faults, with one phrase per kind. */
+export function describeFaults(faults) {
+  const describe = (kind) => {
+    const same = faults.filter((fault) => fault.kind === kind);
+    const peers = names(same.map((fault) => fault.peer ?? ''));
+    const phrases = { cut: `Cut off from ${peers}`, slow: `${same[0].ms} ms delay to ${peers}`, pause: 'Paused' };
+    return phrases[kind] ?? `Clock is off by ${same[0].ms} ms`;
+  };
+  return [...new Set(faults.map((fault) => fault.kind))].map(describe);
+}

@@ -1,0 +1,84 @@
+// The state and the actions of the quorum page. Every action resolves to whether it succeeded.
+
+import { confirm } from '../parts/confirm.js';
+import { get } from './api.js';
+import * as experiment from './experiment.js';
+import * as faults from './faults.js';
+import { getReplicas, objectId } from './objects.js';
+import { useAction, useResource } from './resource.js';
+import { setParams } from './route.js';
+import { useRef, useState } from './ui.js';
+
+/** The bucket in which the page overwrites values without asking. */
+const PLAYGROUND = 'playground';
+const MAX_LOG_ENTRIES = 20;
+const RECONNECT_TIMEOUT_MS = 15_000;
+
+/** `hasRelay` tells whether the page can reach the other nodes and inject faults. */
+export function useLab(params, cluster, hasRelay) {
+  const { bucket = PLAYGROUND, key = 'fruit', r = '1', w = 'quorum' } = params;
+  const [draft, setDraft] = useState({ value: 'apple', repairs: true });
+  const via = hasRelay ? (params.via ?? cluster.status.data?.node) : undefined;
+  const request = { bucket, key, r, w, via, ...draft };
+  const id = objectId(bucket, key);
+
+  const inspect = () => (hasRelay ? faults.inspectThroughRelay(id) : getReplicas(id));
+  const copies = useResource(inspect, [bucket, key, hasRelay], 1000);
+  const repairPaused = useResource(() => hasRelay && faults.isRepairPaused(), [hasRelay], 2000);
+  const [log, setLog] = useState([]);
+  const sent = useRef(0);
+  const action = useAction();
+
+  function update({ value = draft.value, repairs = draft.repairs, ...shared }) {
+    setDraft({ value, repairs });
+    setParams(shared);
+  }
+  async function run(step) {
+    let result;
+    const succeeded = await action.run(async () => (result = await step()));
+    copies.reload();
+    repairPaused.reload();
+    return succeeded && result !== false;
+  }
+  async function send(perform, changes = {}) {
+    update(changes);
+    const entry = { ...(await perform(id, { ...request, ...changes }, inspect)), number: (sent.current += 1) };
+    setLog((before) => [entry, ...before].slice(0, MAX_LOG_ENTRIES));
+    return !entry.error;
+  }
+  const mayOverwrite = () =>
+    bucket === PLAYGROUND ||
+    confirm({ title: 'Overwrite this key?', text: `This replaces ${key} in bucket ${bucket}.`, action: 'Overwrite' });
+
+  return {
+    ...{ request, update, copies, log, isRepairPaused: repairPaused.data, isBusy: action.isBusy, error: action.error },
+    write: async (changes) => (await mayOverwrite()) && run(() => send(experiment.write, changes)),
+    read: (changes) => run(() => send(experiment.read, changes)),
+    cut: (node) => run(() => faults.cut(node)),
+    slow: (node) => run(() => faults.slow(node)),
+    heal: (node) => run(() => faults.heal(node, cluster.members)),
+    pauseRepair: (isPaused) => run(() => faults.pauseRepair(isPaused, cluster.members)),
+    /** Heals a node and reads from all replicas, with background repair paused so that only the read can repair it. */
+    healAndRepair: (node, coordinator) =>
+      run(async () => {
+        try {
+          await faults.pauseRepair(true, cluster.members);
+          await faults.heal(node, cluster.members);
+          await waitUntilUp(node, coordinator);
+          return await send(experiment.read, { via: coordinator, r: 'all', repairs: true });
+        } finally {
+          await faults.pauseRepair(false, cluster.members);
+        }
+      }),
+  };
+}
+
+async function waitUntilUp(node, observer) {
+  const deadline = Date.now() + RECONNECT_TIMEOUT_MS;
+  while (Date.now() < deadline) {
+    const { members } = await get('admin/members', {}, observer);
+    if (members.some(({ name, state }) => name === node && state === 'up')) return;
+    await new Promise((resolve) => setTimeout(resolve, 250));
+  }
+  throw new Error(`${observer} still considers ${node} down`);
+}

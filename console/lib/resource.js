@@ -1,0 +1,54 @@
+// Hooks that track the state of asynchronous work.
+
+import { useEffect, useMemo, useState } from './ui.js';
+
+/**
+ * Calls `load` whenever `inputs` change, and again every `intervalMs` while the tab is visible. Returns `data` and the
+ * time `at` which it arrived, the latest `error`, and `reload`. A failure keeps the previous data.
+ */
+export function useResource(load, inputs, intervalMs) {
+  const identity = useMemo(() => ({}), inputs);
+  const [state, setState] = useState({});
+  const [reloads, setReloads] = useState(0);
+  useEffect(() => {
+    let timer;
+    let isCurrent = true;
+    const poll = () => (document.hidden ? (timer = setTimeout(poll, intervalMs)) : run());
+    async function run() {
+      let result;
+      try {
+        result = { data: await load(), at: Date.now(), error: undefined };
+      } catch (error) {
+        result = { error };
+      }
+      if (!isCurrent) return;
+      setState((before) => ({ ...(before.identity === identity && before), ...result, identity }));
+      // Repeating a denied request would only fill the node's audit log.
+      if (intervalMs && !result.error?.isDenied) timer = setTimeout(poll, intervalMs);
+    }
+    run();
+    return () => {
+      isCurrent = false;
+      clearTimeout(timer);
+    };
+  }, [identity, reloads]);
+  return { ...(state.identity === identity && state), reload: () => setReloads((count) => count + 1) };
+}
+
+/** Runs one user action at a time. `run` resolves to whether the action succeeded. */
+export function useAction() {
+  const [state, setState] = useState({});
+  async function run(action) {
+    if (state.isBusy) return false;
+    setState({ isBusy: true });
+    try {
+      await action();
+      setState({});
+      return true;
+    } catch (error) {
+      setState({ error });
+      return false;
+    }
+  }
+  return { ...state, run };
+}

@@ -1,0 +1,65 @@
+// Browses buckets and keys.
+
+import { get } from '../lib/api.js';
+import { names } from '../lib/format.js';
+import { escapeBytes, getBucket, toBase64 } from '../lib/objects.js';
+import { useResource } from '../lib/resource.js';
+import { link } from '../lib/route.js';
+import { html, submitting, useState } from '../lib/ui.js';
+import { Card, Empty, Loaded, NoData, TextField } from '../parts/basics.js';
+import { KeyList } from '../parts/key-list.js';
+import { Key } from '../parts/key.js';
+
+const kind = ({ role, mode }) => (role === 'cache' ? 'cache' : mode);
+
+export function DataPage({ params, cluster, access }) {
+  const [changes, setChanges] = useState(0);
+  if (access.data_refusal) return html`<${NoData} access=${access} />`;
+  const onChange = () => setChanges((before) => before + 1);
+  return html`<h1 class="hidden">Data</h1>
+    <div class="browser">
+      <${Buckets} selected=${params.bucket} changes=${changes} />
+      ${params.bucket
+        ? html`<${Bucket} key=${params.bucket} ...${{ params, cluster, changes, onChange }} />`
+        : html`<div class="card rest"><${Empty} title="Choose a bucket">Then browse its keys by prefix.<//></div>`}
+    </div>`;
+}
+
+function Buckets({ selected, changes }) {
+  const buckets = useResource(() => get('v1/buckets', { all: true }), [changes]);
+  const [typed, setTyped] = useState('');
+  const item = (settings) =>
+    html`<li>
+      <a href=${link('data', { bucket: settings.bucket })} aria-current=${settings.bucket === selected}>
+        <span>${settings.bucket}</span><span class="muted">${kind(settings)}</span>
+      </a>
+    </li>`;
+  const list = ({ buckets: all, incomplete = [] }) => html`
+    ${all.length > 0
+      ? html`<ul class="list" aria-label="Buckets">${all.filter(({ bucket }) => bucket.includes(typed)).map(item)}</ul>`
+      : html`<${Empty} title="No buckets yet">A bucket appears with its first key. Type a name and choose Open.<//>`}
+    ${incomplete.length > 0 && html`<p class="muted">Buckets stored only on ${names(incomplete)} may be missing.</p>`}
+  `;
+  return html`<${Card} title="Buckets">
+    <form class="fields" onSubmit=${submitting(() => (location.hash = link('data', { bucket: typed })))}>
+      <${TextField} label="Bucket name" value=${typed} onValue=${setTyped} /><button>Open</button>
+    </form>
+    <${Loaded} resource=${buckets}>${list}<//>
+  <//>`;
+}
+
+function Bucket({ params, cluster, changes, onChange }) {
+  const { bucket, prefix, cursor, key } = params;
+  const settings = useResource(() => getBucket(bucket), []);
+  const key_b64 = key ? toBase64(key) : params.key_b64;
+  const label = key ?? escapeBytes(key_b64 ?? '');
+  const describe = ({ n, r, w, ttl }) => `N ${n} · R ${r} · W ${w}${ttl ? ` · TTL ${ttl}` : ''}`;
+  const detail = (data) =>
+    key_b64
+      ? html`<${Key} key=${key_b64} id=${{ bucket, key_b64 }} settings=${data} ...${{ label, cluster, onChange }} />`
+      : html`<div class="card"><${Empty} title="Choose a key">Then see its value, its siblings and each replica's copy.<//></div>`;
+  return html`<${Card} title=${bucket} aside=${settings.data && describe(settings.data)}>
+      <${KeyList} ...${{ bucket, prefix, cursor, changes }} selected=${key_b64} />
+    <//>
+    <div class="stack detail"><${Loaded} resource=${settings}>${detail}<//></div>`;
+}

@@ -1,0 +1,60 @@
+// Sends requests at chosen consistency levels, injects faults, and shows what each replica does.
+
+import { SLOW_MS, describeFaults } from '../lib/faults.js';
+import { byName, count } from '../lib/format.js';
+import { useLab } from '../lib/lab.js';
+import { html } from '../lib/ui.js';
+import { Card, Checkbox, Failure, Loaded, NoData, Notice } from '../parts/basics.js';
+import { Lesson } from '../parts/lesson.js';
+import { Replicas } from '../parts/replicas.js';
+import { RequestForm } from '../parts/request-form.js';
+import { RequestLog } from '../parts/request-log.js';
+
+export function QuorumPage(props) {
+  return props.access.data_refusal ? html`<${NoData} access=${props.access} />` : html`<${Lab} ...${props} />`;
+}
+
+function Lab({ params, cluster, access }) {
+  const hasRelay = !access.relay_refusal && !cluster.status.error?.isDenied;
+  const lab = useLab(params, cluster, hasRelay);
+  const { bucket, key } = lab.request;
+  const sorted = (copies) => [...copies].sort((a, b) => byName(a.node, b.node));
+  const owners = sorted(lab.copies.data ?? []).map((copy) => copy.node);
+  const coordinators = hasRelay ? cluster.members.map((member) => member.name) : [];
+  const controls = hasRelay ? (copy) => html`<${FaultControls} copy=${copy} lab=${lab} />` : undefined;
+  const pause = html`<${Checkbox} label="Pause hints and anti-entropy" checked=${lab.isRepairPaused} onValue=${lab.pauseRepair} />`;
+  return html`<h1 class="hidden">Try a quorum</h1>
+    <div class="lab">
+      <div class="stack">
+        ${hasRelay && owners.length >= 3 &&
+        html`<${Lesson} key="${bucket}/${key}" lab=${lab} owners=${owners} connectedTo=${cluster.status.data?.node} />`}
+        <${RequestForm} request=${lab.request} onRequest=${lab.update} n=${owners.length} coordinators=${coordinators} lab=${lab} />
+        ${!hasRelay && html`<${Notice} title="Faults are not available">${access.relay_refusal ?? 'they need the admin right'}<//>`}
+      </div>
+      <div class="stack">
+        <${Card} title=${html`Replicas of <code class="key">${bucket}/${key}</code>`} aside=${hasRelay && pause}>
+          <${Loaded} resource=${lab.copies}>
+            ${(copies) => html`<${Replicas} copies=${sorted(copies)} cluster=${cluster} footer=${controls} />`}
+          <//>
+          <${Failure} error=${lab.error} />
+        <//>
+        <${RequestLog} entries=${lab.log} cluster=${cluster} />
+      </div>
+    </div>`;
+}
+
+function FaultControls({ copy: { node, faults = [], hints = [] }, lab }) {
+  const button = (label, action, title) =>
+    html`<button class="small" aria-label="${label} ${node}" title=${title} aria-disabled=${lab.isBusy} onClick=${() => action(node)}>
+      ${label}
+    </button>`;
+  return html`
+    ${describeFaults(faults).map((text) => html`<p class="flag bad">${text}</p>`)}
+    ${hints.map((target) => html`<p class="flag info">Holds ${count(target.keys, 'hint')} for ${target.node}</p>`)}
+    <div class="row controls">
+      ${button('Cut', lab.cut, 'Drop all traffic with other nodes')}
+      ${button('Slow', lab.slow, `Delay each message by ${SLOW_MS} ms`)}
+      ${button('Heal', lab.heal, 'Clear its faults')}
+    </div>
+  `;
+}

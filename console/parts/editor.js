@@ -1,0 +1,54 @@
+// Forms that change a key. The editor keeps the metadata and the expiry time of the sibling that it starts from.
+
+import { PATCH_EXAMPLES } from '../lib/objects.js';
+import { html, submitting, useEffect, useRef, useState } from '../lib/ui.js';
+import { Field, TextField } from './basics.js';
+
+/** Returns a batch operation that stores a sibling again, unchanged. */
+export function putOf({ value_b64, content_type, meta, expires_at }) {
+  const lifetime = expires_at ? { expires_at } : { ttl: 'never' };
+  return { op: 'put', value_b64, content_type: content_type ?? undefined, meta, ...lifetime };
+}
+
+function TextArea({ label, value, onValue, rows }) {
+  const area = useRef();
+  useEffect(() => area.current.focus(), []);
+  return html`<${Field} label=${label}>
+    <textarea ref=${area} rows=${rows} spellcheck=${false} value=${value} onInput=${(event) => onValue(event.target.value)} />
+  <//>`;
+}
+
+const Buttons = ({ action, onCancel }) =>
+  html`<div class="row"><button class="primary">${action}</button><button type="button" onClick=${onCancel}>Cancel</button></div>`;
+
+export function ValueEditor({ base, onSave, onCancel }) {
+  const [value, setValue] = useState(base?.value ?? '');
+  const [type, setType] = useState(base ? (base.content_type ?? '') : 'text/plain');
+  const [ttl, setTtl] = useState('');
+  const save = () =>
+    onSave({
+      ...(base ? putOf(base) : { op: 'put' }),
+      // An untouched value keeps its exact bytes.
+      ...(!(base && value === (base.value ?? '')) && { value, value_b64: undefined }),
+      ...(ttl.trim() && { ttl: ttl.trim(), expires_at: undefined }),
+      content_type: type.trim() || undefined,
+    });
+  return html`<form class="stack" onSubmit=${submitting(save)}>
+    <${TextArea} label="Value" rows="7" value=${value} onValue=${setValue} />
+    ${base && base.value === undefined && html`<p class="muted">The value is binary. Text typed here replaces it.</p>`}
+    ${base?.value?.includes('\r') && html`<p class="muted">Editing turns carriage returns into line feeds.</p>`}
+    <div class="fields">
+      <${TextField} label="Content type" value=${type} onValue=${setType} />
+      <${TextField} label="TTL, such as 90s or never" placeholder=${base ? 'unchanged' : "the bucket's default"} value=${ttl} onValue=${setTtl} />
+    </div>
+    <${Buttons} action="Save" onCancel=${onCancel} />
+  </form>`;
+}
+
+export function PatchEditor({ mode, onSave, onCancel }) {
+  const [body, setBody] = useState(PATCH_EXAMPLES[mode]);
+  return html`<form class="stack" onSubmit=${submitting(() => onSave(body))}>
+    <${TextArea} label="Change to the ${mode}, as JSON" rows="3" value=${body} onValue=${setBody} />
+    <${Buttons} action="Apply" onCancel=${onCancel} />
+  </form>`;
+}

@@ -1,0 +1,48 @@
+// One page of a bucket's keys. The list is never counted or loaded whole, so its size does not matter.
+
+import { count } from '../lib/format.js';
+import { escapeBytes, listKeys } from '../lib/objects.js';
+import { useResource } from '../lib/resource.js';
+import { link, setParams } from '../lib/route.js';
+import { html, submitting, useEffect, useState } from '../lib/ui.js';
+import { Empty, Loaded, Notice, Pill, TextField } from './basics.js';
+
+const PAGE_KEYS = 50;
+const TYPING_PAUSE_MS = 200;
+
+/** The list is loaded again whenever `changes` rises. */
+export function KeyList({ bucket, prefix = '', cursor, selected, changes }) {
+  const page = useResource(() => listKeys(bucket, { prefix, cursor, limit: PAGE_KEYS }), [bucket, prefix, cursor]);
+  useEffect(() => void (changes && page.reload()), [changes]);
+  const [typed, setTyped] = useState(prefix);
+  useEffect(() => setTyped(prefix), [prefix]);
+  useEffect(() => {
+    const timer = setTimeout(() => typed !== prefix && setParams({ prefix: typed, cursor: '' }), TYPING_PAUSE_MS);
+    return () => clearTimeout(timer);
+  }, [typed]);
+
+  const here = (params) => link('data', { bucket, prefix, ...params });
+  const open = () => typed && (location.hash = here({ prefix: typed, key: typed }));
+  const item = ({ key, key_b64, siblings }) =>
+    html`<li>
+      <a href=${here(key ? { cursor, key } : { cursor, key_b64 })} aria-current=${key_b64 === selected}>
+        <code>${key ?? escapeBytes(key_b64)}</code>
+        ${siblings > 1 && html`<${Pill} tone="warn">${count(siblings, 'sibling')}<//>`}
+      </a>
+    </li>`;
+  const list = ({ keys, gaps, cursor: next }) => html`
+    ${gaps.length > 0 && html`<${Notice} tone="warn" title="Keys may be missing">The replicas of some partitions did not respond.<//>`}
+    ${keys.length > 0
+      ? html`<ul class="list keys" aria-label="Keys">${keys.map(item)}</ul>`
+      : html`<${Empty} title="No keys">To create one, type its name and choose Open.<//>`}
+    ${(cursor || next) &&
+    html`<div class="row spread">
+      <span>${cursor && html`<a href=${here()}>First page</a>`}</span>
+      ${next && html`<a href=${here({ cursor: next })}>Next page</a>`}
+    </div>`}
+  `;
+  return html`<form class="fields" onSubmit=${submitting(open)}>
+      <${TextField} label="Key or prefix" value=${typed} onValue=${setTyped} /><button>Open</button>
+    </form>
+    <${Loaded} resource=${page}>${list}<//>`;
+}

@@ -1,0 +1,88 @@
+// One key: its siblings, the actions on it, and each replica's copy.
+
+import { POLL_MS } from '../lib/cluster.js';
+import { count } from '../lib/format.js';
+import { PATCH_EXAMPLES, getReplicas, replace, sendObject } from '../lib/objects.js';
+import { useAction, useResource } from '../lib/resource.js';
+import { html, useState } from '../lib/ui.js';
+import { Card, Empty, Failure, Loaded, Notice } from './basics.js';
+import { confirm } from './confirm.js';
+import { PatchEditor, ValueEditor, putOf } from './editor.js';
+import { Replicas } from './replicas.js';
+import { Value, ValueFacts } from './value.js';
+
+export function Key({ id, label, settings, cluster, onChange }) {
+  const hasReplicas = settings.role !== 'cache';
+  // The key is read once, so a write replaces only what the user has seen. Read repair would hide stale replicas.
+  const read = useResource(() => sendObject('GET', id, { query: { repair: 'off' } }), []);
+  const copies = useResource(() => (hasReplicas ? getReplicas(id) : null), [], POLL_MS);
+  const reload = () => [read, copies].forEach((resource) => resource.reload());
+  const changed = () => {
+    reload();
+    onChange();
+  };
+  return html`
+    <${Card} title=${html`<code class="key">${label}</code>`} aside=${html`<button class="small" onClick=${reload}>Read again</button>`}>
+      <${Loaded} resource=${read}>
+        ${(object) => html`<${Versions} ...${{ id, label, settings, object }} onChange=${changed} />`}
+      <//>
+    <//>
+    ${hasReplicas &&
+    html`<${Card} title="Replicas" aside="Live. Looking does not repair them.">
+      <${Loaded} resource=${copies}>
+        ${(data) => html`<${Replicas} copies=${data} cluster=${cluster} hidesValues=${settings.mode in PATCH_EXAMPLES} />`}
+      <//>
+    <//>`}
+  `;
+}
+
+function Versions({ id, label, settings, object, onChange }) {
+  // The state of the key when editing began. It stays the basis of the write even if the key is read again.
+  const [editing, setEditing] = useState(null);
+  const action = useAction();
+  const { siblings } = object;
+  const isPatched = settings.mode in PATCH_EXAMPLES;
+
+  async function change(question, send) {
+    if ((question && !(await confirm(question))) || !(await action.run(send))) return;
+    setEditing(null);
+    onChange();
+  }
+  const write = (basis, verb, operation) => {
+    const versions = basis.siblings.length === 1 ? 'the value' : `the ${basis.siblings.length} siblings`;
+    const text = `This removes ${versions} that you read from ${label} in bucket ${id.bucket}. It cannot be undone.`;
+    const question = basis.siblings.length > 0 && { title: `${verb} this key?`, text, action: verb };
+    return change(question, () => replace(id, settings, basis, operation));
+  };
+  const patch = (body) => {
+    const question = { title: 'Apply this change?', text: `${body} is applied to ${label}.`, action: 'Apply' };
+    const headers = { 'Content-Type': 'application/json', ...(editing.context && { 'Quorate-Context': editing.context }) };
+    return change(question, () => sendObject('PATCH', id, { body, headers }));
+  };
+  const save = (operation) => write(editing, editing.siblings.length > 1 ? 'Resolve' : 'Overwrite', operation);
+  const keep = (sibling) => write(object, 'Resolve', sibling.deleted ? { op: 'delete' } : putOf(sibling));
+
+  const version = (sibling) =>
+    html`<li class="stack">
+      <${Value} sibling=${sibling} /><${ValueFacts} sibling=${sibling} />
+      ${siblings.length > 1 && html`<div><button onClick=${() => keep(sibling)}>Keep this one</button></div>`}
+    </li>`;
+  const base = editing?.siblings.find((sibling) => !sibling.deleted);
+  const cancel = () => setEditing(null);
+  return html`
+    ${siblings.length === 0 && !editing && html`<${Empty} title="This key has no value">It was never written, was deleted or has expired.<//>`}
+    ${siblings.length > 1 &&
+    html`<${Notice} tone="warn" title=${count(siblings.length, 'sibling')}>
+      These writes were concurrent, so none replaced another. Keep one, or merge them into a new value.
+    <//>`}
+    ${siblings.length > 0 && html`<ul class="siblings" aria-label="Siblings">${siblings.map(version)}</ul>`}
+    <${Failure} error=${action.error} />
+    ${editing && isPatched && html`<${PatchEditor} mode=${settings.mode} onSave=${patch} onCancel=${cancel} />`}
+    ${editing && !isPatched && html`<${ValueEditor} base=${base} onSave=${save} onCancel=${cancel} />`}
+    ${!editing &&
+    html`<div class="row">
+      <button class="primary" onClick=${() => setEditing(object)}>${['Create', 'Edit'][siblings.length] ?? 'Merge'}</button>
+      ${siblings.length > 0 && html`<button class="danger" onClick=${() => write(object, 'Delete', { op: 'delete' })}>Delete</button>`}
+    </div>`}
+  `;
+}

@@ -1,0 +1,48 @@
+// Each owner's copy of a key, side by side.
+
+import { count, time } from '../lib/format.js';
+import { newestStamp } from '../lib/objects.js';
+import { html } from '../lib/ui.js';
+import { NodeName, Pill } from './basics.js';
+import { Countdown, Value } from './value.js';
+
+const WITHOUT_VALUE = {
+  missing: 'No copy',
+  deleted: 'Deleted or expired',
+  unreachable: 'Did not respond',
+  failed: 'Could not read its copy',
+};
+
+const isKnown = ({ state }) => state !== 'unreachable' && state !== 'failed';
+
+/** Returns a tone and a label that compare one copy with the others. */
+function verdict(copy, copies) {
+  if (!isKnown(copy)) return ['bad', copy.state];
+  const known = copies.filter(isKnown);
+  if (known.every(({ digest }) => digest === copy.digest)) return known.length > 1 ? ['good', 'in sync'] : ['', 'up'];
+  // The response has no timestamp for a delete, so it cannot be ordered against a value.
+  if (known.some(({ state }) => state === 'deleted')) return ['warn', 'differs'];
+  const latest = newestStamp(known.flatMap(({ siblings }) => siblings));
+  return newestStamp(copy.siblings) === latest ? ['good', 'latest write'] : ['warn', 'stale'];
+}
+
+/** `footer` may render more for each copy. `hidesValues` is for buckets whose stored form is not what a client reads. */
+export function Replicas({ copies, cluster, footer, hidesValues }) {
+  const version = (sibling) =>
+    html`${!hidesValues && html`<${Value} sibling=${sibling} />`}
+      <p class="muted" title="Version ${sibling.dot}">
+        Written ${time(sibling.written_at)}${sibling.expires_at && html`, <${Countdown} until=${sibling.expires_at} />`}
+      </p>`;
+  const column = (copy) => {
+    const [tone, label] = verdict(copy, copies);
+    const omitted = copy.sibling_count - copy.siblings.length;
+    return html`<li key=${copy.node} class="replica ${tone}" aria-label="Replica ${copy.node}">
+      <div class="row spread"><${NodeName} name=${copy.node} cluster=${cluster} /><${Pill} tone=${tone}>${label}<//></div>
+      ${copy.state === 'value' ? copy.siblings.map(version) : html`<p class="value absent">${WITHOUT_VALUE[copy.state]}</p>`}
+      ${omitted > 0 && html`<p class="muted">and ${count(omitted, 'older sibling')}</p>`}
+      <p class="muted">${copy.region} / ${copy.zone}${copy.digest && html` · <code title="Digest">${copy.digest.slice(0, 8)}</code>`}</p>
+      ${footer?.(copy)}
+    </li>`;
+  };
+  return html`<ul class="replicas">${copies.map(column)}</ul>`;
+}

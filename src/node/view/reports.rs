@@ -1,0 +1,111 @@
+//! Builds this node's report, and collects those of the other members.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use crate::kv::admin::{LatencyBucket, NodeEntry, NodeReport, NodeView, NodesView, RequestCounts};
+use crate::node::Node;
+use crate::ring::Member;
+use crate::transport::messages::extension::Extension;
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct ReportRequest {}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct ReportReply {
+    /// A [`NodeReport`]. Unknown fields are ignored, and missing ones take their defaults.
+    #[prost(bytes = "bytes", tag = "1")]
+    json: Bytes,
+}
+
+impl Extension for ReportRequest {
+    const NAME: &'static str = "node.report";
+    type Reply = ReportReply;
+}
+
+impl Node {
+    /// Answers other members' requests for this node's report.
+    #[cfg(feature = "http")]
+    pub(in crate::node) fn serve_reports(&self) {
+        self.inner.peers.register(self.clone(), |node, _, _: ReportRequest| async move {
+            ReportReply { json: serde_json::to_vec(&node.report()).unwrap_or_default().into() }
+        });
+    }
+
+    pub(super) async fn collect_reports(&self, timeout: Duration) -> NodesView {
+        let Some(layout) = self.inner.layout_manager.newest() else { return NodesView::default() };
+        NodesView { nodes: join_all(layout.members().iter().map(|member| self.entry_of(member, timeout))).await }
+    }
+
+    async fn entry_of(&self, member: &Member, timeout: Duration) -> NodeEntry {
+        let (name, peers) = (member.name.clone(), &self.inner.peers);
+        if member.store == self.inner.replica.identity().store() {
+            return NodeEntry { name, version: Some(env!("CARGO_PKG_VERSION").into()), report: Some(self.report()) };
+        }
+        let reply = match peers.up().is_up(member.store) && peers.may_support::<ReportRequest>(member.store) {
+            true => peers.send(member.store, &ReportRequest {}, timeout).await.ok(),
+            false => None,
+        };
+        let version = self.gossip_state().of(member.node).and_then(|metadata| metadata.software.clone());
+        NodeEntry { name, version, report: reply.and_then(|reply| serde_json::from_slice(&reply.json).ok()) }
+    }
+
+    fn report(&self) -> NodeReport {
+        // The metrics library exposes the buckets of a histogram only as text.
+        let text = self.metrics_text();
+        let metrics = Samples::parse(&text);
+        let staleness = self.summarize_staleness();
+        NodeReport {
+            disk_size_bytes: metrics.sum("disk_size_bytes", ""),
+            disk_free_bytes: metrics.sum("disk_free_bytes", ""),
+            data_bytes: metrics.sum("store_table_bytes", "") + metrics.sum("store_buffer_bytes", ""),
+            reads: metrics.requests("read"),
+            writes: metrics.requests("write"),
+            hints: metrics.sum("hints_waiting_keys", ""),
+            read_repairs: metrics.sum("read_repairs_total", ""),
+            staleness_sample: staleness.sample_rate,
+            sampled_reads: staleness.total.sampled,
+            stale_reads: staleness.total.stale,
+            partitions_to_receive: metrics.sum("transfer_partitions_left", ""),
+            warnings: self.health_warnings(self.inner.layout_manager.newest().as_ref()),
+            faults: self.faults(),
+        }
+    }
+}
+
+/// The whole-number samples of a metrics text, as name without the `quorate_` prefix, labels and value.
+struct Samples<'a>(Vec<(&'a str, &'a str, u64)>);
+
+impl<'a> Samples<'a> {
+    fn parse(text: &'a str) -> Self {
+        let sample = |line: &'a str| {
+            let (series, value) = line.strip_prefix("quorate_")?.rsplit_once(' ')?;
+            let (name, labels) = series.split_once('{').unwrap_or((series, ""));
+            Some((name, labels, value.parse().ok()?))
+        };
+        Self(text.lines().filter_map(sample).collect())
+    }
+
+    /// Adds up the samples of a metric whose labels contain `label`.
+    fn sum(&self, metric: &str, label: &str) -> u64 {
+        self.0.iter().filter(|(name, labels, _)| *name == metric && labels.contains(label)).map(|sample| sample.2).sum()
+    }
+
+    /// Adds up the counters and histograms of all consistency levels. `kind` is `read` or `write`.
+    fn requests(&self, kind: &str) -> RequestCounts {
+        let (counter, histogram) = (format!("{kind}s_total"), format!("{kind}_duration_seconds_bucket"));
+        let mut latency: Vec<LatencyBucket> = Vec::new();
+        for &(_, labels, count) in self.0.iter().filter(|(name, ..)| *name == histogram) {
+            let bound = labels.split_once("le=\"").and_then(|(_, rest)| rest.split('"').next()?.parse::<f64>().ok());
+            let Some(le) = bound.filter(|bound| bound.is_finite()) else { continue };
+            match latency.iter_mut().find(|bucket| bucket.le == le) {
+                Some(bucket) => bucket.count += count,
+                None => latency.push(LatencyBucket { le, count }),
+            }
+        }
+        let failed = self.sum(&counter, "outcome=\"not_applied\"") + self.sum(&counter, "outcome=\"unknown\"");
+        RequestCounts { total: self.sum(&counter, ""), failed, latency }
+    }
+}
