@@ -18,6 +18,10 @@ export class ApiError extends Error {
     this.status = problem.status;
   }
 
+  get isTransient() {
+    return this.status === 0 || this.status === 503 || this.status === 504;
+  }
+
   get isDenied() {
     return this.status === 401 || this.status === 403;
   }

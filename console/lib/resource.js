@@ -2,9 +2,12 @@
 
 import { useEffect, useMemo, useState } from './ui.js';
 
+const RETRY_MS = 2000;
+
 /**
  * Calls `load` whenever `inputs` change, and again every `intervalMs` while the tab is visible. Returns `data` and the
- * time `at` which it arrived, the latest `error`, and `reload`. A failure keeps the previous data.
+ * time `at` which it arrived, the latest `error`, and `reload`. A failure keeps the previous data, and is retried if
+ * it may pass.
  */
 export function useResource(load, inputs, intervalMs) {
   const identity = useMemo(() => ({}), inputs);
@@ -13,7 +16,7 @@ export function useResource(load, inputs, intervalMs) {
   useEffect(() => {
     let timer;
     let isCurrent = true;
-    const poll = () => (document.hidden ? (timer = setTimeout(poll, intervalMs)) : run());
+    const poll = () => (document.hidden ? (timer = setTimeout(poll, RETRY_MS)) : run());
     async function run() {
       let result;
       try {
@@ -24,7 +27,9 @@ export function useResource(load, inputs, intervalMs) {
       if (!isCurrent) return;
       setState((before) => ({ ...(before.identity === identity && before), ...result, identity }));
       // Repeating a denied request would only fill the node's audit log.
-      if (intervalMs && !result.error?.isDenied) timer = setTimeout(poll, intervalMs);
+      if (result.error?.isDenied) return;
+      if (intervalMs) timer = setTimeout(poll, intervalMs);
+      else if (result.error?.isTransient) timer = setTimeout(poll, RETRY_MS);
     }
     run();
     return () => {

@@ -37,38 +37,37 @@ export function Key({ id, label, settings, cluster, onChange }) {
 }
 
 function Versions({ id, label, settings, object, onChange }) {
-  // The state of the key when editing began. It stays the basis of the write even if the key is read again.
-  const [editing, setEditing] = useState(null);
+  const [editing, setEditing] = useState(false);
   const action = useAction();
   const { siblings } = object;
   const isPatched = settings.mode in PATCH_EXAMPLES;
 
   async function change(question, send) {
     if ((question && !(await confirm(question))) || !(await action.run(send))) return;
-    setEditing(null);
+    setEditing(false);
     onChange();
   }
-  const write = (basis, verb, operation) => {
-    const versions = basis.siblings.length === 1 ? 'the value' : `the ${basis.siblings.length} siblings`;
+  const write = (verb, operation) => {
+    const versions = siblings.length === 1 ? 'the value' : `the ${siblings.length} siblings`;
     const text = `This removes ${versions} that you read from ${label} in bucket ${id.bucket}. It cannot be undone.`;
-    const question = basis.siblings.length > 0 && { title: `${verb} this key?`, text, action: verb };
-    return change(question, () => replace(id, settings, basis, operation));
+    const question = siblings.length > 0 && { title: `${verb} this key?`, text, action: verb };
+    return change(question, () => replace(id, settings, object, operation));
   };
   const patch = (body) => {
     const question = { title: 'Apply this change?', text: `${body} is applied to ${label}.`, action: 'Apply' };
-    const headers = { 'Content-Type': 'application/json', ...(editing.context && { 'Quorate-Context': editing.context }) };
+    const headers = { 'Content-Type': 'application/json', ...(object.context && { 'Quorate-Context': object.context }) };
     return change(question, () => sendObject('PATCH', id, { body, headers }));
   };
-  const save = (operation) => write(editing, editing.siblings.length > 1 ? 'Resolve' : 'Overwrite', operation);
-  const keep = (sibling) => write(object, 'Resolve', sibling.deleted ? { op: 'delete' } : putOf(sibling));
+  const save = (operation) => write(siblings.length > 1 ? 'Resolve' : 'Overwrite', operation);
+  const keep = (sibling) => write('Resolve', sibling.deleted ? { op: 'delete' } : putOf(sibling));
 
   const version = (sibling) =>
     html`<li class="stack">
       <${Value} sibling=${sibling} /><${ValueFacts} sibling=${sibling} />
       ${siblings.length > 1 && html`<div><button onClick=${() => keep(sibling)}>Keep this one</button></div>`}
     </li>`;
-  const base = editing?.siblings.find((sibling) => !sibling.deleted);
-  const cancel = () => setEditing(null);
+  const base = siblings.find((sibling) => !sibling.deleted);
+  const cancel = () => setEditing(false);
   return html`
     ${siblings.length === 0 && !editing && html`<${Empty} title="This key has no value">It was never written, was deleted or has expired.<//>`}
     ${siblings.length > 1 &&
@@ -81,8 +80,8 @@ function Versions({ id, label, settings, object, onChange }) {
     ${editing && !isPatched && html`<${ValueEditor} base=${base} onSave=${save} onCancel=${cancel} />`}
     ${!editing &&
     html`<div class="row">
-      <button class="primary" onClick=${() => setEditing(object)}>${['Create', 'Edit'][siblings.length] ?? 'Merge'}</button>
-      ${siblings.length > 0 && html`<button class="danger" onClick=${() => write(object, 'Delete', { op: 'delete' })}>Delete</button>`}
+      <button class="primary" onClick=${() => setEditing(true)}>${['Create', 'Edit'][siblings.length] ?? 'Merge'}</button>
+      ${siblings.length > 0 && html`<button class="danger" onClick=${() => write('Delete', { op: 'delete' })}>Delete</button>`}
     </div>`}
   `;
 }

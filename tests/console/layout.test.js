@@ -1,0 +1,36 @@
+// The ring page while a node joins.
+
+import assert from 'node:assert/strict';
+import { after, before, describe } from 'node:test';
+import { browserTests, open, see } from './browser.js';
+import { Cluster, eventually } from './nodes.js';
+
+describe('a layout change', () => {
+  const cluster = new Cluster();
+  before(() => cluster.start(1, '--set=cluster.partitions=64', '--set=node.auto_join=false'));
+  after(() => cluster.stop());
+  const test = browserTests();
+
+  test('the ring shows what moves, and then the result', async (page) => {
+    await open(page, cluster.admin(), 'ring');
+    await see(page, '1 node');
+    cluster.startNode(2);
+    const post = async (path, body) => {
+      const headers = { 'Content-Type': 'application/json' };
+      const response = await fetch(`${cluster.admin()}${path}`, { method: 'POST', headers, body: JSON.stringify(body) });
+      return response.ok ? response.json() : Promise.reject(new Error(await response.text()));
+    };
+    let plan;
+    await eventually('n2 waits to join', async () => (plan = await post('/admin/layout/plans', { add: ['n2'] })));
+    // The change cannot finish while the new owner is down.
+    await cluster.kill(2);
+    await post(`/admin/layout/plans/${plan.id}/commit`, { version: plan.version });
+    await see(page, 'Waiting for n2 (down)');
+    await see(page.getByRole('row', { name: 'n2' }), 'of 64');
+    assert.equal((await page.locator('.ring .moving').getAttribute('d')).match(/M/g).length, 64);
+
+    cluster.startNode(2);
+    await see(page, 'Last change: n2 joins');
+    await page.locator('.ring .moving[d=""]').waitFor({ state: 'attached' });
+  });
+});

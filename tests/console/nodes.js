@@ -1,0 +1,89 @@
+// Runs real server processes on loopback. QUORATE_BINARY names the program.
+
+import { execFile, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { createServer } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
+
+export const PATIENCE_MS = 60_000;
+const BINARY = process.env.QUORATE_BINARY;
+
+/** Runs a `quorate` command, and returns its output. */
+export const quorate = async (...args) => (await promisify(execFile)(BINARY, args)).stdout.trim();
+
+export async function eventually(description, check) {
+  for (const deadline = Date.now() + PATIENCE_MS; !(await check().catch(() => false)); await sleep(100)) {
+    if (Date.now() > deadline) throw new Error(`timed out waiting until ${description}`);
+  }
+}
+
+/** Reserves 50 ports by listening on the last one, as tests/support/ports.rs does. */
+async function reservePorts() {
+  for (let block = process.pid % 400, tries = 0; tries < 400; block = (block + 1) % 400, tries += 1) {
+    const base = 11_000 + block * 50;
+    const server = createServer().listen(base + 49, '127.0.0.1').unref();
+    if (await once(server, 'listening').catch(() => false)) return base;
+  }
+  throw new Error('no block of ports is free');
+}
+
+/** Up to five nodes, n1 to n5. The first `size` of them form the cluster. */
+export class Cluster {
+  directory = mkdtempSync(join(tmpdir(), 'quorate-console-'));
+  #processes = new Map();
+
+  async start(size, ...flags) {
+    Object.assign(this, { size, flags, base: await reservePorts() });
+    process.once('exit', () => this.#processes.forEach((child) => child.kill('SIGKILL')));
+    const numbers = Array.from({ length: size }, (_, index) => index + 1);
+    numbers.forEach((number) => this.startNode(number));
+    await Promise.all(numbers.map((number) => this.waitUntilReady(number)));
+  }
+
+  #address = (number, service) => `127.0.0.1:${this.base + 10 * (number - 1) + service}`;
+  client = (number = 1) => `http://${this.#address(number, 0)}`;
+  admin = (number = 1) => `http://${this.#address(number, 1)}`;
+
+  startNode(number, ...flags) {
+    const seeds = Array.from({ length: this.size }, (_, index) => `--seed=${this.#address(index + 1, 2)}`);
+    const args = [
+      ...['server', `--name=n${number}`, `--zone=z${number}`, `--data-dir=${join(this.directory, `n${number}`)}`],
+      ...['client', 'admin', 'peer'].map((name, service) => `--${name}-listen=${this.#address(number, service)}`),
+      ...['--set=node.disk_reserve=64MiB', '--set=node.log.filter=error', ...seeds, ...this.flags, ...flags],
+    ];
+    this.#processes.set(number, spawn(BINARY, args, { stdio: ['ignore', 'ignore', 'inherit'] }));
+  }
+
+  waitUntilReady(number) {
+    // Lines after `ok` list what a ready node lacks, such as other members.
+    const isReady = async () => (await (await fetch(`${this.admin(number)}/readyz`)).text()) === 'ok\n';
+    return eventually(`n${number} is ready`, isReady);
+  }
+
+  async kill(number) {
+    const child = this.#processes.get(number);
+    this.#processes.delete(number);
+    if (child.kill('SIGKILL')) await once(child, 'exit');
+  }
+
+  /** Runs a `quorate` command against n1. */
+  run = (...args) => quorate(...args, `--endpoint=${this.client()}`);
+
+  /** Sends a request to n1's client port. */
+  send = (method, path, body, headers) => fetch(`${this.client()}${path}`, { method, body, headers });
+
+  /** Writes to all replicas without a context, so a second write adds a sibling. */
+  async put(bucket, key, body, headers) {
+    const response = await this.send('PUT', `/v1/kv/${bucket}/${encodeURIComponent(key)}?w=all&timeout=10s`, body, headers);
+    if (!response.ok) throw new Error(await response.text());
+  }
+
+  async stop() {
+    await Promise.all([...this.#processes.keys()].map((number) => this.kill(number)));
+    rmSync(this.directory, { recursive: true });
+  }
+}

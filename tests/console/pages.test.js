@@ -1,0 +1,226 @@
+// Every page against three nodes.
+
+import assert from 'node:assert/strict';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { after, before, describe } from 'node:test';
+import { browserTests, click, confirm, fill, labelled, open, see } from './browser.js';
+import { Cluster, eventually } from './nodes.js';
+
+const MANY_KEYS = Number(process.env.QUORATE_CONSOLE_KEYS ?? 500);
+const ENVELOPE = { Accept: 'application/vnd.quorate.object+json' };
+
+describe('three nodes', () => {
+  const cluster = new Cluster();
+  before(() => cluster.start(3, '--enable-faults', '--set=node.staleness.sample=100%'));
+  after(() => cluster.stop());
+  const test = browserTests();
+  const visit = (page, name, params) => open(page, cluster.admin(), name, params);
+  const siblings = async (path) => (await (await cluster.send('GET', `/v1/kv/${path}`, undefined, ENVELOPE)).json()).siblings;
+  const values = async (path) => (await siblings(path)).map((sibling) => sibling.value).sort();
+
+  test('every page opens on an empty cluster, by keyboard and in a narrow dark window', async (page) => {
+    await page.setViewportSize({ width: 380, height: 800 });
+    await page.emulateMedia({ colorScheme: 'dark' });
+    await page.goto(`${cluster.admin()}/console`);
+    const pages = { Overview: '3 of 3 nodes up', Ring: 'Partitions per node', Data: 'No buckets yet', 'Try a quorum': 'No copy' };
+    await page.getByRole('link', { name: 'Quorate' }).focus();
+    for (const [title, text] of Object.entries(pages)) {
+      await page.keyboard.press('Tab');
+      await page.keyboard.press('Enter');
+      await see(page, text);
+      assert.equal(await page.locator('nav [aria-current=page]').innerText(), title);
+      assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 380, title);
+    }
+    assert.equal(await page.evaluate(() => getComputedStyle(document.documentElement).backgroundColor), 'rgb(15, 18, 24)');
+  });
+
+  test('the charts show the requests that another node coordinates', async (page) => {
+    await cluster.put('charts', 'k', 'v');
+    await visit(page, 'overview');
+    const legend = (title) => page.locator('figure', { hasText: title }).locator('.legend b').first().innerText();
+    await eventually('the charts show reads', async () => {
+      await fetch(`${cluster.client(2)}/v1/kv/charts/k?r=1`);
+      const [rate, latency, stale] = await Promise.all(['Requests per second', 'Latency', 'Stale reads'].map(legend));
+      return Number(rate) > 0 && / m?s$/.test(latency) && stale === '0%';
+    });
+  });
+
+  test('typing a key marks its replicas, and the link shows the same', async (page) => {
+    const place = await (await cluster.send('GET', '/v1/owners/carts/a%2Bb%20%26c')).json();
+    await visit(page, 'ring');
+    await fill(page, 'Bucket', 'carts');
+    await fill(page, 'Key', 'a+b &c');
+    await see(page, place.token);
+    await page.reload();
+    await see(page, place.token);
+    const shown = await labelled(page, 'Replicas').locator('th').allInnerTexts();
+    assert.deepEqual(shown, place.owners.map((owner) => owner.node));
+    assert.equal(await page.locator('.ring .marker').count(), 1);
+  });
+
+  test('siblings are resolved with the context that was read, so a later write survives', async (page) => {
+    for (const value of ['tea', 'coffee']) await cluster.put('orders', '42', value);
+    await visit(page, 'data');
+    await page.getByRole('link', { name: 'orders' }).click();
+    await page.getByRole('link', { name: '2 siblings' }).click();
+    await see(labelled(page, 'Replica n3'), 'coffee');
+    await click(labelled(page, 'Siblings').getByRole('listitem').filter({ hasText: 'tea' }), 'Keep this one');
+    await cluster.put('orders', '42', 'juice');
+    await confirm(page, 'Resolve');
+    await see(labelled(page, 'Siblings'), 'juice');
+    assert.deepEqual(await values('orders/42'), ['juice', 'tea']);
+
+    await click(page, 'Merge');
+    await fill(page, 'Value', 'both');
+    await click(page, 'Save');
+    await confirm(page, 'Resolve');
+    await page.getByRole('button', { name: 'Edit' }).waitFor();
+    assert.deepEqual(await values('orders/42'), ['both']);
+  });
+
+  test('an edit keeps the metadata and the TTL, and a delete needs confirmation', async (page) => {
+    await cluster.put('sessions', 'ada', 'one', { 'Quorate-TTL': '1h', 'Quorate-Meta-By': 'test', 'Content-Type': 'a/b' });
+    const kept = async () => (await siblings('sessions/ada')).map((s) => [s.expires_at, s.meta, s.content_type]);
+    const original = await kept();
+    await visit(page, 'data', { bucket: 'sessions', key: 'ada' });
+    await see(page, /expires in \d+ min/);
+    await click(page, 'Edit');
+    await fill(page, 'Value', 'two');
+    await click(page, 'Save');
+    await confirm(page, 'Overwrite');
+    await see(labelled(page, 'Siblings'), 'two');
+    assert.deepEqual(await kept(), original);
+
+    await click(page, 'Delete');
+    await page.getByRole('dialog').press('Escape');
+    await click(page, 'Delete');
+    assert.deepEqual(await values('sessions/ada'), ['two']);
+    await confirm(page, 'Delete');
+    await see(page, 'This key has no value');
+    assert.deepEqual(await values('sessions/ada'), []);
+  });
+
+  test('an edit in a linearizable bucket or a cache fails if the key has changed', async (page) => {
+    for (const [bucket, setting] of [['locks', 'mode=linearizable'], ['hot', 'role=cache']]) {
+      await cluster.run('bucket', 'set', bucket, setting);
+      await visit(page, 'data', { bucket, key: 'k' });
+      await click(page, 'Create');
+      await fill(page, 'Value', 'first');
+      await click(page, 'Save');
+      await click(page, 'Edit');
+      await cluster.put(bucket, 'k', 'rival');
+      await fill(page, 'Value', 'mine');
+      await click(page, 'Save');
+      await confirm(page, 'Overwrite');
+      await page.getByRole('alert').waitFor();
+      assert.deepEqual(await values(`${bucket}/k`), ['rival']);
+
+      await click(page, 'Read again');
+      await see(labelled(page, 'Siblings'), 'rival');
+      await click(page, 'Save');
+      await confirm(page, 'Overwrite');
+      await see(labelled(page, 'Siblings'), 'mine');
+    }
+  });
+
+  test('a key and a value that contain HTML stay text, and a binary key opens', async (page) => {
+    const [key, value] = ['<img src=x onerror=alert(1)>/../k', '<script>alert(2)</script><u>'];
+    await cluster.put('pages', key, value, { 'Content-Type': 'text/html', 'Quorate-Meta-Note': '<u>meta</u>' });
+    await cluster.send('PUT', '/v1/kv/pages/%FF%00?w=all', new Uint8Array([0xfe, 0x41]));
+    const assertNoMarkup = async () => assert.equal(await page.locator('#app :is(script, u, img[onerror])').count(), 0);
+    await visit(page, 'data', { bucket: 'pages' });
+    await page.getByRole('link', { name: '\\xff\\x00' }).click();
+    await see(page, '\\xfeA');
+    await page.getByRole('link', { name: key }).click();
+    for (const label of ['Siblings', 'Replica n2']) await see(labelled(page, label), value);
+    await click(page, 'Delete');
+    await see(page.getByRole('dialog'), key);
+    await assertNoMarkup();
+    await confirm(page, 'Cancel');
+    await visit(page, 'quorum', { bucket: 'pages', key });
+    await click(page, 'Read');
+    await see(page.locator('summary'), value);
+    await assertNoMarkup();
+  });
+
+  test('a large bucket opens with the same requests as a small one', async (page, context) => {
+    const requests = [];
+    page.on('request', (request) => request.url().includes('/keys') && requests.push(new URL(request.url()).search));
+    for (const [bucket, keys] of [['small', 60], ['large', MANY_KEYS]]) {
+      const file = join(cluster.directory, 'keys.csv');
+      writeFileSync(file, `id,n\n${Array.from({ length: keys }, (_, n) => `k${String(n).padStart(7, '0')},${n}\n`).join('')}`);
+      await cluster.run('import', bucket, file, '--key=id');
+    }
+    for (const bucket of ['small', 'large', 'small', 'large']) {
+      await page.goto('about:blank');
+      const started = performance.now();
+      await visit(page, 'data', { bucket });
+      await Promise.all([see(page, 'k0000049'), see(labelled(page, 'Buckets'), 'large')]);
+      context.diagnostic(`the ${bucket} bucket opened in ${Math.round(performance.now() - started)} ms`);
+      assert.equal(await labelled(page, 'Keys').getByRole('link').count(), 50);
+      assert.deepEqual(requests.splice(0), ['?limit=50']);
+    }
+    await page.getByRole('link', { name: 'Next page' }).click();
+    await see(page, 'k0000050');
+    await fill(page, 'Key or prefix', 'k000012');
+    await see(page, 'k0000129');
+    assert.equal(await labelled(page, 'Keys').getByRole('link').count(), 10);
+  });
+
+  for (const repair of ['let the hint arrive', 'use read repair']) {
+    test(`the lesson causes a stale read; then ${repair}`, async (page) => {
+      const [n1, n3] = [labelled(page, 'Replica n1'), labelled(page, 'Replica n3')];
+      await visit(page, 'quorum', { key: repair });
+      for (const step of ['Write “apple” with W = all', 'Cut off n3', 'Write “banana” with W = quorum']) await click(page, step);
+      await click(page, 'Read from n3 with R = 1');
+      await see(page.locator('summary'), 'stale read');
+      assert.match(await page.locator('summary').first().innerText(), /“apple”\s*stale read/);
+      assert.deepEqual(await page.locator('details[open] li:has(.counted) .node-name').allInnerTexts(), ['n3']);
+      await Promise.all([see(n3, 'stale'), see(n3, 'Cut off from n1, n2'), see(n1, 'Holds 1 hint for n3')]);
+
+      await click(page, `Heal, and ${repair}`);
+      await Promise.all([see(n3, 'banana'), see(n3, 'in sync'), see(page, '5 of 5 done')]);
+      if (repair === 'use read repair') await see(labelled(page.locator('details[open]'), 'n3'), 'repaired');
+      await Promise.all([1, 2, 3].map((number) => cluster.waitUntilReady(number)));
+    });
+  }
+
+  test('a slow replica does not count towards a write quorum', async (page) => {
+    await visit(page, 'quorum', { key: 'slow', w: '2' });
+    await click(page, 'Slow n2');
+    await see(labelled(page, 'Replica n2'), '100 ms delay');
+    await eventually('n1 and n3 form the quorum', async () => {
+      await click(page, 'Write');
+      const counted = await page.locator('details[open] li:has(.counted) .node-name').allInnerTexts();
+      return counted.sort().join() === 'n1,n3';
+    });
+    await click(page, 'Heal n2');
+    await page.getByText('100 ms delay').waitFor({ state: 'detached' });
+  });
+
+  test('a killed node goes down, with a remedy', async (page) => {
+    await visit(page, 'overview');
+    await see(page, '3 of 3 nodes up');
+    await cluster.kill(3);
+    await see(labelled(page, 'n3'), /Down for/);
+    await see(page, '2 of 3 nodes up');
+    assert.match(await page.locator('.warnings li', { hasText: 'n3' }).first().locator('code').innerText(), /^quorate /);
+  });
+
+  test(
+    'the page reports that its own node is unreachable, and recovers',
+    async (page) => {
+      await visit(page, 'ring');
+      await see(page, 'Partitions per node');
+      await cluster.kill(1);
+      await see(page.getByRole('alert'), 'n1 does not respond');
+      await page.getByRole('link', { name: 'Data' }).click();
+      await see(page, 'No response');
+      cluster.startNode(1);
+      await page.getByRole('link', { name: 'orders' }).waitFor();
+      await page.getByRole('alert').waitFor({ state: 'detached' });
+    },
+    { failures: /net::ERR_|503/ },
+  );
+});
