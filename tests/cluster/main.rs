@@ -32,6 +32,8 @@ mod operations;
 mod redis_listener;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod restarts;
+#[cfg(feature = "cli")]
+mod routing;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod snapshots;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]

@@ -35,7 +35,8 @@ pub(crate) fn config(name: &str, address: &str, seeds: Vec<String>) -> Config {
     config.cluster.partitions = PARTITIONS;
     config.node.name = name.into();
     config.node.peer_address = address.into();
-    config.node.client_address = format!("{name}:1000");
+    // Clients never connect to a wildcard, so they stay on their configured endpoints.
+    config.node.client_address = "0.0.0.0:1000".into();
     config.node.seeds = seeds;
     config
 }

@@ -60,7 +60,8 @@ impl Client {
         sources.splice(home + 1..home + 1, members.into_iter().map(|member| (home, Some(member))));
         let is_outdated = |table: &RoutingTable| {
             known.is_some_and(|known| {
-                known.table.cluster == table.cluster && table.layout < known.table.layout.max(newest_layout)
+                (&known.table.cluster, &known.table.region) == (&table.cluster, &table.region)
+                    && table.layout < known.table.layout.max(newest_layout)
             })
         };
         let mut is_home_reachable = false;

@@ -52,7 +52,7 @@ impl Client {
         Self { routes: false, ..self.clone() }
     }
 
-    /// Discovers the members in the client's region now, and returns the names of those that it can use.
+    /// Discovers the members in the client's region now, and returns the sorted names of those that it can use.
     ///
     /// Calling this is optional, because requests start discovery in the background. The list is empty if the client
     /// uses only its configured endpoints.
@@ -65,7 +65,9 @@ impl Client {
         self.run_discovery(&mut table_due).await;
         let topology = self.inner.router.topology.load();
         let members = topology.iter().flat_map(|topology| topology.members());
-        members.filter(|member| member.is_usable()).map(|member| member.name.clone()).collect()
+        let mut names: Vec<_> = members.filter(|member| member.is_usable()).map(|member| member.name.clone()).collect();
+        names.sort();
+        names
     }
 
     /// Starts discovery in the background, unless it is running or has just run.
