@@ -51,7 +51,7 @@ pub mod options {
     #[doc(inline)]
     pub use crate::{
         atomic::{Condition, Version},
-        kv::{Lifetime, Patch, ReadOptions, WriteOptions, WriteRequest},
+        kv::{Lifetime, Patch, ReadOptions, Update, WriteOptions, WriteRequest},
         node::{Config, NodeOptions, ResourceOptions},
         security::{AccessOptions, TlsMode, TlsOptions},
     };

@@ -236,7 +236,7 @@ pub(super) fn decode_entries(bytes: &[u8]) -> Result<VersionVector, RecordError>
     if input.0.is_empty() { Ok(vector) } else { Err(RecordError::Truncated) }
 }
 
-fn put_int(out: &mut BytesMut, mut n: u64) {
+pub(super) fn put_int(out: &mut BytesMut, mut n: u64) {
     while n >= 0x80 {
         out.put_u8(n as u8 | 0x80);
         n >>= 7;
@@ -244,16 +244,16 @@ fn put_int(out: &mut BytesMut, mut n: u64) {
     out.put_u8(n as u8);
 }
 
-fn put_len(out: &mut BytesMut, len: usize) {
+pub(super) fn put_len(out: &mut BytesMut, len: usize) {
     put_int(out, len as u64);
 }
 
-fn put_text(out: &mut BytesMut, text: &str) {
+pub(super) fn put_text(out: &mut BytesMut, text: &str) {
     put_len(out, text.len());
     out.put_slice(text.as_bytes());
 }
 
-fn put_dot(out: &mut impl BufMut, dot: Dot) {
+pub(super) fn put_dot(out: &mut impl BufMut, dot: Dot) {
     out.put_u64(dot.actor.0);
     out.put_u64(dot.stamp.0);
 }
@@ -290,7 +290,7 @@ fn check(holds: bool, otherwise: &'static str) -> Result<(), RecordError> {
 }
 
 /// Cursor over the undecoded bytes.
-struct Input<'a>(&'a [u8]);
+pub(super) struct Input<'a>(pub(super) &'a [u8]);
 
 impl<'a> Input<'a> {
     fn take(&mut self, len: usize) -> Result<&'a [u8], RecordError> {
@@ -299,21 +299,21 @@ impl<'a> Input<'a> {
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], RecordError> {
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], RecordError> {
         let (taken, rest) = self.0.split_first_chunk().ok_or(RecordError::Truncated)?;
         self.0 = rest;
         Ok(*taken)
     }
 
-    fn byte(&mut self) -> Result<u8, RecordError> {
+    pub(super) fn byte(&mut self) -> Result<u8, RecordError> {
         self.array().map(|[byte]| byte)
     }
 
-    fn fixed(&mut self) -> Result<u64, RecordError> {
+    pub(super) fn fixed(&mut self) -> Result<u64, RecordError> {
         self.array().map(u64::from_be_bytes)
     }
 
-    fn int(&mut self) -> Result<u64, RecordError> {
+    pub(super) fn int(&mut self) -> Result<u64, RecordError> {
         let mut n = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -329,15 +329,18 @@ impl<'a> Input<'a> {
     }
 
     /// Reads a count of items of at least one byte each, rejecting counts that exceed the remaining input.
-    fn len(&mut self) -> Result<usize, RecordError> {
+    pub(super) fn len(&mut self) -> Result<usize, RecordError> {
         let len = self.int()?;
         usize::try_from(len).ok().filter(|len| *len <= self.0.len()).ok_or(RecordError::Truncated)
     }
 
-    fn text(&mut self) -> Result<String, RecordError> {
+    pub(super) fn str(&mut self) -> Result<&'a str, RecordError> {
         let len = self.len()?;
-        let text = std::str::from_utf8(self.take(len)?);
-        text.map(str::to_owned).map_err(|_| RecordError::Malformed("invalid UTF-8"))
+        std::str::from_utf8(self.take(len)?).map_err(|_| RecordError::Malformed("invalid UTF-8"))
+    }
+
+    fn text(&mut self) -> Result<String, RecordError> {
+        self.str().map(str::to_owned)
     }
 
     fn version(&mut self) -> Result<&mut Self, RecordError> {
@@ -360,7 +363,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    fn dot(&mut self) -> Result<Dot, RecordError> {
+    pub(super) fn dot(&mut self) -> Result<Dot, RecordError> {
         Ok(Dot::new(ActorId(self.fixed()?), Stamp(self.fixed()?)))
     }
 

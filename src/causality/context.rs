@@ -123,6 +123,18 @@ impl TokenKeys {
         (draft.token(TokenKind::Context), draft.token(TokenKind::Floor))
     }
 
+    /// Like [`TokenKeys::sign_both`], for a context and a floor that differ.
+    pub(crate) fn sign_each(
+        &self,
+        id: &ObjectId,
+        generation: u64,
+        context: &VersionVector,
+        floor: &VersionVector,
+    ) -> (String, String) {
+        let sign = |kind, vector| TokenBuilder::new(&self.0, id, generation, vector).token(kind);
+        (sign(TokenKind::Context, context), sign(TokenKind::Floor, floor))
+    }
+
     /// Verifies a token's kind, object and length, and returns its version vector.
     pub fn verify(
         &self,

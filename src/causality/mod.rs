@@ -15,6 +15,7 @@ mod codec;
 mod compat;
 mod context;
 mod drift;
+pub(crate) mod mergeable;
 mod mint;
 mod object;
 mod recent;

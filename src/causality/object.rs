@@ -1,7 +1,7 @@
 //! Versioned objects and their merge rule.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -221,7 +221,9 @@ impl Object {
 
     /// Returns the context entries whose actor has no current sibling. They serve only to suppress superseded versions.
     pub fn unused_entries(&self) -> impl Iterator<Item = Dot> + '_ {
-        self.context.iter().filter(|entry| !self.siblings.iter().any(|sibling| sibling.dot.actor == entry.actor))
+        self.context
+            .iter()
+            .filter(|entry| self.siblings.binary_search_by_key(&entry.actor, |sibling| sibling.dot.actor).is_err())
     }
 
     /// Returns a copy without the siblings in `gone` and those `entries` that no remaining sibling needs, or `None` if
@@ -229,7 +231,7 @@ impl Object {
     /// the deletion on every owner.
     #[must_use]
     pub fn without(&self, gone: &[Dot], entries: &[Dot]) -> Option<Self> {
-        let mut left = Self { siblings: Vec::new(), ..self.clone() };
+        let (mut left, gone) = (Self { siblings: Vec::new(), ..self.clone() }, BTreeSet::from_iter(gone));
         left.siblings.extend(self.siblings.iter().filter(|sibling| !gone.contains(&sibling.dot)).cloned());
         if left.siblings.is_empty() && !self.siblings.is_empty() {
             return Some(Self::new());

@@ -103,11 +103,11 @@ impl Client {
                     safe &= options.idempotency_key.is_some();
                 }
             }
-            let ItemDocument { mut document, extra } = ItemDocument::of(item)?;
+            let ItemDocument { mut document, extra, update } = ItemDocument::of(item)?;
             document.r.take_if(|_| self.inherit.r);
             document.w.take_if(|_| self.inherit.w);
             document.sloppy.take_if(|_| self.inherit.sloppy);
-            ops.push(ItemDocument { document, extra });
+            ops.push(ItemDocument { document, extra, update });
         }
         let mut request = Request::new(Method::POST, ("/v1/batch".to_owned(), Vec::new()));
         request.header("accept", ENVELOPE_TYPE);

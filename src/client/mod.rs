@@ -31,7 +31,7 @@ use crate::kv::admin::{
 use crate::kv::cache::CacheKv;
 use crate::kv::wire::date;
 use crate::kv::{
-    BucketDefaults, Condition, Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome, Patch, ReadAnswer, ReadOptions,
+    BucketDefaults, Condition, Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome, ReadAnswer, ReadOptions,
     WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::types::{Bucket, ObjectId, Wall, parse};
@@ -464,7 +464,7 @@ impl Client {
     async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.check_fields()?;
         let WriteRequest { id, value, mut options, expires_at, condition, patch } = request;
-        let method = match (&value, patch) {
+        let method = match (&value, &patch) {
             (_, Some(_)) => Method::PATCH,
             (Some(_), None) => Method::PUT,
             (None, None) => Method::DELETE,
@@ -484,8 +484,8 @@ impl Client {
             Some(Condition::Exists) => request.header("if-match", "*"),
             Some(Condition::Version(version)) => request.header("if-match", format!("\"{version}\"")),
         }
-        if let Some(Patch::Increment(amount)) = patch {
-            request.json(format!(r#"{{"increment":{amount}}}"#).into_bytes());
+        if let Some(patch) = patch {
+            request.json(serde_json::to_vec(&crate::kv::Update::from(patch)).unwrap_or_default());
         }
         let answer = self.execute(Route::Owners(&id), request, options.timeout, safe, true).await?;
         attempt::write_answer(&answer, &options)

@@ -26,7 +26,9 @@ pub(super) async fn check(peers: &Peers, layout: &Layout, joiner: &Hello) -> Rea
     if layout.needs_bucket_kinds()
         && let Err(error) = peers.send_to_address(&joiner.peer_address, &SupportProbe {}, CHECK_TIMEOUT).await
     {
-        return Reachability { problem: Some(format!("the cluster has a linearizable bucket, but {error}")) };
+        return Reachability {
+            problem: Some(format!("the cluster has a linearizable, counter, set or map bucket, but {error}")),
+        };
     }
     let store = Bytes::copy_from_slice(joiner.store.as_bytes());
     let request = ReachJoiner { joiner: StoreAddress { store, address: joiner.peer_address.clone() } };

@@ -23,6 +23,13 @@ pub const CLAIM_SYNCED_BEFORE_TRANSFER: &str = "a store votes once it holds what
 /// A rolled-back Paxos acceptor votes without recovering its promises.
 pub const SKIP_ACCEPTOR_RECOVERY: &str = "who has forgotten asks everybody before it speaks";
 
+// Counters, sets and maps
+
+/// A coordinator removes entries without first fetching those that the context covers.
+pub const REMOVE_SKIPS_FLOOR: &str = "remove skips floor";
+/// A coordinator whose copy has expired starts the key afresh without asking the other owners.
+pub const UPDATE_TRUSTS_LOCAL_EXPIRY: &str = "update trusts local expiry";
+
 // Linearizable buckets
 
 /// An acceptor votes for a sibling that does not rank highest.

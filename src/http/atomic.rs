@@ -1,8 +1,6 @@
-//! The parts of object requests that are specific to atomic writes: conditions, patches and `Quorate-Version`.
+//! The parts of object requests that are specific to atomic writes: conditions, rights and `Quorate-Version`.
 
 use http::{HeaderMap, header};
-use schemars::JsonSchema;
-use serde::Deserialize;
 
 use super::access::Caller;
 use super::api::Api;
@@ -10,23 +8,9 @@ use super::params::header_text;
 use super::problem::Problem;
 use super::{codes, headers};
 use crate::kv::atomic::not_atomic_error;
-use crate::kv::{Condition, Error, Patch, WriteRequest, wire};
+use crate::kv::{Condition, Error, WriteRequest, wire};
 use crate::security::tokens::Right;
 use crate::types::{Bucket, ObjectId};
-
-/// Body of a `PATCH` request.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct PatchDocument {
-    /// The amount to add, which may be negative.
-    increment: i64,
-}
-
-impl From<PatchDocument> for Patch {
-    fn from(document: PatchDocument) -> Self {
-        Self::Increment(document.increment)
-    }
-}
 
 pub(super) fn is_linearizable(api: &Api, bucket: &Bucket) -> bool {
     api.node.bucket_admin().is_some_and(|admin| admin.is_linearizable(bucket))

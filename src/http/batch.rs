@@ -11,6 +11,7 @@ use http::HeaderValue;
 use serde::Serialize;
 use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value as Json;
+use serde_json::value::RawValue;
 
 use super::access::Caller;
 use super::api::Api;
@@ -26,8 +27,8 @@ use super::response_size;
 use super::route_table::{Call, Reply, json};
 use crate::kv::batch::{BatchItem, BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, check_count, run_items_with};
 use crate::kv::wire::batch::{BatchDefaults, OPERATION_FIELDS, ResultDocument, derive_idempotency_key};
-use crate::kv::wire::batch_item::{ExtraFields, ItemDocument};
-use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, ReadAnswer, wire};
+use crate::kv::wire::batch_item::{ExtraFields, ItemDocument, UPDATE_FIELDS};
+use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, ReadAnswer, Update, wire};
 use crate::security::tokens::Right;
 use crate::types::parse::excerpt;
 use crate::types::secret::without_bom;
@@ -107,6 +108,7 @@ fn parse_operations(body: &[u8]) -> Result<Vec<ItemDocument>, Problem> {
         serde_json::from_slice(without_bom(body)).map_err(|invalid| bad(invalid.to_string()))?;
     let Ops { first: operations, count } = operations.ok_or_else(|| bad(r#"expected {"ops":[...]}"#.into()))?;
     check_count(count)?;
+    let mut updates = None;
     let read = |(at, mut operation): (usize, Json)| {
         let Json::Object(members) = &mut operation else {
             return Err(bad(format!("ops[{at}] must be a JSON object")));
@@ -114,8 +116,17 @@ fn parse_operations(body: &[u8]) -> Result<Vec<ItemDocument>, Problem> {
         let extra = ExtraFields::NAMES.iter().filter_map(|name| members.remove_entry(*name)).collect();
         let extra = serde_path_to_error::deserialize(Json::Object(extra))
             .map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
+        let update_fields = UPDATE_FIELDS.iter().filter_map(|name| members.remove(*name));
+        let is_patch = update_fields.filter(|field| !field.is_null()).count() > 0;
+        let update = match is_patch {
+            true => {
+                let updates: &RawUpdates<'_> = updates.get_or_insert_with(|| RawUpdates::of(without_bom(body)));
+                Some(updates.parse(at).map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?)
+            }
+            false => None,
+        };
         if let Some(unknown) = members.keys().find(|name| !OPERATION_FIELDS.contains(&name.as_str())) {
-            let known = [&OPERATION_FIELDS[..], &ExtraFields::NAMES].concat();
+            let known = [&OPERATION_FIELDS[..], &ExtraFields::NAMES, &UPDATE_FIELDS].concat();
             let advice = fields::advice_for_foreign_name(unknown, &known)
                 .or_else(|| {
                     closest(unknown, known.iter().copied()).map(|suggestion| format!("did you mean {suggestion}?"))
@@ -125,9 +136,28 @@ fn parse_operations(body: &[u8]) -> Result<Vec<ItemDocument>, Problem> {
         }
         let document =
             serde_path_to_error::deserialize(operation).map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
-        Ok(ItemDocument { document, extra })
+        Ok(ItemDocument { document, extra, update })
     };
     operations.into_iter().enumerate().map(read).collect()
+}
+
+/// The fields of each operation as the client wrote them. [`Json`] would round a long number in a map's field.
+#[derive(Default, serde::Deserialize)]
+struct RawUpdates<'a> {
+    #[serde(borrow)]
+    ops: Vec<&'a RawValue>,
+}
+
+impl<'a> RawUpdates<'a> {
+    fn of(valid_body: &'a [u8]) -> Self {
+        serde_json::from_slice(valid_body).unwrap_or_default()
+    }
+
+    fn parse(&self, at: usize) -> serde_json::Result<Update> {
+        let mut fields: BTreeMap<String, &RawValue> = serde_json::from_str(self.ops.get(at).map_or("", |op| op.get()))?;
+        fields.retain(|name, field| UPDATE_FIELDS.contains(&name.as_str()) && field.get() != "null");
+        serde_json::from_str(&serde_json::to_string(&fields)?)
+    }
 }
 
 /// Parsed batch body. Operations beyond the limit are counted but not stored, which bounds memory use.
@@ -236,13 +266,13 @@ async fn run_operations(
 fn operation(
     api: &Api,
     query: &Query<'_>,
-    ItemDocument { document, extra }: ItemDocument,
+    ItemDocument { document, extra, update }: ItemDocument,
     trace: Option<Trace>,
     key: Option<Bytes>,
 ) -> Result<BatchItem, Problem> {
     let default = BatchDefaults { trace, ..query.batch_options(&api.limits_of(&document.id()?.bucket))? };
-    let mut item = match extra.increment {
-        Some(amount) => BatchItem::Write(document.increment(amount, &default)?),
+    let mut item = match update {
+        Some(update) => BatchItem::Write(document.patch(update, &default)?),
         None => document.operation(&default)?.into(),
     };
     let stores_value = matches!(&item, BatchItem::Write(request) if !request.is_delete());

@@ -18,7 +18,7 @@ use super::api::Api;
 use super::codes;
 use super::problem::Problem;
 use crate::kv::admin::LARGEST_OBJECT;
-use crate::kv::{Error, ErrorCode};
+use crate::kv::{Error, ErrorCode, Update};
 use crate::listener::body_budget::{BodyReservation, SMALL_BODY_BYTES};
 use crate::types::json;
 use crate::types::secret::without_bom;
@@ -37,7 +37,21 @@ pub(super) type BufferedBody<'a> = (Bytes, BodyReservation<'a>);
 /// silently weaken a request.
 pub(super) async fn read_json<T: DeserializeOwned>(api: &Api, headers: &HeaderMap, body: Body) -> Result<T, Problem> {
     let (bytes, _guard) = read_value(api, headers, body, MAX_JSON_BYTES).await?;
-    let text = if bytes.is_empty() { &b"{}"[..] } else { without_bom(&bytes) };
+    parse_object(if bytes.is_empty() { &b"{}"[..] } else { without_bom(&bytes) })
+}
+
+/// Reads the body of a `PATCH`, which may hold a value of `max_value` bytes.
+pub(super) async fn read_update(
+    api: &Api,
+    headers: &HeaderMap,
+    body: Body,
+    max_value: usize,
+) -> Result<Update, Problem> {
+    let (bytes, _guard) = read_value(api, headers, body, max_value.saturating_add(MAX_JSON_BYTES)).await?;
+    parse_object(without_bom(&bytes))
+}
+
+fn parse_object<T: DeserializeOwned>(text: &[u8]) -> Result<T, Problem> {
     // Serde would otherwise accept an array as the struct's fields in order.
     if text.trim_ascii_start().first() != Some(&b'{') {
         return Err(Problem::bad_parameter("invalid request body: expected a JSON object"));

@@ -2,7 +2,6 @@
 
 use schemars::{Schema, SchemaGenerator, json_schema};
 
-use super::atomic::PatchDocument;
 use super::codes::{self, Code, of};
 use super::fields::{self, READ, WRITE};
 use super::problem::Problem;
@@ -131,10 +130,10 @@ const PUT_OBJECT: Endpoint = Endpoint {
 const PATCH_OBJECT: Endpoint = Endpoint {
     method: Verb::Patch,
     id: "patchObject",
-    description: "Add to a decimal integer atomically, in a linearizable bucket or a cache without a source. Also needs \
-     the read right",
+    description: "Update a counter, set or map, or add to a decimal integer atomically in a linearizable bucket or a \
+     cache without a source. Also needs the read right",
     headers: fields::PATCH_REQUEST_HEADERS,
-    body: Some(json_of::<PatchDocument>()),
+    body: Some(json_of::<crate::kv::Update>()),
     example: r#"{"increment":5}"#,
     answers: &[Success { description: "the new value, as text or in the JSON envelope", ..OBJECT_RESPONSE }],
     ..PUT_OBJECT

@@ -16,7 +16,7 @@ use hyper::body::{Body as _, Incoming};
 
 use super::access::Caller;
 use super::api::{Api, RequestStart};
-use super::atomic::{self, PatchDocument};
+use super::atomic;
 use super::body;
 use super::cache;
 use super::codes;
@@ -216,7 +216,7 @@ async fn write(
         refuse_encodings(&parts.headers)?;
         let body = body.take().map_or_else(Body::empty, Body::new);
         if parts.method == Method::PATCH {
-            request.patch = Some(body::read_json::<PatchDocument>(api, &parts.headers, body).await?.into());
+            request.patch = Some(body::read_update(api, &parts.headers, body, max).await?.into());
         } else {
             let (bytes, reservation) = body::read_value(api, &parts.headers, body, max).await?;
             (request.value, _body_memory) = (Some(params::value(&parts.headers, bytes)?), Some(reservation));

@@ -78,7 +78,7 @@ impl WriteRequest {
     pub(crate) fn to_operation(&self, rules: &BucketRules) -> Result<Operation, Error> {
         let Self { id, value, options, expires_at, patch, .. } = self;
         // A patch is validated like a put, so that it may have a TTL.
-        let placeholder = patch.map(|_| Value::default());
+        let placeholder = patch.as_ref().map(|_| Value::default());
         check_write(value.as_ref().or(placeholder.as_ref()), options, rules.max_value)?;
         let condition = self.effective_condition()?;
         if condition.is_none() && patch.is_none() && rules.blind_writes == BlindWrites::Reject {
@@ -92,6 +92,7 @@ impl WriteRequest {
         };
         let action = match (patch, value.clone()) {
             (Some(Patch::Increment(amount)), _) => Action::Increment(*amount, expiry),
+            (Some(Patch::Update(_)), _) => return Err(super::mergeable::not_mergeable_error(id)),
             (None, Some(Value { bytes, content_type, meta })) => {
                 Action::Put(Entry { value: bytes, content_type, meta, ..Entry::default() }, expiry)
             }
@@ -228,7 +229,9 @@ fn rejection_error(id: &ObjectId, rejection: Rejection, applied: &Applied) -> Er
 
 /// Returns the error for a condition or patch in a bucket that has no atomic operations.
 pub(crate) fn not_atomic_error(id: &ObjectId) -> Error {
-    let detail =
-        format!("bucket {} supports neither conditions nor increments; use a bucket with mode=linearizable", id.bucket);
+    let detail = format!(
+        "bucket {} has no atomic operations; use a bucket with mode=linearizable, or mode=counter for increments",
+        id.bucket
+    );
     Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotLinearizable)
 }

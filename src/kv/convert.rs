@@ -8,6 +8,7 @@ use super::{
     ContextToken, ETag, Error, ErrorCode, FloorToken, LONGEST_TTL, Lifetime, LifetimeError, SiblingView, Value,
     WriteOptions,
 };
+use crate::causality::mergeable::State;
 use crate::causality::{
     ContextError, Fingerprint, MAX_BATCH_CONTEXT_LEN, Object, Payload, RESERVED_META, RequestId, TokenKeys, TokenKind,
     VersionVector, encode_vector,
@@ -20,6 +21,9 @@ use crate::types::{ObjectId, Wall};
 pub fn views(object: &Object, now: Wall) -> Vec<SiblingView> {
     if !object.is_live(now) {
         return Vec::new();
+    }
+    if let Some(state) = State::of(object, now) {
+        return state.iter().map(super::mergeable::view).collect();
     }
     let payloads = object.siblings().iter().flat_map(|s| s.payloads.iter().map(|payload| (s.dot, payload)));
     // The only tombstone beside a linearizable key's value is a promise.
@@ -45,7 +49,8 @@ pub fn views(object: &Object, now: Wall) -> Vec<SiblingView> {
 /// Counts the siblings that have expired by `now`.
 #[must_use]
 pub fn expired(object: &Object, now: Wall) -> usize {
-    object.siblings().iter().filter(|sibling| !sibling.is_tombstone() && !sibling.is_live(now)).count()
+    let values = object.siblings().iter().filter(|sibling| !sibling.is_tombstone() && !sibling.was_never_live());
+    values.filter(|sibling| !sibling.is_live(now)).count()
 }
 
 /// Returns the object's entity tag at `now`.

@@ -71,7 +71,9 @@ impl BucketDefaults {
         let needs_context = match rules.blind_writes {
             _ if is_cache => false,
             BlindWrites::Overwrite => false,
-            BlindWrites::Sibling => !matches!(kind, Some(BucketKind::LastWriteWins | BucketKind::Linearizable)),
+            BlindWrites::Sibling => {
+                !matches!(kind, Some(BucketKind::LastWriteWins | BucketKind::Linearizable | BucketKind::Mergeable(_)))
+            }
             BlindWrites::Reject => true,
         };
         let r = if is_cache { Level::One } else { rules.r };

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Error;
+use crate::causality::mergeable::DataType;
 use crate::env::BoxFuture;
 use crate::types::Bucket;
 
@@ -16,6 +17,7 @@ pub(crate) enum KeyspaceKind {
     Siblings,
     LastWriteWins,
     Linearizable,
+    Mergeable(DataType),
     /// A cache without a source.
     Cache,
     OriginCache,

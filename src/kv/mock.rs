@@ -36,6 +36,7 @@ use crate::types::{ActorId, Bucket, Key, ObjectId, Setting, Stamp, Wall};
 mod atomic;
 mod buckets;
 mod layouts;
+mod mergeable;
 
 pub use layouts::{MockDecision, MockLayouts, member};
 
@@ -197,11 +198,11 @@ impl MockKv {
         let whole = state.objects.get(id);
         let lags = |object: &&Object| counted.needed == 1 && object.context().covers_all(&floor);
         let object = state.lagging.get(id).filter(lags).or(whole).cloned().unwrap_or_default();
-        let sign = |kind| self.keys.sign(kind, id, object.context());
+        let (context, floor) = super::mergeable::tokens_of(&self.keys, id, 0, &object);
         Ok(ReadAnswer {
             siblings: views(&object, state.wall),
-            context: ContextToken(sign(TokenKind::Context)),
-            floor: FloorToken(sign(TokenKind::Floor)),
+            context,
+            floor,
             etag: (!object.is_empty()).then(|| etag_of(&object, state.wall)),
             counted,
             explain: options.explain.then(Default::default),
@@ -268,6 +269,8 @@ impl MockKv {
         request.check(|| state.wall)?;
         let has_backing = state.buckets.stored_id(&request.id) != request.id;
         let result = match state.buckets.kind(&request.id.bucket) {
+            BucketKind::Mergeable(data_type) => self.write_mergeable(&mut state, data_type, &request),
+            _ if request.is_update() => Err(super::mergeable::not_mergeable_error(&request.id)),
             BucketKind::Linearizable => self.write_register(&mut state, request),
             _ if !request.is_atomic() => self.write_object(&mut state, request),
             BucketKind::Cache if !has_backing => self.write_cache_entry(&mut state, request),

@@ -33,6 +33,7 @@ mod handle;
 pub(crate) mod keyspace;
 mod lifetime;
 mod list;
+pub(crate) mod mergeable;
 pub mod mock;
 mod near_cache;
 mod reason;
@@ -41,6 +42,7 @@ mod session;
 pub mod wire;
 
 pub use crate::atomic::{Condition, InvalidVersion, Version};
+pub use crate::causality::mergeable::Update;
 pub use crate::quorum::{Counted, Repair as RepairMode};
 pub use changes::{Change, ChangeCursor, ChangeOptions, ChangePage, MAX_CHANGES_WAIT};
 pub use compat::*;
@@ -48,7 +50,7 @@ pub(crate) use convert::{check_expiry, requested_lifetime};
 pub use convert::{check_write, etag_of, expired, open_context, open_floor, payload_of, request_of, views};
 pub use defaults::BucketDefaults;
 pub use error::{Error, ErrorCode, ReplicaReport};
-pub use handle::{BoxError, BucketHandle, Codec, HandleError, Json, LockGuard};
+pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set};
 pub use lifetime::{LONGEST_TTL, Lifetime, LifetimeError};
 pub use list::{
     GapsSeen, KeyGap, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, Pages,

@@ -37,6 +37,12 @@ pub enum ErrorReason {
     NotAnInteger,
     /// The result of an increment does not fit in a signed 64-bit integer.
     Overflow,
+    /// The bucket holds counters, sets or maps, which change by patches and not by puts.
+    NeedsPatch,
+    /// The request is an update of a counter, set or map, and its bucket holds none.
+    NotMergeable,
+    /// A counter or map has changed too much since a remove's context was read.
+    ContextOutdated,
     /// Changes after the cursor can no longer be delivered (410). Discard the copy and start without a cursor.
     CursorExpired,
     /// The bucket does not have `changes=true`.

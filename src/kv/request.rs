@@ -3,16 +3,33 @@
 //! [`WriteOptions`] cannot gain fields, so a new option is a field of [`WriteRequest`]. Wrappers pass the request on
 //! whole, and need no change for it.
 
-use super::{Condition, Error, ErrorCode, ErrorReason, Kv, Value, WriteAnswer, WriteOptions, check_expiry};
+use super::{Condition, Error, ErrorCode, ErrorReason, Kv, Update, Value, WriteAnswer, WriteOptions, check_expiry};
 use crate::env::BoxFuture;
 use crate::types::{ObjectId, Wall};
 
 /// A change that the cluster computes from a key's current value.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Patch {
-    /// Adds to a decimal integer. A key without a value counts as 0.
+    /// Adds to a decimal integer or a counter. A key without a value counts as 0.
     Increment(i64),
+    /// Changes a counter, set or map.
+    Update(Box<Update>),
+}
+
+impl From<Update> for Patch {
+    fn from(update: Update) -> Self {
+        update.as_increment().map_or_else(|| Self::Update(Box::new(update)), Self::Increment)
+    }
+}
+
+impl From<Patch> for Update {
+    fn from(patch: Patch) -> Self {
+        match patch {
+            Patch::Increment(amount) => Self::new().increment(amount),
+            Patch::Update(update) => *update,
+        }
+    }
 }
 
 /// A put, delete or patch with all its options, for [`Kv::submit`].
@@ -42,7 +59,7 @@ pub struct WriteRequest {
     pub expires_at: Option<Wall>,
     /// The state that the key must be in, in a linearizable bucket. A version or absence takes precedence over a context.
     pub condition: Option<Condition>,
-    /// The change to apply instead of a put or delete, in a linearizable bucket. The response has the new value.
+    /// The change to apply instead of a put or delete. The response has the new value.
     pub patch: Option<Patch>,
 }
 
@@ -65,6 +82,12 @@ impl WriteRequest {
         Self { patch: Some(Patch::Increment(amount)), ..Self::delete(id) }
     }
 
+    /// Creates an update of a counter, set or map with default options. Without a TTL it keeps the key's expiry.
+    #[must_use]
+    pub fn update(id: ObjectId, update: Update) -> Self {
+        Self { patch: Some(update.into()), ..Self::delete(id) }
+    }
+
     /// Makes the write fail with [`ErrorCode::PreconditionFailed`] unless the condition holds.
     #[must_use]
     pub fn with_condition(self, condition: Condition) -> Self {
@@ -80,6 +103,11 @@ impl WriteRequest {
     /// Returns whether the request needs a bucket with atomic operations.
     pub(crate) const fn is_atomic(&self) -> bool {
         self.condition.is_some() || self.patch.is_some()
+    }
+
+    /// Returns whether the request needs a bucket of counters, sets or maps.
+    pub(crate) const fn is_update(&self) -> bool {
+        matches!(self.patch, Some(Patch::Update(_)))
     }
 
     /// Sets the level, timeout, context and other common options.
@@ -116,8 +144,7 @@ impl WriteRequest {
     /// here, never dropped.
     pub(super) fn send_by_parts<K: Kv + ?Sized>(self, kv: &K) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         if self.is_atomic() {
-            let detail =
-                "this Kv implementation supports neither conditions nor increments; it must implement `submit`";
+            let detail = "this Kv implementation supports neither conditions nor patches; it must implement `submit`";
             let error = Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotLinearizable);
             return Box::pin(async move { Err(error) });
         }

@@ -92,7 +92,7 @@ impl Node {
         match kind {
             BucketKind::Cache => self.with_cache_defaults(bucket, own),
             BucketKind::Linearizable => with_majority_defaults(own),
-            BucketKind::Siblings | BucketKind::LastWriteWins => own,
+            BucketKind::Siblings | BucketKind::LastWriteWins | BucketKind::Mergeable(_) => own,
         }
     }
 
@@ -215,7 +215,7 @@ impl Node {
         let is_as_taken = |current: Option<&GossipedSettings>| !names_state || current == own.as_ref();
         let defaults = self.default_rules();
         let cache = Box::pin(self.check_cache_spec(&bucket, &spec, &before, left())).await?;
-        Box::pin(self.check_linearizable_spec(&bucket, &spec, &before, left())).await?;
+        Box::pin(self.check_special_mode(&bucket, &spec, &before, left())).await?;
         let decided = self.propose_bucket_change(deadline, |newest| {
             let current = newest.settings(&bucket);
             guard.check(&bucket, self.bucket_etag(&bucket, current).as_deref(), true)?;
@@ -225,11 +225,11 @@ impl Node {
             let after = next.as_ref().unwrap_or(newest);
             let chained = after.settings(&bucket);
             let (values, kept) = (spec.values(&defaults, chained.replicas_in(after))?, chained.effective_n(after));
+            if let Some(mode) = chained.kind().special_mode().filter(|_| !current.is_configured()) {
+                // A node may have joined since the first check.
+                self.check_members_support(mode, newest)?;
+            }
             if chained.kind() == BucketKind::Linearizable {
-                if !current.is_configured() {
-                    // A node may have joined since the first check.
-                    self.check_members_support_linearizable(newest)?;
-                }
                 let regions = after.regions().filter(|region| chained.n_in(region) > 0).count();
                 check_majority_defaults(&values, kept, regions)?;
             }

@@ -26,6 +26,7 @@ impl Keyspace for Node {
             BucketKind::Siblings => KeyspaceKind::Siblings,
             BucketKind::LastWriteWins => KeyspaceKind::LastWriteWins,
             BucketKind::Linearizable => KeyspaceKind::Linearizable,
+            BucketKind::Mergeable(data_type) => KeyspaceKind::Mergeable(data_type),
             BucketKind::Cache => match self.inner.cache.bucket(bucket).as_ref().map(|cache| &cache.source) {
                 Some(Source::Callers) => KeyspaceKind::Cache,
                 Some(Source::Origin(_)) => KeyspaceKind::OriginCache,

@@ -10,13 +10,14 @@ use futures_util::TryFutureExt as _;
 use super::Node;
 use super::slow_log::RequestInfo;
 use crate::atomic::{Applied, Operation};
-use crate::causality::{Payload, Supersedes, TokenKeys, VersionVector};
+use crate::causality::{Object, Payload, Supersedes, TokenKeys};
 use crate::cluster::JoinState;
 use crate::coordinator::{AtomicPlan, CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 use crate::env::BoxFuture;
 use crate::kv::admin::{BucketAdmin, BucketRules};
 use crate::kv::atomic::AtomicKv;
 use crate::kv::cache::{CacheKv, OnMiss};
+use crate::kv::mergeable::{not_mergeable_error, tokens_of};
 use crate::kv::{
     BucketDefaults, ChangeOptions, ChangePage, ContextToken, ETag, Error, ErrorCode, FloorToken, KeyPage, Kv,
     ListOptions, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions, WriteRequest, check_write,
@@ -25,6 +26,7 @@ use crate::kv::{
 use crate::metrics::{OperationMetrics, OutcomeLabel};
 use crate::peers::trace::{RequestSpan, is_on};
 use crate::quorum::{Explain, Level};
+use crate::ring::BucketKind;
 use crate::types::{Bucket, Mono, ObjectId, Trace, Wall};
 
 impl Kv for Node {
@@ -138,17 +140,15 @@ impl Node {
         let CoordinatedRead { object, digest, generation, counted, explain, .. } = found;
         let explain = with_trace_id(options.trace, explain);
         let now = self.corrected_wall_time();
-        let nothing = VersionVector::new();
-        let context = object.as_ref().map_or(&nothing, |object| object.context());
         let siblings = object.as_ref().map_or_else(Vec::new, |object| views(object, now));
         if !siblings.is_empty() {
             self.inner.metrics.quorum.siblings.observe(siblings.len() as f64);
         }
-        let (context, floor) = keys.sign_both(id, generation, context);
+        let (context, floor) = tokens_of(&keys, id, generation, object.as_deref().unwrap_or(&Object::new()));
         Ok(ReadAnswer {
             siblings,
-            context: ContextToken(context),
-            floor: FloorToken(floor),
+            context,
+            floor,
             etag: object.as_ref().map(|object| ETag {
                 digest: digest.unwrap_or_else(|| object.digest()),
                 expired: expired(object, now),
@@ -174,7 +174,12 @@ impl Node {
         let (id, explained) = (request.id.clone(), request.options.explain);
         let info = RequestInfo { verb, id: &id, level: request.options.w, trace: request.options.trace };
         let counted = OperationTimer::begin(self, &self.inner.metrics.writes, info);
-        let mut result = if request.is_atomic() || self.is_linearizable(&id.bucket) {
+        let kind = self.kind_of(&id.bucket);
+        let mut result = if let Some(BucketKind::Mergeable(data_type)) = kind {
+            Box::pin(self.write_mergeable(data_type, request)).await
+        } else if request.is_update() {
+            self.ensure_serving().and(Err(not_mergeable_error(&id)))
+        } else if request.is_atomic() || kind == Some(BucketKind::Linearizable) {
             Box::pin(self.write_atomically(request)).await
         } else if self.inner.cache.involves(&id.bucket) {
             Box::pin(self.write_cached(&id, request.value, request.expires_at, request.options)).await
@@ -317,7 +322,7 @@ pub(super) fn with_trace_id(trace: Option<Trace>, explain: Option<Explain>) -> O
     explain.map(|explain| Explain { trace: trace.map(|trace| trace.id.to_string()), ..explain })
 }
 
-fn decode_floor(keys: &TokenKeys, id: &ObjectId, token: &FloorToken) -> Result<SessionFloor, Error> {
+pub(super) fn decode_floor(keys: &TokenKeys, id: &ObjectId, token: &FloorToken) -> Result<SessionFloor, Error> {
     let (generation, seen) = open_floor(keys, id, token)?;
     Ok(SessionFloor { generation, seen })
 }

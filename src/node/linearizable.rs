@@ -1,21 +1,15 @@
-//! Atomic requests, and the checks before a linearizable bucket is created.
-
-use std::time::Duration;
+//! Atomic requests, and the defaults of linearizable buckets.
 
 use super::Node;
 use super::kv::with_trace_id;
 use crate::atomic::{Action, Operation, Register};
 use crate::coordinator::{AtomicPlan, AtomicResult};
-use crate::kv::admin::{BucketSpec, BucketValues};
+use crate::kv::admin::BucketValues;
 use crate::kv::atomic::not_atomic_error;
 use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
 use crate::quorum::Level;
-use crate::ring::{BucketKind, Layout};
+use crate::ring::BucketKind;
 use crate::types::{Bucket, ObjectId};
-
-/// The first release that has linearizable buckets, as major and minor version.
-const FIRST_RELEASE: (u64, u64) = (0, 3);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Node {
     pub(super) fn kind_of(&self, bucket: &Bucket) -> Option<BucketKind> {
@@ -76,61 +70,6 @@ impl Node {
         }
         let explain = with_trace_id(options.trace, explain);
         request.into_answer(applied, counted, explain, self.inner.env.clock.wall())
-    }
-
-    /// Checks that `bucket` may become linearizable, if `spec` asks for that.
-    pub(super) async fn check_linearizable_spec(
-        &self,
-        bucket: &Bucket,
-        spec: &BucketSpec,
-        layout: &Layout,
-        timeout: Duration,
-    ) -> Result<(), Error> {
-        let current = layout.settings(bucket);
-        if current.is_configured() || spec.kind(current)? != BucketKind::Linearizable {
-            return Ok(());
-        }
-        if let Some(cache) = self.inner.cache.cache_of(bucket) {
-            let detail = format!("{bucket} cannot become linearizable, because it is the backing bucket of {cache}");
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
-        }
-        let has_data =
-            format!("{bucket} has stored data, and only an empty bucket can become linearizable; purge it first");
-        let clock = &self.inner.env.clock;
-        let deadline = clock.now() + timeout / 2;
-        loop {
-            let checked = match self.check_members_support_linearizable(layout) {
-                Ok(()) => self.check_no_stored_data(bucket, &has_data, timeout / 2).await,
-                unsupported => unsupported,
-            };
-            match checked {
-                // A concurrent request created the bucket. The precondition decides whether this one may change it.
-                Err(_) if self.newest_layout()?.settings(bucket).is_configured() => return Ok(()),
-                // A node that has just started has not heard from its peers yet.
-                Err(error) if error.code == ErrorCode::QuorumUnavailable && clock.now() < deadline => {
-                    clock.sleep(RETRY_DELAY).await;
-                }
-                result => return result,
-            }
-        }
-    }
-
-    /// Checks the release that each member last gossiped. An older node cannot decode a layout with such a bucket.
-    pub(super) fn check_members_support_linearizable(&self, layout: &Layout) -> Result<(), Error> {
-        let (gossip, me) = (self.gossip_state(), self.inner.replica.identity().store());
-        for member in layout.members().iter().filter(|member| member.store != me) {
-            let name = &member.name;
-            let Some(release) = gossip.of(member.node).and_then(|metadata| metadata.software.as_deref()) else {
-                let detail = format!("cannot check that {name} supports linearizable buckets; retry when it is up");
-                return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
-            };
-            let mut numbers = release.split('.').map(|number| number.parse().unwrap_or(0));
-            if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < FIRST_RELEASE {
-                let detail = format!("{name} runs a release without linearizable buckets; upgrade every member first");
-                return Err(Error::refused(ErrorCode::LayoutRefused, detail));
-            }
-        }
-        Ok(())
     }
 }
 

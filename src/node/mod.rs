@@ -22,6 +22,7 @@ mod linearizable;
 mod list;
 #[cfg(feature = "http")]
 mod listeners;
+mod mergeable;
 mod options;
 mod readiness;
 mod reconfigure;
@@ -38,6 +39,7 @@ mod security;
 mod sizes;
 mod slow_log;
 mod snapshots;
+mod special_modes;
 mod staleness;
 mod tombstones;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]

@@ -148,6 +148,7 @@ impl DiskSpaceTracker {
         };
         free || incoming.siblings().iter().all(|sibling| {
             sibling.is_tombstone()
+                || sibling.is_head()
                 || local.context().covers(sibling.dot)
                 || sibling.payloads.iter().all(|payload| local.is_repeated_by(payload))
         })

@@ -23,6 +23,7 @@ mod identity;
 mod index;
 mod list;
 mod maintenance;
+mod mergeable;
 mod observer;
 mod page;
 mod place;
@@ -59,6 +60,7 @@ pub use hints::{Hint, HintEnd, HintPage, HintStats, HintedObject, TargetHintStat
 pub use identity::{Identity, Opened, Renewal, WriteBlockReason};
 pub use index::UNUSED;
 pub use list::{Listing, LocalListEntry, LocalListQuery};
+pub(crate) use mergeable::WriteFailure;
 pub(crate) use observer::{Change, CommitObserver};
 pub use page::{InvalidInventory, Inventory, PartitionPage};
 pub use place::{Place, name_of, range_of};
@@ -136,14 +138,18 @@ struct Inner {
 /// An in-flight local write. Yields the versioned object to replicate, then signals local durability.
 #[derive(Debug)]
 pub struct PendingWrite {
-    early: oneshot::Receiver<Result<VersionedWrite, ReplicaError>>,
+    early: oneshot::Receiver<Result<VersionedWrite, WriteFailure>>,
     done: oneshot::Receiver<Result<bool, ReplicaError>>,
 }
 
 impl PendingWrite {
     /// Waits until the write has been assigned its dot. Call once, before [`Self::durable`].
     pub async fn versioned(&mut self) -> Result<VersionedWrite, ReplicaError> {
-        (&mut self.early).await.unwrap_or(Err(ReplicaError::Stopping))
+        Ok(self.versioned_or_rejected().await?)
+    }
+
+    pub(crate) async fn versioned_or_rejected(&mut self) -> Result<VersionedWrite, WriteFailure> {
+        (&mut self.early).await.unwrap_or(Err(ReplicaError::Stopping.into()))
     }
 
     /// Waits for the local commit and returns whether it was flushed.

@@ -30,7 +30,8 @@ use super::recent::RecentWrites;
 use super::register::{Added, Phase, Vote};
 use super::replies::ReplySender;
 use super::snapshot::Snapshotting;
-use super::{ReplicaError, ReplicaOptions};
+use super::{ReplicaError, ReplicaOptions, WriteFailure};
+use crate::causality::mergeable::{Command, Writer};
 use crate::causality::{
     self, Fingerprint, MergeRules, NodeClock, Object, decode_object, digest_of_record, encode_object, rollback_proof,
 };
@@ -132,7 +133,7 @@ pub(super) enum Op {
     },
     Mint {
         request: Box<ClientWriteRequest>,
-        early: oneshot::Sender<Result<VersionedWrite, ReplicaError>>,
+        early: oneshot::Sender<Result<VersionedWrite, WriteFailure>>,
         done: oneshot::Sender<Merged>,
     },
     AddToRegister {
@@ -575,7 +576,7 @@ impl Shard {
         loaded: &mut BTreeMap<Bytes, Loaded>,
         hints: &mut HintWork,
         request: &ClientWriteRequest,
-    ) -> Result<VersionedWrite, ReplicaError> {
+    ) -> Result<VersionedWrite, WriteFailure> {
         self.check_can_start(request)?;
         if let Some(owner) = request.stands_for {
             return self.write_as_fallback(hints, request, owner);
@@ -627,21 +628,21 @@ impl Shard {
         request: &ClientWriteRequest,
         on_hint: Option<u64>,
         above: Stamp,
-    ) -> Result<VersionedWrite, ReplicaError> {
+    ) -> Result<VersionedWrite, WriteFailure> {
         let ClientWriteRequest { place, write, rules, max_siblings, max_object, .. } = request;
         let epoch = self.epoch(place.partition);
         if let Some((id, fingerprint)) = write.request {
             // Allow for the clock drift of the node that handled the original request.
             let window = rules.idempotency_window + self.drift;
             if let Some(found) = local.recent().find(id, self.env.clock.wall(), window) {
-                return replay(local, found, fingerprint, epoch);
+                return Ok(replay(local, found, fingerprint, epoch)?);
             }
         }
         if write.payload.value.is_some()
             && self.health.disk_space().is_below_reserve()
             && !local.is_repeated_by(&write.payload)
         {
-            return Err(self.reject_for_disk_space());
+            return Err(self.reject_for_disk_space().into());
         }
         // Check for write blocks before advancing the clock: an issued dot must be committed.
         let mut minter = self.identity.dot_source(place.partition).map_err(ReplicaError::Barred)?;
@@ -659,12 +660,17 @@ impl Shard {
         }
         if !minter.lease.covers(reading) {
             // The clock was reset concurrently. The next write will use the new one.
-            return Err(ReplicaError::Barred(WriteBlockReason::ClockDrift));
+            return Err(ReplicaError::Barred(WriteBlockReason::ClockDrift).into());
+        }
+        let actor = on_hint.map_or(minter.actor, |tenure| self.identity.hint_actor(place.partition, tenure));
+        if let Some(command) = Command::of(&write.payload) {
+            let command = command.map_err(|invalid| WriteFailure::Rejected(invalid.into()))?;
+            let (stamp, idempotency_window) = (reading.max(minter.floor.next()), rules.idempotency_window + self.drift);
+            return self.apply_update(local, request, &command, Writer { actor, stamp, now: wall, idempotency_window });
         }
         // Expired values are invisible to readers, so do not keep them as siblings.
         let shed = local.without_expired(wall, self.drift).filter(|_| self.identity.is_clock_confirmed());
         let base = shed.as_ref().unwrap_or(local);
-        let actor = on_hint.map_or(minter.actor, |tenure| self.identity.hint_actor(place.partition, tenure));
         let (mut write, mut floor) = (write.clone(), minter.floor.max(above));
         if let causality::Supersedes::Covered(context) = &mut write.supersedes {
             // The new timestamp must exceed the client's whole context. The GC watermark covers collected dots only on
@@ -675,17 +681,17 @@ impl Shard {
         }
         let minted = causality::write(base, write, actor, reading, floor, rules);
         if minted.dot.stamp == Stamp(u64::MAX) {
-            return Err(ReplicaError::EndOfTime);
+            return Err(ReplicaError::EndOfTime.into());
         }
         // An old context may contain entries that have since been pruned.
         let (object, _) = self.gc_states.strip_collected(place, minted.object, GcState::strip_outgoing);
         let siblings = object.siblings().len();
         if siblings > *max_siblings && siblings > local.siblings().len() {
-            return Err(ReplicaError::TooManySiblings { siblings: local.siblings().len() });
+            return Err(ReplicaError::TooManySiblings { siblings: local.siblings().len() }.into());
         }
         let record = encode_object(&object);
         if record.len() > *max_object && siblings > 1 {
-            return Err(ReplicaError::ObjectTooLarge { bytes: record.len(), most: *max_object });
+            return Err(ReplicaError::ObjectTooLarge { bytes: record.len(), most: *max_object }.into());
         }
         let digest = digest_of_record(&record);
         self.metrics.replica.minted.inc();

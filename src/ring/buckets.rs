@@ -200,7 +200,7 @@ pub(crate) fn set_with_kind(
         }
     }
     let id = if before.is_configured() { before.id } else { kind.id_bits() | (newest.version() + 1) };
-    let generation = before.generation + u64::from(!before.is_configured() && kind == BucketKind::Linearizable);
+    let generation = before.generation + u64::from(!before.is_configured() && kind.special_mode().is_some());
     let BucketLayoutSpec { n, mode, role, .. } = *wanted;
     let after = BucketSettings { id, generation, n, n_in_region, mode, role };
     if *before == after { Ok(None) } else { successor_with_bucket(newest, bucket, after).map(Some) }

@@ -8,10 +8,14 @@ use std::time::Duration;
 
 use super::{BucketSettings, Layout, Mode, Role};
 use crate::causality::MergeRules;
+use crate::causality::mergeable::DataType;
 
 /// The bits of a bucket ID that hold a kind which has no [`Mode`]. Such a bucket's mode is `Siblings`.
 const KIND_BITS: u64 = 0x7f << 56;
 const LINEARIZABLE: u64 = 1 << 56;
+const COUNTER: u64 = 2 << 56;
+const SET: u64 = 3 << 56;
+const MAP: u64 = 4 << 56;
 
 /// A bucket's content type and conflict rule, which are fixed when the bucket is configured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,6 +28,8 @@ pub(crate) enum BucketKind {
     Cache,
     /// Stored values that change by consensus.
     Linearizable,
+    /// Counters, sets or maps, whose concurrent updates are combined.
+    Mergeable(DataType),
 }
 
 impl BucketKind {
@@ -39,8 +45,25 @@ impl BucketKind {
     pub(crate) const fn id_bits(self) -> u64 {
         match self {
             Self::Linearizable => LINEARIZABLE,
+            Self::Mergeable(DataType::Counter) => COUNTER,
+            Self::Mergeable(DataType::Set) => SET,
+            Self::Mergeable(DataType::Map) => MAP,
             Self::Siblings | Self::LastWriteWins | Self::Cache => 0,
         }
+    }
+
+    /// Returns the `mode` of a kind that stores objects of its own form. Such a bucket must start empty, and releases
+    /// before 0.3.0 do not support it.
+    pub(crate) const fn special_mode(self) -> Option<&'static str> {
+        match self {
+            Self::Linearizable => Some("linearizable"),
+            Self::Mergeable(data_type) => Some(data_type.name()),
+            Self::Siblings | Self::LastWriteWins | Self::Cache => None,
+        }
+    }
+
+    pub(crate) const fn data_type(self) -> Option<DataType> {
+        if let Self::Mergeable(data_type) = self { Some(data_type) } else { None }
     }
 
     pub(crate) const fn is_cache(self) -> bool {
@@ -51,7 +74,7 @@ impl BucketKind {
     pub(crate) const fn can_back_cache(self) -> bool {
         match self {
             Self::Siblings | Self::LastWriteWins => true,
-            Self::Cache | Self::Linearizable => false,
+            Self::Cache | Self::Linearizable | Self::Mergeable(_) => false,
         }
     }
 
@@ -59,7 +82,7 @@ impl BucketKind {
     pub(crate) const fn merge_rules(self, idempotency_window: Duration) -> MergeRules {
         let last_write_wins = match self {
             Self::LastWriteWins => true,
-            Self::Siblings | Self::Cache | Self::Linearizable => false,
+            Self::Siblings | Self::Cache | Self::Linearizable | Self::Mergeable(_) => false,
         };
         MergeRules { last_write_wins, idempotency_window }
     }
@@ -76,6 +99,9 @@ impl BucketSettings {
     pub(crate) const fn kind(&self) -> BucketKind {
         match self.id & KIND_BITS {
             LINEARIZABLE => BucketKind::Linearizable,
+            COUNTER => BucketKind::Mergeable(DataType::Counter),
+            SET => BucketKind::Mergeable(DataType::Set),
+            MAP => BucketKind::Mergeable(DataType::Map),
             _ => BucketKind::of(self.role, self.mode),
         }
     }
@@ -87,9 +113,9 @@ impl BucketSettings {
 
     /// Returns the `mode` setting.
     pub(crate) const fn mode_name(&self) -> &'static str {
-        match self.kind() {
-            BucketKind::Linearizable => "linearizable",
-            _ => self.mode.as_str(),
+        match self.kind().special_mode() {
+            Some(mode) => mode,
+            None => self.mode.as_str(),
         }
     }
 

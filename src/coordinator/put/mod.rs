@@ -17,7 +17,9 @@ use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedWrite, WritePlan};
 use super::replies::not_applied_error;
 use super::state::{Coordinator, time_left};
-use crate::causality::{self, Payload, Supersedes, VersionVector, encode_object};
+use crate::causality::mergeable::Command;
+use crate::causality::{self, Payload, Supersedes, VersionVector, decode_head, encode_object};
+use crate::env::bugs;
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::quorum::Level;
 use crate::replica::{ClientWriteRequest, MergeCause, MergeRequest, ReplicaError};
@@ -102,8 +104,10 @@ impl Coordinator {
 
     /// Rejects a write with invalid parameters or too few available replicas, before anything is sent.
     pub(super) fn check_write(&self, located: &ObjectRoute, plan: &WritePlan) -> Result<(), Error> {
-        if located.kind() == BucketKind::Linearizable {
-            let detail = format!("bucket {} became linearizable during the request; retry", located.id.bucket);
+        if located.kind() == BucketKind::Linearizable
+            || located.kind().data_type() != Command::data_type_of(&plan.payload)
+        {
+            let detail = format!("the mode of bucket {} changed during the request; retry", located.id.bucket);
             return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
         }
         let requirement = self.write_requirement(located, plan.w)?;
@@ -134,22 +138,18 @@ impl Coordinator {
         guard: impl Send + 'static,
     ) -> Result<CoordinatedWrite, Error> {
         let env = &self.inner.env;
-        let claim = match plan.request {
-            Some((id, _)) => {
-                let claim = self.claim_idempotency_key(id)?;
-                let caught_up = async {
-                    match fallback_for {
-                        None => self.fetch_for_deduplication(&located, plan.w, deadline).await,
-                        Some(owner) => self.fetch_hints_for_deduplication(&located, owner, deadline).await,
-                    }
-                };
-                // A hung disk must not block the client past its deadline. Version assignment reports the failure
-                // below.
-                let _ = env.timeout(time_left(deadline, env.clock.now()), Box::pin(caught_up)).await;
-                Some(claim)
-            }
-            None => None,
-        };
+        let claim = plan.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
+        if claim.is_some() || fallback_for.is_none() && located.kind().data_type().is_some() {
+            let caught_up = async {
+                match fallback_for {
+                    None if claim.is_none() && self.has_live_copy(&located).await => {}
+                    None => self.fetch_other_copies(&located, plan.w, deadline).await,
+                    Some(owner) => self.fetch_hints_for_deduplication(&located, owner, deadline).await,
+                }
+            };
+            // A hung disk must not block the client past its deadline. Version assignment reports the failure below.
+            let _ = env.timeout(time_left(deadline, env.clock.now()), Box::pin(caught_up)).await;
+        }
         if plan.floor.is_some() {
             let met = Box::pin(self.meet_floor(&located, &plan, fallback_for, deadline));
             env.timeout(time_left(deadline, env.clock.now()), met).await.unwrap_or_else(|_| {
@@ -209,9 +209,18 @@ impl Coordinator {
         })
     }
 
-    /// Merges the other owners' copies before a write with an Idempotency-Key, to detect a duplicate that another owner
+    /// Returns whether the local copy has a value. If not, an update of a counter, set or map would start the key
+    /// afresh, although other owners may know that it has an expiry, or that this was extended.
+    async fn has_live_copy(&self, located: &ObjectRoute) -> bool {
+        let record = self.inner.replica.read(located.place.clone()).await.ok().flatten();
+        let (head, env) = (record.and_then(|record| decode_head(&record).ok()), &self.inner.env);
+        head.is_some_and(|head| head.siblings.iter().any(|sibling| sibling.is_live(env.clock.wall())))
+            || env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY)
+    }
+
+    /// Merges the other owners' copies before a write, for example to detect a duplicate that another owner
     /// coordinated. Best effort: the earlier request may be only on unreachable replicas.
-    async fn fetch_for_deduplication(&self, located: &ObjectRoute, w: Level, deadline: Mono) {
+    async fn fetch_other_copies(&self, located: &ObjectRoute, w: Level, deadline: Mono) {
         let half = time_left(deadline, self.inner.env.clock.now()) / 2;
         let Ok(again) = self.locate(&located.id).map(|again| again.with_trace(located.trace)) else { return };
         let options = ReadOptions {

@@ -13,7 +13,7 @@ use crate::coordinator::state::time_left;
 use crate::env::{BoxFuture, rare_paths};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::quorum::{Level, NoVote, PutAction, PutCore};
-use crate::replica::{PendingWrite, VersionedWrite};
+use crate::replica::{PendingWrite, VersionedWrite, WriteFailure};
 use crate::types::{Mono, StoreId};
 
 /// Maximum retries to an owner that reports a layout mismatch but has no newer layout.
@@ -72,17 +72,20 @@ impl WriteTask {
         let env = self.coordinator.inner.env.clone();
         // The storage thread assigns no version after the deadline, but it cannot report that if it hangs.
         let timeout = time_left(self.deadline, env.clock.now()) + Duration::from_millis(100);
-        let mut minted = env.timeout(timeout, minting.versioned()).await;
+        let mut minted = env.timeout(timeout, minting.versioned_or_rejected()).await;
         if minted.is_err() {
             let detail = "the coordinator's disk did not accept the write in time; it may still be applied";
             self.respond(Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)));
             // A write that gets its version late must still be replicated.
-            minted = env.timeout(MAX_LATE_ACK_WAIT, minting.versioned()).await;
+            minted = env.timeout(MAX_LATE_ACK_WAIT, minting.versioned_or_rejected()).await;
         }
         match minted.ok()? {
             Ok(coordinated) => Some(coordinated),
-            Err(error) => {
-                self.respond(Err(self.coordinator.client_error(&error)));
+            Err(failure) => {
+                self.respond(Err(match failure {
+                    WriteFailure::Replica(error) => self.coordinator.client_error(&error),
+                    WriteFailure::Rejected(rejection) => rejection.into(),
+                }));
                 None
             }
         }

@@ -75,7 +75,7 @@ impl WriteTask {
         let explain = recorder.map(|recorder| recorder.explain(|store| self.located.describe(store)));
         let result = match action {
             PutAction::Answer(counted) => {
-                let siblings = coordinated.object.siblings().len();
+                let siblings = if coordinated.object.is_mergeable() { 1 } else { coordinated.object.siblings().len() };
                 if coordinated.replayed {
                     inner.metrics.quorum.replays.inc();
                 }

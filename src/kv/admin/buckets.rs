@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BLIND_WRITES, BucketValues, CacheView, blind_writes_name};
 use crate::causality::BlindWrites;
+use crate::causality::mergeable::DataType;
 use crate::env::BoxFuture;
 use crate::kv::{Error, ErrorCode, Lifetime, LifetimeError};
 use crate::quorum::{Level, LevelError};
@@ -23,10 +24,13 @@ use crate::types::{Bucket, json, parse};
 /// Upper bound for a bucket's `max_object`. It leaves space for merged siblings within one peer message.
 pub const LARGEST_OBJECT: u64 = 16 << 20;
 
-const MODES: [(&str, BucketKind); 3] = [
+const MODES: [(&str, BucketKind); 6] = [
     ("siblings", BucketKind::Siblings),
     ("lww", BucketKind::LastWriteWins),
     ("linearizable", BucketKind::Linearizable),
+    ("counter", BucketKind::Mergeable(DataType::Counter)),
+    ("set", BucketKind::Mergeable(DataType::Set)),
+    ("map", BucketKind::Mergeable(DataType::Map)),
 ];
 const ROLES: [(&str, Role); 2] = [("store", Role::Store), ("cache", Role::Cache)];
 
@@ -198,8 +202,8 @@ pub struct BucketSpec {
     pub n: Option<u32>,
     /// Replicas by region.
     pub regions: BTreeMap<String, u32>,
-    /// `siblings`, `lww` or `linearizable`.
-    #[schemars(extend("enum" = ["siblings", "lww", "linearizable", null]))]
+    /// `siblings`, `lww`, `linearizable`, `counter`, `set` or `map`.
+    #[schemars(extend("enum" = ["siblings", "lww", "linearizable", "counter", "set", "map", null]))]
     pub mode: Option<String>,
     /// `store` or `cache`.
     #[schemars(extend("enum" = ["store", "cache", null]))]
@@ -315,10 +319,9 @@ impl BucketSpec {
     pub(crate) fn kind(&self, now: &BucketSettings) -> Result<BucketKind, Error> {
         let role = self.role.as_deref().map_or(Ok(now.role), |text| one_of("role", text, &ROLES))?;
         match (role, self.stored_kind(now)?) {
-            (Role::Cache, BucketKind::Linearizable) => {
-                Err(bad_parameter("a cache cannot be linearizable; set either role=cache or mode=linearizable"))
-            }
-            (Role::Cache, _) => Ok(BucketKind::Cache),
+            (Role::Cache, kind) => kind.special_mode().map_or(Ok(BucketKind::Cache), |mode| {
+                Err(bad_parameter(format!("a cache cannot have mode={mode}; set either role=cache or that mode")))
+            }),
             (Role::Store, kind) => Ok(kind),
         }
     }

@@ -5,6 +5,7 @@ mod codec;
 mod error;
 mod failures;
 mod lock;
+mod mergeable;
 mod options;
 
 use std::fmt;
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use codec::{Codec, Json};
+pub use codec::{Codec, Counter, Json, Map, Set};
 pub use error::{BoxError, HandleError};
 use failures::LoadFailures;
 pub use lock::LockGuard;

@@ -29,9 +29,9 @@ impl MockBuckets {
         let wanted = spec.layout_settings(&current, &BucketSettings::default())?;
         let values = spec.values(&BucketRules::BUILT_IN, wanted.n.into())?;
         let kind = spec.kind(&current)?;
-        let was_linearizable = current.kind() == BucketKind::Linearizable;
-        if was_linearizable != (kind == BucketKind::Linearizable) && (was_linearizable || has_data) {
-            let detail = format!("the mode of {bucket} is fixed; only an empty bucket can become linearizable");
+        let current_mode = current.kind().special_mode();
+        if current_mode != kind.special_mode() && (current_mode.is_some() || has_data) {
+            let detail = format!("the mode of {bucket} is fixed; only an empty bucket can get this one");
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
         let settings = BucketSettings { role: wanted.role, id: current.id | kind.id_bits(), ..current };
@@ -56,6 +56,7 @@ impl MockBuckets {
             BucketKind::Linearizable => {
                 BucketDefaults { max_clock_drift: Some(DriftRule::default().max_clock_drift), ..defaults }
             }
+            BucketKind::Mergeable(_) => defaults,
             // The mock keeps siblings in every other bucket.
             _ => BucketDefaults { needs_context: true, ..defaults },
         })

@@ -166,19 +166,23 @@ impl OperationDocument {
                 self.reject_fields("a delete", &["value", "value_b64", "content_type", "meta", "ttl"])?;
                 Ok(Operation::Delete(id, self.write_options(defaults)?))
             }
-            "patch" => Err(bad_parameter("a patch needs increment; set it to the amount to add")),
+            "patch" => Err(bad_parameter("a patch needs increment, add, remove, set or clear")),
             other => Err(bad_parameter(format!("op must be get, put, patch or delete, got {other:?}"))),
         }
     }
 
-    /// Like [`OperationDocument::operation`], for an operation that has an `increment` field.
+    /// Like [`OperationDocument::operation`], for an operation that has the fields of an update.
     #[cfg(feature = "http")]
-    pub(crate) fn increment(self, amount: i64, defaults: &BatchDefaults) -> Result<crate::kv::WriteRequest, Error> {
+    pub(crate) fn patch(
+        self,
+        update: crate::kv::Update,
+        defaults: &BatchDefaults,
+    ) -> Result<crate::kv::WriteRequest, Error> {
         if self.op != "patch" {
-            return Err(bad_parameter("increment applies only to a patch; set op to patch, or remove it"));
+            return Err(bad_parameter("increment, add, remove, set and clear apply only to a patch; set op to patch"));
         }
         self.reject_fields("a patch", &["value", "value_b64", "content_type", "meta"])?;
-        Ok(crate::kv::WriteRequest::increment(self.id()?, amount).with_options(self.write_options(defaults)?))
+        Ok(crate::kv::WriteRequest::update(self.id()?, update).with_options(self.write_options(defaults)?))
     }
 
     /// Rejects fields that do not apply to this operation, so that a typo cannot silently weaken it.

@@ -6,6 +6,7 @@ use serde_json::json;
 
 #[cfg(any(feature = "http", feature = "client"))]
 use super::batch::OperationDocument;
+use crate::kv::Update;
 
 /// An operation's fields beyond those of an [`OperationDocument`].
 #[derive(Default, Serialize, Deserialize)]
@@ -16,13 +17,14 @@ pub(crate) struct ExtraFields {
     pub(crate) if_match: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) if_none_match: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) increment: Option<i64>,
 }
 
 impl ExtraFields {
-    pub(crate) const NAMES: [&str; 4] = ["expires_at", "if_match", "if_none_match", "increment"];
+    pub(crate) const NAMES: [&str; 3] = ["expires_at", "if_match", "if_none_match"];
 }
+
+/// The fields of a patch, which are those of an [`Update`].
+pub(crate) const UPDATE_FIELDS: [&str; 5] = ["increment", "add", "remove", "set", "clear"];
 
 /// An operation with all its fields.
 #[cfg(any(feature = "http", feature = "client"))]
@@ -32,6 +34,8 @@ pub(crate) struct ItemDocument {
     pub(crate) document: OperationDocument,
     #[serde(flatten)]
     pub(crate) extra: ExtraFields,
+    #[serde(flatten)]
+    pub(crate) update: Option<Update>,
 }
 
 #[cfg(feature = "client")]
@@ -39,12 +43,12 @@ impl ItemDocument {
     /// Encodes an operation like [`OperationDocument::of`].
     pub(crate) fn of(item: crate::kv::batch::BatchItem) -> Result<Self, crate::kv::Error> {
         use crate::kv::batch::{BatchItem, Operation};
-        use crate::kv::{Condition, Patch, WriteRequest};
+        use crate::kv::{Condition, WriteRequest};
 
         let WriteRequest { id, value, options, expires_at, condition, patch } = match item {
             BatchItem::Read(id, options) => {
                 let document = OperationDocument::of(Operation::Get(id, options))?;
-                return Ok(Self { document, extra: ExtraFields::default() });
+                return Ok(Self { document, extra: ExtraFields::default(), update: None });
             }
             BatchItem::Write(request) => request,
         };
@@ -59,23 +63,24 @@ impl ItemDocument {
             Some(Condition::Exists) => extra.if_match = Some("*".to_owned()),
             Some(Condition::Version(version)) => extra.if_match = Some(version.to_string()),
         }
-        if let Some(Patch::Increment(amount)) = patch {
-            (document.op, extra.increment) = ("patch".to_owned(), Some(amount));
+        if patch.is_some() {
+            document.op = "patch".to_owned();
         }
-        Ok(Self { document, extra })
+        Ok(Self { document, extra, update: patch.map(Update::from) })
     }
 }
 
-/// Adds the [`ExtraFields`] to the schema of an operation.
+/// Adds the [`ExtraFields`] and [`UPDATE_FIELDS`] to the schema of an operation.
 pub(super) fn describe_operation(schema: &mut schemars::Schema) {
     let descriptions = [
         json!({"type": ["string", "null"], "format": "date-time"}),
         json!({"type": ["string", "null"], "description": "An ETag, or `*` for any value."}),
         json!({"enum": ["*", null], "description": "Write only if the key has no value."}),
-        json!({"type": ["integer", "null"], "format": "int64", "description": "The amount that a `patch` adds."}),
     ];
     if let Some(properties) = schema.get_mut("properties") {
         ExtraFields::NAMES.into_iter().zip(descriptions).for_each(|(name, field)| properties[name] = field);
+        let update = json!(schemars::schema_for!(Update));
+        UPDATE_FIELDS.into_iter().for_each(|name| properties[name] = update["properties"][name].clone());
     }
 }
 

@@ -20,6 +20,7 @@ use super::{HintOp, HintWork};
 use crate::causality::{MergeRules, Object, decode_object, digest_of_record, encode_object};
 use crate::env::bugs;
 use crate::gc::Epoch;
+use crate::replica::WriteFailure;
 use crate::replica::place::{Place, range_of};
 use crate::replica::shard::{ClientWriteRequest, Shard, VersionedWrite};
 use crate::replica::{MergeCause, Replica, ReplicaError};
@@ -80,7 +81,7 @@ impl Shard {
         work: &mut HintWork,
         request: &ClientWriteRequest,
         owner: StoreId,
-    ) -> Result<VersionedWrite, ReplicaError> {
+    ) -> Result<VersionedWrite, WriteFailure> {
         self.check_writable()?;
         let place = &request.place;
         let known = self.slot(work, owner, &place.stored)?.after.as_ref().and_then(|hint| hint.kept.clone());

@@ -56,6 +56,7 @@ impl BenchBucket {
         let overwrites = match settings.kind() {
             Some(BucketKind::Cache) => true,
             Some(BucketKind::Siblings) => settings.blind_writes == "overwrite",
+            Some(BucketKind::Mergeable(_)) => false,
             Some(BucketKind::LastWriteWins | BucketKind::Linearizable) | None => settings.blind_writes != "reject",
         };
         if overwrites {

@@ -47,7 +47,7 @@ impl Default for Limits {
 impl Limits {
     pub(super) fn of(bucket: &BucketView) -> Self {
         let max_siblings = match bucket.kind() {
-            Some(BucketKind::LastWriteWins | BucketKind::Linearizable) => 1,
+            Some(BucketKind::LastWriteWins | BucketKind::Linearizable | BucketKind::Mergeable(_)) => 1,
             Some(BucketKind::Siblings | BucketKind::Cache) | None => bucket.max_siblings as usize,
         };
         let is_linearizable = bucket.kind() == Some(BucketKind::Linearizable);
