@@ -96,8 +96,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("listener", BELOW_SHELL),
     ("http", BELOW_SHELL),
     ("redis", BELOW_SHELL),
-    // The client is linked into applications, so it may use only the API and the types in its signatures.
-    ("client", &["kv", "security", "types", "causality", "quorum", "pacing", "env"]),
+    // The client is linked into applications, so it may use only the API, the types in its signatures and the ring.
+    ("client", &["kv", "security", "types", "causality", "quorum", "ring", "pacing", "env"]),
 ];
 /// Front ends and the simulator, with the modules they may import in addition to the shell and everything below it.
 const FRONT_ENDS: &[(&str, &[&str])] = &[
