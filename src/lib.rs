@@ -38,7 +38,7 @@ pub use quorum::Level;
 pub use types::{Bucket, Key, ObjectId};
 // The contents of these modules can be imported from the crate root too.
 #[doc(hidden)]
-pub use {errors::*, listing::*, options::*};
+pub use {changes::*, errors::*, listing::*, options::*};
 
 /// Settings of nodes, clients and requests.
 pub mod options {
@@ -68,6 +68,12 @@ pub mod errors {
         kv::{ErrorReason, HandleError},
         node::StartError,
     };
+}
+
+/// Change feeds and waiting for keys.
+pub mod changes {
+    #[doc(inline)]
+    pub use crate::kv::{Change, ChangeCursor, ChangeOptions, ChangePage, Invalidations, Until, Watch, WatchKv};
 }
 
 /// Key listing.
@@ -134,6 +140,7 @@ pub mod peers;
 pub mod repair;
 #[doc(hidden)]
 pub mod replica;
+mod watch;
 
 // Front ends and the simulator.
 #[cfg(feature = "cli")]

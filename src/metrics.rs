@@ -38,6 +38,7 @@ mod staleness;
 mod store;
 mod text;
 mod upkeep;
+mod watch;
 
 /// A floating-point gauge.
 pub type FloatGauge = Gauge<f64, AtomicU64>;
@@ -88,6 +89,7 @@ pub struct Metrics {
     pub(crate) upkeep: upkeep::UpkeepMetrics,
     pub(crate) relay: relay::RelayMetrics,
     pub(crate) staleness: staleness::StalenessMetrics,
+    pub(crate) watch: watch::WatchMetrics,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
@@ -124,6 +126,7 @@ impl Metrics {
             cache: cache::CacheMetrics::new(at),
             atomic: atomic::AtomicMetrics::new(at),
             redis: redis::RedisMetrics::new(at),
+            watch: watch::WatchMetrics::new(at),
             security: security::SecurityMetrics::new(&mut registry),
             registry,
             http,

@@ -32,6 +32,8 @@ pub(crate) trait CacheHost: Send + Sync {
     fn floor_of(&self, change: &Change) -> Option<FloorToken>;
     /// Returns whether the floor `have` of a stored object includes every version in `wanted`.
     fn covers(&self, id: &ObjectId, have: &str, wanted: &str) -> bool;
+    /// Notifies the watchers of a key that reads on this node may now return another value.
+    fn report_change(&self, bucket: &Bucket, key: &Key);
     /// Returns the bucket's limit on value size.
     fn max_value(&self, bucket: &Bucket) -> u64;
     /// Returns the node's current cache settings, which include the allowed origins and their request headers.

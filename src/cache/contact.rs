@@ -74,11 +74,16 @@ impl Contacts {
 
     /// Returns whether an entry that was last validated at this reading must be revalidated before use.
     pub(super) fn is_suspect(&self, validated: u64, now: Mono) -> bool {
+        validated < self.suspect_before(now)
+    }
+
+    /// Returns the reading before which validated entries are suspect.
+    pub(super) fn suspect_before(&self, now: Mono) -> u64 {
         // Checked on the read itself, because after a pause reads can run before any timer.
         if now.0 >= self.next_expiry.load(SeqCst) {
             drop(self.lock());
         }
-        validated < self.suspect_before.load(SeqCst)
+        self.suspect_before.load(SeqCst)
     }
 
     /// Makes all current entries suspect.

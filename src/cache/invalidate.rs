@@ -190,9 +190,13 @@ impl Cache {
         self.metrics.cache.invalidations.inc();
         let now = self.env.clock.now();
         if target.bucket.backing().is_none() {
-            return self.table.apply(target, change, from, now);
+            let is_kept = self.table.apply(target, change, from, now);
+            self.report_change(target);
+            return is_kept;
         }
-        self.table.invalidate(target, now, |entry| self.next_marker(target, entry, change));
+        if self.table.invalidate(target, now, |entry| self.next_marker(target, entry, change)) {
+            self.report_change(target);
+        }
         true
     }
 

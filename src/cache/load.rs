@@ -121,6 +121,9 @@ impl Cache {
             }
         };
         if let Some(finished) = self.table.finish(&target, load.id, record.clone(), error.clone()) {
+            if finished.supersedes.is_some() {
+                self.report_change(&target);
+            }
             return self.invalidate_copies(&target, finished);
         }
         // The waiting reads began before the invalidation, so they may still have this value. Making them load again
@@ -196,6 +199,9 @@ impl Cache {
         let has_failed = record.is_none();
         if let Some(finished) = self.table.finish(target, message.lease, record, None) {
             self.metrics.cache.load_failures.inc_by(has_failed.into());
+            if !has_failed {
+                self.report_change(target);
+            }
             self.invalidate_copies(target, finished);
         }
     }

@@ -8,7 +8,7 @@ use arc_swap::{ArcSwap, Guard};
 use tokio::sync::{Notify, Semaphore};
 
 use super::backing::CacheHost;
-use super::catalog::{CacheBucket, Catalog, CatalogVersion, Target};
+use super::catalog::{CacheBucket, Catalog, CatalogVersion, Source, Target};
 use super::contact::Contacts;
 use super::missed::MissedWrites;
 use super::options::CacheOptions;
@@ -121,6 +121,21 @@ impl Cache {
     pub(crate) fn involves(&self, bucket: &Bucket) -> bool {
         let catalog = self.catalog();
         catalog.buckets.contains_key(bucket) || catalog.by_backing.contains_key(bucket)
+    }
+
+    pub(crate) fn has_origin(&self, name: &Bucket) -> bool {
+        self.catalog().buckets.get(name).is_some_and(|bucket| matches!(bucket.source, Source::Origin(_)))
+    }
+
+    /// Returns a value that changes whenever all entries of a cache bucket are hidden or become suspect.
+    pub(crate) fn validity_of(&self, name: &Bucket) -> Option<(u64, u64)> {
+        Some((self.bucket(name)?.namespace, self.contacts.suspect_before(self.env.clock.now())))
+    }
+
+    pub(super) fn report_change(&self, target: &Target) {
+        if let Some(host) = self.host.get().filter(|_| !self.env.buggify.breaks(bugs::WATCH_SKIPS_CACHE_CHANGES)) {
+            host.report_change(&target.bucket.name, &target.key);
+        }
     }
 
     pub(super) fn is_up(&self, store: StoreId) -> bool {

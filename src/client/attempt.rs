@@ -60,6 +60,8 @@ impl<'a> Destination<'a> {
 pub(super) struct SuccessResponse {
     headers: HeaderMap,
     pub(super) body: Bytes,
+    /// Whether the status is 304, which has no body.
+    pub(super) is_not_modified: bool,
     /// Whether another attempt of the same call may have been applied, or may still be.
     pub(super) other_attempt_may_apply: bool,
 }
@@ -84,6 +86,12 @@ impl Request {
     pub(super) fn inheriting(mut self, Inherit { r, w, sloppy }: Inherit) -> Self {
         self.query.retain(|(name, _)| ![("r", r), ("w", w), ("sloppy", sloppy)].contains(&(*name, true)));
         self
+    }
+
+    /// Lets the node hold the request for up to `wait`.
+    pub(super) fn waiting(mut self, wait: Duration) -> Self {
+        self.param("wait", format!("{}ms", wait.as_millis()));
+        Self { wait, ..self }
     }
 
     /// Sets a JSON body.
@@ -254,8 +262,9 @@ pub(super) async fn send(
         }
         body.extend_from_slice(&chunk);
     }
-    if status.is_success() {
-        Ok(SuccessResponse { headers, body: body.into(), other_attempt_may_apply: false })
+    let is_not_modified = status == StatusCode::NOT_MODIFIED && request.query.iter().any(|(name, _)| *name == "wait");
+    if status.is_success() || is_not_modified {
+        Ok(SuccessResponse { headers, body: body.into(), is_not_modified, other_attempt_may_apply: false })
     } else {
         Err(Failure::Rejected(decode_error(status, &body)))
     }

@@ -68,7 +68,7 @@ impl Client {
         let reads = request.method == Method::GET;
         let (mut started, mut in_flight) = (0, FuturesUnordered::new());
         let mut pending: Vec<(usize, Mono)> = Vec::new();
-        let mut probe = if reads { self.latency_probe(&targets, start) } else { None };
+        let mut probe = if reads && request.wait.is_zero() { self.latency_probe(&targets, start) } else { None };
         // The latest attempt's target, and a future that completes if it is frozen.
         let mut watched = None;
         // Start time of the next attempt. `None` means wait until an in-flight attempt fails.
@@ -85,7 +85,8 @@ impl Client {
                     in_flight.push(send(at, now, time));
                     pending.push((at, now));
                 }
-                watched = (self.routes && targets.len() > 1).then(|| (at, Box::pin(targets[at].until_frozen(inner))));
+                watched = (self.routes && targets.len() > 1)
+                    .then(|| (at, Box::pin(targets[at].until_frozen(inner, &request))));
                 started += 1;
                 next = (others && reads).then_some(now + request.wait + half);
             }

@@ -11,7 +11,9 @@ use crate::env::Env;
 use crate::types::Mono;
 
 /// Time that a request waits before the first probe, and between probes.
-const PROBE_DELAY: Duration = Duration::from_millis(200);
+pub(super) const PROBE_DELAY: Duration = Duration::from_millis(200);
+/// The same for a request that waits for a change, which is nearly always open.
+pub(super) const WAITING_PROBE_DELAY: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The end time and result of a node's latest probe, which all waiting requests share. Locked during a probe.
@@ -19,11 +21,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct Liveness(Mutex<Option<(Mono, bool)>>);
 
 impl Liveness {
-    /// Completes when `probe` does not complete in time.
-    pub(super) async fn until_frozen<F: Future>(&self, env: &Env, probe: impl Fn() -> F) {
+    /// Runs `probe` after each `delay`, and completes when it does not complete in time.
+    pub(super) async fn until_frozen<F: Future>(&self, env: &Env, delay: Duration, probe: impl Fn() -> F) {
         loop {
             let since = env.clock.now();
-            env.clock.sleep(PROBE_DELAY).await;
+            env.clock.sleep(delay).await;
             let mut latest = self.0.lock().await;
             if latest.is_none_or(|(ended, _)| ended <= since) {
                 let responded = env.timeout(PROBE_TIMEOUT, probe()).await.is_ok();
@@ -50,13 +52,13 @@ mod tests {
         let (env, liveness, probes) = (Env::real(), Liveness::default(), Cell::new(0));
         let second = Duration::from_secs(1);
         let frozen = (0..50).map(|_| {
-            liveness.until_frozen(&env, || {
+            liveness.until_frozen(&env, PROBE_DELAY, || {
                 probes.set(probes.get() + 1);
                 pending::<()>()
             })
         });
         assert!(env.timeout(second, join_all(frozen)).await.is_ok());
         assert_eq!(probes.get(), 1);
-        assert!(env.timeout(10 * second, liveness.until_frozen(&env, || ready(()))).await.is_err());
+        assert!(env.timeout(10 * second, liveness.until_frozen(&env, PROBE_DELAY, || ready(()))).await.is_err());
     }
 }

@@ -31,8 +31,8 @@ use crate::kv::admin::{
 use crate::kv::cache::CacheKv;
 use crate::kv::wire::date;
 use crate::kv::{
-    BucketDefaults, Condition, Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome, ReadAnswer, ReadOptions,
-    WriteAnswer, WriteRequest, writes_through_submit,
+    BucketDefaults, ChangeOptions, ChangePage, Condition, Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome,
+    ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::types::{Bucket, ObjectId, Wall, parse};
 
@@ -52,6 +52,7 @@ mod liveness;
 mod retry;
 mod routing;
 mod target;
+mod watch;
 
 use attempt::{Destination, Request, SuccessResponse};
 pub use builder::{ClientBuildError, ClientBuilder};
@@ -513,6 +514,14 @@ impl Kv for Client {
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         Box::pin(async move { self.fetch_page(&bucket, &options).await })
+    }
+
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        Box::pin(self.fetch_changes(bucket, options))
+    }
+
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        Some(self)
     }
 
     fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {

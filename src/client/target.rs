@@ -6,6 +6,7 @@ use std::time::Duration;
 use reqwest::Url;
 
 use super::attempt::{self, Destination, Request, SuccessResponse};
+use super::liveness::{PROBE_DELAY, WAITING_PROBE_DELAY};
 use super::retry::Failure;
 use super::routing::{Member, identity_request};
 use super::{Client, Inner};
@@ -82,7 +83,7 @@ impl Target<'_> {
     }
 
     /// Completes if the node stops responding. Poll it only while a request to the node is waiting.
-    pub(super) async fn until_frozen(&self, client: &Inner) {
+    pub(super) async fn until_frozen(&self, client: &Inner, request: &Request) {
         let (liveness, destination) = match self {
             Self::Member(member) => (&member.liveness, Destination::anonymous(&member.url)),
             // Any response will do, but an older release would log a request without a token as denied.
@@ -91,7 +92,8 @@ impl Target<'_> {
         };
         let probe =
             || Box::pin(async move { attempt::send(&client.http, destination, &identity_request(), None).await });
-        liveness.until_frozen(&client.env, probe).await;
+        let delay = if request.wait.is_zero() { PROBE_DELAY } else { WAITING_PROBE_DELAY };
+        liveness.until_frozen(&client.env, delay, probe).await;
     }
 
     pub(super) fn record_success(&self, client: &Inner, now: Mono) {

@@ -132,6 +132,37 @@ pub const CACHE_TRUSTS_INCOMPLETE_PROBE: &str = "cache trusts incomplete probe";
 /// A load that replaces a value leaves the other owners' copies in place.
 pub const CACHE_LOAD_KEEPS_COPIES: &str = "cache load keeps copies";
 
+// Key waits and near cache invalidation
+
+/// A log of changed keys accepts a position in another log.
+pub const WATCH_IGNORES_LOG_ID: &str = "watch ignores log id";
+/// A log of changed keys continues after keys that it has dropped.
+pub const WATCH_HIDES_GAP: &str = "watch hides gap";
+/// A new log is read while commits that it will not get are in flight.
+pub const WATCH_SKIPS_PREPARED_COMMITS: &str = "watch skips prepared commits";
+/// A layout change or purge causes no reset.
+pub const WATCH_IGNORES_LAYOUT: &str = "watch ignores layout";
+/// A cache owner causes no reset when its entries become suspect.
+pub const WATCH_IGNORES_SUSPECT_CACHE: &str = "watch ignores suspect cache";
+/// A cache owner does not report its changes.
+pub const WATCH_SKIPS_CACHE_CHANGES: &str = "watch skips cache changes";
+/// A subscription keeps polling the members that it started with.
+pub const WATCH_IGNORES_NEW_MEMBER: &str = "watch ignores new member";
+/// A member that stops responding causes no reset.
+pub const WATCH_IGNORES_LOST_MEMBER: &str = "watch ignores lost member";
+/// A subscription does not pass on a member's reset.
+pub const WATCH_IGNORES_MEMBER_RESET: &str = "watch ignores member reset";
+/// A waiting read forgets the changes that were reported while it read.
+pub const WAIT_IGNORES_CHANGE_DURING_READ: &str = "wait ignores change during read";
+/// A waiting read does not poll although a member reports no changes.
+pub const WAIT_TRUSTS_SILENT_MEMBER: &str = "wait trusts silent member";
+/// A waiting read does not read again when a value expires.
+pub const WAIT_IGNORES_EXPIRY: &str = "wait ignores expiry";
+/// A near cache keeps its entries after a reset.
+pub const NEAR_CACHE_IGNORES_RESET: &str = "near cache ignores reset";
+/// A near cache keeps the result of a read during which its key was invalidated.
+pub const NEAR_CACHE_KEEPS_RACING_READ: &str = "near cache keeps racing read";
+
 // Recovery from damage and rollback
 
 /// Recovery does not wait for the node's own in-flight quorums.

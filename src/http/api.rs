@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, header};
+use tokio::sync::Semaphore;
 
 use super::problem::Problem;
 use super::{discovery, headers};
@@ -29,6 +30,8 @@ pub(super) struct TruncatedTarget;
 pub(super) struct RequestStart {
     pub(super) name: RequestName,
     pub(super) at: Mono,
+    /// Whether the client asked to wait for a change, in which case the duration is no latency.
+    pub(super) waits: bool,
 }
 
 impl RequestStart {
@@ -54,6 +57,8 @@ pub struct Api {
     requests: AtomicU64,
     pub(super) responses: Arc<ResponseBudget>,
     pub(crate) bodies: Arc<BodyBudget>,
+    /// Permits for change streams.
+    pub(super) streams: Arc<Semaphore>,
     pub(super) security: Arc<Security>,
     pub(super) access: AccessControl,
 }
@@ -88,6 +93,7 @@ impl Api {
             boot,
             requests: AtomicU64::new(0),
             bodies: Arc::default(),
+            streams: Arc::new(Semaphore::new(super::changes::MAX_STREAMS)),
             security,
             access,
         }
@@ -106,7 +112,7 @@ impl Api {
     /// Assigns a request ID and records the arrival time.
     pub(super) fn start_request(&self) -> RequestStart {
         let name = RequestName { boot: self.boot, count: self.requests.fetch_add(1, Ordering::Relaxed) };
-        RequestStart { name, at: self.env.clock.now() }
+        RequestStart { name, at: self.env.clock.now(), waits: false }
     }
 
     /// Rejects a request whose target contained `#`, whose headers exceed the limits, or that is meant for another
@@ -147,8 +153,11 @@ impl Api {
         // A stored value can be HTML or SVG, which must not run scripts or submit forms with this node's origin.
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
-        let time = self.env.clock.now().since(start.at);
-        self.metrics.http.record(method.as_str(), response.status().as_u16(), time);
+        let (method, status) = (method.as_str(), response.status().as_u16());
+        match start.waits {
+            true => self.metrics.http.record_without_latency(method, status),
+            false => self.metrics.http.record(method, status, self.env.clock.now().since(start.at)),
+        }
         response
     }
 }

@@ -10,10 +10,11 @@ use super::route_table::{
     typed_response,
 };
 use super::uri::object_id;
-use super::{batch, buckets, discovery, lists};
+use super::{batch, buckets, changes, discovery, lists, watch};
 use crate::kv::ErrorCode;
 use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Owners, RoutingTable};
 use crate::kv::wire::batch::{BatchDocument, Results};
+use crate::kv::wire::changes::{ChangeDocument, ChangePageDocument, CursorLine, InvalidationsDocument};
 use crate::kv::wire::{ENVELOPE_TYPE, Envelope, KeyDocument, LINES_TYPE, PageDocument, TrailerLine};
 use crate::listener::access::Requirement;
 use crate::security::tokens::Right;
@@ -27,7 +28,13 @@ const QUORUM: &[Code] = &[
     of(ErrorCode::ReadTimeout),
 ];
 const OBJECT: &[Code] = &[codes::BAD_BUCKET, codes::BAD_KEY, of(ErrorCode::BadFloor), of(ErrorCode::SessionUnmet)];
-const READS: &[Code] = &[codes::NOT_FOUND, codes::SIBLINGS, of(ErrorCode::PreconditionFailed), codes::ORIGIN_FAILED];
+const READS: &[Code] = &[
+    codes::NOT_FOUND,
+    codes::SIBLINGS,
+    of(ErrorCode::PreconditionFailed),
+    codes::ORIGIN_FAILED,
+    of(ErrorCode::NotYet),
+];
 const WRITES: &[Code] = &[
     codes::PRECONDITION_NEEDS_CAS,
     of(ErrorCode::PreconditionFailed),
@@ -64,6 +71,14 @@ fn any_schema(_: &mut SchemaGenerator) -> Schema {
 fn ndjson_schema(generator: &mut SchemaGenerator) -> Schema {
     let (key, trailer) = (schema::<KeyDocument>(generator), schema::<TrailerLine>(generator));
     json_schema!({"type": "string", "description": "One key per line, followed by a trailer line.", "x-lines": [key, trailer]})
+}
+
+/// Returns the schema of a streamed change feed.
+fn change_stream_schema(generator: &mut SchemaGenerator) -> Schema {
+    let lines =
+        [schema::<ChangeDocument>, schema::<CursorLine<'_>>, schema::<changes::ErrorLine>].map(|of| of(generator));
+    let description = "One change per line or `change` event, a `cursor` after each page, and a `problem` on failure.";
+    json_schema!({"type": "string", "description": description, "x-lines": lines})
 }
 
 const ENVELOPE: BodyFormat = BodyFormat { media_type: ENVELOPE_TYPE, schema: schema::<Envelope> };
@@ -286,6 +301,41 @@ pub(super) const TABLE: &[Endpoint] = &[
         }],
         problems: &[BUCKET, QUORUM],
         serve: Some(|call| Box::pin(lists::keys(call))),
+        ..GET
+    },
+    Endpoint {
+        path: "/v1/buckets/{bucket}/changes",
+        id: "getChanges",
+        requires: Requirement::Bucket(Right::Read),
+        description: "Get a page of the change feed of a bucket with `changes=true`, or stream it with `Accept: \
+         application/x-ndjson` or `text/event-stream`",
+        parameters: fields::CHANGES,
+        headers: fields::CHANGES_REQUEST_HEADERS,
+        answers: &[Success {
+            links: &[Link {
+                to: "getChanges",
+                with: &[("bucket", "$request.path.bucket"), ("cursor", "$response.body#/cursor")],
+                body: None,
+            }],
+            ..ok(&[
+                json_of::<ChangePageDocument>(),
+                BodyFormat { media_type: LINES_TYPE, schema: change_stream_schema },
+                BodyFormat { media_type: changes::EVENTS_TYPE, schema: change_stream_schema },
+            ])
+        }],
+        problems: &[BUCKET, QUORUM, &[codes::CURSOR_EXPIRED, of(ErrorCode::NotYet)]],
+        serve: Some(|call| Box::pin(changes::changes(call))),
+        ..GET
+    },
+    Endpoint {
+        path: "/v1/buckets/{bucket}/invalidations",
+        id: "getInvalidations",
+        requires: Requirement::Bucket(Right::Read),
+        description: "Get the keys that may have changed since `cursor`, to invalidate a cache in the client",
+        parameters: &["cursor", "wait"],
+        answers: &[ok(&[json_of::<InvalidationsDocument>()])],
+        problems: &[BUCKET, &[of(ErrorCode::NotYet)]],
+        serve: Some(|call| Box::pin(watch::invalidations(call))),
         ..GET
     },
     Endpoint {

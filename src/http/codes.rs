@@ -61,6 +61,12 @@ pub(super) const SIBLINGS: Code = code(
     "The object has siblings",
     "concurrent writes left several versions; includes the envelope",
 );
+pub(super) const CURSOR_EXPIRED: Code = code(
+    StatusCode::GONE,
+    "cursor_expired",
+    "The cursor has expired",
+    "the changes after the cursor can no longer be delivered; discard the copy and start without a cursor",
+);
 pub(super) const UNSUPPORTED_ENCODING: Code = code(
     StatusCode::UNSUPPORTED_MEDIA_TYPE,
     "unsupported_encoding",
@@ -81,7 +87,8 @@ pub(super) const ORIGIN_FAILED: Code = code(
 );
 
 /// Codes that have no [`ErrorCode`] equivalent.
-const HTTP_ONLY: [Code; 14] = [
+const HTTP_ONLY: [Code; 15] = [
+    CURSOR_EXPIRED,
     ORIGIN_FAILED,
     TLS_REQUIRED,
     FORBIDDEN,

@@ -88,11 +88,22 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
     field(
         "limit",
         ValueFormat::Number(1, 10_000),
-        "keys per page (default 1,000); when streaming, the total number of keys (no maximum, default all)",
+        "keys per page (default 1,000); when streaming a list, the total number of keys (no maximum, default all)",
     ),
-    field("cursor", ValueFormat::Text, "the `cursor` from the previous page; use the same bucket and prefix"),
+    field(
+        "cursor",
+        ValueFormat::Text,
+        "the `cursor` from the previous page; use the same bucket and prefix. In a change feed, `now` skips the existing keys",
+    ),
     field("all", BOOLEAN, "also list the buckets that have data but no settings, by querying every member"),
     field("values", BOOLEAN, "include the values of live siblings"),
+    field(
+        "wait",
+        ValueFormat::Pattern("^([0-9]{1,5}ms|([12]?[0-9]{1,2}|300)s|[0-5]m)$"),
+        "time to wait for a change, such as `30s`; at most 5m. A read waits until the ETag differs from \
+         `If-None-Match`, or without that header until the key has a value. A stream ends after this time without a \
+         change",
+    ),
     field(
         "until",
         ValueFormat::Number(0, u64::MAX),
@@ -102,7 +113,7 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
 
 /// Parameters of reads.
 pub(super) const READ: &[&str] =
-    &["consistency", "r", "sloppy", "timeout", "explain", "key_b64", "repair", "hedge", "resolve"];
+    &["consistency", "r", "sloppy", "timeout", "explain", "key_b64", "repair", "hedge", "resolve", "wait"];
 /// Parameters of writes.
 pub(super) const WRITE: &[&str] =
     &["consistency", "w", "sloppy", "timeout", "explain", "key_b64", "durable", "ttl", "expires_at", "return"];
@@ -111,6 +122,8 @@ pub(super) const DELETE: &[&str] =
     &["consistency", "w", "sloppy", "timeout", "explain", "key_b64", "durable", "return"];
 /// Parameters of lists.
 pub(super) const LIST: &[&str] = &["prefix", "prefix_b64", "limit", "cursor", "values", "consistency", "r", "timeout"];
+/// Parameters of change feeds.
+pub(super) const CHANGES: &[&str] = &["prefix", "prefix_b64", "limit", "cursor", "values", "wait", "timeout"];
 /// Parameters that apply to every operation of a batch.
 pub(super) const BATCH: &[&str] = &["consistency", "r", "w", "sloppy", "durable", "timeout", "explain"];
 
@@ -181,6 +194,8 @@ const UPDATE_LEASE: FieldSpec = field(
 pub(super) const READ_REQUEST_HEADERS: &[FieldSpec] =
     &[FLOOR, IF_NONE_MATCH, ACQUIRE_LEASE, CONSISTENCY, X_CONSISTENCY, R, IF_OBJECT_MATCHES, TRACEPARENT];
 pub(super) const LIST_REQUEST_HEADERS: &[FieldSpec] = &[CONSISTENCY, X_CONSISTENCY, R, TRACEPARENT];
+pub(super) const CHANGES_REQUEST_HEADERS: &[FieldSpec] =
+    &[field("Last-Event-ID", ValueFormat::Text, "the cursor, as a browser sends it; overrides `cursor`"), TRACEPARENT];
 pub(super) const PUT_REQUEST_HEADERS: &[FieldSpec] = &[
     CONTEXT,
     FLOOR,

@@ -27,6 +27,7 @@ use super::params::{self, Query};
 use super::problem::{Overloaded, Problem};
 use super::response_size;
 use super::uri::object_id;
+use super::watch;
 use crate::kv::wire::date;
 use crate::kv::wire::{self, Envelope};
 use crate::kv::{
@@ -106,12 +107,12 @@ fn split_target(target: &str) -> (&str, Option<&str>) {
 }
 
 pub(super) async fn route(api: &Api, connection: &Connection, request: Request<Incoming>) -> ObjectResponse {
-    let start = api.start_request();
+    let mut start = api.start_request();
     let (parts, body) = request.into_parts();
     let method = parts.method.clone();
     let expects_continue = !body.is_end_stream() && parts.headers.contains_key(header::EXPECT);
     let mut body = Some(body);
-    let answer = handle_object(api, connection, parts, &mut body, start).await;
+    let answer = handle_object(api, connection, parts, &mut body, &mut start).await;
     if let Some(unread) = body.filter(|body| !body.is_end_stream()) {
         body::discard_unread(api, expects_continue, Body::new(unread));
     }
@@ -124,7 +125,7 @@ async fn handle_object(
     connection: &Connection,
     parts: Parts,
     body: &mut Option<Incoming>,
-    start: RequestStart,
+    start: &mut RequestStart,
 ) -> Result<ObjectResponse, Problem> {
     api.check_head(&parts)?;
     let writes = is_write(&parts.method).ok_or_else(|| Problem::method_not_allowed(METHODS))?;
@@ -165,9 +166,18 @@ async fn handle_object(
     let (mut options, latest) =
         (query.read_options(&parts.headers, &cache::read_limits(api, &id.bucket))?, query.resolve_latest()?);
     options.trace = start.trace(&parts.headers);
+    let wait = query.wait()?;
     drop(query);
+    if let Some(wait) = wait {
+        start.waits = true;
+        connection.mark_slow_response();
+        Box::pin(watch::wait_for_key(api, &id, &parts.headers, wait, &mut options)).await?;
+        // The token may have been revoked during the wait.
+        Caller::authenticate(api, &parts, connection.remote, None)?.require(Right::Read, &id.bucket)?;
+    }
     let (head, envelope) = (parts.method == Method::HEAD, accepts_envelope(&parts.headers));
-    let show = ReadFormat { head, latest, envelope, has_version: atomic::is_linearizable(api, &id.bucket) };
+    let has_version = atomic::is_linearizable(api, &id.bucket);
+    let show = ReadFormat { head, latest, envelope, has_version, has_waited: wait.is_some() };
     let headers = parts.headers;
     let size = |answer: &ReadAnswer| {
         let unchanged = || answer.etag.is_some_and(|etag| matches_etag(&headers, &header::IF_NONE_MATCH, etag));
@@ -273,6 +283,7 @@ struct ReadFormat {
     envelope: bool,
     /// Whether the ETag is a version.
     has_version: bool,
+    has_waited: bool,
 }
 
 fn read_response(
@@ -282,14 +293,19 @@ fn read_response(
     request: HeaderMap,
     explain: Option<Explanation>,
 ) -> Result<ObjectResponse, Problem> {
+    // A wait that ends without a change gets 304 even if a plain read would get 404 or 409.
+    let is_wait_over = show.has_waited && watch::is_unchanged(&request, &answer);
     let ReadAnswer { siblings, context, floor, etag, counted, explain: _ } = answer;
     check_if_match(id, &request, etag.filter(|_| !siblings.is_empty()))?;
-    let unchanged = etag.is_some_and(|etag| matches_etag(&request, &header::IF_NONE_MATCH, etag));
+    let unchanged = !show.has_waited && etag.is_some_and(|etag| matches_etag(&request, &header::IF_NONE_MATCH, etag));
     let mut headers = common_headers(request, &floor, etag, show.has_version, counted);
     if siblings.len() > 1 {
         headers.numbers(headers::SIBLINGS, [siblings.len() as u64]);
     }
     timing(&mut headers, explain.as_ref());
+    if is_wait_over {
+        return Ok(with_headers(StatusCode::NOT_MODIFIED, headers, Bytes::new()));
+    }
     // A HEAD response cannot list siblings, so it gets no context if there are several.
     let show_context = |headers: &mut Headers| {
         if siblings.len() <= 1 || !show.head {

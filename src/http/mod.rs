@@ -16,6 +16,7 @@ mod body;
 mod browsers;
 mod buckets;
 mod cache;
+mod changes;
 mod client_api;
 mod codes;
 mod console;
@@ -38,6 +39,7 @@ mod routes;
 mod serve;
 mod shed;
 mod uri;
+mod watch;
 
 pub use api::Api;
 pub(crate) use console::ListenAddresses;

@@ -14,8 +14,8 @@ use super::uri::percent_decode;
 use crate::causality::MAX_CONTEXT_LEN;
 use crate::kv::wire::batch::BatchDefaults;
 use crate::kv::{
-    ContextToken, Error, ErrorCode, FloorToken, Lifetime, LifetimeError, ListCursor, ListOptions, MAX_PAGE_KEYS,
-    ReadOptions, RepairMode, Value, WriteOptions, wire,
+    ChangeCursor, ChangeOptions, ContextToken, Error, ErrorCode, FloorToken, Lifetime, LifetimeError, ListCursor,
+    ListOptions, MAX_PAGE_KEYS, ReadOptions, RepairMode, Value, WriteOptions, check_wait, wire,
 };
 use crate::listener::limits::RequestLimits;
 use crate::quorum::{Level, LevelError};
@@ -73,6 +73,7 @@ impl<'a> Query<'a> {
             (fields::READ, "reads"),
             (fields::WRITE, "writes"),
             (fields::LIST, "lists of keys"),
+            (fields::CHANGES, "change feeds"),
             (&["all"][..], "lists of buckets"),
             (&["until"][..], "waiting for hints"),
         ];
@@ -169,7 +170,44 @@ impl<'a> Query<'a> {
     /// may exceed one page.
     pub(super) fn list_options(&self, lines: bool) -> Result<(ListOptions, Option<u64>), Problem> {
         let default = ListOptions::default();
-        let prefix = match (self.get("prefix"), self.get("prefix_b64")) {
+        let (prefix, limit) = (self.prefix()?, self.limit(if lines { u64::MAX } else { MAX_PAGE_KEYS as u64 })?);
+        let options = ListOptions {
+            prefix,
+            limit: limit
+                .map_or(default.limit, |limit| usize::try_from(limit).unwrap_or(MAX_PAGE_KEYS).min(MAX_PAGE_KEYS)),
+            cursor: self.get("cursor").map(|text| ListCursor(text.to_owned())),
+            values: self.boolean("values")?.unwrap_or(false),
+            r: self.level("r", default.r)?,
+            timeout: self.timeout(default.timeout)?,
+            trace: None,
+        };
+        options.check()?;
+        Ok((options, limit))
+    }
+
+    /// Returns the options of a change feed, except for the wait.
+    pub(super) fn change_options(&self) -> Result<ChangeOptions, Problem> {
+        let default = ChangeOptions::default();
+        let options = ChangeOptions {
+            cursor: self.get("cursor").map(ChangeCursor::new),
+            prefix: self.prefix()?,
+            limit: self.limit(MAX_PAGE_KEYS as u64)?.map_or(default.limit, |limit| limit as usize),
+            values: self.boolean("values")?.unwrap_or(false),
+            timeout: self.timeout(default.timeout)?,
+            ..default
+        };
+        options.check()?;
+        Ok(options)
+    }
+
+    pub(super) fn wait(&self) -> Result<Option<Duration>, Problem> {
+        let wait = self.parsed("wait", parse::duration)?;
+        check_wait(wait.unwrap_or_default())?;
+        Ok(wait)
+    }
+
+    fn prefix(&self) -> Result<Bytes, Problem> {
+        Ok(match (self.get("prefix"), self.get("prefix_b64")) {
             (None, None) => Bytes::new(),
             (Some(_), Some(_)) => {
                 return Err(Problem::bad_parameter("the prefix is given twice: as prefix and as prefix_b64"));
@@ -184,30 +222,15 @@ impl<'a> Query<'a> {
                 .ok_or_else(|| Problem::bad_parameter("a % in prefix is not followed by two hexadecimal digits"))?,
             (None, Some(text)) => wire::from_base64(text)
                 .ok_or_else(|| Problem::bad_parameter("prefix_b64 is not base64 or base64url"))?,
-        };
-        let max = if lines { u64::MAX } else { MAX_PAGE_KEYS as u64 };
-        let limit = match self.get("limit") {
-            None => None,
-            Some(text) => {
-                let plain = text.bytes().all(|byte| byte.is_ascii_digit());
-                let limit = text.parse::<u64>().ok().filter(|limit| plain && (1..=max).contains(limit));
-                let invalid =
-                    || Problem::bad_parameter(format!("limit must be a number from 1 to {max}, got {text:?}"));
-                Some(limit.ok_or_else(invalid)?)
-            }
-        };
-        let options = ListOptions {
-            prefix,
-            limit: limit
-                .map_or(default.limit, |limit| usize::try_from(limit).unwrap_or(MAX_PAGE_KEYS).min(MAX_PAGE_KEYS)),
-            cursor: self.get("cursor").map(|text| ListCursor(text.to_owned())),
-            values: self.boolean("values")?.unwrap_or(false),
-            r: self.level("r", default.r)?,
-            timeout: self.timeout(default.timeout)?,
-            trace: None,
-        };
-        options.check()?;
-        Ok((options, limit))
+        })
+    }
+
+    fn limit(&self, max: u64) -> Result<Option<u64>, Problem> {
+        let Some(text) = self.get("limit") else { return Ok(None) };
+        let plain = text.bytes().all(|byte| byte.is_ascii_digit());
+        let limit = text.parse::<u64>().ok().filter(|limit| plain && (1..=max).contains(limit));
+        let invalid = || Problem::bad_parameter(format!("limit must be a number from 1 to {max}, got {text:?}"));
+        limit.map(Some).ok_or_else(invalid)
     }
 
     /// Returns whether the client requested only the newest sibling.

@@ -57,8 +57,13 @@ impl Problem {
             return Self::new(codes::ORIGIN_FAILED, error.detail);
         }
         let reason = error.reason();
-        if reason == Some(ErrorReason::NotLinearizable) {
-            let mut problem = Self::new(codes::PRECONDITION_NEEDS_CAS, error.detail);
+        let own_code = match reason {
+            Some(ErrorReason::NotLinearizable) => Some(codes::PRECONDITION_NEEDS_CAS),
+            Some(ErrorReason::CursorExpired) => Some(codes::CURSOR_EXPIRED),
+            _ => None,
+        };
+        if let Some(code) = own_code {
+            let mut problem = Self::new(code, error.detail);
             problem.0.reason = reason;
             return problem;
         }

@@ -1,8 +1,9 @@
 //! Estimates of the memory that responses take, for the [response budget](crate::listener::response_budget).
 
 use crate::kv::batch::BatchResult;
-use crate::kv::{KeyPage, LIST_BYTES, ListOptions, SiblingView, WriteAnswer};
+use crate::kv::{ChangeOptions, ChangePage, KeyPage, LIST_BYTES, ListOptions, SiblingView, WriteAnswer};
 use crate::listener::response_budget::{Reservation, value_bytes};
+use crate::types::Key;
 
 /// Bytes of JSON around one sibling or listed key.
 const ITEM_OVERHEAD: usize = 128;
@@ -43,11 +44,20 @@ pub(super) fn of_write(answer: &WriteAnswer, as_envelope: bool) -> usize {
 }
 
 pub(super) fn of_page(page: &KeyPage) -> usize {
-    let sizes = page.keys.iter().map(|listed| {
-        let key = listed.key.as_bytes();
-        ITEM_OVERHEAD + base64_size(key.len()) + text_size(key) + listed.values.as_deref().map_or(0, of_json)
-    });
-    sizes.sum()
+    page.keys.iter().map(|listed| of_entry(&listed.key, listed.values.as_deref())).sum()
+}
+
+pub(super) fn of_changes(page: &ChangePage) -> usize {
+    page.changes.iter().map(|change| of_entry(&change.key, change.values.as_deref())).sum()
+}
+
+fn of_entry(key: &Key, values: Option<&[SiblingView]>) -> usize {
+    ITEM_OVERHEAD + base64_size(key.as_bytes().len()) + text_size(key.as_bytes()) + values.map_or(0, of_json)
+}
+
+/// Like [`expected_of_page`], but a request reserves nothing while it waits.
+pub(super) const fn expected_of_changes(options: &ChangeOptions) -> usize {
+    if options.values && options.wait.is_zero() { base64_size(LIST_BYTES) } else { 0 }
 }
 
 /// Returns the size to reserve before fetching a page. A page with values is too costly to fetch and discard.

@@ -255,9 +255,9 @@ impl RouteTable {
     }
 
     async fn handle(&self, path: Option<&'static str>, request: Request) -> Reply {
-        let start = self.api.start_request();
+        let mut start = self.api.start_request();
         let (parts, mut body) = request.into_parts();
-        let answer = self.dispatch(path, &parts, &mut body, start).await;
+        let answer = self.dispatch(path, &parts, &mut body, &mut start).await;
         body::discard_unread(&self.api, parts.headers.contains_key(header::EXPECT), body);
         self.api.finish(&parts.method, start, answer)
     }
@@ -267,7 +267,7 @@ impl RouteTable {
         path: Option<&'static str>,
         parts: &Parts,
         body: &mut Body,
-        begun: RequestStart,
+        start: &mut RequestStart,
     ) -> Result<Reply, Problem> {
         self.api.check_head(parts)?;
         let endpoints = || self.table.iter().filter(move |endpoint| Some(endpoint.path) == path);
@@ -286,6 +286,8 @@ impl RouteTable {
         let query = Query::of_request(parts.uri.query().filter(|_| !is_probe), &parts.headers, endpoint.parameters)?;
         // Validate `timeout` even if the handler does not use it.
         query.timeout(Duration::ZERO)?;
+        start.waits = query.get("wait").is_some();
+        let begun = *start;
         let call = Call { api: &self.api, parts, caller: &caller, query, body, begun, openapi: self.openapi, path };
         caller.authorize(endpoint.requirement(), || call.bucket())?;
         let mut action = caller.audit(endpoint.requirement());

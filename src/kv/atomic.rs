@@ -48,6 +48,11 @@ impl ETag {
 }
 
 impl FloorToken {
+    /// Returns the token that makes a read of a linearizable bucket use a majority at any level.
+    pub(crate) fn latest() -> Self {
+        Self(FLOOR.to_owned())
+    }
+
     /// Returns whether the token is from a linearizable bucket, where it demands the latest state.
     pub(crate) fn demands_latest(&self) -> bool {
         self.0 == FLOOR

@@ -39,6 +39,8 @@ mod near_cache;
 mod reason;
 mod request;
 mod session;
+pub(crate) mod streams;
+mod watch;
 pub mod wire;
 
 pub use crate::atomic::{Condition, InvalidVersion, Version};
@@ -60,6 +62,9 @@ pub use reason::ErrorReason;
 pub(crate) use request::writes_through_submit;
 pub use request::{Patch, WriteRequest};
 pub use session::Session;
+pub use streams::Watch;
+pub(crate) use watch::check_wait;
+pub use watch::{Invalidations, Until, WatchKv};
 
 /// Opaque, authenticated token for an object's causal history, bound to its bucket and key.
 ///
@@ -296,6 +301,11 @@ pub trait Kv: Send + Sync {
         None
     }
 
+    /// Returns the operations that wait for changes, if supported. They bypass sessions and near caches.
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        None
+    }
+
     /// Puts or deletes with any options, including those that [`WriteOptions`] lacks.
     ///
     /// The default implementation calls the other write methods, and rejects options that they cannot express. A
@@ -379,6 +389,10 @@ impl<K: Kv + ?Sized> Kv for std::sync::Arc<K> {
 
     fn as_cache(&self) -> Option<&dyn cache::CacheKv> {
         (**self).as_cache()
+    }
+
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        (**self).as_watch()
     }
 
     fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {

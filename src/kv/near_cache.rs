@@ -3,6 +3,10 @@
 //! A miss reserves its key with a `quick_cache` placeholder, on which concurrent readers wait. A write removes the key
 //! when it ends, placeholder included, so a read that overlapped the write cannot fill the cache. Writes and misses
 //! share a [`Session`], so the next miss cannot fetch an older value from a lagging replica either.
+//!
+//! Other processes' writes arrive through `subscriptions`, and remove keys in the same way.
+
+mod subscriptions;
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,18 +14,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
-use quick_cache::sync::Cache;
+use quick_cache::sync::{Cache, EntryAction, EntryResult};
 use quick_cache::{Equivalent, OptionsBuilder, Weighter};
 
 use super::admin::LARGEST_OBJECT;
-use super::cache::CacheKv;
+use super::cache::{CacheKv, is_outage};
 use super::{
-    BucketDefaults, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, Session,
-    SiblingView, WriteAnswer, WriteRequest, writes_through_submit,
+    BucketDefaults, ChangeOptions, ChangePage, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions, ReadAnswer,
+    ReadOptions, Session, SiblingView, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::env::{BoxFuture, Clock, SystemClock};
 use crate::quorum::Level;
 use crate::types::{Bucket, Mono, ObjectId};
+use subscriptions::{Checkpoint, Subscriptions};
 
 /// Estimated bytes per entry in the cache's tables and in allocator headers.
 const ENTRY_OVERHEAD: usize = 256;
@@ -30,11 +35,14 @@ const TYPICAL_ENTRY_BYTES: u64 = 16 << 10;
 /// An entry must fit in one shard, so the cache is split only into shards that hold the largest object.
 const MIN_SHARD_BYTES: u64 = LARGEST_OBJECT + LARGEST_OBJECT / 4;
 const MAX_SHARDS: u64 = 64;
+/// Longest time for which the first miss in a bucket waits for its subscription.
+const MAX_SUBSCRIBE_WAIT: Duration = Duration::from_millis(250);
 
 /// A cache in the application's process, over a node or a client. Clones share its entries.
 ///
 /// It answers only reads at level `one` or `local_one`, which includes reads of cache buckets. Writes made through it
-/// are visible at once, and other writes are hidden for at most `max_staleness`.
+/// are visible at once. Other writes invalidate its entries, normally within milliseconds, and are hidden for at most
+/// `max_staleness` if that fails.
 ///
 /// ```
 /// use quorate::{Level, MockKv, NearCache};
@@ -60,6 +68,9 @@ struct Inner {
     clock: Arc<dyn Clock>,
     hits: Counter,
     misses: Counter,
+    invalidations: Counter,
+    resets: Counter,
+    subscriptions: Subscriptions,
 }
 
 /// Usage statistics of a [`NearCache`]. Reads that bypass it are not counted.
@@ -74,6 +85,10 @@ pub struct NearCacheStats {
     pub entries: usize,
     /// Size of the entries, including overhead.
     pub bytes: u64,
+    /// Entries dropped because the cluster reported a change of their key.
+    pub invalidations: u64,
+    /// Times that all entries of a bucket were invalidated, including the start of each subscription.
+    pub resets: u64,
 }
 
 impl NearCache {
@@ -103,14 +118,24 @@ impl NearCache {
             clock,
             hits: Counter::default(),
             misses: Counter::default(),
+            invalidations: Counter::default(),
+            resets: Counter::default(),
+            subscriptions: Subscriptions::default(),
         }))
     }
 
     /// Returns the hit and miss counts and the current size.
     #[must_use]
     pub fn stats(&self) -> NearCacheStats {
-        let Inner { entries, hits, misses, .. } = &*self.0;
-        NearCacheStats { hits: hits.get(), misses: misses.get(), entries: entries.len(), bytes: entries.weight() }
+        let Inner { entries, hits, misses, invalidations, resets, .. } = &*self.0;
+        NearCacheStats {
+            hits: hits.get(),
+            misses: misses.get(),
+            entries: entries.len(),
+            bytes: entries.weight(),
+            invalidations: invalidations.get(),
+            resets: resets.get(),
+        }
     }
 
     /// Returns the key's value if it is cached, fresh and without siblings.
@@ -134,44 +159,73 @@ impl NearCache {
     }
 
     fn is_fresh(&self, entry: &Entry) -> bool {
-        self.0.clock.now() < entry.fresh_until
+        self.0.clock.now() < entry.fresh_until && entry.checkpoint.as_ref().is_none_or(Checkpoint::is_current)
     }
 
-    /// Returns whether `entry` may answer a read. Session tokens are opaque, so only an equal one is known to be met.
     fn satisfies(&self, entry: &Entry, options: &ReadOptions) -> bool {
-        let is_met = |floor: &FloorToken| *floor == entry.answer.floor && !floor.demands_latest();
-        self.is_fresh(entry) && options.floor.as_ref().is_none_or(is_met)
+        self.is_fresh(entry) && entry.meets_floor(options)
     }
 
     async fn read(&self, id: ObjectId, mut options: ReadOptions) -> Result<ReadAnswer, Error> {
         let Inner { source, entries, clock, hits, misses, .. } = &*self.0;
-        entries.remove_if(&id, |entry| !self.satisfies(entry, &options));
+        let hit = |entry: &Entry| {
+            hits.inc();
+            Ok(entry.answer.clone())
+        };
+        if let Some(entry) = entries.get(&id).filter(|entry| self.satisfies(entry, &options)) {
+            return hit(&entry);
+        }
         let arrived = clock.now();
+        let decide = |_: &ObjectId, entry: &mut Arc<Entry>| match self.satisfies(entry, &options) {
+            true => EntryAction::Retain(Arc::clone(entry)),
+            false => EntryAction::ReplaceWithGuard,
+        };
         let lookup = tokio::select! {
             biased;
-            lookup = entries.get_value_or_guard_async(&id) => Some(lookup),
-            () = clock.sleep(options.timeout) => None,
+            lookup = entries.entry_async(&id, decide) => lookup,
+            () = clock.sleep(options.timeout) => EntryResult::Timeout,
         };
-        let placeholder = match lookup {
-            Some(Ok(entry)) if self.satisfies(&entry, &options) => {
-                hits.inc();
-                return Ok(entry.answer.clone());
-            }
-            Some(lookup) => lookup.err(),
-            None => {
+        let (placeholder, previous) = match lookup {
+            EntryResult::Retained(entry) => return hit(&entry),
+            EntryResult::Replaced(placeholder, previous) => (placeholder, Some(previous)),
+            EntryResult::Vacant(placeholder) => (placeholder, None),
+            EntryResult::Timeout | EntryResult::Removed(..) => {
                 let detail = "timed out waiting for an earlier read of the key to fill the near cache";
                 return Err(Error::refused(ErrorCode::ReadTimeout, detail));
             }
         };
         misses.inc();
+        let checkpoint = self.checkpoint(&id.bucket, options.timeout / 4).await;
         let began = clock.now();
         options.timeout = options.timeout.saturating_sub(began.since(arrived));
-        let answer = self.with_valid_token(&id, || source.get(id.clone(), options.clone())).await?;
-        if let Some(placeholder) = placeholder {
-            // This fails, as it should, if a write has removed the placeholder.
-            let _ = placeholder.insert(Arc::new(self.entry(answer.clone(), began)));
+        // Both inserts fail, as they should, if a write or an invalidation has removed the placeholder.
+        match self.with_valid_token(&id, || source.get(id.clone(), options.clone())).await {
+            Ok(answer) => {
+                let _ = placeholder.insert(Arc::new(self.entry(answer.clone(), began, checkpoint)));
+                Ok(answer)
+            }
+            Err(error) => {
+                // An outage causes a reset, which must not cost the entries that would have bridged it.
+                let is_usable = |entry: &Arc<Entry>| clock.now() < entry.fresh_until && entry.meets_floor(&options);
+                let previous = previous.filter(|entry| is_outage(&error) && is_usable(entry)).ok_or(error)?;
+                let _ = placeholder.insert(Arc::clone(&previous));
+                Ok(previous.answer.clone())
+            }
         }
-        Ok(answer)
+    }
+
+    /// Subscribes to a bucket. A new subscription starts with a reset, so this waits up to `max_wait` for that.
+    async fn checkpoint(&self, bucket: &Bucket, max_wait: Duration) -> Option<Checkpoint> {
+        let subscription = self.0.subscribe(bucket)?;
+        if !subscription.started.is_cancelled() {
+            tokio::select! {
+                biased;
+                () = subscription.started.cancelled() => {}
+                // Later misses do not wait again.
+                () = self.0.clock.sleep(max_wait.min(MAX_SUBSCRIBE_WAIT)) => subscription.started.cancel(),
+            }
+        }
+        Some(Checkpoint::new(subscription))
     }
 
     /// Reads from the replicas, and drops the cached response if it differs.
@@ -197,7 +251,7 @@ impl NearCache {
     }
 
     /// Builds the entry for a response. Its age counts from when the request `began`.
-    fn entry(&self, mut answer: ReadAnswer, began: Mono) -> Entry {
+    fn entry(&self, mut answer: ReadAnswer, began: Mono, checkpoint: Option<Checkpoint>) -> Entry {
         for value in answer.siblings.iter_mut().filter_map(|sibling| sibling.value.as_mut()) {
             // A slice would keep its whole network buffer alive.
             value.bytes = Bytes::copy_from_slice(&value.bytes);
@@ -205,7 +259,7 @@ impl NearCache {
         let now = self.0.clock.wall();
         let expiries = answer.siblings.iter().filter_map(|sibling| sibling.expires_at);
         let remaining = expiries.map(|expiry| Duration::from_millis(expiry.0.saturating_sub(now.0)));
-        Entry { fresh_until: began + remaining.fold(self.0.max_staleness, Duration::min), answer }
+        Entry { fresh_until: began + remaining.fold(self.0.max_staleness, Duration::min), answer, checkpoint }
     }
 }
 
@@ -230,6 +284,14 @@ impl Kv for NearCache {
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         self.0.source.list(bucket, options)
+    }
+
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        self.0.source.changes(bucket, options)
+    }
+
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        self.0.source.as_watch()
     }
 
     fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
@@ -271,6 +333,15 @@ impl Drop for Invalidation<'_> {
 struct Entry {
     answer: ReadAnswer,
     fresh_until: Mono,
+    /// `None` if the bucket has no subscription.
+    checkpoint: Option<Checkpoint>,
+}
+
+impl Entry {
+    /// Returns whether this is as new as a read requires. Session tokens are opaque, so only an equal one is known to be.
+    fn meets_floor(&self, options: &ReadOptions) -> bool {
+        options.floor.as_ref().is_none_or(|floor: &FloorToken| *floor == self.answer.floor && !floor.demands_latest())
+    }
 }
 
 #[derive(Clone)]

@@ -40,8 +40,8 @@ use std::time::Duration;
 
 use super::cache::{CacheKv, CacheOutcome, CacheRead, Lease, LeaseUpdate, OnMiss};
 use super::{
-    BucketDefaults, ContextToken, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions,
-    WriteAnswer, WriteRequest, writes_through_submit,
+    BucketDefaults, ChangeOptions, ChangePage, ContextToken, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions,
+    ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::env::{BoxFuture, Clock, Env, SystemClock};
 use crate::types::{Bucket, ObjectId};
@@ -298,6 +298,14 @@ impl<K: Kv> Kv for Session<K> {
     /// Lists keys without session guarantees: a page may omit keys this session has seen.
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         self.kv.list(bucket, options)
+    }
+
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        self.kv.changes(bucket, options)
+    }
+
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        self.kv.as_watch()
     }
 
     fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {

@@ -214,9 +214,12 @@ impl HttpMetrics {
 
     /// Counts one request.
     pub fn record(&self, method: &str, status: u16, time: Duration) {
-        let method = Self::method(method);
-        self.total[method][usize::from(status / 100).clamp(1, 5) - 1].inc();
-        self.latency[method].observe(time.as_secs_f64());
+        self.record_without_latency(method, status);
+        self.latency[Self::method(method)].observe(time.as_secs_f64());
+    }
+
+    pub(crate) fn record_without_latency(&self, method: &str, status: u16) {
+        self.total[Self::method(method)][usize::from(status / 100).clamp(1, 5) - 1].inc();
     }
 
     /// Returns the number of requests with this method and the same status class as `status`.

@@ -22,7 +22,7 @@ use crate::kv::{
 };
 use crate::quorum::Level;
 use crate::replica::Change;
-use crate::types::{Bucket, ObjectId, Wall};
+use crate::types::{Bucket, Key, ObjectId, Wall};
 
 impl CacheKv for Node {
     fn local_hit(&self, bucket: &Bucket, key: &[u8]) -> Option<Bytes> {
@@ -268,6 +268,12 @@ impl CacheHost for WeakNode {
         let Some(keys) = self.upgrade().and_then(|node| node.token_keys()) else { return false };
         let open = |floor: &str| open_floor(&keys, id, &FloorToken(floor.to_owned())).ok();
         open(have).zip(open(wanted)).is_some_and(|(have, wanted)| have.0 == wanted.0 && have.1.covers_all(&wanted.1))
+    }
+
+    fn report_change(&self, bucket: &Bucket, key: &Key) {
+        if let Some(node) = self.upgrade() {
+            node.inner.watches.report(bucket, key);
+        }
     }
 
     fn max_value(&self, bucket: &Bucket) -> u64 {

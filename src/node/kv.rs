@@ -41,6 +41,10 @@ impl Kv for Node {
         Some(self)
     }
 
+    fn as_watch(&self) -> Option<&dyn crate::kv::WatchKv> {
+        Some(self)
+    }
+
     fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         let verb = match (&request.patch, &request.value) {
             (Some(_), _) => "patch",

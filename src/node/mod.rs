@@ -45,6 +45,7 @@ mod tombstones;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 pub(crate) mod verify_snapshot;
 mod view;
+mod watch;
 mod workers;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -92,6 +93,7 @@ use crate::storage::records::RecordCache;
 use crate::storage::{Storage, StorageError};
 use crate::transport::{Hello, Transport};
 use crate::types::{Setting, StoreId};
+use crate::watch::Watches;
 
 pub use compat::*;
 
@@ -148,6 +150,7 @@ struct Inner {
     buckets: BucketSettingsManager,
     coordinator: Coordinator,
     cache: Arc<Cache>,
+    watches: Arc<Watches>,
     /// Background workers, started once the node is a cluster member.
     workers: OnceLock<Workers>,
     /// Registry for listing and controlling the workers.
@@ -282,6 +285,7 @@ impl Node {
         let gossiper =
             Gossiper::new(&env, replica.clone(), peers.clone(), manager.0, manager.1, Arc::clone(&metrics), seeds);
         let cache = Cache::new(&env, &peers, &layout_manager, &buckets, &metrics, &node_options.cache);
+        let watches = Watches::start(&env, &peers, &layout_manager, &replica, &cache, &metrics);
         let gossip = Arc::new(gossiper.clone());
         coordinator.serve_relayed_writes();
         coordinator.serve_expiring_writes();
@@ -304,6 +308,7 @@ impl Node {
             buckets,
             coordinator,
             cache,
+            watches,
             workers: OnceLock::new(),
             worker_registry,
             transport,
@@ -465,6 +470,7 @@ impl Node {
             self.publish_heartbeat_flags();
             self.observe_layouts();
             self.inner.cache.maintain();
+            self.inner.watches.maintain();
             self.log_suppressed_slow_requests();
             self.inner.security.log_suppressed(self.inner.env.clock.now());
             self.inner.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
@@ -617,6 +623,7 @@ impl Node {
         if !self.inner.draining.load(Ordering::Acquire) {
             self.inner.draining_since.store(self.inner.env.clock.now().0, Ordering::Release);
             self.inner.draining.store(true, Ordering::Release);
+            self.inner.watches.interrupt();
         }
         self.publish_heartbeat_flags();
     }

@@ -242,6 +242,13 @@ impl Replica {
         self.inner.observers.add(observer);
     }
 
+    /// Completes once the batches that are already prepared are committed. Observers were asked about those earlier, so
+    /// one that starts to observe a bucket may not get them.
+    pub(crate) async fn wait_for_prepared_commits(&self) -> Result<(), ReplicaError> {
+        let shards = (0..self.inner.queues.len() as u32).map(|shard| self.run(PartitionId(shard), |_| ()));
+        futures_util::future::join_all(shards).await.into_iter().collect()
+    }
+
     /// Returns the store's identity.
     #[must_use]
     pub fn identity(&self) -> &Arc<Identity> {

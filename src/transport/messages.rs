@@ -20,6 +20,7 @@ pub mod lists;
 pub mod merkle;
 pub(crate) mod relay;
 pub mod snapshot;
+pub(crate) mod watch;
 
 use bytes::Bytes;
 use prost::{Message, Oneof};

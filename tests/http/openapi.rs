@@ -115,7 +115,10 @@ fn openapi_ids_are_unique_and_references_resolve() {
 }
 
 /// Operations that may fail on a healthy cluster, with their expected error codes.
-const REFUSED: [(&str, &str); 9] = [
+const REFUSED: [(&str, &str); 11] = [
+    // The example bucket has no change feed.
+    ("getChanges", "bad_parameter"),
+    ("getChangesHead", "bad_parameter"),
     // The example bucket keeps siblings.
     ("patchObject", "precondition_needs_cas"),
     ("patchObjectByKeyB64", "precondition_needs_cas"),

@@ -14,7 +14,7 @@ use std::path::Path;
 const PURE: &[&str] =
     &["types", "causality", "atomic", "pacing", "quorum", "ring", "merkle", "membership", "paxos", "gc", "snapshot"];
 /// Modules that perform I/O, lowest first. Each may import the ones before it.
-const SHELL: &[&str] = &["replica", "peers", "cluster", "repair", "coordinator", "cache", "node"];
+const SHELL: &[&str] = &["replica", "peers", "cluster", "repair", "coordinator", "cache", "watch", "node"];
 /// Modules that every [`SHELL`] module may import.
 const BELOW_SHELL: &[&str] = &[
     "types",

@@ -183,7 +183,7 @@ fn join_values(key: &KeyView, show: fn(&[u8]) -> String) -> String {
 }
 
 /// Returns all of `bytes` on one line, escaping control characters and invalid UTF-8.
-fn escaped(bytes: &[u8]) -> String {
+pub(super) fn escaped(bytes: &[u8]) -> String {
     let mut line = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {

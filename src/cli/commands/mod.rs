@@ -37,6 +37,7 @@ mod status;
 mod token;
 mod tombstones;
 mod top;
+mod watch;
 mod workers;
 
 use clap::{CommandFactory, Parser, Subcommand};
@@ -76,6 +77,7 @@ use staleness::STALENESS;
 use token::{TOKEN, TokenArgs};
 use tombstones::TOMBSTONES;
 use top::{TOP, TopArgs};
+use watch::{WATCH, WatchArgs};
 use workers::{WORKERS, WorkersArgs};
 
 const CODES: &str = "\
@@ -135,6 +137,9 @@ enum Command {
     /// List or count the keys of a bucket, in byte order.
     #[command(after_help = KEYS, visible_alias = "ls")]
     Keys(KeysArgs),
+    /// Print the changes of a key or a bucket as they happen.
+    #[command(after_help = WATCH)]
+    Watch(WatchArgs),
     /// Load a CSV, TSV or JSON file, or restore an export.
     #[command(after_help = IMPORT)]
     Import(ImportArgs),
@@ -258,6 +263,7 @@ impl Cli {
             Command::Import(args) => Box::pin(import::import(args)).await,
             Command::Export(args) => Box::pin(export::export(args)).await,
             Command::Keys(args) => Box::pin(keys::keys(args)).await,
+            Command::Watch(args) => Box::pin(watch::watch(args)).await,
             Command::Bucket(args) => Box::pin(bucket::bucket(args)).await,
             Command::Where(args) => Box::pin(objects::show_replicas(args)).await,
             Command::Members(args) => Box::pin(members::members(args)).await,

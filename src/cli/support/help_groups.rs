@@ -7,7 +7,10 @@ use super::terminal::wrap;
 
 /// Each heading with its commands, in the order shown.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Data", &["put", "get", "delete", "incr", "lock", "keys", "siblings", "resolve", "import", "export", "bucket"]),
+    (
+        "Data",
+        &["put", "get", "delete", "incr", "lock", "keys", "watch", "siblings", "resolve", "import", "export", "bucket"],
+    ),
     ("Server", &["dev", "demo", "server", "config", "cert", "token"]),
     (
         "Monitoring",

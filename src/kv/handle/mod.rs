@@ -7,6 +7,7 @@ mod failures;
 mod lock;
 mod mergeable;
 mod options;
+mod watch;
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -20,6 +20,9 @@ use crate::types::{ActorId, Digest, Key, ObjectId, Stamp};
 pub mod batch;
 pub(crate) mod batch_item;
 pub mod cache;
+#[cfg(any(feature = "http", feature = "client"))]
+#[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the server streams"))]
+pub(crate) mod changes;
 pub mod date;
 
 /// `Quorate-Context`: the versions a response returned, or that a write supersedes.
@@ -433,8 +436,8 @@ impl ProblemBody {
 }
 
 /// HTTP-specific codes that map to [`ErrorCode::BadParameter`].
-const BAD_REQUEST_CODES: [&str; 5] =
-    ["bad_bucket", "bad_key", "headers_too_large", "precondition_needs_cas", "unsupported_encoding"];
+const BAD_REQUEST_CODES: [&str; 6] =
+    ["cursor_expired", "bad_bucket", "bad_key", "headers_too_large", "precondition_needs_cas", "unsupported_encoding"];
 
 /// Infers an error code from the HTTP status, for a response whose code is missing or unrecognised.
 #[must_use]

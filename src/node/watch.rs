@@ -1,0 +1,49 @@
+//! Implements [`WatchKv`] for an embedded node.
+
+use std::time::Duration;
+
+use super::Node;
+use crate::env::{BoxFuture, Env};
+use crate::kv::admin::BucketAdmin as _;
+use crate::kv::{Error, FloorToken, Invalidations, ReadAnswer, ReadOptions, Until, WatchKv, check_wait};
+use crate::types::{Bucket, ObjectId};
+use crate::watch::KeyWait;
+
+impl WatchKv for Node {
+    fn wait(
+        &self,
+        id: ObjectId,
+        until: Until,
+        wait: Duration,
+        mut options: ReadOptions,
+    ) -> BoxFuture<'_, Result<Option<ReadAnswer>, Error>> {
+        Box::pin(async move {
+            check_wait(wait)?;
+            self.ensure_serving()?;
+            if self.is_linearizable(&id.bucket) {
+                // A read below a majority has no ETag to compare.
+                options.floor = Some(FloorToken::latest());
+            }
+            self.inner.watches.wait(self, || self.corrected_wall_time(), KeyWait { id, until, wait, options }).await
+        })
+    }
+
+    fn invalidations(
+        &self,
+        bucket: Bucket,
+        cursor: Option<String>,
+        wait: Duration,
+    ) -> BoxFuture<'_, Result<Invalidations, Error>> {
+        Box::pin(async move {
+            check_wait(wait)?;
+            self.wait_while_paused().await;
+            self.ensure_serving()?;
+            let invalidations = self.inner.watches.invalidations(&bucket, cursor.as_deref(), wait).await?;
+            self.ensure_serving().and(Ok(invalidations))
+        })
+    }
+
+    fn watch_env(&self) -> &Env {
+        &self.inner.env
+    }
+}
