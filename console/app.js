@@ -1,7 +1,7 @@
 // The frame around every page: navigation, the token prompt and the warning when the node does not respond.
 
-import { get, session } from './lib/api.js';
-import { useCluster } from './lib/cluster.js';
+import { getAccess, session } from './lib/api.js';
+import { POLL_MS, useCluster } from './lib/cluster.js';
 import { time } from './lib/format.js';
 import { useResource } from './lib/resource.js';
 import { link, useRoute } from './lib/route.js';
@@ -22,7 +22,7 @@ const PAGES = [
 ];
 
 function App() {
-  const access = useResource(() => get('console/access.json'), [], 2000);
+  const access = useResource(getAccess, [], { intervalMs: POLL_MS });
   const [hasToken, setHasToken] = useState(session.hasToken());
   const setToken = (token) => {
     session.setToken(token);
@@ -64,7 +64,7 @@ function Console({ access, isOffline, signOut }) {
     <main ref=${main} tabindex="-1">
       ${isOffline &&
       html`<${Notice} tone="bad" title="${status?.node ?? 'The node'} does not respond">
-        ${cluster.status.at && `This page shows what it reported at ${time(cluster.status.at)}. `}The console keeps
+        ${cluster.status.at && `Its last report was at ${time(cluster.status.at)}. `}The console keeps
         trying. Other nodes serve the same console on their admin ports.
       <//>`}
       <div class="stack ${isOffline ? 'outdated' : ''}">

@@ -2,13 +2,26 @@
 
 const ROOT = new URL('../../', import.meta.url);
 const TOKEN = 'quorate-token';
-const TIMEOUT_MS = 10_000;
+/** Longer than a node's own timeouts, whose errors name the cause. */
+const TIMEOUT_MS = 35_000;
+/** A node that takes longer than this to describe itself is reported as unreachable. */
+const ACCESS_TIMEOUT_MS = 8000;
 
 /** The token lives in this tab's session storage, so it never appears in a URL or a cookie. */
 export const session = {
   hasToken: () => sessionStorage.getItem(TOKEN) !== null,
   setToken: (token) => (token ? sessionStorage.setItem(TOKEN, token) : sessionStorage.removeItem(TOKEN)),
 };
+
+/** The client port's URL, if the admin port does not pass requests to the client API. */
+let clientRoot;
+
+/** Asks the node what the console may do on this address, and where requests for data go. */
+export async function getAccess() {
+  const access = await request('GET', 'console/access.json', { timeoutMs: ACCESS_TIMEOUT_MS });
+  clientRoot = access.client_address && `${location.protocol}//${access.client_address}/`;
+  return access;
+}
 
 /** A failed request, with the fields of the node's problem document. `status` is 0 if there was no response. */
 export class ApiError extends Error {
@@ -31,28 +44,32 @@ export class ApiError extends Error {
  * Sends a request and returns its JSON body, or throws an `ApiError`. With `via`, the node forwards the request to that
  * member of a local test cluster.
  */
-export async function request(method, path, { query = {}, headers = {}, body, json, via } = {}) {
+export async function request(method, path, { query = {}, headers = {}, body, json, via, timeoutMs = TIMEOUT_MS } = {}) {
   const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== '');
-  const url = new URL(via ? `nodes/${encodeURIComponent(via)}/${path}` : path, ROOT);
+  const isDirect = Boolean(clientRoot) && path.startsWith('v1/');
+  const url = new URL(via ? `nodes/${encodeURIComponent(via)}/${path}` : path, isDirect ? clientRoot : ROOT);
   url.search = given.map(([name, value]) => `${name}=${encodeURIComponent(value)}`).join('&');
-  const token = sessionStorage.getItem(TOKEN);
+  const token = !isDirect && sessionStorage.getItem(TOKEN);
   let response, text;
   try {
     response = await fetch(url, {
       method,
       headers: {
-        'X-Requested-With': 'quorate-console',
+        ...(!isDirect && { 'X-Requested-With': 'quorate-console' }),
         ...(token && { Authorization: `Bearer ${token}` }),
         ...(json && { 'Content-Type': 'application/json' }),
         ...headers,
       },
       body: json ? JSON.stringify(json) : body,
-      signal: AbortSignal.timeout(TIMEOUT_MS),
+      signal: AbortSignal.timeout(timeoutMs),
     });
     text = await response.text();
   } catch {
     const outcome = method === 'GET' ? 'not_applied' : 'unknown';
-    throw new ApiError({ status: 0, title: 'No response', detail: 'the node did not respond', outcome });
+    const detail = isDirect
+      ? `the client port, ${url.host}, did not respond; without tokens, the browser must reach it to use data`
+      : 'the node did not respond';
+    throw new ApiError({ status: 0, title: 'No response', detail, outcome });
   }
   const document = response.headers.get('Content-Type')?.includes('json') ? JSON.parse(text) : null;
   if (response.ok) return document;

@@ -11,6 +11,7 @@ const setFault = (via, json) => request('POST', 'admin/faults', { json, via });
 
 export const cut = (node) => setFault(node, { kind: 'cut' });
 export const slow = (node) => setFault(node, { kind: 'slow', ms: SLOW_MS });
+export const healConnected = () => setFault(undefined, { kind: 'heal' });
 
 /** Clears a node's faults, and the other ends of its links, which `quorate fault` also sets. */
 export async function heal(node, members) {

@@ -8,7 +8,7 @@ export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? '
 export const latency = (seconds) => (seconds >= 1 ? `${number(seconds)} s` : `${number(seconds * 1000)} ms`);
 export const time = (date) => new Date(date).toLocaleTimeString('en-GB');
 export const dateTime = (date) => new Date(date).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'medium' });
-export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+export const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 
 /** Orders names so that n2 comes before n10. */
 export const byName = new Intl.Collator('en', { numeric: true }).compare;

@@ -4,17 +4,15 @@ import { confirm } from '../parts/confirm.js';
 import { get } from './api.js';
 import * as experiment from './experiment.js';
 import * as faults from './faults.js';
-import { getReplicas, objectId } from './objects.js';
+import { PLAYGROUND, getReplicas, objectId } from './objects.js';
 import { useAction, useResource } from './resource.js';
 import { setParams } from './route.js';
 import { useRef, useState } from './ui.js';
 
-/** The bucket in which the page overwrites values without asking. */
-const PLAYGROUND = 'playground';
 const MAX_LOG_ENTRIES = 20;
 const RECONNECT_TIMEOUT_MS = 15_000;
 
-/** `hasRelay` tells whether the page can reach the other nodes and inject faults. */
+/** `hasRelay` tells whether the page can reach the other nodes. Without it, faults apply to the connected node. */
 export function useLab(params, cluster, hasRelay) {
   const { bucket = PLAYGROUND, key = 'fruit', r = '1', w = 'quorum' } = params;
   const [draft, setDraft] = useState({ value: 'apple', repairs: true });
@@ -23,8 +21,8 @@ export function useLab(params, cluster, hasRelay) {
   const id = objectId(bucket, key);
 
   const inspect = () => (hasRelay ? faults.inspectThroughRelay(id) : getReplicas(id));
-  const copies = useResource(inspect, [bucket, key, hasRelay], 1000);
-  const repairPaused = useResource(() => hasRelay && faults.isRepairPaused(), [hasRelay], 2000);
+  const copies = useResource(inspect, [bucket, key, hasRelay], { intervalMs: 1000 });
+  const repairPaused = useResource(() => hasRelay && faults.isRepairPaused(), [hasRelay], { intervalMs: 2000 });
   const [log, setLog] = useState([]);
   const sent = useRef(0);
   const action = useAction();
@@ -54,9 +52,9 @@ export function useLab(params, cluster, hasRelay) {
     ...{ request, update, copies, log, isRepairPaused: repairPaused.data, isBusy: action.isBusy, error: action.error },
     write: async (changes) => (await mayOverwrite()) && run(() => send(experiment.write, changes)),
     read: (changes) => run(() => send(experiment.read, changes)),
-    cut: (node) => run(() => faults.cut(node)),
-    slow: (node) => run(() => faults.slow(node)),
-    heal: (node) => run(() => faults.heal(node, cluster.members)),
+    cut: (node) => run(() => faults.cut(hasRelay && node)),
+    slow: (node) => run(() => faults.slow(hasRelay && node)),
+    heal: (node) => run(() => (hasRelay ? faults.heal(node, cluster.members) : faults.healConnected())),
     pauseRepair: (isPaused) => run(() => faults.pauseRepair(isPaused, cluster.members)),
     /** Heals a node and reads from all replicas, with background repair paused so that only the read can repair it. */
     healAndRepair: (node, coordinator) =>

@@ -4,6 +4,9 @@ import { ApiError, get, request } from './api.js';
 
 const ENVELOPE = { Accept: 'application/vnd.quorate.object+json' };
 
+/** The default bucket, in which the quorum page overwrites values without asking. */
+export const PLAYGROUND = 'playground';
+
 /** Example `PATCH` bodies for the bucket modes whose values change by operations. */
 export const PATCH_EXAMPLES = {
   counter: '{"increment": 1}',

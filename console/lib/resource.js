@@ -5,11 +5,11 @@ import { useEffect, useMemo, useState } from './ui.js';
 const RETRY_MS = 2000;
 
 /**
- * Calls `load` whenever `inputs` change, and again every `intervalMs` while the tab is visible. Returns `data` and the
- * time `at` which it arrived, the latest `error`, and `reload`. A failure keeps the previous data, and is retried if
- * it may pass.
+ * Calls `load` whenever `inputs` or `refreshOn` change, and again every `intervalMs` while the tab is visible. Returns
+ * `data` and the time `at` which it arrived, the latest `error`, and `reload`. Only new `inputs` discard the previous
+ * data. A failure is retried if it may pass.
  */
-export function useResource(load, inputs, intervalMs) {
+export function useResource(load, inputs, { intervalMs, refreshOn = [] } = {}) {
   const identity = useMemo(() => ({}), inputs);
   const [state, setState] = useState({});
   const [reloads, setReloads] = useState(0);
@@ -36,7 +36,7 @@ export function useResource(load, inputs, intervalMs) {
       isCurrent = false;
       clearTimeout(timer);
     };
-  }, [identity, reloads]);
+  }, [identity, reloads, ...refreshOn]);
   return { ...(state.identity === identity && state), reload: () => setReloads((count) => count + 1) };
 }
 

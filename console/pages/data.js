@@ -26,7 +26,7 @@ export function DataPage({ params, cluster, access }) {
 }
 
 function Buckets({ selected, changes }) {
-  const buckets = useResource(() => get('v1/buckets', { all: true }), [changes]);
+  const buckets = useResource(() => get('v1/buckets', { all: true }), [], { refreshOn: [changes, selected] });
   const [typed, setTyped] = useState('');
   const item = (settings) =>
     html`<li>
@@ -59,7 +59,9 @@ function Bucket({ params, cluster, changes, onChange }) {
       ? html`<${Key} key=${key_b64} id=${{ bucket, key_b64 }} settings=${data} ...${{ label, cluster, onChange }} />`
       : html`<div class="card"><${Empty} title="Choose a key">Then see its value, its siblings and each replica's copy.<//></div>`;
   return html`<${Card} title=${bucket} aside=${settings.data && describe(settings.data)}>
-      <${KeyList} ...${{ bucket, prefix, cursor, changes }} selected=${key_b64} />
+      <${Loaded} resource=${settings}>
+        ${(data) => html`<${KeyList} settings=${data} selected=${key_b64} ...${{ prefix, cursor, changes }} />`}
+      <//>
     <//>
-    <div class="stack detail"><${Loaded} resource=${settings}>${detail}<//></div>`;
+    <div class="stack detail">${settings.data && detail(settings.data)}</div>`;
 }

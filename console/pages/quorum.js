@@ -1,7 +1,7 @@
 // Sends requests at chosen consistency levels, injects faults, and shows what each replica does.
 
 import { SLOW_MS, describeFaults } from '../lib/faults.js';
-import { byName, count } from '../lib/format.js';
+import { byName, count, sentence } from '../lib/format.js';
 import { useLab } from '../lib/lab.js';
 import { html } from '../lib/ui.js';
 import { Card, Checkbox, Failure, Loaded, NoData, Notice } from '../parts/basics.js';
@@ -22,6 +22,7 @@ function Lab({ params, cluster, access }) {
   const owners = sorted(lab.copies.data ?? []).map((copy) => copy.node);
   const coordinators = hasRelay ? cluster.members.map((member) => member.name) : [];
   const controls = hasRelay ? (copy) => html`<${FaultControls} copy=${copy} lab=${lab} />` : undefined;
+  const connected = cluster.members.find((member) => member.name === cluster.status.data?.node);
   const pause = html`<${Checkbox} label="Pause hints and anti-entropy" checked=${lab.isRepairPaused} onValue=${lab.pauseRepair} />`;
   return html`<h1 class="hidden">Try a quorum</h1>
     <div class="lab">
@@ -29,7 +30,7 @@ function Lab({ params, cluster, access }) {
         ${hasRelay && owners.length >= 3 &&
         html`<${Lesson} key="${bucket}/${key}" lab=${lab} owners=${owners} connectedTo=${cluster.status.data?.node} />`}
         <${RequestForm} request=${lab.request} onRequest=${lab.update} n=${owners.length} coordinators=${coordinators} lab=${lab} />
-        ${!hasRelay && html`<${Notice} title="Faults are not available">${access.relay_refusal ?? 'they need the admin right'}<//>`}
+        ${!hasRelay && html`<${OwnFaults} member=${connected} reason=${access.relay_refusal ?? 'they need the admin right'} lab=${lab} />`}
       </div>
       <div class="stack">
         <${Card} title=${html`Replicas of <code class="key">${bucket}/${key}</code>`} aside=${hasRelay && pause}>
@@ -41,6 +42,16 @@ function Lab({ params, cluster, access }) {
         <${RequestLog} entries=${lab.log} cluster=${cluster} />
       </div>
     </div>`;
+}
+
+/** The faults of the connected node, for a cluster whose other nodes the page cannot control. */
+function OwnFaults({ member, reason, lab }) {
+  const faults = member?.report?.faults;
+  if (!faults) return html`<${Notice} title="Faults are not available">${sentence(reason)}<//>`;
+  return html`<${Card} title="Faults on ${member.name}">
+    <p class="muted">${sentence(reason)}</p>
+    <${FaultControls} copy=${{ node: member.name, faults }} lab=${lab} />
+  <//>`;
 }
 
 function FaultControls({ copy: { node, faults = [], hints = [] }, lab }) {

@@ -2,18 +2,18 @@
 
 import { get } from '../lib/api.js';
 import { count, names, number } from '../lib/format.js';
-import { getOwners, objectId } from '../lib/objects.js';
+import { PLAYGROUND, getOwners, objectId } from '../lib/objects.js';
 import { movement, partitionCounts } from '../lib/placement.js';
 import { useResource } from '../lib/resource.js';
 import { link, setParams } from '../lib/route.js';
 import { html, useMemo } from '../lib/ui.js';
 import { Card, Empty, Failure, Loaded, NoData, NodeName, State, TextField } from '../parts/basics.js';
 import { LayoutChange } from '../parts/layout-change.js';
-import { RingDrawing } from '../parts/ring-drawing.js';
+import { CloseUp, RingDrawing } from '../parts/ring-drawing.js';
 
 export function RingPage(props) {
   const status = props.cluster.status.data;
-  const ring = useResource(() => get('admin/ring'), [status?.layout, status?.change?.complete]);
+  const ring = useResource(() => get('admin/ring'), [], { refreshOn: [status?.layout, status?.change?.complete] });
   return html`<h1 class="hidden">Ring</h1>
     <${Loaded} resource=${ring}>
       ${(data) =>
@@ -24,10 +24,11 @@ export function RingPage(props) {
 }
 
 function Ring({ ring, params, cluster, access }) {
-  const { bucket = 'playground', key = '', node } = params;
-  const canLocate = bucket && key && !access.data_refusal;
+  const { bucket = PLAYGROUND, key = '', node } = params;
+  const canLocate = key && !access.data_refusal;
   const states = cluster.members.map((member) => member.state).join();
-  const place = useResource(() => (canLocate ? getOwners(objectId(bucket, key)) : null), [bucket, key, ring, states]);
+  const locate = () => (canLocate ? getOwners(objectId(bucket, key)) : null);
+  const place = useResource(locate, [bucket, key], { refreshOn: [ring, states] });
   const moves = useMemo(() => movement(ring), [ring]);
   const change = cluster.status.data?.change;
   const lastChange = change?.complete && change.changes.length > 0 && `Last change: ${names(change.changes)}`;
@@ -43,12 +44,15 @@ function Ring({ ring, params, cluster, access }) {
       ${change && !change.complete && html`<${LayoutChange} change=${change} moves=${moves} cluster=${cluster} />`}
       <${Card} title="Find a key">
         <div class="fields">
-          <${TextField} label="Bucket" value=${bucket} onValue=${(text) => setParams({ bucket: text })} />
+          <${TextField} label="Bucket" placeholder=${PLAYGROUND} value=${params.bucket ?? ''} onValue=${(text) => setParams({ bucket: text })} />
           <${TextField} label="Key" placeholder="Type any key" value=${key} onValue=${(text) => setParams({ key: text })} />
         </div>
         ${key && access.data_refusal && html`<${NoData} access=${access} />`}
         <${Failure} error=${place.error} />
         ${place.data && html`<${Placement} place=${place.data} object=${{ bucket, key }} cluster=${cluster} />`}
+      <//>
+      <${Card} title="Close-up" aside="Owners at the default N">
+        <${CloseUp} ring=${ring} selected=${place.data?.partition} cluster=${cluster} />
       <//>
       <${Shares} ring=${ring} focus=${node} cluster=${cluster} />
     </div>

@@ -1,5 +1,6 @@
 // Small building blocks that all pages use.
 
+import { sentence } from '../lib/format.js';
 import { html } from '../lib/ui.js';
 
 const TONES = { ok: 'good', up: 'good', degraded: 'warn', syncing: 'warn', suspect: 'warn' };
@@ -33,7 +34,7 @@ export const TextField = ({ label, onValue, ...rest }) =>
 export const SelectField = ({ label, options, value, onValue }) =>
   html`<${Field} label=${label}>
     <select value=${value} onChange=${(event) => onValue(event.target.value)}>
-      ${options.map((option) => html`<option value=${option}>${option}</option>`)}
+      ${[...new Set([...options, value])].map((option) => html`<option value=${option}>${option}</option>`)}
     </select>
   <//>`;
 
@@ -62,4 +63,4 @@ export function Loaded({ resource: { data, error }, children }) {
 
 /** Explains why this admin port does not pass requests to the client API. */
 export const NoData = ({ access }) =>
-  html`<${Notice} tone="warn" title="Data is not available on this address">${access.data_refusal}<//>`;
+  html`<${Notice} tone="warn" title="Data is not available on this address">${sentence(access.data_refusal)}<//>`;

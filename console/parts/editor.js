@@ -1,8 +1,14 @@
 // Forms that change a key. The editor keeps the metadata and the expiry time of the sibling that it starts from.
 
 import { PATCH_EXAMPLES } from '../lib/objects.js';
-import { html, submitting, useEffect, useRef, useState } from '../lib/ui.js';
+import { html, submitting, useEffect, useMemo, useRef, useState } from '../lib/ui.js';
 import { Field, TextField } from './basics.js';
+
+const PATCH_HELP = {
+  counter: 'Give the amount to add, which may be negative.',
+  set: 'List the members to add or remove, such as "add": ["tea"].',
+  map: 'Name the fields to change, such as "set": {"city": "Oslo"}, "increment": {"visits": 1} or "remove": ["city"].',
+};
 
 /** Returns a batch operation that stores a sibling again, unchanged. */
 export function putOf({ value_b64, content_type, meta, expires_at }) {
@@ -47,8 +53,11 @@ export function ValueEditor({ base, onSave, onCancel }) {
 
 export function PatchEditor({ mode, onSave, onCancel }) {
   const [body, setBody] = useState(PATCH_EXAMPLES[mode]);
-  return html`<form class="stack" onSubmit=${submitting(() => onSave(body))}>
-    <${TextArea} label="Change to the ${mode}, as JSON" rows="3" value=${body} onValue=${setBody} />
+  // Applying the same change again after an unknown outcome must not count it twice.
+  const idempotencyKey = useMemo(() => crypto.getRandomValues(new Uint32Array(4)).join('-'), [body]);
+  return html`<form class="stack" onSubmit=${submitting(() => onSave(body, idempotencyKey))}>
+    <p class="muted">A ${mode} is not overwritten. ${PATCH_HELP[mode]}</p>
+    <${TextArea} label="Change, as JSON" rows="3" value=${body} onValue=${setBody} />
     <${Buttons} action="Apply" onCancel=${onCancel} />
   </form>`;
 }

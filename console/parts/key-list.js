@@ -11,9 +11,10 @@ const PAGE_KEYS = 50;
 const TYPING_PAUSE_MS = 200;
 
 /** The list is loaded again whenever `changes` rises. */
-export function KeyList({ bucket, prefix = '', cursor, selected, changes }) {
-  const page = useResource(() => listKeys(bucket, { prefix, cursor, limit: PAGE_KEYS }), [bucket, prefix, cursor]);
-  useEffect(() => void (changes && page.reload()), [changes]);
+export function KeyList({ settings: { bucket, role, backing }, prefix = '', cursor, selected, changes }) {
+  const isCache = role === 'cache';
+  const load = () => (isCache ? null : listKeys(bucket, { prefix, cursor, limit: PAGE_KEYS }));
+  const page = useResource(load, [bucket, prefix, cursor], { refreshOn: [changes] });
   const [typed, setTyped] = useState(prefix);
   useEffect(() => setTyped(prefix), [prefix]);
   useEffect(() => {
@@ -42,7 +43,12 @@ export function KeyList({ bucket, prefix = '', cursor, selected, changes }) {
     </div>`}
   `;
   return html`<form class="fields" onSubmit=${submitting(open)}>
-      <${TextField} label="Key or prefix" value=${typed} onValue=${setTyped} /><button>Open</button>
+      <${TextField} label=${isCache ? 'Key' : 'Key or prefix'} value=${typed} onValue=${setTyped} /><button>Open</button>
     </form>
-    <${Loaded} resource=${page}>${list}<//>`;
+    ${isCache ? html`<${CacheNote} backing=${backing} />` : html`<${Loaded} resource=${page}>${list}<//>`}`;
 }
+
+const CacheNote = ({ backing }) =>
+  html`<${Empty} title="A cache does not list its keys">
+    Type a key and choose Open${backing && html`, or browse <a href=${link('data', { bucket: backing })}>${backing}</a>`}.
+  <//>`;

@@ -15,7 +15,7 @@ export function Key({ id, label, settings, cluster, onChange }) {
   const hasReplicas = settings.role !== 'cache';
   // The key is read once, so a write replaces only what the user has seen. Read repair would hide stale replicas.
   const read = useResource(() => sendObject('GET', id, { query: { repair: 'off' } }), []);
-  const copies = useResource(() => (hasReplicas ? getReplicas(id) : null), [], POLL_MS);
+  const copies = useResource(() => (hasReplicas ? getReplicas(id) : null), [], { intervalMs: POLL_MS });
   const reload = () => [read, copies].forEach((resource) => resource.reload());
   const changed = () => {
     reload();
@@ -30,7 +30,7 @@ export function Key({ id, label, settings, cluster, onChange }) {
     ${hasReplicas &&
     html`<${Card} title="Replicas" aside="Live. Looking does not repair them.">
       <${Loaded} resource=${copies}>
-        ${(data) => html`<${Replicas} copies=${data} cluster=${cluster} hidesValues=${settings.mode in PATCH_EXAMPLES} />`}
+        ${(data) => html`<${Replicas} copies=${data} cluster=${cluster} />`}
       <//>
     <//>`}
   `;
@@ -53,9 +53,10 @@ function Versions({ id, label, settings, object, onChange }) {
     const question = siblings.length > 0 && { title: `${verb} this key?`, text, action: verb };
     return change(question, () => replace(id, settings, object, operation));
   };
-  const patch = (body) => {
+  const patch = (body, idempotencyKey) => {
     const question = { title: 'Apply this change?', text: `${body} is applied to ${label}.`, action: 'Apply' };
-    const headers = { 'Content-Type': 'application/json', ...(object.context && { 'Quorate-Context': object.context }) };
+    const context = object.context && { 'Quorate-Context': object.context };
+    const headers = { 'Content-Type': 'application/json', 'Idempotency-Key': idempotencyKey, ...context };
     return change(question, () => sendObject('PATCH', id, { body, headers }));
   };
   const save = (operation) => write(siblings.length > 1 ? 'Resolve' : 'Overwrite', operation);
@@ -79,7 +80,7 @@ function Versions({ id, label, settings, object, onChange }) {
     ${editing && isPatched && html`<${PatchEditor} mode=${settings.mode} onSave=${patch} onCancel=${cancel} />`}
     ${editing && !isPatched && html`<${ValueEditor} base=${base} onSave=${save} onCancel=${cancel} />`}
     ${!editing &&
-    html`<div class="row">
+    html`<div class="row actions">
       <button class="primary" onClick=${() => setEditing(true)}>${['Create', 'Edit'][siblings.length] ?? 'Merge'}</button>
       ${siblings.length > 0 && html`<button class="danger" onClick=${() => write('Delete', { op: 'delete' })}>Delete</button>`}
     </div>`}

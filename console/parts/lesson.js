@@ -1,5 +1,6 @@
 // A guided experiment: cause a stale read, and watch a hint or read repair fix it.
 
+import { names } from '../lib/format.js';
 import { html, useState } from '../lib/ui.js';
 import { Card } from './basics.js';
 
@@ -42,9 +43,11 @@ export function Lesson({ lab, owners, connectedTo }) {
       ${label}
     </button>`;
   const step = ({ text }, index) => html`<li class=${index < done ? 'done' : ''} aria-current=${index === done && 'step'}>${text}</li>`;
+  const faulty = (lab.copies.data ?? []).filter(({ faults }) => faults?.length).map(({ node }) => node);
   const restart = { label: 'Start again', run: () => setDone(0) };
   return html`<${Card} title="Cause a stale read" aside="${done} of ${steps.length} done">
     <ol class="lesson">${steps.map(step)}</ol>
+    ${done === 0 && faulty.length > 0 && html`<p class="flag warn">First heal ${names(faulty)}.</p>`}
     <div class="stack tight">${(steps[done]?.choices ?? [restart]).map(button)}</div>
   <//>`;
 }

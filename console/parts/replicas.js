@@ -14,6 +14,7 @@ const WITHOUT_VALUE = {
 };
 
 const isKnown = ({ state }) => state !== 'unreachable' && state !== 'failed';
+const contents = ({ siblings }) => siblings.map(({ dot, value_b64 }) => `${dot} ${value_b64}`).join();
 
 /** Returns a tone and a label that compare one copy with the others. */
 function verdict(copy, copies) {
@@ -23,13 +24,16 @@ function verdict(copy, copies) {
   // The response has no timestamp for a delete, so it cannot be ordered against a value.
   if (known.some(({ state }) => state === 'deleted')) return ['warn', 'differs'];
   const latest = newestStamp(known.flatMap(({ siblings }) => siblings));
-  return newestStamp(copy.siblings) === latest ? ['good', 'latest write'] : ['warn', 'stale'];
+  if (newestStamp(copy.siblings) !== latest) return ['warn', 'stale'];
+  // A copy with the latest write can still lack an older, concurrent one.
+  const rivals = known.filter(({ siblings }) => newestStamp(siblings) === latest);
+  return rivals.every((rival) => contents(rival) === contents(copy)) ? ['good', 'latest write'] : ['warn', 'differs'];
 }
 
-/** `footer` may render more for each copy. `hidesValues` is for buckets whose stored form is not what a client reads. */
-export function Replicas({ copies, cluster, footer, hidesValues }) {
+/** `footer` may render more for each copy. */
+export function Replicas({ copies, cluster, footer }) {
   const version = (sibling) =>
-    html`${!hidesValues && html`<${Value} sibling=${sibling} />`}
+    html`<${Value} sibling=${sibling} />
       <p class="muted" title="Version ${sibling.dot}">
         Written ${time(sibling.written_at)}${sibling.expires_at && html`, <${Countdown} until=${sibling.expires_at} />`}
       </p>`;

@@ -5,6 +5,8 @@ import { html, useMemo } from '../lib/ui.js';
 
 const OUTER = 86;
 const INNER = 53;
+/** Partitions that the close-up shows on each side of its centre. */
+const NEIGHBOURS = 4;
 
 /** Returns the coordinates at a radius and a share of the full turn. */
 function point(radius, turn) {
@@ -43,15 +45,37 @@ export function RingDrawing({ ring, cluster, place, focus, moving }) {
   return html`<svg class="ring" viewBox="-100 -100 200 200" role="img" aria-label=${label}>
     ${paths.map(([name, d]) => html`<path d=${d} fill=${cluster.colorOf(name)} opacity=${opacity(name)} />`)}
     <path class="moving" d=${movingPath} />
-    ${place && html`<${Marker} turn=${parseInt(place.token, 16) / 2 ** 64} />`}
+    ${place && html`<${Marker} place=${place} cluster=${cluster} />`}
     <text class="caption" y="-12">${place ? 'partition' : `layout v${ring.version}`}</text>
     <text class="figure" y="6">${place ? place.partition : number(ring.q)}</text>
     <text class="caption" y="17">${place ? `of ${number(ring.q)}` : 'partitions'}</text>
   </svg>`;
 }
 
-function Marker({ turn }) {
+/** A line through the key's place, with a dot for each of its replicas. */
+function Marker({ place: { token, owners }, cluster }) {
+  const turn = parseInt(token, 16) / 2 ** 64;
+  const width = (OUTER - INNER) / owners.length;
+  const replica = ({ node }, rank) => {
+    const [x, y] = point(OUTER - (rank + 0.43) * width, turn);
+    return html`<circle class="owner" cx=${x} cy=${y} r=${Math.min(4, width * 0.42)} fill=${cluster.colorOf(node)} />`;
+  };
   const [cx, cy] = point(95, turn);
   const d = `M${point(INNER - 5, turn)} L${cx},${cy}`;
-  return html`<g class="marker"><path class="halo" d=${d} /><path d=${d} /><circle cx=${cx} cy=${cy} r="3" /></g>`;
+  return html`<g class="marker">
+    <path class="halo" d=${d} /><path d=${d} /><circle class="pin" cx=${cx} cy=${cy} r="2" />${owners.map(replica)}
+  </g>`;
+}
+
+/** A few partitions with their owners' names: those around `selected`, or else the first. */
+export function CloseUp({ ring: { partitions }, selected, cluster }) {
+  const length = Math.min(2 * NEIGHBOURS + 1, partitions.length);
+  const first = selected === undefined ? 0 : selected - Math.floor(length / 2) + partitions.length;
+  const column = ({ id, owners }) =>
+    html`<li aria-current=${id === selected}>
+      <span class="muted">${id}</span>
+      ${owners.map((name) => html`<span class="band" title=${name} style=${{ '--owner': cluster.colorOf(name) }}>${name}</span>`)}
+    </li>`;
+  const shown = Array.from({ length }, (_, index) => partitions[(first + index) % partitions.length]);
+  return html`<ol class="close-up" aria-label="Partitions">${shown.map(column)}</ol>`;
 }

@@ -4,6 +4,27 @@ import { names } from '../lib/format.js';
 import { html } from '../lib/ui.js';
 import { Card } from './basics.js';
 
+const WAIT = 'Wait: the node resolves this itself. If it stays, run the command.';
+
+/** Remedies for the codes whose text and command do not give one. */
+const REMEDIES = {
+  member_down: 'Start the node, or repair its network. If it is permanently lost, replace or remove it.',
+  too_few_live: 'Start the nodes that are down, or wait until they have synced.',
+  fewer_than_n: 'Add nodes, or use a lower replication factor.',
+  settings_differ: 'Give all nodes the same [cluster] settings, and restart those that you change.',
+  joiner_unreachable: "Check the new node's node.advertise, and that the members can reach its peer port.",
+  coordinates_nothing: "Check the node's clock and its log. Other nodes coordinate its writes meanwhile.",
+  stays_out: 'Correct the cause, and restart the node.',
+  hints_unreadable: 'Check the disk. After a downgrade, run the newer version until its hints are delivered.',
+  change_is_slow: "Check these members' load, and that their workers are not paused.",
+  reduced_redundancy: 'Stop no other node until the change is complete.',
+  starting: WAIT,
+  waiting: 'Start the other seeds, or admit this node to the cluster.',
+  syncing: WAIT,
+  quarantined: WAIT,
+  transfer_failed: WAIT,
+};
+
 /** Merges the warnings that several members report about one subject. The connected node's wording comes first. */
 function collect(status, members) {
   const others = members.filter(({ name }) => name !== status.node);
@@ -23,10 +44,14 @@ function collect(status, members) {
 export function Warnings({ status, members }) {
   const warnings = collect(status, members);
   if (!warnings.length) return null;
-  const item = ({ text, command, reporters }) =>
+  const item = ({ code, text, command, reporters }) =>
     html`<li>
-      <div>${text}<div class="muted">Reported by ${names(reporters)}</div></div>
-      <div class="remedy"><span class="muted">${command ? 'Remedy' : 'Diagnose'}</span><code>${command || 'quorate doctor'}</code></div>
+      <div>
+        <b>${text}</b>
+        ${REMEDIES[code] && html`<p>${REMEDIES[code]}</p>`}
+        <p class="muted">Reported by ${names(reporters)}</p>
+      </div>
+      <div class="remedy"><span class="muted">Run</span><code>${command || 'quorate doctor'}</code></div>
     </li>`;
   return html`<${Card} title="Needs attention"><ul class="warnings">${warnings.map(item)}</ul><//>`;
 }

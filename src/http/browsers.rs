@@ -1,11 +1,11 @@
 //! Protection against cross-site requests, and CORS for the allowed origins.
 //!
 //! Any web page can make a browser send a POST, even to loopback. Browsers add `Origin` to every request that is not a
-//! GET or HEAD, so such a request is refused unless the origin is allowed. The only other exception is the console, on the
-//! admin listener. DNS rebinding can give a foreign page that same origin, but neither a token nor an IP address as its
-//! host name.
+//! GET or HEAD, so such a request is refused unless the origin is allowed. The only other exception is the node's own
+//! console. DNS rebinding can give a foreign page that same origin, but neither a token nor an IP address as its host
+//! name.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use axum::body::Body;
 use http::request::Parts;
@@ -34,6 +34,13 @@ impl AllowedOrigin {
         (is_same_origin && (needs_token || host(request) != Host::Name)).then(|| Self(origin.clone()))
     }
 
+    /// Returns the origin of a request to the client listener if it is the console on `admin_port` of the same host.
+    pub(super) fn of_admin_port(request: &HeaderMap, admin_port: u16) -> Option<Self> {
+        let origin = request.get(header::ORIGIN)?;
+        let page: Authority = origin.to_str().ok()?.split_once("://")?.1.parse().ok()?;
+        (is_console(&page, admin_port) && page.host() == authority(request)?.host()).then(|| Self(origin.clone()))
+    }
+
     /// Lets the page read the response.
     pub(super) fn expose(self, response: &mut HeaderMap) {
         response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, self.0);
@@ -53,8 +60,18 @@ pub(super) enum Host {
     Name,
 }
 
+pub(super) fn authority(request: &HeaderMap) -> Option<Authority> {
+    Authority::try_from(request.get(header::HOST)?.as_bytes()).ok()
+}
+
+/// Returns whether a page at this address is a console that may use its host's client port. A DNS name could have been
+/// rebound, and a content security policy cannot name an IPv6 address.
+pub(super) fn is_console(page: &Authority, admin_port: u16) -> bool {
+    page.port_u16() == Some(admin_port) && (page.host() == "localhost" || page.host().parse::<Ipv4Addr>().is_ok())
+}
+
 pub(super) fn host(request: &HeaderMap) -> Host {
-    let authority = request.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    let authority = authority(request);
     let host = authority.as_ref().map_or("", Authority::host);
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(address) if address.is_loopback() => Host::Loopback,

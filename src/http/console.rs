@@ -1,11 +1,11 @@
 //! The server side of the web console, on the admin listener.
 //!
-//! The page talks only to the origin that it came from, so that listener serves these paths besides the admin API:
+//! That listener serves these paths besides the admin API:
 //!
 //! | Path | Content |
 //! |---|---|
 //! | `/console/` | The page's files, and what this listener lets it do. They are public |
-//! | `/v1/` | The client API, for callers that could also use the client listener (see [`reach`]) |
+//! | `/v1/` | The client API, with tokens or on a test node (see [`reach`]) |
 //! | `/nodes/NAME/` | These same paths on another node of a local test cluster (see [`relay`]) |
 
 mod files;
@@ -61,7 +61,7 @@ impl Console {
         if is_file {
             let (start, answer) = (self.api.start_request(), self.serve_file(&parts));
             let mut response = self.answer(&parts, body, start, answer);
-            files::add_policy(response.headers_mut());
+            files::add_policy(response.headers_mut(), reach::direct_address(self, &parts.headers).as_deref());
             return Dispatch::Answered(response);
         }
         let checked = self.admit(&parts, remote).and_then(|()| match relayed {
@@ -103,13 +103,13 @@ impl Console {
                 Ok(redirect)
             }
             Some("access.json") => {
-                let data = self.check_data(parts);
-                let relay = data.and_then(|()| relay::check_enabled(self));
+                let (data, direct) = (reach::check(self, &parts.headers), reach::direct_address(self, &parts.headers));
                 let reason = |checked: Result<(), Refusal>| checked.err().map(|refusal| refusal.to_string());
                 json(&json!({
                     "needs_token": self.needs_token(),
-                    "data_refusal": reason(data),
-                    "relay_refusal": reason(relay),
+                    "data_refusal": reason(data).filter(|_| direct.is_none()),
+                    "client_address": direct,
+                    "relay_refusal": reason(relay::check_enabled(self).and(data)),
                 }))
             }
             Some(name) => files::get(name).ok_or_else(Problem::unrouted),
@@ -125,11 +125,7 @@ impl Console {
             let detail = "this is the admin port; send requests for data to the client port";
             return Err(Problem::new(codes::NO_SUCH_ROUTE, detail));
         }
-        self.check_data(parts).map_err(|refusal| caller.deny(refusal.into()))
-    }
-
-    fn check_data(&self, parts: &Parts) -> Result<(), Refusal> {
-        reach::check(self.addresses, self.api.security.policy().tokens.is_some(), &parts.headers)
+        reach::check(self, &parts.headers).map_err(|refusal| caller.deny(refusal.into()))
     }
 
     fn needs_token(&self) -> bool {

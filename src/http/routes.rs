@@ -34,6 +34,8 @@ pub struct Routes {
     console: Option<Console>,
     /// The client listener's routes, to which the console may pass requests.
     client: Option<Arc<Routes>>,
+    /// The port of the console that may call this listener, if this is a client listener.
+    console_port: Option<u16>,
 }
 
 impl Routes {
@@ -48,9 +50,10 @@ impl Routes {
     }
 
     /// Lets the console use the routes of the client listener, as far as the listeners' addresses allow.
-    pub(crate) fn connect_console(&mut self, client: Self, addresses: ListenAddresses) {
+    pub(crate) fn connect_console(&mut self, client: &mut Self, addresses: ListenAddresses) {
         if let Some(console) = &mut self.console {
-            (console.addresses, self.client) = (Some(addresses), Some(Arc::new(client)));
+            (console.addresses, self.client) = (Some(addresses), Some(Arc::new(client.clone())));
+            client.console_port = Some(addresses.admin.port());
         }
     }
 
@@ -95,6 +98,7 @@ impl Routes {
     pub(super) async fn handle(&self, connection: &Connection, mut request: Request<Incoming>) -> Response<AnyBody> {
         mark_if_truncated(connection, &mut request);
         let origin = self.objects.as_ref().and_then(|api| AllowedOrigin::of(&api.security, request.headers()));
+        let origin = origin.or_else(|| AllowedOrigin::of_admin_port(request.headers(), self.console_port?));
         if let Some(origin) = &origin {
             request.extensions_mut().insert(origin.clone());
         }
@@ -122,7 +126,7 @@ impl Routes {
 
 impl From<Router> for Routes {
     fn from(rest: Router) -> Self {
-        Self { objects: None, rest: TowerToHyperService::new(rest), console: None, client: None }
+        Self { objects: None, rest: TowerToHyperService::new(rest), console: None, client: None, console_port: None }
     }
 }
 

@@ -86,10 +86,10 @@ impl BoundListeners {
         let api = Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone());
         let api = Arc::new(api.with_response_budget(Arc::clone(&listeners.responses)));
         let clients = Connections::new();
-        let client_routes = client_router(Arc::clone(&api));
+        let mut client_routes = client_router(Arc::clone(&api));
         let mut admin_routes = admin_router(Arc::clone(&api), self.config.admin_token);
         if let (Some(client), Some(admin)) = (listeners.client_addr, listeners.admin_addr) {
-            admin_routes.connect_console(client_routes.clone(), ListenAddresses { client, admin });
+            admin_routes.connect_console(&mut client_routes, ListenAddresses { client, admin });
         }
         for (socket, routes, connections, limits) in [
             (self.client, client_routes, Arc::clone(&clients), listeners.clients.clone()),

@@ -1,14 +1,19 @@
-// Drives the console in headless Chromium. QUORATE_CHROMIUM names the program.
+// Drives the console in headless Chromium. QUORATE_CHROMIUM names the program. If QUORATE_CONSOLE_DIR is set, the
+// browser loads the scripts and styles from there instead of from the binary.
 
 import assert from 'node:assert/strict';
 import { after, before, it } from 'node:test';
 import { chromium } from 'playwright-core';
 import { PATIENCE_MS } from './nodes.js';
 
+const DIRECTORY = process.env.QUORATE_CONSOLE_DIR;
+
+const serveFromDirectory = (route) => route.fulfill({ path: route.request().url().replace(/^.*\/console/, DIRECTORY) });
+
 /**
  * Returns a function that defines a test with a fresh tab. The test fails if the page logs an error, breaks its content
- * security policy or requests anything from another origin. Chromium also logs every request that fails, so a test
- * passes the statuses that it expects as `failures`.
+ * security policy or requests anything from more than `ports` ports of the node. Chromium also logs every request that
+ * fails, so a test passes the statuses that it expects as `failures`.
  */
 export function browserTests() {
   let browser;
@@ -17,10 +22,11 @@ export function browserTests() {
     browser = await chromium.launch({ executablePath: process.env.QUORATE_CHROMIUM, args });
   });
   after(() => browser.close());
-  return (name, body, { failures } = {}) =>
+  return (name, body, { failures, ports = 1 } = {}) =>
     it(name, async (test) => {
       const page = await browser.newPage();
       page.setDefaultTimeout(PATIENCE_MS);
+      if (DIRECTORY) await page.route(/\/console\/.*\.(js|css)$/, serveFromDirectory);
       const [errors, origins] = [[], new Set()];
       page.on('pageerror', (error) => errors.push(error.stack));
       page.on('request', (request) => origins.add(new URL(request.url()).origin));
@@ -37,7 +43,7 @@ export function browserTests() {
         await page.close();
       }
       assert.deepEqual(errors, []);
-      assert.equal(origins.size, 1);
+      assert.equal(origins.size, ports);
     });
 }
 

@@ -11,6 +11,8 @@ import { promisify } from 'node:util';
 
 export const PATIENCE_MS = 60_000;
 const BINARY = process.env.QUORATE_BINARY;
+/** With few partitions and a long timeout, requests succeed on a loaded machine. */
+const SETTINGS = ['cluster.partitions=64', 'node.timeout=20s', 'node.disk_reserve=64MiB', 'node.log.filter=error'];
 
 /** Runs a `quorate` command, and returns its output. */
 export const quorate = async (...args) => (await promisify(execFile)(BINARY, args)).stdout.trim();
@@ -35,6 +37,8 @@ async function reservePorts() {
 export class Cluster {
   directory = mkdtempSync(join(tmpdir(), 'quorate-console-'));
   #processes = new Map();
+  /** The offset of each listener within a node's ten ports. */
+  offsets = { client: 0, admin: 1, peer: 2 };
 
   async start(size, ...flags) {
     Object.assign(this, { size, flags, base: await reservePorts() });
@@ -44,24 +48,26 @@ export class Cluster {
     await Promise.all(numbers.map((number) => this.waitUntilReady(number)));
   }
 
-  #address = (number, service) => `127.0.0.1:${this.base + 10 * (number - 1) + service}`;
-  client = (number = 1) => `http://${this.#address(number, 0)}`;
-  admin = (number = 1) => `http://${this.#address(number, 1)}`;
+  #address = (number, service) => `127.0.0.1:${this.base + 10 * (number - 1) + this.offsets[service]}`;
+  client = (number = 1) => `http://${this.#address(number, 'client')}`;
+  admin = (number = 1) => `http://${this.#address(number, 'admin')}`;
 
   startNode(number, ...flags) {
-    const seeds = Array.from({ length: this.size }, (_, index) => `--seed=${this.#address(index + 1, 2)}`);
+    const seeds = Array.from({ length: this.size }, (_, index) => `--seed=${this.#address(index + 1, 'peer')}`);
     const args = [
       ...['server', `--name=n${number}`, `--zone=z${number}`, `--data-dir=${join(this.directory, `n${number}`)}`],
-      ...['client', 'admin', 'peer'].map((name, service) => `--${name}-listen=${this.#address(number, service)}`),
-      ...['--set=node.disk_reserve=64MiB', '--set=node.log.filter=error', ...seeds, ...this.flags, ...flags],
+      ...Object.keys(this.offsets).map((service) => `--${service}-listen=${this.#address(number, service)}`),
+      ...[...SETTINGS.map((setting) => `--set=${setting}`), ...seeds, ...this.flags, ...flags],
     ];
     this.#processes.set(number, spawn(BINARY, args, { stdio: ['ignore', 'ignore', 'inherit'] }));
   }
 
-  waitUntilReady(number) {
+  async waitUntilReady(number) {
+    const child = this.#processes.get(number);
     // Lines after `ok` list what a ready node lacks, such as other members.
     const isReady = async () => (await (await fetch(`${this.admin(number)}/readyz`)).text()) === 'ok\n';
-    return eventually(`n${number} is ready`, isReady);
+    await eventually(`n${number} is ready`, async () => child.exitCode !== null || isReady());
+    if (child.exitCode !== null) throw new Error(`n${number} exited with status ${child.exitCode}`);
   }
 
   async kill(number) {
@@ -78,7 +84,7 @@ export class Cluster {
 
   /** Writes to all replicas without a context, so a second write adds a sibling. */
   async put(bucket, key, body, headers) {
-    const response = await this.send('PUT', `/v1/kv/${bucket}/${encodeURIComponent(key)}?w=all&timeout=10s`, body, headers);
+    const response = await this.send('PUT', `/v1/kv/${bucket}/${encodeURIComponent(key)}?w=all`, body, headers);
     if (!response.ok) throw new Error(await response.text());
   }
 

@@ -56,7 +56,8 @@ describe('three nodes', () => {
     await see(page, place.token);
     const shown = await labelled(page, 'Replicas').locator('th').allInnerTexts();
     assert.deepEqual(shown, place.owners.map((owner) => owner.node));
-    assert.equal(await page.locator('.ring .marker').count(), 1);
+    assert.equal(await page.locator('.ring .marker .owner').count(), 3);
+    assert.deepEqual(await page.locator('.close-up [aria-current=true] span').allInnerTexts(), [`${place.partition}`, ...shown]);
   });
 
   test('siblings are resolved with the context that was read, so a later write survives', async (page) => {
@@ -113,7 +114,7 @@ describe('three nodes', () => {
       await fill(page, 'Value', 'mine');
       await click(page, 'Save');
       await confirm(page, 'Overwrite');
-      await page.getByRole('alert').waitFor();
+      await see(page.getByRole('alert'), 'Precondition failed');
       assert.deepEqual(await values(`${bucket}/k`), ['rival']);
 
       await click(page, 'Read again');
@@ -122,6 +123,32 @@ describe('three nodes', () => {
       await confirm(page, 'Overwrite');
       await see(labelled(page, 'Siblings'), 'mine');
     }
+    await see(page, 'A cache does not list its keys');
+  });
+
+  test('a counter, a set and a map show one value per replica, and change by operations', async (page) => {
+    for (const [mode, first, rival, change, expected] of [
+      ['counter', '{"increment": 2}', '{"increment": 3}', '{"increment": -1}', '4'],
+      // The removal has the context that was read, so it spares the member that was added again.
+      ['set', '{"add": ["a", "b"]}', '{"add": ["b", "c"]}', '{"remove": ["a", "b"]}', '["b","c"]'],
+      ['map', '{"set": {"f": "x"}}', '{"increment": {"g": 2}}', '{"increment": {"g": 5}}', '{"f":"x","g":7}'],
+    ]) {
+      const patch = async (body) => assert.ok((await cluster.send('PATCH', `/v1/kv/${mode}/k?w=all`, body)).ok);
+      await cluster.run('bucket', 'set', mode, `mode=${mode}`);
+      await patch(first);
+      await visit(page, 'data', { bucket: mode, key: 'k' });
+      await see(labelled(page, 'Buckets'), mode);
+      await click(page, 'Edit');
+      await patch(rival);
+      await fill(page, 'Change, as JSON', change);
+      await click(page, 'Apply');
+      await confirm(page, 'Apply');
+      const shown = () => page.locator('.value').allInnerTexts();
+      await eventually(`the key and its replicas show ${expected}`, async () => `${await shown()}` === `${Array(4).fill(expected)}`);
+    }
+    await click(page, 'Delete');
+    await confirm(page, 'Delete');
+    await see(page, 'This key has no value');
   });
 
   test('a key and a value that contain HTML stay text, and a binary key opens', async (page) => {
@@ -177,7 +204,7 @@ describe('three nodes', () => {
       await see(page.locator('summary'), 'stale read');
       assert.match(await page.locator('summary').first().innerText(), /“apple”\s*stale read/);
       assert.deepEqual(await page.locator('details[open] li:has(.counted) .node-name').allInnerTexts(), ['n3']);
-      await Promise.all([see(n3, 'stale'), see(n3, 'Cut off from n1, n2'), see(n1, 'Holds 1 hint for n3')]);
+      await Promise.all([see(n3, 'stale'), see(n3, 'Cut off from n1, n2'), see(n1, /Holds \d+ hints? for n3/)]);
 
       await click(page, `Heal, and ${repair}`);
       await Promise.all([see(n3, 'banana'), see(n3, 'in sync'), see(page, '5 of 5 done')]);
@@ -205,7 +232,7 @@ describe('three nodes', () => {
     await cluster.kill(3);
     await see(labelled(page, 'n3'), /Down for/);
     await see(page, '2 of 3 nodes up');
-    assert.match(await page.locator('.warnings li', { hasText: 'n3' }).first().locator('code').innerText(), /^quorate /);
+    await see(page.locator('.warnings li', { hasText: /n3 at \S+ is down/ }), 'Start the node');
   });
 
   test(

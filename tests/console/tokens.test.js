@@ -44,7 +44,7 @@ describe('tokens', () => {
       await click(page, 'Cut n1');
       await see(page, 'token reader has no admin right');
       await open(page, cluster.admin(), 'data', { bucket: 'secrets', key: 'anna' });
-      await see(page, 'token reader has no read right on bucket secrets');
+      await see(page, 'token reader has no right on bucket secrets');
       assert.equal(await (await cluster.send('GET', '/v1/kv/carts/anna', undefined, bearer('reader'))).text(), 'tea');
 
       const { cookies, origins } = await page.context().storageState();

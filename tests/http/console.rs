@@ -109,7 +109,38 @@ async fn every_file_is_served_without_a_token_under_a_strict_policy_and_within_t
 }
 
 #[tokio::test]
-async fn without_tokens_only_the_local_console_gets_data() {
+async fn without_tokens_the_admin_port_serves_no_data_and_the_console_uses_the_client_port() {
+    let node = start(single_node().client_listen(LOOPBACK).admin_listen(LOOPBACK)).await;
+    let (client, admin) = (node.client_addr().unwrap().port(), node.admin_addr().unwrap().port());
+    // A tunnel or a proxy to the admin port can send exactly what a local browser sends.
+    assert_no_data(&node, &[("host", &format!("localhost:{admin}")), FROM_SCRIPT], 403).await;
+
+    for (host, port, is_console) in [
+        ("localhost", admin, true),
+        ("127.0.0.1", admin, true),
+        ("localhost", client, false),
+        ("db.test", admin, false),
+        ("localhost.db.test", admin, false),
+    ] {
+        let (page, api) = (format!("{host}:{port}"), format!("{host}:{client}"));
+        let response = send(node.admin_addr(), "GET", "/console/access.json", &[("host", &page)], "").await;
+        assert_eq!(response.json()["client_address"], json!(is_console.then_some(&api)), "{page}");
+        assert_eq!(response.json()["data_refusal"].is_null(), is_console, "{page}");
+        let sources = response.header("content-security-policy").unwrap().split_once("connect-src 'self'").unwrap().1;
+        assert_eq!(sources.trim(), if is_console { api.as_str() } else { "" });
+
+        let origin = format!("http://{page}");
+        let response = send(node.client_addr(), "PUT", KEY, &[("host", &api), ("origin", &origin)], "tea").await;
+        assert_eq!(response.status, if is_console { 204 } else { 403 }, "{page}");
+        assert_eq!(response.header("access-control-allow-origin"), is_console.then_some(origin.as_str()));
+    }
+    let other_host = [LOCALHOST, ("origin", &format!("http://127.0.0.2:{admin}"))];
+    assert_eq!(send(node.client_addr(), "DELETE", KEY, &other_host, "").await.status, 403);
+    embedded::stop(vec![node]).await;
+}
+
+#[tokio::test]
+async fn a_test_node_without_tokens_gives_data_only_to_the_local_console() {
     let node = start(builder(LOOPBACK, LOOPBACK)).await;
     let html = [LOCALHOST, ("content-type", "text/html")];
     assert_eq!(send(node.client_addr(), "PUT", KEY, &html, "<b>tea</b>").await.status, 204);
@@ -154,7 +185,7 @@ async fn an_admin_listener_that_reaches_further_than_the_client_listener_serves_
     ] {
         let node = start(builder).await;
         assert_no_data(&node, &[LOCALHOST, FROM_SCRIPT, ("authorization", "Bearer writer")], 403).await;
-        let access = from_console(&node, "GET", "/console/access.json", "", "").await.json();
+        let access = send(node.admin_addr(), "GET", "/console/access.json", &[("host", "db.test")], "").await.json();
         assert!(access["data_refusal"].as_str().unwrap().contains(reason), "{access}");
         embedded::stop(vec![node]).await;
     }
@@ -277,7 +308,7 @@ async fn the_relay_needs_fault_injection_and_the_other_nodes_token() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_collects_every_members_counters_and_previews_large_values() {
-    let mut nodes = cluster(|_, builder| builder).await;
+    let mut nodes = cluster(|_, builder| builder.link_faults()).await;
     let value = "€".repeat(1000);
     assert_eq!(from_console(&nodes[1], "PUT", &format!("{KEY}?w=all"), "", &value).await.status, 204);
     let view = from_console(&nodes[0], "GET", "/v1/replicas/carts/anna?timeout=5s", "", "").await.json();

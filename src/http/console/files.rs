@@ -5,10 +5,10 @@ use http::{HeaderMap, HeaderValue, header};
 
 use crate::http::route_table::{Reply, typed_response};
 
-/// The page runs only its own files, talks only to its own origin, cannot turn text into markup and cannot be framed.
+/// The page runs only its own files, talks only to its own node, cannot turn text into markup and cannot be framed.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
-    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
-    require-trusted-types-for 'script'; trusted-types 'none'";
+    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
+    trusted-types 'none'; connect-src 'self'";
 
 macro_rules! embed {
     ($($name:literal,)*) => { &[$(($name, include_bytes!(concat!("../../../console/", $name)))),*] };
@@ -75,8 +75,10 @@ pub(super) fn get(path: &str) -> Option<Reply> {
     Some(typed_response(Bytes::from_static(content), media_type))
 }
 
-/// Replaces the sandbox that all other responses have.
-pub(super) fn add_policy(response: &mut HeaderMap) {
-    response.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_SECURITY_POLICY));
+/// Replaces the sandbox that all other responses have. The page may also connect to `client_address`.
+pub(super) fn add_policy(response: &mut HeaderMap, client_address: Option<&str>) {
+    let wider = client_address.and_then(|address| format!("{CONTENT_SECURITY_POLICY} {address}").try_into().ok());
+    let policy = wider.unwrap_or(HeaderValue::from_static(CONTENT_SECURITY_POLICY));
+    response.insert(header::CONTENT_SECURITY_POLICY, policy);
     response.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
 }

@@ -1,10 +1,12 @@
-//! Decides whether the admin listener may pass a request to the client API.
+//! Decides how the console reaches the client API.
 //!
-//! Operators open the admin port to monitoring systems that must not see data, and a node cannot see their firewall. So
-//! it passes a request on only if the caller could have sent it to the client listener:
+//! Operators open the admin port to monitoring systems that must not see data, and a node cannot see their firewall,
+//! proxy or tunnel. The admin listener therefore passes a request to the client API in only two cases:
 //!
-//! - With tokens, the client listener must cover the admin listener's address. The token's rights then decide.
-//! - Without tokens, the admin listener must be on loopback, and the caller on this machine.
+//! - With tokens, if the client listener covers the admin listener's address. The token's rights then decide.
+//! - Without tokens, on a test node: it has fault injection, listens on loopback and is called from this machine.
+//!
+//! On other nodes without tokens, the page sends its requests to the client port, which the browser must reach itself.
 //!
 //! Both listeners share one TLS policy, and neither asks for a client certificate.
 
@@ -12,6 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use http::{HeaderMap, header};
 
+use super::Console;
 use crate::http::browsers::{self, Host};
 use crate::http::codes;
 use crate::http::problem::Problem;
@@ -34,15 +37,15 @@ pub(super) enum Refusal {
     )]
     WiderThanClientListener,
     #[error(
-        "without tokens, the admin port serves data only if it listens on loopback and is opened as localhost or \
-         127.0.0.1, without a proxy; set node.access.tokens_file to use data from elsewhere"
+        "without tokens, the admin port serves no data, and the console can use the client port only if it is opened \
+         as localhost or by an IPv4 address, on the admin port's own number; otherwise set node.access.tokens_file"
     )]
     NeedsTokens,
     #[error("fault injection is disabled; use `quorate dev`, or start the nodes with --enable-faults")]
     FaultsDisabled,
     #[error(
         "the console controls other nodes only if they listen on loopback, without TLS, and each admin port is the \
-         client port + 1; use `quorate fault` instead"
+         client port + 1; use `quorate fault`, or each node's own console"
     )]
     NotALocalCluster,
 }
@@ -53,14 +56,23 @@ impl From<Refusal> for Problem {
     }
 }
 
-pub(super) fn check(addresses: Option<ListenAddresses>, has_tokens: bool, request: &HeaderMap) -> Result<(), Refusal> {
-    let ListenAddresses { client, admin } = addresses.ok_or(Refusal::NoClientListener)?;
-    match has_tokens {
+/// Checks that the admin listener may pass this request to the client API.
+pub(super) fn check(console: &Console, request: &HeaderMap) -> Result<(), Refusal> {
+    let ListenAddresses { client, admin } = console.addresses.ok_or(Refusal::NoClientListener)?;
+    let is_test_node = || admin.ip().is_loopback() && console.api.node.faults_view().is_ok();
+    match console.api.security.policy().tokens.is_some() {
         true if covers(client.ip(), admin.ip()) => Ok(()),
         true => Err(Refusal::WiderThanClientListener),
-        false if admin.ip().is_loopback() && is_local(request) => Ok(()),
+        false if is_test_node() && is_local(request) => Ok(()),
         false => Err(Refusal::NeedsTokens),
     }
+}
+
+/// Returns the client listener's `host:port` if the page that this request loads must use it directly.
+pub(super) fn direct_address(console: &Console, request: &HeaderMap) -> Option<String> {
+    let ListenAddresses { client, admin } = console.addresses?;
+    let page = browsers::authority(request).filter(|page| browsers::is_console(page, admin.port()))?;
+    (check(console, request) == Err(Refusal::NeedsTokens)).then(|| format!("{}:{}", page.host(), client.port()))
 }
 
 /// Returns whether every host that can connect to `admin` can also connect to `client`.
