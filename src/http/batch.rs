@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use http::HeaderValue;
 use serde::Serialize;
-use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
@@ -108,23 +108,12 @@ fn parse_operations(body: &[u8]) -> Result<Vec<ItemDocument>, Problem> {
         serde_json::from_slice(without_bom(body)).map_err(|invalid| bad(invalid.to_string()))?;
     let Ops { first: operations, count } = operations.ok_or_else(|| bad(r#"expected {"ops":[...]}"#.into()))?;
     check_count(count)?;
-    let mut updates = None;
-    let read = |(at, mut operation): (usize, Json)| {
-        let Json::Object(members) = &mut operation else {
-            return Err(bad(format!("ops[{at}] must be a JSON object")));
-        };
+    let read = |(at, fields): (usize, Fields)| {
+        let update = fields.update().map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
+        let mut members = fields.others;
         let extra = ExtraFields::NAMES.iter().filter_map(|name| members.remove_entry(*name)).collect();
         let extra = serde_path_to_error::deserialize(Json::Object(extra))
             .map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
-        let update_fields = UPDATE_FIELDS.iter().filter_map(|name| members.remove(*name));
-        let is_patch = update_fields.filter(|field| !field.is_null()).count() > 0;
-        let update = match is_patch {
-            true => {
-                let updates: &RawUpdates<'_> = updates.get_or_insert_with(|| RawUpdates::of(without_bom(body)));
-                Some(updates.parse(at).map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?)
-            }
-            false => None,
-        };
         if let Some(unknown) = members.keys().find(|name| !OPERATION_FIELDS.contains(&name.as_str())) {
             let known = [&OPERATION_FIELDS[..], &ExtraFields::NAMES, &UPDATE_FIELDS].concat();
             let advice = fields::advice_for_foreign_name(unknown, &known)
@@ -134,29 +123,60 @@ fn parse_operations(body: &[u8]) -> Result<Vec<ItemDocument>, Problem> {
                 .unwrap_or_else(|| format!("the fields are {}", known.join(", ")));
             return Err(bad(format!("ops[{at}]: unknown field {:?}: {advice}", excerpt(unknown))));
         }
-        let document =
-            serde_path_to_error::deserialize(operation).map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
+        let document = serde_path_to_error::deserialize(Json::Object(members))
+            .map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
         Ok(ItemDocument { document, extra, update })
     };
     operations.into_iter().enumerate().map(read).collect()
 }
 
-/// The fields of each operation as the client wrote them. [`Json`] would round a long number in a map's field.
-#[derive(Default, serde::Deserialize)]
-struct RawUpdates<'a> {
-    #[serde(borrow)]
-    ops: Vec<&'a RawValue>,
+/// The fields of an operation. Those of an update stay as written, because [`Json`] would round a long number.
+#[derive(Default)]
+struct Fields {
+    update: BTreeMap<String, Box<RawValue>>,
+    others: serde_json::Map<String, Json>,
 }
 
-impl<'a> RawUpdates<'a> {
-    fn of(valid_body: &'a [u8]) -> Self {
-        serde_json::from_slice(valid_body).unwrap_or_default()
+impl Fields {
+    /// Returns the update if the operation is a patch. One that changes only the expiry has no fields of its own.
+    fn update(&self) -> serde_json::Result<Option<Update>> {
+        let has = |name| self.others.get(name).is_some_and(|value| !value.is_null());
+        let sets_expiry = || self.others.get("op").is_some_and(|op| op == "patch") && (has("ttl") || has("expires_at"));
+        if self.update.is_empty() && !sets_expiry() {
+            return Ok(None);
+        }
+        crate::types::json::from_slice(&serde_json::to_vec(&self.update)?).map(Some)
+    }
+}
+
+/// The parser of the operation at this position.
+struct FieldsAt(usize);
+
+impl<'de> DeserializeSeed<'de> for FieldsAt {
+    type Value = Fields;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Fields, D::Error> {
+        from.deserialize_map(self)
+    }
+}
+
+impl<'de> Visitor<'de> for FieldsAt {
+    type Value = Fields;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "an operation; ops[{}] must be a JSON object", self.0)
     }
 
-    fn parse(&self, at: usize) -> serde_json::Result<Update> {
-        let mut fields: BTreeMap<String, &RawValue> = serde_json::from_str(self.ops.get(at).map_or("", |op| op.get()))?;
-        fields.retain(|name, field| UPDATE_FIELDS.contains(&name.as_str()) && field.get() != "null");
-        serde_json::from_str(&serde_json::to_string(&fields)?)
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Fields, A::Error> {
+        let mut fields = Fields::default();
+        while let Some(name) = map.next_key::<String>()? {
+            if !UPDATE_FIELDS.contains(&name.as_str()) {
+                fields.others.insert(name, map.next_value()?);
+            } else if let Some(json) = map.next_value()? {
+                fields.update.insert(name, json);
+            }
+        }
+        Ok(fields)
     }
 }
 
@@ -164,7 +184,7 @@ impl<'a> RawUpdates<'a> {
 struct BatchBody(Option<Ops>);
 
 struct Ops {
-    first: Vec<Json>,
+    first: Vec<Fields>,
     count: usize,
 }
 
@@ -210,7 +230,7 @@ impl<'de> Deserialize<'de> for Ops {
             fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Ops, A::Error> {
                 let (mut first, mut count) = (Vec::new(), 0);
                 while first.len() < MAX_BATCH_OPS {
-                    let Some(operation) = list.next_element()? else { break };
+                    let Some(operation) = list.next_element_seed(FieldsAt(count))? else { break };
                     first.push(operation);
                     count += 1;
                 }
@@ -240,7 +260,7 @@ async fn run_operations(
         let parsed = operation(api, query, document, trace, key.map(|key| derive_idempotency_key(key, index)));
         let admit = |item| {
             let id = authorize(api, caller, &item)?;
-            if matches!(&item, BatchItem::Write(request) if request.options.return_body) {
+            if matches!(&item, BatchItem::Write(request) if request.returns_value()) {
                 api.responses.check_not_full()?;
             }
             Ok((id, item))

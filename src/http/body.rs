@@ -41,22 +41,18 @@ pub(super) async fn read_json<T: DeserializeOwned>(api: &Api, headers: &HeaderMa
 }
 
 /// Reads the body of a `PATCH`, which may hold a value of `max_value` bytes.
-pub(super) async fn read_update(
-    api: &Api,
+pub(super) async fn read_update<'a>(
+    api: &'a Api,
     headers: &HeaderMap,
     body: Body,
     max_value: usize,
-) -> Result<Update, Problem> {
-    let (bytes, _guard) = read_value(api, headers, body, max_value.saturating_add(MAX_JSON_BYTES)).await?;
-    parse_object(without_bom(&bytes))
+) -> Result<(Update, BodyReservation<'a>), Problem> {
+    let (bytes, reservation) = read_value(api, headers, body, max_value.saturating_add(MAX_JSON_BYTES)).await?;
+    Ok((parse_object(without_bom(&bytes))?, reservation))
 }
 
 fn parse_object<T: DeserializeOwned>(text: &[u8]) -> Result<T, Problem> {
-    // Serde would otherwise accept an array as the struct's fields in order.
-    if text.trim_ascii_start().first() != Some(&b'{') {
-        return Err(Problem::bad_parameter("invalid request body: expected a JSON object"));
-    }
-    json::from_slice(text).map_err(|invalid| Problem::bad_parameter(format!("invalid request body: {invalid}")))
+    json::from_object(text).map_err(|invalid| Problem::bad_parameter(format!("invalid request body: {invalid}")))
 }
 
 /// Reads a whole body, failing with `value_too_large` if it exceeds `max`.

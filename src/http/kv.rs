@@ -226,7 +226,8 @@ async fn write(
         refuse_encodings(&parts.headers)?;
         let body = body.take().map_or_else(Body::empty, Body::new);
         if parts.method == Method::PATCH {
-            request.patch = Some(body::read_update(api, &parts.headers, body, max).await?.into());
+            let (update, reservation) = body::read_update(api, &parts.headers, body, max).await?;
+            (request.patch, _body_memory) = (Some(update.into()), Some(reservation));
         } else {
             let (bytes, reservation) = body::read_value(api, &parts.headers, body, max).await?;
             (request.value, _body_memory) = (Some(params::value(&parts.headers, bytes)?), Some(reservation));
@@ -243,7 +244,7 @@ async fn write(
         return Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()));
     }
     let (id, has_version) = (request.id.clone(), atomic::is_linearizable(api, &request.id.bucket));
-    if request.options.return_body {
+    if request.returns_value() {
         api.responses.check_not_full()?;
     }
     let mut answer = api.kv.submit(request).await.map_err(|error| atomic::write_problem(error, has_version))?;

@@ -74,7 +74,7 @@ impl WriteRequest {
         let state = State::of(object, now).and_then(Result::ok);
         // A patch returns a value even if it left none.
         let shown = state.as_ref().filter(|state| self.patch.is_some() || state.lifetime.is_some());
-        let returns_body = self.patch.is_some() || self.options.return_body;
+        let returns_body = self.returns_value();
         WriteAnswer {
             // A context must cover only what the client has seen.
             context: (returns_body || shown.is_none()).then_some(context),

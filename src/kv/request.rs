@@ -105,6 +105,11 @@ impl WriteRequest {
         self.condition.is_some() || self.patch.is_some()
     }
 
+    /// Returns whether the response has the key's value.
+    pub(crate) const fn returns_value(&self) -> bool {
+        self.options.return_body || self.patch.is_some()
+    }
+
     /// Returns whether the request needs a bucket of counters, sets or maps.
     pub(crate) const fn is_update(&self) -> bool {
         matches!(self.patch, Some(Patch::Update(_)))

@@ -183,7 +183,7 @@ impl Recorder {
         let row = self.row(id);
         row.answered = Some(now);
         row.result = Some(result);
-        row.dots = stored.map_or_else(Vec::new, |o| o.siblings().iter().map(|s| s.dot.to_string()).collect());
+        row.dots = stored.map_or_else(Vec::new, versions);
         row.digest = stored.map(Object::digest);
     }
 
@@ -265,6 +265,13 @@ impl Recorder {
         });
         &mut self.rows[index]
     }
+}
+
+/// Returns the dots of an object's versions. Those of a counter, set or map are its heads, not its entries.
+fn versions(object: &Object) -> Vec<String> {
+    let has_entries = object.is_mergeable();
+    let versions = object.siblings().iter().filter(|sibling| !has_entries || sibling.is_head());
+    versions.map(|sibling| sibling.dot.to_string()).collect()
 }
 
 #[cfg(test)]

@@ -21,6 +21,15 @@ pub(crate) fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
     text_or_number(deserializer)?.map(bytes).transpose().map_err(Error::custom)
 }
 
+/// Like [`from_slice`], for a struct. Serde would also accept an array, as the struct's fields in order.
+#[cfg(feature = "http")]
+pub(crate) fn from_object<T: serde::de::DeserializeOwned>(text: &[u8]) -> Result<T, serde_json::Error> {
+    match text.trim_ascii_start().first() {
+        Some(b'{') => from_slice(text),
+        _ => Err(serde_json::Error::custom("expected a JSON object")),
+    }
+}
+
 /// Parses a JSON document. An error starts with the path of the invalid field.
 #[cfg(feature = "http")]
 pub(crate) fn from_slice<T: serde::de::DeserializeOwned>(text: &[u8]) -> Result<T, serde_json::Error> {

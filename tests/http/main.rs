@@ -18,6 +18,7 @@ mod layouts;
 mod linearizable;
 #[cfg(feature = "client")]
 mod lists;
+mod mergeable;
 mod objects;
 mod openapi;
 mod overload;

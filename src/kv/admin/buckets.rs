@@ -115,7 +115,7 @@ pub struct BucketView {
     pub n: u8,
     /// Replicas by region.
     pub regions: BTreeMap<String, u8>,
-    /// `siblings`, `lww` or `linearizable`.
+    /// `siblings`, `lww`, `linearizable`, `counter`, `set` or `map`.
     pub mode: String,
     /// `store` or `cache`.
     pub role: String,

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{BucketHandle, Codec, Counter, HandleError, Map, Set, sole_value};
-use crate::kv::{ContextToken, Error, ErrorCode, Outcome, Update, WriteRequest};
+use super::{BucketHandle, Codec, Counter, HandleError, Map, Set, sole_value, uncached};
+use crate::kv::{ContextToken, Error, ErrorCode, Outcome, Update, WriteOptions, WriteRequest};
 
 impl BucketHandle {
     /// Returns a handle for a bucket with `mode=counter`.
@@ -98,9 +98,13 @@ impl<C: Codec> BucketHandle<C> {
         update: Update,
         context: Option<ContextToken>,
     ) -> Result<C::Item, HandleError> {
-        let mut request = WriteRequest::update(self.id(key)?, update);
-        request.options = self.overrides.write(self.defaults().await?);
-        request.options.context = context;
+        let (id, defaults) = (self.id(key)?, self.defaults().await?);
+        let mut options = WriteOptions { context, ..self.overrides.write(defaults) };
+        if defaults.needs_context && update.removes() && options.context.is_none() {
+            let read = uncached(options.w, self.overrides.read(defaults));
+            options.context = Some(self.kv.get(id.clone(), read).await?.context);
+        }
+        let request = WriteRequest::update(id, update).with_options(options);
         let value = self.kv.submit(request).await?.siblings.into_iter().flatten().find_map(|sibling| sibling.value);
         let missing = || Error::new(ErrorCode::Internal, Outcome::Applied, "the response to a patch has no value");
         Self::decode(key, value.ok_or_else(missing)?.bytes)

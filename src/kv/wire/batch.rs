@@ -166,7 +166,7 @@ impl OperationDocument {
                 self.reject_fields("a delete", &["value", "value_b64", "content_type", "meta", "ttl"])?;
                 Ok(Operation::Delete(id, self.write_options(defaults)?))
             }
-            "patch" => Err(bad_parameter("a patch needs increment, add, remove, set or clear")),
+            "patch" => Err(bad_parameter("a patch needs increment, add, remove, set, clear or an expiry")),
             other => Err(bad_parameter(format!("op must be get, put, patch or delete, got {other:?}"))),
         }
     }

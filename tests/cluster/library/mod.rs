@@ -5,6 +5,7 @@ mod atomic;
 mod builder;
 mod examples;
 mod handle;
+mod mergeable;
 #[cfg(feature = "sim")]
 mod near_cache;
 mod outage;
