@@ -29,6 +29,10 @@ impl KeyspaceKind {
         matches!(self, Self::Cache | Self::OriginCache | Self::BackedCache)
     }
 
+    pub(crate) const fn data_type(self) -> Option<DataType> {
+        if let Self::Mergeable(data_type) = self { Some(data_type) } else { None }
+    }
+
     /// Returns whether the bucket supports [`AtomicKv`](super::atomic::AtomicKv).
     pub(crate) const fn is_atomic(self) -> bool {
         matches!(self, Self::Linearizable | Self::Cache)

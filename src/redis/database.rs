@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::failure::Failure;
 use super::server::Server;
 use super::session::{Call, Session};
-use crate::atomic::redis::{Program, Protocol, Reply, Scope, split_replies};
+use crate::atomic::redis::{Program, Protocol, Reply, Scope, split_replies, to_redis_type};
 use crate::atomic::{Action, Change, Entry, Operation, Rejection, Version};
 use crate::kv::admin::{BucketAdmin, Precondition};
 use crate::kv::defaults::parse_spec;
@@ -33,7 +33,7 @@ pub(super) struct Database<'a> {
     pub(super) bucket: &'a Bucket,
     pub(super) kind: KeyspaceKind,
     pub(super) limits: RequestLimits,
-    protocol: Protocol,
+    pub(super) protocol: Protocol,
     levels: Levels,
 }
 
@@ -97,12 +97,15 @@ impl<'a> Session<'a> {
 }
 
 impl Database<'_> {
-    fn id(&self, key: &Bytes) -> Result<ObjectId, Failure> {
+    pub(super) fn id(&self, key: &Bytes) -> Result<ObjectId, Failure> {
         Ok(ObjectId::new(self.bucket.clone(), Key::new(key.clone())?))
     }
 
     /// Fails if the bucket's kind cannot serve the command.
     pub(super) fn check_supports(&self, call: &Call) -> Result<(), Failure> {
+        if let Some(data_type) = self.kind.data_type() {
+            return self.check_merges(data_type, call);
+        }
         if self.kind.is_atomic() || call.command.is_plain(&call.args) {
             return Ok(());
         }
@@ -123,6 +126,9 @@ impl Database<'_> {
         let key = call.only_key().ok_or(Failure::SYNTAX)?.clone();
         if !call.is_write() {
             return self.evaluate(&self.read(&key, needs_exact_read(&call)).await?, call);
+        }
+        if let Some(data_type) = self.kind.data_type() {
+            return Box::pin(self.write_mergeable(data_type, &key, call)).await;
         }
         if !self.kind.is_atomic() {
             return self.write_plain(&key, call).await;
@@ -162,7 +168,7 @@ impl Database<'_> {
         output.map(Reply::Encoded).map_err(|rejection| self.failure_of(rejection))
     }
 
-    fn failure_of(&self, rejection: Rejection) -> Failure {
+    pub(super) fn failure_of(&self, rejection: Rejection) -> Failure {
         match rejection {
             Rejection::ConditionFailed => Failure::WatchedKeyChanged,
             Rejection::ValueTooLarge => Failure::ValueTooLarge(self.limits.max_value),
@@ -185,12 +191,21 @@ impl Database<'_> {
             let applied = self.server.node.apply(id.clone(), Operation::new(Action::Read), timeout).await?;
             return Ok(Snapshot { entry: applied.entry, version: applied.version });
         }
-        Ok(Snapshot { entry: newest_entry(&self.read_plain(id, timeout).await?), ..Snapshot::default() })
+        let mut entry = newest_entry(&self.read_plain(id, timeout).await?);
+        if let Some(data_type) = self.kind.data_type() {
+            entry = entry.and_then(|entry| to_redis_type(data_type, entry));
+        }
+        Ok(Snapshot { entry, ..Snapshot::default() })
     }
 
     async fn read_plain(&self, id: &ObjectId, timeout: Duration) -> Result<ReadAnswer, Error> {
         let (r, sloppy) = (self.levels.read.unwrap_or(self.limits.r), self.limits.sloppy);
         self.server.node.get(id.clone(), ReadOptions { r, timeout, sloppy, ..ReadOptions::default() }).await
+    }
+
+    pub(super) fn write_options(&self) -> WriteOptions {
+        let RequestLimits { w, timeout, sloppy, .. } = self.limits;
+        WriteOptions { w: self.levels.write.unwrap_or(w), timeout, sloppy, ..WriteOptions::default() }
     }
 
     /// Runs a write whose effect does not depend on the current value, as an ordinary put or delete.
@@ -214,9 +229,8 @@ impl Database<'_> {
             Change::Delete => WriteRequest::delete(id),
             Change::Put(Entry { value, expires_at, .. }) => WriteRequest { expires_at, ..WriteRequest::put(id, value) },
         };
-        let RequestLimits { w, timeout, sloppy, .. } = self.limits;
-        let (w, context) = (self.levels.write.unwrap_or(w), before.as_ref().map(|read| read.context.clone()));
-        let options = WriteOptions { w, timeout, sloppy, context, ..WriteOptions::default() };
+        let options =
+            WriteOptions { context: before.as_ref().map(|read| read.context.clone()), ..self.write_options() };
         self.server.node.submit(request.with_options(options)).await.map_err(Failure::of_write)?;
         Ok(before.map_or(Reply::Encoded(output), |read| Reply::flag(newest_entry(&read).is_some())))
     }
@@ -227,7 +241,7 @@ pub(super) fn needs_exact_read(call: &Call) -> bool {
     call.command.scope == Scope::Script || matches!(call.command.name, "ttl" | "pttl" | "expiretime" | "pexpiretime")
 }
 
-fn newest_entry(answer: &ReadAnswer) -> Option<Entry> {
+pub(super) fn newest_entry(answer: &ReadAnswer) -> Option<Entry> {
     let newest = answer.siblings.first()?;
     let Value { bytes, content_type, meta } = newest.value.clone()?;
     Some(Entry { value: bytes, content_type, meta, written_at: newest.written_at, expires_at: newest.expires_at })

@@ -4,6 +4,7 @@ use super::access::Refusal;
 use super::decoder::ProtocolError;
 use super::multi_key::MAX_REPLY_BYTES;
 use crate::atomic::redis::CommandError;
+use crate::causality::mergeable::DataType;
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::types::{Bucket, InvalidKey};
 
@@ -33,7 +34,7 @@ pub(super) enum Failure {
     ReplyTooLarge,
     #[error(
         "ERR database {0} is bucket {1}, which keeps siblings that Redis clients cannot resolve; in \
-         node.redis.databases, name a bucket with mode=linearizable, mode=lww or role=cache"
+         node.redis.databases, name a cache, or a bucket with another mode such as linearizable"
     )]
     SiblingBucket(usize, Bucket),
     #[error(
@@ -41,6 +42,20 @@ pub(super) enum Failure {
          or a cache without an origin or backing bucket"
     )]
     NotAtomic(&'static str, Bucket),
+    #[error(
+        "ERR this form of '{command}' needs atomic operations, and bucket {bucket} has mode={}; use {}, or a bucket \
+         with mode=linearizable",
+        data_type.name(),
+        merging_writes(*data_type)
+    )]
+    NotMergeable { command: &'static str, bucket: Bucket, data_type: DataType },
+    #[error(
+        "WRONGTYPE bucket {bucket} has mode={}; for '{command}', select a database whose bucket has mode={} or \
+         mode=linearizable",
+        data_type.name(),
+        needed.name()
+    )]
+    WrongMode { command: &'static str, bucket: Bucket, data_type: DataType, needed: DataType },
     #[error("ERR unsupported subcommand of '{0}', or wrong number of arguments; Quorate has {1}")]
     Subcommand(&'static str, &'static str),
     #[error("NOPROTO unsupported protocol version")]
@@ -52,6 +67,14 @@ pub(super) enum Failure {
     /// Becomes the null reply of `EXEC`.
     #[error("ERR the watched key has changed")]
     WatchedKeyChanged,
+}
+
+const fn merging_writes(data_type: DataType) -> &'static str {
+    match data_type {
+        DataType::Counter => "INCRBY, DEL and EXPIRE without a condition",
+        DataType::Set => "SADD, SREM, DEL and EXPIRE without a condition",
+        DataType::Map => "HSET, HINCRBY, HDEL, DEL and EXPIRE without a condition",
+    }
 }
 
 impl Failure {

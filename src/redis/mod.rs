@@ -12,6 +12,7 @@ mod failure;
 mod flush;
 mod handshake;
 mod info;
+mod mergeable;
 mod multi_key;
 mod options;
 mod output;

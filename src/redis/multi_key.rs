@@ -16,6 +16,7 @@ pub(super) const MAX_REPLY_BYTES: usize = 64 << 20;
 
 impl Database<'_> {
     pub(super) async fn run_on_each_key(&self, call: &Call) -> Result<Reply, Failure> {
+        self.check_supports(call)?;
         let args = &call.args[1..];
         match call.command.name {
             "mget" => self.mget(args).await,

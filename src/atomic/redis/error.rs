@@ -22,6 +22,10 @@ pub(crate) enum CommandError {
     WrongType,
     #[error("ERR value is not an integer or out of range")]
     NotAnInteger,
+    #[error("ERR hash value is not an integer")]
+    HashNotAnInteger,
+    #[error("ERR members, fields and values must be UTF-8 in a bucket with mode=set or map; encode them as text")]
+    NotText,
     #[error("ERR value is not a valid float")]
     NotAFloat,
     #[error("ERR increment or decrement would overflow")]

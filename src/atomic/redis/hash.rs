@@ -38,7 +38,7 @@ pub(super) fn hincrby(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let amount = integer(&args[1])?;
     let hash = slot.edit::<Hash>()?;
     let old = hash.get(&args[0]).map_or(Some(0), |value| parse_integer(value));
-    let old = old.ok_or(CommandError::Invalid("hash value is not an integer"))?;
+    let old = old.ok_or(CommandError::HashNotAnInteger)?;
     let sum = old.checked_add(amount).ok_or(CommandError::Overflow)?;
     hash.insert(args[0].clone(), sum.to_string().into());
     Ok(Reply::Integer(sum))

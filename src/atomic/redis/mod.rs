@@ -14,6 +14,7 @@ mod glob;
 mod hash;
 mod keys;
 mod list;
+mod mergeable;
 mod number;
 mod program;
 mod reference;
@@ -33,6 +34,7 @@ mod tests;
 
 pub(crate) use error::CommandError;
 pub(crate) use glob::glob_matches;
+pub(crate) use mergeable::{Merging, sum_reply, to_redis_type};
 pub(crate) use number::parse_integer;
 pub(crate) use program::Program;
 pub use reference::reference_tables;

@@ -1,5 +1,6 @@
 //! The tables of `docs/reference/redis.md`.
 
+use super::Merging;
 use super::table::{Access, GROUPS, UNSUPPORTED};
 
 /// Returns the Markdown sections that list every Redis command with its difference from Redis.
@@ -8,7 +9,9 @@ pub fn reference_tables() -> String {
     let code = |name: &str| format!("`{}`", name.to_uppercase());
     let mut text = String::new();
     for (heading, commands) in GROUPS {
-        text += &format!("### {heading}\n\n| Command | Right | Plain | Difference from Redis |\n|---|---|---|---|\n");
+        text += &format!(
+            "### {heading}\n\n| Command | Right | Plain | Merges | Difference from Redis |\n|---|---|---|---|---|\n"
+        );
         for command in *commands {
             let right = match command.access {
                 Access::None => "",
@@ -17,7 +20,11 @@ pub fn reference_tables() -> String {
                 Access::Manage => "manage",
             };
             let plain = if command.plain { "yes" } else { "" };
-            text += &format!("| {} | {right} | {plain} | {} |\n", code(command.name), command.difference);
+            let merges = match command.merging {
+                Merging::Never => "",
+                merging => merging.data_type().map_or("all", |data_type| data_type.name()),
+            };
+            text += &format!("| {} | {right} | {plain} | {merges} | {} |\n", code(command.name), command.difference);
         }
         text.push('\n');
     }

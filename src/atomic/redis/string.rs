@@ -185,7 +185,12 @@ pub(super) fn incrby(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn decrby(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    add(slot, integer(&args[0])?.checked_neg().ok_or(CommandError::Invalid("decrement would overflow"))?)
+    add(slot, decrement(&args[0])?)
+}
+
+/// Parses the argument of `DECRBY`, and returns the amount to add.
+pub(super) fn decrement(arg: &[u8]) -> Outcome<i64> {
+    integer(arg)?.checked_neg().ok_or(CommandError::Invalid("decrement would overflow"))
 }
 
 fn add(slot: &mut Slot<'_>, amount: i64) -> Outcome {

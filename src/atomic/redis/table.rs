@@ -7,8 +7,10 @@ use bytes::Bytes;
 
 use super::args::{Keyword, integer};
 use super::error::{CommandError, Outcome};
+use super::mergeable::Merging::{self, Always, Delete, Edit, Expiry, Increment, Never, Read};
 use super::slot::Slot;
-use super::{expiry, hash, keys, list, set, sorted_set, string};
+use super::{expiry, hash, keys, list, mergeable, set, sorted_set, string};
+use crate::causality::mergeable::DataType::{Counter, Map, Set};
 
 /// The right that a command needs on its bucket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -50,6 +52,8 @@ pub(crate) struct Command {
     pub(crate) scope: Scope,
     /// Whether a bucket without atomic operations can serve some form of it; see [`Command::is_plain`].
     pub(crate) plain: bool,
+    /// Its support in buckets of counters, sets and maps; see [`Command::merging`].
+    pub(super) merging: Merging,
     /// The difference from Redis, in Markdown, or an empty string.
     pub(crate) difference: &'static str,
     handler: Option<Handler>,
@@ -107,6 +111,11 @@ impl Command {
         self.plain && !(self.name == "set" && args.iter().skip(3).any(needs_value))
     }
 
+    /// Returns how a bucket of counters, sets or maps runs the request. A conditional expiry needs atomic operations.
+    pub(crate) const fn merging(&self, args: &[Bytes]) -> Merging {
+        if matches!(self.merging, Expiry) && args.len() > 3 { Never } else { self.merging }
+    }
+
     /// Returns whether the command can run in a program, other than as a script.
     pub(super) const fn has_handler(&self) -> bool {
         self.handler.is_some()
@@ -122,11 +131,25 @@ impl Command {
     }
 
     const fn new(name: &'static str, arity: i16, access: Access, scope: Scope) -> Self {
-        Self { name, arity, access, scope, plain: false, difference: "", handler: None, is_linear: false }
+        Self {
+            name,
+            arity,
+            access,
+            scope,
+            plain: false,
+            merging: Never,
+            difference: "",
+            handler: None,
+            is_linear: false,
+        }
     }
 
     const fn plain(self) -> Self {
         Self { plain: true, ..self }
+    }
+
+    const fn merges(self, merging: Merging) -> Self {
+        Self { merging, ..self }
     }
 
     const fn linear(self) -> Self {
@@ -160,11 +183,11 @@ const fn write(name: &'static str, arity: i16, handler: Handler) -> Command {
 }
 
 const fn keyspace(name: &'static str, arity: i16, access: Access) -> Command {
-    Command::new(name, arity, access, Scope::Keyspace).plain()
+    Command::new(name, arity, access, Scope::Keyspace).plain().merges(Always)
 }
 
 const fn connection(name: &'static str, arity: i16) -> Command {
-    Command::new(name, arity, Access::None, Scope::Connection).plain()
+    Command::new(name, arity, Access::None, Scope::Connection).plain().merges(Always)
 }
 
 const fn script(name: &'static str, access: Access) -> Command {
@@ -193,69 +216,69 @@ pub(super) static GROUPS: &[(&str, &[Command])] = &[
 
 const STRINGS: &[Command] = &[
     write("append", 3, string::append).linear(),
-    write("decr", 2, string::decr),
-    write("decrby", 3, string::decrby),
-    read("get", 2, string::get).plain(),
+    write("decr", 2, string::decr).merges(Increment(Counter, mergeable::decr)),
+    write("decrby", 3, string::decrby).merges(Increment(Counter, mergeable::decrby)),
+    read("get", 2, string::get).merges(Read(Counter)).plain(),
     write("getdel", 2, string::getdel),
     write("getex", -2, string::getex),
-    read("getrange", 4, string::getrange).plain(),
+    read("getrange", 4, string::getrange).merges(Read(Counter)).plain(),
     write("getset", 3, string::getset),
-    write("incr", 2, string::incr),
-    write("incrby", 3, string::incrby),
+    write("incr", 2, string::incr).merges(Increment(Counter, mergeable::incr)),
+    write("incrby", 3, string::incrby).merges(Increment(Counter, mergeable::incrby)),
     write("incrbyfloat", 3, string::incrbyfloat).differs(DECIMAL_SUM),
-    read("mget", -2, string::mget).key_every(1).plain().differs(PER_KEY),
+    read("mget", -2, string::mget).merges(Read(Counter)).key_every(1).plain().differs(PER_KEY),
     write("mset", -3, string::mset).key_every(2).plain().differs(PER_KEY),
     write("psetex", 4, string::psetex).plain(),
     write("set", -3, string::set).plain().differs("Not plain with `NX`, `XX`, `GET` or `KEEPTTL`"),
     write("setex", 4, string::setex).plain(),
     write("setnx", 3, string::setnx),
     write("setrange", 4, string::setrange).linear(),
-    read("strlen", 2, string::strlen).plain(),
-    read("substr", 4, string::getrange).plain(),
+    read("strlen", 2, string::strlen).merges(Read(Counter)).plain(),
+    read("substr", 4, string::getrange).merges(Read(Counter)).plain(),
 ];
 
 const KEYS: &[Command] = &[
     keyspace("dbsize", 1, Access::Read).differs("Counts by listing the keys"),
-    write("del", -2, keys::del).key_every(1).plain().differs(PER_KEY),
-    read("exists", -2, keys::exists).key_every(1).plain().differs(PER_KEY),
+    write("del", -2, keys::del).merges(Delete).key_every(1).plain().differs(PER_KEY),
+    read("exists", -2, keys::exists).merges(Always).key_every(1).plain().differs(PER_KEY),
     keyspace("flushall", -1, Access::Manage),
     keyspace("flushdb", -1, Access::Manage),
     keyspace("keys", 2, Access::Read).differs("Not a snapshot"),
     keyspace("scan", -2, Access::Read),
-    read("touch", -2, keys::exists).key_every(1).plain().differs("The same as `EXISTS`"),
-    read("type", 2, keys::type_of).plain(),
-    write("unlink", -2, keys::del).key_every(1).plain().differs("The same as `DEL`"),
+    read("touch", -2, keys::exists).merges(Always).key_every(1).plain().differs("The same as `EXISTS`"),
+    read("type", 2, keys::type_of).merges(Always).plain(),
+    write("unlink", -2, keys::del).merges(Delete).key_every(1).plain().differs("The same as `DEL`"),
 ];
 
 const EXPIRY: &[Command] = &[
-    write("expire", -3, expiry::expire),
-    write("expireat", -3, expiry::expireat),
-    read("expiretime", 2, expiry::expiretime).plain(),
-    write("persist", 2, expiry::persist),
-    write("pexpire", -3, expiry::pexpire),
-    write("pexpireat", -3, expiry::pexpireat),
-    read("pexpiretime", 2, expiry::pexpiretime).plain(),
-    read("pttl", 2, expiry::pttl).plain(),
-    read("ttl", 2, expiry::ttl).plain(),
+    write("expire", -3, expiry::expire).merges(Expiry),
+    write("expireat", -3, expiry::expireat).merges(Expiry),
+    read("expiretime", 2, expiry::expiretime).merges(Always).plain(),
+    write("persist", 2, expiry::persist).merges(Expiry),
+    write("pexpire", -3, expiry::pexpire).merges(Expiry),
+    write("pexpireat", -3, expiry::pexpireat).merges(Expiry),
+    read("pexpiretime", 2, expiry::pexpiretime).merges(Always).plain(),
+    read("pttl", 2, expiry::pttl).merges(Always).plain(),
+    read("ttl", 2, expiry::ttl).merges(Always).plain(),
 ];
 
 const HASHES: &[Command] = &[
-    write("hdel", -3, hash::hdel),
-    read("hexists", 3, hash::hexists),
-    read("hget", 3, hash::hget),
-    read("hgetall", 2, hash::hgetall).differs(BYTE_ORDER),
-    write("hincrby", 4, hash::hincrby),
+    write("hdel", -3, hash::hdel).merges(Edit(Map, mergeable::remove)),
+    read("hexists", 3, hash::hexists).merges(Read(Map)),
+    read("hget", 3, hash::hget).merges(Read(Map)),
+    read("hgetall", 2, hash::hgetall).merges(Read(Map)).differs(BYTE_ORDER),
+    write("hincrby", 4, hash::hincrby).merges(Increment(Map, mergeable::hincrby)),
     write("hincrbyfloat", 4, hash::hincrbyfloat).differs(DECIMAL_SUM),
-    read("hkeys", 2, hash::hkeys).differs(BYTE_ORDER),
-    read("hlen", 2, hash::hlen),
-    read("hmget", -3, hash::hmget),
-    write("hmset", -4, hash::hmset),
-    read("hrandfield", -2, hash::hrandfield).linear().differs(SAMPLE_LIMIT),
-    read("hscan", -3, hash::hscan).linear().differs(ONE_PAGE),
-    write("hset", -4, hash::hset),
+    read("hkeys", 2, hash::hkeys).merges(Read(Map)).differs(BYTE_ORDER),
+    read("hlen", 2, hash::hlen).merges(Read(Map)),
+    read("hmget", -3, hash::hmget).merges(Read(Map)),
+    write("hmset", -4, hash::hmset).merges(Edit(Map, mergeable::hmset)),
+    read("hrandfield", -2, hash::hrandfield).merges(Read(Map)).linear().differs(SAMPLE_LIMIT),
+    read("hscan", -3, hash::hscan).merges(Read(Map)).linear().differs(ONE_PAGE),
+    write("hset", -4, hash::hset).merges(Edit(Map, mergeable::hset)),
     write("hsetnx", 4, hash::hsetnx),
-    read("hstrlen", 3, hash::hstrlen),
-    read("hvals", 2, hash::hvals).differs(BYTE_ORDER),
+    read("hstrlen", 3, hash::hstrlen).merges(Read(Map)),
+    read("hvals", 2, hash::hvals).merges(Read(Map)).differs(BYTE_ORDER),
 ];
 
 const LISTS: &[Command] = &[
@@ -276,15 +299,15 @@ const LISTS: &[Command] = &[
 ];
 
 const SETS: &[Command] = &[
-    write("sadd", -3, set::sadd),
-    read("scard", 2, set::scard),
-    read("sismember", 3, set::sismember),
-    read("smembers", 2, set::smembers).differs("Members are in byte order, even if all are integers"),
-    read("smismember", -3, set::smismember),
+    write("sadd", -3, set::sadd).merges(Edit(Set, mergeable::sadd)),
+    read("scard", 2, set::scard).merges(Read(Set)),
+    read("sismember", 3, set::sismember).merges(Read(Set)),
+    read("smembers", 2, set::smembers).merges(Read(Set)).differs("Members are in byte order, even if all are integers"),
+    read("smismember", -3, set::smismember).merges(Read(Set)),
     write("spop", -2, set::spop).linear(),
-    read("srandmember", -2, set::srandmember).linear().differs(SAMPLE_LIMIT),
-    write("srem", -3, set::srem),
-    read("sscan", -3, set::sscan).linear().differs(ONE_PAGE),
+    read("srandmember", -2, set::srandmember).merges(Read(Set)).linear().differs(SAMPLE_LIMIT),
+    write("srem", -3, set::srem).merges(Edit(Set, mergeable::remove)),
+    read("sscan", -3, set::sscan).merges(Read(Set)).linear().differs(ONE_PAGE),
 ];
 
 const SORTED_SETS: &[Command] = &[
@@ -331,7 +354,7 @@ const CONNECTION: &[Command] = &[
     connection("client", -2),
     connection("command", -1),
     connection("config", -2).differs("`GET` only"),
-    connection("consistency", -1).differs("Not in Redis. Sets the levels for `lww` buckets and caches with a source"),
+    connection("consistency", -1).differs("Not in Redis. Sets the levels for buckets without atomic operations"),
     connection("echo", 2),
     connection("hello", -1),
     connection("info", -1),

@@ -10,6 +10,7 @@ mod export;
 mod faults;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod limits;
+mod mergeable;
 mod transactions;
 
 use quorate::options::NodeOptions;
