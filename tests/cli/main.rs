@@ -19,6 +19,7 @@ mod lab;
 mod layouts;
 mod linearizable;
 mod manual;
+mod mergeable;
 mod mock_servers;
 mod regions;
 mod security;

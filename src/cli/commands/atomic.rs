@@ -9,16 +9,19 @@ use crate::cli::support::levels::Levels;
 use crate::cli::support::object_io::{object_id, quoted_key, show_explain, show_written};
 use crate::cli::support::output::{Exit, Failure, json, print};
 use crate::kv::{Error, ErrorCode, ErrorReason, Kv, Lifetime, Outcome, WriteAnswer, WriteOptions, WriteRequest};
+use crate::quorum::Level;
 use crate::types::ObjectId;
 use crate::types::parse::excerpt;
 
 pub(super) const INCR: &str = "\
-The bucket must have mode=linearizable, or be a cache without a source. A key without a value counts as 0.
+The bucket must have mode=counter or mode=linearizable, or be a cache without a source. A key without a value counts
+as 0. With mode=counter, the sum lacks the increments that have not reached the coordinating replica yet.
 
 Examples:
   quorate incr stats visits
   quorate incr stock tea -2
-  quorate incr limits ada --ttl 1m                        expire a minute from now";
+  quorate incr limits ada --ttl 1m                        expire a minute from now
+  quorate incr likes post-1 -w local_quorum               with mode=counter, wait only for this region";
 
 #[derive(Args, Debug)]
 pub(super) struct IncrArgs {
@@ -30,6 +33,12 @@ pub(super) struct IncrArgs {
     /// A new time to live. Default: keep the key's expiry.
     #[arg(long, value_name = "TIME")]
     ttl: Option<Lifetime>,
+    /// With mode=counter, replicas that must acknowledge the write. Default: the bucket's setting.
+    #[arg(short, long = "consistency", value_name = "W")]
+    w: Option<Level>,
+    /// With mode=counter, use a sloppy quorum: hints stored for down replicas count toward W.
+    #[arg(long)]
+    sloppy: bool,
     /// Print a per-replica trace to stderr.
     #[arg(long)]
     explain: bool,
@@ -39,11 +48,8 @@ pub(super) struct IncrArgs {
 
 pub(super) async fn incr(mut args: IncrArgs) -> Result<(), Failure> {
     let amount = args.amount.take().or_else(|| args.object.take_next_argument()).unwrap_or_else(|| "1".into());
-    let amount = amount.parse().map_err(|_| {
-        let text = format!("the amount must be a signed 64-bit integer, got {:?}", excerpt(&amount));
-        Failure::new(Exit::Usage, text, "give a whole number, such as 5 or -2")
-    })?;
-    let (id, levels) = (object_id(&args.object)?, Levels::for_write(None, None, None, false));
+    let amount = parse_amount(&amount)?;
+    let (id, levels) = (object_id(&args.object)?, Levels::for_write(None, args.w, None, args.sloppy));
     let request = WriteRequest::increment(id.clone(), amount);
     let answer = submit(request, args.ttl.unwrap_or_default(), levels, args.explain, &args.reach).await?;
     let Some(sum) = answer.sum() else {
@@ -56,6 +62,13 @@ pub(super) async fn incr(mut args: IncrArgs) -> Result<(), Failure> {
         }))?),
         _ => print(format!("{sum}\n").as_bytes()),
     }
+}
+
+pub(super) fn parse_amount(amount: &str) -> Result<i64, Failure> {
+    amount.parse().map_err(|_| {
+        let text = format!("the amount must be a signed 64-bit integer, got {:?}", excerpt(amount));
+        Failure::new(Exit::Usage, text, "give a whole number, such as 5 or -2")
+    })
 }
 
 /// Sends a put or delete with a condition, without reading first.
@@ -86,19 +99,34 @@ async fn submit(
     Ok(answer)
 }
 
-/// Converts the error of a write to one key, with the exit code and advice for conditions and increments.
+/// Converts the error of a write to one key, with the exit code and advice for conditions and patches.
 pub(super) fn write_failure(id: &ObjectId, error: &Error) -> Failure {
     let failure = Failure::from_write_error(error);
     let show = format!("`quorate get {} {} -o wide` shows the current value and its ETag", id.bucket, quoted_key(id));
     // An unknown outcome keeps its exit code.
     let exit = |exit| if error.outcome == Outcome::NotApplied { exit } else { failure.exit };
     match (error.code, error.reason()) {
+        (_, Some(ErrorReason::ContextOutdated)) => {
+            let next = "leave --context out; `quorate delete --blind` lets the node read the key itself";
+            Failure::new(exit(Exit::Condition), failure.text.clone(), next)
+        }
         (ErrorCode::PreconditionFailed, _) => Failure::new(exit(Exit::Condition), failure.text.clone(), show),
         (_, Some(ErrorReason::NotAnInteger | ErrorReason::Overflow)) => {
             Failure::new(exit(Exit::Failed), failure.text.clone(), show)
         }
         (_, Some(ErrorReason::NotLinearizable)) => {
             Failure { next: "`quorate bucket set BUCKET mode=linearizable` creates such a bucket".into(), ..failure }
+        }
+        (_, Some(ErrorReason::NotMergeable)) => {
+            let next = "`quorate bucket set BUCKET mode=set` creates such a bucket, as do mode=counter and mode=map";
+            Failure { next: next.into(), ..failure }
+        }
+        (_, Some(ErrorReason::NeedsPatch)) => {
+            let object = format!("{} {}", id.bucket, quoted_key(id));
+            let next = format!(
+                "`quorate patch {object}` takes --increment, --add or --set; with --clear it replaces the value"
+            );
+            Failure { next, ..failure }
         }
         _ => failure,
     }

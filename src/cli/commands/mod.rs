@@ -22,6 +22,7 @@ mod lock;
 mod manual;
 mod members;
 mod objects;
+mod patch;
 mod ping;
 mod regions;
 mod repair;
@@ -65,6 +66,7 @@ use lab::{LAB, LabArgs};
 use layout::LayoutArgs;
 use lock::{LOCK, LockArgs};
 use manual::{COMPLETIONS, CompletionsArgs, MAN, ManArgs};
+use patch::{PATCH, PatchArgs};
 use ping::PING;
 use regions::REGIONS;
 use repair::{REPAIR, RepairArgs};
@@ -122,7 +124,10 @@ enum Command {
     /// Delete a value, or all keys with a prefix. Reads first, as `put` does.
     #[command(after_help = DELETE, visible_aliases = ["del", "rm"])]
     Delete(DeleteArgs),
-    /// Add to a counter atomically, and print the sum.
+    /// Update a counter, set or map, and print its new value.
+    #[command(after_help = PATCH)]
+    Patch(PatchArgs),
+    /// Add to a counter, and print the sum.
     #[command(after_help = INCR)]
     Incr(IncrArgs),
     /// Run a command while holding a lock.
@@ -243,6 +248,7 @@ impl Cli {
             Command::Put(args) => Box::pin(objects::put(args)).await,
             Command::Get(args) => Box::pin(objects::get(args)).await,
             Command::Delete(args) => Box::pin(objects::delete(args)).await,
+            Command::Patch(args) => Box::pin(patch::patch(args)).await,
             Command::Incr(args) => Box::pin(atomic::incr(args)).await,
             Command::Lock(args) => Box::pin(lock::lock(args)).await,
             Command::Siblings(args) => Box::pin(siblings::siblings(args)).await,

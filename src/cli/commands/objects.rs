@@ -185,7 +185,7 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
 }
 
 /// Prints a value: the exact bytes to a pipe, or escaped text with a final newline to a terminal.
-fn print_value(bytes: &[u8]) -> Result<(), Failure> {
+pub(super) fn print_value(bytes: &[u8]) -> Result<(), Failure> {
     if !std::io::stdout().is_terminal() {
         return print(bytes);
     }

@@ -9,7 +9,10 @@ use super::terminal::wrap;
 const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Data",
-        &["put", "get", "delete", "incr", "lock", "keys", "watch", "siblings", "resolve", "import", "export", "bucket"],
+        &[
+            "put", "get", "delete", "patch", "incr", "lock", "keys", "watch", "siblings", "resolve", "import",
+            "export", "bucket",
+        ],
     ),
     ("Server", &["dev", "demo", "server", "config", "cert", "token"]),
     (

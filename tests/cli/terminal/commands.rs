@@ -17,7 +17,8 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const KEY: &str = "tea";
 
 /// Commands without a success snapshot, and the reason.
-const NO_SUCCESS_CASE: [(&str, &str); 24] = [
+const NO_SUCCESS_CASE: [(&str, &str); 25] = [
+    ("patch", "needs a bucket of counters, sets or maps; see tests/cli/mergeable.rs"),
     ("incr", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
     ("lock", "prints only the output of its command; see tests/cli/linearizable.rs"),
     ("ping", "prints times that vary; see tests/cli/everyday.rs"),
@@ -72,6 +73,7 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(1, "compact --endpoint NOWHERE"),
     expect_exit(2, "put greetings world"),
     expect_exit(2, "put greet/ings world hello"),
+    expect_exit(2, "patch users ada --set city"),
     expect_exit(2, "incr stats visits 1.5"),
     expect_exit(1, "lock locks leader --endpoint NOWHERE -- true"),
     expect_exit(2, "bench --reads 101"),

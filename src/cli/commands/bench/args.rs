@@ -17,7 +17,7 @@ maximum throughput. With --rate, requests follow a fixed schedule and latency is
 
 Writes overwrite each other in a temporary bucket that is deleted after the run. With --keep or --bucket, the keys
 `bench/0`, `bench/1` and so on remain. While a node is down, no bucket is created: writes then carry contexts and a
-TTL, and concurrent ones can leave siblings.
+TTL, and concurrent ones can leave siblings. In a --bucket with mode=counter, each write is an increment.
 
 Each request goes to an owner of its key. With --no-routing, the clients are spread over the given endpoints.
 

@@ -5,6 +5,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::args::BenchArgs;
+use super::results::Op;
+use crate::causality::mergeable::DataType;
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::cli::support::scratch_bucket::{self, down_nodes, owners};
 use crate::client::Client;
@@ -29,7 +31,7 @@ impl BenchBucket {
     /// down, so the benchmark then uses a bucket without settings.
     pub(super) async fn open(client: &Client, args: &BenchArgs, env: &Env) -> Result<Self, Failure> {
         if let Some(name) = &args.bucket {
-            return Self::named(client, name).await?.require_overwrites();
+            return Self::named(client, name).await?.require_repeatable_writes();
         }
         let unconfigured = Self::named(client, &format!("bench-{:016x}", env.entropy.u64())).await?;
         if !args.keep
@@ -50,16 +52,25 @@ impl BenchBucket {
         Ok(Self { name, settings: settings.map_err(|error| Failure::from_read_error(&error))?, ttl: None })
     }
 
-    /// Fails unless a blind write replaces the value. Read-only runs need that too, to preload the keys.
-    fn require_overwrites(self) -> Result<Self, Failure> {
+    /// Returns the type of the run's writes.
+    pub(super) fn write_op(&self) -> Op {
+        if self.settings.kind() == Some(BucketKind::Mergeable(DataType::Counter)) { Op::Increment } else { Op::Put }
+    }
+
+    /// Fails unless a blind write replaces or increments the value. Read-only runs need that too, to preload the keys.
+    fn require_repeatable_writes(self) -> Result<Self, Failure> {
         let Self { name, settings, .. } = &self;
-        let overwrites = match settings.kind() {
+        let is_repeatable = match settings.kind() {
             Some(BucketKind::Cache) => true,
             Some(BucketKind::Siblings) => settings.blind_writes == "overwrite",
-            Some(BucketKind::Mergeable(_)) => false,
+            Some(BucketKind::Mergeable(DataType::Counter)) => true,
+            Some(BucketKind::Mergeable(data_type)) => {
+                let text = format!("the benchmark sends puts or increments, and {name} has mode={}", data_type.name());
+                return Err(Failure::new(Exit::Usage, text, "name a bucket with mode=counter, or leave --bucket out"));
+            }
             Some(BucketKind::LastWriteWins | BucketKind::Linearizable) | None => settings.blind_writes != "reject",
         };
-        if overwrites {
+        if is_repeatable {
             return Ok(self);
         }
         let text = format!("the benchmark's blind writes would pile up as siblings in {name}, or be rejected");

@@ -48,6 +48,8 @@ pub(super) struct BenchWorkload {
     pub(super) contexts: Option<Arc<Mutex<ContextsByKey>>>,
     pub(super) keys: u64,
     pub(super) mix: RequestMix,
+    /// The type of the writes, and the value of a put.
+    pub(super) write: Op,
     pub(super) value: Bytes,
     pub(super) clients: usize,
     pub(super) rate: Option<u32>,
@@ -146,7 +148,7 @@ pub(super) fn start(
 async fn run_client(plan: &BenchWorkload, run: &BenchRun, pool: &Pool, thread: usize, client: usize) {
     let mut rng = StdRng::seed_from_u64(run.env.entropy.u64());
     while let Some(from) = run.next(plan.rate).await {
-        let op = if plan.mix.draw_is_read(&mut rng) { Op::Get } else { Op::Put };
+        let op = if plan.mix.draw_is_read(&mut rng) { Op::Get } else { plan.write };
         let key = plan.mix.draw_key(&mut rng);
         let mut exchange = Exchange::new(plan.nodes.route(client, key), pool, &run.env);
         let end = exchange.execute(plan, op, key).await;
@@ -165,14 +167,16 @@ pub(super) async fn preload_keys(plan: &BenchWorkload, env: &Env) -> BenchOutcom
     let one = |client: usize| async move {
         let mut worst = BenchOutcome::Ok;
         for key in (client as u64..plan.keys).step_by(clients) {
-            let mut end = Exchange::new(plan.nodes.route(client, key), pool, env).execute(plan, Op::Put, key).await;
+            let mut end = Exchange::new(plan.nodes.route(client, key), pool, env).execute(plan, plan.write, key).await;
             for attempt in 1..=20 {
                 if end == BenchOutcome::Ok {
                     break;
                 }
                 env.clock.sleep(RETRY_DELAY).await;
                 // Try the next node, in case this one is down.
-                end = Exchange::new(plan.nodes.endpoint(client + attempt), pool, env).execute(plan, Op::Put, key).await;
+                end = Exchange::new(plan.nodes.endpoint(client + attempt), pool, env)
+                    .execute(plan, plan.write, key)
+                    .await;
             }
             worst = worst.max(end);
             if worst != BenchOutcome::Ok {
@@ -218,6 +222,7 @@ impl<'a> Exchange<'a> {
         let (method, query, body) = match op {
             Op::Get => (Method::GET, &plan.queries[0], Bytes::new()),
             Op::Put => (Method::PUT, &plan.queries[1], plan.value.clone()),
+            Op::Increment => (Method::PATCH, &plan.queries[1], Bytes::from_static(br#"{"increment":1}"#)),
         };
         let mut request =
             Request::builder().method(method).uri(format!("{}{}{key}{query}", self.node.prefix, plan.path));

@@ -26,13 +26,13 @@ use crate::cli::support::output::{Exit, Failure, OutputStyle, json, micros, note
 use crate::cli::support::signals::Signals;
 use crate::client::Client;
 use crate::env::Env;
-use crate::kv::{Kv, Lifetime, ReadOptions, WriteOptions};
+use crate::kv::{Kv, Lifetime, ReadOptions, WriteOptions, WriteRequest};
 use crate::lab::load::RequestMix;
 use crate::quorum::Level;
 use crate::types::{Key, ObjectId};
 use bucket::BenchBucket;
 use load::{BenchRun, BenchWorkload, preload_keys, start};
-use results::{BenchOutcome, BenchResults, render};
+use results::{BenchOutcome, BenchResults, Op, render};
 use target::Nodes;
 
 /// Timeout for each trial request before the load starts.
@@ -121,7 +121,11 @@ async fn try_requests(
     let sloppy = bucket.settings.sloppy;
     let id = ObjectId::new(bucket.name.clone(), Key::new(key).expect("the key is valid"));
     let options = WriteOptions { w, sloppy, ttl, timeout: TRIAL_TIMEOUT, ..WriteOptions::default() };
-    let written = client.put(id.clone(), vec![b'.'; args.value_size].into(), options).await;
+    let request = match bucket.write_op() {
+        Op::Increment => WriteRequest::increment(id.clone(), 1),
+        Op::Put | Op::Get => WriteRequest::put(id.clone(), vec![b'.'; args.value_size]),
+    };
+    let written = client.submit(request.with_options(options)).await;
     written.map_err(|error| failed(format!("write with W = {w}"), error))?;
     if args.reads > 0 {
         let options = ReadOptions { r, sloppy, timeout: TRIAL_TIMEOUT, ..ReadOptions::default() };
@@ -148,6 +152,7 @@ async fn run_benchmark(
         contexts: bucket.ttl.map(|_| Arc::default()),
         keys: args.keys,
         mix: RequestMix::new(f64::from(args.reads) / 100.0, args.keys, args.distribution),
+        write: bucket.write_op(),
         value: Bytes::from(value),
         clients: args.clients as usize,
         rate: args.rate,

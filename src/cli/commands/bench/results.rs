@@ -18,6 +18,8 @@ pub(super) enum Op {
     Get,
     /// A write.
     Put,
+    /// A write to a counter.
+    Increment,
 }
 
 /// The outcome of a benchmark request.
@@ -41,6 +43,7 @@ impl Op {
         match self {
             Self::Get => "get",
             Self::Put => "put",
+            Self::Increment => "increment",
         }
     }
 }

@@ -16,7 +16,8 @@ use crate::types::parse;
 pub(in crate::cli) const IMPORT: &str = "\
 Stores each row as a JSON object, replacing the key's current value. CSV cells stay strings. The format, delimiter,
 gzip and UTF-16 are detected. Bad rows and duplicate keys are reported by line and skipped, and the exit code is then
-1. Importing again creates no siblings, but overwrites any newer writes to the keys in the file.
+1. Importing again creates no siblings, but overwrites any newer writes to the keys in the file. It replaces
+counters, sets and maps too; create their bucket first.
 
 Examples:
   quorate import towns data/cities.tsv --key key

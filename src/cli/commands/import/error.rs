@@ -5,6 +5,7 @@ use std::{fmt, io};
 use thiserror::Error;
 
 use super::gzip::Damaged;
+use crate::causality::mergeable::InvalidUpdate;
 use crate::cli::support::export_format::FieldError;
 use crate::types::InvalidKey;
 
@@ -95,6 +96,12 @@ pub(super) enum RowError {
     ObjectTooLarge { size: usize, max: u64 },
     #[error("the key has {count} siblings, but the bucket keeps at most {max}")]
     TooManySiblings { count: usize, max: usize },
+    #[error("the bucket has mode={mode}, so the value must be {expected}, got {got:?}")]
+    WrongType { mode: &'static str, expected: &'static str, got: String },
+    #[error("the value has metadata, which a bucket with mode={0} cannot store")]
+    Metadata(&'static str),
+    #[error(transparent)]
+    Update(#[from] InvalidUpdate),
     #[error(transparent)]
     Export(#[from] FieldError),
     #[error("the export that wrote this file failed, so keys are missing; export again")]

@@ -5,6 +5,9 @@
 //! write instead of racing with it. If a key ends up with extra siblings anyway, its row is stored again.
 //!
 //! The siblings of an exported key are written in turn with one context, which makes them concurrent again.
+//!
+//! A counter, set or map is cleared and refilled in one update. That always has the derived idempotency key, because two
+//! concurrent attempts would add up.
 
 use std::time::Duration;
 
@@ -16,7 +19,9 @@ use super::source::{BATCH_BYTES, Batch};
 use crate::client::{Client, is_transient};
 use crate::env::Env;
 use crate::kv::batch::{BatchItem, BatchResult, Operation, run_items};
-use crate::kv::{ContextToken, Error, ErrorCode, Outcome, ReadOptions, WriteOptions, WriteRequest};
+use crate::kv::{
+    ContextToken, Error, ErrorCode, Outcome, Patch, ReadAnswer, ReadOptions, Update, WriteOptions, WriteRequest,
+};
 use crate::pacing::Backoff;
 use crate::types::{Bucket, ObjectId};
 
@@ -43,7 +48,7 @@ struct PendingRow {
 
 enum Step {
     Read,
-    Write { context: ContextToken, version: usize },
+    Write { context: ContextToken, version: usize, has_value: bool },
 }
 
 impl Loader<'_> {
@@ -106,7 +111,7 @@ impl Loader<'_> {
     async fn send(&self, items: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
         match &items[..] {
             // A bucket may allow values that exceed the size limit of a batch.
-            [BatchItem::Write(WriteRequest { value: Some(value), .. })] if value.bytes.len() > BATCH_BYTES => {
+            [BatchItem::Write(request)] if request_size(request) > BATCH_BYTES => {
                 run_items(&self.client, &*self.env.clock, items).await
             }
             _ => self.client.send_items(items).await,
@@ -115,19 +120,24 @@ impl Loader<'_> {
 
     fn operation(&self, pending: &PendingRow) -> BatchItem {
         let id = ObjectId::new(self.bucket.clone(), pending.row.key.clone());
-        let Step::Write { context, version: position } = &pending.step else {
+        let Step::Write { context, version: position, has_value } = &pending.step else {
             return Operation::Get(id, self.read.clone()).into();
         };
         let version = &pending.row.versions[*position];
-        let idempotency_key = (!pending.replayed).then(|| idempotency_key(context, &pending.row, *position));
+        let idempotency_key = (!pending.replayed || pending.row.contents.is_some())
+            .then(|| idempotency_key(context, &pending.row, *position));
         let options = WriteOptions { context: Some(context.clone()), idempotency_key, ..self.write.clone() };
-        match (version.value.clone(), version.expiry) {
-            (Some(value), Expiry::After(ttl)) => Operation::Put(id, value, WriteOptions { ttl, ..options }).into(),
-            (Some(value), Expiry::At(at)) => {
-                BatchItem::Write(WriteRequest::put(id, value).with_options(options).with_expiry(at))
-            }
-            (None, _) => Operation::Delete(id, options).into(),
-        }
+        let request = match (pending.row.contents.clone(), version.value.clone()) {
+            // Clearing an absent key would leave it absent, instead of empty.
+            (Some(contents), _) if !has_value && contents == Update::new() => WriteRequest::update(id, contents),
+            (Some(contents), _) => WriteRequest::update(id, contents.clear()),
+            (None, Some(value)) => WriteRequest::put(id, value),
+            (None, None) => return Operation::Delete(id, options).into(),
+        };
+        BatchItem::Write(match version.expiry {
+            Expiry::After(ttl) => request.with_options(WriteOptions { ttl, ..options }),
+            Expiry::At(at) => request.with_options(options).with_expiry(at),
+        })
     }
 }
 
@@ -135,7 +145,10 @@ impl PendingRow {
     /// Returns the step that follows `result`, or `None` if the row is stored.
     fn next_step(&mut self, result: BatchResult) -> Result<Option<Step>, Error> {
         let written = match result {
-            BatchResult::Read(read) => return Ok(Some(Step::Write { context: read?.context, version: 0 })),
+            BatchResult::Read(read) => {
+                let ReadAnswer { context, siblings, .. } = read?;
+                return Ok(Some(Step::Write { context, version: 0, has_value: !siblings.is_empty() }));
+            }
             BatchResult::Wrote(written) => written,
         };
         // The same value with another expiry or other metadata counts as a reuse of the idempotency key.
@@ -145,16 +158,18 @@ impl PendingRow {
             self.replayed = true;
             return Ok(Some(Step::Read));
         }
-        // In a linearizable bucket the context is a condition. Its failure is remembered under the idempotency key.
-        if let Err(Error { code: ErrorCode::PreconditionFailed, outcome, .. }) = written {
+        // In a linearizable bucket the context is a condition. Its failure is remembered under the idempotency key. An
+        // update's key counts as reused until a read sees the earlier import.
+        if let Err(Error { code: ErrorCode::PreconditionFailed | ErrorCode::IdempotencyReused, outcome, .. }) = written
+        {
             self.replayed = true;
             let detail = "the key keeps changing; stop other writers";
             return Err(Error::new(ErrorCode::IdempotencyInFlight, outcome, detail));
         }
         let (stored, expected) = (written?.sibling_count as usize, self.row.versions.len());
         match &self.step {
-            Step::Write { context, version } if version + 1 < expected => {
-                Ok(Some(Step::Write { context: context.clone(), version: version + 1 }))
+            Step::Write { context, version, has_value } if version + 1 < expected => {
+                Ok(Some(Step::Write { context: context.clone(), version: version + 1, has_value: *has_value }))
             }
             _ if stored > expected => {
                 let detail = "the key keeps gaining siblings; stop other writers or raise -r";
@@ -162,6 +177,13 @@ impl PendingRow {
             }
             _ => Ok(None),
         }
+    }
+}
+
+fn request_size(request: &WriteRequest) -> usize {
+    match &request.patch {
+        Some(Patch::Update(update)) => update.size() as usize,
+        _ => request.value.as_ref().map_or(0, |value| value.bytes.len()),
     }
 }
 

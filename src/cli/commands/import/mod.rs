@@ -11,6 +11,7 @@ mod input;
 mod json;
 mod key;
 mod loader;
+mod mergeable;
 mod progress;
 mod row;
 mod source;
@@ -24,6 +25,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::mpsc;
 
 use super::bucket::parse_bucket;
+use crate::causality::mergeable::DataType;
 use crate::cli::support::args::Format;
 use crate::cli::support::connect::routed_client;
 use crate::cli::support::levels::Levels;
@@ -51,6 +53,7 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
     let (bucket, client) = (parse_bucket(&args.bucket)?, routed_client(&args.reach, args.routing, |_| {})?);
     let timeout = args.reach.timeout.max(MIN_TIMEOUT);
     let limits = fetch_limits(&client, &bucket, timeout, &args).await?;
+    check_rows_fit(&limits, &args)?;
     // In a linearizable bucket, a weaker read returns no context.
     let r = if limits.is_linearizable { Some(Level::Quorum) } else { args.r };
     let levels = Levels::for_write(r, args.w, args.consistency, false);
@@ -86,6 +89,18 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
         ));
     }
     Ok(())
+}
+
+/// Fails if the rows are objects, and the bucket holds counters or sets.
+fn check_rows_fit(limits: &Limits, args: &ImportArgs) -> Result<(), Failure> {
+    match limits.mergeable.map(|bucket| bucket.data_type) {
+        Some(data_type @ (DataType::Counter | DataType::Set)) if !args.file.key.is_empty() => {
+            let text = format!("--key stores each row as an object, but {} has mode={}", args.bucket, data_type.name());
+            let next = "omit --key to restore the output of `quorate export`, or use a bucket with mode=map";
+            Err(Failure::new(Exit::Usage, text, next))
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn fetch_limits(

@@ -3,13 +3,15 @@
 use super::error::{FileError, RowError};
 use crate::cli::support::export_format::{ExportedKey, FieldError};
 use crate::http::check_header_safe;
-use crate::kv::{Error, Lifetime, Value, WriteOptions, check_expiry, check_write};
+use crate::kv::{Error, Lifetime, Update, Value, WriteOptions, check_expiry, check_write};
 use crate::types::{Key, Wall};
 
 pub(super) struct Row {
     pub(super) key: Key,
     /// Oldest first. Only an export has more than one.
     pub(super) versions: Vec<Version>,
+    /// For a counter, set or map, the update that gives an absent key the row's value.
+    pub(super) contents: Option<Update>,
 }
 
 pub(super) struct Version {
@@ -36,11 +38,11 @@ impl Row {
     pub(super) fn from_json(key: &str, object: Vec<u8>) -> Result<Self, RowError> {
         let value = Value { content_type: Some("application/json".to_owned()), ..Value::from(object) };
         let version = Version { value: Some(value), expiry: Expiry::After(Lifetime::Unsaid) };
-        Ok(Self { key: Key::new(key.to_owned())?, versions: vec![version] })
+        Ok(Self { key: Key::new(key.to_owned())?, versions: vec![version], contents: None })
     }
 
     pub(super) fn from_export(exported: ExportedKey) -> Result<Self, FieldError> {
-        let mut row = Self { key: exported.key()?, versions: Vec::new() };
+        let mut row = Self { key: exported.key()?, versions: Vec::new(), contents: None };
         for sibling in exported.siblings.into_iter().rev() {
             let expiry = sibling.expires_at()?.map_or(Expiry::After(Lifetime::Forever), Expiry::At);
             row.versions.push(Version { expiry, value: sibling.into_value()? });

@@ -7,6 +7,7 @@ use super::duplicates::SeenKeys;
 use super::error::{FileError, RowError};
 use super::format::open_reader;
 use super::input::Input;
+use super::mergeable::MergeableBucket;
 use super::progress::Progress;
 use super::row::{Expiry, Row, RowReader};
 use crate::env::Env;
@@ -30,6 +31,7 @@ pub(super) struct Limits {
     max_object: u64,
     max_siblings: usize,
     pub(super) is_linearizable: bool,
+    pub(super) mergeable: Option<MergeableBucket>,
 }
 
 impl Default for Limits {
@@ -40,6 +42,7 @@ impl Default for Limits {
             max_object: node.max_object as u64,
             max_siblings: node.max_siblings as usize,
             is_linearizable: false,
+            mergeable: None,
         }
     }
 }
@@ -51,7 +54,13 @@ impl Limits {
             Some(BucketKind::Siblings | BucketKind::Cache) | None => bucket.max_siblings as usize,
         };
         let is_linearizable = bucket.kind() == Some(BucketKind::Linearizable);
-        Self { max_value: bucket.max_value, max_object: bucket.max_object, max_siblings, is_linearizable }
+        Self {
+            max_value: bucket.max_value,
+            max_object: bucket.max_object,
+            max_siblings,
+            is_linearizable,
+            mergeable: MergeableBucket::of(bucket),
+        }
     }
 
     fn check(&self, row: Row) -> Result<Row, RowError> {
@@ -62,7 +71,10 @@ impl Limits {
             _ if row.size() as u64 > self.max_object => {
                 Err(RowError::ObjectTooLarge { size: row.size(), max: self.max_object })
             }
-            _ => Ok(row),
+            _ => match self.mergeable {
+                Some(bucket) => bucket.convert(row),
+                None => Ok(row),
+            },
         }
     }
 }
