@@ -3,115 +3,21 @@
 //!
 //! Each connection writes its own keys in turn, so no two requests conflict or share a round, except on the hot counter.
 
-use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
-use futures_util::future::try_join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::client::atomic::{STRICT, Version};
+use crate::case::{Case, Request, VALUE, comparison, retry};
+use crate::client::atomic::STRICT;
 use crate::client::{BUCKET, Client, Protocol, RequestError};
 use crate::cluster::Cluster;
 use crate::load::CONNECTIONS;
-use crate::measurement::Measurement;
 use crate::options::Options;
 use crate::report::{self, Report, number, table};
 use crate::{Result, launch};
 
-const VALUE: &[u8] = &[b'v'; 100];
-const RETRY_DELAY: Duration = Duration::from_millis(5);
-const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
 /// Time for which a key is written before a kill, and at least as long after it.
 const KILL_WINDOW: Duration = Duration::from_secs(2);
-
-#[derive(Clone, Copy, PartialEq)]
-enum Request {
-    Put,
-    Get,
-    CompareAndSet,
-    Increment,
-}
-
-/// One row of the results.
-struct Case {
-    name: &'static str,
-    protocol: Protocol,
-    request: Request,
-    /// The objects, with their versions for compare-and-set.
-    targets: Vec<(String, Cell<Version>)>,
-    /// The row that this one is compared with.
-    baseline: Option<usize>,
-    total: Measurement,
-}
-
-impl Case {
-    fn new(name: &'static str, request: Request, bucket: &str, keys: &[String], baseline: Option<usize>) -> Self {
-        // A long timeout keeps a slow disk from causing unknown outcomes.
-        let targets = keys.iter().map(|key| (format!("{bucket}/{key}?timeout=20s"), Cell::new(0))).collect();
-        Self { name, protocol: Protocol::Quorate, request, targets, baseline, total: Measurement::default() }
-    }
-
-    /// Runs the closed loop for `time`, but uses every key at least once if `is_warm_up`.
-    async fn apply(&self, ports: &[u16], time: Duration, is_warm_up: bool) -> Result<Measurement> {
-        let mut clients = Vec::new();
-        for port in ports.iter().cycle().take(CONNECTIONS as usize) {
-            clients.push(Client::connect(self.protocol, *port).await?);
-        }
-        let (measurement, started) = (RefCell::new(Measurement::default()), Instant::now());
-        let drive = async |(index, mut client): (usize, Client)| -> Result<()> {
-            let own = self.targets.iter().skip(index % self.targets.len()).step_by(CONNECTIONS as usize);
-            let minimum = if is_warm_up { own.len() } else { 0 };
-            let is_running = |(sent, _): &(usize, _)| *sent < minimum || started.elapsed() < time;
-            for (_, (target, version)) in own.cycle().enumerate().take_while(is_running) {
-                let sent = Instant::now();
-                let errors = retry(async || self.send(&mut client, target, version).await).await?;
-                let mut measurement = measurement.borrow_mut();
-                measurement.errors += errors;
-                measurement.latencies.push(sent.elapsed());
-            }
-            Ok(())
-        };
-        try_join_all(clients.into_iter().enumerate().map(&drive)).await?;
-        Ok(Measurement { elapsed: started.elapsed(), ..measurement.take() })
-    }
-
-    async fn send(&self, client: &mut Client, target: &str, version: &Cell<Version>) -> Result<(), RequestError> {
-        match self.request {
-            Request::Put => client.send("PUT", target, VALUE).await,
-            Request::Get => client.send("GET", target, &[]).await,
-            Request::Increment => client.send("PATCH", target, br#"{"increment":1}"#).await,
-            Request::CompareAndSet => {
-                client.compare_and_set(target, version.get(), VALUE).await.map(|new| version.set(new))
-            }
-        }
-    }
-
-    fn row(&self, cases: &[Self]) -> String {
-        let (rate, cpu) = (self.total.per_second(), self.total.cpu_micros());
-        let ratios = self.baseline.map_or(" | | ".to_owned(), |row| {
-            let Self { name, total, .. } = &cases[row];
-            format!("{name} | {:.2} | {:.2}", rate / total.per_second(), cpu / total.cpu_micros())
-        });
-        format!("{} | {} | {} | {} | {ratios}", self.name, number(rate), number(cpu), self.total.errors)
-    }
-}
-
-/// Repeats a request while the server reports a temporary failure, and returns the number of failures.
-async fn retry(mut request: impl AsyncFnMut() -> Result<(), RequestError>) -> Result<u64> {
-    let mut errors = 0;
-    let attempts = async {
-        loop {
-            let result = request().await;
-            let Err(RequestError::Unavailable(_)) = result else { return result };
-            errors += 1;
-            sleep(RETRY_DELAY).await;
-        }
-    };
-    timeout(REQUEST_DEADLINE, attempts)
-        .await
-        .map_err(|_| format!("a request did not succeed within {REQUEST_DEADLINE:?}"))??;
-    Ok(errors)
-}
 
 fn node_name(node: usize) -> String {
     format!("n{}", node + 1)
@@ -196,7 +102,7 @@ pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
     let mut etcd = Cluster::start(etcd_plan, VALUE.len(), CONNECTIONS).await?;
 
     let mut client = Client::connect(Protocol::Quorate, ports[0]).await?;
-    client.create_linearizable_bucket().await?;
+    client.create_bucket(STRICT, "linearizable").await?;
     wait_for_all_votes(ports[0]).await?;
     let own_keys = keys_of_first_node(&mut client, keys).await?;
     let mut cases = cases(keys, &own_keys);
@@ -223,9 +129,8 @@ pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
         let longest = interruption(&mut quorate, &ports, node, &own_keys[0]).await?;
         interruptions.push(format!("{role} | {}", number(longest.as_secs_f64() * 1e3)));
     }
-    let header = "Request | Per second | CPU, µs | Errors, retried | Compared with | Rate ratio | CPU ratio";
     let blocks = [
-        table(header, cases.iter().map(|case| case.row(&cases))),
+        comparison(&cases),
         format!(
             "{CONNECTIONS} connections send {} B values for {} existing keys to one of three nodes, or to the leader of \
              etcd {etcd_version}. Increments go to all three nodes.",

@@ -1,11 +1,14 @@
-//! Benchmarks of real server processes: `scripts/bench peers`, `scale`, `join`, `hints` and `linearizable`.
+//! Benchmarks of real server processes: `scripts/bench peers`, `scale`, `join`, `hints`, `linearizable` and
+//! `counters`.
 //!
 //! They use no code of the `quorate` library, so they can measure any build. `docs/performance.md` has the method.
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
 
+mod case;
 mod chart;
 mod client;
 mod cluster;
+mod counters;
 mod hints;
 mod join;
 mod launch;
@@ -56,6 +59,8 @@ enum Benchmark {
     Hints(Options),
     /// Compare a linearizable bucket with an ordinary one and with etcd
     Linearizable(Options),
+    /// Compare the increments of a counter bucket with quorum writes
+    Counters(Options),
 }
 
 async fn run(benchmark: Benchmark) -> Result<()> {
@@ -63,9 +68,9 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Peers { filter, options } => (options, filter.is_empty()),
         Benchmark::Scale { part, options } => (options, part.is_empty()),
         Benchmark::Join(options) | Benchmark::Hints(options) => (options, true),
-        Benchmark::Linearizable(options) => (options, false),
+        Benchmark::Linearizable(options) | Benchmark::Counters(options) => (options, false),
     };
-    check_disk_space(if options.quick { 2.0 } else { 12.0 })?;
+    check_disk_space(if options.quick || matches!(benchmark, Benchmark::Counters(_)) { 2.0 } else { 12.0 })?;
     let (mut report, started) = (Report::new(options, unfiltered)?, Instant::now());
     match &benchmark {
         Benchmark::Peers { filter, .. } => peers::run(options, filter, &mut report).await?,
@@ -73,6 +78,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Join(_) => join::run(options, &report).await?,
         Benchmark::Hints(_) => hints::run(options, &report).await?,
         Benchmark::Linearizable(_) => linearizable::run(options, &report).await?,
+        Benchmark::Counters(_) => counters::run(options, &report).await?,
     }
     eprintln!("finished in {} s", started.elapsed().as_secs());
     report.finish()

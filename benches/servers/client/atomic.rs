@@ -14,7 +14,18 @@ pub(crate) type Version = u128;
 impl Client {
     /// Sends a request for an object. `target` is `BUCKET/KEY`, and may have a query.
     pub(crate) async fn send(&mut self, method: &str, target: &str, body: &[u8]) -> Result<(), RequestError> {
-        http::call(self.quorate()?, method, &format!("/v1/kv/{target}"), body).await.map(drop)
+        self.send_with(method, target, "", body).await
+    }
+
+    /// Like [`Client::send`], with further header lines.
+    pub(crate) async fn send_with(
+        &mut self,
+        method: &str,
+        target: &str,
+        headers: &str,
+        body: &[u8],
+    ) -> Result<(), RequestError> {
+        http::call_with_headers(self.quorate()?, method, &format!("/v1/kv/{target}"), headers, body).await.map(drop)
     }
 
     /// Replaces a value that has the `expected` version, and returns the new one. A conflict is an error.
@@ -38,9 +49,9 @@ impl Client {
         version.and_then(|hex| Version::from_str_radix(hex, 16).ok()).ok_or_else(|| RequestError::unexpected(&text))
     }
 
-    pub(crate) async fn create_linearizable_bucket(&mut self) -> Result<(), RequestError> {
-        let path = format!("/v1/buckets/{STRICT}?timeout=20s");
-        http::call(self.quorate()?, "PUT", &path, br#"{"mode":"linearizable"}"#).await.map(drop)
+    pub(crate) async fn create_bucket(&mut self, name: &str, mode: &str) -> Result<(), RequestError> {
+        let (path, settings) = (format!("/v1/buckets/{name}?timeout=20s"), format!(r#"{{"mode":"{mode}"}}"#));
+        http::call(self.quorate()?, "PUT", &path, settings.as_bytes()).await.map(drop)
     }
 
     /// Returns the name of the first owner of a key in the linearizable bucket.
