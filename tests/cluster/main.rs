@@ -26,6 +26,8 @@ mod library;
 mod linearizable;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod membership;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod mergeable;
 #[cfg(feature = "cli")]
 mod operations;
 #[cfg(feature = "redis")]

@@ -16,6 +16,8 @@ use crate::{Release, run_cli};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of writes to wait for in each state of the cluster.
 const WRITES_PER_STAGE: usize = 500;
+/// The bucket modes that need every member to be upgraded.
+const NEW_MODES: [&str; 4] = ["linearizable", "counter", "set", "map"];
 
 #[derive(Default)]
 struct Load {
@@ -107,15 +109,17 @@ async fn upgrade_from(release: Release) {
         }
         check_caches(&servers, format!("n{} upgraded", index + 1)).await;
         if index + 1 < servers.len() {
-            let refusal = create_linearizable(&servers[index]).await.unwrap_err().to_string();
-            assert!(refusal.contains("runs a release without linearizable buckets"), "{refusal}");
+            for mode in NEW_MODES {
+                let refusal = create_bucket(&servers[index], mode).await.unwrap_err().to_string();
+                assert!(refusal.contains(&format!("runs a release without mode={mode}")), "{refusal}");
+            }
         }
     }
     load.wait_for_more_writes().await;
     load.stop.store(true, Ordering::Relaxed);
     clients.join_all().await;
 
-    // The cluster has no linearizable bucket, so the release can still open its data.
+    // The cluster has no bucket with a new mode, so the release can still open its data.
     assert!(servers[0].terminate().success());
     servers[0].binary = release.binary();
     servers[0].start();
@@ -134,9 +138,11 @@ async fn upgrade_from(release: Release) {
     servers[0].binary = env!("CARGO_BIN_EXE_quorate").into();
     servers[0].start();
     servers[0].wait_until_ready().await;
-    create_linearizable(&servers[0]).await.unwrap();
+    for mode in NEW_MODES {
+        create_bucket(&servers[0], mode).await.unwrap();
+    }
 }
 
-async fn create_linearizable(server: &Server) -> Result<(), HandleError> {
-    BucketHandle::new(server.client(), "locks")?.configure(serde_json::json!({"mode": "linearizable"})).await
+async fn create_bucket(server: &Server, mode: &str) -> Result<(), HandleError> {
+    BucketHandle::new(server.client(), mode)?.configure(serde_json::json!({ "mode": mode })).await
 }

@@ -16,7 +16,7 @@ use crate::support::server::{Server, pause, start_all};
 const BUCKET: &str = "strict";
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// Request timeout that a busy machine does not reach.
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 fn id(bucket: &str, key: &str) -> ObjectId {
@@ -59,7 +59,7 @@ async fn start_cluster(root: &Path, settings: &[(&str, &str)]) -> Vec<Server> {
 }
 
 /// Creates a bucket, and waits until every node has only the layout that contains it.
-async fn create_bucket(servers: &[Server], name: &str, mode: &str) {
+pub(crate) async fn create_bucket(servers: &[Server], name: &str, mode: &str) {
     let (client, bucket) = (servers[0].client(), Bucket::new(name).unwrap());
     client.set_bucket(&bucket, &serde_json::json!({ "mode": mode }), &Precondition::default(), TIMEOUT).await.unwrap();
     wait_for_layout(servers, client.layout().await.unwrap().head.unwrap().version).await;
@@ -75,7 +75,7 @@ async fn wait_for_layout(servers: &[Server], version: u64) {
     }
 }
 
-async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+pub(crate) async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let waiting = async {
         while !condition().await {
             pause(POLL_INTERVAL).await;
