@@ -13,6 +13,9 @@ use super::{Client, Inner};
 use crate::kv::{Error, ErrorCode};
 use crate::types::{Mono, ObjectId};
 
+/// Time for an idle member to confirm its address before a request goes to the next node.
+const IDENTITY_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The nodes that should serve a call.
 #[derive(Clone, Copy)]
 pub(super) enum Route<'a> {
@@ -73,7 +76,7 @@ impl Target<'_> {
         };
         let began = client.env.clock.now();
         if !member.has_responded_recently(began) {
-            if !Box::pin(member.has_identity(client)).await {
+            if !client.env.timeout(IDENTITY_TIMEOUT, Box::pin(member.has_identity(client))).await.unwrap_or(false) {
                 let detail = format!("{}: the member {:?} is no longer serving there", member.url, member.name);
                 return Err(Failure::NotSent(Error::refused(ErrorCode::Unreachable, detail)));
             }
