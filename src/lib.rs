@@ -179,3 +179,8 @@ pub struct CachingGuide;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/guides/linearizable.md")]
 struct LinearizableGuide;
+
+/// Runs the example in the guide to counters, sets and maps as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/guides/mergeable.md")]
+struct MergeableGuide;

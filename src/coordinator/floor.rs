@@ -14,12 +14,15 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedRead, ReadRequirements, SessionFloor, WritePlan, covers_versions};
 use super::state::{Coordinator, time_left};
 use crate::causality::{VersionVector, decode_head, encode_object};
 use crate::env::bugs;
+use crate::gc::Epoch;
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::pacing::Backoff;
 use crate::quorum::{self, Level};
@@ -164,6 +167,18 @@ impl Coordinator {
         Err(error)
     }
 
+    /// Returns the merge of this fallback's hints for all owners. A remove in a counter, set or map affects only the
+    /// hint for `owner`, so that hint gets the result first.
+    async fn read_hints_for_floor(&self, located: &ObjectRoute, owner: StoreId) -> Result<Option<Bytes>, ReplicaError> {
+        let hinted = self.inner.replica.read_value_hints(located.place.clone(), located.rules).await?;
+        let Some((record, epoch)) = hinted else { return Ok(None) };
+        if located.kind().data_type().is_some() && !self.inner.env.buggify.breaks(bugs::FALLBACK_REMOVES_FROM_ONE_HINT)
+        {
+            self.store_local_hint(located, owner, record.clone(), Epoch(epoch), false).await?;
+        }
+        Ok(Some(record))
+    }
+
     /// Updates the local copy (on a fallback, the local hint) to cover the session floor before a write gets its
     /// version. Uses at most half of the remaining time.
     pub(super) async fn meet_floor(
@@ -180,7 +195,7 @@ impl Coordinator {
         let (replica, place) = (&self.inner.replica, located.place.clone());
         let stored = match fallback_for {
             None => replica.read(place).await,
-            Some(_) => replica.read_value_hints(place, located.rules).await.map(|kept| kept.map(|(record, _)| record)),
+            Some(owner) => self.read_hints_for_floor(located, owner).await,
         };
         let head = stored.map_err(|fault| self.client_error(&fault))?.and_then(|record| decode_head(&record).ok());
         let mut seen = floor.seen.clone();

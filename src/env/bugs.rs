@@ -27,6 +27,8 @@ pub const SKIP_ACCEPTOR_RECOVERY: &str = "who has forgotten asks everybody befor
 
 /// A coordinator removes entries without first fetching those that the context covers.
 pub const REMOVE_SKIPS_FLOOR: &str = "remove skips floor";
+/// A fallback removes entries from its hint for one owner, without merging its hints for the others.
+pub const FALLBACK_REMOVES_FROM_ONE_HINT: &str = "fallback removes from one hint";
 /// A coordinator whose copy has expired starts the key afresh without asking the other owners.
 pub const UPDATE_TRUSTS_LOCAL_EXPIRY: &str = "update trusts local expiry";
 

@@ -44,7 +44,7 @@ impl Node {
             Some((generation, context)) => {
                 self.inner.coordinator.put(id, self.covering(plan, generation, context)).await
             }
-            None if !command.update.removes() => self.inner.coordinator.put(id, plan).await,
+            None if !command.update.uses_context() => self.inner.coordinator.put(id, plan).await,
             None => {
                 let deadline = clock.now() + options.timeout;
                 loop {
@@ -96,7 +96,7 @@ impl Node {
             ..ReadOptions::default()
         };
         let found = self.inner.coordinator.get(&request.id, &options, plan.floor.as_ref()).await.map_err(|error| {
-            let detail = format!("could not read what to remove, so nothing was written: {}", error.detail);
+            let detail = format!("could not read what to remove or replace, so nothing was written: {}", error.detail);
             Error { outcome: Outcome::NotApplied, detail, ..error }
         })?;
         Ok((found.generation, found.object.as_deref().map(removal_context).unwrap_or_default()))

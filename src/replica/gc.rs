@@ -663,10 +663,11 @@ impl Shard {
         let now = self.env.clock.wall();
         let expired = |at: Wall| self.identity.is_clock_confirmed() && Horizon(at.0).is_past(now, self.drift);
         let gone = siblings.iter().all(|sibling| sibling.is_tombstone || sibling.expires_at.is_some_and(expired));
-        if !gone || decode_object(record.clone()).ok()?.has_promise() {
+        if !gone {
             return None;
         }
-        let written = context.greatest_stamp().map(Stamp::wall);
+        let object = decode_object(record.clone()).ok().filter(|object| !object.has_promise())?;
+        let written = context.greatest_stamp().map(|stamp| stamp.wall() + object.extra_gc_grace());
         let since = siblings.iter().filter_map(|sibling| sibling.expires_at).chain(written).max();
         let dots = siblings.iter().map(|sibling| sibling.dot).collect();
         Some((GcCandidate { stored, digest: Some(digest_of_record(record)), dots }, since.unwrap_or_default()))

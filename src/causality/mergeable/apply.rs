@@ -117,9 +117,12 @@ impl Command {
         edit.remove(&self.update, &covered)?;
 
         let began = previous.map_or(writer.now, |lifetime| lifetime.began.min(writer.now));
-        let kept_expiry = previous.filter(|_| self.keeps_expiry).map(|lifetime| lifetime.expires_at);
-        let expires_at = kept_expiry.unwrap_or(write.payload.expires_at);
-        edit.state.lifetime = Some(Lifetime { began, expires_at });
+        let expiry_set = if self.keeps_expiry { Stamp(0) } else { next_stamp };
+        let mut lifetime = match edit.state.inherited.filter(|_| self.keeps_expiry) {
+            Some(inherited) => Lifetime { began, ..inherited },
+            None => Lifetime { began, expires_at: write.payload.expires_at, expiry_set },
+        };
+        edit.state.lifetime = Some(lifetime);
         let fields = self.update.set.iter().map(|(name, json)| Entry::Field { name, json: json.0.get() });
         for entry in self.update.add.iter().map(|member| Entry::Member(member)).chain(fields) {
             edit.add(entry);
@@ -136,9 +139,10 @@ impl Command {
                 return Err(Rejection::ValueTooLarge { bytes, limit: self.max_value });
             }
         }
-        let is_deleted = entries == 0 && (self.deletes_if_empty || previous.is_none() && self.update.removes());
-        let expires_at = if is_deleted { Some(LONG_AGO) } else { expires_at };
-        Ok(Applied::Written(edit.finish(local, self, Lifetime { began, expires_at })))
+        if entries == 0 && (self.deletes_if_empty || previous.is_none() && self.update.removes()) {
+            lifetime.expires_at = Some(LONG_AGO);
+        }
+        Ok(Applied::Written(edit.finish(local, self, lifetime)))
     }
 }
 
@@ -248,7 +252,8 @@ impl<'a> Edit<'a> {
         let shares: BTreeSet<Dot> = entries.iter().filter_map(share_id).collect();
         ledger.trim_log(now, idempotency_window);
         ledger.trim_deductions(|share| shares.contains(&share), actor, now);
-        let head = Head { began: lifetime.began, ledger }.into_payload(command.data_type, now, lifetime.expires_at);
+        let Lifetime { began, expires_at, expiry_set } = lifetime;
+        let head = Head { began, expiry_set, ledger }.into_payload(command.data_type, now, expires_at);
 
         let kept: BTreeSet<Dot> = entries.iter().map(|stored| stored.dot).collect();
         let mut siblings: Vec<_> = local.siblings.iter().filter(|old| kept.contains(&old.dot)).cloned().collect();

@@ -1,21 +1,23 @@
 //! The stored form of entries and heads.
 //!
 //! Only a head decides whether a key has a value. An entry is therefore stored as a value that expired long ago, which
-//! listings, expiry and tombstone GC already disregard. So is the head of a deleted key.
+//! listings, expiry and tombstone GC already disregard. The head of a deleted key is stored in the same way.
 //!
 //! ```text
 //! member   1, name
 //! field    2, name, JSON
 //! share    3, name, timestamp of its first increment, total
-//! head     the time at which the key's current lifetime began, ledger
+//! head     the time at which the key's current lifetime began, timestamp of the update that set its expiry, ledger
 //! ```
 //!
 //! Text is prefixed with its length, and integers are as in the record format.
 
+use std::time::Duration;
+
 use bytes::{BufMut, BytesMut};
 
 use super::DataType;
-use super::ledger::Ledger;
+use super::ledger::{Ledger, RETENTION};
 use crate::causality::codec::{Input, put_int, put_text};
 use crate::causality::{Object, Payload, RecordError, Sibling};
 use crate::types::{Stamp, Wall};
@@ -23,7 +25,7 @@ use crate::types::{Stamp, Wall};
 /// Metadata entry that marks a head. It holds the data type.
 const HEAD: &str = "\0type";
 /// The expiry time of entries, and of the head of a deleted key.
-pub(super) const LONG_AGO: Wall = Wall(1);
+pub(crate) const LONG_AGO: Wall = Wall(1);
 
 const MEMBER: u8 = 1;
 const FIELD: u8 = 2;
@@ -86,6 +88,8 @@ impl<'a> Entry<'a> {
 pub(super) struct Head {
     /// The time at which the key last got a value after having none, as far as the writer knew.
     pub(super) began: Wall,
+    /// The timestamp of the update that chose the expiry, or 0 for the bucket's default.
+    pub(super) expiry_set: Stamp,
     pub(super) ledger: Ledger,
 }
 
@@ -93,6 +97,7 @@ impl Head {
     pub(super) fn into_payload(self, data_type: DataType, written_at: Wall, expires_at: Option<Wall>) -> Payload {
         let mut out = BytesMut::new();
         put_int(&mut out, self.began.0);
+        put_int(&mut out, self.expiry_set.0);
         self.ledger.encode(&mut out);
         let meta = [(HEAD.to_owned(), data_type.name().to_owned())].into();
         Payload { value: Some(out.freeze()), content_type: None, meta, written_at, expires_at }
@@ -100,7 +105,7 @@ impl Head {
 
     pub(super) fn decode(payload: &Payload) -> Result<Self, RecordError> {
         let mut input = Input(payload.value.as_deref().unwrap_or_default());
-        Ok(Self { began: Wall(input.int()?), ledger: Ledger::decode(&mut input)? })
+        Ok(Self { began: Wall(input.int()?), expiry_set: Stamp(input.int()?), ledger: Ledger::decode(&mut input)? })
     }
 }
 
@@ -127,6 +132,14 @@ impl Object {
     /// Returns whether the object is a counter, set or map.
     pub(crate) fn is_mergeable(&self) -> bool {
         self.siblings.iter().any(Sibling::is_head)
+    }
+
+    /// Returns how much longer than a tombstone the object must be kept. The head of a deleted key has the deductions
+    /// for shares that a late hint can bring back.
+    pub(crate) fn extra_gc_grace(&self) -> Duration {
+        let heads = self.siblings.iter().filter(|sibling| sibling.is_head() && sibling.was_never_live());
+        let mut heads = heads.flat_map(|sibling| &sibling.payloads).filter_map(|payload| Head::decode(payload).ok());
+        if heads.any(|head| head.ledger.has_deductions()) { RETENTION } else { Duration::ZERO }
     }
 }
 

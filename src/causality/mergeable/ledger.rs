@@ -93,6 +93,10 @@ impl Ledger {
         *stored = deduction.max(*stored);
     }
 
+    pub(super) fn has_deductions(&self) -> bool {
+        !self.deductions.is_empty()
+    }
+
     /// Iterates over the logged requests that have this ID.
     pub(super) fn requests_with(&self, id: u64) -> impl Iterator<Item = Request> {
         self.log.iter().filter_map(|item| item.request).filter(move |request| request.id == id)
@@ -117,7 +121,7 @@ impl Ledger {
     /// Returns the increments that another actor applied again later, with their positions in the log, oldest first.
     /// Those that a deduction already covers are left out.
     ///
-    /// The latest attempt is the one that counts, so a duplicate leaves the log before the evidence against it does.
+    /// The latest attempt counts, so a duplicate leaves the log while that attempt is still there to identify it.
     fn duplicates(&self) -> Vec<(usize, ShareId, i64)> {
         let items = self.log.iter().enumerate();
         let mut attempts: Vec<(Request, usize)> = items.filter_map(|(at, item)| Some((item.request?, at))).collect();

@@ -16,6 +16,7 @@ mod update;
 
 pub(crate) use apply::{Applied, Command, Rejection, Writer};
 pub(crate) use context::{client_context, floor_of_context, removal_context, session_floor};
+pub(crate) use entry::LONG_AGO;
 pub(crate) use state::State;
 #[cfg(feature = "cli")]
 pub(crate) use update::InvalidUpdate;

@@ -16,6 +16,8 @@ pub(crate) struct State<'a> {
     pub(crate) newest: (Dot, Wall),
     /// The key's current lifetime, or `None` if it is absent, deleted or expired.
     pub(crate) lifetime: Option<Lifetime>,
+    /// The expiry that an update inherits: the most recently chosen one that has not passed.
+    pub(super) inherited: Option<Lifetime>,
     pub(super) ledger: Ledger,
     pub(super) entries: Vec<Stored<'a>>,
 }
@@ -25,6 +27,14 @@ pub(crate) struct State<'a> {
 pub(crate) struct Lifetime {
     pub(super) began: Wall,
     pub(crate) expires_at: Option<Wall>,
+    /// See [`Head::expiry_set`].
+    pub(super) expiry_set: Stamp,
+}
+
+impl Lifetime {
+    fn end(&self) -> Wall {
+        self.expires_at.unwrap_or(Wall(u64::MAX))
+    }
 }
 
 /// An entry with its dot.
@@ -79,7 +89,11 @@ impl<'a> State<'a> {
                     continue;
                 }
                 let head = Head::decode(payload)?;
-                lifetimes.push(Lifetime { began: head.began, expires_at: payload.expires_at });
+                lifetimes.push(Lifetime {
+                    began: head.began,
+                    expires_at: payload.expires_at,
+                    expiry_set: head.expiry_set,
+                });
                 match &mut ledger {
                     Some(ledger) => ledger.join(head.ledger),
                     None => ledger = Some(head.ledger),
@@ -89,8 +103,10 @@ impl<'a> State<'a> {
                 }
             }
         }
+        let running = lifetimes.iter().copied().filter(|lifetime| lifetime.end() > now);
+        let inherited = running.max_by_key(|lifetime| (lifetime.expiry_set, lifetime.end()));
         let lifetime = current_lifetime(lifetimes, now);
-        Ok(Self { data_type, newest, lifetime, ledger: ledger.unwrap_or_default(), entries })
+        Ok(Self { data_type, newest, lifetime, inherited, ledger: ledger.unwrap_or_default(), entries })
     }
 
     /// Returns whether an entry belongs to the current lifetime. A writer that never saw an expired value cannot remove
@@ -144,14 +160,13 @@ impl<'a> State<'a> {
     }
 }
 
-/// Combines the lifetimes of concurrent heads. The one that ends last holds, and takes in every other that had not ended
-/// when it began.
+/// Combines the lifetimes of concurrent heads. The result is the one that ends last, extended back to the start of every
+/// other that had not ended when it began.
 fn current_lifetime(mut lifetimes: Vec<Lifetime>, now: Wall) -> Option<Lifetime> {
-    let end = |lifetime: &Lifetime| lifetime.expires_at.unwrap_or(Wall(u64::MAX));
-    lifetimes.sort_by_key(|lifetime| Reverse(end(lifetime)));
-    let mut current = *lifetimes.first().filter(|last| end(last) > now)?;
+    lifetimes.sort_by_key(|lifetime| Reverse(lifetime.end()));
+    let mut current = *lifetimes.first().filter(|last| last.end() > now)?;
     for other in &lifetimes[1..] {
-        if end(other) > current.began.min(now) {
+        if other.end() > current.began.min(now) {
             current.began = current.began.min(other.began);
         }
     }

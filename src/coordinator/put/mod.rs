@@ -4,6 +4,7 @@
 //! is in progress. Replication runs in its own task (`replicate`), so it continues after the client disconnects or gets its
 //! response. An owner that fails or times out gets a hint, which `repair` replays later.
 
+mod catch_up;
 mod replicate;
 mod send;
 mod task;
@@ -18,13 +19,11 @@ use super::operation::{CoordinatedWrite, WritePlan};
 use super::replies::not_applied_error;
 use super::state::{Coordinator, time_left};
 use crate::causality::mergeable::Command;
-use crate::causality::{self, Payload, Supersedes, VersionVector, decode_head, encode_object};
-use crate::env::bugs;
-use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, RepairMode};
-use crate::quorum::Level;
-use crate::replica::{ClientWriteRequest, MergeCause, MergeRequest, ReplicaError};
+use crate::causality::{self, Payload, Supersedes, VersionVector};
+use crate::kv::{Error, ErrorCode, Outcome};
+use crate::replica::{ClientWriteRequest, ReplicaError};
 use crate::ring::BucketKind;
-use crate::types::{Mono, ObjectId, StoreId, Trace};
+use crate::types::{Mono, ObjectId, StoreId};
 
 impl Coordinator {
     /// Writes an object, locally or by forwarding to an owner.
@@ -142,8 +141,7 @@ impl Coordinator {
         if claim.is_some() || fallback_for.is_none() && located.kind().data_type().is_some() {
             let caught_up = async {
                 match fallback_for {
-                    None if claim.is_none() && self.has_live_copy(&located).await => {}
-                    None => self.fetch_other_copies(&located, plan.w, deadline).await,
+                    None => self.catch_up(&located, &plan, deadline).await,
                     Some(owner) => self.fetch_hints_for_deduplication(&located, owner, deadline).await,
                 }
             };
@@ -207,66 +205,6 @@ impl Coordinator {
         answered.unwrap_or_else(|_| {
             Err(Error::new(ErrorCode::NotServing, Outcome::Unknown, "the node stopped before the write was answered"))
         })
-    }
-
-    /// Returns whether the local copy has a value. If not, an update of a counter, set or map would start the key
-    /// afresh, although other owners may know that it has an expiry, or that this was extended.
-    async fn has_live_copy(&self, located: &ObjectRoute) -> bool {
-        let record = self.inner.replica.read(located.place.clone()).await.ok().flatten();
-        let (head, env) = (record.and_then(|record| decode_head(&record).ok()), &self.inner.env);
-        head.is_some_and(|head| head.siblings.iter().any(|sibling| sibling.is_live(env.clock.wall())))
-            || env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY)
-    }
-
-    /// Merges the other owners' copies before a write, for example to detect a duplicate that another owner
-    /// coordinated. Best effort: the earlier request may be only on unreachable replicas.
-    async fn fetch_other_copies(&self, located: &ObjectRoute, w: Level, deadline: Mono) {
-        let half = time_left(deadline, self.inner.env.clock.now()) / 2;
-        let Ok(again) = self.locate(&located.id).map(|again| again.with_trace(located.trace)) else { return };
-        let options = ReadOptions {
-            r: self.deduplication_read_level(&again, w),
-            timeout: half,
-            repair: Some(RepairMode::Off),
-            hedge: false,
-            trace: located.trace.map(Trace::from),
-            ..ReadOptions::default()
-        };
-        let now = self.inner.env.clock.now();
-        let Ok(found) = self.coordinate_read(again, &options, None, now, now + half).await else { return };
-        let Some(object) = found.object else { return };
-        let record = encode_object(&object);
-        if matches!(self.inner.replica.read_cached(&located.place), Some(Ok(Some(local))) if local == record) {
-            // The merge would change nothing, but would wait for a whole commit.
-            return;
-        }
-        let merge = MergeRequest {
-            place: located.place.clone(),
-            record,
-            rules: located.rules,
-            class: located.class,
-            flush: false,
-            cause: MergeCause::Repair,
-            epoch: found.epoch,
-        };
-        // A failed merge leaves the local copy unchanged. The write then fails for the same reason or proceeds without
-        // it.
-        let _ = self.inner.replica.merge(merge).await;
-    }
-
-    /// Chooses the read level for detecting a duplicate request. A quorum finds more duplicates than a smaller W, but W
-    /// is used if no quorum is up. Single-replica and region-local writes keep their level.
-    fn deduplication_read_level(&self, located: &ObjectRoute, w: Level) -> Level {
-        let up = self.inner.peers.up();
-        let has_quorum = || {
-            let votes = self.read_requirement(located, Level::Quorum);
-            votes.is_ok_and(|votes| votes.feasible(|store| up.is_up(store)).is_ok())
-        };
-        match w {
-            Level::Count(1) | Level::One | Level::LocalOne | Level::Any => Level::One,
-            Level::LocalQuorum => w,
-            w if w.number().is_some() && !has_quorum() => w,
-            _ => Level::Quorum,
-        }
     }
 
     pub(super) fn client_error(&self, fault: &ReplicaError) -> Error {
