@@ -27,6 +27,7 @@ mod layout_rules;
 mod layouts;
 mod linearizable;
 mod lists;
+mod mergeable;
 mod operators;
 #[path = "../options/mod.rs"]
 mod options;
