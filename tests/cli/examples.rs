@@ -105,6 +105,12 @@ fn the_recipes_for_linearizable_buckets_work() {
     run_page_at("docs/guides/linearizable.md", include_str!("../../docs/guides/linearizable.md"), 10, base);
 }
 
+#[test]
+fn the_examples_of_counters_sets_and_maps_work() {
+    let (_dev, base) = Process::dev();
+    run_page_at("docs/guides/mergeable.md", include_str!("../../docs/guides/mergeable.md"), 6, base);
+}
+
 /// Runs a page verbatim in one shell and an empty directory, and returns the directory.
 fn run_page(name: &str, page: &str, min_expectations: usize) -> tempfile::TempDir {
     run_page_at(name, page, min_expectations, crate::support::ports::free_base())
