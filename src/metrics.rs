@@ -27,6 +27,7 @@ pub use text::to_prometheus_text;
 
 mod atomic;
 mod cache;
+mod changes;
 mod compat;
 mod groups;
 mod hints;
@@ -84,6 +85,7 @@ pub struct Metrics {
     pub store: StoreMetrics,
     pub(crate) atomic: atomic::AtomicMetrics,
     pub(crate) cache: cache::CacheMetrics,
+    pub(crate) changes: changes::ChangeMetrics,
     #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "every build exports the same metrics"))]
     pub(crate) redis: redis::RedisMetrics,
     pub(crate) upkeep: upkeep::UpkeepMetrics,
@@ -125,6 +127,7 @@ impl Metrics {
         Self {
             cache: cache::CacheMetrics::new(at),
             atomic: atomic::AtomicMetrics::new(at),
+            changes: changes::ChangeMetrics::new(at),
             redis: redis::RedisMetrics::new(at),
             watch: watch::WatchMetrics::new(at),
             security: security::SecurityMetrics::new(&mut registry),

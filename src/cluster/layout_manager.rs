@@ -269,6 +269,7 @@ impl LayoutManager {
             BTreeSet::new()
         };
         inner.replica.follow_layout(head, gained);
+        inner.replica.follow_feeds(next.newest());
         inner.snapshot.store(Some(next));
         // Must follow the snapshot: a write registered under the new version has to see that layout.
         inner.in_flight.on_layout_published(head);

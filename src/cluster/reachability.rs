@@ -27,7 +27,9 @@ pub(super) async fn check(peers: &Peers, layout: &Layout, joiner: &Hello) -> Rea
         && let Err(error) = peers.send_to_address(&joiner.peer_address, &SupportProbe {}, CHECK_TIMEOUT).await
     {
         return Reachability {
-            problem: Some(format!("the cluster has a linearizable, counter, set or map bucket, but {error}")),
+            problem: Some(format!(
+                "the cluster has a linearizable, counter, set or map bucket or a change feed, but {error}"
+            )),
         };
     }
     let store = Bytes::copy_from_slice(joiner.store.as_bytes());

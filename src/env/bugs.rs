@@ -51,6 +51,31 @@ pub const READ_HIDES_EXPIRED: &str = "read hides expired";
 /// Versions are plain counters, which start again after GC or a purge.
 pub const VERSION_OMITS_EPOCH: &str = "version omits epoch";
 
+// Change feeds
+
+/// A consumer starts at the end of a new member's log.
+pub const FEED_SKIPS_NEW_LOG: &str = "feed skips new log";
+/// A feed reports the state of one replica instead of a quorum read.
+pub const FEED_READS_ONE_REPLICA: &str = "feed reads one replica";
+/// A feed consumes a new owner's entries while reads can still use only the departing owners.
+pub const FEED_READS_NEW_OWNER_EARLY: &str = "feed reads new owner early";
+/// A consumer that starts during a layout change skips the entries that a new owner already has.
+pub const FEED_SCAN_SKIPS_DEFERRED: &str = "feed scan skips deferred";
+/// A consumer starts while a bucket is dropping a majority of its replicas.
+pub const FEED_STARTS_DURING_SHRINK: &str = "feed starts during shrink";
+/// A log shows a record before an earlier one has been committed.
+pub const FEED_PASSES_UNCOMMITTED: &str = "feed passes uncommitted";
+/// A store that was rolled back past a GC round does not record that in its logs.
+pub const FEED_HIDES_ROLLBACK: &str = "feed hides rollback";
+/// A cursor continues after entries that retention has deleted.
+pub const FEED_SKIPS_TRIMMED_ENTRIES: &str = "feed skips trimmed entries";
+/// A store does not check that its log still has the entry at a cursor's position.
+pub const FEED_TRUSTS_REWOUND_LOG: &str = "feed trusts rewound log";
+/// A cursor stays valid although the logs that had its unread entries are gone.
+pub const FEED_IGNORES_LOST_LOGS: &str = "feed ignores lost logs";
+/// A cursor stays valid after a purge, accepted data loss or a period without logging.
+pub const FEED_OUTLIVES_ITS_DATA: &str = "feed outlives its data";
+
 // Sessions and key listing
 
 /// A read older than its session token does not query the remaining owners.

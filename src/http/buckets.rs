@@ -92,9 +92,10 @@ fn purge_problem(mut error: Error, before: u64) -> Problem {
 fn bucket_response(admin: &dyn BucketAdmin, status: StatusCode, view: BucketView) -> Result<Reply, Problem> {
     let bucket = Bucket::new(&view.bucket).ok();
     let cache = bucket.as_ref().and_then(|bucket| admin.cache_view(bucket));
+    let changes = bucket.as_ref().is_some_and(|bucket| admin.has_change_feed(bucket));
     let drift = bucket.and_then(|bucket| admin.lock_clock_drift(&bucket));
     let max_clock_drift = drift.map(|drift| format!("{}ms", drift.as_micros().div_ceil(1_000)));
-    let details = BucketDetails { view, cache, max_clock_drift };
+    let details = BucketDetails { view, cache, max_clock_drift, changes };
     let mut response: Reply = json(&details)?;
     *response.status_mut() = status;
     if let Some(tag) = details.view.etag.as_ref().and_then(|tag| HeaderValue::try_from(format!("\"{tag}\"")).ok()) {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ETag, Error, ErrorCode, ErrorReason, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, SiblingView};
+use super::{ETag, Error, ErrorCode, ErrorReason, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, ReadAnswer, SiblingView};
 use crate::types::{Bucket, Key, Trace, Wall};
 
 /// Longest time for which one request waits for a change.
@@ -176,6 +176,24 @@ impl Change {
     pub fn written(key: Key, etag: ETag, siblings: u32) -> Self {
         Self { key, deleted: false, etag: Some(etag), siblings, expires_at: None, values: None }
     }
+
+    /// Creates the change that reports the result of a read.
+    pub(crate) fn of_read(key: Key, read: ReadAnswer, with_values: bool) -> Self {
+        let live: Vec<SiblingView> = read.siblings.into_iter().filter(|sibling| sibling.value.is_some()).collect();
+        let Some(etag) = read.etag.filter(|_| !live.is_empty()) else { return Self::deleted(key) };
+        let expires_at = live.iter().try_fold(Wall(0), |last, sibling| Some(last.max(sibling.expires_at?)));
+        let written = Self::written(key, etag, u32::try_from(live.len()).unwrap_or(u32::MAX));
+        Self { expires_at, values: with_values.then_some(live), ..written }
+    }
+
+    /// Returns the bytes that count against the size limit of a page.
+    pub(crate) fn size(&self) -> usize {
+        let size = |value: &super::Value| {
+            value.bytes.len() + value.meta.iter().map(|(name, text)| name.len() + text.len()).sum::<usize>()
+        };
+        let values = self.values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
+        self.key.as_bytes().len() + values.map(size).sum::<usize>()
+    }
 }
 
 /// One page of a change feed.
@@ -201,7 +219,7 @@ impl ChangePage {
 impl Error {
     pub(crate) fn changes_disabled(bucket: &Bucket) -> Self {
         let detail =
-            format!("bucket {bucket} has no change feed; enable it with `quorate bucket update {bucket} --changes`");
+            format!("bucket {bucket} has no change feed; enable it with `quorate bucket set {bucket} changes=true`");
         Self::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::ChangesDisabled)
     }
 }

@@ -24,10 +24,10 @@ use crate::kv::admin::{
     SnapshotAdmin, Status, TombstoneAdmin, WorkerAdmin,
 };
 use crate::kv::{
-    BucketDefaults, BucketHandle, ContextToken, Counted, Error, ErrorCode, FloorToken, HandleError, KeyGap, KeyPage,
-    KeyView, Kv, LIST_BYTES, ListCursor, ListOptions, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions,
-    WriteRequest, check_write, etag_of, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
-    writes_through_submit,
+    BucketDefaults, BucketHandle, ChangeOptions, ChangePage, ContextToken, Counted, Error, ErrorCode, FloorToken,
+    HandleError, KeyGap, KeyPage, KeyView, Kv, LIST_BYTES, ListCursor, ListOptions, Outcome, ReadAnswer, ReadOptions,
+    WriteAnswer, WriteOptions, WriteRequest, check_write, etag_of, open_context, open_floor, payload_of, request_of,
+    requested_lifetime, views, writes_through_submit,
 };
 use crate::quorum::{Level, LevelError};
 use crate::ring::BucketKind;
@@ -35,6 +35,7 @@ use crate::types::{ActorId, Bucket, Key, ObjectId, Setting, Stamp, Wall};
 
 mod atomic;
 mod buckets;
+mod changes;
 mod layouts;
 mod mergeable;
 
@@ -80,6 +81,7 @@ struct State {
     gaps: Vec<KeyGap>,
     calls: u64,
     buckets: buckets::MockBuckets,
+    log: changes::MockLog,
 }
 
 /// An in-memory [`Kv`] for tests.
@@ -112,12 +114,13 @@ impl MockKv {
             gaps: Vec::new(),
             calls: 0,
             buckets: buckets::MockBuckets::default(),
+            log: changes::MockLog::default(),
         };
         Self { rules, keys: TokenKeys::new(&[b"the secret of the mock"]), state: Mutex::new(state) }
     }
 
     /// Returns a handle to a bucket. Of the settings given to [`BucketHandle::configure`], the mock applies the levels,
-    /// the TTL, `backing` and `mode=linearizable`.
+    /// the TTL, `backing`, `changes` and `mode=linearizable`.
     pub fn open_bucket(self: &Arc<Self>, name: &str) -> Result<BucketHandle, HandleError> {
         BucketHandle::new(Arc::clone(self), name)
     }
@@ -175,7 +178,9 @@ impl MockKv {
 
     /// Merges a state into an object, as repair would.
     pub fn merge(&self, id: ObjectId, other: &Object) {
-        self.state().objects.entry(id).or_default().merge(other, &MergeRules::default());
+        let mut state = self.state();
+        state.objects.entry(id.clone()).or_default().merge(other, &MergeRules::default());
+        state.log.record(id);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -189,6 +194,10 @@ impl MockKv {
         if let Some((error, _)) = failure {
             return Err(error);
         }
+        self.read_from(&mut state, id, options)
+    }
+
+    fn read_from(&self, state: &mut State, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
         if state.buckets.kind(&id.bucket) == BucketKind::Linearizable {
             return state.read_register(id, options);
         }
@@ -267,7 +276,8 @@ impl MockKv {
             return Err(error);
         }
         request.check(|| state.wall)?;
-        let has_backing = state.buckets.stored_id(&request.id) != request.id;
+        let stored_id = state.buckets.stored_id(&request.id);
+        let has_backing = stored_id != request.id;
         let result = match state.buckets.kind(&request.id.bucket) {
             BucketKind::Mergeable(data_type) => self.write_mergeable(&mut state, data_type, &request),
             _ if request.is_update() => Err(super::mergeable::not_mergeable_error(&request.id)),
@@ -276,6 +286,9 @@ impl MockKv {
             BucketKind::Cache if !has_backing => self.write_cache_entry(&mut state, request),
             _ => Err(super::atomic::not_atomic_error(&request.id)),
         };
+        if result.as_ref().is_ok_and(|answer| !answer.replayed) {
+            state.log.record(stored_id);
+        }
         result.and_then(|answer| failure.map_or(Ok(answer), |(error, _)| Err(error)))
     }
 
@@ -378,6 +391,10 @@ impl Kv for MockKv {
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         Box::pin(async move { self.page(&bucket, &options) })
+    }
+
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        Box::pin(async move { self.read_changes(&bucket, options).await })
     }
 
     fn bucket_defaults(&self, bucket: Bucket, _timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {

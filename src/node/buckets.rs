@@ -182,7 +182,7 @@ impl Node {
         let current = layout.settings(bucket);
         let Some(gossiped) = self.inner.buckets.settings(bucket, current.gossip_id()) else { return Ok(false) };
         let wanted = spec.layout_settings(current, &layout.spec().default_bucket)?;
-        Ok(matches!(set_with_kind(&layout, bucket, &wanted, spec.kind(current)?), Ok(None))
+        Ok(matches!(set_with_kind(&layout, bucket, &wanted, spec.kind(current)?, spec.changes), Ok(None))
             && spec.values(&self.default_rules(), current.replicas_in(&layout))? == gossiped.values()
             && parse_settings(spec, wanted.role)? == gossiped.cache())
     }
@@ -220,14 +220,14 @@ impl Node {
             let current = newest.settings(&bucket);
             guard.check(&bucket, self.bucket_etag(&bucket, current).as_deref(), true)?;
             let wanted = spec.layout_settings(current, &newest.spec().default_bucket)?;
-            let next =
-                set_with_kind(newest, &bucket, &wanted, spec.kind(current)?).map_err(|error| bucket_error(&error))?;
+            let next = set_with_kind(newest, &bucket, &wanted, spec.kind(current)?, spec.changes)
+                .map_err(|error| bucket_error(&error))?;
             let after = next.as_ref().unwrap_or(newest);
             let chained = after.settings(&bucket);
             let (values, kept) = (spec.values(&defaults, chained.replicas_in(after))?, chained.effective_n(after));
-            if let Some(mode) = chained.kind().special_mode().filter(|_| !current.is_configured()) {
+            if let Some(setting) = spec.newer_setting(current)? {
                 // A node may have joined since the first check.
-                self.check_members_support(mode, newest)?;
+                self.check_members_support(&setting, newest)?;
             }
             if chained.kind() == BucketKind::Linearizable {
                 let regions = after.regions().filter(|region| chained.n_in(region) > 0).count();
@@ -309,6 +309,10 @@ impl BucketAdmin for Node {
 
     fn is_linearizable(&self, bucket: &Bucket) -> bool {
         self.kind_of(bucket) == Some(BucketKind::Linearizable)
+    }
+
+    fn has_change_feed(&self, bucket: &Bucket) -> bool {
+        self.newest_layout().is_ok_and(|layout| layout.settings(bucket).feed().is_some())
     }
 
     fn lock_clock_drift(&self, bucket: &Bucket) -> Option<Duration> {

@@ -136,7 +136,7 @@ impl Node {
         result
     }
 
-    async fn read(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
+    pub(super) async fn read(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
         let keys = self.ensure_serving()?;
         let floor = options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?;
         let found = self.inner.coordinator.get(id, options, floor.as_ref()).await?;

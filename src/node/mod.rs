@@ -61,6 +61,7 @@ pub use crate::pacing::{InvalidSampleRate, SampleRate};
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisOptions;
 pub use builder::Builder;
+pub use changes::ChangeLogOptions;
 pub use config::{ClusterConfig, Config, ConfigError, NodeConfig};
 pub use faults::FaultHost;
 #[cfg(feature = "http")]
@@ -151,6 +152,7 @@ struct Inner {
     coordinator: Coordinator,
     cache: Arc<Cache>,
     watches: Arc<Watches>,
+    feeds: changes::ChangeFeeds,
     /// Background workers, started once the node is a cluster member.
     workers: OnceLock<Workers>,
     /// Registry for listing and controlling the workers.
@@ -291,6 +293,7 @@ impl Node {
         coordinator.serve_expiring_writes();
         coordinator.serve_linearizable_buckets();
         bucket_names::serve(&peers, &env, &replica, &layout_manager);
+        let feeds = changes::ChangeFeeds::start(&env, &replica, &peers);
         peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
         let (keys, draining, busy) = (Mutex::new(None), AtomicBool::new(false), AtomicBool::new(false));
         let (layout_admin, worker_registry) = (Mutex::default(), WorkerRegistry::new(&env));
@@ -309,6 +312,7 @@ impl Node {
             coordinator,
             cache,
             watches,
+            feeds,
             workers: OnceLock::new(),
             worker_registry,
             transport,
@@ -417,6 +421,7 @@ impl Node {
         let scrub = Scrub::start(env, copy, manager, Arc::clone(metrics), options, worker_registry)
             .inspect_err(|error| error!(failed = %error, "cannot start the scrub worker: disk read failed"))
             .ok();
+        env.tasks.spawn(self.clone().trim_change_logs());
         repair::start_compaction(env, replica.clone(), worker_registry);
         let (copy, links, manager) = data();
         let snapshots = Snapshots::start(env, copy, links, manager, Arc::clone(metrics));
@@ -624,6 +629,7 @@ impl Node {
             self.inner.draining_since.store(self.inner.env.clock.now().0, Ordering::Release);
             self.inner.draining.store(true, Ordering::Release);
             self.inner.watches.interrupt();
+            self.inner.feeds.interrupt();
         }
         self.publish_heartbeat_flags();
     }

@@ -4,7 +4,7 @@ use std::sync::{Arc, PoisonError};
 
 use tracing::info;
 
-use super::{ConfigError, Node, ResourceOptions};
+use super::{ChangeLogOptions, ConfigError, Node, ResourceOptions};
 use crate::cache::CacheOptions;
 use crate::pacing::SampleRate;
 use crate::security::{AccessOptions, TlsOptions};
@@ -17,6 +17,8 @@ use crate::security::{AccessOptions, TlsOptions};
 pub struct NodeOptions {
     /// Memory limit and origins of cache buckets.
     pub cache: CacheOptions,
+    /// Retention of the change logs.
+    pub changes: ChangeLogOptions,
     /// TLS for the listeners and peer connections.
     pub tls: TlsOptions,
     /// Tokens and browser origins for the listeners.
@@ -38,6 +40,7 @@ impl NodeOptions {
         }
         #[cfg(feature = "redis")]
         self.redis.buckets().map_err(|error| ConfigError::new("node.redis.databases", error.to_string()))?;
+        self.changes.check()?;
         self.resources.check()
     }
 

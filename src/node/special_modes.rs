@@ -1,4 +1,4 @@
-//! The checks before a linearizable, counter, set or map bucket is created.
+//! The checks before a linearizable, counter, set or map bucket is created, or a change feed is enabled.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use crate::kv::{Error, ErrorCode};
 use crate::ring::Layout;
 use crate::types::Bucket;
 
-/// The first release that has these modes, as major and minor version.
+/// The first release that has these features, as major and minor version.
 const FIRST_RELEASE: (u64, u64) = (0, 3);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Node {
-    /// Checks that `bucket` may get the mode that `spec` asks for.
+    /// Checks that `bucket` may get the mode and change feed that `spec` asks for.
     pub(super) async fn check_special_mode(
         &self,
         bucket: &Bucket,
@@ -22,26 +22,23 @@ impl Node {
         timeout: Duration,
     ) -> Result<(), Error> {
         let current = layout.settings(bucket);
-        if current.is_configured() {
-            return Ok(());
-        }
-        let Some(mode) = spec.kind(current)?.special_mode() else { return Ok(()) };
-        if let Some(cache) = self.inner.cache.cache_of(bucket) {
+        let Some(setting) = spec.newer_setting(current)? else { return Ok(()) };
+        let mode = spec.kind(current)?.special_mode().filter(|_| !current.is_configured());
+        if let Some((mode, cache)) = mode.zip(self.inner.cache.cache_of(bucket)) {
             let detail = format!("{bucket} cannot have mode={mode}, because it is the backing bucket of {cache}");
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
-        let has_data =
-            format!("{bucket} has stored data, and only an empty bucket can get mode={mode}; purge it first");
+        let has_data = format!("{bucket} has stored data, and only an empty bucket can get {setting}; purge it first");
         let clock = &self.inner.env.clock;
         let deadline = clock.now() + timeout / 2;
         loop {
-            let checked = match self.check_members_support(mode, layout) {
-                Ok(()) => self.check_no_stored_data(bucket, &has_data, timeout / 2).await,
-                unsupported => unsupported,
+            let checked = match self.check_members_support(&setting, layout) {
+                Ok(()) if mode.is_some() => self.check_no_stored_data(bucket, &has_data, timeout / 2).await,
+                checked => checked,
             };
             match checked {
                 // A concurrent request created the bucket. The precondition decides whether this one may change it.
-                Err(_) if self.newest_layout()?.settings(bucket).is_configured() => return Ok(()),
+                Err(_) if mode.is_some() && self.newest_layout()?.settings(bucket).is_configured() => return Ok(()),
                 // A node that has just started has not heard from its peers yet.
                 Err(error) if error.code == ErrorCode::QuorumUnavailable && clock.now() < deadline => {
                     clock.sleep(RETRY_DELAY).await;
@@ -52,17 +49,17 @@ impl Node {
     }
 
     /// Checks the release that each member last gossiped. An older node cannot decode a layout with such a bucket.
-    pub(super) fn check_members_support(&self, mode: &str, layout: &Layout) -> Result<(), Error> {
+    pub(super) fn check_members_support(&self, setting: &str, layout: &Layout) -> Result<(), Error> {
         let (gossip, me) = (self.gossip_state(), self.inner.replica.identity().store());
         for member in layout.members().iter().filter(|member| member.store != me) {
             let name = &member.name;
             let Some(release) = gossip.of(member.node).and_then(|metadata| metadata.software.as_deref()) else {
-                let detail = format!("cannot check that {name} supports mode={mode}; retry when it is up");
+                let detail = format!("cannot check that {name} supports {setting}; retry when it is up");
                 return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
             };
             let mut numbers = release.split('.').map(|number| number.parse().unwrap_or(0));
             if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < FIRST_RELEASE {
-                let detail = format!("{name} runs a release without mode={mode}; upgrade every member first");
+                let detail = format!("{name} runs a release without {setting}; upgrade every member first");
                 return Err(Error::refused(ErrorCode::LayoutRefused, detail));
             }
         }

@@ -468,6 +468,7 @@ impl Replica {
             self.flag_rollback(partition).await?;
             return Err(ReplicaError::Syncing);
         }
+        self.record_missed_gc(partition, transfer.sealed()).await?;
         self.update_gc_state(partition, move |_, gc_state| gc_state.apply_transfer(transfer)).await
     }
 
@@ -520,6 +521,7 @@ impl Replica {
         shared: BucketFn<bool>,
     ) -> Result<u64, ReplicaError> {
         self.restart_resync(partition).await?;
+        self.record_lost_entries(partition).await?;
         // Data merged from now on is kept, so reject stale data first. The marked epoch is unchanged, so a crash does
         // not hide the rollback.
         if !self.inner.buggify.breaks(bugs::RESET_ACCEPTS_SEALED_EPOCHS) {
@@ -771,7 +773,7 @@ impl Shard {
         }
         let floor = if self.env.buggify.breaks(bugs::DROP_KEEPS_WATERMARK) { Stamp::default() } else { floor };
         let touched = loaded.values().filter(|entry| entry.is_dirty()).count() as u64;
-        let mut batch = self.batch_of(loaded);
+        let mut batch = self.batch_of(loaded, Batch::new());
         if let Some((key, value)) = self.identity.gc_watermark_entry(partition, floor) {
             batch.put(Keyspace::Meta, key, value);
         }

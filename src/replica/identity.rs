@@ -566,7 +566,7 @@ fn decode_history(bytes: &[u8]) -> BTreeMap<u64, u64> {
     pairs.iter().map(|pair| (half(&pair[..8]), half(&pair[8..]))).collect()
 }
 
-fn per_partition(storage: &dyn Storage, prefix: &[u8]) -> Result<Vec<(PartitionId, u64)>, StorageError> {
+pub(super) fn per_partition(storage: &dyn Storage, prefix: &[u8]) -> Result<Vec<(PartitionId, u64)>, StorageError> {
     use std::ops::Bound::{Excluded, Included};
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {

@@ -8,6 +8,7 @@
 
 mod audit;
 mod bucket_names;
+mod change_log;
 mod class;
 mod clock_status;
 mod compare;
@@ -123,6 +124,7 @@ struct Inner {
     gc_states: Arc<gc::GcStates>,
     snapshotting: Arc<snapshot::Snapshotting>,
     observers: observer::Observers,
+    change_logs: Arc<change_log::ChangeLogs>,
     metrics: Arc<Metrics>,
     queues: Vec<mpsc::Sender<Op>>,
     readers: Readers,
@@ -181,6 +183,7 @@ impl Replica {
         let books = Arc::new(gc::GcStates::open(&*storage, options.partitions)?);
         let snapshotting = Arc::<snapshot::Snapshotting>::default();
         let observers = observer::Observers::default();
+        let change_logs = Arc::new(change_log::ChangeLogs::open(&*storage, env.clock.wall())?);
         let mut queues = Vec::new();
         let mut threads = Vec::new();
         let mut readers = Readers::default();
@@ -200,6 +203,7 @@ impl Replica {
             shard.gc_states = Arc::clone(&books);
             shard.snapshotting = Arc::clone(&snapshotting);
             shard.observers = observers.clone();
+            shard.change_logs = Arc::clone(&change_logs);
             match env.blocking {
                 Blocking::Inline => env.tasks.spawn(run_inline(shard, ops)),
                 Blocking::Threads => {
@@ -224,6 +228,7 @@ impl Replica {
                 gc_states: books,
                 snapshotting,
                 observers,
+                change_logs,
                 metrics: Arc::clone(metrics),
                 queues,
                 readers,

@@ -42,6 +42,12 @@ pub(super) fn bucket_name_of(stored: &[u8]) -> Option<&[u8]> {
     stored.get(5..5 + usize::from(*stored.get(4)?))
 }
 
+/// Returns the bucket generation and the object's key in a storage key.
+pub(super) fn generation_and_key_of(stored: &[u8]) -> Option<(u64, &[u8])> {
+    let (generation, key) = stored.get(5 + usize::from(*stored.get(4)?)..)?.split_first_chunk()?;
+    Some((u64::from_be_bytes(*generation), key))
+}
+
 /// Parses a storage key into object ID and bucket generation. Returns `None` if it is malformed.
 #[must_use]
 pub fn name_of(stored: &Bytes) -> Option<(ObjectId, u64)> {

@@ -9,6 +9,7 @@ use std::ops::Bound::{self, Included, Unbounded};
 
 use bytes::Bytes;
 
+use super::change_log;
 use super::class::{bucket_prefix_of, load_classes};
 use super::delete::set_rollback_flag;
 use super::disk_space::Reserve;
@@ -41,7 +42,7 @@ pub(crate) fn salvage(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Resul
         batch.put(keyspace, key, value);
         to.commit(batch, Durability::Os).map(drop)
     };
-    for entry in from.scan(Keyspace::Meta, Unbounded, Unbounded) {
+    for entry in from.scan(Keyspace::Meta, Unbounded, Bound::Excluded(change_log::LOGS)) {
         let (key, value) = entry?;
         copy(Keyspace::Meta, key, value)?;
     }
@@ -49,6 +50,8 @@ pub(crate) fn salvage(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Resul
     counts.unreadable_hint_ranges = scan_readable(from, Keyspace::Hints, |key, hint| copy(Keyspace::Hints, key, hint))?;
     let mut batch = Batch::new();
     batch.delete(Keyspace::Meta, CLEAN);
+    // The change logs were left behind.
+    batch.put(Keyspace::Meta, change_log::SALVAGED, Bytes::new());
     // The last scrub report describes the old files.
     clear_meta(to, &mut batch, &[b"scrub/"])?;
     set_rollback_flag(&mut batch);

@@ -1,8 +1,8 @@
 //! A shard: the partitions of one storage thread, and the single write path into them.
 //!
 //! Client writes, replication, read repair, recovery, transfers and anti-entropy all end here. A shard processes its
-//! queued operations in order and commits their objects, index entries, Merkle deltas and hints in *one* batch. This
-//! gives per-key atomicity without locks, and group commit.
+//! queued operations in order and commits their objects, index entries, Merkle deltas, change log records and hints in
+//! *one* batch. This gives per-key atomicity without locks, and group commit.
 //!
 //! `prepare` assigns dots and releases the results, so that replication overlaps with `commit`. Writes are acknowledged
 //! only after the commit. A crash in between leaves other replicas with a dot that this node lost, which is why an
@@ -18,6 +18,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tracing::error;
 
+use super::change_log::{Appended, ChangeLogs};
 use super::class::{Classes, bucket_prefix_of};
 use super::gc::GcStates;
 use super::health::Health;
@@ -182,6 +183,7 @@ pub(super) struct Prepared {
     mended: Vec<Bytes>,
     hints: HintWork,
     changes: Reports,
+    logged: Appended,
 }
 
 impl Prepared {
@@ -207,6 +209,7 @@ pub(super) struct Shard {
     pub(super) drift: Duration,
     pub(super) replies: ReplySender,
     pub(super) observers: Observers,
+    pub(super) change_logs: Arc<ChangeLogs>,
     recent: Mutex<RecentWrites>,
     clock: NodeClock,
     era: u64,
@@ -241,6 +244,7 @@ impl Shard {
             drift,
             replies: ReplySender::default(),
             observers: Observers::default(),
+            change_logs: Arc::default(),
             recent,
             clock,
             era: u64::MAX,
@@ -311,20 +315,24 @@ impl Shard {
         self.replies.send(versioned);
         self.replies.send(added);
         let changed = loaded.iter().filter(|(_, entry)| entry.is_dirty());
-        let changes = self.observers.reports(changed.map(|(stored, entry)| (stored, &entry.object)));
-        let mut batch = self.batch_of(loaded);
+        let changes = self.observers.reports(changed.clone().map(|(stored, entry)| (stored, &entry.object)));
+        // A batch that no caller waits for is not committed.
+        let changed = changed.map(|(stored, _)| stored).filter(|_| !waiting.is_empty());
+        let mut batch = Batch::new();
+        let logged = self.change_logs.append(changed, || self.env.clock.wall(), &mut batch);
+        let mut batch = self.batch_of(loaded, batch);
         hints.write(&mut batch);
         let durability = match (data, flush) {
             (false, _) => Durability::Os,
             (true, true) => Durability::Flush,
             (true, false) => self.durability,
         };
-        Prepared { batch, durability, waiting, mended, hints, changes }
+        Prepared { batch, durability, waiting, mended, hints, changes, logged }
     }
 
     /// Commits a prepared batch. Returns a simulated disk delay and the replies to send after it.
     pub(super) fn commit(&self, prepared: Prepared) -> (std::time::Duration, CommitReplies) {
-        let Prepared { batch, durability, waiting, mended, hints, changes } = prepared;
+        let Prepared { batch, durability, waiting, mended, hints, changes, logged } = prepared;
         if waiting.is_empty() {
             return (std::time::Duration::ZERO, CommitReplies { waiting, result: Ok(true) });
         }
@@ -357,6 +365,7 @@ impl Shard {
                 }
                 self.hints_committed(hints);
                 changes.send();
+                logged.publish(&self.env.buggify);
                 (committed.stall, CommitReplies { waiting, result: Ok(durability == Durability::Flush) })
             }
             Err(error) => {
@@ -713,9 +722,8 @@ impl Shard {
         true
     }
 
-    /// Builds a batch with the object, index entry and Merkle delta of each changed key.
-    pub(super) fn batch_of(&self, loaded: BTreeMap<Bytes, Loaded>) -> Batch {
-        let mut batch = Batch::new();
+    /// Extends `batch` with the object, index entry and Merkle delta of each changed key.
+    pub(super) fn batch_of(&self, loaded: BTreeMap<Bytes, Loaded>, mut batch: Batch) -> Batch {
         let hung = self.reclassify_buckets(&loaded, &mut batch);
         let mut unknown: BTreeMap<PartitionId, BTreeSet<Bytes>> = BTreeMap::new();
         for (stored, entry) in loaded.iter().filter(|(_, entry)| entry.unknown) {

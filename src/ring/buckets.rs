@@ -178,15 +178,16 @@ impl Role {
 pub fn set(newest: &Layout, bucket: &Bucket, wanted: &BucketLayoutSpec) -> Result<Option<Layout>, BucketError> {
     let keeps_kind = newest.settings(bucket).has_kind_bits() && wanted.mode == Mode::Siblings;
     let kind = if keeps_kind { newest.settings(bucket).kind() } else { BucketKind::of(wanted.role, wanted.mode) };
-    set_with_kind(newest, bucket, wanted, kind)
+    set_with_kind(newest, bucket, wanted, kind, None)
 }
 
-/// Like [`set`], for a bucket of any kind.
+/// Like [`set`], for a bucket of any kind. `changes` enables or disables its change feed.
 pub(crate) fn set_with_kind(
     newest: &Layout,
     bucket: &Bucket,
     wanted: &BucketLayoutSpec,
     kind: BucketKind,
+    changes: Option<bool>,
 ) -> Result<Option<Layout>, BucketError> {
     let before = newest.settings(bucket);
     let n_in_region = validate_replica_counts(newest, before, wanted)?;
@@ -202,7 +203,8 @@ pub(crate) fn set_with_kind(
     let id = if before.is_configured() { before.id } else { kind.id_bits() | (newest.version() + 1) };
     let generation = before.generation + u64::from(!before.is_configured() && kind.special_mode().is_some());
     let BucketLayoutSpec { n, mode, role, .. } = *wanted;
-    let after = BucketSettings { id, generation, n, n_in_region, mode, role };
+    let mut after = BucketSettings { id, generation, n, n_in_region, mode, role };
+    after.set_changes(changes.unwrap_or(before.feed().is_some()));
     if *before == after { Ok(None) } else { successor_with_bucket(newest, bucket, after).map(Some) }
 }
 
@@ -264,7 +266,7 @@ fn successor_with_bucket(newest: &Layout, bucket: &Bucket, settings: BucketSetti
     if spec.buckets.insert(bucket.clone(), settings).is_none() && spec.buckets.len() > BUCKETS_MAX {
         return Err(BucketError::TooMany);
     }
-    Ok(Layout::new(spec)?)
+    Ok(super::feed::restart_affected_feeds(std::slice::from_ref(newest), Layout::new(spec)?, &[])?)
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::feed::FEED_BITS;
 use super::{BucketSettings, Layout, LayoutError, Member, chain_codec};
 use crate::types::{NodeId, StoreId};
 
@@ -218,7 +219,8 @@ impl Chain {
             }
         }
         let bucket = |name: &str, before: &BucketSettings, after: &BucketSettings| {
-            let kept = before.id != after.id || (before.mode, before.role) == (after.mode, after.role);
+            let kept =
+                (before.id ^ after.id) & !FEED_BITS != 0 || (before.mode, before.role) == (after.mode, after.role);
             if !kept {
                 return refused(format!("bucket {name}: mode and role are fixed at creation"));
             }

@@ -12,12 +12,12 @@ use super::{BucketSettings, Grid, LayoutError, LayoutHash, LayoutSpec, Member, M
 use crate::types::{Bucket, ClusterId, NodeId, StoreId};
 
 const FORMAT: u8 = 1;
-/// The same encoding, for a layout with a bucket kind that older releases lack. They refuse it, instead of accepting
-/// ordinary writes to that bucket.
+/// The same encoding, for a layout with a bucket kind or change feed that older releases lack. They refuse it, instead
+/// of accepting ordinary or unlogged writes to that bucket.
 const FORMAT_WITH_KINDS: u8 = 2;
 
 fn format_of(buckets: &BTreeMap<Bucket, BucketSettings>) -> u8 {
-    if buckets.values().any(BucketSettings::has_kind_bits) { FORMAT_WITH_KINDS } else { FORMAT }
+    if buckets.values().any(BucketSettings::needs_format_2) { FORMAT_WITH_KINDS } else { FORMAT }
 }
 
 /// Encodes a layout. An invalid `spec` may produce undecodable bytes.

@@ -6,12 +6,13 @@
 
 use std::time::Duration;
 
+use super::feed::FEED_BITS;
 use super::{BucketSettings, Layout, Mode, Role};
 use crate::causality::MergeRules;
 use crate::causality::mergeable::DataType;
 
 /// The bits of a bucket ID that hold a kind which has no [`Mode`]. Such a bucket's mode is `Siblings`.
-const KIND_BITS: u64 = 0x7f << 56;
+const KIND_BITS: u64 = 0x3f << 56;
 const LINEARIZABLE: u64 = 1 << 56;
 const COUNTER: u64 = 2 << 56;
 const SET: u64 = 3 << 56;
@@ -89,9 +90,9 @@ impl BucketKind {
 }
 
 impl Layout {
-    /// Returns whether some bucket has a kind that releases before 0.3.0 lack.
+    /// Returns whether some bucket has a kind or a change feed, which releases before 0.3.0 lack.
     pub(crate) fn needs_bucket_kinds(&self) -> bool {
-        self.spec().buckets.values().any(BucketSettings::has_kind_bits)
+        self.spec().buckets.values().any(BucketSettings::needs_format_2)
     }
 }
 
@@ -108,7 +109,7 @@ impl BucketSettings {
 
     /// Returns the ID under which the bucket's other settings are gossiped. It rises when a bucket is created again.
     pub(crate) const fn gossip_id(&self) -> u64 {
-        self.id & !KIND_BITS
+        self.id & !(KIND_BITS | FEED_BITS)
     }
 
     /// Returns the `mode` setting.
@@ -122,6 +123,11 @@ impl BucketSettings {
     /// Returns whether the ID holds a kind, which releases before 0.3.0 would mistake for an ordinary bucket.
     pub(super) const fn has_kind_bits(&self) -> bool {
         self.id & KIND_BITS != 0
+    }
+
+    /// Returns whether releases before 0.3.0 would misread the ID.
+    pub(super) const fn needs_format_2(&self) -> bool {
+        self.id & (KIND_BITS | FEED_BITS) != 0
     }
 
     /// Returns whether this release knows the bucket's kind.

@@ -27,6 +27,7 @@ mod chain_codec;
 pub mod change;
 mod codec;
 mod compat;
+mod feed;
 mod grid;
 mod kind;
 mod layout;
@@ -44,6 +45,7 @@ pub mod trackers;
 pub mod validation;
 
 pub use chain::{Chain, ChainError};
+pub(crate) use feed::{FeedId, drops_majority};
 pub use grid::{Grid, InvalidGrid};
 pub(crate) use kind::BucketKind;
 pub use layout::{

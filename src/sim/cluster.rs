@@ -27,10 +27,10 @@ use crate::cluster::JoinState;
 use crate::env::{Blocking, BoxFuture, Buggify, Clock, Entropy, Env, Tasks};
 use crate::kv::admin::NodeView as _;
 use crate::kv::{
-    ContextToken, Error, FloorToken, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, Value, WriteAnswer,
-    WriteOptions, WriteRequest,
+    ChangeOptions, ChangePage, ContextToken, Error, FloorToken, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions,
+    Value, WriteAnswer, WriteOptions, WriteRequest,
 };
-use crate::node::{ClusterConfig, Config, Node, NodeConfig, StartError};
+use crate::node::{ClusterConfig, Config, Node, NodeConfig, NodeOptions, StartError};
 use crate::replica::{self, Audit};
 use crate::ring::Grid;
 use crate::storage::memory::DiskImage;
@@ -283,6 +283,11 @@ impl Cluster {
     /// Overrides the configuration of the machine's future processes.
     pub fn configure(&self, machine: usize, configure: impl Fn(&mut Config) + Send + 'static) {
         self.machines()[machine].config_override = Some(Box::new(configure));
+    }
+
+    /// Changes the reloadable options of a machine's running process, if it has one.
+    pub fn set_options(&self, machine: usize, options: &NodeOptions) {
+        self.node(machine).iter().for_each(|node| node.set_options(options));
     }
 
     /// Runs a closure on a machine's disk.
@@ -662,6 +667,10 @@ impl Kv for ClientLink {
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         Box::pin(self.with_latency(self.kv.list(bucket, options)))
+    }
+
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        Box::pin(self.with_latency(self.kv.changes(bucket, options)))
     }
 }
 

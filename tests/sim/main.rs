@@ -11,6 +11,7 @@ mod addresses;
 mod anti_entropy;
 mod buckets;
 mod cache;
+mod changes;
 mod context_pruning;
 mod dot_assignment;
 mod expiry;

@@ -95,6 +95,8 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     ("node.hints.max_bytes", Reload, |s, v| set(&mut s.config.node.max_hint_bytes, v.size())),
     ("node.hints.window", Reload, |s, v| set(&mut s.config.node.hint_window, v.duration())),
     ("node.hints.rate", Reload, |s, v| set(&mut s.config.node.hint_rate, v.size())),
+    ("node.changes.retention", Reload, |s, v| set(&mut s.options_mut().changes.retention, v.duration())),
+    ("node.changes.max_bytes", Reload, |s, v| set(&mut s.options_mut().changes.max_bytes, v.size())),
     ("node.repair.interval", Reload, |s, v| set(&mut s.config.node.repair_interval, v.duration())),
     ("node.repair.rate", Reload, |s, v| set(&mut s.config.node.repair_rate, v.size())),
     ("node.scrub.interval", Reload, |s, v| set(&mut s.config.node.scrub_interval, v.duration())),

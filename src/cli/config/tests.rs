@@ -61,6 +61,8 @@ const CHANGES: [(&str, &str); 29] = [
     ("node.hints.max_bytes", "2MiB"),
     ("node.hints.window", "2h"),
     ("node.hints.rate", "2MiB"),
+    ("node.changes.retention", "2h"),
+    ("node.changes.max_bytes", "2MiB"),
     ("node.repair.interval", "2h"),
     ("node.repair.rate", "2MiB"),
     ("node.scrub.interval", "2h"),

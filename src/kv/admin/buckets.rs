@@ -160,6 +160,9 @@ pub struct BucketDetails {
     /// For a linearizable bucket, `cluster.max_clock_drift`: a lock may expire this much early. It cannot be set here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_clock_drift: Option<String>,
+    /// Whether the bucket has a change feed. Absent if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub changes: bool,
 }
 
 /// Fields of [`BucketView`] that are informational and cannot be set.
@@ -191,8 +194,8 @@ impl From<Buckets> for BucketList {
     }
 }
 
-/// The complete desired settings of a bucket. Omitted settings revert to the cluster default, except mode and role,
-/// which are kept. Read-only fields are ignored, so a response can be edited and sent back.
+/// The complete desired settings of a bucket. Omitted settings revert to the cluster default, except mode, role
+/// and changes, which are kept. Read-only fields are ignored, so a response can be edited and sent back.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "BucketWish")]
@@ -217,6 +220,8 @@ pub struct BucketSpec {
     pub blind_writes: Option<String>,
     /// Whether requests use a sloppy quorum by default.
     pub sloppy: Option<bool>,
+    /// Store only: whether the bucket has a change feed. Disabling it expires all cursors.
+    pub changes: Option<bool>,
     /// Default time to live.
     #[serde(deserialize_with = "json::text_or_number")]
     #[schemars(extend("type" = ["string", "number", "null"]))]
@@ -319,11 +324,21 @@ impl BucketSpec {
     pub(crate) fn kind(&self, now: &BucketSettings) -> Result<BucketKind, Error> {
         let role = self.role.as_deref().map_or(Ok(now.role), |text| one_of("role", text, &ROLES))?;
         match (role, self.stored_kind(now)?) {
+            (Role::Cache, _) if self.changes == Some(true) => {
+                Err(bad_parameter("a cache cannot have changes=true; set it on the store bucket behind the cache"))
+            }
             (Role::Cache, kind) => kind.special_mode().map_or(Ok(BucketKind::Cache), |mode| {
                 Err(bad_parameter(format!("a cache cannot have mode={mode}; set either role=cache or that mode")))
             }),
             (Role::Store, kind) => Ok(kind),
         }
+    }
+
+    /// Returns a setting that this request would add to the bucket and that releases before 0.3.0 lack.
+    pub(crate) fn newer_setting(&self, now: &BucketSettings) -> Result<Option<String>, Error> {
+        let mode = self.kind(now)?.special_mode().filter(|_| !now.is_configured());
+        let adds_feed = self.changes == Some(true) && now.feed().is_none();
+        Ok(mode.map(|mode| format!("mode={mode}")).or_else(|| adds_feed.then(|| "changes=true".to_owned())))
     }
 
     /// Validates and returns the gossiped settings, for a bucket with `replicas` replicas in total.
@@ -445,6 +460,10 @@ pub trait BucketAdmin: Send + Sync {
     }
     /// Returns whether the bucket has `mode=linearizable`. Does not block.
     fn is_linearizable(&self, _bucket: &Bucket) -> bool {
+        false
+    }
+    /// Returns whether the bucket has `changes=true`. Does not block.
+    fn has_change_feed(&self, _bucket: &Bucket) -> bool {
         false
     }
     /// Returns the cluster's `max_clock_drift` if the bucket is linearizable. Does not block.

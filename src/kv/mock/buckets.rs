@@ -34,7 +34,8 @@ impl MockBuckets {
             let detail = format!("the mode of {bucket} is fixed; only an empty bucket can get this one");
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
-        let settings = BucketSettings { role: wanted.role, id: current.id | kind.id_bits(), ..current };
+        let mut settings = BucketSettings { role: wanted.role, id: current.id | kind.id_bits(), ..current };
+        settings.set_changes(spec.changes.unwrap_or(settings.feed().is_some()));
         let backing = spec.backing.as_deref().filter(|_| settings.kind().is_cache()).map(Bucket::new).transpose();
         match backing.map_err(|error| Error::refused(ErrorCode::BadParameter, format!("backing: {error}")))? {
             Some(backing) => self.backing.insert(bucket.clone(), backing),
@@ -64,6 +65,11 @@ impl MockBuckets {
 
     pub(super) fn kind(&self, bucket: &Bucket) -> BucketKind {
         self.settings.get(bucket).map_or(BucketKind::Siblings, |(settings, _)| settings.kind())
+    }
+
+    /// Returns a number that identifies the bucket's change feed, if it has one.
+    pub(super) fn feed(&self, bucket: &Bucket) -> Option<u64> {
+        Some(self.settings.get(bucket)?.0.feed()?.bucket_id)
     }
 
     pub(super) fn ttl(&self, bucket: &Bucket) -> Option<Duration> {

@@ -3,7 +3,7 @@
 //!
 //! `QUORATE_GROWTH_RECORDS` sets how many sample records are loaded: a number, or `all`.
 
-mod cluster;
+pub(crate) mod cluster;
 mod disk;
 mod load;
 

@@ -39,7 +39,7 @@ const CLUSTER_DEFAULT: &str = "the cluster's default";
 const MIN_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Setting names accepted by `bucket set`.
-const SETTINGS: [&str; 19] = [
+const SETTINGS: [&str; 20] = [
     "n",
     "regions.REGION",
     "mode",
@@ -48,6 +48,7 @@ const SETTINGS: [&str; 19] = [
     "w",
     "blind_writes",
     "sloppy",
+    "changes",
     "ttl",
     "max_value",
     "max_siblings",
@@ -235,7 +236,7 @@ fn print_bucket(details: &BucketDetails, format: Option<Format>) -> Result<(), F
     match (format, &details.cache) {
         (Some(Format::Json), _) => print(&json(details)?),
         (_, Some(cache)) => print(render_cache(&details.view, cache).as_bytes()),
-        (_, None) => print(render_bucket(&details.view).as_bytes()),
+        (_, None) => print(render_bucket(&details.view, details.changes).as_bytes()),
     }
 }
 
@@ -278,6 +279,8 @@ fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, 
             _ if !SETTINGS.contains(&name) => {
                 return Err(usage(format!("unknown bucket setting {name:?}; valid settings: {}", SETTINGS.join(", "))));
             }
+            // An omitted `changes` is kept, not reset.
+            "changes" if text == "default" => false.into(),
             _ if text == "default" => {
                 document.remove(name);
                 continue;
@@ -288,7 +291,7 @@ fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, 
                 Ok(bytes) => bytes.into(),
                 Err(_) => config::size(text).map_err(|error| usage(format!("{name} {error}")))?.into(),
             },
-            "sloppy" => parse::boolean(text).map_err(|error| usage(format!("{name} {error}")))?.into(),
+            "sloppy" | "changes" => parse::boolean(text).map_err(|error| usage(format!("{name} {error}")))?.into(),
             _ => text.into(),
         };
         document.insert(name.to_owned(), value);
@@ -340,8 +343,8 @@ fn format_exact_size(bytes: u64) -> String {
     whole.map_or_else(|| "0B".into(), |(shift, unit)| format!("{}{unit}", bytes >> shift))
 }
 
-fn render_bucket(view: &BucketView) -> String {
-    let lines = [
+fn render_bucket(view: &BucketView, changes: bool) -> String {
+    let mut lines = vec![
         ("n", view.n.to_string()),
         ("regions", regions(view)),
         ("mode", view.mode.clone()),
@@ -355,6 +358,7 @@ fn render_bucket(view: &BucketView) -> String {
         ("max_object", format_exact_size(view.max_object)),
         ("generation", view.generation.to_string()),
     ];
+    lines.extend(changes.then(|| ("changes", true.to_string())));
     render_settings(view, CLUSTER_DEFAULT, &lines)
 }
 
@@ -420,12 +424,14 @@ mod tests {
 
     fn document(before: &BucketView, settings: &[&str]) -> Result<Value, String> {
         let settings: Vec<String> = settings.iter().map(|text| (*text).to_owned()).collect();
-        apply_settings(&BucketDetails { view: before.clone(), cache: None, max_clock_drift: None }, &settings).map_err(
-            |failure| {
-                assert_eq!(failure.exit, Exit::Usage);
-                failure.text
-            },
+        apply_settings(
+            &BucketDetails { view: before.clone(), cache: None, max_clock_drift: None, changes: false },
+            &settings,
         )
+        .map_err(|failure| {
+            assert_eq!(failure.exit, Exit::Usage);
+            failure.text
+        })
     }
 
     #[test]
@@ -464,7 +470,7 @@ mod tests {
         assert_eq!(render_bucket_table(&buckets, false, plain), lines.join("\n") + "\n");
         assert!(render_bucket_table(&buckets, true, plain).lines().next().unwrap().ends_with("GENERATION"));
         assert!(render_bucket_table(&Buckets::default(), false, plain).starts_with("No buckets"));
-        let text = render_bucket(&BucketView { waits_for: vec!["n3".into()], ..view() });
+        let text = render_bucket(&BucketView { waits_for: vec!["n3".into()], ..view() }, false);
         assert!(text.contains("r             quorum  (the cluster's default)\nw             all\n"), "{text}");
         assert!(text.contains("max_value     1KiB  (the"), "{text}");
         assert!(text.ends_with("layout 7 waits for n3\n"));

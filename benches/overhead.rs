@@ -1,4 +1,5 @@
-//! Server CPU per operation with TLS and tokens, relative to clear text, on kept-alive connections.
+//! Server CPU per operation with a feature, relative to none, on kept-alive connections. `BENCH_FEATURE` is
+//! `security` (TLS and tokens, the default) or `changes` (a change feed).
 //!
 //! Two three-node clusters take turns under `quorate bench`. The result is the round with the median ratio.
 //! `QUORATE_SERVER_BINARY` selects another binary by its absolute path.
@@ -41,7 +42,7 @@ struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    fn start(dir: &'a Path, server_flags: &str, client_flags: &str) -> Result<Self, Box<dyn Error>> {
+    fn start(dir: &'a Path, server_flags: &str, client_flags: &str, settings: &str) -> Result<Self, Box<dyn Error>> {
         let [clients, admins, peers] = [(); 3].map(|()| ports::free_addresses(3));
         let client_flags = format!("--endpoint {} {client_flags}", clients.join(","));
         let (mut cluster, seeds) = (Self { dir, nodes: Vec::new(), client_flags }, peers.join(","));
@@ -58,7 +59,7 @@ impl<'a> Cluster<'a> {
         for stdout in cluster.nodes.iter_mut().filter_map(|node| node.stdout.take()) {
             BufReader::new(stdout).lines().next().ok_or("a node exited before serving")??;
         }
-        run(dir, &format!("bucket set bench blind_writes=overwrite {}", cluster.client_flags))?;
+        run(dir, &format!("bucket set bench blind_writes=overwrite {settings} {}", cluster.client_flags))?;
         Ok(cluster)
     }
 
@@ -91,16 +92,23 @@ fn main() -> Result<(), Box<dyn Error>> {
     let rounds = if std::env::args().any(|argument| argument == "--quick") { 1 } else { 11 };
     let scratch = support::scratch()?;
     let dir = scratch.path();
-    run(dir, "cert ca")?;
-    run(dir, "cert node node")?;
-    std::fs::write(dir.join("token"), run(dir, "token create bench --file tokens --read * --write * --manage *")?)?;
-    let (clear, secure) = (Cluster::start(dir, "", "")?, Cluster::start(dir, SECURE_SERVER, SECURE_CLIENT)?);
+    let (columns, workloads, featured) = if std::env::var("BENCH_FEATURE").is_ok_and(|name| name == "changes") {
+        // The logs fill at once, so the result includes deleting old entries.
+        let cluster = Cluster::start(dir, "--set node.changes.max_bytes=4KiB", "", "changes=true")?;
+        ("No feed | `changes=true`", &WORKLOADS[2..], cluster)
+    } else {
+        run(dir, "cert ca")?;
+        run(dir, "cert node node")?;
+        std::fs::write(dir.join("token"), run(dir, "token create bench --file tokens --read * --write * --manage *")?)?;
+        ("Clear text | TLS and tokens", &WORKLOADS[..], Cluster::start(dir, SECURE_SERVER, SECURE_CLIENT, "")?)
+    };
+    let plain = Cluster::start(dir, "", "", "")?;
     println!("CPU per operation on three nodes, 100-byte values; target: at most +{TARGET_PERCENT} %\n");
-    println!("| Operation | Clear text | TLS and tokens | Added | Quartiles | Target |\n|---|---|---|---|---|---|");
-    for (name, workload) in WORKLOADS {
+    println!("| Operation | {columns} | Added | Quartiles | Target |\n|---|---|---|---|---|---|");
+    for (name, workload) in workloads {
         let mut pairs = Vec::new();
         for _ in 0..rounds {
-            pairs.push((clear.measure(workload)?, secure.measure(workload)?));
+            pairs.push((plain.measure(workload)?, featured.measure(workload)?));
         }
         pairs.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
         let (without, with) = pairs[rounds / 2];

@@ -1,0 +1,123 @@
+//! Reading a change log from a cursor's position.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use super::record::StoredLog;
+use super::{ChangeLog, lock};
+use crate::env::bugs;
+use crate::replica::shard::Shard;
+use crate::replica::{Replica, ReplicaError};
+use crate::ring::FeedId;
+use crate::storage::StorageError;
+use crate::transport::messages::changes::{LogPage, LogPosition, LogStart, LogStatus, ReadLog};
+use crate::types::PartitionId;
+
+/// Bytes of a log after which one read stops.
+const MAX_READ_BYTES: u64 = 256 << 10;
+
+impl Replica {
+    pub(crate) async fn read_change_log(&self, request: ReadLog) -> LogPage {
+        let logs = &self.inner.change_logs;
+        let page = self.read_log_entries(&request).await.unwrap_or_default();
+        let missed = lock(&logs.missed_gc);
+        let missed = missed.iter().filter(|(_, layout)| **layout >= request.missed_gc_since);
+        let missed_gc = missed.map(|(partition, _)| partition.0).collect();
+        LogPage { missed_gc, newest_layout: logs.layout.load(Ordering::Acquire), ..page }
+    }
+
+    async fn read_log_entries(&self, request: &ReadLog) -> Result<LogPage, ReplicaError> {
+        let logs = &self.inner.change_logs;
+        let Some(log) = logs.active_log(request.feed) else {
+            return Ok(LogPage { status: LogStatus::UnknownFeed.into(), ..LogPage::default() });
+        };
+        if request.start() != LogStart::After {
+            // A batch that was prepared before the feed began has no record, so the initial scan must see it.
+            self.wait_for_prepared_commits().await?;
+        }
+        let (trimmed, head, end_layout) = {
+            let state = lock(&log.state);
+            let next_layout = state.pending.front().map(|record| record.layout);
+            (state.trimmed, state.head, next_layout.unwrap_or_else(|| logs.layout.load(Ordering::Acquire)))
+        };
+        let at_head =
+            LogPage { status: LogStatus::Read.into(), end: head, end_layout, head: head.offset, ..LogPage::default() };
+        match request.start() {
+            LogStart::Oldest => Ok(LogPage { end: trimmed, end_layout: 0, ..at_head }),
+            LogStart::After if request.after != head => {
+                let (request, shard) = (request.clone(), PartitionId(log.feed.bucket_id as u32));
+                Ok(self.run(shard, move |shard| shard.read_log(&log, &request, at_head)).await??)
+            }
+            LogStart::After | LogStart::Newest => Ok(at_head),
+        }
+    }
+
+    /// Waits until the log's head is not at offset `known`, and returns it. Returns `None` for an unknown feed.
+    pub(crate) async fn await_change_log(&self, feed: FeedId, known: u64) -> Option<u64> {
+        let log = self.inner.change_logs.active_log(feed)?;
+        loop {
+            let grown = log.grown.notified();
+            let head = lock(&log.state).head.offset;
+            if head != known {
+                return Some(head);
+            }
+            grown.await;
+        }
+    }
+}
+
+impl Shard {
+    /// Reads entries up to the end of the empty page `at_head`. The log is trimmed only on this thread.
+    fn read_log(&self, log: &ChangeLog, request: &ReadLog, at_head: LogPage) -> Result<LogPage, StorageError> {
+        let (stored, trimmed) = (StoredLog { storage: &*self.storage, feed: log.feed }, lock(&log.state).trimmed);
+        let expired = LogPage { status: LogStatus::Trimmed.into(), ..LogPage::default() };
+        let (mut page, mut after) = (at_head, request.after);
+        if (1..trimmed.offset).contains(&after.offset) {
+            if !self.env.buggify.breaks(bugs::FEED_SKIPS_TRIMMED_ENTRIES) {
+                return Ok(expired);
+            }
+            after = trimmed;
+        }
+        let exists = after.offset == 0 || after == trimmed || has_position(stored, after, page.head)?;
+        if !exists && !self.env.buggify.breaks(bugs::FEED_TRUSTS_REWOUND_LOG) {
+            // Whatever replaced the lost records was written after them.
+            page.rewound = true;
+            after = LogPosition { offset: 0, time: after.time.saturating_sub(2 * self.drift.as_millis() as u64) };
+        }
+        if after.offset == 0 {
+            if trimmed.offset > 0 && trimmed.time >= after.time {
+                return Ok(expired);
+            }
+            after = stored.last_record_where(trimmed, page.head, |record| record.end.time < after.time)?;
+        }
+        read_entries(stored, after.offset, request, page)
+    }
+}
+
+/// Returns whether the log still has the record that `position` was issued for.
+fn has_position(stored: StoredLog<'_>, position: LogPosition, head: u64) -> Result<bool, StorageError> {
+    let record = stored.records(position.offset - 1, head).next().transpose()?;
+    Ok(record.is_some_and(|record| record.start < position.offset && record.end.time == position.time))
+}
+
+fn read_entries(
+    stored: StoredLog<'_>,
+    after: u64,
+    request: &ReadLog,
+    mut page: LogPage,
+) -> Result<LogPage, StorageError> {
+    let mut keys = BTreeSet::new();
+    for record in stored.records(after, page.head) {
+        for entry in record?.entries()?.into_iter().filter(|entry| entry.position.offset > after) {
+            let (end, end_layout) = (entry.position, entry.layout);
+            if (entry.key.is_empty() || entry.key.starts_with(&request.prefix)) && keys.insert(entry.key.clone()) {
+                page.entries.push(entry);
+            }
+            let is_full = keys.len() >= request.max_entries as usize || end.offset - after >= MAX_READ_BYTES;
+            if is_full && end.offset < page.head {
+                return Ok(LogPage { end, end_layout, ..page });
+            }
+        }
+    }
+    Ok(page)
+}
