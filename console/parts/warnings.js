@@ -1,6 +1,6 @@
 // The health warnings of all members, each with its remedy.
 
-import { names } from '../lib/format.js';
+import { count, names } from '../lib/format.js';
 import { html } from '../lib/ui.js';
 import { Card } from './basics.js';
 
@@ -53,5 +53,7 @@ export function Warnings({ status, members }) {
       </div>
       <div class="remedy"><span class="muted">Run</span><code>${command || 'quorate doctor'}</code></div>
     </li>`;
-  return html`<${Card} title="Needs attention"><ul class="warnings">${warnings.map(item)}</ul><//>`;
+  return html`<${Card} title="Needs attention" aside=${count(warnings.length, 'warning')}>
+    <ul class="warnings" tabindex="0" aria-label="Warnings">${warnings.map(item)}</ul>
+  <//>`;
 }

@@ -7,7 +7,7 @@ import { Cluster, eventually } from './nodes.js';
 
 describe('a layout change', () => {
   const cluster = new Cluster();
-  before(() => cluster.start(1, '--set=node.membership.auto_join=false'));
+  before(() => cluster.start(1, '--set=cluster.partitions=64', '--set=node.membership.auto_join=false'));
   after(() => cluster.stop());
   const test = browserTests();
 

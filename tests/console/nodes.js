@@ -11,8 +11,8 @@ import { promisify } from 'node:util';
 
 export const PATIENCE_MS = 60_000;
 const BINARY = process.env.QUORATE_BINARY;
-/** With few partitions and a long timeout, requests succeed on a loaded machine. */
-const SETTINGS = ['cluster.partitions=64', 'node.timeout=20s', 'node.disk_reserve=64MiB', 'node.log.filter=error'];
+/** With a long timeout, requests succeed on a loaded machine. */
+const SETTINGS = ['node.timeout=20s', 'node.disk_reserve=64MiB', 'node.log.filter=error'];
 
 /** Runs a `quorate` command, and returns its output. */
 export const quorate = async (...args) => (await promisify(execFile)(BINARY, args)).stdout.trim();

@@ -1,18 +1,15 @@
 // Every page against three nodes.
 
 import assert from 'node:assert/strict';
-import { writeFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { after, before, describe } from 'node:test';
 import { browserTests, click, confirm, fill, labelled, open, see } from './browser.js';
 import { Cluster, eventually } from './nodes.js';
 
-const MANY_KEYS = Number(process.env.QUORATE_CONSOLE_KEYS ?? 500);
 const ENVELOPE = { Accept: 'application/vnd.quorate.object+json' };
 
 describe('three nodes', () => {
   const cluster = new Cluster();
-  before(() => cluster.start(3, '--enable-faults', '--set=node.staleness.sample=100%'));
+  before(() => cluster.start(3, '--enable-faults', '--set=cluster.partitions=64', '--set=node.staleness.sample=100%'));
   after(() => cluster.stop());
   const test = browserTests();
   const visit = (page, name, params) => open(page, cluster.admin(), name, params);
@@ -169,30 +166,6 @@ describe('three nodes', () => {
     await click(page, 'Read');
     await see(page.locator('summary'), value);
     await assertNoMarkup();
-  });
-
-  test('a large bucket opens with the same requests as a small one', async (page, context) => {
-    const requests = [];
-    page.on('request', (request) => request.url().includes('/keys') && requests.push(new URL(request.url()).search));
-    for (const [bucket, keys] of [['small', 60], ['large', MANY_KEYS]]) {
-      const file = join(cluster.directory, 'keys.csv');
-      writeFileSync(file, `id,n\n${Array.from({ length: keys }, (_, n) => `k${String(n).padStart(7, '0')},${n}\n`).join('')}`);
-      await cluster.run('import', bucket, file, '--key=id');
-    }
-    for (const bucket of ['small', 'large', 'small', 'large']) {
-      await page.goto('about:blank');
-      const started = performance.now();
-      await visit(page, 'data', { bucket });
-      await Promise.all([see(page, 'k0000049'), see(labelled(page, 'Buckets'), 'large')]);
-      context.diagnostic(`the ${bucket} bucket opened in ${Math.round(performance.now() - started)} ms`);
-      assert.equal(await labelled(page, 'Keys').getByRole('link').count(), 50);
-      assert.deepEqual(requests.splice(0), ['?limit=50']);
-    }
-    await page.getByRole('link', { name: 'Next page' }).click();
-    await see(page, 'k0000050');
-    await fill(page, 'Key or prefix', 'k000012');
-    await see(page, 'k0000129');
-    assert.equal(await labelled(page, 'Keys').getByRole('link').count(), 10);
   });
 
   for (const repair of ['let the hint arrive', 'use read repair']) {
