@@ -250,6 +250,7 @@ mod durable {
         let end = shown.lines().find(|line| line.trim().starts_with("kill ")).unwrap();
         assert!(std::process::Command::new("bash").args(["-c", end]).status().unwrap().success());
         assert!(stdout(&status).contains("Nothing needs attention."), "{}{}", stdout(&status), stderr(&status));
+        assert!(shown.lines().any(|line| line.contains("Console: http://") && line.ends_with("/console/")), "{shown}");
     }
 
     #[test]
