@@ -30,7 +30,7 @@ impl Coordinator {
         if is_missing || plan.request.is_some() {
             self.fetch_other_copies(located, self.deduplication_read_level(located, plan.w), deadline).await;
         }
-        // The update would remove the expired entries for good, so ask every owner that may have extended the key.
+        // The update would remove the expired entries permanently, so ask every owner that may have extended the key.
         if is_missing && self.local_copy(located).await == LocalCopy::Expired {
             let owners = u8::try_from(located.stores().count()).unwrap_or(u8::MAX);
             if let Some(r) = (2..=owners).rev().map(Level::Count).find(|r| self.can_read_at(located, *r)) {

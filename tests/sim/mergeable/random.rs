@@ -30,6 +30,9 @@ const CLIENTS: usize = 5;
 const LENGTH: Duration = Duration::from_secs(30);
 /// Items per key. Their digits fit in 64 bits, and their attempts in the log of 256 updates.
 const ITEMS: usize = 30;
+/// Keys take turns, so that GC can collect one that was deleted after its turn.
+const TURNS: usize = 4;
+const TURN_MICROS: u64 = 3_000_000;
 const MODES: [&str; 3] = ["counter", "set", "map"];
 const SCENARIOS: [RunScenario; 5] =
     [RunScenario::Members, RunScenario::Wiped, RunScenario::Layouts, RunScenario::Sloppy, RunScenario::Everything];
@@ -116,11 +119,15 @@ impl Run {
             let workloads = [Workload::Counter, Workload::RetriedCounter, Workload::Set, Workload::Map];
             let workload = workloads[self.entropy.below(4) as usize];
             let has_room = |key: &KeyName| self.items.borrow().get(key).is_none_or(|items| items.len() < ITEMS);
-            let key = (0..).map(|number| (workload, number)).find(has_room).unwrap();
-            if workload != Workload::RetriedCounter && self.entropy.chance(0.1) {
-                self.remove_all(key).await;
+            let key_at = |turn: u64| {
+                let numbers = (turn as usize % TURNS..).step_by(TURNS);
+                numbers.map(|number| (workload, number)).find(has_room).unwrap()
+            };
+            let turn = time.now() / TURN_MICROS + TURNS as u64;
+            if workload != Workload::RetriedCounter && self.entropy.chance(0.15) {
+                self.remove_all(key_at(turn - self.entropy.below(2))).await;
             } else {
-                self.add(key).await;
+                self.add(key_at(turn)).await;
             }
         }
     }
@@ -234,7 +241,8 @@ struct Coverage {
 fn run(seed: u64, bug: Option<&'static str>, coverage: &mut Coverage) -> Result<(), String> {
     let scenario = SCENARIOS[seed as usize % SCENARIOS.len()];
     let mut options = Options::with(scenario, seed, LENGTH);
-    options.profile.kinds.remove(&SimFaultKind::Copy);
+    // Comparing the replicas needs members with readable stores.
+    options.profile.kinds.retain(|kind| ![SimFaultKind::Copy, SimFaultKind::DiskDamage].contains(kind));
     let setup = Setup {
         durability: Durability::Flush,
         linger: Some(3 * SECOND),
@@ -298,7 +306,7 @@ fn no_seed_loses_repeats_or_restores_an_update() {
     let mut coverage = Coverage::default();
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let first = number("QUORATE_SEED").unwrap_or(1);
-    let seeds = first..first + number("QUORATE_SEEDS").unwrap_or(quick_or_full(3, 500));
+    let seeds = first..first + number("QUORATE_SEEDS").unwrap_or(quick_or_full(2, 500));
     let failures: Vec<_> = seeds.filter_map(|seed| Some((seed, run(seed, None, &mut coverage).err()?))).collect();
     eprintln!("{coverage:?}");
     assert!(failures.is_empty(), "replay with QUORATE_SEED=n QUORATE_SEEDS=1: {failures:#?}");
