@@ -43,12 +43,17 @@ pub(super) enum Failure {
     )]
     NotAtomic(&'static str, Bucket),
     #[error(
-        "ERR this form of '{command}' needs atomic operations, and bucket {bucket} has mode={}; use {}, or a bucket \
+        "ERR '{command}' needs atomic operations, and bucket {bucket} has mode={}; use {}, or a bucket \
          with mode=linearizable",
         data_type.name(),
         merging_writes(*data_type)
     )]
     NotMergeable { command: &'static str, bucket: Bucket, data_type: DataType },
+    #[error(
+        "ERR a conditional expiry needs atomic operations, and bucket {0} has none; omit NX, XX, GT and LT, or use a \
+         bucket with mode=linearizable"
+    )]
+    ConditionalExpiry(Bucket),
     #[error(
         "WRONGTYPE bucket {bucket} has mode={}; for '{command}', select a database whose bucket has mode={} or \
          mode=linearizable",
@@ -71,9 +76,9 @@ pub(super) enum Failure {
 
 const fn merging_writes(data_type: DataType) -> &'static str {
     match data_type {
-        DataType::Counter => "INCRBY, DEL and EXPIRE without a condition",
-        DataType::Set => "SADD, SREM, DEL and EXPIRE without a condition",
-        DataType::Map => "HSET, HINCRBY, HDEL, DEL and EXPIRE without a condition",
+        DataType::Counter => "INCRBY, DEL and EXPIRE",
+        DataType::Set => "SADD, SREM, DEL and EXPIRE",
+        DataType::Map => "HSET, HINCRBY, HDEL, DEL and EXPIRE",
     }
 }
 

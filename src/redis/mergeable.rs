@@ -18,6 +18,7 @@ impl Database<'_> {
         let (command, bucket, merging) = (call.command.name, self.bucket.clone(), call.command.merging(&call.args));
         match (merging, merging.data_type()) {
             (Merging::Never, _) => Err(Failure::NotMergeable { command, bucket, data_type }),
+            (Merging::ConditionalExpiry, _) => Err(Failure::ConditionalExpiry(bucket)),
             (_, Some(needed)) if needed != data_type => Err(Failure::WrongMode { command, bucket, data_type, needed }),
             _ => Ok(()),
         }
@@ -48,7 +49,7 @@ impl Database<'_> {
                 };
                 self.write_after_read(data_type, id.clone(), call, request).await
             }
-            Merging::Never | Merging::Always | Merging::Read(_) => Err(Failure::SYNTAX),
+            Merging::Never | Merging::ConditionalExpiry | Merging::Always | Merging::Read(_) => Err(Failure::SYNTAX),
         }
     }
 
@@ -70,6 +71,12 @@ impl Database<'_> {
         let (program, now) = (Program::single(call.args, self.protocol, 0), self.server.env.clock.wall());
         let ran = program.run(entry.as_ref(), Version::default(), now, u64::MAX, None);
         let (change, reply) = ran.map_err(|rejection| self.failure_of(rejection))?;
+        // A write that changes nothing here must still replace concurrent states, such as a shorter expiry.
+        let change = match (change, entry) {
+            _ if reply.starts_with(b"-") => return Ok(Reply::Encoded(reply)),
+            (Change::Keep, Some(entry)) => Change::Put(entry),
+            (change, _) => change,
+        };
         if let Some(request) = request_for(change) {
             let (ttl, context, floor) = (request.options.ttl, Some(seen.context), Some(seen.floor));
             self.submit(request.with_options(WriteOptions { ttl, context, floor, ..write })).await?;

@@ -162,3 +162,29 @@ fn bucket_change_is_retried_only_while_not_applied() {
     expect_exit(6, &["bucket", "purge", "orders", "--yes", "--wait", "20s", "--endpoint", &url]);
     assert_eq!(count(&requests, "POST /v1/buckets/orders/purge"), Some(2));
 }
+
+/// Another read would give the update another idempotency key, so that both attempts could count.
+#[test]
+fn import_repeats_a_counters_update_after_an_unknown_outcome_without_reading_again() {
+    let (mode, role) = ("counter".into(), "store".into());
+    let bucket = json!(BucketView { mode, role, max_value: 100, max_object: 100, ..BucketView::default() }).to_string();
+    let (url, requests) = mock_server(move |what, before| {
+        let result = match (what, before) {
+            ("GET /v1/buckets/b", _) => return Some((200, bucket.clone())),
+            ("POST /v1/batch", 1) => json!({"status": 504, "outcome": "unknown", "error": {
+                "type": "", "title": "", "status": 504, "code": "write_timeout", "detail": "", "outcome": "unknown",
+            }}),
+            // This is valid for a read and for a write.
+            _ => json!({
+                "status": 200, "outcome": "applied", "context": "c", "floor": "f", "etag": "0".repeat(32),
+                "siblings": [], "sibling_count": 1, "replayed": before > 1,
+                "replicas": {"answered": 2, "needed": 2, "n": 3, "layout": 1},
+            }),
+        };
+        Some((200, json!({ "results": [result] }).to_string()))
+    });
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, r#"{"key":"k","siblings":[{"value":"5"}]}"#).unwrap();
+    expect_exit(0, &["import", "b", file.path().to_str().unwrap(), "--no-routing", "--endpoint", &url]);
+    assert_eq!(requests.lock().unwrap()["POST /v1/batch"], 3, "one read and two attempts");
+}

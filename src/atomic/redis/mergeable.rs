@@ -23,6 +23,8 @@ pub(crate) type Planner = fn(&[Bytes]) -> Outcome<Update>;
 pub(crate) enum Merging {
     /// It needs atomic operations.
     Never,
+    /// It changes the expiry under a condition, which needs atomic operations.
+    ConditionalExpiry,
     /// It runs on every type, as in other buckets.
     Always,
     /// It reads a value of this type.
@@ -42,7 +44,7 @@ impl Merging {
     pub(crate) const fn data_type(self) -> Option<DataType> {
         match self {
             Self::Read(data_type) | Self::Edit(data_type, _) | Self::Increment(data_type, _) => Some(data_type),
-            Self::Never | Self::Always | Self::Delete | Self::Expiry => None,
+            Self::Never | Self::ConditionalExpiry | Self::Always | Self::Delete | Self::Expiry => None,
         }
     }
 }

@@ -111,9 +111,9 @@ impl Command {
         self.plain && !(self.name == "set" && args.iter().skip(3).any(needs_value))
     }
 
-    /// Returns how a bucket of counters, sets or maps runs the request. A conditional expiry needs atomic operations.
+    /// Returns how a bucket of counters, sets or maps runs the request.
     pub(crate) const fn merging(&self, args: &[Bytes]) -> Merging {
-        if matches!(self.merging, Expiry) && args.len() > 3 { Never } else { self.merging }
+        if matches!(self.merging, Expiry) && args.len() > 3 { Merging::ConditionalExpiry } else { self.merging }
     }
 
     /// Returns whether the command can run in a program, other than as a script.

@@ -30,7 +30,7 @@ pub(crate) struct Command {
     pub(crate) update: Update,
     /// Whether a key that has a value keeps its expiry. The write's own then applies only to a new key.
     pub(crate) keeps_expiry: bool,
-    /// Whether to delete the key if no entry is left.
+    /// Whether a remove that leaves no entry deletes the key, and an absent key stays absent unless it gets one.
     pub(crate) deletes_if_empty: bool,
     /// Maximum size of the value as JSON.
     pub(crate) max_value: u64,
@@ -139,7 +139,8 @@ impl Command {
                 return Err(Rejection::ValueTooLarge { bytes, limit: self.max_value });
             }
         }
-        if entries == 0 && (self.deletes_if_empty || previous.is_none() && self.update.removes()) {
+        let stays_absent = previous.is_none() && (self.deletes_if_empty || self.update.removes());
+        if entries == 0 && (stays_absent || self.deletes_if_empty && self.update.removes()) {
             lifetime.expires_at = Some(LONG_AGO);
         }
         Ok(Applied::Written(edit.finish(local, self, lifetime)))

@@ -128,7 +128,7 @@ impl Update {
         Self { increment: Some(Amounts::Fields(amounts)), ..self }
     }
 
-    /// Makes the update delete the key if it leaves no member or field.
+    /// Makes the update delete the key if it removes all entries, and never create an empty one.
     pub(crate) fn deleting_if_empty(self) -> Self {
         Self { deletes_if_empty: true, ..self }
     }

@@ -107,7 +107,7 @@ pub(super) fn write_failure(id: &ObjectId, error: &Error) -> Failure {
     let exit = |exit| if error.outcome == Outcome::NotApplied { exit } else { failure.exit };
     match (error.code, error.reason()) {
         (_, Some(ErrorReason::ContextOutdated)) => {
-            let next = "leave --context out; `quorate delete --blind` lets the node read the key itself";
+            let next = "run the command again; if you gave --context, omit it or use a newer one";
             Failure::new(exit(Exit::Condition), failure.text.clone(), next)
         }
         (ErrorCode::PreconditionFailed, _) => Failure::new(exit(Exit::Condition), failure.text.clone(), show),

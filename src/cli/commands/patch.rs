@@ -21,7 +21,8 @@ use crate::types::{self, ObjectId};
 
 pub(super) const PATCH: &str = "\
 The bucket must have mode=counter, set or map. The parts apply together, in this order: --clear, --remove, --add or
---set, --increment. A remove covers what a read at level W sees, and a concurrent update survives it.
+--set, --increment. A remove covers what a read at level W sees, and a concurrent update survives it. Any update
+but a remove creates an absent key, even one with only --ttl.
 
 Examples:
   quorate patch likes post-1 --increment 2

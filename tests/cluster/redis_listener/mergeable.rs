@@ -1,8 +1,8 @@
 //! Databases whose buckets hold counters, sets or maps.
 
 use futures_util::future::join_all;
-use quorate::Node;
 use quorate::options::Update;
+use quorate::{Bucket, Key, Kv, Node, ObjectId, ReadOptions};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -116,12 +116,12 @@ async fn refusals_name_the_fix_and_change_nothing() {
     let long_member = format!("SADD k b {}", "m".repeat(1025));
     let steps = [
         ("INCR k", "1"),
-        ("SET k 0", "-ERR this form of 'set' needs atomic operations, and bucket redis1 has mode=counter; use INCRBY"),
-        ("EXPIRE k 10 NX", "-ERR this form of 'expire' needs atomic"),
-        ("INCRBYFLOAT k 1", "-ERR this form of 'incrbyfloat' needs atomic"),
-        ("MSET a 1 b 2", "-ERR this form of 'mset' needs atomic"),
-        ("EVAL \"return 1\" 1 k", "-ERR this form of 'eval' needs atomic"),
-        ("WATCH k", "-ERR this form of 'watch' needs atomic"),
+        ("SET k 0", "-ERR 'set' needs atomic operations, and bucket redis1 has mode=counter; use INCRBY"),
+        ("EXPIRE k 10 NX", "-ERR a conditional expiry needs atomic"),
+        ("INCRBYFLOAT k 1", "-ERR 'incrbyfloat' needs atomic"),
+        ("MSET a 1 b 2", "-ERR 'mset' needs atomic"),
+        ("EVAL \"return 1\" 1 k", "-ERR 'eval' needs atomic"),
+        ("WATCH k", "-ERR 'watch' needs atomic"),
         ("UNWATCH", "OK"),
         (
             "SADD k a",
@@ -130,14 +130,14 @@ async fn refusals_name_the_fix_and_change_nothing() {
         ("MULTI", "OK"),
         ("INCR k", "QUEUED"),
         ("GETDEL k", "QUEUED"),
-        ("EXEC", "-ERR this form of 'getdel' needs atomic"),
+        ("EXEC", "-ERR 'getdel' needs atomic"),
         ("MULTI", "OK"),
         ("INCR k", "QUEUED"),
         ("EXPIRE k 9000", "QUEUED"),
         ("EXEC", "[2, 1]"),
         ("SELECT 2", "OK"),
         ("SADD k a", "1"),
-        ("SPOP k", "-ERR this form of 'spop' needs atomic operations, and bucket redis2 has mode=set; use SADD, SREM"),
+        ("SPOP k", "-ERR 'spop' needs atomic operations, and bucket redis2 has mode=set; use SADD, SREM"),
         ("MGET k j", "-WRONGTYPE"),
         (r#"SADD k b "\xff""#, "-ERR members, fields and values must be UTF-8"),
         (r#"SREM k "\xff""#, "0"),
@@ -145,7 +145,7 @@ async fn refusals_name_the_fix_and_change_nothing() {
         ("SMEMBERS k", "[a]"),
         ("SELECT 3", "OK"),
         (r#"HSET k f "\xff""#, "-ERR members, fields and values must be UTF-8"),
-        ("HSETNX k f v", "-ERR this form of 'hsetnx' needs atomic"),
+        ("HSETNX k f v", "-ERR 'hsetnx' needs atomic"),
         ("EXISTS k", "0"),
     ];
     select(&nodes[0], 1).await.expect(&steps).await;
@@ -170,5 +170,33 @@ async fn other_clients_share_the_values() {
 
     maps.patch("k", Update::new().clear()).await.unwrap();
     client.expect(&[("EXISTS k", "0"), ("HLEN k", "0"), ("DBSIZE", "1"), ("DEL k", "0"), ("DBSIZE", "0")]).await;
+    stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expiry_commands_write_to_every_live_key_and_create_none() {
+    let _cpu = cpu::shared().await;
+    let nodes = mergeable_cluster(1).await;
+    let id = ObjectId::new(Bucket::new("redis1").unwrap(), Key::new("k").unwrap());
+    let etag = async || nodes[0].get(id.clone(), ReadOptions::default()).await.unwrap().etag;
+    let mut client = select(&nodes[0], 1).await;
+    client.expect(&[("EXPIRE k 9000", "0"), ("PERSIST k", "0")]).await;
+    assert_eq!(etag().await, None);
+
+    // A cleared counter has a value but no shares.
+    client.expect(&[("INCR k", "1")]).await;
+    nodes[0].open_bucket("redis1").unwrap().counters().patch("k", Update::new().clear()).await.unwrap();
+    client.expect(&[("EXPIREAT k 2000000000", "1"), ("GET k", "0")]).await;
+    // A concurrent write may have another expiry, which a read does not show.
+    for (command, reply, writes) in [
+        ("EXPIREAT k 2000000000", "1", true),
+        ("EXPIRE k soon", "-ERR value is not an integer", false),
+        ("PERSIST k", "1", true),
+        ("PERSIST k", "0", true),
+    ] {
+        let before = etag().await;
+        client.expect(&[(command, reply)]).await;
+        assert_eq!(etag().await != before, writes, "{command}");
+    }
     stop(nodes).await;
 }

@@ -6,8 +6,8 @@
 //!
 //! The siblings of an exported key are written in turn with one context, which makes them concurrent again.
 //!
-//! A counter, set or map is cleared and refilled in one update. That always has the derived idempotency key, because two
-//! concurrent attempts would add up.
+//! A counter, set or map is cleared and refilled in one update. Concurrent attempts would add up, so that always has the
+//! derived idempotency key, and is repeated unchanged until it succeeds or is refused.
 
 use std::time::Duration;
 
@@ -87,7 +87,7 @@ impl Loader<'_> {
         let results = match self.send(rows.iter().map(|row| self.operation(row)).collect()).await {
             Ok(results) => results,
             Err(error) => {
-                rows.iter_mut().for_each(|row| row.step = Step::Read);
+                rows.iter_mut().for_each(PendingRow::prepare_retry);
                 self.progress.add_retries(if is_transient(error.code) { rows.len() } else { 0 });
                 return Err(error);
             }
@@ -100,8 +100,9 @@ impl Loader<'_> {
                 Err(error) if is_caused_by_row(&error) => self.progress.reject(row.line, &error.detail),
                 Err(error) => {
                     self.progress.add_retries(is_transient(error.code).into());
-                    rows.push(PendingRow { step: Step::Read, ..row });
                     errors.push(Error { detail: format!("line {}: {}", row.line, error.detail), ..error });
+                    row.prepare_retry();
+                    rows.push(row);
                 }
             }
         }
@@ -142,6 +143,12 @@ impl Loader<'_> {
 }
 
 impl PendingRow {
+    fn prepare_retry(&mut self) {
+        if self.row.contents.is_none() {
+            self.step = Step::Read;
+        }
+    }
+
     /// Returns the step that follows `result`, or `None` if the row is stored.
     fn next_step(&mut self, result: BatchResult) -> Result<Option<Step>, Error> {
         let written = match result {
@@ -154,6 +161,7 @@ impl PendingRow {
         // The same value with another expiry or other metadata counts as a reuse of the idempotency key.
         if written.as_ref().map_or_else(|error| error.code == ErrorCode::IdempotencyReused, |answer| answer.replayed)
             && !self.replayed
+            && self.row.contents.is_none()
         {
             self.replayed = true;
             return Ok(Some(Step::Read));
@@ -162,7 +170,7 @@ impl PendingRow {
         // update's key counts as reused until a read sees the earlier import.
         if let Err(Error { code: ErrorCode::PreconditionFailed | ErrorCode::IdempotencyReused, outcome, .. }) = written
         {
-            self.replayed = true;
+            (self.replayed, self.step) = (true, Step::Read);
             let detail = "the key keeps changing; stop other writers";
             return Err(Error::new(ErrorCode::IdempotencyInFlight, outcome, detail));
         }
