@@ -13,14 +13,14 @@ fn expect_exit(code: i32, line: &str) -> Output {
 
 fn create_buckets(suffix: &str) {
     for mode in ["counter", "set", "map"] {
-        expect_exit(0, &format!("bucket set {mode}{suffix} mode={mode}"));
+        expect_exit(0, &format!("bucket set {mode}{suffix} mode={mode} --wait=2m"));
     }
 }
 
 #[test]
 fn commands_update_and_show_counters_sets_and_maps() {
     create_buckets("");
-    expect_exit(0, "bucket set set blind_writes=reject");
+    expect_exit(0, "bucket set set blind_writes=reject --wait=2m");
     for (line, printed) in [
         ("incr counter k -w all", "1\n"),
         ("patch counter/k --increment -3 -w all", "-2\n"),
