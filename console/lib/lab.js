@@ -44,9 +44,8 @@ export function useLab(params, cluster, hasRelay) {
     setLog((before) => [entry, ...before].slice(0, MAX_LOG_ENTRIES));
     return !entry.error;
   }
-  const mayOverwrite = () =>
-    bucket === PLAYGROUND ||
-    confirm({ title: 'Overwrite this key?', text: `This replaces ${key} in bucket ${bucket}.`, action: 'Overwrite' });
+  const text = `This replaces whatever ${key} in bucket ${bucket} holds now, with its TTL and metadata. To edit it, use Data.`;
+  const mayOverwrite = () => bucket === PLAYGROUND || confirm({ title: 'Overwrite this key?', text, action: 'Overwrite' });
 
   return {
     ...{ request, update, copies, log, isRepairPaused: repairPaused.data, isBusy: action.isBusy, error: action.error },

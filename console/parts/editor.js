@@ -1,8 +1,8 @@
-// Forms that change a key. The editor keeps the metadata and the expiry time of the sibling that it starts from.
+// Forms that change a key. The editor keeps the metadata and the expiry time of the siblings that it replaces.
 
 import { PATCH_EXAMPLES } from '../lib/objects.js';
 import { html, submitting, useEffect, useMemo, useRef, useState } from '../lib/ui.js';
-import { Field, TextField } from './basics.js';
+import { Field, Notice, TextField } from './basics.js';
 
 const PATCH_HELP = {
   counter: 'Give the amount to add, which may be negative.',
@@ -16,6 +16,15 @@ export function putOf({ value_b64, content_type, meta, expires_at }) {
   return { op: 'put', value_b64, content_type: content_type ?? undefined, meta, ...lifetime };
 }
 
+/** Returns the newest value with the latest expiry and all the metadata of the siblings, or `undefined` if none is live. */
+function mergeBase(siblings) {
+  const live = siblings.filter((sibling) => !sibling.deleted);
+  if (live.length === 0) return undefined;
+  const expiries = live.map((sibling) => sibling.expires_at);
+  const expires_at = expiries.every(Boolean) ? expiries.sort((a, b) => new Date(b) - new Date(a))[0] : undefined;
+  return { ...live[0], expires_at, meta: Object.assign({}, ...live.map((sibling) => sibling.meta).reverse()) };
+}
+
 function TextArea({ label, value, onValue, rows }) {
   const area = useRef();
   useEffect(() => area.current.focus(), []);
@@ -27,9 +36,14 @@ function TextArea({ label, value, onValue, rows }) {
 const Buttons = ({ action, onCancel }) =>
   html`<div class="row"><button class="primary">${action}</button><button type="button" onClick=${onCancel}>Cancel</button></div>`;
 
-export function ValueEditor({ base, onSave, onCancel }) {
-  const [value, setValue] = useState(base?.value ?? '');
-  const [type, setType] = useState(base ? (base.content_type ?? '') : 'text/plain');
+export function ValueEditor({ object, onSave, onCancel }) {
+  const base = mergeBase(object.siblings);
+  const [firstEtag] = useState(object.etag);
+  // An untouched field follows the latest read.
+  const [typedValue, setValue] = useState();
+  const [typedType, setType] = useState();
+  const value = typedValue ?? base?.value ?? '';
+  const type = typedType ?? (base ? (base.content_type ?? '') : 'text/plain');
   const [ttl, setTtl] = useState('');
   const save = () =>
     onSave({
@@ -40,9 +54,12 @@ export function ValueEditor({ base, onSave, onCancel }) {
       content_type: type.trim() || undefined,
     });
   return html`<form class="stack" onSubmit=${submitting(save)}>
+    ${typedValue !== undefined && object.etag !== firstEtag &&
+    html`<${Notice} tone="warn" title="The key has changed">Your text replaces the new value above.<//>`}
     <${TextArea} label="Value" rows="7" value=${value} onValue=${setValue} />
     ${base && base.value === undefined && html`<p class="muted">The value is binary. Text typed here replaces it.</p>`}
     ${base?.value?.includes('\r') && html`<p class="muted">Editing turns carriage returns into line feeds.</p>`}
+    ${object.siblings.length > 1 && html`<p class="muted">The result keeps the siblings' metadata and their longest TTL.</p>`}
     <div class="fields">
       <${TextField} label="Content type" value=${type} onValue=${setType} />
       <${TextField} label="TTL, such as 90s or never" placeholder=${base ? 'unchanged' : "the bucket's default"} value=${ttl} onValue=${setTtl} />

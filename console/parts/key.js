@@ -4,6 +4,7 @@ import { POLL_MS } from '../lib/cluster.js';
 import { count } from '../lib/format.js';
 import { PATCH_EXAMPLES, getReplicas, replace, sendObject } from '../lib/objects.js';
 import { useAction, useResource } from '../lib/resource.js';
+import { link } from '../lib/route.js';
 import { html, useState } from '../lib/ui.js';
 import { Card, Empty, Failure, Loaded, Notice } from './basics.js';
 import { confirm } from './confirm.js';
@@ -28,13 +29,17 @@ export function Key({ id, label, settings, cluster, onChange }) {
       <//>
     <//>
     ${hasReplicas &&
-    html`<${Card} title="Replicas" aside="Live. Looking does not repair them.">
+    html`<${Card} title="Replicas" aside="Updated continuously, without read repair">
       <${Loaded} resource=${copies}>
         ${(data) => html`<${Replicas} copies=${data} cluster=${cluster} />`}
       <//>
     <//>`}
   `;
 }
+
+/** A cache shows its own expiry and deletes without a context, so a change from here could lose the stored value. */
+const Backed = ({ id, backing }) =>
+  html`<p class="muted">This is a cached copy. <a href=${link('data', { ...id, bucket: backing })}>Change it in ${backing}</a></p>`;
 
 function Versions({ id, label, settings, object, onChange }) {
   const [editing, setEditing] = useState(false);
@@ -67,7 +72,6 @@ function Versions({ id, label, settings, object, onChange }) {
       <${Value} sibling=${sibling} /><${ValueFacts} sibling=${sibling} />
       ${siblings.length > 1 && html`<div><button onClick=${() => keep(sibling)}>Keep this one</button></div>`}
     </li>`;
-  const base = siblings.find((sibling) => !sibling.deleted);
   const cancel = () => setEditing(false);
   return html`
     ${siblings.length === 0 && !editing && html`<${Empty} title="This key has no value">It was never written, was deleted or has expired.<//>`}
@@ -78,8 +82,9 @@ function Versions({ id, label, settings, object, onChange }) {
     ${siblings.length > 0 && html`<ul class="siblings" aria-label="Siblings">${siblings.map(version)}</ul>`}
     <${Failure} error=${action.error} />
     ${editing && isPatched && html`<${PatchEditor} mode=${settings.mode} onSave=${patch} onCancel=${cancel} />`}
-    ${editing && !isPatched && html`<${ValueEditor} base=${base} onSave=${save} onCancel=${cancel} />`}
-    ${!editing &&
+    ${editing && !isPatched && html`<${ValueEditor} object=${object} onSave=${save} onCancel=${cancel} />`}
+    ${settings.backing && html`<${Backed} id=${id} backing=${settings.backing} />`}
+    ${!editing && !settings.backing &&
     html`<div class="row actions">
       <button class="primary" onClick=${() => setEditing(true)}>${['Create', 'Edit'][siblings.length] ?? 'Merge'}</button>
       ${siblings.length > 0 && html`<button class="danger" onClick=${() => write('Delete', { op: 'delete' })}>Delete</button>`}

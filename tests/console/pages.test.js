@@ -123,6 +123,30 @@ describe('three nodes', () => {
     await see(page, 'A cache does not list its keys');
   });
 
+  test('an edit after reading again keeps the new value, and a merge the longest TTL and all metadata', async (page) => {
+    await cluster.put('notes', 'k', 'old', { 'Quorate-Meta-A': '1' });
+    await visit(page, 'data', { bucket: 'notes', key: 'k' });
+    await click(page, 'Edit');
+    await cluster.put('notes', 'k', 'new', { 'Quorate-Meta-B': '2', 'Quorate-TTL': '1h' });
+    await click(page, 'Read again');
+    await see(page, '2 siblings');
+    await click(page, 'Save');
+    await confirm(page, 'Resolve');
+    await page.getByRole('button', { name: 'Edit' }).waitFor();
+    const [{ value, expires_at, meta }, ...others] = await siblings('notes/k');
+    assert.deepEqual([value, expires_at ?? null, Object.values(meta).sort(), others], ['new', null, ['1', '2'], []]);
+  });
+
+  test('a key of a cache with a backing bucket is changed in that bucket', async (page) => {
+    await cluster.put('towns', 'k', 'Oslo');
+    await cluster.run('bucket', 'set', 'near', 'role=cache', 'backing=towns');
+    await visit(page, 'data', { bucket: 'near', key: 'k' });
+    await see(labelled(page, 'Siblings'), 'Oslo');
+    assert.equal(await page.getByRole('button', { name: /Edit|Delete/ }).count(), 0);
+    await page.getByRole('link', { name: 'Change it in towns' }).click();
+    await see(labelled(page, 'Replica n1'), 'Oslo');
+  });
+
   test('a counter, a set and a map show one value per replica, and change by operations', async (page) => {
     for (const [mode, first, rival, change, expected] of [
       ['counter', '{"increment": 2}', '{"increment": 3}', '{"increment": -1}', '4'],
