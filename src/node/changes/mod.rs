@@ -88,7 +88,10 @@ impl Node {
         self.wait_while_paused().await;
         let (page, metrics) = (self.read_changes(&bucket, &options).await, &self.inner.metrics.changes);
         match &page {
-            Ok(page) => metrics.pages.inc() + metrics.events.inc_by(page.changes.len() as u64),
+            Ok(page) => {
+                metrics.events.inc_by(page.changes.len() as u64);
+                metrics.pages.inc()
+            }
             Err(error) if error.reason() == Some(ErrorReason::CursorExpired) => metrics.expired.inc(),
             Err(_) => metrics.failures.inc(),
         };

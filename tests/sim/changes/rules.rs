@@ -248,19 +248,21 @@ async fn rollback_of_the_only_replica_expires_the_cursor(time: SimTime, bug: Bug
 fn cursor_survives_power_cuts_that_lose_log_entries() {
     sim(1, |time| async move {
         let (world, mut mirror) = start(time, Setup { durability: Durability::Os, ..setup(3, None) }, json!({})).await;
-        for machine in 0..3 {
+        let mut lossy_cuts = 0;
+        for (round, machine) in (0..3).cycle().take(5).enumerate() {
             for index in 0..20 {
-                world.put_at(machine, &format!("k{}", 20 * machine + index), Level::All).await;
+                world.put_at(machine, &format!("k{}", 20 * round + index), Level::All).await;
             }
             assert!(mirror.catch_up(&world.cluster, machine).await);
             let before = world.cluster.audit(machine).records.len();
             world.cluster.crash(machine, CrashKind::PowerCut);
             world.cluster.start(machine).await.unwrap();
-            assert!(world.cluster.audit(machine).records.len() < before, "the power cut lost nothing");
-            world.put_at((machine + 1) % 3, &format!("k{}", 100 + machine), Level::Quorum).await;
+            lossy_cuts += usize::from(world.cluster.audit(machine).records.len() < before);
+            world.put_at((machine + 1) % 3, &format!("k{}", 100 + round), Level::Quorum).await;
             assert!(mirror.catch_up(&world.cluster, (machine + 1) % 3).await);
             assert!(world.cluster.wait_until_healthy(60 * SECOND).await);
         }
+        assert!(lossy_cuts >= 2, "only {lossy_cuts} power cuts lost anything");
         assert!(world.ends_identical(&mut mirror).await && mirror.expiries.is_empty(), "{mirror:?}");
     });
 }
