@@ -113,6 +113,10 @@ async fn upgrade_from(release: Release) {
                 let refusal = create_bucket(&servers[index], mode).await.unwrap_err().to_string();
                 assert!(refusal.contains(&format!("runs a release without mode={mode}")), "{refusal}");
             }
+            let (client, settings) = (servers[index].client(), serde_json::json!({"changes": true}));
+            let enabled = client.configure_bucket(quorate::Bucket::new("followed").unwrap(), settings).await;
+            let refusal = enabled.unwrap_err().to_string();
+            assert!(refusal.contains("runs a release without changes=true"), "{refusal}");
         }
     }
     load.wait_for_more_writes().await;
