@@ -122,6 +122,8 @@ struct ListRules {
     values: bool,
     /// Whether the replies for a key come from a majority of its replicas.
     is_majority: bool,
+    /// Whether to list a deleted key if some reply still has a value.
+    keeps_disputed: bool,
 }
 
 impl Keys for ListRules {
@@ -134,6 +136,7 @@ impl Keys for ListRules {
 
     fn join(&self, _: &Bytes, reply: Vec<FoundKey>) -> Option<FoundKey> {
         let is_chosen = self.is_majority && reply.windows(2).all(|pair| pair[0].digest == pair[1].digest);
+        let is_kept = self.keeps_disputed && reply.iter().any(|found| found.siblings > 0);
         let mut reply = reply.into_iter();
         let mut joined = reply.next()?;
         for other in reply {
@@ -158,7 +161,7 @@ impl Keys for ListRules {
         if !self.values {
             joined.object = None;
         }
-        (joined.siblings > 0).then_some(joined)
+        (joined.siblings > 0 || is_kept).then_some(joined)
     }
 
     fn bytes(&self, key: &Bytes, reply: &FoundKey) -> usize {
@@ -221,6 +224,11 @@ impl PartitionEpochs {
 impl Coordinator {
     /// Returns one page of a bucket's keys.
     pub async fn list(&self, plan: &ListPlan) -> Result<PlannedPage, Error> {
+        self.list_keys(plan, false).await
+    }
+
+    /// With `keeps_disputed`, also lists the deleted keys for which some replica still has a value, with no siblings.
+    pub(crate) async fn list_keys(&self, plan: &ListPlan, keeps_disputed: bool) -> Result<PlannedPage, Error> {
         let _admitted = self.admit()?;
         let _page = self.begin_page()?;
         let deadline = self.inner.env.clock.now() + plan.timeout;
@@ -235,7 +243,7 @@ impl Coordinator {
                     format!("this node was removed from the cluster by layout {}", snapshot.newest().version());
                 return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
             }
-            let (mut page, across) = self.build_page(plan, &snapshot, &routes, deadline).await?;
+            let (mut page, across) = self.build_page(plan, keeps_disputed, &snapshot, &routes, deadline).await?;
             if !across.is_empty() {
                 let clock = &self.inner.env.clock;
                 again += 1;
@@ -267,6 +275,7 @@ impl Coordinator {
     async fn build_page(
         &self,
         plan: &ListPlan,
+        keeps_disputed: bool,
         snapshot: &Arc<LayoutSnapshot>,
         routes: &Routes,
         deadline: Mono,
@@ -286,8 +295,15 @@ impl Coordinator {
         let joins = requirements.iter().any(|requirement| votes(requirement.groups()) > 1);
         let is_majority = matches!(plan.r, Level::Quorum | Level::All) && snapshot.chain.live().len() == 1;
         let merge = settings.kind().merge_rules(self.inner.idempotency_window);
-        let rules =
-            ListRules { bucket: plan.bucket.clone(), grid, merge, now: plan.now, values: plan.values, is_majority };
+        let rules = ListRules {
+            bucket: plan.bucket.clone(),
+            grid,
+            merge,
+            now: plan.now,
+            values: plan.values,
+            is_majority,
+            keeps_disputed,
+        };
         let wanted = PageBounds { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes };
         let mut core = ListCore::new(rules, wanted, Cover::new(self.inner.me, requirements), grid.q());
         let (mut pending, mut under): (Pending<StreamReply>, PartitionEpochs) =

@@ -63,6 +63,10 @@ pub const FEED_READS_NEW_OWNER_EARLY: &str = "feed reads new owner early";
 pub const FEED_SCAN_SKIPS_DEFERRED: &str = "feed scan skips deferred";
 /// A consumer starts while a bucket is dropping a majority of its replicas.
 pub const FEED_STARTS_DURING_SHRINK: &str = "feed starts during shrink";
+/// The initial scan omits a key whose tombstone is on only one replica.
+pub const FEED_SCAN_TRUSTS_TOMBSTONE: &str = "feed scan trusts tombstone";
+/// A new owner of a bucket counts as a witness of the GC rounds that it sealed for other buckets.
+pub const FEED_TRUSTS_OTHER_BUCKETS_GC: &str = "feed trusts other buckets' gc";
 /// A log shows a record before an earlier one has been committed.
 pub const FEED_PASSES_UNCOMMITTED: &str = "feed passes uncommitted";
 /// A store that was rolled back past a GC round does not record that in its logs.

@@ -12,6 +12,7 @@ mod trim;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -29,13 +30,13 @@ use crate::transport::messages::changes::LogPosition;
 use crate::types::{PartitionId, Wall};
 use record::{Record, StoredLog};
 
-#[cfg(all(feature = "cli", feature = "rocksdb"))]
-pub(super) use record::LOGS;
-
 /// Metadata key that is present once a salvage has dropped the logs. Its value becomes the time of the next start.
 pub(super) const SALVAGED: &[u8] = b"changes/salvaged";
-/// Metadata prefix, by partition, of the layout version of the newest GC round that this store took no part in.
+/// Metadata prefix, by partition, of the layout version of the newest GC round before this store gained it.
 const MISSED_GC: &[u8] = b"changes/missed-gc/";
+
+/// Bytes by which a log moves on if its end is unreadable. No log is that large.
+const DAMAGE_SKIP: u64 = 1 << 48;
 
 /// All change logs of a store.
 #[derive(Default)]
@@ -49,6 +50,7 @@ pub(super) struct ChangeLogs {
     /// The position at which a log without records starts.
     origin: LogPosition,
     missed_gc: Mutex<BTreeMap<PartitionId, u64>>,
+    max_clock_drift: Duration,
 }
 
 struct ChangeLog {
@@ -88,17 +90,25 @@ impl ChangeLog {
 }
 
 impl ChangeLogs {
-    pub(super) fn open(storage: &dyn Storage, now: Wall) -> Result<Self, StorageError> {
+    pub(super) fn open(storage: &dyn Storage, now: Wall, max_clock_drift: Duration) -> Result<Self, StorageError> {
         let origin = load_origin(storage, now)?;
         let mut all = BTreeMap::new();
         for feed in record::stored_feeds(storage)? {
             let stored = StoredLog { storage, feed };
-            let trimmed = stored.trimmed()?.unwrap_or(origin);
-            let head = stored.last_record_where(trimmed, u64::MAX, |_| true)?;
+            let mut trimmed = stored.trimmed()?.unwrap_or(origin);
+            let head = match stored.last_record_where(trimmed, u64::MAX, |_| true) {
+                Err(StorageError::Corrupt { .. }) => {
+                    trimmed = LogPosition { offset: trimmed.offset + DAMAGE_SKIP, time: trimmed.time.max(now.0) };
+                    let mut batch = Batch::new();
+                    batch.put(Keyspace::Meta, record::key_of(feed, 0), record::encode_trimmed(trimmed));
+                    storage.commit(batch, Durability::Flush).map(|_| trimmed)?
+                }
+                head => head?,
+            };
             all.insert(feed, ChangeLog::new(feed, trimmed, head));
         }
         let missed_gc = super::identity::per_partition(storage, MISSED_GC)?.into_iter().collect();
-        Ok(Self { all: Mutex::new(all), origin, missed_gc: Mutex::new(missed_gc), ..Self::default() })
+        Ok(Self { all: Mutex::new(all), origin, missed_gc: Mutex::new(missed_gc), max_clock_drift, ..Self::default() })
     }
 
     fn active_log(&self, feed: FeedId) -> Option<Arc<ChangeLog>> {
@@ -197,7 +207,10 @@ impl Replica {
     pub(super) async fn record_missed_gc(&self, partition: PartitionId, sealed: Epoch) -> Result<(), ReplicaError> {
         let (logs, layout) = (&self.inner.change_logs, sealed.layout());
         let recorded = lock(&logs.missed_gc).get(&partition).copied().unwrap_or(0);
-        if logs.active.load().is_empty() || sealed <= self.sealed(partition) || layout <= recorded {
+        // A round that this store sealed too may have covered a bucket that it did not own then.
+        let took_part =
+            sealed <= self.sealed(partition) && self.inner.buggify.breaks(bugs::FEED_TRUSTS_OTHER_BUCKETS_GC);
+        if logs.active.load().is_empty() || took_part || layout <= recorded {
             return Ok(());
         }
         let entry = (partition_key(MISSED_GC, partition).into(), Bytes::copy_from_slice(&layout.to_be_bytes()));
@@ -206,7 +219,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Adds an entry to each log which tells readers that a rollback has erased earlier ones.
+    /// Adds an entry to each log which reports that a rollback has erased earlier ones.
     pub(super) async fn record_lost_entries(&self, partition: PartitionId) -> Result<(), ReplicaError> {
         if self.inner.change_logs.active.load().is_empty() || self.inner.buggify.breaks(bugs::FEED_HIDES_ROLLBACK) {
             return Ok(());

@@ -183,7 +183,7 @@ impl Replica {
         let books = Arc::new(gc::GcStates::open(&*storage, options.partitions)?);
         let snapshotting = Arc::<snapshot::Snapshotting>::default();
         let observers = observer::Observers::default();
-        let change_logs = Arc::new(change_log::ChangeLogs::open(&*storage, env.clock.wall())?);
+        let change_logs = Arc::new(change_log::ChangeLogs::open(&*storage, env.clock.wall(), options.max_clock_drift)?);
         let mut queues = Vec::new();
         let mut threads = Vec::new();
         let mut readers = Readers::default();
@@ -392,6 +392,18 @@ impl Replica {
         let (answer, answered) = oneshot::channel();
         self.send(partition, Op::Run(Box::new(move |shard| drop(answer.send(job(shard))))))?;
         answered.await.map_err(|_| ReplicaError::Stopping)
+    }
+
+    /// Runs a job that only reads on a reader thread, or in simulation on the partition's shard.
+    async fn run_read<T: Send + 'static>(
+        &self,
+        partition: PartitionId,
+        job: impl FnOnce(&dyn Storage) -> T + Send + 'static,
+    ) -> Result<T, ReplicaError> {
+        match self.inner.blocking {
+            Blocking::Inline => self.run(partition, |shard| job(&*shard.storage)).await,
+            Blocking::Threads => self.inner.readers.run(partition, job).await.ok_or(ReplicaError::Overloaded),
+        }
     }
 
     fn send(&self, partition: PartitionId, op: Op) -> Result<(), ReplicaError> {

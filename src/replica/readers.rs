@@ -1,4 +1,5 @@
-//! Threads for point reads that miss the caches, so that they neither wait for a log sync nor delay one.
+//! Threads for point reads that miss the caches and for change logs, so that they neither wait for a log sync nor
+//! delay one.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -10,12 +11,16 @@ use super::Place;
 use super::replies::ReplySender;
 use super::shard::QUEUE;
 use crate::storage::{Keyspace, Storage};
+use crate::types::PartitionId;
 
 /// Maximum reads whose replies are sent together. The first one waits for the others.
 const BATCH: usize = 16;
 
+type ReadJob = Box<dyn FnOnce(&dyn Storage) + Send>;
+
 enum Request {
     Get(Keyspace, Bytes, oneshot::Sender<Option<Bytes>>),
+    Run(ReadJob),
     Stop,
 }
 
@@ -37,6 +42,18 @@ impl Readers {
         let queue = &self.0[(place.partition.0 as usize).checked_rem(self.0.len())?];
         let (reply, receiver) = oneshot::channel();
         queue.try_send(Request::Get(keyspace, place.stored.clone(), reply)).ok()?;
+        receiver.await.ok()
+    }
+
+    /// Runs a job that only reads. Returns `None` if no reader is available.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        partition: PartitionId,
+        job: impl FnOnce(&dyn Storage) -> T + Send + 'static,
+    ) -> Option<T> {
+        let queue = &self.0[(partition.0 as usize).checked_rem(self.0.len())?];
+        let (reply, receiver) = oneshot::channel();
+        queue.try_send(Request::Run(Box::new(move |storage| drop(reply.send(job(storage)))))).ok()?;
         receiver.await.ok()
     }
 
@@ -64,6 +81,7 @@ fn serve(storage: &dyn Storage, mut queue: mpsc::Receiver<Request>, sender: &Rep
                 Request::Get(keyspace, key, reply) => {
                     replies.extend(storage.get(keyspace, &key).ok().map(|value| (reply, value)));
                 }
+                Request::Run(job) => job(storage),
                 Request::Stop => return sender.send(replies),
             }
         }

@@ -42,7 +42,7 @@ pub(crate) fn salvage(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Resul
         batch.put(keyspace, key, value);
         to.commit(batch, Durability::Os).map(drop)
     };
-    for entry in from.scan(Keyspace::Meta, Unbounded, Bound::Excluded(change_log::LOGS)) {
+    for entry in from.scan(Keyspace::Meta, Unbounded, Bound::Excluded(crate::storage::CHANGE_LOGS)) {
         let (key, value) = entry?;
         copy(Keyspace::Meta, key, value)?;
     }

@@ -28,6 +28,9 @@ pub use maintenance::{CompactionStep, Maintenance, Usage};
 
 pub use compat::*;
 
+/// Prefix of the change logs in [`Keyspace::Meta`]. It sorts after the node state, which is small and must be readable.
+pub(crate) const CHANGE_LOGS: &[u8] = b"~changes/";
+
 /// One of the store's ordered maps (a column family in RocksDB).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Keyspace {

@@ -23,7 +23,7 @@ use crate::types::{Bucket, Mono};
 use cursor::Cursor;
 use logs::MemberLogs;
 use page::{Failure, PageBuilder, Progress};
-use round::{Expiry, Placement};
+use round::{CursorExpiry, Placement};
 
 pub use retention::ChangeLogOptions;
 
@@ -33,7 +33,7 @@ const MAX_REQUESTS: i64 = 1024;
 const MAX_PAGES: usize = 32;
 /// Interval at which a waiting request looks for members that have returned.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
-const UNSETTLED_DELAY: Duration = Duration::from_millis(20);
+const MISMATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// The state that a node's change feed requests share.
 pub(super) struct ChangeFeeds {
@@ -136,10 +136,10 @@ impl FeedRequest<'_> {
             match self.build(deadline).await {
                 Ok(built) => return Ok(built),
                 Err(Failure::Failed(error)) => return Err(error),
-                Err(Failure::Unsettled) if deadline.since(env.clock.now()) > self.options.timeout / 2 => {
-                    env.clock.sleep(UNSETTLED_DELAY).await;
+                Err(Failure::LayoutMismatch) if deadline.since(env.clock.now()) > self.options.timeout / 2 => {
+                    env.clock.sleep(MISMATCH_DELAY).await;
                 }
-                Err(Failure::Unsettled) => {
+                Err(Failure::LayoutMismatch) => {
                     let detail = "a layout change has not reached enough members yet; retry with the same cursor";
                     return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
                 }
@@ -153,10 +153,10 @@ impl FeedRequest<'_> {
         let busy = || format!("this node is building {MAX_PAGES} other change feed pages; retry later");
         let _permit = permit.map_err(|_| Error::refused(ErrorCode::Overloaded, busy()))?;
         node.ensure_serving()?;
-        let snapshot = node.inner.layout_manager.snapshot().ok_or(Failure::Unsettled)?;
+        let snapshot = node.inner.layout_manager.snapshot().ok_or(Failure::LayoutMismatch)?;
         self.cursor.iter().try_for_each(|cursor| self.check_feed(cursor))?;
         if self.cursor.as_ref().is_some_and(|cursor| cursor.layout > snapshot.newest().version()) {
-            return Err(Failure::Unsettled);
+            return Err(Failure::LayoutMismatch);
         }
         let feed = snapshot.newest().settings(bucket).feed().ok_or_else(|| Error::changes_disabled(bucket))?;
         let page = PageBuilder { node, placement: Placement { snapshot: &snapshot, bucket }, feed, options, deadline };
@@ -181,11 +181,11 @@ impl FeedRequest<'_> {
     fn check_feed(&self, cursor: &Cursor) -> Result<(), Failure> {
         let newest = self.node.newest_layout()?;
         if cursor.cluster != newest.cluster().bits() as u64 {
-            return Err(Expiry::OtherCluster.into());
+            return Err(CursorExpiry::OtherCluster.into());
         }
         let has_ended = cursor.layout <= newest.version() && newest.settings(self.bucket).feed() != Some(cursor.feed);
         if has_ended && !self.node.inner.env.buggify.breaks(bugs::FEED_OUTLIVES_ITS_DATA) {
-            return Err(Expiry::FeedEnded.into());
+            return Err(CursorExpiry::FeedEnded.into());
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 
 use super::cursor::{Cursor, LogCursor, hash_of};
-use super::round::{Expiry, Placement, Round};
+use super::round::{CursorExpiry, Placement, Round};
 use crate::atomic::{Action, Operation, Version};
 use crate::coordinator::{AtomicPlan, ListPlan};
 use crate::env::bugs;
@@ -38,7 +38,7 @@ pub(super) struct Progress {
 
 pub(super) enum Failure {
     /// The members disagree about the newest layout, which they soon resolve.
-    Unsettled,
+    LayoutMismatch,
     Failed(Error),
 }
 
@@ -48,8 +48,8 @@ impl From<Error> for Failure {
     }
 }
 
-impl From<Expiry> for Failure {
-    fn from(cause: Expiry) -> Self {
+impl From<CursorExpiry> for Failure {
+    fn from(cause: CursorExpiry) -> Self {
         let detail = format!("the cursor has expired: {cause}; discard the copy and start again without a cursor");
         Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::CursorExpired).into()
     }
@@ -101,7 +101,7 @@ impl PageBuilder<'_> {
         let logs: Vec<LogCursor> = placement.members().zip(&pages).map(start_of).collect();
         let round = Round::new(*placement, buggify, &cursor, pages)?;
         if !round.check(&cursor)? {
-            return Err(self.unavailable(round.is_unsettled));
+            return Err(self.unavailable(round.has_layout_mismatch));
         }
         cursor.logs = logs.into_iter().filter(|log| !log.is_at_start()).collect();
         Ok(cursor)
@@ -128,7 +128,9 @@ impl PageBuilder<'_> {
             trace: self.options.trace.map(|trace| trace.id),
             now: self.node.corrected_wall_time(),
         };
-        let page = self.node.inner.coordinator.list(&plan).await?;
+        // A listing repairs nothing, so a tombstone in it may yet be lost with its only replica.
+        let keeps_disputed = !self.node.inner.env.buggify.breaks(bugs::FEED_SCAN_TRUSTS_TOMBSTONE);
+        let page = self.node.inner.coordinator.list_keys(&plan, keeps_disputed).await?;
         if !page.gaps.is_empty() {
             return Err(self.unavailable(false));
         }
@@ -157,13 +159,13 @@ impl PageBuilder<'_> {
             }
         });
         let round = Round::new(*placement, buggify, cursor, pages.await)?;
-        let (is_covered, keys, heads) = (round.check(cursor)?, round.keys(options.limit), round.heads());
-        if !is_covered && keys.is_empty() {
-            return Err(self.unavailable(round.is_unsettled));
+        let (has_majority, keys, heads) = (round.check(cursor)?, round.keys(options.limit), round.heads());
+        if !has_majority && keys.is_empty() {
+            return Err(self.unavailable(round.has_layout_mismatch));
         }
         let (count, changes) = self.read_keys(&keys, cursor).await?;
         let read: BTreeSet<&Bytes> = keys[..count].iter().map(Key::as_bytes).collect();
-        let more = round.advance(cursor, &read) || !is_covered;
+        let more = round.advance(cursor, &read) || !has_majority;
         Ok(Progress { changes, more, heads })
     }
 
@@ -223,9 +225,13 @@ impl PageBuilder<'_> {
         self.deadline.since(self.node.inner.env.clock.now())
     }
 
-    fn unavailable(&self, is_unsettled: bool) -> Failure {
+    fn unavailable(&self, has_layout_mismatch: bool) -> Failure {
         let bucket = self.placement.bucket;
         let detail = format!("too few replicas of {bucket} responded to read its changes; retry with the same cursor");
-        if is_unsettled { Failure::Unsettled } else { Error::refused(ErrorCode::QuorumUnavailable, detail).into() }
+        if has_layout_mismatch {
+            Failure::LayoutMismatch
+        } else {
+            Error::refused(ErrorCode::QuorumUnavailable, detail).into()
+        }
     }
 }

@@ -17,14 +17,16 @@ use crate::types::{Bucket, Key, PartitionId, StoreId, Token};
 
 /// The cause of an expired cursor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(super) enum Expiry {
-    #[error("the bucket was purged or deleted, its feed was disabled, or it lost most of its replicas at once")]
+pub(super) enum CursorExpiry {
+    #[error(
+        "the bucket was purged or deleted, its feed has been disabled since, or it lost most of its replicas at once"
+    )]
     FeedEnded,
     #[error("it is from another cluster, or from before a snapshot restore")]
     OtherCluster,
     #[error("a node has deleted later changes (see node.changes.retention and node.changes.max_bytes)")]
     Trimmed,
-    #[error("the replicas that logged later changes were all replaced or rolled back")]
+    #[error("too many of the replicas that logged later changes were replaced or rolled back")]
     LogsLost,
 }
 
@@ -68,19 +70,19 @@ impl Placement<'_> {
     }
 }
 
-/// What one member contributes to a round.
+/// One member's part of a round.
 struct Source {
     store: StoreId,
     cursor: LogCursor,
     /// `None` if the member did not reply, or uses another layout.
     page: Option<LogPage>,
     /// Number of entries before the first deferred one.
-    usable: usize,
+    ready_entries: usize,
 }
 
 impl Source {
     fn has_more(&self) -> bool {
-        self.page.as_ref().is_some_and(|page| self.usable == page.entries.len() && page.end.offset < page.head)
+        self.page.as_ref().is_some_and(|page| self.ready_entries == page.entries.len() && page.end.offset < page.head)
     }
 }
 
@@ -89,7 +91,7 @@ pub(super) struct Round<'a> {
     buggify: &'a Buggify,
     sources: Vec<Source>,
     /// Whether some member is in another layout, so that repeating the round may soon give more replies.
-    pub(super) is_unsettled: bool,
+    pub(super) has_layout_mismatch: bool,
 }
 
 impl<'a> Round<'a> {
@@ -99,15 +101,15 @@ impl<'a> Round<'a> {
         buggify: &'a Buggify,
         cursor: &Cursor,
         pages: Vec<LogPage>,
-    ) -> Result<Self, Expiry> {
-        let mut round = Self { placement, buggify, sources: Vec::new(), is_unsettled: false };
+    ) -> Result<Self, CursorExpiry> {
+        let mut round = Self { placement, buggify, sources: Vec::new(), has_layout_mismatch: false };
         let newest = placement.snapshot.newest();
         for (store, page) in placement.members().zip(pages) {
             if page.status() == LogStatus::Trimmed {
-                return Err(Expiry::Trimmed);
+                return Err(CursorExpiry::Trimmed);
             }
             let is_ahead = page.newest_layout > newest.version();
-            round.is_unsettled |= is_ahead || page.status() == LogStatus::UnknownFeed;
+            round.has_layout_mismatch |= is_ahead || page.status() == LogStatus::UnknownFeed;
             let page = Some(page).filter(|page| page.status() == LogStatus::Read && !is_ahead);
             let is_deferred = |key: &Bytes| {
                 let partition = |key| newest.partition(Token::of(placement.bucket, &key));
@@ -116,27 +118,27 @@ impl<'a> Round<'a> {
                     && Key::new(key.clone()).is_ok_and(|key| placement.is_deferred(store, partition(key)))
             };
             let entries = page.as_ref().map_or(&[][..], |page| &page.entries);
-            let usable = entries.iter().take_while(|entry| !is_deferred(&entry.key)).count();
+            let ready_entries = entries.iter().take_while(|entry| !is_deferred(&entry.key)).count();
             let mut cursor = cursor.log(store);
             cursor.is_broken |= page.as_ref().is_some_and(|page| page.rewound);
             cursor.is_broken |= entries.iter().any(|entry| entry.key.is_empty());
-            round.sources.push(Source { store, cursor, page, usable });
+            round.sources.push(Source { store, cursor, page, ready_entries });
         }
         Ok(round)
     }
 
-    /// Returns whether enough members replied to say that the consumer has caught up.
-    pub(super) fn check(&self, cursor: &Cursor) -> Result<bool, Expiry> {
+    /// Returns whether enough members replied to conclude that the consumer has caught up.
+    pub(super) fn check(&self, cursor: &Cursor) -> Result<bool, CursorExpiry> {
         let may_lack_logs = cursor.removed_stores != self.placement.snapshot.chain.removed_stores().len() as u64
             || self.sources.iter().any(|source| source.cursor.is_broken);
         if !may_lack_logs && self.sources.iter().all(|source| source.page.is_some()) {
             return Ok(true);
         }
-        let mut is_covered = true;
+        let mut has_majority = true;
         for partition in self.placement.partitions() {
             let owners = self.placement.owners(partition);
             let members = self.sources.iter().filter(|source| owners.contains(&source.store));
-            is_covered &= members.clone().filter(|source| source.page.is_some()).count() > owners.len() / 2;
+            has_majority &= members.clone().filter(|source| source.page.is_some()).count() > owners.len() / 2;
             if !may_lack_logs || self.buggify.breaks(bugs::FEED_IGNORES_LOST_LOGS) {
                 continue;
             }
@@ -145,18 +147,18 @@ impl<'a> Round<'a> {
             let is_witness = |page: &LogPage| page.missed_gc.binary_search(&partition.0).is_err();
             let may_be_witnessed = intact.clone().any(|source| source.page.as_ref().is_none_or(is_witness));
             if !may_be_witnessed || members.count() - intact.clone().count() > owners.len() / 2 {
-                return Err(Expiry::LogsLost);
+                return Err(CursorExpiry::LogsLost);
             }
-            is_covered &= intact.filter_map(|source| source.page.as_ref()).any(is_witness);
+            has_majority &= intact.filter_map(|source| source.page.as_ref()).any(is_witness);
         }
-        Ok(is_covered)
+        Ok(has_majority)
     }
 
     /// Returns up to `limit` keys. The logs are merged by time, so that a write's entries usually fall in one page.
     pub(super) fn keys(&self, limit: usize) -> Vec<Key> {
         let entry = |source: usize, index: usize| {
-            let Source { page, usable, .. } = &self.sources[source];
-            let entry = page.as_ref()?.entries[..*usable].get(index)?;
+            let Source { page, ready_entries, .. } = &self.sources[source];
+            let entry = page.as_ref()?.entries[..*ready_entries].get(index)?;
             Some(Reverse((entry.position.time, source, index, &entry.key)))
         };
         let mut next: BinaryHeap<_> = (0..self.sources.len()).filter_map(|source| entry(source, 0)).collect();
@@ -188,16 +190,16 @@ impl<'a> Round<'a> {
             let mut log = source.cursor;
             let (mut is_at_head, mut layout) = (false, 0);
             if let Some(page) = &source.page {
-                let usable = page.entries[..source.usable].iter();
-                let done = usable.take_while(|entry| entry.key.is_empty() || read.contains(&entry.key)).count();
+                let ready_entries = page.entries[..source.ready_entries].iter();
+                let done = ready_entries.take_while(|entry| entry.key.is_empty() || read.contains(&entry.key)).count();
                 (log.position, layout) = match page.entries.get(done) {
                     Some(next) => (page.entries[..done].last().map_or(log.position, |last| last.position), next.layout),
                     None => (page.end, page.end_layout),
                 };
-                more |= done < source.usable || source.has_more();
+                more |= done < source.ready_entries || source.has_more();
                 is_at_head = done == page.entries.len() && page.end.offset == page.head;
             }
-            is_caught_up &= is_at_head;
+            is_caught_up &= is_at_head && layout > 0;
             reached_layout = reached_layout.min(layout);
             cursor.logs.push(log);
         }

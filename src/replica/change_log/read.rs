@@ -1,12 +1,13 @@
 //! Reading a change log from a cursor's position.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::record::StoredLog;
 use super::{ChangeLog, lock};
-use crate::env::bugs;
-use crate::replica::shard::Shard;
+use crate::env::{Buggify, bugs};
 use crate::replica::{Replica, ReplicaError};
 use crate::ring::FeedId;
 use crate::storage::StorageError;
@@ -19,7 +20,13 @@ const MAX_READ_BYTES: u64 = 256 << 10;
 impl Replica {
     pub(crate) async fn read_change_log(&self, request: ReadLog) -> LogPage {
         let logs = &self.inner.change_logs;
-        let page = self.read_log_entries(&request).await.unwrap_or_default();
+        let may_be_rolled_back = !self.inner.identity.may_vote() || !self.inner.health.unsynced().is_empty();
+        let mut page = self.read_log_entries(&request).await.unwrap_or_default();
+        if may_be_rolled_back {
+            // Recovery may yet report lost entries, so the cursor must not conclude that it has passed any layout.
+            page.end_layout = 0;
+            page.entries.iter_mut().for_each(|entry| entry.layout = 0);
+        }
         let missed = lock(&logs.missed_gc);
         let missed = missed.iter().filter(|(_, layout)| **layout >= request.missed_gc_since);
         let missed_gc = missed.map(|(partition, _)| partition.0).collect();
@@ -44,12 +51,26 @@ impl Replica {
             LogPage { status: LogStatus::Read.into(), end: head, end_layout, head: head.offset, ..LogPage::default() };
         match request.start() {
             LogStart::Oldest => Ok(LogPage { end: trimmed, end_layout: 0, ..at_head }),
-            LogStart::After if request.after != head => {
-                let (request, shard) = (request.clone(), PartitionId(log.feed.bucket_id as u32));
-                Ok(self.run(shard, move |shard| shard.read_log(&log, &request, at_head)).await??)
-            }
+            LogStart::After if request.after != head => self.scan_log(log, request.clone(), at_head).await,
             LogStart::After | LogStart::Newest => Ok(at_head),
         }
+    }
+
+    /// Reads entries up to the end of the empty page `at_head`.
+    async fn scan_log(&self, log: Arc<ChangeLog>, request: ReadLog, at_head: LogPage) -> Result<LogPage, ReplicaError> {
+        let (drift, buggify) = (self.inner.change_logs.max_clock_drift, self.inner.buggify.clone());
+        let page = self.run_read(PartitionId(log.feed.bucket_id as u32), move |storage| {
+            loop {
+                let (stored, trimmed) = (StoredLog { storage, feed: log.feed }, lock(&log.state).trimmed);
+                let page = read_log(stored, trimmed, &request, at_head.clone(), drift, &buggify);
+                // Retention may have deleted records during the read.
+                let now_trimmed = lock(&log.state).trimmed;
+                if now_trimmed == trimmed || now_trimmed.offset < request.after.offset {
+                    return page;
+                }
+            }
+        });
+        Ok(page.await??)
     }
 
     /// Waits until the log's head is not at offset `known`, and returns it. Returns `None` for an unknown feed.
@@ -66,32 +87,35 @@ impl Replica {
     }
 }
 
-impl Shard {
-    /// Reads entries up to the end of the empty page `at_head`. The log is trimmed only on this thread.
-    fn read_log(&self, log: &ChangeLog, request: &ReadLog, at_head: LogPage) -> Result<LogPage, StorageError> {
-        let (stored, trimmed) = (StoredLog { storage: &*self.storage, feed: log.feed }, lock(&log.state).trimmed);
-        let expired = LogPage { status: LogStatus::Trimmed.into(), ..LogPage::default() };
-        let (mut page, mut after) = (at_head, request.after);
-        if (1..trimmed.offset).contains(&after.offset) {
-            if !self.env.buggify.breaks(bugs::FEED_SKIPS_TRIMMED_ENTRIES) {
-                return Ok(expired);
-            }
-            after = trimmed;
+fn read_log(
+    stored: StoredLog<'_>,
+    trimmed: LogPosition,
+    request: &ReadLog,
+    at_head: LogPage,
+    drift: Duration,
+    buggify: &Buggify,
+) -> Result<LogPage, StorageError> {
+    let expired = LogPage { status: LogStatus::Trimmed.into(), ..LogPage::default() };
+    let (mut page, mut after) = (at_head, request.after);
+    if (1..trimmed.offset).contains(&after.offset) {
+        if !buggify.breaks(bugs::FEED_SKIPS_TRIMMED_ENTRIES) {
+            return Ok(expired);
         }
-        let exists = after.offset == 0 || after == trimmed || has_position(stored, after, page.head)?;
-        if !exists && !self.env.buggify.breaks(bugs::FEED_TRUSTS_REWOUND_LOG) {
-            // Whatever replaced the lost records was written after them.
-            page.rewound = true;
-            after = LogPosition { offset: 0, time: after.time.saturating_sub(2 * self.drift.as_millis() as u64) };
-        }
-        if after.offset == 0 {
-            if trimmed.offset > 0 && trimmed.time >= after.time {
-                return Ok(expired);
-            }
-            after = stored.last_record_where(trimmed, page.head, |record| record.end.time < after.time)?;
-        }
-        read_entries(stored, after.offset, request, page)
+        after = trimmed;
     }
+    let exists = after.offset == 0 || after == trimmed || has_position(stored, after, page.head)?;
+    if !exists && !buggify.breaks(bugs::FEED_TRUSTS_REWOUND_LOG) {
+        // Whatever replaced the lost records was written after them.
+        page.rewound = true;
+        after = LogPosition { offset: 0, time: after.time.saturating_sub(2 * drift.as_millis() as u64) };
+    }
+    if after.offset == 0 {
+        if trimmed.offset > 0 && trimmed.time >= after.time {
+            return Ok(expired);
+        }
+        after = stored.last_record_where(trimmed, page.head, |record| record.end.time < after.time)?;
+    }
+    read_entries(stored, after.offset, request, page)
 }
 
 /// Returns whether the log still has the record that `position` was issued for.

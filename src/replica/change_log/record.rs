@@ -1,6 +1,6 @@
 //! The stored form of a change log, in [`Keyspace::Meta`]. Integers are big endian.
 //!
-//! - Key: [`LOGS`] | bucket ID (u64) | generation (u64) | offset of the record's end (u64).
+//! - Key: [`CHANGE_LOGS`] | bucket ID (u64) | generation (u64) | offset of the record's end (u64).
 //! - Record: time (u64) | layout version (u64) | for each changed key, its length (u16) and bytes.
 //! - Under offset 0, the end of the newest deleted record: offset (u64) | time (u64).
 //!
@@ -11,20 +11,18 @@ use std::ops::Bound::{Included, Unbounded};
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::ring::FeedId;
-use crate::storage::{Keyspace, Storage, StorageError};
+use crate::storage::{CHANGE_LOGS, Keyspace, Storage, StorageError};
 use crate::transport::messages::changes::{LogEntry, LogPosition};
 
-/// Prefix of all logs. It sorts after the other metadata.
-pub(in crate::replica) const LOGS: &[u8] = b"~changes/";
-const KEY_LEN: usize = LOGS.len() + 24;
+const KEY_LEN: usize = CHANGE_LOGS.len() + 24;
 const HEADER_LEN: usize = 16;
 
 pub(super) fn key_of(feed: FeedId, offset: u64) -> Vec<u8> {
-    [LOGS, &feed.bucket_id.to_be_bytes(), &feed.generation.to_be_bytes(), &offset.to_be_bytes()].concat()
+    [CHANGE_LOGS, &feed.bucket_id.to_be_bytes(), &feed.generation.to_be_bytes(), &offset.to_be_bytes()].concat()
 }
 
 fn parse_key(key: &[u8]) -> Result<(FeedId, u64), StorageError> {
-    let mut rest = key.strip_prefix(LOGS).filter(|_| key.len() == KEY_LEN).ok_or_else(malformed)?;
+    let mut rest = key.strip_prefix(CHANGE_LOGS).filter(|_| key.len() == KEY_LEN).ok_or_else(malformed)?;
     Ok((FeedId { bucket_id: rest.get_u64(), generation: rest.get_u64() }, rest.get_u64()))
 }
 
@@ -38,7 +36,7 @@ fn malformed() -> StorageError {
 
 /// Returns the feeds that have a stored log.
 pub(super) fn stored_feeds(storage: &dyn Storage) -> Result<Vec<FeedId>, StorageError> {
-    let (mut feeds, mut from) = (Vec::new(), LOGS.to_vec());
+    let (mut feeds, mut from) = (Vec::new(), CHANGE_LOGS.to_vec());
     while let Some(entry) = storage.scan(Keyspace::Meta, Included(&from), Unbounded).next() {
         let (feed, _) = parse_key(&entry?.0)?;
         feeds.push(feed);
@@ -114,17 +112,17 @@ impl<'a> StoredLog<'a> {
         entries.map(|entry| entry.and_then(|(key, value)| Record::decode(&key, value)))
     }
 
-    /// Returns the end of the last record up to offset `upto` that satisfies `holds`, or else `after`. `holds` must be
+    /// Returns the end of the last record up to offset `upto` that satisfies `predicate`, or else `after`. `predicate` must be
     /// true for the first records and false for the rest.
     pub(super) fn last_record_where(
         self,
         mut after: LogPosition,
         mut upto: u64,
-        holds: impl Fn(&Record) -> bool,
+        predicate: impl Fn(&Record) -> bool,
     ) -> Result<LogPosition, StorageError> {
         while after.offset < upto {
             let middle = after.offset + (upto - after.offset) / 2;
-            match self.records(middle, upto).next().transpose()?.filter(&holds) {
+            match self.records(middle, upto).next().transpose()?.filter(&predicate) {
                 Some(record) => after = record.end,
                 None => upto = middle,
             }

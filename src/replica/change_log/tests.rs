@@ -41,7 +41,7 @@ fn reopened_log_continues_after_a_record_that_a_crash_left_out() {
         }
     }
     assert_eq!(lock(&log.state).head, LogPosition { offset: 54, time: 10 });
-    let reopened = ChangeLogs::open(&storage, Wall(0)).unwrap();
+    let reopened = ChangeLogs::open(&storage, Wall(0), Duration::ZERO).unwrap();
     assert_eq!(lock(&lock(&reopened.all)[&FEED].state).head, LogPosition { offset: 5 * 54, time: 40 });
     let stored = StoredLog { storage: &storage, feed: FEED };
     let before = |time| stored.last_record_where(LogPosition::default(), u64::MAX, |record| record.end.time < time);

@@ -113,17 +113,24 @@ fn open_read_only(path: &Path, db: &Options, options: &RocksOptions) -> Result<D
 fn verify(path: &Path, options: &RocksOptions) -> Result<(), StorageError> {
     match SyncWatermark::read(path)? {
         0 => Ok(()),
-        synced => open_and_read(path, options, synced, &[Keyspace::Meta]),
+        synced => open_and_read(path, options, synced, &[Keyspace::Meta], Some(crate::storage::CHANGE_LOGS)),
     }
 }
 
 /// Checks the closed store in `path` as a start would, and reads all of its data. Changes no file.
 #[cfg(feature = "cli")]
 pub(crate) fn read_all(path: &Path) -> Result<(), StorageError> {
-    open_and_read(path, &RocksOptions::default(), SyncWatermark::read(path)?, &Keyspace::ALL)
+    open_and_read(path, &RocksOptions::default(), SyncWatermark::read(path)?, &Keyspace::ALL, None)
 }
 
-fn open_and_read(path: &Path, options: &RocksOptions, synced: u64, keyspaces: &[Keyspace]) -> Result<(), StorageError> {
+/// Reads the keys of `keyspaces` that sort before `end`.
+fn open_and_read(
+    path: &Path,
+    options: &RocksOptions,
+    synced: u64,
+    keyspaces: &[Keyspace],
+    end: Option<&[u8]>,
+) -> Result<(), StorageError> {
     let db = open_read_only(path, &db_options(options), options)?;
     tables::check(&db, path)?;
     let recovered = db.latest_sequence_number();
@@ -134,6 +141,10 @@ fn open_and_read(path: &Path, options: &RocksOptions, synced: u64, keyspaces: &[
         return Err(StorageError::Corrupt { keyspace: Keyspace::Meta, detail });
     }
     let mut families = keyspaces.iter().filter_map(|keyspace| db.cf_handle(keyspace.name()));
-    let unreadable = families.find_map(|family| db.iterator_cf(family, IteratorMode::Start).find_map(Result::err));
+    let unreadable = families.find_map(|family| {
+        let mut read = rocksdb::ReadOptions::default();
+        end.iter().for_each(|end| read.set_iterate_upper_bound(*end));
+        db.iterator_cf_opt(family, read, IteratorMode::Start).find_map(Result::err)
+    });
     unreadable.map_or(Ok(()), |error| Err(open_error(&error)))
 }

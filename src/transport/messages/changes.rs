@@ -39,7 +39,7 @@ pub(crate) struct ReadLog {
     pub(crate) prefix: Bytes,
     #[prost(uint32, tag = "5")]
     pub(crate) max_entries: u32,
-    /// Asks for the partitions in which the store missed a GC round of this layout version or a later one.
+    /// Requests the partitions in which the store missed a GC round of this layout version or a later one.
     #[prost(uint64, tag = "6")]
     pub(crate) missed_gc_since: u64,
 }
@@ -85,7 +85,7 @@ pub(crate) struct LogPage {
     /// The position up to which `entries` is complete.
     #[prost(message, required, tag = "5")]
     pub(crate) end: LogPosition,
-    /// A layout version that no entry after `end` is older than.
+    /// A layout version that no entry after `end` is older than. Zero while the store may have been rolled back.
     #[prost(uint64, tag = "6")]
     pub(crate) end_layout: u64,
     /// The offset after the newest entry of the log.
@@ -101,7 +101,7 @@ impl Extension for ReadLog {
     type Reply = LogPage;
 }
 
-/// Waits until the log's head differs from `head`, or for most of the call's time limit.
+/// Waits until the log's head differs from `head`, or for half the call's time limit.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct AwaitLog {
     #[prost(message, required, tag = "1")]

@@ -300,6 +300,31 @@ async fn last_log_of_a_collected_delete_is_rolled_back(time: SimTime, bug: Bug) 
     world.ends_identical(&mut mirror).await
 }
 
+async fn collected_delete_loses_its_only_log_after_n_grows(time: SimTime, bug: Bug) -> bool {
+    let (world, mut mirror) = start(time, collecting(bug), json!({"n": 1})).await;
+    let owner = (0..3).find(|machine| !world.cluster.audit(*machine).records.is_empty()).unwrap();
+    world.delete_and_collect("a").await;
+    world.configure(BUCKET, json!({"n": 3})).await;
+    world.settle_on(&[0, 1, 2]).await;
+    world.wipe_in_turn(&[owner]).await;
+    world.ends_identical(&mut mirror).await
+}
+
+async fn scan_meets_a_tombstone_that_one_disk_loses(time: SimTime, bug: Bug) -> bool {
+    let ((world, _), mut mirror) = (start(time, setup(3, bug), json!({})).await, Mirror::default());
+    world.keep_copy(2).await;
+    world.lose(|from, _, request| {
+        (from == 2 && is_replication(request)) || matches!(request, RequestBody::CompareRoots(_))
+    });
+    let options = WriteOptions { w: Level::One, ..WriteOptions::default() };
+    world.cluster.kv(2).unwrap().delete(id("a"), options).await.unwrap();
+    mirror.catch_up(&world.cluster, 2).await;
+    world.restore_copy(2).await;
+    world.heal();
+    world.settle_on(&[0, 1, 2]).await;
+    world.ends_identical(&mut mirror).await
+}
+
 async fn purge_expires_the_cursor(time: SimTime, bug: Bug) -> bool {
     let (world, mut mirror) = start(time, setup(3, bug), json!({})).await;
     world.cluster.node(1).unwrap().purge_bucket(bucket(), 10 * SECOND).await.unwrap();
@@ -342,6 +367,8 @@ needs! {
     rollback_of_the_only_replica_expires_the_cursor: FEED_TRUSTS_REWOUND_LOG;
     collected_delete_loses_all_its_logs: FEED_IGNORES_LOST_LOGS;
     last_log_of_a_collected_delete_is_rolled_back: FEED_HIDES_ROLLBACK;
+    collected_delete_loses_its_only_log_after_n_grows: FEED_TRUSTS_OTHER_BUCKETS_GC;
+    scan_meets_a_tombstone_that_one_disk_loses: FEED_SCAN_TRUSTS_TOMBSTONE;
     purge_expires_the_cursor: FEED_OUTLIVES_ITS_DATA;
     period_without_logging_expires_the_cursor: FEED_OUTLIVES_ITS_DATA;
 }
