@@ -75,6 +75,8 @@ async fn bench(rounds: usize) -> BenchResult<Vec<Row>> {
     for key in &workload.keys {
         cache.put(key, workload.value.clone()).await?;
     }
+    // A new cache bucket resets near caches until all members have exchanged their status.
+    tokio::time::sleep(Duration::from_secs(2)).await;
     let mut rows = vec![workload.against_moka(&nodes[0]).await?, workload.against_redis(&cache, &mut redis).await?];
     rows.extend(workload.across_wan(&nodes).await?);
     try_join_all(nodes.iter().map(Node::shutdown)).await?;

@@ -175,6 +175,11 @@ pub struct ClientGuide;
 #[doc = include_str!("../docs/guides/caching.md")]
 pub struct CachingGuide;
 
+/// Runs the example in the guide to watches and change feeds as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/guides/changes.md")]
+struct ChangesGuide;
+
 /// Runs the examples in the guide to linearizable buckets as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/guides/linearizable.md")]

@@ -24,4 +24,6 @@ mod openapi;
 mod overload;
 mod raw_http;
 #[cfg(feature = "client")]
+mod watch;
+#[cfg(feature = "client")]
 mod workers;

@@ -46,4 +46,5 @@ mod sloppy;
 mod sloppy_layouts;
 mod snapshots;
 mod sweep;
+mod watch;
 mod world;

@@ -192,6 +192,41 @@ async fn reload_revokes_tokens_and_never_opens_the_node() {
 }
 
 #[tokio::test]
+async fn revocation_ends_streams_and_waits_without_further_data() {
+    let _cpu = crate::support::cpu::shared().await;
+    let site = start();
+    assert_eq!(send(&site, "root", "PUT /v1/buckets/carts", r#"{"changes": true}"#).await.0, 201);
+    let start = send(&site, "reader", "GET /v1/buckets/carts/invalidations", "").await.1;
+    let cursor = serde_json::from_str::<Value>(&start).unwrap()["cursor"].as_str().unwrap().to_owned();
+    let requests = [
+        ("/v1/kv/carts/private?wait=5m".to_owned(), "*/*"),
+        (format!("/v1/buckets/carts/invalidations?wait=5m&cursor={cursor}"), "*/*"),
+        ("/v1/buckets/carts/changes?wait=5m".to_owned(), "*/*"),
+        ("/v1/buckets/carts/changes".to_owned(), "application/x-ndjson"),
+    ];
+    let connections = requests.map(|(target, accept)| {
+        let (mut connection, secret) =
+            (TcpStream::connect(site.nodes[0].client_address()).unwrap(), site.secret("reader"));
+        let head = format!("GET {target} HTTP/1.0\r\nauthorization: Bearer {secret}\r\naccept: {accept}\r\n\r\n");
+        connection.write_all(head.as_bytes()).unwrap();
+        connection
+    });
+    let metrics = r#"curl -s -H "Authorization: Bearer $(cat root.token)" $ADMIN/metrics"#;
+    assert!(super::site::eventually(|| {
+        let text = site.run(metrics);
+        text.contains("watch_streams 1\n") && !text.contains("watch_waiting 0\n")
+    }));
+    site.run("quorate token revoke reader --file tokens");
+    reload(&site.nodes[0]);
+    assert_eq!(send(&site, "root", "PUT /v1/kv/carts/private", "private").await.0, 204);
+    for response in connections.map(|connection| std::io::read_to_string(connection).unwrap()) {
+        // A new bucket's reset may end the wait for invalidations before the revocation.
+        assert!(response.contains(r#""code":"unauthorized""#) || response.contains(r#""keys_b64":[]"#), "{response}");
+        assert!(!response.contains("private"), "{response}");
+    }
+}
+
+#[tokio::test]
 async fn audit_log_names_the_token_and_no_secret() {
     let _cpu = crate::support::cpu::shared().await;
     let site = start();
