@@ -18,9 +18,9 @@ use crate::cli::support::staged_file::write_failure;
 use crate::kv::cache::is_outage;
 use crate::kv::streams::{change_pages, key_states};
 use crate::kv::wire::changes::{ChangeDocument, CursorLine};
-use crate::kv::{Change, ChangeCursor, ChangeOptions, Error, ErrorReason, ReadAnswer, Watch};
+use crate::kv::{Change, ChangeCursor, ChangeOptions, Error, ErrorReason, Watch};
 use crate::quorum::Level;
-use crate::types::{Key, escape};
+use crate::types::escape;
 
 pub(super) const WATCH: &str = "\
 With a key, prints its state and then each later one, in any bucket. Without a key, prints the existing keys and then
@@ -86,7 +86,7 @@ async fn watch_key(args: WatchArgs) -> Result<(), Failure> {
     let client = Arc::new(levels.apply_to(&client(&args.reach, |_| {})?));
     let mut states = key_states(client, id.clone(), levels.read_options(args.reach.timeout));
     for printed in 0..if args.once { 1 } else { args.count.unwrap_or(u64::MAX) } {
-        let change = change_of(&id.key, next_item(&mut states, printed > 0).await?);
+        let change = Change::of_read(id.key.clone(), next_item(&mut states, printed > 0).await?, true);
         if !print_if_open(line(&change, args.reach.output).as_bytes())? {
             break;
         }
@@ -146,14 +146,6 @@ async fn next_item<T>(stream: &mut Watch<Result<T, Error>>, outlasts_outages: bo
         };
         return Err(Failure { next: next.to_owned(), ..failure });
     }
-}
-
-fn change_of(key: &Key, answer: ReadAnswer) -> Change {
-    let values: Vec<_> = answer.siblings.into_iter().filter(|sibling| sibling.value.is_some()).collect();
-    let Some(etag) = answer.etag.filter(|_| !values.is_empty()) else { return Change::deleted(key.clone()) };
-    let expiries: Option<Vec<_>> = values.iter().map(|value| value.expires_at).collect();
-    let written = Change::written(key.clone(), etag, u32::try_from(values.len()).unwrap_or(u32::MAX));
-    Change { expires_at: expiries.into_iter().flatten().max(), values: Some(values), ..written }
 }
 
 fn line(change: &Change, output: Option<Format>) -> String {
