@@ -85,8 +85,10 @@ impl Client {
                     in_flight.push(send(at, now, time));
                     pending.push((at, now));
                 }
-                watched = (self.routes && targets.len() > 1)
-                    .then(|| (at, Box::pin(targets[at].until_frozen(inner, &request))));
+                // Without a probe, a frozen node would hold a request for its whole wait.
+                let is_probed = self.routes || !request.wait.is_zero();
+                watched =
+                    (is_probed && targets.len() > 1).then(|| (at, Box::pin(targets[at].until_frozen(inner, &request))));
                 started += 1;
                 next = (others && reads).then_some(now + request.wait + half);
             }

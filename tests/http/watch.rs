@@ -285,6 +285,16 @@ async fn client_streams_end_at_an_expired_cursor_and_poll_a_server_that_cannot_w
     assert_eq!(values.next().await.unwrap().unwrap(), Some("v".into()));
 }
 
+#[tokio::test]
+async fn waiting_request_leaves_a_frozen_endpoint_even_without_routing() {
+    let (frozen, server) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), MockServer::start().await);
+    server.bucket.put("k", "v").await.unwrap();
+    let remote = client([frozen.local_addr().unwrap(), server.address]).without_routing();
+    let options = ChangeOptions::default().with_wait(5 * TIMEOUT);
+    let page = quorate::Kv::changes(&remote, quorate::Bucket::new("b").unwrap(), options);
+    assert_eq!(tokio::time::timeout(TIMEOUT, page).await.unwrap().unwrap().changes.len(), 1);
+}
+
 struct WithoutSettings(Client);
 
 mod without_settings {
