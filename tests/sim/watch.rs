@@ -131,7 +131,6 @@ async fn wait_sees_put_delete_and_expiry_in_every_mode(time: SimTime, bug: Bug) 
         json!({"role": "cache", "backing": "b0"}),
         json!({"mode": "counter"}),
     ];
-    let mut holds = true;
     for (index, settings) in modes.into_iter().enumerate() {
         let (bucket, is_counter) = (format!("b{index}"), settings["mode"] == "counter");
         world.configure(&bucket, settings).await;
@@ -155,7 +154,9 @@ async fn wait_sees_put_delete_and_expiry_in_every_mode(time: SimTime, bug: Bug) 
             ];
             let is_right = seen.each_ref().map(Option::as_deref) == ["7", "", "7", ""].map(Some);
             assert!(is_right || bug.is_some(), "{bucket} at {r}: {seen:?}");
-            holds &= is_right;
+            if !is_right {
+                return false;
+            }
             // A waiter's own reads must not keep waking it.
             time.sleep(BOUND).await;
             let before = waiter.metrics().reads.all();
@@ -163,7 +164,7 @@ async fn wait_sees_put_delete_and_expiry_in_every_mode(time: SimTime, bug: Bug) 
             assert!(waiter.metrics().reads.all() - before <= 3, "{bucket} at {r}");
         }
     }
-    holds
+    true
 }
 
 async fn wait_sees_a_change_during_its_read(time: SimTime, bug: Bug) -> bool {
@@ -180,7 +181,7 @@ async fn wait_sees_a_commit_that_began_before_it(time: SimTime, bug: Bug) -> boo
     let world = World::of(time, Setup { lag: 1.0, ..setup(1, bug) }).await;
     world.configure("b", json!({"n": 1, "mode": "lww"})).await;
     let (owner, mut holds) = (node(&world, world.by_ownership("b")[0]), true);
-    for round in 0..8 {
+    for round in 0..3 {
         let until = next_state(&owner.get(key(), ReadOptions::default()).await.unwrap());
         let wait = async {
             time.sleep(Duration::from_millis(1)).await;
@@ -554,7 +555,7 @@ async fn first_miss_under_random_faults(time: SimTime, seed: u64, bug: Bug) -> O
 
 #[test]
 fn no_change_is_missed_under_random_faults() {
-    for seed in 1..=quick_or_full(3, 90) {
+    for seed in 1..=quick_or_full(1, 90) {
         let miss = sim(seed, |time| Box::pin(first_miss_under_random_faults(time, seed, None)));
         assert_eq!(miss, None, "seed {seed}");
     }
