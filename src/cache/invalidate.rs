@@ -194,9 +194,9 @@ impl Cache {
             self.report_change(target);
             return is_kept;
         }
-        if self.table.invalidate(target, now, |entry| self.next_marker(target, entry, change)) {
-            self.report_change(target);
-        }
+        self.table.invalidate(target, now, |entry| self.next_marker(target, entry, change));
+        // Also if the entry has the change already, because the load that fetched it may have reported nothing.
+        self.report_change(target);
         true
     }
 

@@ -301,19 +301,17 @@ impl Table {
     }
 
     /// Replaces the key's entry with the marker that `next` returns, if any, and revokes its load and any copy in transit.
-    /// Returns whether it did.
     pub(super) fn invalidate(
         &self,
         target: &Target,
         now: Mono,
         next: impl FnOnce(Option<&Entry>) -> Option<CacheRecord>,
-    ) -> bool {
+    ) {
         let mut stripe = self.lock(target);
-        let Some(marker) = next(self.peek(target).as_deref()) else { return false };
+        let Some(marker) = next(self.peek(target).as_deref()) else { return };
         stripe.invalidations += 1;
         stripe.grants.remove(&owned_key(target));
         self.set(target, &Entry::new(marker, target.partition, self.contacts.tick(), now), now);
-        true
     }
 
     /// Returns a counter that changes whenever this key, among others, is invalidated.

@@ -10,8 +10,8 @@ use super::{Client, buckets, decode_json};
 use crate::env::{BoxFuture, Env};
 use crate::kv::wire::changes::{ChangePageDocument, InvalidationsDocument};
 use crate::kv::{
-    ChangeOptions, ChangePage, Error, ErrorCode, Invalidations, Outcome, ReadAnswer, ReadOptions, Until, WatchKv,
-    check_wait, wire,
+    ChangeCursor, ChangeOptions, ChangePage, Error, ErrorCode, Invalidations, Outcome, ReadAnswer, ReadOptions, Until,
+    WatchKv, check_wait, wire,
 };
 use crate::types::{Bucket, ObjectId};
 
@@ -67,7 +67,20 @@ impl WatchKv for Client {
 impl Client {
     pub(super) async fn fetch_changes(&self, bucket: Bucket, options: ChangeOptions) -> Result<ChangePage, Error> {
         options.check()?;
-        let request = Request::new(Method::GET, (buckets::path(&bucket, "/changes")?, Vec::new()));
+        if options.wait.is_zero() || !options.cursor.as_ref().is_some_and(ChangeCursor::is_now) {
+            return self.request_changes(&bucket, options).await;
+        }
+        // After a failover during the wait, `now` would be later and skip the changes in between.
+        let first = self.request_changes(&bucket, options.clone().with_wait(Duration::ZERO)).await?;
+        if first.changes.is_empty() {
+            self.request_changes(&bucket, options.with_cursor(first.cursor)).await
+        } else {
+            Ok(first)
+        }
+    }
+
+    async fn request_changes(&self, bucket: &Bucket, options: ChangeOptions) -> Result<ChangePage, Error> {
+        let request = Request::new(Method::GET, (buckets::path(bucket, "/changes")?, Vec::new()));
         let mut request = request.waiting(options.wait);
         request.param("limit", options.limit.to_string());
         if !options.prefix.is_empty() {

@@ -134,11 +134,24 @@ async fn fetch_page<'a>(
     bucket: &Bucket,
     options: &ChangeOptions,
 ) -> Result<(ChangePage, Reservation<'a>), Problem> {
-    let fetch = |timeout| api.kv.changes(bucket.clone(), ChangeOptions { timeout, ..options.clone() });
-    let expected = response_size::expected_of_changes(options);
-    let loaded = api.responses.load(expected, options.timeout, fetch, response_size::of_changes).await;
+    let mut loaded = load_page(api, bucket, options).await;
+    // The wait has used up the time for which a request may queue for memory. `now` would move if it were repeated.
+    let is_repeatable = !options.wait.is_zero() && !options.cursor.as_ref().is_some_and(ChangeCursor::is_now);
+    if is_repeatable && loaded.as_ref().is_err_and(|error| error.code == ErrorCode::Overloaded) {
+        loaded = load_page(api, bucket, &options.clone().with_wait(Duration::ZERO)).await;
+    }
     Caller::authenticate(api, request, request.extensions.get().copied(), None)?.require(Right::Read, bucket)?;
     loaded.map_err(Problem::of_read)
+}
+
+async fn load_page<'a>(
+    api: &'a Api,
+    bucket: &Bucket,
+    options: &ChangeOptions,
+) -> Result<(ChangePage, Reservation<'a>), Error> {
+    let fetch = |timeout| api.kv.changes(bucket.clone(), ChangeOptions { timeout, ..options.clone() });
+    let expected = response_size::expected_of_changes(options);
+    api.responses.load(expected, options.timeout, fetch, response_size::of_changes).await
 }
 
 /// Guard that counts one open stream.

@@ -113,6 +113,10 @@ impl Routes {
                 if let Some(remote) = connection.remote {
                     request.extensions_mut().insert(remote);
                 }
+                if ["/changes", "/invalidations"].iter().any(|end| request.uri().path().ends_with(end)) {
+                    // These requests wait, and must not keep other clients from connecting.
+                    connection.mark_slow_response();
+                }
                 let Ok(answer) = Box::pin(self.rest.call(request)).await;
                 answer.map(Either::Right)
             }

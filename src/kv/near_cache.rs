@@ -10,6 +10,7 @@ mod subscriptions;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,14 +36,16 @@ const TYPICAL_ENTRY_BYTES: u64 = 16 << 10;
 /// An entry must fit in one shard, so the cache is split only into shards that hold the largest object.
 const MIN_SHARD_BYTES: u64 = LARGEST_OBJECT + LARGEST_OBJECT / 4;
 const MAX_SHARDS: u64 = 64;
+/// Time between attempts to fetch an entry again after a reset, while the cluster is unavailable.
+const REFETCH_DELAY: Duration = Duration::from_secs(1);
 /// Longest time for which the first miss in a bucket waits for its subscription.
 const MAX_SUBSCRIBE_WAIT: Duration = Duration::from_millis(250);
 
 /// A cache in the application's process, over a node or a client. Clones share its entries.
 ///
 /// It answers only reads at level `one` or `local_one`, which includes reads of cache buckets. Writes made through it
-/// are visible at once. Other writes invalidate its entries, normally within milliseconds, and are hidden for at most
-/// `max_staleness` if that fails.
+/// are visible at once. Other writes invalidate its entries, normally within milliseconds. If that fails, an entry is
+/// stale for at most `max_staleness`.
 ///
 /// ```
 /// use quorate::{Level, MockKv, NearCache};
@@ -159,7 +162,9 @@ impl NearCache {
     }
 
     fn is_fresh(&self, entry: &Entry) -> bool {
-        self.0.clock.now() < entry.fresh_until && entry.checkpoint.as_ref().is_none_or(Checkpoint::is_current)
+        let now = self.0.clock.now();
+        let is_current = entry.checkpoint.as_ref().is_none_or(Checkpoint::is_current);
+        now < entry.fresh_until && (is_current || now.0 < entry.retry_at.load(Relaxed))
     }
 
     fn satisfies(&self, entry: &Entry, options: &ReadOptions) -> bool {
@@ -198,6 +203,13 @@ impl NearCache {
         let checkpoint = self.checkpoint(&id.bucket, options.timeout / 4).await;
         let began = clock.now();
         options.timeout = options.timeout.saturating_sub(began.since(arrived));
+        // An outage causes a reset, which must not cost the entries that would have bridged it.
+        let is_usable = |entry: &Arc<Entry>| clock.now() < entry.fresh_until;
+        let previous = previous.filter(|entry| is_usable(entry) && entry.meets_floor(&options));
+        if previous.is_some() {
+            // The readers that wait for this one must get the previous entry before they time out.
+            options.timeout /= 2;
+        }
         // Both inserts fail, as they should, if a write or an invalidation has removed the placeholder.
         match self.with_valid_token(&id, || source.get(id.clone(), options.clone())).await {
             Ok(answer) => {
@@ -205,9 +217,8 @@ impl NearCache {
                 Ok(answer)
             }
             Err(error) => {
-                // An outage causes a reset, which must not cost the entries that would have bridged it.
-                let is_usable = |entry: &Arc<Entry>| clock.now() < entry.fresh_until && entry.meets_floor(&options);
                 let previous = previous.filter(|entry| is_outage(&error) && is_usable(entry)).ok_or(error)?;
+                previous.retry_at.store((clock.now() + REFETCH_DELAY).0, Relaxed);
                 let _ = placeholder.insert(Arc::clone(&previous));
                 Ok(previous.answer.clone())
             }
@@ -259,7 +270,12 @@ impl NearCache {
         let now = self.0.clock.wall();
         let expiries = answer.siblings.iter().filter_map(|sibling| sibling.expires_at);
         let remaining = expiries.map(|expiry| Duration::from_millis(expiry.0.saturating_sub(now.0)));
-        Entry { fresh_until: began + remaining.fold(self.0.max_staleness, Duration::min), answer, checkpoint }
+        Entry {
+            fresh_until: began + remaining.fold(self.0.max_staleness, Duration::min),
+            answer,
+            checkpoint,
+            retry_at: AtomicU64::new(0),
+        }
     }
 }
 
@@ -335,6 +351,8 @@ struct Entry {
     fresh_until: Mono,
     /// `None` if the bucket has no subscription.
     checkpoint: Option<Checkpoint>,
+    /// Time until which the entry is served despite a reset, because fetching it again has failed.
+    retry_at: AtomicU64,
 }
 
 impl Entry {

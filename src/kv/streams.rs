@@ -25,9 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A stream from [`BucketHandle::watch`](super::BucketHandle::watch) or
 /// [`BucketHandle::changes`](super::BucketHandle::changes). It sends requests only while it is polled.
 ///
-/// If the cluster is unavailable, the stream yields an error at once at its start, and otherwise after 30 seconds of
-/// retries. It then continues where it was. It ends after a request that was invalid or denied, or a cursor that has
-/// expired.
+/// If the cluster is unavailable, the stream yields an error: immediately if it has not yet yielded an item, and
+/// otherwise after 30 seconds of retries.
+/// It then continues where it was. It ends after an invalid or denied request, or an expired cursor.
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Watch<T>(BoxStream<'static, T>);
 

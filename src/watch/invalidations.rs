@@ -72,6 +72,6 @@ fn parse_cursor(text: &str) -> Option<(StoreId, LogPosition)> {
 }
 
 fn invalid_cursor() -> Error {
-    let detail = "the cursor is not from a response with invalidations; send that one unchanged, or none to start";
+    let detail = "invalid cursor; send the `cursor` of the last invalidations response, or omit it";
     Error::refused(ErrorCode::BadParameter, detail)
 }

@@ -1,7 +1,7 @@
 //! The per-bucket state of watches, with the limits on its number, size and lifetime.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -29,16 +29,17 @@ impl<T> Slot<T> {
 /// A value for each watched bucket. A value is in use while a caller has its `Arc`.
 pub(super) struct Registry<T> {
     slots: RwLock<BTreeMap<Box<[u8]>, Slot<T>>>,
-    len: AtomicUsize,
+    /// The number of slots, which lets writes skip the lock while nothing is watched.
+    pub(super) len: Arc<AtomicUsize>,
 }
 
 impl<T> Registry<T> {
     pub(super) fn new() -> Self {
-        Self { slots: RwLock::default(), len: AtomicUsize::new(0) }
+        Self { slots: RwLock::default(), len: Arc::default() }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.len.load(Relaxed)
+        self.len.load(SeqCst)
     }
 
     /// Returns the size limit of each bucket's log.
@@ -48,6 +49,9 @@ impl<T> Registry<T> {
 
     /// Calls `visit` with a bucket's value, if it has one. This does not count as a use.
     pub(super) fn peek<R>(&self, bucket: &[u8], visit: impl FnOnce(&T) -> R) -> Option<R> {
+        if self.len() == 0 {
+            return None;
+        }
         self.slots.read().unwrap_or_else(PoisonError::into_inner).get(bucket).map(|slot| visit(&slot.value))
     }
 
@@ -70,7 +74,7 @@ impl<T> Registry<T> {
         }
         let value = Arc::new(create());
         slots.insert(name.into(), Slot { value: Arc::clone(&value), last_used: now });
-        self.len.store(slots.len(), Relaxed);
+        self.len.store(slots.len(), SeqCst);
         Some(value)
     }
 
@@ -79,7 +83,7 @@ impl<T> Registry<T> {
         let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
         slots.values_mut().filter(|slot| slot.is_in_use()).for_each(|slot| slot.last_used = now);
         slots.retain(|_, slot| now.since(slot.last_used) < IDLE_TIME);
-        self.len.store(slots.len(), Relaxed);
+        self.len.store(slots.len(), SeqCst);
     }
 }
 

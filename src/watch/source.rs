@@ -1,6 +1,7 @@
 //! The log of the keys that this node changes, as a replica or as a cache owner.
 
-use std::sync::{Mutex, PoisonError, Weak};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use tokio::sync::OnceCell;
@@ -85,15 +86,20 @@ impl Watches {
 }
 
 /// The watches' subscription to the replica's commits. It is weak because the watches own the replica.
-pub(super) struct CommitReporter(pub(super) Weak<Watches>);
+pub(super) struct CommitReporter {
+    pub(super) watches: Weak<Watches>,
+    /// The number of sources.
+    pub(super) sources: Arc<AtomicUsize>,
+}
 
 impl CommitObserver for CommitReporter {
     fn observes(&self, bucket: &[u8]) -> bool {
-        self.0.upgrade().is_some_and(|watches| watches.sources.peek(bucket, |_| ()).is_some())
+        self.sources.load(SeqCst) > 0
+            && self.watches.upgrade().is_some_and(|watches| watches.sources.peek(bucket, |_| ()).is_some())
     }
 
     fn committed(&self, Change { id, .. }: Change) {
-        if let Some(watches) = self.0.upgrade() {
+        if let Some(watches) = self.watches.upgrade() {
             watches.report(&id.bucket, &id.key);
         }
     }

@@ -61,7 +61,8 @@ impl Watches {
             forwarded: Semaphore::new(MAX_FORWARDED),
             waiting: Semaphore::new(MAX_WAITING),
         });
-        replica.observe_commits(CommitReporter(Arc::downgrade(&this)));
+        replica
+            .observe_commits(CommitReporter { watches: Arc::downgrade(&this), sources: Arc::clone(&this.sources.len) });
         peers.register(Arc::clone(&this), |this, _, request| async move { this.serve(&request).await });
         this
     }

@@ -175,9 +175,10 @@ impl Follower {
         let (mut position, mut previous) = (None, Link::Starting);
         loop {
             let (link, reply) = self.poll(member, position).await;
-            // Reads that a lost member answered now go to others, whose changes may have been reported long ago.
+            // A lost member may have answered reads with older values than the other replicas will.
             let is_lost = link != previous && link != Link::Following;
-            // Waiters that the reset wakes must see a silent member, but a start is complete only after its reset.
+            // Mark a silent member before the reset, so that the waiters that it wakes start to poll. Set any other
+            // state after it, so that `started` completes only when the first resets are in the log.
             if is_lost && link == Link::Silent {
                 self.set_link(member, link);
             }

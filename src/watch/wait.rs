@@ -67,7 +67,7 @@ impl Watches {
             pause = (pause + PAUSE_STEP).min(MAX_PAUSE);
             let woken = async {
                 let paused = clock.sleep(pause);
-                // Expiring is one of the two ways to be woken.
+                // Read again after a notification or after this timeout.
                 let _ = self.env.timeout(read_again_in, listener.changed()).await;
                 paused.await;
             };

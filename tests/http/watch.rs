@@ -160,13 +160,17 @@ struct MockServer {
 
 impl MockServer {
     async fn start() -> Self {
+        Self::with_limits(ServeLimits::default()).await
+    }
+
+    async fn with_limits(limits: ServeLimits) -> Self {
         let (kv, metrics, env) = (Arc::new(MockKv::default()), Arc::new(Metrics::new()), Env::real());
         let api =
             Api::new(kv.clone(), Arc::new(MockNode::default()), metrics.clone(), env.clone(), RequestLimits::default());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, routes) = (listener.local_addr().unwrap(), client_router(Arc::new(api)));
         let (socket, stop) = (TcpSocket::new(listener, env.clone()), CancellationToken::new());
-        env.tasks.spawn(serve(socket, routes, ServeLimits::default(), env.clone(), metrics.clone(), stop));
+        env.tasks.spawn(serve(socket, routes, limits, env.clone(), metrics.clone(), stop));
         let bucket = kv.open_bucket("b").unwrap();
         bucket.configure(json!({"changes": true})).await.unwrap();
         Self { address, kv, bucket, metrics }
@@ -250,6 +254,15 @@ async fn event_stream_resumes_from_the_last_event_id_and_keeps_keys_inside_their
     let fields: Vec<_> = resumed.lines().map(|line| line.split([' ', '\r']).next().unwrap()).collect();
     assert_eq!(fields, ["event:", "data:", "", "id:", "event:", "data:", ""], "{resumed}");
     assert!(resumed.starts_with("event: change\n") && resumed.contains(r#""key":"k\n\nid: forged\r""#), "{resumed}");
+}
+
+#[tokio::test]
+async fn waiting_feed_request_gives_way_at_the_connection_limit() {
+    let server = MockServer::with_limits(ServeLimits { max_connections: 1, ..ServeLimits::default() }).await;
+    let (mut waiting, calls) = (TcpStream::connect(server.address).await.unwrap(), server.kv.calls());
+    waiting.write_all(&raw_http::request("GET", b"/v1/buckets/b/changes?wait=5m", &[], b"")).await.unwrap();
+    until("the request waits", async || server.kv.calls() > calls).await;
+    assert_eq!(server.page("").await.status, 200);
 }
 
 #[tokio::test]

@@ -464,6 +464,21 @@ fn near_cache_bridges_an_outage_despite_its_reset() {
 }
 
 #[test]
+fn concurrent_readers_bridge_frozen_replicas_without_a_request_each() {
+    sim(1, async |time| {
+        let (world, [a, b, c, d]) = four_nodes(time, None, store()).await;
+        let (near, _) = near_cache(&world, d, d);
+        cached(&near, key()).await;
+        // Reads time out, and polls fail at once.
+        world.lose(|_, _, body| is_message(body, "watch.poll"));
+        time.sleep(2 * SECOND).await;
+        [a, b, c].into_iter().for_each(|owner| world.cluster.pause(owner));
+        assert_eq!(join_all((0..20).map(|_| cached(&near, key()))).await, ["old"; 20]);
+        assert_eq!((cached(&near, key()).await.as_str(), near.stats().misses), ("old", 2));
+    });
+}
+
+#[test]
 fn waits_are_limited_take_no_admission_slot_and_end_at_a_drain() {
     sim(1, async |time| {
         let (world, [a, ..]) = four_nodes(time, None, json!({"role": "cache"})).await;

@@ -1,6 +1,6 @@
 //! `quorate watch`: prints the changes of a key or of a bucket as they happen.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ With a key, prints its state and then each later one, in any bucket. Without a k
 every change; that needs a bucket with changes=true, and may repeat a change.
 
 Each line has `put` or `delete`, the key and any values, separated by tabs and with control characters escaped. -o json
-prints the lines of the HTTP stream. The command outlasts restarts of the nodes; give several endpoints to fail over.
+prints the lines of the HTTP stream. The command keeps running through restarts; give several endpoints to fail over.
 
 Examples:
   quorate watch settings theme
@@ -100,6 +100,8 @@ async fn watch_bucket(args: WatchArgs) -> Result<(), Failure> {
     let options = ChangeOptions {
         cursor: saved.or(args.cursor),
         prefix: args.prefix.unwrap_or_default().into(),
+        // A page that is not printed whole cannot be saved, so the first must fit.
+        limit: args.count.map_or(default.limit, |count| default.limit.min(count as usize)),
         values: args.values,
         timeout: args.reach.timeout.max(default.timeout),
         ..default
@@ -132,7 +134,7 @@ async fn next_item<T>(stream: &mut Watch<Result<T, Error>>, outlasts_outages: bo
         let error = match stream.next().await {
             Some(Ok(item)) => return Ok(item),
             Some(Err(error)) => error,
-            None => return Err(Failure::new(Exit::Failed, "the watch has ended", "")),
+            None => return Err(Failure::new(Exit::Failed, "the watch cannot continue after an error", "run it again")),
         };
         let failure = Failure::from_read_error(&error);
         let next = match error.reason() {
@@ -169,7 +171,7 @@ fn load_cursor(path: &Path) -> Result<Option<ChangeCursor>, Failure> {
         Failure::new(
             Exit::Usage,
             format!("cannot use the cursor file {}: {cause}", path.display()),
-            "name another file",
+            "check its path and permissions",
         )
     };
     match std::fs::metadata(path) {
@@ -178,12 +180,21 @@ fn load_cursor(path: &Path) -> Result<Option<ChangeCursor>, Failure> {
         _ => {}
     }
     let text = std::fs::read_to_string(path).map_err(|error| unusable(&error))?;
-    Ok(Some(text.trim()).filter(|text| !text.is_empty()).map(ChangeCursor::new))
+    if text.trim().is_empty() {
+        warn("note:", &format!("{} is empty, so this run does not resume an earlier one", path.display()));
+        return Ok(None);
+    }
+    Ok(Some(ChangeCursor::new(text.trim())))
 }
 
 /// Replaces the file atomically. A temporary file that a killed run has left is overwritten.
 fn save_cursor(path: &Path, cursor: &ChangeCursor) -> Result<(), Failure> {
     let staged = path.with_added_extension("quorate-tmp");
-    let saved = std::fs::write(&staged, format!("{cursor}\n")).and_then(|()| std::fs::rename(&staged, path));
-    saved.map_err(|error| write_failure(path, &error))
+    let save = || {
+        let mut file = std::fs::File::create(&staged)?;
+        file.write_all(format!("{cursor}\n").as_bytes())?;
+        file.sync_all()?;
+        std::fs::rename(&staged, path)
+    };
+    save().map_err(|error| write_failure(path, &error))
 }

@@ -24,6 +24,9 @@ const RETRY_BACKOFF: Backoff = Backoff { base: Duration::from_millis(50), cap: D
 /// Pause after a rejection that only an upgrade or a new token can end.
 const REJECTED_DELAY: Duration = Duration::from_secs(10);
 
+/// The count of resets of a subscription whose task has ended.
+const ENDED: u64 = u64::MAX;
+
 /// The state of a subscription that entries refer to.
 #[derive(Default)]
 pub(super) struct Subscription {
@@ -44,7 +47,7 @@ impl Checkpoint {
     }
 
     pub(super) fn is_current(&self) -> bool {
-        self.subscription.resets.load(Ordering::Acquire) == self.resets
+        self.resets != ENDED && self.subscription.resets.load(Ordering::Acquire) == self.resets
     }
 }
 
@@ -147,7 +150,7 @@ impl Task {
 impl Drop for Task {
     /// Invalidates the bucket's entries, and lets the next miss subscribe again. This also runs if the runtime ends.
     fn drop(&mut self) {
-        self.subscription.resets.fetch_add(1, Ordering::Release);
+        self.subscription.resets.store(ENDED, Ordering::Release);
         self.subscription.started.cancel();
         if let Some(cache) = self.cache.upgrade() {
             cache.subscriptions.lock().remove(&self.bucket);
