@@ -56,7 +56,7 @@ impl World {
 
     async fn delete_and_collect(&self, key: &str) {
         self.delete_everywhere(key).await;
-        let is_empty = |machine| self.cluster.audit(machine).records.len() == 0;
+        let is_empty = |machine| self.cluster.audit(machine).records.is_empty();
         assert!(self.cluster.until(300 * SECOND, || (0..3).all(is_empty)).await);
     }
 
