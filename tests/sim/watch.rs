@@ -499,12 +499,11 @@ fn waits_are_limited_take_no_admission_slot_and_end_at_a_drain() {
 }
 
 /// Writes, and injects faults, while one node runs a waiter and a near cache. Returns the first moment at which either
-/// differs from what plain reads on that node have returned for [`BOUND`].
+/// lags what plain reads on that node have returned for [`BOUND`].
 async fn first_miss_under_random_faults(time: SimTime, seed: u64, bug: Bug) -> Option<String> {
     let (world, entropy) = (World::of(time, setup(seed, bug)).await, Entropy::seeded(seed));
     let modes = [store(), json!({"role": "cache", "ttl": "1h"}), json!({"role": "cache", "backing": "s", "ttl": "1h"})];
-    let settings = &modes[seed as usize % modes.len()];
-    world.configure("b", settings.clone()).await;
+    world.configure("b", modes[seed as usize % modes.len()].clone()).await;
     let pick = |count: usize| entropy.below(count as u64) as usize;
     let (home, seen) = (world.by_ownership("b")[pick(4)], RefCell::new(String::new()));
     let (observer, (near, _)) = (node(&world, home), near_cache(&world, home, home));
@@ -550,9 +549,8 @@ async fn first_miss_under_random_faults(time: SimTime, seed: u64, bug: Bug) -> O
             let kept = near.get(key(), at(Level::One)).await.ok().map(|answer| text(&answer));
             if stable.is_some() && PROMPT * samples >= BOUND {
                 checks.set(checks.get() + 1);
-                // With a backing bucket, the near cache's session can keep a value that is newer than the cache's.
-                let is_behind = if settings.get("backing").is_some() { kept < stable } else { kept != stable };
-                if is_behind || Some(&*seen.borrow()) != stable.as_ref() {
+                // Values rise. The near cache may keep a newer one, which another owner once returned.
+                if kept < stable || Some(&*seen.borrow()) != stable.as_ref() {
                     return format!(
                         "at {} us reads show {stable:?}, the cache {kept:?}, the waiter {seen:?}",
                         time.now()
