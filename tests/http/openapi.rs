@@ -171,7 +171,11 @@ async fn every_openapi_example_succeeds() {
             let answer = loop {
                 let answer = raw_http::send(address, &verb, &target, &headers, body.as_bytes()).await;
                 // Retry while the previous layout change is still in progress.
-                if answer.status != 409 || refused.is_some() || answer.problem() != "layout_refused" {
+                let is_early = match answer.status {
+                    409 => refused.is_none() && answer.problem() == "layout_refused",
+                    status => status == 503 && id == "readyz",
+                };
+                if !is_early {
                     break answer;
                 }
                 tokio::task::yield_now().await;
