@@ -30,7 +30,7 @@ use super::{AdminToken, body, codes};
 pub(crate) use reach::ListenAddresses;
 use reach::Refusal;
 
-/// What the admin listener does with a request.
+/// The routing decision for a request on the admin listener.
 pub(super) enum Dispatch {
     Answered(Reply),
     ClientApi(Request<Incoming>),

@@ -23,7 +23,7 @@ pub struct ReplicaCopy {
     pub region: String,
     /// Zone name.
     pub zone: String,
-    /// What the owner stores.
+    /// State of this owner's copy.
     pub state: CopyState,
     /// Digest of the copy, if there is one. Replicas that agree have equal digests.
     pub digest: Option<String>,
@@ -33,7 +33,7 @@ pub struct ReplicaCopy {
     pub siblings: Vec<SiblingPreview>,
 }
 
-/// What an owner stores for a key.
+/// The state of one owner's copy of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
