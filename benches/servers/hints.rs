@@ -40,7 +40,7 @@ async fn measure_replay(options: &Options) -> Result<Vec<String>> {
     let (missed, seconds) = if options.quick { (5_000, 1) } else { (200_000, 8) };
     let mut cluster = start(options).await?;
     let before = cluster.measure(Load::insert_for(Duration::from_secs(seconds))).await?;
-    cluster.kill(DOWN_NODE);
+    cluster.nodes.kill(DOWN_NODE);
     cluster.apply(Load::insert(missed)).await?;
     sleep(HINT_DELAY).await;
     let hints = waiting_hints(&cluster).await?;
@@ -48,7 +48,7 @@ async fn measure_replay(options: &Options) -> Result<Vec<String>> {
         return Err("the outage left no hints".into());
     }
 
-    cluster.restart(DOWN_NODE)?;
+    cluster.nodes.restart(DOWN_NODE)?;
     let (started, mut during) = (Instant::now(), Measurement::default());
     while waiting_hints(&cluster).await? > 0.0 {
         if started.elapsed() > REPLAY_DEADLINE {
@@ -60,7 +60,7 @@ async fn measure_replay(options: &Options) -> Result<Vec<String>> {
     let repaired = cluster.metric(0..DOWN_NODE + 1, "repair_keys_repaired_total").await?;
 
     // With the others down, every answer comes from the restarted node's own copy.
-    (0..DOWN_NODE).for_each(|node| cluster.kill(node));
+    (0..DOWN_NODE).for_each(|node| cluster.nodes.kill(node));
     cluster.read_all_from(DOWN_NODE, INITIAL_KEYS + before.writes + missed, VALUE_SIZE).await?;
 
     let rates = [("Hints replayed", replay_rate), ("Writes during replay", during.per_second())];
@@ -76,7 +76,7 @@ async fn measure_replay(options: &Options) -> Result<Vec<String>> {
 async fn measure_overwrites(options: &Options) -> Result<String> {
     let writes = if options.quick { 5_000 } else { 1_000_000 };
     let mut cluster = start(options).await?;
-    cluster.kill(DOWN_NODE);
+    cluster.nodes.kill(DOWN_NODE);
     cluster.apply(Load { mix: Mix::Ycsb { update_share: 1.0 }, ..Load::insert(writes) }).await?;
     sleep(HINT_DELAY).await;
     let [writes, keys, hints] = [writes as f64, INITIAL_KEYS as f64, waiting_hints(&cluster).await?].map(number);

@@ -43,7 +43,7 @@ pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
     let mut cluster = Cluster::start(plan, VALUE_SIZE, keys).await?;
     let before = Phase::measure(&mut cluster, rounds).await?;
 
-    cluster.add_node(&joiner)?;
+    cluster.nodes.add(&joiner)?;
     let (started, mut during) = (Instant::now(), Phase::default());
     while cluster.metric(0..1, "members").await? < 4.0 || cluster.metric(0..1, "layouts_live").await? > 1.0 {
         if started.elapsed() > JOIN_DEADLINE {

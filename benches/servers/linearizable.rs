@@ -80,10 +80,10 @@ async fn interruption(cluster: &mut Cluster, ports: &[u16], node: usize, key: &s
     };
     let kill = async {
         sleep(KILL_WINDOW).await;
-        cluster.kill(node);
+        cluster.nodes.kill(node);
     };
     let (longest, ()) = tokio::join!(writes, kill);
-    cluster.restart(node)?;
+    cluster.nodes.restart(node)?;
     wait_for_all_votes(ports[node]).await?;
     longest
 }

@@ -1,5 +1,5 @@
-//! Benchmarks of real server processes: `scripts/bench peers`, `scale`, `join`, `hints`, `linearizable` and
-//! `counters`.
+//! Benchmarks of real server processes: `scripts/bench peers`, `release`, `scale`, `join`, `hints`, `linearizable`
+//! and `counters`.
 //!
 //! They use no code of the `quorate` library, so they can measure any build. `docs/performance.md` has the method.
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
@@ -15,14 +15,18 @@ mod launch;
 mod linearizable;
 mod load;
 mod measurement;
+mod nodes;
 mod options;
+mod page_cache;
 mod peers;
 #[path = "../support/process.rs"]
 #[allow(dead_code, reason = "each benchmark uses a subset")]
 mod process;
+mod release;
 mod report;
 mod scale;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -45,7 +49,18 @@ enum Benchmark {
         #[command(flatten)]
         options: Options,
     },
-    /// Measure Quorate with more keys, more nodes and little memory
+    /// Compare Quorate with its last release, on small writes and on reads of many keys
+    Release {
+        /// The binary of that release
+        #[arg(long, value_name = "FILE")]
+        baseline: PathBuf,
+        /// Run only these parts
+        #[arg(long, value_delimiter = ',')]
+        part: Vec<release::Part>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Measure Quorate with more nodes and little memory
     Scale {
         /// Run only these parts
         #[arg(long, value_delimiter = ',')]
@@ -66,14 +81,21 @@ enum Benchmark {
 async fn run(benchmark: Benchmark) -> Result<()> {
     let (options, unfiltered) = match &benchmark {
         Benchmark::Peers { filter, options } => (options, filter.is_empty()),
+        Benchmark::Release { part, options, .. } => (options, part.is_empty()),
         Benchmark::Scale { part, options } => (options, part.is_empty()),
         Benchmark::Join(options) | Benchmark::Hints(options) => (options, true),
         Benchmark::Linearizable(options) | Benchmark::Counters(options) => (options, false),
     };
-    check_disk_space(if options.quick || matches!(benchmark, Benchmark::Counters(_)) { 2.0 } else { 12.0 })?;
+    check_disk_space(match benchmark {
+        _ if options.quick => 2.0,
+        Benchmark::Counters(_) => 2.0,
+        Benchmark::Release { .. } => 24.0,
+        _ => 12.0,
+    })?;
     let (mut report, started) = (Report::new(options, unfiltered)?, Instant::now());
     match &benchmark {
         Benchmark::Peers { filter, .. } => peers::run(options, filter, &mut report).await?,
+        Benchmark::Release { baseline, part, .. } => release::run(options, baseline, part, &mut report).await?,
         Benchmark::Scale { part, .. } => scale::run(options, part, &mut report).await?,
         Benchmark::Join(_) => join::run(options, &report).await?,
         Benchmark::Hints(_) => hints::run(options, &report).await?,

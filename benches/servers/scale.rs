@@ -1,4 +1,4 @@
-//! Measures how Quorate's costs change with the number of keys and nodes, and whether it keeps to a memory budget.
+//! Measures how Quorate's costs change with the number of nodes, and whether it keeps to a memory budget.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ use crate::{Result, launch};
 
 const VALUE_SIZE: usize = 1024;
 const REPLICAS: usize = 3;
+const ROUNDS: u64 = 2;
 const MEMORY_BUDGET_MIB: u64 = 128;
 /// New nodes run anti-entropy once within this time. It is not a cost of requests.
-const STARTUP_PERIOD: Duration = Duration::from_secs(24);
+pub(crate) const STARTUP_PERIOD: Duration = Duration::from_secs(24);
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
-    Keys,
     Nodes,
     Memory,
 }
@@ -45,14 +45,13 @@ struct Row {
 
 impl Row {
     fn write_amplification(&self) -> f64 {
-        self.puts.disk_bytes as f64 / self.puts.writes as f64 / (VALUE_SIZE * self.replicas) as f64
+        self.puts.bytes_written as f64 / self.puts.writes as f64 / (VALUE_SIZE * self.replicas) as f64
     }
 }
 
 pub(crate) async fn run(options: &Options, parts: &[Part], report: &mut Report) -> Result<()> {
     for part in selected(parts) {
         match part {
-            Part::Keys => more_keys(options, report).await?,
             Part::Nodes => more_nodes(options, report).await?,
             Part::Memory => little_memory(options, report).await?,
         }
@@ -60,18 +59,10 @@ pub(crate) async fn run(options: &Options, parts: &[Part], report: &mut Report) 
     Ok(())
 }
 
-async fn more_keys(options: &Options, report: &mut Report) -> Result<()> {
-    let counts = if options.quick { [2_000, 20_000] } else { [200_000, 2_000_000] };
-    let cases =
-        counts.map(|keys| Case { label: format!("{} keys", number(keys as f64)), nodes: 3, keys, setting: None });
-    let Some(rows) = report.check("keys", measure(options, &cases, 4).await) else { return Ok(()) };
-    report.section("keys", &[cost_table(&rows)], Some(cost_chart(&rows)?))
-}
-
 async fn more_nodes(options: &Options, report: &mut Report) -> Result<()> {
     let keys = if options.quick { 1_000 } else { 24_000 };
     let cases = [3, 6, 12].map(|nodes| Case { label: format!("{nodes} nodes"), nodes, keys, setting: None });
-    let Some(rows) = report.check("nodes", measure(options, &cases, 2).await) else { return Ok(()) };
+    let Some(rows) = report.check("nodes", measure(options, &cases).await) else { return Ok(()) };
     report.section("nodes", &[cost_table(&rows)], Some(cost_chart(&rows)?))
 }
 
@@ -83,12 +74,12 @@ async fn little_memory(options: &Options, report: &mut Report) -> Result<()> {
         keys: (data_mib << 20) / VALUE_SIZE as u64,
         setting: Some(format!("node.memory={MEMORY_BUDGET_MIB}MiB")),
     }];
-    let Some(rows) = report.check("memory", measure(options, &cases, 2).await) else { return Ok(()) };
+    let Some(rows) = report.check("memory", measure(options, &cases).await) else { return Ok(()) };
     report.section("memory", &[cost_table(&rows)], None)
 }
 
 /// Loads half of each case's keys, then measures writing the rest and reading all. The cases alternate in rounds.
-async fn measure(options: &Options, cases: &[Case], rounds: u64) -> Result<Vec<Row>> {
+async fn measure(options: &Options, cases: &[Case]) -> Result<Vec<Row>> {
     let (mut running, mut last_start) = (Vec::new(), Instant::now());
     for case in cases {
         eprintln!("{}: loading the first half of the keys", case.label);
@@ -101,20 +92,20 @@ async fn measure(options: &Options, cases: &[Case], rounds: u64) -> Result<Vec<R
     if !options.quick {
         sleep_until(last_start + STARTUP_PERIOD).await;
     }
-    for round in 1..=rounds {
+    for round in 1..=ROUNDS {
         for (case, cluster, row) in &mut running {
-            let puts = cluster.measure(Load::insert(case.keys / 2 / rounds)).await?;
-            eprintln!("{}, PUT, round {round} of {rounds}: {puts}", case.label);
+            let puts = cluster.measure(Load::insert(case.keys / 2 / ROUNDS)).await?;
+            eprintln!("{}, PUT, round {round} of {ROUNDS}: {puts}", case.label);
             row.puts.add_round(puts);
         }
     }
     let read = Load::read(Duration::from_millis(if options.quick { 200 } else { 1_500 }));
-    for round in 1..=rounds {
+    for round in 1..=ROUNDS {
         for (case, cluster, row) in &mut running {
             let gets = cluster.measure(read).await?;
-            eprintln!("{}, GET, round {round} of {rounds}: {gets}", case.label);
+            eprintln!("{}, GET, round {round} of {ROUNDS}: {gets}", case.label);
             row.gets.add_round(gets);
-            row.peak_resident_mib = cluster.peak_resident_mib()?;
+            row.peak_resident_mib = cluster.nodes.peak_resident_mib()?;
         }
     }
     Ok(running.into_iter().map(|(_, _, row)| row).collect())

@@ -1,0 +1,178 @@
+//! Server processes, and the resources that they use under a load.
+
+use std::fs::{self, File};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+use crate::measurement::Measurement;
+use crate::{Result, process};
+
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_DEADLINE: Duration = Duration::from_secs(20);
+/// Share of a core below which a node counts as idle.
+const IDLE_CPU: f64 = 0.05;
+
+/// A server process. Dropping it kills the process and removes its data.
+struct Server {
+    /// `None` while a benchmark keeps the node down.
+    child: Option<Child>,
+    arguments: String,
+    dir: TempDir,
+}
+
+impl Server {
+    fn spawn(program: &Path, arguments: &str, files: &[(&str, String)]) -> Result<Self> {
+        let mut server = Self { child: None, arguments: arguments.into(), dir: process::scratch()? };
+        for (name, text) in files {
+            fs::write(server.dir.path().join(name), text)?;
+        }
+        server.start(program)?;
+        Ok(server)
+    }
+
+    fn start(&mut self, program: &Path) -> Result<()> {
+        let log = File::create(self.dir.path().join("log"))?;
+        let child = Command::new(program)
+            .args(self.arguments.split_whitespace())
+            .current_dir(&self.dir)
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .process_group(0)
+            .spawn()
+            .map_err(|error| format!("cannot run {}: {error}", program.display()))?;
+        self.child = Some(child);
+        Ok(())
+    }
+
+    fn kill(&mut self) {
+        // The group includes the child that Redis forks to rewrite its log.
+        if let Some(mut child) = self.child.take()
+            && let Ok(None) = child.try_wait()
+            && kill_process_group(Pid::from_child(&child), Signal::KILL).is_ok()
+        {
+            drop(child.wait());
+        }
+    }
+
+    fn check_running(&mut self) -> Result<()> {
+        let Some(child) = &mut self.child else { return Ok(()) };
+        let Some(status) = child.try_wait()? else { return Ok(()) };
+        let log = fs::read_to_string(self.dir.path().join("log"))?;
+        let lines: Vec<_> = log.lines().collect();
+        Err(format!("a node stopped ({status}):\n{}", lines[lines.len().saturating_sub(5)..].join("\n")).into())
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+/// The resources that all nodes have used since they started.
+#[derive(Clone, Copy)]
+pub(crate) struct Usage {
+    cpu_seconds: f64,
+    bytes_written: u64,
+    bytes_read: u64,
+}
+
+pub(crate) struct Nodes {
+    program: PathBuf,
+    servers: Vec<Server>,
+}
+
+impl Nodes {
+    /// Starts a node for each list of arguments, in a directory with `files`, which are names and contents.
+    pub(crate) fn start(program: &Path, nodes: &[String], files: &[(&str, String)]) -> Result<Self> {
+        let servers = nodes.iter().map(|arguments| Server::spawn(program, arguments, files)).collect::<Result<_>>()?;
+        Ok(Self { program: program.into(), servers })
+    }
+
+    /// Starts a further node with an empty directory.
+    pub(crate) fn add(&mut self, arguments: &str) -> Result<()> {
+        self.servers.push(Server::spawn(&self.program, arguments, &[])?);
+        Ok(())
+    }
+
+    pub(crate) fn kill(&mut self, node: usize) {
+        self.servers[node].kill();
+    }
+
+    /// Starts a killed node on its old data.
+    pub(crate) fn restart(&mut self, node: usize) -> Result<()> {
+        self.servers[node].start(&self.program)
+    }
+
+    pub(crate) fn check_running(&mut self) -> Result<()> {
+        self.servers.iter_mut().try_for_each(Server::check_running)
+    }
+
+    pub(crate) fn directories(&self) -> impl Iterator<Item = &Path> {
+        self.servers.iter().map(|server| server.dir.path())
+    }
+
+    pub(crate) fn usage(&self) -> Result<Usage> {
+        let total = |label| Result::<u64>::Ok(self.counters("io", label)?.iter().sum());
+        let (bytes_written, bytes_read) = (total("write_bytes:")?, total("read_bytes:")?);
+        Ok(Usage { cpu_seconds: self.cpu_seconds(), bytes_written, bytes_read })
+    }
+
+    /// Waits for the background work that a load left behind, and adds the usage since `before` to its measurement.
+    pub(crate) async fn add_usage(&mut self, before: Usage, load: Result<Measurement>) -> Result<Measurement> {
+        self.check_running()?;
+        let measurement = load?;
+        self.wait_until_idle((measurement.elapsed / 10).clamp(POLL_INTERVAL, POLL_INTERVAL * 5), IDLE_DEADLINE).await;
+        let after = self.usage()?;
+        Ok(Measurement {
+            cpu_seconds: after.cpu_seconds - before.cpu_seconds,
+            bytes_written: after.bytes_written - before.bytes_written,
+            bytes_read: after.bytes_read - before.bytes_read,
+            ..measurement
+        })
+    }
+
+    /// Waits for the compaction that follows a bulk load.
+    pub(crate) async fn settle(&self) {
+        self.wait_until_idle(Duration::from_secs(1), Duration::from_secs(60)).await;
+    }
+
+    /// Returns the highest resident memory that any node has reached.
+    pub(crate) fn peak_resident_mib(&self) -> Result<f64> {
+        Ok(self.counters("status", "VmHWM:")?.into_iter().fold(0, u64::max) as f64 / 1024.0)
+    }
+
+    async fn wait_until_idle(&self, quiet_period: Duration, deadline: Duration) {
+        let started = Instant::now();
+        while started.elapsed() < deadline {
+            let before = self.cpu_seconds();
+            sleep(quiet_period).await;
+            if self.cpu_seconds() - before < IDLE_CPU * self.servers.len() as f64 * quiet_period.as_secs_f64() {
+                return;
+            }
+        }
+        eprintln!("warning: the nodes are still busy {deadline:?} after the load; further work is not counted");
+    }
+
+    fn pids(&self) -> impl Iterator<Item = u32> {
+        self.servers.iter().filter_map(|server| server.child.as_ref().map(Child::id))
+    }
+
+    fn cpu_seconds(&self) -> f64 {
+        self.pids().map(process::cpu_seconds_with_children).sum()
+    }
+
+    fn counters(&self, file: &str, label: &str) -> Result<Vec<u64>> {
+        let missing = |pid| format!("cannot read {label:?} in /proc/{pid}/{file}").into();
+        self.pids().map(|pid| process::counter(pid, file, label).ok_or_else(|| missing(pid))).collect()
+    }
+}
