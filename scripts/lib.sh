@@ -144,6 +144,27 @@ need_redis() {
   ln -sf "$(command -v redis-check-rdb)" "$TOOLS/redis-server"
 }
 
+# Fetches Cassandra into the directory CASSANDRA_JARS, and builds the load generator that can reach it.
+need_cassandra() {
+  local tool
+  for tool in java mvn go; do
+    have "$tool" || die "the comparison with Cassandra needs $tool. Install it, or choose other systems with --system."
+  done
+  java -version 2>&1 | grep 'version "17[."]' >/dev/null || die "Cassandra 5 needs JDK 17 as the first java on PATH"
+  mkdir -p "$TOOLS"
+  local tools
+  tools=$(cd "$TOOLS" && pwd)
+  export CASSANDRA_JARS="$tools/cassandra"
+  if ! cmp -s benches/cassandra/pom.xml "$CASSANDRA_JARS.pom"; then
+    say "fetching Cassandra with Maven"
+    rm -rf "$CASSANDRA_JARS" "$CASSANDRA_JARS.pom"
+    mvn --quiet --batch-mode --file benches/cassandra/pom.xml dependency:copy-dependencies -DincludeScope=runtime \
+      "-DoutputDirectory=$CASSANDRA_JARS" >&2
+    cp benches/cassandra/pom.xml "$CASSANDRA_JARS.pom"
+  fi
+  go build -C benches/ycsb -o "$tools/quorate-ycsb"
+}
+
 need_promtool() {
   have apt-get || return 0
   need_unpacked promtool prometheus "19 MB, to test the alert rules" ||

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::Result;
 use crate::client::Protocol;
+use crate::nodes::Nodes;
 
 const PORT_RANGE: u16 = 500;
 
@@ -19,6 +20,18 @@ pub(crate) struct Plan {
     pub(crate) entry_ports: Vec<u16>,
     /// The client, admin and peer port of each Quorate node.
     pub(crate) quorate_ports: Vec<[u16; 3]>,
+}
+
+impl Plan {
+    /// Gives each Quorate node a Redis listener. Returns their addresses, separated by commas.
+    pub(crate) fn add_redis_listeners(&mut self, first_port: u16) -> Result<String> {
+        let ports = free_ports::<1>(first_port, self.nodes.len())?;
+        let addresses: Vec<_> = ports.iter().map(|[port]| format!("127.0.0.1:{port}")).collect();
+        for (arguments, address) in self.nodes.iter_mut().zip(&addresses) {
+            arguments.push_str(&format!(" --redis-listen {address}"));
+        }
+        Ok(addresses.join(","))
+    }
 }
 
 pub(crate) fn quorate(binary: &Path, size: usize, settings: &[String], first_port: u16) -> Result<Plan> {
@@ -82,6 +95,30 @@ pub(crate) fn redis(first_port: u16) -> Result<Plan> {
         entry_ports: vec![primary],
         quorate_ports: Vec::new(),
     })
+}
+
+/// Starts three nodes with further JVM `options`. Also returns their CQL addresses, separated by commas.
+pub(crate) fn cassandra(jars: &[PathBuf], options: &str, first_port: u16) -> Result<(Nodes, String)> {
+    // The seeds in cassandra.yaml. Drivers expect the nodes to differ in their hosts and not in their ports.
+    let hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
+    let [peer, client] = free_ports::<2>(first_port, 1)?[0];
+    let nodes = hosts.map(|host| {
+        format!(
+            "@jvm.options @paths.options {options} \
+             -Dcassandra.settings.listen_address={host} -Dcassandra.settings.storage_port={peer} \
+             -Dcassandra.settings.rpc_address={host} -Dcassandra.settings.native_transport_port={client} \
+             org.apache.cassandra.service.CassandraDaemon"
+        )
+    });
+    let jars: Vec<_> = jars.iter().map(|jar| jar.to_string_lossy()).collect();
+    let agent = jars.iter().find(|jar| jar.contains("/jamm-")).ok_or("Cassandra's jars lack jamm")?;
+    let files = [
+        ("cassandra.yaml", include_str!("../cassandra/cassandra.yaml").to_owned()),
+        ("jvm.options", include_str!("../cassandra/jvm.options").to_owned()),
+        ("logback.xml", include_str!("../cassandra/logback.xml").to_owned()),
+        ("paths.options", format!(r#""-javaagent:{agent}" --class-path ".:{}""#, jars.join(":"))),
+    ];
+    Ok((Nodes::start(Path::new("java"), &nodes, &files)?, hosts.map(|host| format!("{host}:{client}")).join(",")))
 }
 
 /// Returns `N` free ports for each node. A run never uses a port twice.

@@ -25,6 +25,7 @@ mod process;
 mod release;
 mod report;
 mod scale;
+mod ycsb;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -42,7 +43,7 @@ type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
 #[derive(Parser)]
 #[command(bin_name = "scripts/bench")]
 enum Benchmark {
-    /// Compare Quorate with etcd and Redis
+    /// Compare Quorate with etcd, Redis and Cassandra
     Peers {
         #[command(flatten)]
         filter: peers::Filter,

@@ -11,9 +11,11 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::measurement::Measurement;
+use crate::page_cache::PageCache;
 use crate::{Result, process};
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(90);
 const IDLE_DEADLINE: Duration = Duration::from_secs(20);
 /// Share of a core below which a node counts as idle.
 const IDLE_CPU: f64 = 0.05;
@@ -113,12 +115,32 @@ impl Nodes {
         self.servers[node].start(&self.program)
     }
 
+    /// Shuts all nodes down cleanly, and starts them on their data with `new` in place of the arguments `old`.
+    pub(crate) async fn restart_all_with(&mut self, old: &str, new: &str) -> Result<()> {
+        // A node that has already stopped needs no signal.
+        for child in self.servers.iter_mut().filter_map(|server| server.child.as_mut()) {
+            if child.try_wait()?.is_none() {
+                kill_process_group(Pid::from_child(child), Signal::TERM)?;
+            }
+        }
+        let started = Instant::now();
+        for server in &mut self.servers {
+            while server.child.is_some() && server.check_running().is_ok() && started.elapsed() < SHUTDOWN_DEADLINE {
+                sleep(POLL_INTERVAL).await;
+            }
+            server.kill();
+            server.arguments = server.arguments.replace(old, new);
+        }
+        self.servers.iter_mut().try_for_each(|server| server.start(&self.program))
+    }
+
     pub(crate) fn check_running(&mut self) -> Result<()> {
         self.servers.iter_mut().try_for_each(Server::check_running)
     }
 
-    pub(crate) fn directories(&self) -> impl Iterator<Item = &Path> {
-        self.servers.iter().map(|server| server.dir.path())
+    /// Moves the nodes' files into or out of the page cache.
+    pub(crate) fn prepare(&self, cache: PageCache) -> Result<()> {
+        Ok(self.servers.iter().try_for_each(|server| cache.prepare(server.dir.path()))?)
     }
 
     pub(crate) fn usage(&self) -> Result<Usage> {
@@ -149,6 +171,11 @@ impl Nodes {
     /// Returns the highest resident memory that any node has reached.
     pub(crate) fn peak_resident_mib(&self) -> Result<f64> {
         Ok(self.counters("status", "VmHWM:")?.into_iter().fold(0, u64::max) as f64 / 1024.0)
+    }
+
+    /// Returns the CPU time that the JIT compilers of Java nodes have used.
+    pub(crate) fn jit_seconds(&self) -> f64 {
+        self.pids().map(|pid| process::thread_cpu_seconds(pid, "CompilerThre")).sum()
     }
 
     async fn wait_until_idle(&self, quiet_period: Duration, deadline: Duration) {

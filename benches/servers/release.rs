@@ -61,17 +61,16 @@ impl Comparison<'_> {
 
     async fn large_data_set(&mut self) -> Result<()> {
         let mut builds = self.start(1024, &["node.durability=os".into()]).await?;
-        let (sizes, rounds, time) = match self.options.quick {
-            true => ([1_000, 4_000], 1, QUICK_ROUND),
-            false => ([200_000, 2_000_000], 4, Duration::from_secs(2)),
-        };
+        let (most_keys, rounds, time) =
+            if self.options.quick { (4_000, 1, QUICK_ROUND) } else { (2_000_000, 4, Duration::from_secs(2)) };
+        let most_keys = self.options.keys.unwrap_or(most_keys);
         let mut stored = CONNECTIONS;
-        for keys in sizes {
+        for keys in [most_keys / 10, most_keys] {
             try_join_all(builds.iter_mut().map(|build| build.grow(keys - stored))).await?;
             stored = keys;
             for build in &mut builds {
                 // Fills the nodes' own caches.
-                build.prepare(PageCache::Warm)?;
+                build.cluster.nodes.prepare(PageCache::Warm)?;
                 build.cluster.measure(Load::read(time * 2)).await?;
             }
             for cache in [PageCache::Warm, PageCache::Cold] {
@@ -107,7 +106,7 @@ impl Comparison<'_> {
         for round in 0..rounds {
             for index in [round % 2, 1 - round % 2] {
                 let build = &mut builds[index];
-                cache.map(|cache| build.prepare(cache)).transpose()?;
+                cache.map(|cache| build.cluster.nodes.prepare(cache)).transpose()?;
                 let measurement = build.cluster.measure(load).await?;
                 eprintln!("{case}, {}: {measurement}, {:.1} KiB read", build.name, measurement.kib_read_per_request());
                 totals[index].add_round(measurement);
@@ -140,9 +139,5 @@ impl Build {
         eprintln!("{}: loaded {keys} keys: {loading}", self.name);
         self.cluster.nodes.settle().await;
         Ok(())
-    }
-
-    fn prepare(&self, cache: PageCache) -> Result<()> {
-        Ok(self.cluster.nodes.directories().try_for_each(|directory| cache.prepare(directory))?)
     }
 }

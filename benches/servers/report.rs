@@ -19,8 +19,11 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn new(options: &Options, unfiltered: bool) -> Result<Self> {
-        let is_standard =
-            unfiltered && !options.quick && options.settings.is_empty() && !options.uses_prebuilt_rocksdb();
+        let is_standard = unfiltered
+            && !options.quick
+            && options.keys.is_none()
+            && options.settings.is_empty()
+            && !options.uses_prebuilt_rocksdb();
         let page = options.page.clone().or(is_standard.then(|| PAGE.into()));
         if let Some(page) = &page
             && !fs::read_to_string(page).is_ok_and(|text| text.contains(END_MARKER))
@@ -52,7 +55,7 @@ impl Report {
         if let Some(svg) = svg {
             let file = format!("performance-{name}.svg");
             fs::write(page.with_file_name(&file), svg)?;
-            body = format!("![Bar charts of the figures below]({file})\n\n{body}");
+            body = format!("![Charts of the figures below]({file})\n\n{body}");
         }
         let (text, marker) = (fs::read_to_string(page)?, format!("<!-- results: {name} -->"));
         let missing = || format!("{} needs the lines {marker} and {END_MARKER}", page.display());

@@ -5,14 +5,23 @@ use std::path::PathBuf;
 
 /// Returns the CPU seconds used by a process, including threads that have exited.
 pub(crate) fn cpu_seconds(pid: u32) -> f64 {
-    user_and_system_seconds(pid, 11)
+    user_and_system_seconds(&read(pid, "stat"), 11)
 }
 
 /// Returns the CPU seconds used by a process and its children, whether they are running or have exited.
 pub(crate) fn cpu_seconds_with_children(pid: u32) -> f64 {
     let children = read(pid, &format!("task/{pid}/children"));
     let running = children.split_whitespace().filter_map(|child| child.parse().ok()).map(cpu_seconds);
-    running.filter(|seconds| seconds.is_finite()).sum::<f64>() + cpu_seconds(pid) + user_and_system_seconds(pid, 13)
+    running.filter(|seconds| seconds.is_finite()).sum::<f64>()
+        + cpu_seconds(pid)
+        + user_and_system_seconds(&read(pid, "stat"), 13)
+}
+
+/// Returns the CPU seconds used by the running threads of a process whose names contain `name`.
+pub(crate) fn thread_cpu_seconds(pid: u32, name: &str) -> f64 {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+    stats.filter(|stat| stat.contains(name)).map(|stat| user_and_system_seconds(&stat, 11)).sum()
 }
 
 /// Returns a process's resident memory in bytes.
@@ -32,8 +41,7 @@ pub(crate) fn scratch() -> io::Result<tempfile::TempDir> {
 }
 
 /// Adds two adjacent fields of `stat`, numbered from the one after the command name.
-fn user_and_system_seconds(pid: u32, first: usize) -> f64 {
-    let stat = read(pid, "stat");
+fn user_and_system_seconds(stat: &str, first: usize) -> f64 {
     let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
     let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<f64>().ok()).unwrap_or(f64::NAN);
     // Linux counts these in USER_HZ, 100 everywhere.

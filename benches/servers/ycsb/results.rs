@@ -1,0 +1,91 @@
+//! The tables and charts of the comparison with Cassandra. Each row is also printed as soon as it is known.
+
+use std::time::Duration;
+
+use super::subject::{Outcome, Sample, System, total};
+use super::{KILL_RATE, Schedule};
+use crate::Result;
+use crate::chart::{self, Bar, Line, Panel};
+use crate::measurement::Measurement;
+use crate::report::{Report, number, table};
+
+#[derive(Default)]
+pub(super) struct Results {
+    rows: Vec<String>,
+    panels: Vec<Panel>,
+    /// The warm-ups that reached their time limit.
+    pub(super) unsteady: Vec<String>,
+    kill_rows: Vec<String>,
+    /// The requests that were due in each second of the run with a kill.
+    timelines: Vec<(System, Vec<Measurement>)>,
+}
+
+impl Results {
+    /// Adds a row, for which `None` means that the case failed. The systems of one case must follow each other.
+    pub(super) fn add_case(&mut self, case: &str, system: System, outcome: Option<Outcome>) {
+        let Some(Outcome { total, jit_seconds, peak_resident_mib }) = outcome else {
+            return self.rows.push(format!("{case} | {} | failed | | | | |", system.name()));
+        };
+        let per_cpu_second = 1e6 / total.cpu_micros();
+        let jit_percent = 100.0 * jit_seconds / total.cpu_seconds;
+        let figures =
+            [total.per_second(), per_cpu_second, jit_percent, total.p99_millis(), peak_resident_mib].map(number);
+        let row = format!("{case} | {} | {} | {}", system.name(), figures.join(" | "), total.errors);
+        eprintln!("| {row} |");
+        self.rows.push(row);
+        let mut panel =
+            self.panels.pop_if(|last| last.title == case).unwrap_or(Panel { title: case.into(), bars: Vec::new() });
+        panel.bars.push(Bar {
+            label: system.name().into(),
+            value: per_cpu_second,
+            highlighted: system == System::Quorate,
+        });
+        self.panels.push(panel);
+    }
+
+    pub(super) fn add_kill(&mut self, system: System, samples: &[Sample], schedule: Schedule) {
+        let during =
+            |period: std::ops::Range<Duration>| total(samples.iter().filter(|sample| period.contains(&sample.start)));
+        let seconds = 0..schedule.kill_run_time.as_secs();
+        let timeline: Vec<_> = seconds.map(|at| during(Duration::from_secs(at)..Duration::from_secs(at + 1))).collect();
+        let (before, after) = (during(Duration::ZERO..schedule.kill_after), during(schedule.kill_after..Duration::MAX));
+        let worst =
+            timeline[schedule.kill_after.as_secs() as usize..].iter().map(Measurement::p99_millis).fold(0.0, f64::max);
+        let figures = [before.p99_millis(), after.p99_millis(), worst].map(number).join(" | ");
+        let row = format!("{} | {figures} | {}", system.name(), before.errors + after.errors);
+        eprintln!("killing a node: | {row} |");
+        self.kill_rows.push(row);
+        self.timelines.push((system, timeline));
+    }
+
+    pub(super) fn publish(self, report: &Report, schedule: Schedule, version: &str) -> Result<()> {
+        if self.panels.is_empty() {
+            return Err("no case of the comparison with Cassandra succeeded".into());
+        }
+        let header = "Case | System | Requests/s | Requests per CPU second | JIT share of CPU (%) | p99 (ms) | \
+                      Peak MiB per node | Errors";
+        let mut notes = format!("Cassandra {version}, {} keys.", number(schedule.keys as f64));
+        if !self.unsteady.is_empty() {
+            notes += &format!(" The warm-up reached its time limit for {}.", self.unsteady.join(", "));
+        }
+        let bars = chart::render("Requests per server CPU second (higher is better)", &self.panels, 3)?;
+        report.section("cassandra", &[table(header, self.rows.iter().cloned()), notes], Some(bars))?;
+
+        let title = format!("{KILL_RATE} requests per second; a node is killed at {} s", schedule.kill_after.as_secs());
+        let panels = [
+            ("p99 (ms)", self.lines(Measurement::p99_millis)),
+            ("Errors per second", self.lines(|second| second.errors as f64)),
+        ];
+        let header = "System | p99 before (ms) | p99 after (ms) | p99 of the worst second after (ms) | Errors";
+        report.section("kill", &[table(header, self.kill_rows)], Some(chart::render_timelines(&title, &panels)?))
+    }
+
+    fn lines(&self, value: fn(&Measurement) -> f64) -> Vec<Line> {
+        let line = |(system, seconds): &(System, Vec<Measurement>)| Line {
+            label: system.name(),
+            values: seconds.iter().map(value).collect(),
+            highlighted: *system == System::Quorate,
+        };
+        self.timelines.iter().map(line).collect()
+    }
+}
