@@ -12,7 +12,7 @@ use crate::load::{CONNECTIONS, Load};
 use crate::measurement::Measurement;
 use crate::options::{Options, selected};
 use crate::page_cache::PageCache;
-use crate::report::{self, Report, number, table};
+use crate::report::{Report, number, table};
 use crate::scale::STARTUP_PERIOD;
 use crate::{Result, launch};
 
@@ -88,7 +88,7 @@ impl Comparison<'_> {
             Ok(Build { name, cluster: Cluster::start(plan, value_size, CONNECTIONS).await? })
         };
         Ok([
-            start(report::version(self.baseline)?, self.baseline, settings).await?,
+            start("Last release".into(), self.baseline, settings).await?,
             start("This one".into(), self.options.quorate(), &[settings, &self.options.settings].concat()).await?,
         ])
     }
