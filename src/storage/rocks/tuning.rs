@@ -12,8 +12,13 @@ use crate::storage::{COMPACTION_INPUT, Keyspace, sum};
 const MAX_LEVEL0_FILES: u8 = 36;
 const MAX_PENDING_COMPACTION_BYTES: usize = 256 << 30;
 
+/// Keeps the WAL's syncs from waiting behind background work. `strict_bytes_per_sync` limits the unwritten pages of a
+/// table file that a sync queues behind. With `allow_fallocate`, a sync also waits while the file system frees the
+/// preallocated end of the previous WAL. The `rocksdb` crate has no setters for these.
+const SHORT_SYNCS: &str = "strict_bytes_per_sync=true;allow_fallocate=false";
+
 pub(super) fn db_options(options: &RocksOptions) -> Options {
-    let mut db = Options::default();
+    let mut db = Options::default().get_options_from_string(SHORT_SYNCS).expect("RocksDB knows these options");
     db.create_if_missing(true);
     db.create_missing_column_families(true);
     db.set_paranoid_checks(true);
