@@ -82,7 +82,8 @@ use shard::{Op, QUEUE, Shard};
 
 pub use compat::*;
 
-const READERS_PER_SHARD: usize = 2;
+/// Each reader has one disk read in flight.
+const READERS_PER_SHARD: usize = 4;
 const MACHINE_BOOT: &[u8] = b"replica/machine-boot";
 const DURABILITY: &[u8] = b"replica/durability";
 

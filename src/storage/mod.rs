@@ -170,7 +170,8 @@ pub trait Storage: Send + Sync + 'static {
         keys.iter().map(|key| self.get(keyspace, key)).collect()
     }
 
-    /// Looks up `key` without disk I/O. Returns `None` on a cache miss; then call [`Storage::get`] on a storage thread.
+    /// Looks up `key` without disk I/O. Returns `None` on a cache miss, or if one is likely; then call [`Storage::get`]
+    /// on a storage thread.
     fn get_cached(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, StorageError>> {
         let _ = (keyspace, key);
         None

@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use rocksdb::{DB, IteratorMode, Options, ReadOptions, ReadTier, WriteOptions};
 
 use super::damage::DamageMarker;
+use super::delta_log::DeltaLog;
 use super::garbage::Garbage;
 use super::lock::StoreLock;
 use super::tuning::{db_options, families};
@@ -72,6 +73,8 @@ impl RocksStorage {
     fn new(db: DB, lock: StoreLock, data_dir: &Path, options: &RocksOptions) -> Self {
         let mut read_cached = ReadOptions::default();
         read_cached.set_read_tier(ReadTier::BlockCache);
+        let mut read_without_fill = ReadOptions::default();
+        read_without_fill.fill_cache(false);
         let write_options = |sync| {
             let mut write = WriteOptions::default();
             write.set_no_slowdown(true);
@@ -79,6 +82,7 @@ impl RocksStorage {
             write
         };
         Self {
+            delta_log: DeltaLog::load(&db),
             db,
             _lock: lock,
             path: data_dir.join(DIRECTORY),
@@ -87,8 +91,10 @@ impl RocksStorage {
             damage: None,
             garbage: [Keyspace::Objects, Keyspace::Hints].map(|keyspace| (keyspace, Garbage::default())),
             failed: OnceLock::new(),
+            cache_policies: Default::default(),
             read: ReadOptions::default(),
             read_cached,
+            read_without_fill,
             write: write_options(false),
             write_sync: write_options(true),
         }
