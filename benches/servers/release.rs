@@ -69,9 +69,9 @@ impl Comparison<'_> {
             try_join_all(builds.iter_mut().map(|build| build.grow(keys - stored))).await?;
             stored = keys;
             for build in &mut builds {
-                // Fills the nodes' own caches.
+                // Starts to fill the nodes' own caches.
                 build.cluster.nodes.prepare(PageCache::Warm)?;
-                build.cluster.measure(Load::read(time * 2)).await?;
+                build.cluster.measure(Load::read(time * 6)).await?;
             }
             for cache in [PageCache::Warm, PageCache::Cold] {
                 let case = format!("GET among {} keys, {}", number(keys as f64), cache.name());
@@ -89,7 +89,7 @@ impl Comparison<'_> {
         };
         Ok([
             start("Last release".into(), self.baseline, settings).await?,
-            start("This one".into(), self.options.quorate(), &[settings, &self.options.settings].concat()).await?,
+            start("This version".into(), self.options.quorate(), &[settings, &self.options.settings].concat()).await?,
         ])
     }
 
