@@ -2,7 +2,7 @@
 //!
 //! Each keyspace is a column family, and all share one write-ahead log (WAL). A [`Batch`] is one WAL record, so it is
 //! atomic. [`Durability::Flush`] syncs the WAL before the batch becomes readable; [`Durability::Os`] only writes it.
-//! [`Change::Add`] uses a merge operator and needs no read; `delta_log` defers it for Merkle sums.
+//! [`Change::Add`] uses a merge operator and needs no read.
 //!
 //! **Recovery.** After a power loss the unsynced WAL tail may be truncated, lack pages or contain zeros. No RocksDB
 //! recovery mode distinguishes that from corruption of synced data:
@@ -21,7 +21,6 @@
 
 mod cache_policy;
 mod damage;
-mod delta_log;
 mod directory_id;
 mod garbage;
 mod lock;
@@ -51,7 +50,6 @@ use super::{
 };
 use cache_policy::CachePolicy;
 use damage::DamageMarker;
-use delta_log::{DeltaLog, LogEntry};
 use garbage::Garbage;
 use lock::StoreLock;
 #[cfg(feature = "cli")]
@@ -111,7 +109,6 @@ pub struct RocksStorage {
     garbage: [(Keyspace, Garbage); 2],
     /// The first commit error. Once set, the store is read-only.
     failed: OnceLock<String>,
-    delta_log: DeltaLog,
     /// Indexed by keyspace.
     cache_policies: [CachePolicy; Keyspace::ALL.len()],
     read: ReadOptions,
@@ -168,20 +165,11 @@ impl RocksStorage {
 impl RocksStorage {
     /// Writes a batch, polling during write stalls. RocksDB's own stall blocks the head of the writer queue, which
     /// deadlocks with its recovery from a full disk.
-    ///
-    /// Returns a sequence number that the write-ahead log has reached.
-    fn write_with_stall_retry(
-        &self,
-        options: &WriteOptions,
-        build: impl Fn() -> Result<WriteBatch, StorageError>,
-    ) -> Result<u64, StorageError> {
+    fn write_with_stall_retry(&self, batch: &Batch, options: &WriteOptions) -> Result<(), StorageError> {
         let mut stall = Stall::default();
         loop {
-            let record = build()?;
-            // Each change takes a sequence number, so the batch ends here, or later with concurrent commits.
-            let end = self.db.latest_sequence_number() + record.len() as u64;
-            match self.db.write_opt(record, options) {
-                Ok(()) => return Ok(end),
+            match self.db.write_opt(self.to_write_batch(batch)?, options) {
+                Ok(()) => return Ok(()),
                 Err(error) if error.kind() == ErrorKind::Incomplete && stall.should_retry() => {
                     std::thread::sleep(STALL_STEP);
                     let property = |name| self.db.property_int_value(name).ok().flatten().unwrap_or_default();
@@ -195,25 +183,22 @@ impl RocksStorage {
         }
     }
 
-    /// Encodes a batch. If `logged` is given, it replaces the batch's Merkle deltas.
-    fn to_write_batch(&self, batch: &Batch, logged: Option<&LogEntry>) -> Result<WriteBatch, StorageError> {
+    fn to_write_batch(&self, batch: &Batch) -> Result<WriteBatch, StorageError> {
         let mut record = WriteBatch::with_capacity_bytes(record_size(batch));
         for change in batch.changes() {
             match change {
                 Change::Put(keyspace, key, value) => record.put_cf(self.family(*keyspace)?, key, value),
                 Change::Delete(keyspace, key) => record.delete_cf(self.family(*keyspace)?, key),
-                Change::Add(Keyspace::Merkle, ..) if logged.is_some() => {}
                 Change::Add(keyspace, key, delta) => record.merge_cf(self.family(*keyspace)?, key, delta.to_le_bytes()),
             }
         }
-        if let Some(entry) = logged {
-            record.put_cf(self.family(Keyspace::Merkle)?, &entry.key, &entry.value);
-        }
         Ok(record)
     }
+}
 
-    fn get_stored(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        // The other keyspaces have many keys per block, so caching a block is likely to pay.
+impl Storage for RocksStorage {
+    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        // The other keyspaces have many keys per block, so their blocks are likely to be read again.
         let fills = keyspace != Keyspace::Objects || self.cache_policies[keyspace as usize].should_fill();
         let options = if fills { &self.read } else { &self.read_without_fill };
         let found = self.db.get_pinned_cf_opt(self.family(keyspace)?, key, options);
@@ -222,12 +207,35 @@ impl RocksStorage {
             .map_err(|error| read_error(keyspace, self.observe(&error)))
     }
 
-    fn scan_stored<'a>(
+    fn multi_get(&self, keyspace: Keyspace, keys: &[Bytes]) -> Vec<Result<Option<Bytes>, StorageError>> {
+        let family = match self.family(keyspace) {
+            Ok(family) => family,
+            Err(error) => return vec![Err(error); keys.len()],
+        };
+        let found = self.db.batched_multi_get_cf_opt(family, keys, false, &self.read);
+        let answer = |value: Result<Option<rocksdb::DBPinnableSlice<'_>>, Error>| match value {
+            Ok(value) => Ok(value.map(|value| Bytes::copy_from_slice(&value))),
+            Err(error) => Err(read_error(keyspace, self.observe(&error))),
+        };
+        found.into_iter().map(answer).collect()
+    }
+
+    fn get_cached(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, StorageError>> {
+        // Any error is either `Incomplete` (a cache miss) or one that the uncached read will report.
+        let search = || self.db.get_pinned_cf_opt(self.family(keyspace).ok()?, key, &self.read_cached).ok();
+        let value = self.cache_policies[keyspace as usize].search(search)?;
+        Some(Ok(value.map(|value| Bytes::copy_from_slice(&value))))
+    }
+
+    fn scan<'a>(
         &'a self,
         keyspace: Keyspace,
         from: Bound<&[u8]>,
         to: Bound<&[u8]>,
     ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        if is_empty_range(from, to) {
+            return Box::new(std::iter::empty());
+        }
         let family = match self.family(keyspace) {
             Ok(family) => family,
             Err(error) => return Box::new(std::iter::once(Err(error))),
@@ -251,49 +259,6 @@ impl RocksStorage {
         iterator.seek_to_first();
         Box::new(Scan { store: self, iterator, keyspace, ended: false })
     }
-}
-
-impl Storage for RocksStorage {
-    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        if keyspace == Keyspace::Merkle { self.get_sum(key) } else { self.get_stored(keyspace, key) }
-    }
-
-    fn multi_get(&self, keyspace: Keyspace, keys: &[Bytes]) -> Vec<Result<Option<Bytes>, StorageError>> {
-        if keyspace == Keyspace::Merkle {
-            return keys.iter().map(|key| self.get_sum(key)).collect();
-        }
-        let family = match self.family(keyspace) {
-            Ok(family) => family,
-            Err(error) => return vec![Err(error); keys.len()],
-        };
-        let found = self.db.batched_multi_get_cf_opt(family, keys, false, &self.read);
-        let answer = |value: Result<Option<rocksdb::DBPinnableSlice<'_>>, Error>| match value {
-            Ok(value) => Ok(value.map(|value| Bytes::copy_from_slice(&value))),
-            Err(error) => Err(read_error(keyspace, self.observe(&error))),
-        };
-        found.into_iter().map(answer).collect()
-    }
-
-    fn get_cached(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, StorageError>> {
-        // Reading a sum can wait for a fold.
-        let family = self.family(keyspace).ok().filter(|_| keyspace != Keyspace::Merkle)?;
-        // Any error is either `Incomplete` (a cache miss) or one that the uncached read will report.
-        let search = || self.db.get_pinned_cf_opt(family, key, &self.read_cached).ok();
-        let value = self.cache_policies[keyspace as usize].search(search)?;
-        Some(Ok(value.map(|value| Bytes::copy_from_slice(&value))))
-    }
-
-    fn scan<'a>(
-        &'a self,
-        keyspace: Keyspace,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
-        if is_empty_range(from, to) {
-            return Box::new(std::iter::empty());
-        }
-        if keyspace == Keyspace::Merkle { self.scan_sums(from, to) } else { self.scan_stored(keyspace, from, to) }
-    }
 
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
         self.writable()?;
@@ -301,12 +266,14 @@ impl Storage for RocksStorage {
             return if durability == Durability::Flush { self.flush() } else { Ok(Committed::default()) };
         }
         self.sample_deletions(&batch)?;
-        let logged = self.log_deltas(&batch)?;
-        let build = || self.to_write_batch(&batch, logged.as_ref());
-        match durability {
-            Durability::Os => _ = self.write_with_stall_retry(&self.write, build)?,
-            Durability::Flush => self.mark_synced(self.write_with_stall_retry(&self.write_sync, build)?),
+        if durability == Durability::Os {
+            self.write_with_stall_retry(&batch, &self.write)?;
+            return Ok(Committed::default());
         }
+        // Each change takes a sequence number, so this batch ends at `covered`, or later with concurrent commits.
+        let covered = self.db.latest_sequence_number() + u64::try_from(batch.changes().len()).unwrap_or(0);
+        self.write_with_stall_retry(&batch, &self.write_sync)?;
+        self.mark_synced(covered);
         Ok(Committed::default())
     }
 
@@ -364,7 +331,6 @@ impl Copies for RocksStorage {
         // A copy of a damaged store could not be restored in full, yet would displace the older, intact ones.
         self.check()?;
         self.writable()?;
-        self.fold_deltas()?;
         self.copies.make(name, |path| {
             let covered = self.db.latest_sequence_number();
             let checkpoint = Checkpoint::new(&self.db).map_err(|error| write_error(&error))?;

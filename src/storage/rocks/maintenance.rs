@@ -16,7 +16,6 @@ const FILES_PER_STEP: usize = 2;
 impl Maintenance for RocksStorage {
     fn flush_buffers(&self) -> Result<(), StorageError> {
         self.writable()?;
-        self.fold_deltas()?;
         Keyspace::ALL.into_iter().try_for_each(|keyspace| {
             self.db.flush_cf(self.family(keyspace)?).map_err(|error| write_error(self.observe(&error)))
         })

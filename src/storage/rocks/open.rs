@@ -7,7 +7,6 @@ use std::sync::OnceLock;
 use rocksdb::{DB, IteratorMode, Options, ReadOptions, ReadTier, WriteOptions};
 
 use super::damage::DamageMarker;
-use super::delta_log::DeltaLog;
 use super::garbage::Garbage;
 use super::lock::StoreLock;
 use super::tuning::{db_options, families};
@@ -82,7 +81,6 @@ impl RocksStorage {
             write
         };
         Self {
-            delta_log: DeltaLog::load(&db),
             db,
             _lock: lock,
             path: data_dir.join(DIRECTORY),
