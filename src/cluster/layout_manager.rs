@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -61,6 +61,8 @@ pub struct LayoutManager {
     pub(super) inner: Arc<Inner>,
 }
 
+type HistoryObserver = Box<dyn Fn(&LayoutSnapshot) + Send + Sync>;
+
 pub(super) struct Inner {
     pub(super) env: Env,
     pub(super) replica: Replica,
@@ -80,6 +82,7 @@ pub(super) struct Inner {
     pub(super) proposals: Mutex<Proposals>,
     join_state: watch::Sender<JoinState>,
     changes: watch::Sender<u64>,
+    history_observer: OnceLock<HistoryObserver>,
     /// Time of the last layout fetch from each peer. The lock allows one fetch at a time.
     last_fetch: tokio::sync::Mutex<BTreeMap<StoreId, Mono>>,
 }
@@ -134,6 +137,7 @@ impl LayoutManager {
             proposals: Mutex::default(),
             join_state: watch::channel(JoinState::Starting).0,
             changes: watch::channel(0).0,
+            history_observer: OnceLock::new(),
             last_fetch: tokio::sync::Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
@@ -249,6 +253,12 @@ impl LayoutManager {
         self.inner.changes.subscribe()
     }
 
+    /// Calls `observer` with each new layout history, just before publishing it; [`Self::changes`] can skip histories.
+    /// The observer runs under the publishing lock, so it must not update this manager. Only the first one is kept.
+    pub(crate) fn observe_history(&self, observer: impl Fn(&LayoutSnapshot) + Send + Sync + 'static) {
+        self.inner.history_observer.get_or_init(|| Box::new(observer));
+    }
+
     /// Derives a new snapshot from the current one and publishes it.
     fn publish(&self, next: impl FnOnce(Option<&LayoutSnapshot>) -> LayoutSnapshot) {
         let inner = &self.inner;
@@ -259,6 +269,9 @@ impl LayoutManager {
         if !same {
             // Update the peers first, so that every member in the snapshot can be called.
             inner.peers.set_members(Arc::clone(&next.chain));
+            if let Some(observer) = inner.history_observer.get() {
+                observer(&next);
+            }
         }
         inner.metrics.layout.newest.set(i64::try_from(head).unwrap_or(i64::MAX));
         inner.metrics.layout.live.set(i64::try_from(next.chain.live().len()).unwrap_or(i64::MAX));

@@ -6,14 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tracing::{info, warn};
 
 use super::Node;
-use crate::cluster::{JoinState, LayoutSnapshot, ProposalOutcome, ProposeError};
-use crate::env::BoxFuture;
+use crate::cluster::{JoinState, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError};
+use crate::env::{BoxFuture, Env};
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutSummary, LayoutView, OperationView,
     PlanRequest, PlanView, SkipRequest,
@@ -72,8 +72,24 @@ struct ObservedLayout {
 const FLAG_PROPAGATION_TIME: Duration = Duration::from_secs(3);
 
 impl LayoutAdminState {
+    /// Creates the state, and updates it with each new layout history of `manager`. Polling could miss an abort, which
+    /// the history shows only until the aborting layout completes.
+    pub(super) fn subscribe(manager: &LayoutManager, env: &Env) -> Arc<Mutex<Self>> {
+        let state = Arc::<Mutex<Self>>::default();
+        let (shared, clock) = (Arc::clone(&state), env.clock.clone());
+        manager.observe_history(move |snapshot| {
+            shared.lock().unwrap_or_else(PoisonError::into_inner).observe(snapshot.view(), clock.now(), clock.wall());
+        });
+        state
+    }
+
     /// Records new layouts, their outcomes and the members that the newest is waiting for.
     fn observe(&mut self, view: ChainView<'_>, now: Mono, wall: Wall) {
+        // Ignore a snapshot that is older than the last one observed.
+        let position = |chain: &Chain| (chain.newest().version(), chain.live_from());
+        if self.previous_chain.as_ref().is_some_and(|previous| position(previous) > position(view.chain)) {
+            return;
+        }
         let is_first = self.history.is_empty();
         let last = self.history.back().map_or(0, |seen| seen.layout.version());
         for layout in view.chain.layouts().iter().filter(|layout| layout.version() > last) {
@@ -229,6 +245,7 @@ impl LayoutAdmin for Node {
 }
 
 impl Node {
+    /// Do not update the layout manager while holding the guard: publishing takes the same lock.
     pub(super) fn layout_admin_state(&self) -> MutexGuard<'_, LayoutAdminState> {
         self.inner.layout_admin.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -167,7 +167,7 @@ struct Inner {
     readiness: Mutex<readiness::Readiness>,
     cluster_service: ClusterService,
     auto_join: Setting<bool>,
-    layout_admin: Mutex<layout::LayoutAdminState>,
+    layout_admin: Arc<Mutex<layout::LayoutAdminState>>,
     repairs: repairs::RepairHistory,
     /// Present only if fault injection is enabled.
     fault_injection: Option<faults::FaultInjection>,
@@ -270,6 +270,7 @@ impl Node {
         let drift = cluster.max_clock_drift;
         let peers = Peers::new(&env, Arc::clone(&transport), replica.clone(), hello, Arc::clone(&metrics), drift)?;
         let layout_manager = LayoutManager::new(&env, replica.clone(), peers.clone(), Arc::clone(&metrics));
+        let layout_admin = layout::LayoutAdminState::subscribe(&layout_manager, &env);
         let limits = CoordinatorLimits {
             operations: node.max_operations,
             idempotency_window: cluster.idempotency_window,
@@ -296,7 +297,7 @@ impl Node {
         let feeds = changes::ChangeFeeds::start(&env, &replica, &peers);
         peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
         let (keys, draining, busy) = (Mutex::new(None), AtomicBool::new(false), AtomicBool::new(false));
-        let (layout_admin, worker_registry) = (Mutex::default(), WorkerRegistry::new(&env));
+        let worker_registry = WorkerRegistry::new(&env);
         let inner = Inner {
             env,
             current_config: ArcSwap::from_pointee(config.clone()),

@@ -22,7 +22,7 @@ use quorate::transport::messages::{Page, ReplyBody};
 use quorate::types::{Bucket, Key, ObjectId, StoreId};
 
 use crate::reply_rewriting::rewrite_replies;
-use crate::sweep::scenario_seeds;
+use crate::sweep::{is_full, scenario_seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -319,6 +319,35 @@ fn abort_warns_that_live_joiner_will_rejoin() {
         );
         cluster.end();
     });
+}
+
+/// The change and its abort can both pass between two periodic checks, and no client asks about them meanwhile.
+#[test]
+fn every_node_reports_an_immediately_aborted_change_as_superseded() {
+    // The seed shifts the change within the period of the checks. With 15 and 17, it fits between two of them.
+    for seed in if is_full() { 0..25 } else { 15..18 } {
+        sim(seed, |time| async move {
+            let cluster = Cluster::bootstrapped(time, Setup { auto_join: false, ..Setup::new(seed, 3) }).await;
+            let joiner = cluster.add_machine(None);
+            cluster.start(joiner).await.unwrap();
+            let node = cluster.node(0).unwrap();
+            assert!(cluster.until(30 * SECOND, || !node.layout().candidates.is_empty()).await, "seed {seed}");
+            time.sleep(Duration::from_millis(10 * seed)).await;
+            let plan = node.plan(PlanRequest { add: vec!["n3".into()], ..PlanRequest::default() }).await.unwrap();
+            cluster.stop(joiner).await.unwrap();
+            let commit = CommitRequest { version: plan.version, force: true, ..CommitRequest::default() };
+            let started = node.commit(plan.id, commit).await.unwrap();
+            node.abort(AbortRequest { remove: vec!["n3".into()], force: true, ..AbortRequest::default() })
+                .await
+                .unwrap();
+            time.sleep(10 * SECOND).await;
+            for machine in 0..3 {
+                let operation = cluster.node(machine).unwrap().operation(&started.id).unwrap();
+                assert_eq!(operation.state, "superseded", "seed {seed}, n{machine}: {operation:?}");
+            }
+            cluster.end();
+        });
+    }
 }
 
 #[test]

@@ -46,6 +46,7 @@ fn tracks_layout_outcomes_and_wait_start_times() {
     let until_then = Chain::new(chain.layouts()[..2].to_vec(), 1, [].into()).unwrap();
     observe(&mut at_once, &until_then, &trackers, 2000);
     observe(&mut layout_admin, &chain, &trackers, 3000);
+    observe(&mut layout_admin, &until_then, &trackers, 3001); // An outdated snapshot changes nothing.
     assert_eq!(
         (layout_admin.history[1].final_stage, layout_admin.blocking_since(joiner)),
         (Some(LayoutChangeStage::Superseded(3)), None)

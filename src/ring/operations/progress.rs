@@ -47,7 +47,9 @@ pub fn stage(view: ChainView<'_>, version: u64, hash: Option<LayoutHash>) -> Lay
         1 => !view.is_complete() && is_follow_up(layout, newest),
         _ => false,
     };
-    let replaced = || view.chain.get(version + 1).is_some_and(|next| !is_metadata_change(layout, next));
+    // A node can learn of the follow-up before it learns that the change has completed.
+    let replaces = |next| !is_metadata_change(layout, next) && !is_follow_up(layout, next);
+    let replaced = || view.chain.get(version + 1).is_some_and(replaces);
     match complete {
         true if follows() => LayoutChangeStage::Running,
         true => LayoutChangeStage::Done,

@@ -305,8 +305,9 @@ fn change_progress_is_derived_from_history_and_trackers() {
     assert_eq!(steps(fixture.view()), (12, 12));
     assert_eq!(stage(fixture.view(), 2, Some(hash)), LayoutChangeStage::Running, "n4 is still a member");
     let without = change::follow_up(&fixture.chain).unwrap().unwrap();
-    fixture.chain.drop_before(2);
     fixture.chain.push(without).unwrap();
+    assert_eq!(stage(fixture.view(), 2, Some(hash)), LayoutChangeStage::Running, "a follow-up supersedes nothing");
+    fixture.chain.drop_before(2);
     assert_eq!(
         stage(fixture.view(), 2, Some(hash)),
         LayoutChangeStage::Running,
