@@ -106,10 +106,11 @@ async fn remote_clients_share_one_load() {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cache_offered_ten_times_its_limit_grows_the_process_by_at_most_1_3_times() {
-    const LIMIT: usize = 32 << 20;
     let _cpu = cpu::exclusive().await;
     for &size in if crate::support::is_full_run() { &[1000, 8193, 16_384, 100_000][..] } else { &[16_384] } {
-        let (_root, servers) = start(1, "node.cache.buckets", &format!("{LIMIT}B")).await;
+        // The buffers of large requests take up to 10 MiB at any limit, which would dominate in a small cache.
+        let limit: usize = if size < 64 << 10 { 32 << 20 } else { 128 << 20 };
+        let (_root, servers) = start(1, "node.cache.buckets", &format!("{limit}B")).await;
         set_cache(&servers[0], &["ttl=1h"]);
         let resident = || {
             let status = std::fs::read_to_string(format!("/proc/{}/status", servers[0].pid())).unwrap();
@@ -118,8 +119,8 @@ async fn cache_offered_ten_times_its_limit_grows_the_process_by_at_most_1_3_time
         };
         let (client, value, before) = (servers[0].client(), "x".repeat(size), resident());
         let write = async |key: usize| put(&client, &id("c", &key.to_string()), &value).await;
-        stream::iter(0..10 * LIMIT / size).for_each_concurrent(8, write).await;
-        let growth = (resident() - before) / LIMIT as f64;
+        stream::iter(0..10 * limit / size).for_each_concurrent(8, write).await;
+        let growth = (resident() - before) / limit as f64;
         println!("{size}-byte values: the process grew by {growth:.2} times the limit");
         assert!((0.7..=1.3).contains(&growth), "{size}-byte values: {growth:.2}");
         eventually("evictions are counted", async || server_metric(&servers[0], "cache_evictions_total").await > 0)
