@@ -6,18 +6,21 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::Unbounded;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::env::{Entropy, Tasks, bugs};
 use quorate::kv::Update;
+use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
+use quorate::node::Node;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::{Options, RunScenario};
 use quorate::sim::faults::{Schedule, SimFaultKind};
 use quorate::sim::layouts::{ChurnFocus, churn, settled};
 use quorate::sim::net::CrashKind;
 use quorate::sim::rollbacks::RollbackLog;
-use quorate::storage::Durability;
+use quorate::storage::{Durability, Keyspace};
 use quorate::{Bucket, Level, ObjectId, Outcome, ReadOptions, WriteOptions, WriteRequest};
 use serde_json::{Value, json};
 
@@ -205,9 +208,22 @@ impl Run {
         Ok((0..cluster.len()).filter(|machine| !others.contains(machine)).collect())
     }
 
+    /// Starts a scrub on each member that still has a record damaged by [`churn`]. Returns whether no member has one.
+    fn repair_damage(&self, members: &BTreeSet<usize>) -> bool {
+        let nodes = members.iter().filter_map(|machine| self.cluster.node(*machine));
+        let is_damaged = |node: &Node| {
+            node.replica().storage().scan(Keyspace::Objects, Unbounded, Unbounded).any(|entry| entry.is_err())
+        };
+        let damaged: Vec<_> = nodes.filter(is_damaged).collect();
+        for node in &damaged {
+            node.steer("scrub", WorkerCommand::Run).unwrap();
+        }
+        damaged.is_empty()
+    }
+
     async fn check(&self, members: BTreeSet<usize>) -> Result<(), String> {
         let mut waits = 0..120;
-        while !have_converged(&self.cluster, members.iter().copied()) {
+        while !(self.repair_damage(&members) && have_converged(&self.cluster, members.iter().copied())) {
             waits.next().ok_or_else(|| format!("the replicas differ: {:?}", self.cluster.health_problems()))?;
             self.cluster.time().sleep(5 * SECOND).await;
         }
