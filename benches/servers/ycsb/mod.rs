@@ -22,7 +22,7 @@ struct Schedule {
     atomic_time: Duration,
     /// The period over which a warm-up measures the rate.
     window: Duration,
-    /// The longest warm-up of new processes.
+    /// The longest warm-up. On two cores, Cassandra's JIT compilers stay busy for several minutes.
     warm_up_limit: Duration,
     kill_after: Duration,
     kill_run_time: Duration,
@@ -36,7 +36,7 @@ impl Schedule {
             ycsb_time: seconds(1, 60),
             atomic_time: seconds(1, 30),
             window: seconds(1, 5),
-            warm_up_limit: seconds(1, 180),
+            warm_up_limit: seconds(1, 600),
             kill_after: seconds(3, 10),
             kill_run_time: seconds(8, 30),
         }
@@ -63,15 +63,14 @@ pub(crate) async fn run(options: &Options, with_quorate: bool, report: &mut Repo
     // If a load reached its time limit, both systems use the smaller number of keys.
     subjects.iter_mut().for_each(|subject| subject.keys = schedule.keys);
     let mut runner = Runner { schedule, report, subjects, results: Results::default() };
-    // Loading has already warmed up the write path.
-    runner.run_ycsb(Durability::Os, schedule.warm_up_limit / 2).await;
+    runner.run_ycsb(Durability::Os).await;
     for mut subject in std::mem::take(&mut runner.subjects) {
         let (step, restarted) = (format!("restarting {}", subject.system.name()), subject.require_flushes().await);
         runner.subjects.extend(runner.report.check(&step, restarted).map(|()| subject));
     }
-    runner.run_ycsb(Durability::Flush, schedule.warm_up_limit).await;
+    runner.run_ycsb(Durability::Flush).await;
     for workload in [Workload::CompareAndSet, Workload::Increment] {
-        runner.warm_up(Durability::Flush, workload, schedule.warm_up_limit / 4).await;
+        runner.warm_up(Durability::Flush, workload).await;
         runner.run_case(Durability::Flush, workload, schedule.atomic_time).await;
     }
     runner.run_kill().await;
@@ -79,17 +78,17 @@ pub(crate) async fn run(options: &Options, with_quorate: bool, report: &mut Repo
 }
 
 impl Runner<'_> {
-    async fn run_ycsb(&mut self, durability: Durability, warm_up_limit: Duration) {
-        self.warm_up(durability, Workload::A, warm_up_limit).await;
+    async fn run_ycsb(&mut self, durability: Durability) {
+        self.warm_up(durability, Workload::A).await;
         for workload in [Workload::A, Workload::B, Workload::C] {
             self.run_case(durability, workload, self.schedule.ycsb_time).await;
         }
     }
 
-    async fn warm_up(&mut self, durability: Durability, workload: Workload, limit: Duration) {
+    async fn warm_up(&mut self, durability: Durability, workload: Workload) {
         for subject in &mut self.subjects {
             let step = format!("{} ({}, {})", subject.system.name(), workload.name(), durability.name());
-            let is_steady = subject.warm_up(workload, self.schedule.window, limit).await;
+            let is_steady = subject.warm_up(workload, self.schedule.window, self.schedule.warm_up_limit).await;
             if self.report.check(&format!("warming up {step}"), is_steady) == Some(false) {
                 eprintln!("warning: the warm-up of {step} reached its time limit");
                 self.results.unsteady.push(step);
