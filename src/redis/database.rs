@@ -1,5 +1,6 @@
 //! A database, which is a bucket, and the reads and writes of one key on each kind of bucket.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use bytes::Bytes;
 use super::failure::Failure;
 use super::server::Server;
 use super::session::{Call, Session};
+use super::transaction::WatchedKey;
 use crate::atomic::redis::{Program, Protocol, Reply, Scope, split_replies, to_redis_type};
 use crate::atomic::{Action, Change, Entry, Operation, Rejection, Version};
 use crate::kv::admin::{BucketAdmin, Precondition};
@@ -35,6 +37,7 @@ pub(super) struct Database<'a> {
     pub(super) limits: RequestLimits,
     pub(super) protocol: Protocol,
     levels: Levels,
+    watched: Option<Arc<WatchedKey>>,
 }
 
 /// A key's value at one moment. Only an exact read has the version.
@@ -90,7 +93,16 @@ impl<'a> Session<'a> {
             KeyspaceKind::Siblings => Err(Failure::SiblingBucket(number, bucket.clone())),
             kind => {
                 let limits = server.limits.get().for_read(&*server.node, bucket);
-                Ok(Some(Database { server, bucket, kind, limits, protocol: self.protocol, levels: self.levels }))
+                let watched = self.transaction.watched_in(number).cloned();
+                Ok(Some(Database {
+                    server,
+                    bucket,
+                    kind,
+                    limits,
+                    protocol: self.protocol,
+                    levels: self.levels,
+                    watched,
+                }))
             }
         }
     }
@@ -177,13 +189,18 @@ impl Database<'_> {
     }
 
     /// Reads a key without proposing. In a cache, only an `exact` read has the version and the key's own expiry; any
-    /// other can be answered by this node.
+    /// other can be answered by this node. A watched key is always read exactly, since the local copy can be older.
     pub(super) async fn read(&self, key: &Bytes, exact: bool) -> Result<Snapshot, Failure> {
-        let id = &self.id(key)?;
+        let watched = self.watched.as_deref().filter(|watched| watched.key == key);
+        let (id, exact) = (&self.id(key)?, exact || watched.is_some());
         let size = |snapshot: &Snapshot| snapshot.entry.as_ref().map_or(0, |entry| entry.value.len());
         // The reservation only delays large values while memory is short. `Output` counts the reply.
         let loaded = self.server.responses.load(0, self.limits.timeout, |time| self.fetch(id, exact, time), size).await;
-        loaded.map(|(snapshot, _reservation)| snapshot).map_err(Failure::of_read)
+        let (snapshot, _reservation) = loaded.map_err(Failure::of_read)?;
+        if let Some(watched) = watched {
+            watched.record_read(snapshot.version);
+        }
+        Ok(snapshot)
     }
 
     async fn fetch(&self, id: &ObjectId, exact: bool, timeout: Duration) -> Result<Snapshot, Error> {

@@ -89,7 +89,8 @@ impl<'a> Session<'a> {
 
     /// Answers `GET` from this node's cache without allocating. `may_read` remembers that the right was checked.
     pub(super) fn get_locally(&self, key: &[u8], may_read: &mut bool) -> Option<Reply> {
-        if self.transaction.is_open() {
+        let is_watched = self.transaction.watched_in(self.selected).is_some_and(|watched| watched.key == key);
+        if self.transaction.is_open() || is_watched {
             return None;
         }
         let bucket = self.bucket();

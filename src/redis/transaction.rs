@@ -3,6 +3,9 @@
 //! The commands of a transaction on one key run as one program. Any other transaction runs in order without isolation,
 //! and cannot be combined with `WATCH`.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bytes::Bytes;
 
 use super::decoder::Limits;
@@ -36,18 +39,37 @@ struct Queue {
 enum Watch {
     #[default]
     None,
-    Key {
-        database: usize,
-        key: Bytes,
-        version: Version,
-    },
+    Key(Arc<WatchedKey>),
     /// `WATCH` failed. A client that pipelines has not seen that, so its transaction must not run.
     Failed,
+}
+
+/// The key of a `WATCH`, and its version at that time.
+pub(super) struct WatchedKey {
+    database: usize,
+    pub(super) key: Bytes,
+    version: Version,
+    was_read_at_other_version: AtomicBool,
+}
+
+impl WatchedKey {
+    /// Makes `EXEC` fail if the client has read another version. In a cache, the watched version can be current again
+    /// by then: the change may have been undone, or a lagging owner may have answered the read.
+    pub(super) fn record_read(&self, version: Version) {
+        self.was_read_at_other_version.fetch_or(version != self.version, Ordering::Relaxed);
+    }
 }
 
 impl Transaction {
     pub(super) const fn is_open(&self) -> bool {
         self.queue.is_some()
+    }
+
+    pub(super) fn watched_in(&self, database: usize) -> Option<&Arc<WatchedKey>> {
+        match &self.watch {
+            Watch::Key(watched) if watched.database == database => Some(watched),
+            _ => None,
+        }
     }
 
     pub(super) fn queued_bytes(&self) -> usize {
@@ -120,14 +142,16 @@ impl Session<'_> {
         let is_cross_key = Failure::invalid("WATCH of several keys is unsupported: transactions are atomic on one key");
         self.transaction.watch = match earlier {
             _ if keys.iter().any(|other| *other != key) => return Err(is_cross_key),
-            Watch::Key { database, key: ref watched, .. } if database == self.selected && *watched == key => earlier,
-            Watch::Key { .. } => return Err(is_cross_key),
+            Watch::Key(ref watched) if watched.database == self.selected && watched.key == key => earlier,
+            Watch::Key(_) => return Err(is_cross_key),
             // A change since the failed `WATCH` would go unnoticed.
             Watch::Failed => Watch::Failed,
             Watch::None => {
                 let database = self.database().await?;
                 database.check_supports(call)?;
-                Watch::Key { database: self.selected, version: database.read(&key, true).await?.version, key }
+                let version = database.read(&key, true).await?.version;
+                let was_read_at_other_version = AtomicBool::new(false);
+                Watch::Key(Arc::new(WatchedKey { database: self.selected, key, version, was_read_at_other_version }))
             }
         };
         Ok(Reply::OK)
@@ -147,12 +171,13 @@ impl Session<'_> {
         };
         match (watch, first_key) {
             (Watch::Failed, _) => Err(Failure::Aborted("WATCH had failed")),
-            (Watch::Key { database, key, version }, _) if database == self.selected && stays_on(Some(&key)) => {
-                self.exec_on_key(&key, calls, Some(version)).await
+            (Watch::Key(watched), _) if watched.database == self.selected && stays_on(Some(&watched.key)) => {
+                if watched.was_read_at_other_version.load(Ordering::Relaxed) {
+                    return Ok(Reply::NullArray);
+                }
+                self.exec_on_key(&watched.key, calls, Some(watched.version)).await
             }
-            (Watch::Key { .. }, _) => {
-                Err(Failure::Aborted("WATCH is unsupported across keys; use only the watched key"))
-            }
+            (Watch::Key(_), _) => Err(Failure::Aborted("WATCH is unsupported across keys; use only the watched key")),
             (Watch::None, None) if stays_on(None) => self.exec_in_order(calls).await,
             (Watch::None, key) => {
                 let database = self.database().await?;

@@ -22,7 +22,40 @@ async fn watch_detects_changes_through_another_node() {
         }
         let steps = [("WATCH k", "OK"), MULTI, ("INCR k", "QUEUED"), ("PING", "QUEUED"), ("EXEC", "[1, PONG]")];
         a.expect(&steps).await;
+        // A client must not commit on the basis of a change that is undone before its EXEC.
+        for read in [("GET k", "2"), ("MGET k other", "[2, nil]")] {
+            a.call("WATCH k").await;
+            b.call("INCR k").await;
+            a.expect(&[read]).await;
+            b.call("DECR k").await;
+            a.expect(&[MULTI, ("SET k 3", "QUEUED"), ("EXEC", "nil")]).await;
+        }
     }
+    stop(nodes).await;
+}
+
+/// A node's own copy of a cached key can lag behind the version that `WATCH` has just read from the first owner.
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_watched_increments_in_a_cache_lose_nothing() {
+    const INCREMENTS: usize = 300;
+    let _cpu = cpu::shared().await;
+    let nodes = cluster(3, |_| {}).await;
+    configure(&nodes, "redis0", serde_json::json!({"role": "cache"})).await;
+    connect(&nodes[0]).await.expect(&[("SET k 0", "OK")]).await;
+    let clients = nodes.iter().map(async |node| {
+        let (mut client, mut committed) = (connect(node).await, 0);
+        while committed < INCREMENTS {
+            client.expect(&[("WATCH k", "OK")]).await;
+            let value: usize = client.call("GET k").await.parse().unwrap();
+            client.expect(&[MULTI, (&format!("SET k {}", value + 1), "QUEUED")]).await;
+            match client.call("EXEC").await.as_str() {
+                "[OK]" => committed += 1,
+                other => assert_eq!(other, "nil"),
+            }
+        }
+    });
+    futures_util::future::join_all(clients).await;
+    assert_eq!(connect(&nodes[0]).await.call("INCRBY k 0").await, (3 * INCREMENTS).to_string());
     stop(nodes).await;
 }
 
