@@ -720,7 +720,14 @@ impl ReadAttempt {
         Box::pin(async move {
             let ok = match call.await.map(|reply| reply.tell) {
                 // The repair counts only if the replica accepted it in every required layout.
-                Ok(Some(ReplyBody::Written(written))) => counts.iter().all(|layout| written.layouts.contains(layout)),
+                Ok(Some(ReplyBody::Written(written))) => {
+                    let counted = counts.iter().all(|layout| written.layouts.contains(layout));
+                    if awaited && !counted {
+                        // The replica has retired a layout. Once this node has too, it can retry the read.
+                        coordinator.sync_layouts_with(to).await;
+                    }
+                    counted
+                }
                 Ok(Some(ReplyBody::Refused(refused))) if is_layout_mismatch(refused.why()) => {
                     coordinator.sync_layouts_with(to).await;
                     false

@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use quorate::cluster::{JoinState, ProposalOutcome};
 use quorate::env::{BoxFuture, Entropy, bugs};
+use quorate::quorum::Level;
 use quorate::ring::buckets::{self, BucketLayoutSpec};
 use quorate::ring::{BucketSettings, Chain, Layout, change, planner};
 use quorate::sim::check::{Violation, lost, mono, overlap, session};
@@ -24,7 +25,7 @@ use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::runner;
 use quorate::sim::finish::finish_settled;
 use quorate::sim::layouts::settled;
-use quorate::sim::net::CrashKind;
+use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::{self, SimTime};
 use quorate::sim::workload::{self, Action, Plan, Runner, Step};
 use quorate::transport::messages::{Request, RequestBody};
@@ -396,6 +397,45 @@ fn nodes_that_restart_after_their_sync_ack_keep_serving_reads() {
                 let read = cluster.kv(machine).unwrap().get(id.clone(), ReadOptions::default()).await;
                 assert_eq!(read.unwrap_or_else(|error| panic!("seed {seed}: {error}")).siblings.len(), 1);
             }
+            cluster.end();
+            Vec::new()
+        });
+    }
+}
+
+/// Nodes retire a layout at different times, so a replica may acknowledge a write or a read repair in fewer layouts than
+/// its coordinator requires.
+#[test]
+fn layout_changes_fail_no_request_in_a_healthy_cluster() {
+    for seed in scenario_seeds(SEEDS) {
+        sim(seed, |time| async move {
+            let world = World::bootstrap(time, Setup { lag: 0.0, ..Setup::new(seed, 3) }).await;
+            let cluster = &world.cluster;
+            cluster.disable_rare_paths();
+            cluster.net().set_base(Link { reorder: 0.3, ..Link::default() });
+            let id = ObjectId::new(world.runner.bucket.clone(), Key::new("k").unwrap());
+            let finished = AtomicBool::new(false);
+            // All clients write one key with W = 1, so that most reads find replicas that disagree.
+            let client = async |number: usize| {
+                let kv = cluster.kv(number % 3).unwrap();
+                while !finished.load(Ordering::Relaxed) {
+                    let read = kv.get(id.clone(), ReadOptions::default()).await;
+                    let context = read.unwrap_or_else(|error| panic!("seed {seed}: {error}")).context;
+                    let options = WriteOptions { w: Level::One, context: context.into(), ..WriteOptions::default() };
+                    let written = kv.put(id.clone(), "v".into(), options).await;
+                    written.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+                }
+            };
+            let changes = async {
+                for weight in 101..=120 {
+                    world.change(|chain| with_weight(&world, chain, 0, weight)).await;
+                    let is_complete =
+                        |node| cluster.node(node).unwrap().layouts().snapshot().unwrap().chain.live().len() == 1;
+                    world.until("the end of the change", || (0..3).all(is_complete)).await;
+                }
+                finished.store(true, Ordering::Relaxed);
+            };
+            join(changes, join_all((0..6).map(client))).await;
             cluster.end();
             Vec::new()
         });
