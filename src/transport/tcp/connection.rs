@@ -9,7 +9,9 @@
 //!
 //! **Dead peers.** A TCP connection can stay dead for minutes after a network partition heals. The task sends a ping if
 //! a call times out with no traffic since it was queued, or after [`Tuning::idle_probe`] without traffic. It closes the
-//! connection if nothing arrives within [`Tuning::probe_timeout`].
+//! connection if no traffic arrives within [`Tuning::probe_timeout`]. The bytes of one frame count as traffic for at
+//! most [`Tuning::idle_probe`], because a corrupt length makes later frames look like its body and so delays checksum
+//! verification.
 //!
 //! **Backpressure.** The serving side stops reading while [`Tuning::serving`] requests are in progress or
 //! [`HIGH_WATER`] bytes of replies are queued. It never drops requests.
@@ -114,6 +116,8 @@ pub(super) struct Connection {
     flushing: bool,
     yielded: bool,
     last_received: Mono,
+    /// When the incomplete frame in `input` began to arrive.
+    frame_started: Mono,
     probe_until: Option<Mono>,
     drain_until: Option<Mono>,
     timer: Option<(Mono, BoxFuture<'static, ()>)>,
@@ -153,6 +157,7 @@ impl Connection {
             flushing: false,
             yielded: false,
             last_received,
+            frame_started: last_received,
             probe_until: None,
             drain_until: None,
             timer: None,
@@ -230,6 +235,7 @@ impl Connection {
         if self.input.capacity() - self.input.len() < MIN_READ_SPACE {
             self.input.reserve(READ_BUFFER_BYTES);
         }
+        let starts_frame = self.input.is_empty();
         let n = match poll_read_buf(Pin::new(&mut *self.stream), cx, &mut self.input) {
             Poll::Pending => return Ok(again),
             Poll::Ready(Err(error)) => return Err(CloseReason::Read(error)),
@@ -238,9 +244,14 @@ impl Connection {
         };
         count(&self.counters.reads);
         add(&self.counters.bytes_in, n);
-        self.last_received = self.env.clock.now();
-        self.probe_until = None;
-        self.process_frames(cx)?;
+        let now = self.env.clock.now();
+        if self.process_frames(cx)? || starts_frame {
+            self.frame_started = now;
+        }
+        if now <= self.frame_started + self.tuning.idle_probe {
+            self.last_received = now;
+            self.probe_until = None;
+        }
         // Read again, because only a pending read registers a waker.
         Ok(true)
     }

@@ -83,7 +83,7 @@ pub struct TcpConfig {
     pub handshake_timeout: Duration,
     /// Initial and maximum reconnect backoff.
     pub backoff: (Duration, Duration),
-    /// Idle time after which a connection is pinged.
+    /// Time without traffic after which a connection is pinged. A frame counts as traffic for at most this long.
     pub idle_probe: Duration,
     /// Timeout for the reply to a ping.
     pub probe_timeout: Duration,

@@ -222,23 +222,25 @@ async fn calls_over_the_limits_fail_without_being_sent() {
     b.shutdown().await;
 }
 
+/// Accepts a connection and completes its handshake.
+async fn raw_accept(listener: &TcpListener) -> TcpStream {
+    let (mut stream, _) = listener.accept().await.unwrap();
+    let mut handshake = Handshake::new(Role::Listener, Arc::new(hello(9, "mute")), Arc::default(), [1; 32]).unwrap();
+    for _ in 0..2 {
+        let (kind, _, body) = receive(&mut stream).await.unwrap();
+        match handshake.receive(kind, &body.into()).unwrap() {
+            HandshakeStep::Send(kind, body) => send(&mut stream, kind, 0, &body).await,
+            HandshakeStep::Verified { welcome, .. } => send(&mut stream, FrameKind::Proof, 0, &welcome.unwrap()).await,
+        }
+    }
+    stream
+}
+
 /// Completes handshakes and then neither reads nor writes, like a peer behind a network partition.
 async fn unresponsive_peer(listener: TcpListener) {
     let mut open = Vec::new();
     loop {
-        let (mut stream, _) = listener.accept().await.unwrap();
-        let mut handshake =
-            Handshake::new(Role::Listener, Arc::new(hello(9, "mute")), Arc::default(), [1; 32]).unwrap();
-        for _ in 0..2 {
-            let (kind, _, body) = receive(&mut stream).await.unwrap();
-            match handshake.receive(kind, &body.into()).unwrap() {
-                HandshakeStep::Send(kind, body) => send(&mut stream, kind, 0, &body).await,
-                HandshakeStep::Verified { welcome, .. } => {
-                    send(&mut stream, FrameKind::Proof, 0, &welcome.unwrap()).await
-                }
-            }
-        }
-        open.push(stream);
+        open.push(raw_accept(&listener).await);
     }
 }
 
@@ -269,6 +271,32 @@ async fn unresponsive_link_is_detected_without_a_socket_error() {
     assert_eq!(a.counters().snapshot().silent_peers, 1);
     a.shutdown().await;
     assert_eq!(downs.load(Ordering::Relaxed), 1, "the link must be reported down once");
+}
+
+#[tokio::test]
+async fn corrupt_frame_length_ends_the_connection_although_the_peer_keeps_sending() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let probe = Duration::from_millis(200);
+    let (a, _, _) = serving(1, TcpConfig { idle_probe: probe, probe_timeout: probe, ..TcpConfig::default() }).await;
+    let peer = async {
+        let (mut stream, clock) = (raw_accept(&listener).await, Env::real().clock);
+        let (_, id, _) = receive(&mut stream).await.unwrap();
+        let mut header = frame::header(FrameKind::Reply, false, id, b"");
+        // Adds 8 MiB to the length.
+        header[5] ^= 0x80;
+        while stream.write_all(&header).await.is_ok() {
+            clock.sleep(Duration::from_millis(10)).await;
+            header = frame::header(FrameKind::Pong, false, 0, b"");
+        }
+        std::future::pending().await
+    };
+    let reply = tokio::select! {
+        () = peer => unreachable!(),
+        reply = a.call(&address, None, echo_request("hello"), LONG_TIMEOUT) => reply,
+    };
+    assert!(matches!(&reply, Err(CallError::Lost(reason)) if reason.contains("silent")), "{reply:?}");
+    a.shutdown().await;
 }
 
 #[tokio::test]
