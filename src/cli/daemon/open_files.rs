@@ -1,4 +1,4 @@
-//! The open file limit (`RLIMIT_NOFILE`). Default soft limits are low, so a server raises its own to the hard limit.
+//! The open file limit (`RLIMIT_NOFILE`). Default soft limits are low, so servers and `quorate bench` raise theirs.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -8,7 +8,7 @@ pub(crate) const fn required_descriptors(connections: u64, data_files: u64) -> u
     connections + data_files + REST
 }
 
-/// Raises the soft limit to the hard limit. On failure the old limit stays, and excess connections wait.
+/// Raises the soft limit to the hard limit. On failure the old limit stays, and a server's excess connections wait.
 pub(crate) fn raise() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum {

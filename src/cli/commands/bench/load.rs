@@ -133,7 +133,7 @@ pub(super) fn start(
         let (plan, run) = (Arc::clone(plan), Arc::clone(run));
         running.push(std::thread::Builder::new().name(format!("load-{thread}")).spawn(move || {
             let clients = (thread..plan.clients).step_by(threads);
-            let pool = Pool::new(&run.env, clients.len());
+            let pool = Pool::new(&run.env);
             runtime.block_on(join_all(clients.map(|client| run_client(&plan, &run, &pool, thread, client))));
         })?);
     }
@@ -163,7 +163,7 @@ async fn run_client(plan: &BenchWorkload, run: &BenchRun, pool: &Pool, thread: u
 /// Writes every key once, so that reads find a value. Returns the worst outcome.
 pub(super) async fn preload_keys(plan: &BenchWorkload, env: &Env) -> BenchOutcome {
     let clients = plan.clients.min(64);
-    let pool = &Pool::new(env, clients);
+    let pool = &Pool::new(env);
     let one = |client: usize| async move {
         let mut worst = BenchOutcome::Ok;
         for key in (client as u64..plan.keys).step_by(clients) {

@@ -20,6 +20,7 @@ use serde_json::json;
 
 pub(super) use args::{BENCH, BenchArgs};
 
+use crate::cli::daemon::open_files;
 use crate::cli::support::args::Format;
 use crate::cli::support::connect::routed_client;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, json, micros, note, print};
@@ -43,6 +44,8 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_THREADS: usize = 8;
 
 pub(super) async fn bench(args: BenchArgs) -> Result<(), Failure> {
+    // Each client may have a connection to each node.
+    open_files::raise();
     let (env, client) = (Env::real(), routed_client(&args.reach, args.routing, |config| config.idempotent = false)?);
     let mut signals = Signals::for_terminal()?;
     let bucket = BenchBucket::open(&client, &args, &env).await?;

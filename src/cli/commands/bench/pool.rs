@@ -1,4 +1,7 @@
 //! The idle connections of one load thread.
+//!
+//! Each client has one request in flight, so a node never gets more connections than there are clients. A lower limit
+//! would cause constant reconnects: the clients of a closed loop gather at whichever node is slowest at the moment.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,21 +14,17 @@ use hyper_util::rt::TokioIo;
 use super::target::Target;
 use crate::env::Env;
 
-/// Idle connections that each node may keep in any case.
-const MIN_IDLE: usize = 8;
-
 type Sender = SendRequest<Full<Bytes>>;
 type SendersByAddress = BTreeMap<Arc<str>, Vec<Sender>>;
 
 pub(super) struct Pool {
     env: Env,
-    clients: usize,
     idle: Mutex<SendersByAddress>,
 }
 
 impl Pool {
-    pub(super) fn new(env: &Env, clients: usize) -> Self {
-        Self { env: env.clone(), clients, idle: Mutex::default() }
+    pub(super) fn new(env: &Env) -> Self {
+        Self { env: env.clone(), idle: Mutex::default() }
     }
 
     /// Returns an idle connection to the node, or opens one.
@@ -40,17 +39,39 @@ impl Pool {
         Some(sender)
     }
 
-    /// Keeps a connection, unless the node already has twice its share of the clients.
     pub(super) fn put_back(&self, node: &Target, sender: Sender) {
-        let mut idle = self.idle();
-        let limit = (2 * self.clients / idle.len().max(1)).max(MIN_IDLE);
-        let senders = idle.entry(Arc::clone(&node.address)).or_default();
-        if senders.len() < limit {
-            senders.push(sender);
-        }
+        self.idle().entry(Arc::clone(&node.address)).or_default().push(sender);
     }
 
     fn idle(&self) -> MutexGuard<'_, SendersByAddress> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use futures_util::future::join_all;
+
+    use super::*;
+    use crate::cli::support::credentials::CredentialArgs;
+
+    #[tokio::test]
+    async fn reuses_connections_when_all_clients_gather_at_one_node_after_another() {
+        const CLIENTS: usize = 24;
+        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let pool = Pool::new(&Env::real());
+        for listener in listeners.iter().cycle().take(3 * listeners.len()) {
+            let node = Target::new(&listener.local_addr().unwrap().to_string(), &CredentialArgs::default()).unwrap();
+            for sender in join_all((0..CLIENTS).map(|_| pool.take(&node))).await {
+                pool.put_back(&node, sender.unwrap());
+            }
+        }
+        for listener in listeners {
+            assert_eq!(listener.incoming().take(CLIENTS).flatten().count(), CLIENTS);
+            listener.set_nonblocking(true).unwrap();
+            assert!(listener.accept().is_err(), "the pool opened more connections than it has clients");
+        }
     }
 }

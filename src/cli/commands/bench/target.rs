@@ -62,7 +62,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    fn new(endpoint: &str, credentials: &CredentialArgs) -> Result<Self, Failure> {
+    pub(super) fn new(endpoint: &str, credentials: &CredentialArgs) -> Result<Self, Failure> {
         let usage = |problem: &dyn std::fmt::Display| Failure::new(Exit::Usage, problem.to_string(), "");
         let url = Url::parse(&credentials.url(endpoint)).map_err(|error| usage(&error))?;
         let address = format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(0));
