@@ -187,14 +187,21 @@ impl Server {
         std::fs::read_to_string(self.directory.with_extension("log")).unwrap_or_default()
     }
 
-    /// Polls the node's status until it satisfies `wanted`.
+    /// Polls the node's status until it satisfies `wanted`. The wait does not time out while a layout change advances.
     pub(crate) async fn wait_for(&self, what: &str, wanted: impl Fn(&Status) -> bool) -> Status {
         let client = self.client();
-        let mut last = String::new();
-        for _ in 0..1200 {
+        let (mut last, mut furthest, mut polls_without_progress) = (String::new(), None, 0);
+        while polls_without_progress < 1200 {
+            polls_without_progress += 1;
             match client.status().await {
                 Ok(status) if wanted(&status) => return status,
-                Ok(status) => last = format!("{status:?}"),
+                Ok(status) => {
+                    let progress = status.change.as_ref().map(|change| (change.layout, change.done));
+                    if progress > furthest {
+                        (furthest, polls_without_progress) = (progress, 0);
+                    }
+                    last = format!("{status:?}");
+                }
                 Err(error) => last = error.to_string(),
             }
             pause(Duration::from_millis(25)).await;

@@ -140,7 +140,7 @@ impl Cluster {
     /// Waits until the nodes have deleted at least `objects` objects that they no longer own and the count is stable.
     pub(crate) async fn wait_for_cleanup(&self, objects: u64) {
         let (mut before, mut calm) = (0, 0);
-        for _ in 0..1200 {
+        while calm < 1200 {
             let mut forgotten = 0;
             for server in self.running() {
                 let answer = reqwest::get(format!("{}/metrics", server.admin_address())).await.unwrap();
