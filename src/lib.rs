@@ -18,8 +18,6 @@
 //! in front of either, and a [`MockKv`] in tests. [`Builder`] adds disk storage, peers and HTTP listeners. The [`Kv`]
 //! trait underneath exposes contexts, metadata and key listing.
 
-#[doc(hidden)]
-pub use atomic::redis::reference_tables as redis_reference_tables;
 #[doc(no_inline)]
 pub use bytes::Bytes;
 #[cfg(feature = "client")]
@@ -34,6 +32,8 @@ pub use kv::{
 pub use node::{Builder, Node};
 #[doc(inline)]
 pub use quorum::Level;
+#[doc(hidden)]
+pub use redis_core::reference_tables as redis_reference_tables;
 #[doc(inline)]
 pub use types::{Bucket, Key, ObjectId};
 // The contents of these modules can be imported from the crate root too.
@@ -103,6 +103,7 @@ pub mod pacing;
 pub mod paxos;
 #[doc(hidden)]
 pub mod quorum;
+mod redis_core;
 #[doc(hidden)]
 pub mod ring;
 #[doc(hidden)]

@@ -7,15 +7,15 @@
 mod attempts;
 mod history;
 mod operation;
-pub(crate) mod redis;
 mod register;
-mod version;
 
 #[cfg(test)]
 mod tests;
 
 pub(crate) use attempts::Attempts;
 pub use operation::Condition;
-pub(crate) use operation::{Action, Applied, Change, Entry, Expiry, Idempotency, Operation, Rejection};
+pub(crate) use operation::{Action, Applied, Expiry, Idempotency, Operation};
 pub(crate) use register::{Moment, Register};
-pub use version::{InvalidVersion, Version};
+
+pub(crate) use crate::types::entry::{Change, Entry, Rejection};
+pub use crate::types::version::{InvalidVersion, Version};

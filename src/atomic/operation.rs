@@ -1,29 +1,13 @@
 //! Operations on one key, as pure functions of its current value and expiry.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Version;
-use super::redis::Program;
+use crate::redis_core::Program;
 use crate::types::Wall;
-
-/// A key's value with its attributes.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Entry {
-    pub(crate) value: Bytes,
-    pub(crate) content_type: Option<String>,
-    pub(crate) meta: BTreeMap<String, String>,
-    pub(crate) written_at: Wall,
-    pub(crate) expires_at: Option<Wall>,
-}
-
-impl Entry {
-    pub(crate) fn is_expired(&self, now: Wall) -> bool {
-        self.expires_at.is_some_and(|at| at <= now)
-    }
-}
+use crate::types::entry::{Change, Entry, Rejection};
+use crate::types::version::Version;
 
 /// The state that a key must be in for a write to apply.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -82,31 +66,6 @@ pub(crate) struct Operation {
     pub(crate) default_ttl: Option<Duration>,
 }
 
-/// The reason that an operation changed nothing.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Rejection {
-    ConditionFailed,
-    NotAnInteger,
-    Overflow,
-    ValueTooLarge,
-    /// Another request had the same idempotency key.
-    KeyReused,
-}
-
-impl Rejection {
-    /// The rejections in the order of their stored and transmitted codes, which start at 1.
-    const BY_CODE: [Self; 5] =
-        [Self::ConditionFailed, Self::NotAnInteger, Self::Overflow, Self::ValueTooLarge, Self::KeyReused];
-
-    pub(crate) fn code(self) -> u8 {
-        (1..).zip(Self::BY_CODE).find(|(_, known)| *known == self).map_or(0, |(code, _)| code)
-    }
-
-    pub(crate) fn from_code(code: u8) -> Option<Self> {
-        Self::BY_CODE.get(usize::from(code).checked_sub(1)?).copied()
-    }
-}
-
 /// The result of an operation, and the key's state just after it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Applied {
@@ -119,13 +78,6 @@ pub(crate) struct Applied {
     pub(crate) entry: Option<Entry>,
     /// Whether this is the result of an earlier request with the same idempotency key.
     pub(crate) replayed: bool,
-}
-
-/// The effect of an action on a key.
-pub(crate) enum Change {
-    Keep,
-    Put(Entry),
-    Delete,
 }
 
 impl Operation {

@@ -6,8 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::history::{History, RequestRecord, UnreadableHistory};
-use super::operation::Change;
-use super::{Applied, Entry, Operation, Rejection, Version};
+use super::{Applied, Change, Entry, Operation, Rejection, Version};
 use crate::causality::{Object, Payload};
 use crate::types::{Stamp, Wall};
 

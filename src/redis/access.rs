@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::failure::Failure;
 use super::session::{Call, Session};
-use crate::atomic::redis::{Access, Reply};
 use crate::listener::access::{self, Denial, Request, Requirement};
+use crate::redis_core::{Access, Reply};
 use crate::security::tokens::Right;
 use crate::types::Bucket;
 use crate::types::secret::without_bom;

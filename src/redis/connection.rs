@@ -18,11 +18,11 @@ use super::output::Output;
 use super::pipeline::Pipeline;
 use super::server::Server;
 use super::session::Session;
-use crate::atomic::redis::Reply;
 use crate::env::BoxFuture;
 use crate::listener::accept::{ServeLimits, Stream, respond_and_close};
 use crate::listener::body_budget::{BodyReservation, SMALL_BODY_BYTES};
 use crate::listener::connections::{CloseSignal, Connection};
+use crate::redis_core::Reply;
 
 /// Size of the input buffer, unless a command needs more.
 const READ_BYTES: usize = 16 << 10;

@@ -9,7 +9,6 @@ use super::failure::Failure;
 use super::server::Server;
 use super::session::{Call, Session};
 use super::transaction::WatchedKey;
-use crate::atomic::redis::{Program, Protocol, Reply, Scope, split_replies, to_redis_type};
 use crate::atomic::{Action, Change, Entry, Operation, Rejection, Version};
 use crate::kv::admin::{BucketAdmin, Precondition};
 use crate::kv::defaults::parse_spec;
@@ -17,6 +16,7 @@ use crate::kv::keyspace::KeyspaceKind;
 use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
 use crate::listener::limits::RequestLimits;
 use crate::quorum::Level;
+use crate::redis_core::{Program, Protocol, Reply, Scope, split_replies, to_redis_type};
 use crate::types::{Bucket, Key, ObjectId};
 
 /// Time limit for creating or purging a bucket, and for one page of keys.

@@ -3,9 +3,9 @@
 use super::access::Refusal;
 use super::decoder::ProtocolError;
 use super::multi_key::MAX_REPLY_BYTES;
-use crate::atomic::redis::CommandError;
 use crate::causality::mergeable::DataType;
 use crate::kv::{Error, ErrorCode, Outcome};
+use crate::redis_core::CommandError;
 use crate::types::{Bucket, InvalidKey};
 
 /// The reason that a command failed. It displays as the error reply, with its prefix.

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use super::database::{BUCKET_TIMEOUT, Database};
 use super::failure::Failure;
 use super::session::{Session, keyword};
-use crate::atomic::redis::Reply;
 use crate::kv::MAX_PAGE_KEYS;
 use crate::kv::keyspace::KeyRange;
+use crate::redis_core::Reply;
 use crate::security::tokens::Right;
 
 /// Number of keys above which a purge is preferred.

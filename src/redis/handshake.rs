@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::failure::Failure;
 use super::info::REDIS_VERSION;
 use super::session::{Session, keyword};
-use crate::atomic::redis::{CommandError, Protocol, Reply, parse_integer};
 use crate::quorum::{Level, LevelError};
+use crate::redis_core::{CommandError, Protocol, Reply, parse_integer};
 
 const MAX_NAME_BYTES: usize = 1024;
 

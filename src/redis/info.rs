@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::failure::Failure;
 use super::session::{Session, keyword};
-use crate::atomic::redis::{Access, Command, Reply, Scope, commands, find, glob_matches};
 use crate::kv::keyspace::KeyspaceKind;
+use crate::redis_core::{Access, Command, Reply, Scope, all_commands, find, glob_matches};
 use crate::types::Wall;
 
 /// The version whose commands and replies Quorate follows. Clients choose features by it.
@@ -68,7 +68,7 @@ pub(super) fn time(now: Wall) -> Reply {
 
 pub(super) fn command(args: &[Bytes]) -> Result<Reply, Failure> {
     let is_supported = |command: &&Command| !matches!(command.scope, Scope::Unsupported(_));
-    let supported = commands().filter(is_supported);
+    let supported = all_commands().filter(is_supported);
     let subcommand = args.first().map_or_else(|| "info".to_owned(), |name| keyword(name));
     Ok(match (subcommand.as_str(), args.get(1..).unwrap_or_default()) {
         ("info", []) => Reply::Array(supported.map(describe).collect()),

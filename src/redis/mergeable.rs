@@ -5,11 +5,11 @@ use bytes::Bytes;
 use super::database::{Database, newest_entry};
 use super::failure::Failure;
 use super::session::Call;
-use crate::atomic::redis::{CommandError, Merging, Program, Reply, sum_reply, to_redis_type};
 use crate::atomic::{Change, Entry, Version};
 use crate::causality::mergeable::DataType;
 use crate::kv::{ErrorReason, Lifetime, Outcome, ReadOptions, Update, WriteAnswer, WriteOptions, WriteRequest};
 use crate::quorum::Level;
+use crate::redis_core::{CommandError, Merging, Program, Reply, sum_reply, to_redis_type};
 use crate::types::{ObjectId, Wall};
 
 impl Database<'_> {

@@ -1,7 +1,7 @@
 //! The Redis protocol. It reaches the node only through the traits of `kv`.
 //!
 //! A `connection` runs the `decoder` and passes each command to its `session`, which checks the caller's `access`.
-//! Commands on one key wait in a `pipeline`, and then run on their `database` as pure programs of `atomic::redis`. The
+//! Commands on one key wait in a `pipeline`, and then run on their `database` as pure programs of `redis_core`. The
 //! other files hold the commands that concern several keys, the connection or the node.
 
 mod access;

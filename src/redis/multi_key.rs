@@ -9,7 +9,7 @@ use super::database::Database;
 use super::failure::Failure;
 use super::pipeline::MAX_IN_FLIGHT;
 use super::session::Call;
-use crate::atomic::redis::{Reply, ValueType};
+use crate::redis_core::{Reply, ValueType};
 
 /// Maximum size of a reply that is assembled from several keys.
 pub(super) const MAX_REPLY_BYTES: usize = 64 << 20;

@@ -9,8 +9,8 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes};
 use tokio::io::AsyncWrite;
 
-use crate::atomic::redis::{Protocol, Reply};
 use crate::listener::response_budget::{ResponseBudget, SMALL_RESPONSE_BYTES};
+use crate::redis_core::{Protocol, Reply};
 
 /// Unread bytes at which a connection stops running commands. Many clients send a whole pipeline before they read.
 pub(super) const MAX_UNREAD_BYTES: usize = 64 << 20;

@@ -13,7 +13,7 @@ use super::database::{Database, needs_exact_read};
 use super::failure::Failure;
 use super::output::{MAX_UNREAD_BYTES, Output};
 use super::session::{Call, Session};
-use crate::atomic::redis::{Reply, Scope};
+use crate::redis_core::{Reply, Scope};
 
 /// Maximum number of commands that a connection has in flight.
 pub(super) const MAX_IN_FLIGHT: usize = 64;

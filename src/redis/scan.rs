@@ -11,9 +11,9 @@ use super::failure::Failure;
 use super::multi_key::MAX_REPLY_BYTES;
 use super::pipeline::MAX_IN_FLIGHT;
 use super::session::keyword;
-use crate::atomic::redis::{CommandError, Reply, glob_matches, parse_integer};
 use crate::kv::keyspace::{KeyRange, Keys};
 use crate::kv::{MAX_PAGE_KEYS, MAX_PREFIX_BYTES};
+use crate::redis_core::{CommandError, Reply, glob_matches, parse_integer};
 
 /// Minimum number of keys that a `SCAN` examines, because every page queries several nodes.
 const MIN_STORE_PAGE: usize = 100;

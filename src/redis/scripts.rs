@@ -5,7 +5,7 @@ use quick_cache::Weighter;
 
 use super::failure::Failure;
 use super::session::{Call, keyword};
-use crate::atomic::redis::{Reply, check_script, sha1_hex};
+use crate::redis_core::{Reply, check_script, sha1_hex};
 
 const CAPACITY_BYTES: u64 = 16 << 20;
 const MAX_SCRIPT_BYTES: usize = 256 << 10;

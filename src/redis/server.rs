@@ -10,7 +10,6 @@ use super::failure::Failure;
 use super::scan::Cursors;
 use super::scripts::ScriptCache;
 use super::{RedisOptions, connection};
-use crate::atomic::redis::Reply;
 use crate::env::Env;
 use crate::kv::Kv;
 use crate::kv::admin::NodeView;
@@ -24,6 +23,7 @@ use crate::listener::limits::RequestLimits;
 use crate::listener::response_budget::ResponseBudget;
 use crate::listener::socket::TcpSocket;
 use crate::metrics::Metrics;
+use crate::redis_core::Reply;
 use crate::security::Security;
 use crate::types::{Bucket, Mono, Setting};
 

@@ -11,8 +11,8 @@ use super::output::Output;
 use super::pipeline::Pipeline;
 use super::server::Server;
 use super::transaction::Transaction;
-use crate::atomic::redis::{Access, Command, CommandError, Protocol, Reply, Scope, ValueType, lookup};
 use crate::listener::response_budget::SMALL_RESPONSE_BYTES;
+use crate::redis_core::{Access, Command, CommandError, Protocol, Reply, Scope, ValueType, lookup};
 use crate::security::tokens::Right;
 use crate::types::{Bucket, Key};
 

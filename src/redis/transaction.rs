@@ -13,7 +13,7 @@ use super::failure::Failure;
 use super::multi_key::MAX_REPLY_BYTES;
 use super::session::{Call, Session};
 use crate::atomic::Version;
-use crate::atomic::redis::{Reply, Scope};
+use crate::redis_core::{Reply, Scope};
 
 /// Maximum number of queued commands. Their arguments together have the limits of one command.
 const MAX_QUEUED: usize = 10_000;

@@ -4,6 +4,7 @@
 //! `Token` is the only user of murmur3.
 
 mod compat;
+pub(crate) mod entry;
 pub(crate) mod escape;
 mod id;
 pub(crate) mod json;
@@ -15,6 +16,7 @@ mod setting;
 mod stamp;
 mod time;
 mod trace;
+pub(crate) mod version;
 
 pub use id::{ActorId, ClusterId, Digest, Incarnation, NodeId, OwnershipId, PartitionId, StoreId};
 pub use key::{Bucket, InvalidBucket, InvalidKey, Key, MAX_BUCKET_LEN, MAX_KEY_LEN, ObjectId, Token};

@@ -11,14 +11,27 @@ use std::fs;
 use std::path::Path;
 
 /// Pure modules, lowest first. They use no runtime, clock, randomness or I/O.
-const PURE: &[&str] =
-    &["types", "causality", "atomic", "pacing", "quorum", "ring", "merkle", "membership", "paxos", "gc", "snapshot"];
+const PURE: &[&str] = &[
+    "types",
+    "causality",
+    "redis_core",
+    "atomic",
+    "pacing",
+    "quorum",
+    "ring",
+    "merkle",
+    "membership",
+    "paxos",
+    "gc",
+    "snapshot",
+];
 /// Modules that perform I/O, lowest first. Each may import the ones before it.
 const SHELL: &[&str] = &["replica", "peers", "cluster", "repair", "coordinator", "cache", "watch", "node"];
 /// Modules that every [`SHELL`] module may import.
 const BELOW_SHELL: &[&str] = &[
     "types",
     "causality",
+    "redis_core",
     "atomic",
     "pacing",
     "quorum",
@@ -40,7 +53,9 @@ const BELOW_SHELL: &[&str] = &[
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("causality", &["types"]),
-    ("atomic", &["types", "causality"]),
+    ("redis_core", &["types", "causality"]),
+    // An atomic operation can be a Redis program.
+    ("atomic", &["types", "causality", "redis_core"]),
     ("pacing", &["types"]),
     ("quorum", &["types", "causality"]),
     ("ring", &["types", "causality"]),
@@ -58,6 +73,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "types",
             "causality",
+            "redis_core",
             "atomic",
             "pacing",
             "quorum",
@@ -600,7 +616,8 @@ fn layers_are_acyclic_and_pure_modules_import_only_base_types() {
         assert!(SHELL[index..].iter().all(|above| !allowed(layer).contains(above)), "{layer}");
     }
     for layer in PURE {
-        assert!(allowed(layer).iter().all(|below| ["types", "causality"].contains(below)), "{layer}");
+        let is_base = |below| matches!((*layer, below), (_, "types" | "causality") | ("atomic", "redis_core"));
+        assert!(allowed(layer).into_iter().all(is_base), "{layer}");
     }
 }
 
@@ -623,6 +640,7 @@ fn layering_violations_are_detected() {
         ("quorum/get.rs", "mod inner { use super::super::super::peers::Link; }"),
         ("causality/mint.rs", "use crate::quorum::Level;"),
         ("types/id.rs", "use crate::causality::Dot;"),
+        ("redis_core/slot.rs", "use crate::atomic::Entry;"),
         // Imports between pure modules of the same layer.
         ("ring/plan.rs", "use crate::quorum::Level;"),
         ("merkle/mod.rs", "use crate::membership::View;"),

@@ -8,8 +8,8 @@ use prost::{Message, Oneof};
 
 use super::extension::Extension;
 use super::{QuorumCounts, RefusalReply, Target};
-use crate::atomic::redis::{Program, Protocol};
 use crate::atomic::{Action, Applied, Condition, Entry, Expiry, Idempotency, Operation, Rejection, Version};
+use crate::redis_core::{Program, Protocol};
 use crate::types::Wall;
 
 /// Asks a joiner whether it knows linearizable buckets. An older node reports the message as unsupported.

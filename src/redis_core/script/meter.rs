@@ -11,10 +11,11 @@ use std::rc::Rc;
 
 use mlua::{HookTriggers, Lua, LuaOptions, StdLib, Value, VmState};
 
-use super::{STEPS_PER_CALL, convert, message_of, root_cause};
-use crate::atomic::redis::Reply;
-use crate::atomic::redis::error::{CommandError, Outcome};
-use crate::atomic::redis::slot::{BYTES_PER_STEP, Slot};
+use super::lua_error::{message_of, root_cause};
+use crate::redis_core::error::{CommandError, Outcome};
+use crate::redis_core::limits::BYTES_PER_STEP;
+use crate::redis_core::reply::Reply;
+use crate::redis_core::slot::Slot;
 
 /// Maximum size of the Lua heap.
 const MAX_MEMORY_BYTES: usize = 64 << 20;
@@ -23,6 +24,8 @@ const INSTRUCTIONS_PER_CHECK: u32 = 50;
 const BYTES_PER_EXTRA_STEP: usize = 256;
 /// Growth of the heap that triggers a collection.
 const GARBAGE_BYTES: usize = 4 << 20;
+/// Number of steps that a call from Lua into Rust takes.
+pub(super) const STEPS_PER_CALL: usize = 20;
 /// Number of steps that raising and catching an error takes.
 const STEPS_PER_ERROR: usize = 200;
 
@@ -102,10 +105,10 @@ impl Meter {
         self.largest_bytes.set(self.largest_bytes.get().max(bytes));
     }
 
-    /// Converts a reply to a Lua value. Its objects have known sizes, so they do not count as one large object.
-    pub(super) fn load(&self, lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
+    /// Runs `create`, which notes the size of each object itself, so that they do not count as one large object.
+    pub(super) fn allocate(&self, lua: &Lua, create: impl FnOnce() -> mlua::Result<Value>) -> mlua::Result<Value> {
         self.check_heap(lua)?;
-        let value = convert::to_lua(lua, reply, self)?;
+        let value = create()?;
         self.heap_bytes.set(lua.used_memory());
         Ok(value)
     }

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 
-use super::Reply;
 use super::args::{
     Keyword, from_start, index_range, integer, non_negative, option_value, pop_count, symmetric_integer,
 };
-use super::error::{CommandError, Outcome};
-use super::slot::{BYTES_PER_STEP, Slot};
-use super::stored::List;
+use crate::redis_core::error::{CommandError, Outcome};
+use crate::redis_core::limits::BYTES_PER_STEP;
+use crate::redis_core::reply::Reply;
+use crate::redis_core::slot::Slot;
+use crate::redis_core::stored::List;
 
 pub(super) fn lpush(slot: &mut Slot<'_>, elements: &[Bytes]) -> Outcome {
     let list = slot.edit::<List>()?;

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use super::Reply;
 use super::args::{Keyword, from_start, integer, option_value};
-use super::error::{CommandError, Outcome};
+use super::decimal::add_decimals;
 use super::expiry::TimeFormat;
-use super::number::add_decimals;
-use super::slot::Slot;
+use crate::redis_core::error::{CommandError, Outcome};
+use crate::redis_core::reply::Reply;
+use crate::redis_core::slot::Slot;
 
 /// The content type of a new counter, as in an increment over HTTP.
 const COUNTER_TYPE: Option<&str> = Some("text/plain");

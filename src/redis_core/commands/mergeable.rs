@@ -8,12 +8,13 @@ use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use super::args::integer;
-use super::error::{CommandError, Outcome};
-use super::stored::{Collection, Hash, ValueType};
 use super::string::decrement;
-use super::{Reply, parse_integer};
-use crate::atomic::Entry;
 use crate::causality::mergeable::{DataType, Update};
+use crate::redis_core::error::{CommandError, Outcome};
+use crate::redis_core::number::parse_integer;
+use crate::redis_core::reply::Reply;
+use crate::redis_core::stored::{Collection, Hash, ValueType};
+use crate::types::entry::Entry;
 
 /// A function from the arguments that follow the key to the update that they stand for.
 pub(crate) type Planner = fn(&[Bytes]) -> Outcome<Update>;

@@ -1,6 +1,6 @@
 //! The tables of `docs/reference/redis.md`.
 
-use super::Merging;
+use super::mergeable::Merging;
 use super::table::{Access, GROUPS, UNSUPPORTED};
 
 /// Returns the Markdown sections that list every Redis command with its difference from Redis.

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
-use super::program::{MAX_OUTPUT_BYTES, MAX_STEPS};
-use super::{Reply, ValueType};
+use super::limits::{MAX_OUTPUT_BYTES, MAX_STEPS};
+use super::reply::Reply;
+use super::stored::ValueType;
 
 pub(super) type Outcome<T = Reply> = Result<T, CommandError>;
 

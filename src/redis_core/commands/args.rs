@@ -4,8 +4,8 @@ use std::ops::{Deref, Range};
 
 use bytes::Bytes;
 
-use super::error::{CommandError, Outcome};
-use super::number::{parse_double, parse_integer};
+use crate::redis_core::error::{CommandError, Outcome};
+use crate::redis_core::number::{parse_double, parse_integer};
 
 /// A command name or option in lower case. An argument that is too long to be one becomes empty.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -4,6 +4,7 @@
 //! `meter` limits its work and memory, and `pattern` replaces Lua's pattern matching, which cannot be interrupted.
 
 mod convert;
+mod lua_error;
 mod meter;
 mod pattern;
 
@@ -14,20 +15,17 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaString, StdLib, Table, Value};
 
-use self::meter::Meter;
+use self::lua_error::{MAX_MESSAGE_BYTES, message_of};
+use self::meter::{Meter, STEPS_PER_CALL};
+use super::commands::{Access, Command, lookup, script_keys};
 use super::error::{CommandError, Outcome, excerpt};
+use super::reply::Reply;
 use super::slot::Slot;
-use super::table::script_keys;
-use super::{Access, Command, Reply, lookup};
 
 /// Maximum length of a script's source.
 const MAX_SOURCE_BYTES: usize = 256 << 10;
-/// Maximum length of the message of a failed script.
-const MAX_MESSAGE_BYTES: usize = 4096;
 /// Number of steps that creating a Lua state takes.
 const STEPS_TO_START: usize = 2000;
-/// Number of steps that a call from Lua into Rust takes.
-const STEPS_PER_CALL: usize = 20;
 const CHUNK_NAME: &str = "@user_script";
 
 /// Returns the SHA-1 digest that names a script, in lower-case hex.
@@ -91,13 +89,13 @@ impl Script<'_> {
                     Ok(args) => meter.lend(slot, |slot| self.call(slot, &args))?,
                     Err(error) => error.into(),
                 };
-                meter.load(lua, &reply)
+                convert::load(lua, &reply, meter)
             };
             host.raw_set("call", scope.create_function_mut(call)?)?;
             let launch: Function = lua.load(include_str!("sandbox.lua")).set_name("=sandbox").call(&host)?;
             meter.start(&lua)?;
             let [keys, arguments] = [self.keys, self.arguments].map(|items| Reply::bulks(items.iter().cloned()));
-            launch.call((main, meter.load(&lua, &keys)?, meter.load(&lua, &arguments)?))
+            launch.call((main, convert::load(&lua, &keys, meter)?, convert::load(&lua, &arguments, meter)?))
         })?;
         if succeeded {
             return convert::to_reply(&result, max_output, meter);
@@ -191,21 +189,4 @@ fn failure_message(raised: &Value, meter: &Meter) -> mlua::Result<String> {
         Value::Nil | Value::Boolean(_) | Value::Integer(_) | Value::Number(_) => format!("ERR {}", raised.to_string()?),
         other => format!("ERR {}", other.type_name()),
     })
-}
-
-/// Returns an error's innermost cause, without a traceback.
-fn root_cause(error: &mlua::Error) -> &mlua::Error {
-    match error {
-        mlua::Error::CallbackError { cause, .. } => root_cause(cause),
-        other => other,
-    }
-}
-
-fn message_of(error: &mlua::Error) -> String {
-    match root_cause(error) {
-        mlua::Error::SyntaxError { message, .. } | mlua::Error::RuntimeError(message) => {
-            excerpt(message.as_bytes(), MAX_MESSAGE_BYTES)
-        }
-        other => other.to_string(),
-    }
 }

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::Reply;
 use super::args::{Keyword, integer};
-use super::error::{CommandError, Outcome, excerpt};
-use super::slot::Slot;
+use crate::redis_core::error::{CommandError, Outcome, excerpt};
+use crate::redis_core::reply::Reply;
+use crate::redis_core::slot::Slot;
 use crate::types::Wall;
 
 /// The meaning of a number that gives an expiry.

@@ -2,79 +2,20 @@
 
 mod range;
 
-use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 
+use self::range::members_reply;
 pub(super) use self::range::{
     zcount, zlexcount, zrange, zrangebylex, zrangebyscore, zremrangebylex, zremrangebyrank, zremrangebyscore,
     zrevrange, zrevrangebylex, zrevrangebyscore,
 };
-use super::Reply;
 use super::args::{Keyword, double, pop_count};
-use super::error::{CommandError, Outcome};
-use super::number::format_double;
 use super::sample::{count_and_option, scan};
-use super::slot::Slot;
-
-/// Members with scores, ordered by score and then by their bytes.
-#[derive(Default)]
-pub(super) struct SortedSet {
-    scores: BTreeMap<Bytes, f64>,
-    order: Order,
-}
-
-/// A score that is neither NaN nor negative zero.
-#[derive(Clone, Copy, PartialEq)]
-struct Score(f64);
-
-impl Eq for Score {}
-
-impl Ord for Score {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.0.total_cmp(&other.0)
-    }
-}
-
-impl PartialOrd for Score {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl SortedSet {
-    pub(super) fn len(&self) -> usize {
-        self.scores.len()
-    }
-
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (&Bytes, f64)> + ExactSizeIterator + Clone {
-        self.order.iter().map(|(score, member)| (member, score.0))
-    }
-
-    fn score(&self, member: &Bytes) -> Option<f64> {
-        self.scores.get(member).copied()
-    }
-
-    fn insert(&mut self, member: Bytes, score: f64) {
-        // Adding zero turns negative zero into zero.
-        let score = score + 0.0;
-        self.remove(&member);
-        self.scores.insert(member.clone(), score);
-        self.order.insert((Score(score), member));
-    }
-
-    fn remove(&mut self, member: &Bytes) -> bool {
-        self.scores.remove_entry(member).is_some_and(|(member, score)| self.order.remove(&(Score(score), member)))
-    }
-}
-
-impl FromIterator<(Bytes, f64)> for SortedSet {
-    fn from_iter<I: IntoIterator<Item = (Bytes, f64)>>(pairs: I) -> Self {
-        let scores: BTreeMap<_, _> = pairs.into_iter().map(|(member, score)| (member, score + 0.0)).collect();
-        Self { order: scores.iter().map(|(member, score)| (Score(*score), member.clone())).collect(), scores }
-    }
-}
+use crate::redis_core::error::{CommandError, Outcome};
+use crate::redis_core::number::format_double;
+use crate::redis_core::reply::Reply;
+use crate::redis_core::slot::Slot;
+use crate::redis_core::sorted_set::SortedSet;
 
 /// The options of `ZADD`.
 #[derive(Default)]
@@ -151,12 +92,6 @@ fn score_or_null(score: Option<f64>) -> Reply {
     score.map_or(Reply::Null, Reply::Double)
 }
 
-/// Returns members, each with its score if `with_scores` is set.
-fn members_reply<'a>(members: impl Iterator<Item = (&'a Bytes, f64)>, with_scores: bool) -> Reply {
-    let pairs = members.map(|(member, score)| (Reply::Bulk(member.clone()), Reply::Double(score)));
-    if with_scores { Reply::Pairs(pairs.collect()) } else { Reply::Array(pairs.map(|pair| pair.0).collect()) }
-}
-
 pub(super) fn zrem(slot: &mut Slot<'_>, members: &[Bytes]) -> Outcome {
     let set = slot.edit::<SortedSet>()?;
     Ok(Reply::count(members.iter().filter(|member| set.remove(member)).count()))
@@ -176,38 +111,30 @@ pub(super) fn zmscore(slot: &mut Slot<'_>, members: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn zrank(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let set = slot.read::<SortedSet>()?;
-    let rank = |score| set.order.range(..(Score(score), args[0].clone())).count();
-    Ok(set.score(&args[0]).map(rank).map_or(Reply::Null, Reply::count))
+    Ok(slot.read::<SortedSet>()?.rank(&args[0]).map_or(Reply::Null, Reply::count))
 }
 
 pub(super) fn zrevrank(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let set = slot.read::<SortedSet>()?;
-    let rank = |score| set.order.range((Score(score), args[0].clone())..).count() - 1;
-    Ok(set.score(&args[0]).map(rank).map_or(Reply::Null, Reply::count))
+    Ok(slot.read::<SortedSet>()?.reverse_rank(&args[0]).map_or(Reply::Null, Reply::count))
 }
 
 pub(super) fn zpopmin(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    pop(slot, args, BTreeSet::pop_first)
+    pop(slot, args, SortedSet::pop_first)
 }
 
 pub(super) fn zpopmax(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    pop(slot, args, BTreeSet::pop_last)
+    pop(slot, args, SortedSet::pop_last)
 }
 
-type Order = BTreeSet<(Score, Bytes)>;
-
-fn pop(slot: &mut Slot<'_>, args: &[Bytes], take: fn(&mut Order) -> Option<(Score, Bytes)>) -> Outcome {
+fn pop(slot: &mut Slot<'_>, args: &[Bytes], take: fn(&mut SortedSet) -> Option<(Bytes, f64)>) -> Outcome {
     let count = match args {
         [] => None,
         [count] => Some(pop_count(count)?),
         _ => return Err(CommandError::Syntax),
     };
     let set = slot.edit::<SortedSet>()?;
-    let popped = std::iter::from_fn(|| take(&mut set.order)).take(count.unwrap_or(1)).map(|(score, member)| {
-        set.scores.remove(&member);
-        (Reply::Bulk(member), Reply::Double(score.0))
-    });
+    let popped = std::iter::from_fn(|| take(set)).take(count.unwrap_or(1));
+    let popped = popped.map(|(member, score)| (Reply::Bulk(member), Reply::Double(score)));
     Ok(match count {
         Some(_) => Reply::Pairs(popped.collect()),
         None => Reply::Array(popped.flat_map(<[Reply; 2]>::from).collect()),
@@ -217,7 +144,7 @@ fn pop(slot: &mut Slot<'_>, args: &[Bytes], take: fn(&mut Order) -> Option<(Scor
 pub(super) fn zrandmember(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let mut random = slot.random.fork();
     if args.is_empty() {
-        return Ok(Reply::bulk_or_null(random.choose(slot.read::<SortedSet>()?.scores.keys()).cloned()));
+        return Ok(Reply::bulk_or_null(random.choose(slot.read::<SortedSet>()?.members()).cloned()));
     }
     let (count, with_scores) = count_and_option(args, b"withscores")?;
     Ok(members_reply(random.sample(slot.read::<SortedSet>()?.iter(), count)?.into_iter(), with_scores))

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 
-use super::Reply;
 use super::args::{double, integer};
-use super::error::{CommandError, Outcome};
-use super::number::{add_decimals, parse_double, parse_integer};
+use super::decimal::add_decimals;
 use super::sample::{count_and_option, scan};
-use super::slot::Slot;
-use super::stored::Hash;
+use crate::redis_core::error::{CommandError, Outcome};
+use crate::redis_core::number::{parse_double, parse_integer};
+use crate::redis_core::reply::Reply;
+use crate::redis_core::slot::Slot;
+use crate::redis_core::stored::Hash;
 
 pub(super) fn hset(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     insert_pairs(slot, args, "hset").map(Reply::count)

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use super::Reply;
 use super::args::{pop_count, symmetric_integer};
-use super::error::{CommandError, Outcome};
 use super::sample::scan;
-use super::slot::Slot;
-use super::stored::Set;
+use crate::redis_core::error::{CommandError, Outcome};
+use crate::redis_core::reply::Reply;
+use crate::redis_core::slot::Slot;
+use crate::redis_core::stored::Set;
 
 pub(super) fn sadd(slot: &mut Slot<'_>, members: &[Bytes]) -> Outcome {
     let set = slot.edit::<Set>()?;

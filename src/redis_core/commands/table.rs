@@ -6,11 +6,11 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use super::args::{Keyword, integer};
-use super::error::{CommandError, Outcome};
 use super::mergeable::Merging::{self, Always, Delete, Edit, Expiry, Increment, Never, Read};
-use super::slot::Slot;
 use super::{expiry, hash, keys, list, mergeable, set, sorted_set, string};
 use crate::causality::mergeable::DataType::{Counter, Map, Set};
+use crate::redis_core::error::{CommandError, Outcome};
+use crate::redis_core::slot::Slot;
 
 /// The right that a command needs on its bucket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -62,14 +62,14 @@ pub(crate) struct Command {
 }
 
 /// Returns all commands, including the unsupported ones.
-pub(crate) fn commands() -> impl Iterator<Item = &'static Command> {
+pub(crate) fn all_commands() -> impl Iterator<Item = &'static Command> {
     GROUPS.iter().flat_map(|(_, commands)| *commands).chain(UNSUPPORTED_COMMANDS.iter())
 }
 
 /// Returns the command with this name, in any case.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Command> {
     static BY_NAME: LazyLock<BTreeMap<Keyword, &Command>> =
-        LazyLock::new(|| commands().map(|command| (Keyword::of(command.name.as_bytes()), command)).collect());
+        LazyLock::new(|| all_commands().map(|command| (Keyword::of(command.name.as_bytes()), command)).collect());
     BY_NAME.get(&Keyword::of(name)).copied()
 }
 
@@ -117,12 +117,12 @@ impl Command {
     }
 
     /// Returns whether the command can run in a program, other than as a script.
-    pub(super) const fn has_handler(&self) -> bool {
+    pub(in crate::redis_core) const fn has_handler(&self) -> bool {
         self.handler.is_some()
     }
 
     /// Runs a request that [`lookup`] accepted.
-    pub(super) fn execute(&self, slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    pub(in crate::redis_core) fn execute(&self, slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
         let reason = "it does not work on a single key";
         let handler = self.handler.ok_or(CommandError::Unsupported { name: self.name, reason })?;
         let outcome = handler(slot, &args[2..]);
@@ -166,7 +166,7 @@ impl Command {
 }
 
 /// Returns the keys of an `EVAL` or `EVALSHA`.
-pub(super) fn script_keys(args: &[Bytes]) -> Outcome<&[Bytes]> {
+pub(in crate::redis_core) fn script_keys(args: &[Bytes]) -> Outcome<&[Bytes]> {
     let count =
         usize::try_from(integer(&args[2])?).or(Err(CommandError::Invalid("Number of keys can't be negative")))?;
     let too_many = CommandError::Invalid("Number of keys can't be greater than number of args");

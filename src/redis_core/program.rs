@@ -4,16 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::commands::{Access, Scope, find, lookup};
 use super::error::{CommandError, Outcome};
+use super::reply::{Protocol, Reply};
 use super::slot::Slot;
-use super::{Access, Protocol, Reply, Scope, find, lookup};
-use crate::atomic::{Change, Entry, Rejection, Version};
 use crate::types::Wall;
-
-/// Maximum size of a program's replies, in addition to the size of the key's value.
-pub(super) const MAX_OUTPUT_BYTES: usize = 8 << 20;
-/// Maximum work of a program. A step is one Lua instruction, or one element that a command visits.
-pub(super) const MAX_STEPS: u64 = 10_000_000;
+use crate::types::entry::{Change, Entry, Rejection};
+use crate::types::version::Version;
 
 /// Commands on one key: a single command, or the commands between `MULTI` and `EXEC`.
 ///
@@ -97,6 +94,6 @@ impl Program {
 use super::script::run as run_script;
 
 #[cfg(not(feature = "redis"))]
-fn run_script(_: &mut Slot<'_>, command: &super::Command, _: &[Bytes]) -> Outcome {
+fn run_script(_: &mut Slot<'_>, command: &super::commands::Command, _: &[Bytes]) -> Outcome {
     Err(CommandError::Unsupported { name: command.name, reason: "the key's node was built without the redis feature" })
 }

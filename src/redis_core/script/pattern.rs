@@ -2,8 +2,7 @@
 
 use mlua::{IntoLua, Lua, LuaString, MultiValue};
 
-use super::STEPS_PER_CALL;
-use super::meter::Meter;
+use super::meter::{Meter, STEPS_PER_CALL};
 
 const MAX_CAPTURES: usize = 32;
 /// Maximum number of captures and repetitions that a match can backtrack into.

@@ -5,14 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::error::{CommandError, Outcome};
-use super::program::{MAX_OUTPUT_BYTES, MAX_STEPS};
-use super::sample::Random;
+use super::limits::{BYTES_PER_STEP, MAX_OUTPUT_BYTES, MAX_STEPS};
+use super::random::Random;
 use super::stored::{Collection, ValueType, Variant};
-use crate::atomic::{Change, Entry, Rejection};
 use crate::types::Wall;
-
-/// Number of bytes that take about one step to copy or compare.
-pub(super) const BYTES_PER_STEP: usize = 64;
+use crate::types::entry::{Change, Entry, Rejection};
 
 /// The longest time to live of any value. `quorate import` would refuse a later expiry.
 const LONGEST_TTL: Duration = Duration::from_secs(3650 * 86_400);

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
-use super::error::Outcome;
-use super::slot::Slot;
-use super::{Reply, ValueType};
+use crate::redis_core::error::Outcome;
+use crate::redis_core::reply::Reply;
+use crate::redis_core::slot::Slot;
+use crate::redis_core::stored::ValueType;
 
 pub(super) fn del(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
     Ok(Reply::flag(slot.delete()))

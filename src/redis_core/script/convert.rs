@@ -4,10 +4,10 @@ use bytes::Bytes;
 use mlua::{Lua, Table, Value};
 
 use super::meter::Meter;
-use crate::atomic::redis::Reply;
-use crate::atomic::redis::error::{CommandError, Outcome};
-use crate::atomic::redis::number::format_double;
-use crate::atomic::redis::slot::BYTES_PER_STEP;
+use crate::redis_core::error::{CommandError, Outcome};
+use crate::redis_core::limits::BYTES_PER_STEP;
+use crate::redis_core::number::format_double;
+use crate::redis_core::reply::Reply;
 
 /// Maximum nesting of the tables that a script returns.
 const MAX_DEPTH: usize = 32;
@@ -34,7 +34,12 @@ pub(super) fn to_arguments(args: &Table, count: usize, meter: &Meter) -> mlua::R
     Ok(Ok(converted))
 }
 
-pub(super) fn to_lua(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Result<Value> {
+/// Converts a reply to a Lua value.
+pub(super) fn load(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Result<Value> {
+    meter.allocate(lua, || to_lua(lua, reply, meter))
+}
+
+fn to_lua(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Result<Value> {
     let string = |bytes: &[u8]| {
         meter.note_object(bytes.len());
         meter.spend(bytes.len() / BYTES_PER_STEP)?;

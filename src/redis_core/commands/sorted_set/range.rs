@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{SortedSet, members_reply};
-use crate::atomic::redis::Reply;
-use crate::atomic::redis::args::{Keyword, index_range, integer};
-use crate::atomic::redis::error::{CommandError, Outcome};
-use crate::atomic::redis::number::parse_rounded;
-use crate::atomic::redis::slot::Slot;
+use crate::redis_core::commands::args::{Keyword, index_range, integer};
+use crate::redis_core::error::{CommandError, Outcome};
+use crate::redis_core::number::parse_rounded;
+use crate::redis_core::reply::Reply;
+use crate::redis_core::slot::Slot;
+use crate::redis_core::sorted_set::SortedSet;
 
 /// The property that a range selects by.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -89,11 +89,11 @@ fn member_cut(arg: &[u8], is_upper: bool) -> Outcome<Cut<&[u8]>> {
     }
 }
 
-pub(in crate::atomic::redis) fn zcount(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+pub(in crate::redis_core::commands) fn zcount(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     count(slot, args, By::Score)
 }
 
-pub(in crate::atomic::redis) fn zlexcount(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+pub(in crate::redis_core::commands) fn zlexcount(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     count(slot, args, By::Member)
 }
 
@@ -101,15 +101,15 @@ fn count(slot: &mut Slot<'_>, args: &[Bytes], by: By) -> Outcome {
     Ok(Reply::count(Selection::parse(by, &args[0], &args[1])?.ranks(slot.read()?).len()))
 }
 
-pub(in crate::atomic::redis) fn zremrangebyrank(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+pub(in crate::redis_core::commands) fn zremrangebyrank(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     remove(slot, args, By::Rank)
 }
 
-pub(in crate::atomic::redis) fn zremrangebyscore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+pub(in crate::redis_core::commands) fn zremrangebyscore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     remove(slot, args, By::Score)
 }
 
-pub(in crate::atomic::redis) fn zremrangebylex(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+pub(in crate::redis_core::commands) fn zremrangebylex(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     remove(slot, args, By::Member)
 }
 
@@ -121,27 +121,27 @@ fn remove(slot: &mut Slot<'_>, args: &[Bytes], by: By) -> Outcome {
     Ok(Reply::count(members.iter().filter(|member| set.remove(member)).count()))
 }
 
-pub(in crate::atomic::redis) fn zrange(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+pub(in crate::redis_core::commands) fn zrange(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     list(slot, args, None, None)
 }
 
-pub(in crate::atomic::redis) fn zrevrange(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+pub(in crate::redis_core::commands) fn zrevrange(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     list(slot, args, Some(By::Rank), Some(true))
 }
 
-pub(in crate::atomic::redis) fn zrangebyscore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+pub(in crate::redis_core::commands) fn zrangebyscore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     list(slot, args, Some(By::Score), Some(false))
 }
 
-pub(in crate::atomic::redis) fn zrevrangebyscore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+pub(in crate::redis_core::commands) fn zrevrangebyscore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     list(slot, args, Some(By::Score), Some(true))
 }
 
-pub(in crate::atomic::redis) fn zrangebylex(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+pub(in crate::redis_core::commands) fn zrangebylex(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     list(slot, args, Some(By::Member), Some(false))
 }
 
-pub(in crate::atomic::redis) fn zrevrangebylex(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+pub(in crate::redis_core::commands) fn zrevrangebylex(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     list(slot, args, Some(By::Member), Some(true))
 }
 
@@ -187,4 +187,10 @@ fn list(slot: &mut Slot<'_>, args: &[Bytes], mut by: Option<By>, mut is_reversed
     // A negative offset selects nothing, and a negative count everything.
     let [offset, limit] = [offset, limit].map(|number| usize::try_from(number).unwrap_or(usize::MAX));
     Ok(members_reply(members.into_iter().skip(offset).take(limit), with_scores))
+}
+
+/// Returns members, each with its score if `with_scores` is set.
+pub(super) fn members_reply<'a>(members: impl Iterator<Item = (&'a Bytes, f64)>, with_scores: bool) -> Reply {
+    let pairs = members.map(|(member, score)| (Reply::Bulk(member.clone()), Reply::Double(score)));
+    if with_scores { Reply::Pairs(pairs.collect()) } else { Reply::Array(pairs.map(|pair| pair.0).collect()) }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Program, Protocol, Reply, Scope, ValueType, commands, lookup, split_replies};
+use super::{Program, Protocol, Reply, Scope, ValueType, all_commands, lookup, split_replies};
 use crate::atomic::{Action, Change, Entry, Operation, Rejection, Version};
 use crate::types::Wall;
 
@@ -83,7 +83,7 @@ fn collections_keep_their_stored_form() {
 
 #[test]
 fn stored_scores_keep_every_bit() {
-    let mut random = super::sample::Random::new(7);
+    let mut random = super::random::Random::new(7);
     for score in (0..500).map(|_| f64::from_bits(random.next())).filter(|score| !score.is_nan()) {
         let mut key = Key::new();
         key.run(&format!("ZADD k {score:e} m"));
@@ -189,9 +189,9 @@ fn seed_decides_random_choices() {
 /// Covers programs from peers, which the listener has not checked.
 #[test]
 fn every_command_accepts_any_number_of_arguments_and_reads_change_nothing() {
-    assert_eq!(commands().map(|command| command.name).collect::<BTreeSet<_>>().len(), commands().count());
+    assert_eq!(all_commands().map(|command| command.name).collect::<BTreeSet<_>>().len(), all_commands().count());
     assert!(Key::new().apply(Program::single(Vec::new(), Protocol::Resp2, 0)).unwrap().starts_with("-ERR unknown"));
-    for command in commands() {
+    for command in all_commands() {
         assert_eq!(command.has_handler(), matches!(command.scope, Scope::Key | Scope::Keys { .. }), "{}", command.name);
         for setup in ["DEL k", "SET k 1", "HSET k 1 1", "RPUSH k 1", "SADD k 1", "ZADD k 1 1"] {
             for count in 0..6 {

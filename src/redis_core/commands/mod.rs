@@ -1,0 +1,20 @@
+//! The commands: one file for each type, and the `table` that has one row for each command.
+
+mod args;
+mod decimal;
+mod expiry;
+mod hash;
+mod keys;
+mod list;
+mod mergeable;
+mod reference;
+mod sample;
+mod set;
+mod sorted_set;
+mod string;
+mod table;
+
+pub(crate) use mergeable::{Merging, sum_reply, to_redis_type};
+pub use reference::reference_tables;
+pub(super) use table::script_keys;
+pub(crate) use table::{Access, Command, Scope, all_commands, find, lookup};

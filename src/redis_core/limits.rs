@@ -1,0 +1,8 @@
+//! The limits on a program's work and output.
+
+/// Maximum size of a program's replies, in addition to the size of the key's value.
+pub(super) const MAX_OUTPUT_BYTES: usize = 8 << 20;
+/// Maximum work of a program. A step is one Lua instruction, or one element that a command visits.
+pub(super) const MAX_STEPS: u64 = 10_000_000;
+/// Number of bytes that take about one step to copy or compare.
+pub(super) const BYTES_PER_STEP: usize = 64;
