@@ -131,6 +131,7 @@ mod cache;
 pub mod cluster;
 #[doc(hidden)]
 pub mod coordinator;
+mod feed;
 #[cfg(feature = "http")]
 mod listener;
 #[doc(hidden)]

@@ -174,7 +174,8 @@ impl Node {
             return self.write_and_invalidate(&stored, Some(&id.bucket), value, expires_at, options, rules).await;
         }
         reject_durable(options.durable, &id.bucket)?;
-        let remaining = |at: Wall| Duration::from_millis(at.0.saturating_sub(self.corrected_wall_time().0).max(1));
+        let remaining =
+            |at: Wall| Duration::from_millis(at.0.saturating_sub(self.inner.peers.corrected_wall_time().0).max(1));
         let ttl = expires_at.map(remaining).map_or(options.ttl, Lifetime::For);
         self.inner.cache.write(&bucket, &id.key, value, &WriteOptions { ttl, ..options }).await
     }

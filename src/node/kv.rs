@@ -14,6 +14,7 @@ use crate::causality::{Object, Payload, Supersedes, TokenKeys};
 use crate::cluster::JoinState;
 use crate::coordinator::{AtomicPlan, CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 use crate::env::BoxFuture;
+use crate::feed::FeedHost;
 use crate::kv::admin::{BucketAdmin, BucketRules};
 use crate::kv::atomic::AtomicKv;
 use crate::kv::cache::{CacheKv, OnMiss};
@@ -68,8 +69,8 @@ impl Kv for Node {
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
         match self.start_span(options.trace, "changes", &bucket) {
-            None => Box::pin(self.changes_with_metrics(bucket, options)),
-            Some(traced) => Box::pin(traced.run(self.changes_with_metrics(bucket, options))),
+            None => Box::pin(self.read_changes(bucket, options)),
+            Some(traced) => Box::pin(traced.run(self.read_changes(bucket, options))),
         }
     }
 
@@ -98,6 +99,16 @@ impl AtomicKv for Node {
             timer.end(result.as_ref().map_or_else(error_outcome, |_| OutcomeLabel::Ok), None, result.as_ref().err());
             result
         })
+    }
+}
+
+impl FeedHost for Node {
+    fn check_serving(&self) -> Result<(), Error> {
+        self.ensure_serving().map(drop)
+    }
+
+    fn read_key<'a>(&'a self, id: &'a ObjectId, options: &'a ReadOptions) -> BoxFuture<'a, Result<ReadAnswer, Error>> {
+        Box::pin(self.read(id, options))
     }
 }
 
@@ -143,7 +154,7 @@ impl Node {
         self.sample_staleness(id, options, &found);
         let CoordinatedRead { object, digest, generation, counted, explain, .. } = found;
         let explain = with_trace_id(options.trace, explain);
-        let now = self.corrected_wall_time();
+        let now = self.inner.peers.corrected_wall_time();
         let siblings = object.as_ref().map_or_else(Vec::new, |object| views(object, now));
         if !siblings.is_empty() {
             self.inner.metrics.quorum.siblings.observe(siblings.len() as f64);
@@ -162,18 +173,13 @@ impl Node {
         })
     }
 
-    /// Returns the wall-clock time. A clock known to be wrong is corrected by its offset from the peers, so that it
-    /// does not expire values early or late.
-    pub(super) fn corrected_wall_time(&self) -> Wall {
-        let wall = self.inner.env.clock.wall();
-        match self.inner.peers.clock_offset() {
-            Some((ahead_ms, true)) => Wall(wall.0.saturating_add_signed(-ahead_ms)),
-            _ => wall,
-        }
+    async fn read_changes(&self, bucket: Bucket, options: ChangeOptions) -> Result<ChangePage, Error> {
+        self.wait_while_paused().await;
+        self.inner.feeds.changes(self, bucket, options).await
     }
 
     async fn write_with_metrics(&self, verb: &'static str, request: WriteRequest) -> Result<WriteAnswer, Error> {
-        request.check(|| self.corrected_wall_time())?;
+        request.check(|| self.inner.peers.corrected_wall_time())?;
         self.wait_while_paused().await;
         let (id, explained) = (request.id.clone(), request.options.explain);
         let info = RequestInfo { verb, id: &id, level: request.options.w, trace: request.options.trace };
@@ -248,7 +254,7 @@ impl Node {
     }
 
     fn write_response(&self, keys: &TokenKeys, id: &ObjectId, wrote: CoordinatedWrite) -> WriteAnswer {
-        let now = self.corrected_wall_time();
+        let now = self.inner.peers.corrected_wall_time();
         // A context must cover only values that the client has seen.
         let shown = wrote.alone || wrote.object.is_some();
         let (context, floor) = keys.sign_both(id, wrote.generation, &wrote.context);

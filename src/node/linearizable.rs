@@ -32,7 +32,7 @@ impl Node {
         if is_weak && options.floor.is_none() {
             let found = self.inner.coordinator.get(id, options, None).await?;
             let mut state = found.object.as_deref().map(Register::to_read).unwrap_or_default();
-            state.entry.take_if(|entry| entry.is_expired(self.corrected_wall_time()));
+            state.entry.take_if(|entry| entry.is_expired(self.inner.peers.corrected_wall_time()));
             let answer = state.into_read().into_read_answer(found.counted, with_trace_id(options.trace, found.explain));
             return Ok(answer.without_version());
         }

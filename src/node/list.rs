@@ -30,7 +30,7 @@ impl Node {
             let detail = format!("{bucket} is a cache bucket, whose keys cannot be listed{advice}");
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
-        let (now, after) = (self.corrected_wall_time(), options.start_after(bucket)?);
+        let (now, after) = (self.inner.peers.corrected_wall_time(), options.start_after(bucket)?);
         let ListOptions { prefix, limit, values, r, timeout, trace, .. } = options;
         let plan = ListPlan {
             bucket: bucket.clone(),

@@ -64,7 +64,7 @@ impl Node {
             return Err(Error::new(ErrorCode::Internal, Outcome::Applied, "the coordinator returned no value"));
         };
         let tokens = tokens_of(&keys, id, wrote.generation, object);
-        let answer = request.update_answer(object, tokens, wrote.counted, self.corrected_wall_time());
+        let answer = request.update_answer(object, tokens, wrote.counted, self.inner.peers.corrected_wall_time());
         Ok(WriteAnswer { replayed: wrote.replayed, explain: with_trace_id(options.trace, wrote.explain), ..answer })
     }
 

@@ -7,7 +7,6 @@ mod buckets;
 mod builder;
 mod cache;
 mod cache_admin;
-mod changes;
 mod compat;
 mod config;
 mod drain;
@@ -57,11 +56,11 @@ use thiserror::Error;
 use tracing::{error, info};
 
 pub use crate::cache::CacheOptions;
+pub use crate::feed::ChangeLogOptions;
 pub use crate::pacing::{InvalidSampleRate, SampleRate};
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisOptions;
 pub use builder::Builder;
-pub use changes::ChangeLogOptions;
 pub use config::{ClusterConfig, Config, ConfigError, NodeConfig};
 pub use faults::FaultHost;
 #[cfg(feature = "http")]
@@ -78,6 +77,7 @@ use crate::cluster::{
 };
 use crate::coordinator::{Coordinator, CoordinatorLimits, DataService};
 use crate::env::Env;
+use crate::feed::Feeds;
 use crate::metrics::Metrics;
 use crate::pacing::LogLimiter;
 use crate::pacing::Sampler;
@@ -152,7 +152,7 @@ struct Inner {
     coordinator: Coordinator,
     cache: Arc<Cache>,
     watches: Arc<Watches>,
-    feeds: changes::ChangeFeeds,
+    feeds: Feeds,
     /// Background workers, started once the node is a cluster member.
     workers: OnceLock<Workers>,
     /// Registry for listing and controlling the workers.
@@ -294,7 +294,7 @@ impl Node {
         coordinator.serve_expiring_writes();
         coordinator.serve_linearizable_buckets();
         bucket_names::serve(&peers, &env, &replica, &layout_manager);
-        let feeds = changes::ChangeFeeds::start(&env, &replica, &peers);
+        let feeds = Feeds::start(&env, &replica, &peers, &layout_manager, &coordinator, &metrics, drift);
         peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
         let (keys, draining, busy) = (Mutex::new(None), AtomicBool::new(false), AtomicBool::new(false));
         let worker_registry = WorkerRegistry::new(&env);
@@ -422,7 +422,8 @@ impl Node {
         let scrub = Scrub::start(env, copy, manager, Arc::clone(metrics), options, worker_registry)
             .inspect_err(|error| error!(failed = %error, "cannot start the scrub worker: disk read failed"))
             .ok();
-        env.tasks.spawn(self.clone().trim_change_logs());
+        let node = self.clone();
+        env.tasks.spawn(async move { node.inner.feeds.trim_logs(|| node.options().changes.clone()).await });
         repair::start_compaction(env, replica.clone(), worker_registry);
         let (copy, links, manager) = data();
         let snapshots = Snapshots::start(env, copy, links, manager, Arc::clone(metrics));

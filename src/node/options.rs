@@ -40,7 +40,9 @@ impl NodeOptions {
         }
         #[cfg(feature = "redis")]
         self.redis.buckets().map_err(|error| ConfigError::new("node.redis.databases", error.to_string()))?;
-        self.changes.check()?;
+        if let Some((setting, problem)) = self.changes.problem() {
+            return Err(ConfigError::new(setting, problem));
+        }
         self.resources.check()
     }
 

@@ -24,7 +24,10 @@ impl WatchKv for Node {
                 // A read below a majority has no ETag to compare.
                 options.floor = Some(FloorToken::latest());
             }
-            self.inner.watches.wait(self, || self.corrected_wall_time(), KeyWait { id, until, wait, options }).await
+            self.inner
+                .watches
+                .wait(self, || self.inner.peers.corrected_wall_time(), KeyWait { id, until, wait, options })
+                .await
         })
     }
 

@@ -40,7 +40,7 @@ use crate::transport::messages::{
     Heartbeat, LastRunReply, RefusalCode, Reply, ReplyBody, Request, RequestBody, extension,
 };
 use crate::transport::{CallError, ForeignNode, Handler, Hello, Transport};
-use crate::types::{Mono, StoreId, TraceId};
+use crate::types::{Mono, StoreId, TraceId, Wall};
 
 pub(crate) use extensions::{Caller, ExtensionError};
 pub use identity_check::IDENTITY_CHECK_TIMEOUT;
@@ -489,6 +489,16 @@ impl Peers {
     #[must_use]
     pub fn clock_offset(&self) -> Option<(i64, bool)> {
         self.inner.clocks.lock().unwrap_or_else(PoisonError::into_inner).median_offset()
+    }
+
+    /// Returns the wall-clock time. A clock known to be wrong is corrected by its offset from the peers, so that it
+    /// does not expire values early or late.
+    pub(crate) fn corrected_wall_time(&self) -> Wall {
+        let wall = self.inner.env.clock.wall();
+        match self.clock_offset() {
+            Some((ahead_ms, true)) => Wall(wall.0.saturating_add_signed(-ahead_ms)),
+            _ => wall,
+        }
     }
 
     /// Returns the duration of the latest answered heartbeat to a member.

@@ -2,7 +2,7 @@
 
 /// The released and current paths of each renamed module that logs. A module that was only split into submodules needs
 /// no entry, because a directive also matches submodules.
-const RENAMED_MODULES: [(&str, &str); 24] = [
+const RENAMED_MODULES: [(&str, &str); 26] = [
     ("quorate::cli::log_queue", "quorate::cli::daemon::log_queue"),
     ("quorate::cli::logs", "quorate::cli::daemon::logs"),
     ("quorate::cli::notify", "quorate::cli::daemon::notify"),
@@ -17,6 +17,8 @@ const RENAMED_MODULES: [(&str, &str); 24] = [
     ("quorate::coordinator::turns", "quorate::coordinator::admission"),
     ("quorate::http::files", "quorate::listener::open_files"),
     ("quorate::http::open_files", "quorate::listener::open_files"),
+    ("quorate::node::changes", "quorate::feed"),
+    ("quorate::node::changes::retention", "quorate::feed::retention"),
     ("quorate::node::slow", "quorate::node::slow_log"),
     ("quorate::peers::recall", "quorate::peers::identity_check"),
     ("quorate::repair::entropy", "quorate::repair::anti_entropy"),
@@ -30,9 +32,10 @@ const RENAMED_MODULES: [(&str, &str); 24] = [
 ];
 
 /// Modules that still exist, each with the modules outside it to which some of its log lines have moved.
-const SPLIT_MODULES: [(&str, &[&str]); 2] = [
+const SPLIT_MODULES: [(&str, &[&str]); 3] = [
     ("quorate::http", &["quorate::listener"]),
     ("quorate::http::serve", &["quorate::listener::accept", "quorate::listener::socket"]),
+    ("quorate::node", &["quorate::feed"]),
 ];
 
 /// Replaces the released module paths in a log filter with the current ones.

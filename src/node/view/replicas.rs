@@ -39,7 +39,8 @@ impl Node {
         let object = record
             .unwrap_or(Err(CopyState::Unreachable))
             .and_then(|record| decode_object(record).map_err(|_| CopyState::Failed));
-        let siblings = object.as_ref().map_or_else(|_| Vec::new(), |object| views(object, self.corrected_wall_time()));
+        let siblings =
+            object.as_ref().map_or_else(|_| Vec::new(), |object| views(object, self.inner.peers.corrected_wall_time()));
         ReplicaCopy {
             node: owner.name.clone(),
             region: owner.region.clone(),

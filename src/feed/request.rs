@@ -1,58 +1,22 @@
-//! The change feed (I-FEED): validates a request, builds a page, and waits if there is no change.
-//!
-//! Every store logs the keys that it changes. A page takes keys from all members' logs and reports what a quorum read
-//! then returns. See `docs/internals/changes.md`.
-
-mod cursor;
-mod logs;
-mod page;
-mod retention;
-mod round;
+//! One request for changes: validates it, builds a page, and waits if there is no change.
 
 use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::{Semaphore, watch};
 
-use super::Node;
-use crate::env::{Env, bugs};
+use super::cursor::Cursor;
+use super::page::{Failure, PageBuilder, Progress};
+use super::round::{CursorExpiry, Placement};
+use super::state::{FeedHost, Feeds, MAX_PAGES};
+use crate::env::bugs;
 use crate::kv::{ChangeCursor, ChangeOptions, ChangePage, Error, ErrorCode, ErrorReason};
-use crate::peers::Peers;
-use crate::replica::Replica;
 use crate::types::{Bucket, Mono};
-use cursor::Cursor;
-use logs::MemberLogs;
-use page::{Failure, PageBuilder, Progress};
-use round::{CursorExpiry, Placement};
-
-pub use retention::ChangeLogOptions;
 
 /// Maximum requests in flight on a node, including those that wait.
 const MAX_REQUESTS: i64 = 1024;
-/// Maximum pages that a node builds at once.
-const MAX_PAGES: usize = 32;
 /// Interval at which a waiting request looks for members that have returned.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 const MISMATCH_DELAY: Duration = Duration::from_millis(20);
-
-/// The state that a node's change feed requests share.
-pub(super) struct ChangeFeeds {
-    logs: MemberLogs,
-    pages: Semaphore,
-    interrupted: watch::Sender<()>,
-}
-
-impl ChangeFeeds {
-    pub(super) fn start(env: &Env, replica: &Replica, peers: &Peers) -> Self {
-        let logs = MemberLogs::start(env, replica, peers);
-        Self { logs, pages: Semaphore::new(MAX_PAGES), interrupted: watch::Sender::default() }
-    }
-
-    /// Makes the waiting requests check whether the node still serves.
-    pub(super) fn interrupt(&self) {
-        self.interrupted.send_replace(());
-    }
-}
 
 /// Guard that counts one request against [`MAX_REQUESTS`].
 struct RequestSlot<'a>(&'a Gauge);
@@ -72,21 +36,23 @@ impl Drop for RequestSlot<'_> {
 }
 
 struct FeedRequest<'a> {
-    node: &'a Node,
+    feeds: &'a Feeds,
+    host: &'a dyn FeedHost,
     bucket: &'a Bucket,
     options: &'a ChangeOptions,
     /// `None` until the feed has been started.
     cursor: Option<Cursor>,
 }
 
-impl Node {
-    pub(super) async fn changes_with_metrics(
+impl Feeds {
+    /// Returns the next page of a bucket's feed, and counts the outcome.
+    pub(crate) async fn changes(
         &self,
+        host: &dyn FeedHost,
         bucket: Bucket,
         options: ChangeOptions,
     ) -> Result<ChangePage, Error> {
-        self.wait_while_paused().await;
-        let (page, metrics) = (self.read_changes(&bucket, &options).await, &self.inner.metrics.changes);
+        let (page, metrics) = (self.read_changes(host, &bucket, &options).await, &self.metrics.changes);
         match &page {
             Ok(page) => {
                 metrics.events.inc_by(page.changes.len() as u64);
@@ -98,20 +64,25 @@ impl Node {
         page
     }
 
-    async fn read_changes(&self, bucket: &Bucket, options: &ChangeOptions) -> Result<ChangePage, Error> {
+    async fn read_changes(
+        &self,
+        host: &dyn FeedHost,
+        bucket: &Bucket,
+        options: &ChangeOptions,
+    ) -> Result<ChangePage, Error> {
         options.check()?;
         let given = options.cursor.as_ref().filter(|cursor| !cursor.is_now());
         let cursor = given.map(|cursor| Cursor::parse(cursor, bucket, &options.prefix)).transpose()?;
-        let _slot = RequestSlot::take(&self.inner.metrics.changes.requests)?;
-        let (feeds, clock) = (&self.inner.feeds, &self.inner.env.clock);
-        let (mut interrupted, mut layouts) = (feeds.interrupted.subscribe(), self.inner.layout_manager.changes());
+        let _slot = RequestSlot::take(&self.metrics.changes.requests)?;
+        let clock = &self.env.clock;
+        let (mut interrupted, mut layouts) = (self.interrupted.subscribe(), self.layout_manager.changes());
         let (mut request, wait_until) =
-            (FeedRequest { node: self, bucket, options, cursor }, clock.now() + options.wait);
+            (FeedRequest { feeds: self, host, bucket, options, cursor }, clock.now() + options.wait);
         loop {
             let (Progress { changes, more, heads }, cursor) = request.attempt().await?;
             let wait = wait_until.since(clock.now());
             if changes.is_empty() && !more && !wait.is_zero() {
-                let mut grown = feeds.logs.watch(cursor.feed, &heads);
+                let mut grown = self.logs.watch(cursor.feed, &heads);
                 tokio::select! {
                     biased;
                     _ = grown.changed() => {}
@@ -130,7 +101,7 @@ impl Node {
 impl FeedRequest<'_> {
     /// Builds a page, and returns it with the cursor after it.
     async fn attempt(&mut self) -> Result<(Progress, Cursor), Error> {
-        let env = &self.node.inner.env;
+        let env = &self.feeds.env;
         let deadline = env.clock.now() + self.options.timeout;
         loop {
             match self.build(deadline).await {
@@ -148,18 +119,19 @@ impl FeedRequest<'_> {
     }
 
     async fn build(&mut self, deadline: Mono) -> Result<(Progress, Cursor), Failure> {
-        let Self { node, bucket, options, .. } = *self;
-        let permit = node.inner.env.timeout(options.timeout / 2, node.inner.feeds.pages.acquire()).await;
+        let Self { feeds, host, bucket, options, .. } = *self;
+        let permit = feeds.env.timeout(options.timeout / 2, feeds.pages.acquire()).await;
         let busy = || format!("this node is building {MAX_PAGES} other change feed pages; retry later");
         let _permit = permit.map_err(|_| Error::refused(ErrorCode::Overloaded, busy()))?;
-        node.ensure_serving()?;
-        let snapshot = node.inner.layout_manager.snapshot().ok_or(Failure::LayoutMismatch)?;
+        host.check_serving()?;
+        let snapshot = feeds.layout_manager.snapshot().ok_or(Failure::LayoutMismatch)?;
         self.cursor.iter().try_for_each(|cursor| self.check_feed(cursor))?;
         if self.cursor.as_ref().is_some_and(|cursor| cursor.layout > snapshot.newest().version()) {
             return Err(Failure::LayoutMismatch);
         }
         let feed = snapshot.newest().settings(bucket).feed().ok_or_else(|| Error::changes_disabled(bucket))?;
-        let page = PageBuilder { node, placement: Placement { snapshot: &snapshot, bucket }, feed, options, deadline };
+        let page =
+            PageBuilder { feeds, host, placement: Placement { snapshot: &snapshot, bucket }, feed, options, deadline };
         let mut cursor = match &self.cursor {
             Some(cursor) => cursor.clone(),
             None => self
@@ -179,12 +151,12 @@ impl FeedRequest<'_> {
 
     /// Checks that the cursor's feed has not ended, as far as this node knows.
     fn check_feed(&self, cursor: &Cursor) -> Result<(), Failure> {
-        let newest = self.node.newest_layout()?;
+        let newest = self.feeds.layout_manager.newest().ok_or(Failure::LayoutMismatch)?;
         if cursor.cluster != newest.cluster().bits() as u64 {
             return Err(CursorExpiry::OtherCluster.into());
         }
         let has_ended = cursor.layout <= newest.version() && newest.settings(self.bucket).feed() != Some(cursor.feed);
-        if has_ended && !self.node.inner.env.buggify.breaks(bugs::FEED_OUTLIVES_ITS_DATA) {
+        if has_ended && !self.feeds.env.buggify.breaks(bugs::FEED_OUTLIVES_ITS_DATA) {
             return Err(CursorExpiry::FeedEnded.into());
         }
         Ok(())

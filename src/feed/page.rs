@@ -10,11 +10,11 @@ use futures_util::future::join_all;
 
 use super::cursor::{Cursor, LogCursor, hash_of};
 use super::round::{CursorExpiry, Placement, Round};
+use super::state::{FeedHost, Feeds};
 use crate::atomic::{Action, Operation, Version};
 use crate::coordinator::{AtomicPlan, ListPlan};
 use crate::env::bugs;
 use crate::kv::{Change, ChangeOptions, ETag, Error, ErrorCode, ErrorReason, LIST_BYTES, ReadOptions, RepairMode};
-use crate::node::Node;
 use crate::quorum::Level;
 use crate::ring::{BucketKind, FeedId, drops_majority};
 use crate::transport::messages::changes::{LogPage, LogPosition, LogStart, LogStatus, ReadLog};
@@ -56,7 +56,8 @@ impl From<CursorExpiry> for Failure {
 }
 
 pub(super) struct PageBuilder<'a> {
-    pub(super) node: &'a Node,
+    pub(super) feeds: &'a Feeds,
+    pub(super) host: &'a dyn FeedHost,
     pub(super) placement: Placement<'a>,
     pub(super) feed: FeedId,
     pub(super) options: &'a ChangeOptions,
@@ -66,8 +67,8 @@ pub(super) struct PageBuilder<'a> {
 impl PageBuilder<'_> {
     /// Creates a cursor at the end of every log. With `scan`, the existing keys come first.
     pub(super) async fn start(&self, scan: bool) -> Result<Cursor, Failure> {
-        let Self { node, placement, .. } = self;
-        let (newest, buggify) = (placement.snapshot.newest(), &node.inner.env.buggify);
+        let Self { feeds, placement, .. } = self;
+        let (newest, buggify) = (placement.snapshot.newest(), &feeds.env.buggify);
         let is_shrinking =
             placement.snapshot.chain.live().iter().any(|old| drops_majority(old, newest, placement.bucket));
         if is_shrinking && !buggify.breaks(bugs::FEED_STARTS_DURING_SHRINK) {
@@ -80,8 +81,8 @@ impl PageBuilder<'_> {
         (cursor.layout, cursor.collected_before) = (newest.version(), newest.version());
         cursor.removed_stores = placement.snapshot.chain.removed_stores().len() as u64;
         cursor.scan = scan.then(Bytes::new);
-        let margin = 2 * node.config().cluster.max_clock_drift.as_millis() as u64;
-        let by_time = LogPosition { offset: 0, time: node.corrected_wall_time().0.saturating_sub(margin) };
+        let margin = 2 * feeds.max_clock_drift.as_millis() as u64;
+        let by_time = LogPosition { offset: 0, time: feeds.peers.corrected_wall_time().0.saturating_sub(margin) };
         let pages = self.read_logs(|store| {
             // The scan reads the old owners, so it cannot replace deferred entries.
             let is_deferred = scan
@@ -126,11 +127,11 @@ impl PageBuilder<'_> {
             r: Level::Quorum,
             timeout: self.time_left() / 2,
             trace: self.options.trace.map(|trace| trace.id),
-            now: self.node.corrected_wall_time(),
+            now: self.feeds.peers.corrected_wall_time(),
         };
         // A listing repairs nothing, so a tombstone in it may yet be lost with its only replica.
-        let keeps_disputed = !self.node.inner.env.buggify.breaks(bugs::FEED_SCAN_TRUSTS_TOMBSTONE);
-        let page = self.node.inner.coordinator.list_keys(&plan, keeps_disputed).await?;
+        let keeps_disputed = !self.feeds.env.buggify.breaks(bugs::FEED_SCAN_TRUSTS_TOMBSTONE);
+        let page = self.feeds.coordinator.list_keys(&plan, keeps_disputed).await?;
         if !page.gaps.is_empty() {
             return Err(self.unavailable(false));
         }
@@ -141,8 +142,8 @@ impl PageBuilder<'_> {
     }
 
     async fn follow(&self, cursor: &mut Cursor) -> Result<Progress, Failure> {
-        let Self { node, placement, options, .. } = self;
-        let (newest, buggify) = (placement.snapshot.newest(), &node.inner.env.buggify);
+        let Self { feeds, placement, options, .. } = self;
+        let (newest, buggify) = (placement.snapshot.newest(), &feeds.env.buggify);
         let replicas = newest.settings(placement.bucket).effective_n(newest);
         let share = (2 * options.limit * replicas / newest.members().len() + SPARE_ENTRIES).min(options.limit);
         let pages = self.read_logs(|store| {
@@ -170,7 +171,7 @@ impl PageBuilder<'_> {
     }
 
     async fn read_logs(&self, request_for: impl Fn(StoreId) -> ReadLog) -> Vec<LogPage> {
-        let (logs, timeout) = (&self.node.inner.feeds.logs, (self.time_left() / 2).min(MAX_LOG_TIMEOUT));
+        let (logs, timeout) = (&self.feeds.logs, (self.time_left() / 2).min(MAX_LOG_TIMEOUT));
         let read = |store| logs.read(store, ReadLog { feed: self.feed, ..request_for(store) }, timeout);
         join_all(self.placement.members().map(read)).await
     }
@@ -207,14 +208,14 @@ impl PageBuilder<'_> {
         let (answer, state) = if kind == BucketKind::Linearizable {
             let (operation, trace) = (Operation::new(Action::Read), trace.map(|trace| trace.id));
             let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace };
-            let read = self.node.inner.coordinator.apply(&id, plan).await?;
+            let read = self.feeds.coordinator.apply(&id, plan).await?;
             let version = Some(read.applied.version).filter(|version| *version != Version::default());
             (read.applied.into_read_answer(read.counted, None), version.map(ETag::from))
         } else {
-            let is_weak = self.node.inner.env.buggify.breaks(bugs::FEED_READS_ONE_REPLICA);
+            let is_weak = self.feeds.env.buggify.breaks(bugs::FEED_READS_ONE_REPLICA);
             let r = if is_weak { Level::One } else { Level::Quorum };
             let options = ReadOptions { r, repair: Some(RepairMode::Sync), timeout, trace, ..ReadOptions::default() };
-            let answer = self.node.read(&id, &options).await?;
+            let answer = self.host.read_key(&id, &options).await?;
             let state = answer.etag;
             (answer, state)
         };
@@ -222,7 +223,7 @@ impl PageBuilder<'_> {
     }
 
     fn time_left(&self) -> Duration {
-        self.deadline.since(self.node.inner.env.clock.now())
+        self.deadline.since(self.feeds.env.clock.now())
     }
 
     fn unavailable(&self, has_layout_mismatch: bool) -> Failure {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::node::{ConfigError, Node};
+use super::state::Feeds;
 use crate::replica::ReplicaError;
 use crate::types::Wall;
 
@@ -31,31 +31,33 @@ impl Default for ChangeLogOptions {
 }
 
 impl ChangeLogOptions {
-    pub(in crate::node) fn check(&self) -> Result<(), ConfigError> {
+    /// Returns the name of the first invalid setting and its problem.
+    pub(crate) fn problem(&self) -> Option<(&'static str, String)> {
         if !(Duration::from_secs(1)..=MAX_RETENTION).contains(&self.retention) {
             let problem = format!("must be 1s to 365d, got {:?}", self.retention);
-            return Err(ConfigError::new("node.changes.retention", problem));
+            return Some(("node.changes.retention", problem));
         }
         if self.max_bytes < 4 << 10 {
             let problem = format!("must be at least 4KiB, got {} bytes", self.max_bytes);
-            return Err(ConfigError::new("node.changes.max_bytes", problem));
+            return Some(("node.changes.max_bytes", problem));
         }
-        Ok(())
+        None
     }
 }
 
-impl Node {
-    pub(in crate::node) async fn trim_change_logs(self) {
-        let (clock, replica) = (&self.inner.env.clock, &self.inner.replica);
+impl Feeds {
+    /// Enforces the limits for as long as the node runs. `options` returns those in effect.
+    pub(crate) async fn trim_logs(&self, options: impl Fn() -> ChangeLogOptions) {
+        let (clock, replica) = (&self.env.clock, &self.replica);
         let started = clock.now();
         loop {
             clock.sleep(TRIM_INTERVAL).await;
-            let ChangeLogOptions { retention, max_bytes } = self.options().changes;
+            let ChangeLogOptions { retention, max_bytes } = options();
             let uses_age =
                 clock.now().since(started) >= retention.min(STARTUP_GRACE) && replica.identity().is_clock_confirmed();
             let oldest = if uses_age { clock.wall().0.saturating_sub(retention.as_millis() as u64) } else { 0 };
             match replica.trim_change_logs(Wall(oldest), max_bytes as u64).await {
-                Ok(bytes) => drop(self.inner.metrics.changes.log_bytes.set(bytes as i64)),
+                Ok(bytes) => drop(self.metrics.changes.log_bytes.set(bytes as i64)),
                 // A read-only store is reported elsewhere.
                 Err(ReplicaError::Overloaded | ReplicaError::ReadOnly(_) | ReplicaError::Stopping) => {}
                 Err(error) => {

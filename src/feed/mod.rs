@@ -1,0 +1,15 @@
+//! Change feeds (I-FEED).
+//!
+//! Every store logs the keys that it changes. A page takes keys from all members' logs and reports what a quorum read
+//! then returns. See `docs/internals/changes.md`.
+
+mod cursor;
+mod logs;
+mod page;
+mod request;
+mod retention;
+mod round;
+mod state;
+
+pub use retention::ChangeLogOptions;
+pub(crate) use state::{FeedHost, Feeds};
