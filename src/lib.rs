@@ -132,6 +132,7 @@ pub mod cluster;
 #[doc(hidden)]
 pub mod coordinator;
 mod feed;
+mod inspect;
 #[cfg(feature = "http")]
 mod listener;
 #[doc(hidden)]

@@ -356,7 +356,7 @@ impl Node {
         let copied = self.transfers().map(|transfers| transfers.now());
         let copied = copied.filter(|progress| progress.layout == snapshot.newest().version());
         let observations = LocalObservations {
-            state: &|member| self.member_state(member, None),
+            state: &|member| self.inner.inspector.member_state(member, None),
             waiting_since: &since,
             known_since: &|version| self.layout_admin_state().known_since(version),
             transferred: copied.map(|progress| (progress.done, progress.total)),

@@ -64,7 +64,8 @@ impl BoundListeners {
     /// Serves `node` on the sockets until it shuts down.
     pub(super) fn serve(self, node: &Node) {
         // Another member's admin listener may collect the report, even if this node has no listener.
-        node.serve_reports();
+        let reporting = node.clone();
+        node.inner.inspector.serve_reports(move || super::view::report_of(&reporting));
         if self.client.is_none() && self.admin.is_none() && self.redis.is_none() {
             return;
         }

@@ -78,6 +78,7 @@ use crate::cluster::{
 use crate::coordinator::{Coordinator, CoordinatorLimits, DataService};
 use crate::env::Env;
 use crate::feed::Feeds;
+use crate::inspect::Inspector;
 use crate::metrics::Metrics;
 use crate::pacing::LogLimiter;
 use crate::pacing::Sampler;
@@ -153,6 +154,7 @@ struct Inner {
     cache: Arc<Cache>,
     watches: Arc<Watches>,
     feeds: Feeds,
+    inspector: Inspector,
     /// Background workers, started once the node is a cluster member.
     workers: OnceLock<Workers>,
     /// Registry for listing and controlling the workers.
@@ -295,6 +297,7 @@ impl Node {
         coordinator.serve_linearizable_buckets();
         bucket_names::serve(&peers, &env, &replica, &layout_manager);
         let feeds = Feeds::start(&env, &replica, &peers, &layout_manager, &coordinator, &metrics, drift);
+        let inspector = Inspector::new(&env, &replica, &peers, &layout_manager, &gossiper, &cache, &node.region);
         peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
         let (keys, draining, busy) = (Mutex::new(None), AtomicBool::new(false), AtomicBool::new(false));
         let worker_registry = WorkerRegistry::new(&env);
@@ -314,6 +317,7 @@ impl Node {
             cache,
             watches,
             feeds,
+            inspector,
             workers: OnceLock::new(),
             worker_registry,
             transport,

@@ -45,7 +45,7 @@ impl RoutingSource for Node {
         let members = members.into_iter().map(|member| RoutingMember {
             id: member_id(layout, member.store),
             name: member.name.clone(),
-            address: self.client_address(member),
+            address: self.inner.inspector.client_address(member),
             up: member.store == snapshot.me || up.is_up(member.store),
         });
         let position = |owner| u16::try_from(indexes.binary_search_by_key(&owner, |index| index.0).ok()?).ok();

@@ -1,7 +1,4 @@
-//! Read-only views of the node and cluster: key owners, status, ring, readiness and metrics.
-
-mod replicas;
-mod reports;
+//! Implements [`NodeView`]: the node's own status and metrics. `inspect` builds the views of the cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,59 +6,28 @@ use std::time::Duration;
 
 use crate::cluster::JoinState;
 use crate::env::BoxFuture;
+use crate::inspect::build_report;
+use crate::kv::Error;
 use crate::kv::admin::{
-    Addresses, BucketAdmin, HintsLeft, MemberView, NodeView, NodesView, OlderRing, OwnerView, Owners, PartitionView,
-    RegionsView, ReplicasView, RingView, RoutingSource, StalenessView, Status,
+    BucketAdmin, HintsLeft, NodeReport, NodeView, NodesView, Owners, RegionsView, ReplicasView, RingView,
+    RoutingSource, StalenessView, Status,
 };
-use crate::kv::{Error, ErrorCode, date};
 use crate::metrics::{TransportMetrics, set_counter};
 use crate::replica::TargetHintStats;
-use crate::ring::{Layout, Member};
 use crate::security::Security;
 use crate::transport::counters::Stats;
-use crate::types::{ObjectId, StoreId, Wall};
+use crate::types::{ObjectId, StoreId};
 
 use super::Node;
 
 impl NodeView for Node {
     fn owners(&self, id: &ObjectId) -> Result<Owners, Error> {
-        let Some(snapshot) = self.inner.layout_manager.snapshot() else {
-            return Err(Error::refused(ErrorCode::NotServing, "this node is not in a cluster yet"));
-        };
-        let layout = snapshot.newest();
-        let settings = layout.settings(&id.bucket);
-        let partition = layout.partition(id.token());
-        let region = &self.inner.config.node.region;
-        let view = |index| {
-            let member: &Member = layout.member(index);
-            OwnerView {
-                node: member.name.clone(),
-                zone: member.zone.clone(),
-                region: member.region.clone(),
-                state: self.member_state(member, Some(partition)),
-                client: self.client_address(member),
-            }
-        };
-        Ok(Owners {
-            token: id.token().to_string(),
-            partition: partition.0,
-            layout: layout.version(),
-            owners: layout.preference_list(region, partition, settings).into_iter().map(view).collect(),
-            fallbacks: snapshot
-                .chain
-                .fallbacks(region, partition, settings.n_in(region))
-                .into_iter()
-                .map(view)
-                .collect(),
-            actor: self.inner.replica.identity().actor_id(partition).to_string(),
-        })
+        self.inner.inspector.owners(id)
     }
 
     fn status(&self) -> Status {
         let layout = self.inner.layout_manager.newest();
-        let members = layout.as_ref().map_or_else(Vec::new, |layout| {
-            layout.members().iter().map(|member| self.member_view(layout, member)).collect()
-        });
+        let members = layout.as_ref().map_or_else(Vec::new, |layout| self.inner.inspector.members(layout));
         let attention = self.health_warnings(layout.as_ref());
         let hinted = |(store, waiting): (StoreId, TargetHintStats)| HintsLeft {
             node: self.inner.layout_manager.name(store),
@@ -87,33 +53,7 @@ impl NodeView for Node {
     }
 
     fn ring(&self) -> RingView {
-        let Some(snapshot) = self.inner.layout_manager.snapshot() else { return RingView::default() };
-        let layout = snapshot.newest();
-        let region = &self.inner.config.node.region;
-        let partitions = |layout: &Layout| -> Vec<PartitionView> {
-            let settings = &layout.spec().default_bucket;
-            let owners = |partition| {
-                let list = layout.preference_list(region, partition, settings).into_iter();
-                list.map(|index| layout.member(index).name.clone()).collect()
-            };
-            let all = layout.grid().partitions();
-            all.map(|partition| PartitionView { id: partition.0, owners: owners(partition) }).collect()
-        };
-        let newest = partitions(layout);
-        let older = snapshot.chain.live().iter().rev().skip(1).map(|older| OlderRing {
-            version: older.version(),
-            hash: older.hash().to_string(),
-            partitions: partitions(older).into_iter().filter(|at| newest[at.id as usize] != *at).collect(),
-        });
-        RingView {
-            version: layout.version(),
-            hash: layout.hash().to_string(),
-            live: snapshot.live(),
-            q: layout.grid().q(),
-            members: layout.members().iter().map(|member| member.name.clone()).collect(),
-            older: older.collect(),
-            partitions: newest,
-        }
+        self.inner.inspector.ring()
     }
 
     fn ready(&self) -> Result<(), String> {
@@ -137,8 +77,7 @@ impl NodeView for Node {
     }
 
     fn region_of(&self, name: &str) -> Option<String> {
-        let layout = self.inner.layout_manager.newest()?;
-        layout.members().iter().find(|member| member.name == name).map(|member| member.region.clone())
+        self.inner.inspector.region_of(name)
     }
 
     fn staleness_view(&self) -> StalenessView {
@@ -146,11 +85,14 @@ impl NodeView for Node {
     }
 
     fn nodes_view(&self, timeout: Duration) -> BoxFuture<'_, NodesView> {
-        Box::pin(self.collect_reports(timeout))
+        Box::pin(self.inner.inspector.collect_reports(|| report_of(self), timeout))
     }
 
     fn replicas(&self, id: ObjectId, timeout: Duration) -> BoxFuture<'_, Result<ReplicasView, Error>> {
-        Box::pin(self.read_replicas(id, timeout))
+        Box::pin(async move {
+            self.ensure_serving()?;
+            self.inner.inspector.replicas(id, timeout).await
+        })
     }
 
     fn bucket_admin(&self) -> Option<&dyn BucketAdmin> {
@@ -201,65 +143,11 @@ impl NodeView for Node {
     }
 }
 
-impl Node {
-    pub(super) fn member_state(&self, member: &Member, partition: Option<crate::types::PartitionId>) -> String {
-        let me = self.inner.replica.identity().store();
-        let health = self.inner.replica.health();
-        if member.store == me {
-            let syncing = match partition {
-                Some(partition) => !health.is_synced(partition),
-                None => !health.unsynced().is_empty(),
-            };
-            return if syncing { "syncing" } else { "up" }.into();
-        }
-        if self.inner.peers.up().is_up(member.store) { "up" } else { "down" }.into()
-    }
-
-    /// Returns the client address that the member last advertised, which may differ from the one in the layout.
-    pub(super) fn client_address(&self, member: &Member) -> String {
-        let own = Some(self.inner.peers.hello()).filter(|hello| hello.store == member.store);
-        let hello = own.or_else(|| self.inner.peers.up().get(member.store)?.hello.clone());
-        hello
-            .map(|hello| hello.client_address.clone())
-            .or_else(|| self.gossip_state().of(member.node)?.client_address.clone())
-            .unwrap_or_else(|| member.client_address.clone())
-    }
-
-    fn member_view(&self, layout: &Layout, member: &Member) -> MemberView {
-        let up = self.inner.peers.up();
-        let status = up.get(member.store);
-        let clock = &self.inner.env.clock;
-        let since = status.map(|status| {
-            let ago = clock.now().since(status.since);
-            let ago = u64::try_from(ago.as_millis()).unwrap_or(0);
-            date::rfc3339(Wall(clock.wall().0.saturating_sub(ago)))
-        });
-        let hello = status.and_then(|status| status.hello.as_ref());
-        let gossip = self.gossip_state();
-        let metadata = gossip.of(member.node);
-        let me = self.inner.replica.identity();
-        // Prefer the handshake's incarnation, which is more recent than gossip.
-        let (incarnation, known) = if member.store == me.store() {
-            (Some(me.incarnation()), layout.version())
-        } else {
-            let known = metadata.and_then(|metadata| metadata.head.as_ref()).map_or(0, |head| head.version);
-            (hello.map(|hello| hello.incarnation).or(metadata.and_then(|metadata| metadata.incarnation)), known)
-        };
-        MemberView {
-            id: member.node.to_string(),
-            name: member.name.clone(),
-            incarnation: incarnation.map(|incarnation| format!("{:032x}", incarnation.0)),
-            addresses: Addresses { client: self.client_address(member), peer: self.inner.peers.address_of(member) },
-            region: member.region.clone(),
-            zone: member.zone.clone(),
-            weight: member.weight,
-            state: self.member_state(member, None),
-            // Round to two decimals for readability and stable comparisons.
-            phi: self.inner.peers.phi(member.store).map(|phi| (phi * 100.0).round() / 100.0),
-            since,
-            layout: known,
-        }
-    }
+/// Returns the node's report for the web console.
+pub(super) fn report_of(node: &Node) -> NodeReport {
+    let (metrics, staleness) = (node.metrics_text(), node.summarize_staleness());
+    let warnings = node.health_warnings(node.inner.layout_manager.newest().as_ref());
+    build_report(&metrics, &staleness, warnings, node.faults())
 }
 
 /// Copies the transport's counters into the metrics.

@@ -26,7 +26,8 @@ const PURE: &[&str] = &[
     "snapshot",
 ];
 /// Modules that perform I/O, lowest first. Each may import the ones before it.
-const SHELL: &[&str] = &["replica", "peers", "cluster", "repair", "coordinator", "cache", "watch", "feed", "node"];
+const SHELL: &[&str] =
+    &["replica", "peers", "cluster", "repair", "coordinator", "cache", "watch", "feed", "inspect", "node"];
 /// Modules that every [`SHELL`] module may import.
 const BELOW_SHELL: &[&str] = &[
     "types",
@@ -651,6 +652,7 @@ fn layering_violations_are_detected() {
         ("cluster/mod.rs", "use crate::repair::Hints;"),
         ("coordinator/mod.rs", "use crate::node::Node;"),
         ("feed/page.rs", "use crate::node::Node;"),
+        ("inspect/reports.rs", "use crate::node::Node;"),
         ("http/mod.rs", "use crate::node::Node;"),
         ("listener/access.rs", "use crate::http::Api;"),
         ("listener/accept.rs", "use crate::node::Node;"),

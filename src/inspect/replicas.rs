@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::inspector::Inspector;
 use crate::causality::decode_object;
 use crate::kv::admin::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};
 use crate::kv::wire::EnvelopeSibling;
 use crate::kv::{Error, ErrorCode, SiblingView, views};
-use crate::node::Node;
 use crate::replica::Place;
 use crate::ring::{Layout, Member};
 use crate::transport::messages::{CopyStatus, Read, ReplyBody, RequestBody, Target};
@@ -18,29 +18,29 @@ use crate::types::ObjectId;
 const MAX_SIBLINGS: usize = 16;
 const MAX_VALUE_BYTES: usize = 1024;
 
-impl Node {
-    pub(super) async fn read_replicas(&self, id: ObjectId, timeout: Duration) -> Result<ReplicasView, Error> {
-        self.ensure_serving()?;
-        let Some(layout) = self.inner.layout_manager.newest() else {
+impl Inspector {
+    /// Reads each owner's copy, waiting at most `timeout`.
+    pub(crate) async fn replicas(&self, id: ObjectId, timeout: Duration) -> Result<ReplicasView, Error> {
+        let Some(layout) = self.layout_manager.newest() else {
             return Err(Error::refused(ErrorCode::NotServing, "this node is not in a cluster yet"));
         };
-        if self.inner.cache.bucket(&id.bucket).is_some() {
+        if self.cache.bucket(&id.bucket).is_some() {
             let detail = format!("bucket {} is a cache, which stores no replicas", id.bucket);
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
         let (partition, settings) = (layout.partition(id.token()), layout.settings(&id.bucket));
-        let owners = layout.preference_list(&self.inner.config.node.region, partition, settings);
+        let owners = layout.preference_list(&self.region, partition, settings);
         let copies = owners.into_iter().map(|owner| self.copy_of(layout.member(owner), &layout, &id, timeout));
         Ok(ReplicasView { replicas: join_all(copies).await })
     }
 
     async fn copy_of(&self, owner: &Member, layout: &Layout, id: &ObjectId, timeout: Duration) -> ReplicaCopy {
-        let record = self.inner.env.timeout(timeout, self.fetch_record(owner, layout, id, timeout)).await;
+        let record = self.env.timeout(timeout, self.fetch_record(owner, layout, id, timeout)).await;
         let object = record
             .unwrap_or(Err(CopyState::Unreachable))
             .and_then(|record| decode_object(record).map_err(|_| CopyState::Failed));
         let siblings =
-            object.as_ref().map_or_else(|_| Vec::new(), |object| views(object, self.inner.peers.corrected_wall_time()));
+            object.as_ref().map_or_else(|_| Vec::new(), |object| views(object, self.peers.corrected_wall_time()));
         ReplicaCopy {
             node: owner.name.clone(),
             region: owner.region.clone(),
@@ -64,17 +64,17 @@ impl Node {
         id: &ObjectId,
         timeout: Duration,
     ) -> Result<Bytes, CopyState> {
-        let (inner, generation) = (&self.inner, layout.settings(&id.bucket).generation);
-        if owner.store == inner.replica.identity().store() {
-            let record = inner.replica.read_for_recovery(Place::of(layout.grid(), id, generation)).await;
+        let generation = layout.settings(&id.bucket).generation;
+        if owner.store == self.replica.identity().store() {
+            let record = self.replica.read_for_recovery(Place::of(layout.grid(), id, generation)).await;
             return record.map_err(|_| CopyState::Failed)?.ok_or(CopyState::Missing);
         }
-        if !inner.peers.up().is_up(owner.store) {
+        if !self.peers.up().is_up(owner.store) {
             return Err(CopyState::Unreachable);
         }
         let target = Target { bucket: id.bucket.to_string(), generation, key: id.key.as_bytes().clone() };
         let read = RequestBody::Read(Read { target, have: None, to_mend: true });
-        let reply = inner.peers.call(owner.store, read, 0, timeout).await.map_err(|_| CopyState::Unreachable)?;
+        let reply = self.peers.call(owner.store, read, 0, timeout).await.map_err(|_| CopyState::Unreachable)?;
         match reply.tell {
             Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Nothing => Err(CopyState::Missing),
             Some(ReplyBody::Copy(copy)) => copy.record.ok_or(CopyState::Failed),

@@ -5,8 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use crate::kv::admin::{LatencyBucket, NodeEntry, NodeReport, NodeView, NodesView, RequestCounts};
-use crate::node::Node;
+use super::inspector::Inspector;
+use crate::kv::admin::{
+    FaultView, HealthWarning, LatencyBucket, NodeEntry, NodeReport, NodesView, RequestCounts, StalenessView,
+};
 use crate::ring::Member;
 use crate::transport::messages::extension::Extension;
 
@@ -25,53 +27,59 @@ impl Extension for ReportRequest {
     type Reply = ReportReply;
 }
 
-impl Node {
+impl Inspector {
     /// Answers other members' requests for this node's report.
     #[cfg(feature = "http")]
-    pub(in crate::node) fn serve_reports(&self) {
-        self.inner.peers.register(self.clone(), |node, _, _: ReportRequest| async move {
-            ReportReply { json: serde_json::to_vec(&node.report()).unwrap_or_default().into() }
+    pub(crate) fn serve_reports(&self, own_report: impl Fn() -> NodeReport + Clone + Send + Sync + 'static) {
+        self.peers.register(own_report, |own_report, _, _: ReportRequest| async move {
+            ReportReply { json: serde_json::to_vec(&own_report()).unwrap_or_default().into() }
         });
     }
 
-    pub(super) async fn collect_reports(&self, timeout: Duration) -> NodesView {
-        let Some(layout) = self.inner.layout_manager.newest() else { return NodesView::default() };
-        NodesView { nodes: join_all(layout.members().iter().map(|member| self.entry_of(member, timeout))).await }
+    /// Collects a report from every member that responds within `timeout`.
+    pub(crate) async fn collect_reports(&self, own_report: impl Fn() -> NodeReport, timeout: Duration) -> NodesView {
+        let Some(layout) = self.layout_manager.newest() else { return NodesView::default() };
+        let entries = layout.members().iter().map(|member| self.entry_of(member, &own_report, timeout));
+        NodesView { nodes: join_all(entries).await }
     }
 
-    async fn entry_of(&self, member: &Member, timeout: Duration) -> NodeEntry {
-        let (name, peers) = (member.name.clone(), &self.inner.peers);
-        if member.store == self.inner.replica.identity().store() {
-            return NodeEntry { name, version: Some(env!("CARGO_PKG_VERSION").into()), report: Some(self.report()) };
+    async fn entry_of(&self, member: &Member, own_report: &impl Fn() -> NodeReport, timeout: Duration) -> NodeEntry {
+        let (name, peers) = (member.name.clone(), &self.peers);
+        if member.store == self.replica.identity().store() {
+            return NodeEntry { name, version: Some(env!("CARGO_PKG_VERSION").into()), report: Some(own_report()) };
         }
         let reply = match peers.up().is_up(member.store) && peers.may_support::<ReportRequest>(member.store) {
             true => peers.send(member.store, &ReportRequest {}, timeout).await.ok(),
             false => None,
         };
-        let version = self.gossip_state().of(member.node).and_then(|metadata| metadata.software.clone());
+        let version = self.gossiper.snapshot().of(member.node).and_then(|metadata| metadata.software.clone());
         NodeEntry { name, version, report: reply.and_then(|reply| serde_json::from_slice(&reply.json).ok()) }
     }
+}
 
-    fn report(&self) -> NodeReport {
-        // The metrics library exposes the buckets of a histogram only as text.
-        let text = self.metrics_text();
-        let metrics = Samples::parse(&text);
-        let staleness = self.summarize_staleness();
-        NodeReport {
-            disk_size_bytes: metrics.sum("disk_size_bytes", ""),
-            disk_free_bytes: metrics.sum("disk_free_bytes", ""),
-            data_bytes: metrics.sum("store_table_bytes", "") + metrics.sum("store_buffer_bytes", ""),
-            reads: metrics.requests("read"),
-            writes: metrics.requests("write"),
-            hints: metrics.sum("hints_waiting_keys", ""),
-            read_repairs: metrics.sum("read_repairs_total", ""),
-            staleness_sample: staleness.sample_rate,
-            sampled_reads: staleness.total.sampled,
-            stale_reads: staleness.total.stale,
-            partitions_to_receive: metrics.sum("transfer_partitions_left", ""),
-            warnings: self.health_warnings(self.inner.layout_manager.newest().as_ref()),
-            faults: self.faults(),
-        }
+/// Builds a node's report. It takes the metrics as text, the only form in which their library exposes the buckets of a
+/// histogram.
+pub(crate) fn build_report(
+    metrics_text: &str,
+    staleness: &StalenessView,
+    warnings: Vec<HealthWarning>,
+    faults: Option<Vec<FaultView>>,
+) -> NodeReport {
+    let metrics = Samples::parse(metrics_text);
+    NodeReport {
+        disk_size_bytes: metrics.sum("disk_size_bytes", ""),
+        disk_free_bytes: metrics.sum("disk_free_bytes", ""),
+        data_bytes: metrics.sum("store_table_bytes", "") + metrics.sum("store_buffer_bytes", ""),
+        reads: metrics.requests("read"),
+        writes: metrics.requests("write"),
+        hints: metrics.sum("hints_waiting_keys", ""),
+        read_repairs: metrics.sum("read_repairs_total", ""),
+        staleness_sample: staleness.sample_rate,
+        sampled_reads: staleness.total.sampled,
+        stale_reads: staleness.total.stale,
+        partitions_to_receive: metrics.sum("transfer_partitions_left", ""),
+        warnings,
+        faults,
     }
 }
 
