@@ -46,7 +46,8 @@ pub(crate) async fn run(options: &Options, baseline: &Path, parts: &[Part], repo
     }
     let header = "Request | Version | Per second | CPU (µs) | CPU ratio | p99 (ms) | p99 ratio | \
                   KiB read from disk | Peak MiB per node | Errors";
-    report.section("release", &[table(header, comparison.rows)], None)
+    report.print(&[table(header, comparison.rows)]);
+    Ok(())
 }
 
 impl Comparison<'_> {

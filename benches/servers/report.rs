@@ -46,11 +46,17 @@ impl Report {
         result.ok()
     }
 
+    /// Prints results, with the build and the machine. Returns the results alone, because the page states those once.
+    pub(crate) fn print(&self, blocks: &[String]) -> String {
+        let blocks: Vec<&str> = blocks.iter().map(String::as_str).filter(|block| !block.is_empty()).collect();
+        let body = blocks.join("\n\n");
+        println!("\n{body}\n\n{}\n", self.setup);
+        body
+    }
+
     /// Prints a section and, if the run has a page, writes it there below its chart.
     pub(crate) fn section(&self, name: &str, blocks: &[String], svg: Option<String>) -> Result<()> {
-        let blocks: Vec<&str> = blocks.iter().map(String::as_str).filter(|block| !block.is_empty()).collect();
-        let mut body = format!("{}\n\n{}", blocks.join("\n\n"), self.setup);
-        println!("\n{body}\n");
+        let mut body = self.print(blocks);
         let Some(page) = &self.page else { return Ok(()) };
         if let Some(svg) = svg {
             let file = format!("performance-{name}.svg");

@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::ValueEnum;
 use tokio::time::{Instant, sleep_until};
 
-use crate::chart::{self, Bar, Panel};
 use crate::cluster::Cluster;
 use crate::load::Load;
 use crate::measurement::Measurement;
@@ -63,7 +62,8 @@ async fn more_nodes(options: &Options, report: &mut Report) -> Result<()> {
     let keys = if options.quick { 1_000 } else { 24_000 };
     let cases = [3, 6, 12].map(|nodes| Case { label: format!("{nodes} nodes"), nodes, keys, setting: None });
     let Some(rows) = report.check("nodes", measure(options, &cases).await) else { return Ok(()) };
-    report.section("nodes", &[cost_table(&rows)], Some(cost_chart(&rows)?))
+    report.print(&[cost_table(&rows)]);
+    Ok(())
 }
 
 async fn little_memory(options: &Options, report: &mut Report) -> Result<()> {
@@ -122,17 +122,4 @@ fn cost_table(rows: &[Row]) -> String {
         format!("{label} | {} | {} | {storage} | {}", costs(puts), costs(gets), puts.errors + gets.errors)
     });
     table(header, lines)
-}
-
-fn cost_chart(rows: &[Row]) -> Result<String> {
-    let panel = |title: &str, value: fn(&Row) -> f64| Panel {
-        title: title.into(),
-        bars: rows.iter().map(|row| Bar { label: row.label.clone(), value: value(row), highlighted: true }).collect(),
-    };
-    let panels = [
-        panel("PUT CPU (µs)", |row| row.puts.cpu_micros()),
-        panel("GET CPU (µs)", |row| row.gets.cpu_micros()),
-        panel("Write amplification", Row::write_amplification),
-    ];
-    chart::render("Cost per request (lower is better)", &panels, panels.len())
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 use super::subject::{Outcome, Sample, System, total};
 use super::{KILL_RATE, Schedule};
 use crate::Result;
-use crate::chart::{self, Bar, Line, Panel};
+use crate::chart::{self, Line};
 use crate::measurement::Measurement;
 use crate::report::{Report, number, table};
 
 #[derive(Default)]
 pub(super) struct Results {
     rows: Vec<String>,
-    panels: Vec<Panel>,
+    has_result: bool,
     /// The warm-ups that reached their time limit.
     pub(super) unsteady: Vec<String>,
     kill_rows: Vec<String>,
@@ -21,7 +21,7 @@ pub(super) struct Results {
 }
 
 impl Results {
-    /// Adds a row, for which `None` means that the case failed. The systems of one case must follow each other.
+    /// Adds a row, for which `None` means that the case failed.
     pub(super) fn add_case(&mut self, case: &str, system: System, outcome: Option<Outcome>) {
         let Some(Outcome { total, jit_seconds, peak_resident_mib }) = outcome else {
             return self.rows.push(format!("{case} | {} | failed | | | | |", system.name()));
@@ -33,14 +33,7 @@ impl Results {
         let row = format!("{case} | {} | {} | {}", system.name(), figures.join(" | "), total.errors);
         eprintln!("| {row} |");
         self.rows.push(row);
-        let mut panel =
-            self.panels.pop_if(|last| last.title == case).unwrap_or(Panel { title: case.into(), bars: Vec::new() });
-        panel.bars.push(Bar {
-            label: system.name().into(),
-            value: per_cpu_second,
-            highlighted: system == System::Quorate,
-        });
-        self.panels.push(panel);
+        self.has_result = true;
     }
 
     pub(super) fn add_kill(&mut self, system: System, samples: &[Sample], schedule: Schedule) {
@@ -59,7 +52,7 @@ impl Results {
     }
 
     pub(super) fn publish(self, report: &Report, schedule: Schedule, version: &str) -> Result<()> {
-        if self.panels.is_empty() {
+        if !self.has_result {
             return Err("no case of the comparison with Cassandra succeeded".into());
         }
         let header = "Case | System | Requests/s | Requests per CPU second | JIT share of CPU (%) | p99 (ms) | \
@@ -68,8 +61,7 @@ impl Results {
         if !self.unsteady.is_empty() {
             notes += &format!(" The warm-up reached its time limit for {}.", self.unsteady.join(", "));
         }
-        let bars = chart::render("Requests per server CPU second (higher is better)", &self.panels, 3)?;
-        report.section("cassandra", &[table(header, self.rows.iter().cloned()), notes], Some(bars))?;
+        report.print(&[table(header, self.rows.iter().cloned()), notes]);
 
         let title = format!("{KILL_RATE} requests per second; a node is killed at {} s", schedule.kill_after.as_secs());
         let panels = [
