@@ -8,6 +8,10 @@ pub mod bugs;
 #[cfg(feature = "cli")]
 pub(crate) mod ordered;
 pub mod rare_paths;
+#[cfg(feature = "unstable")]
+pub mod unstable;
+#[cfg(not(feature = "unstable"))]
+pub(crate) mod unstable;
 
 use std::future::Future;
 use std::pin::{Pin, pin};

@@ -2,7 +2,7 @@
 //!
 //! A test passes one constant to [`Buggify::breaking`](super::Buggify::breaking), and the affected code asks
 //! [`Buggify::breaks`](super::Buggify::breaks). Production nodes enable none. The string values are opaque keys that
-//! released programs may pass, so they must not change.
+//! released programs may pass, so they must not change. Add new bugs to `env::unstable`.
 
 // Quorums during layout changes
 

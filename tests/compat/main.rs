@@ -9,7 +9,11 @@ mod support;
 mod api_0_1_0;
 #[rustfmt::skip]
 mod api_0_2_0;
+#[rustfmt::skip]
+mod api_0_3_0;
 mod cache_upgrade;
+mod format_2_data;
+mod format_2_upgrade;
 mod rolling_upgrade;
 mod stored_data;
 mod token_file;
@@ -18,6 +22,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use reqwest::{Method, RequestBuilder, Response};
+use serde_json::Value;
+use support::redis::Connection;
 use support::server::Server;
 use tempfile::TempDir;
 
@@ -25,6 +31,7 @@ use tempfile::TempDir;
 enum Release {
     V0_1_0,
     V0_2_0,
+    V0_3_0,
 }
 
 impl Release {
@@ -32,11 +39,17 @@ impl Release {
         match self {
             Self::V0_1_0 => "0.1.0",
             Self::V0_2_0 => "0.2.0",
+            Self::V0_3_0 => "0.3.0",
         }
     }
 
     fn has_caches_and_token_files(self) -> bool {
         self >= Self::V0_2_0
+    }
+
+    /// Returns whether the release has linearizable and mergeable buckets, change feeds and the Redis listener.
+    fn has_format_2(self) -> bool {
+        self >= Self::V0_3_0
     }
 
     /// Returns the path of the release's binary, which `scripts/test-upgrade` builds.
@@ -73,6 +86,24 @@ async fn send(request: RequestBuilder) -> Response {
     let response = request.send().await.unwrap();
     assert!(response.status().is_success(), "{}: {:?}", response.url().clone(), response.text().await);
     response
+}
+
+/// Sends a request that must succeed, and parses its response.
+async fn send_for_json(request: RequestBuilder) -> Value {
+    serde_json::from_slice(&send(request).await.bytes().await.unwrap()).unwrap()
+}
+
+/// Gives each node a Redis listener from its next start on.
+fn enable_redis(servers: &mut [Server]) {
+    for server in servers {
+        server.set("node.redis_listen", &support::ports::free_addresses(1)[0]);
+    }
+}
+
+/// Connects to the listener that [`enable_redis`] configured.
+async fn connect_redis(server: &Server) -> Connection {
+    let address = server.flags.iter().find_map(|flag| flag.strip_prefix("--set=node.redis_listen="));
+    Connection::open(address.unwrap()).await.unwrap()
 }
 
 /// Runs a command and returns its stdout. Panics with its output if it fails.

@@ -10,8 +10,9 @@ use quorate::{
 };
 
 use crate::cache_upgrade::Caches;
+use crate::format_2_upgrade::Format2;
 use crate::support::server::{Server, pause, start_all};
-use crate::{Release, run_cli};
+use crate::{Release, enable_redis, run_cli};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of writes to wait for in each state of the cluster.
@@ -71,18 +72,31 @@ async fn rolling_upgrade_from_0_2_0_fails_no_request_and_keeps_caches_current() 
     upgrade_from(Release::V0_2_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binary: scripts/test-upgrade"]
+async fn rolling_upgrade_from_0_3_0_fails_no_request_in_any_kind_of_bucket() {
+    upgrade_from(Release::V0_3_0).await;
+}
+
 async fn upgrade_from(release: Release) {
     let root = tempfile::tempdir().unwrap();
     let mut servers = Server::cluster(3, root.path());
     servers.iter_mut().for_each(|server| server.binary = release.binary());
+    if release.has_format_2() {
+        enable_redis(&mut servers);
+    }
     start_all(&mut servers).await;
+    let mut format_2 = if release.has_format_2() { Some(Format2::create(&servers[0]).await) } else { None };
     let mut caches = release.has_caches_and_token_files().then(|| Caches::create(&servers[0]));
-    let mut check_caches = async |servers: &[Server], stage: String| {
+    let mut check_buckets = async |servers: &[Server], stage: String| {
         if let Some(caches) = &mut caches {
             caches.check(servers, &stage).await;
         }
+        if let Some(format_2) = &mut format_2 {
+            format_2.check(servers, &stage).await;
+        }
     };
-    check_caches(&servers, "no node upgraded".into()).await;
+    check_buckets(&servers, "no node upgraded".into()).await;
 
     // Each client prefers a different node, so both versions coordinate requests.
     let load = Arc::new(Load::default());
@@ -98,7 +112,7 @@ async fn upgrade_from(release: Release) {
         load.wait_for_more_writes().await;
         assert!(servers[index].terminate().success());
         load.wait_for_more_writes().await;
-        check_caches(&servers, format!("n{} stopped", index + 1)).await;
+        check_buckets(&servers, format!("n{} stopped", index + 1)).await;
         servers[index].binary = env!("CARGO_BIN_EXE_quorate").into();
         servers[index].start();
         assert_eq!(servers[index].wait_until_ready().await, "ok\n");
@@ -107,8 +121,8 @@ async fn upgrade_from(release: Release) {
             assert!(status.members.iter().all(|member| member.state == "up"), "ready too early: {status:?}");
             run_cli(server, "hints wait --timeout 60s");
         }
-        check_caches(&servers, format!("n{} upgraded", index + 1)).await;
-        if index + 1 < servers.len() {
+        check_buckets(&servers, format!("n{} upgraded", index + 1)).await;
+        if index + 1 < servers.len() && !release.has_format_2() {
             for mode in NEW_MODES {
                 let refusal = create_bucket(&servers[index], mode).await.unwrap_err().to_string();
                 assert!(refusal.contains(&format!("runs a release without mode={mode}")), "{refusal}");
@@ -123,7 +137,7 @@ async fn upgrade_from(release: Release) {
     load.stop.store(true, Ordering::Relaxed);
     clients.join_all().await;
 
-    // The cluster has no bucket with a new mode, so the release can still open its data.
+    // The cluster has no kind of bucket that the release lacks, so the release can still open its data.
     assert!(servers[0].terminate().success());
     servers[0].binary = release.binary();
     servers[0].start();
@@ -131,6 +145,7 @@ async fn upgrade_from(release: Release) {
         server.wait_until_up(servers.len()).await;
     }
     servers[0].wait_until_ready().await;
+    check_buckets(&servers, "n1 downgraded".into()).await;
 
     let (writes, client) = (load.writes.load(Ordering::Relaxed), servers[0].client());
     for n in 0..writes {

@@ -2,7 +2,7 @@
 //!
 //! A fixture holds three data directories, each with its part of a snapshot, and the responses that the release gave
 //! for every key. `n1` was killed with hints pending for `n3`; the other two were stopped cleanly. From 0.2.0 on, it
-//! also has cache buckets and a token file.
+//! also has cache buckets and a token file, and from 0.3.0 on the records of [`format_2_data`].
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 use tempfile::TempDir;
 
 use crate::support::server::{Server, pause, start_all};
-use crate::{Release, api_request, request, run, run_cli, send, token_file};
+use crate::{Release, api_request, enable_redis, format_2_data, request, run, run_cli, send, token_file};
 
 /// Each cache bucket's name and settings.
 const CACHES: [(&str, &str); 2] = [
@@ -34,6 +34,7 @@ fn cluster(root: &Path) -> Vec<Server> {
         server.set("cluster.partitions", "64");
         server.set("node.timeout", "10s");
     }
+    enable_redis(&mut servers);
     servers
 }
 
@@ -42,6 +43,7 @@ fn cluster_on_recorded_ports(release: Release, root: &Path) -> Vec<Server> {
     let ports = match release {
         Release::V0_1_0 => [7942, 7952, 7962],
         Release::V0_2_0 => [7972, 7982, 7992],
+        Release::V0_3_0 => [7943, 7953, 7963],
     };
     let mut servers = cluster(root);
     for (server, port) in servers.iter_mut().zip(ports) {
@@ -122,6 +124,11 @@ async fn data_directories_hints_contexts_and_caches_of_0_2_0_still_work() {
     open_data_directories(Release::V0_2_0).await;
 }
 
+#[tokio::test]
+async fn data_directories_bucket_kinds_redis_types_and_cursors_of_0_3_0_still_work() {
+    open_data_directories(Release::V0_3_0).await;
+}
+
 async fn open_data_directories(release: Release) {
     let (root, expected) = unpack(release);
     let mut servers = cluster_on_recorded_ports(release, root.path());
@@ -137,6 +144,10 @@ async fn open_data_directories(release: Release) {
     assert_contents(&servers, &expected).await;
     if release.has_caches_and_token_files() {
         assert_caches(&servers, root.path()).await;
+    }
+    if release.has_format_2() {
+        format_2_data::assert_values(&servers).await;
+        format_2_data::assert_client_tokens(&servers, root.path()).await;
     }
 
     let (response, floor) = &expected["plain/siblings"];
@@ -157,6 +168,11 @@ async fn snapshot_of_0_2_0_restores_completely() {
     restore_snapshot(Release::V0_2_0).await;
 }
 
+#[tokio::test]
+async fn snapshot_of_0_3_0_restores_completely() {
+    restore_snapshot(Release::V0_3_0).await;
+}
+
 async fn restore_snapshot(release: Release) {
     let (root, mut expected) = unpack(release);
     expected.remove(HINTED).unwrap();
@@ -175,6 +191,9 @@ async fn restore_snapshot(release: Release) {
     assert_contents(&servers, &expected).await;
     if release.has_caches_and_token_files() {
         assert_caches(&servers, root.path()).await;
+    }
+    if release.has_format_2() {
+        format_2_data::assert_values(&servers).await;
     }
 }
 
@@ -212,10 +231,21 @@ async fn write_fixture_0_2_0() {
     write_fixture(Release::V0_2_0).await;
 }
 
+#[tokio::test]
+#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.3.0"]
+async fn write_fixture_0_3_0() {
+    write_fixture(Release::V0_3_0).await;
+}
+
 async fn write_fixture(release: Release) {
     let root = tempfile::tempdir().unwrap();
     let mut servers = cluster_on_recorded_ports(release, root.path());
-    servers.iter_mut().for_each(|server| server.binary = release.binary());
+    for server in &mut servers {
+        server.binary = release.binary();
+        if !release.has_format_2() {
+            server.flags.retain(|flag| !flag.contains("node.redis_listen"));
+        }
+    }
     start_all(&mut servers).await;
     let mut keys = write_sample_records(&servers[0]).await;
     if release.has_caches_and_token_files() {
@@ -225,6 +255,10 @@ async fn write_fixture(release: Release) {
             std::fs::write(root.path().join(format!("{bucket}.json")), reported).unwrap();
         }
         token_file::write(release, root.path());
+    }
+    if release.has_format_2() {
+        format_2_data::write(&servers[0], root.path()).await;
+        format_2_data::assert_values(&servers).await;
     }
     run_cli(&servers[0], "snapshot create --name fixture");
 

@@ -24,7 +24,16 @@ pub(crate) fn write(release: Release, root: &Path) {
 
 #[tokio::test]
 async fn token_file_of_0_2_0_grants_the_same_rights() {
-    let root = Release::V0_2_0.unpack_fixture();
+    assert_rights(Release::V0_2_0).await;
+}
+
+#[tokio::test]
+async fn token_file_of_0_3_0_grants_the_same_rights() {
+    assert_rights(Release::V0_3_0).await;
+}
+
+async fn assert_rights(release: Release) {
+    let root = release.unpack_fixture();
     let mut server = Server::fresh(root.path(), "secured", &[]);
     server.set("node.access.tokens_file", root.path().join("tokens").to_str().unwrap());
     server.set("node.timeout", "10s");

@@ -217,6 +217,16 @@ fn scripts_use_strict_mode_and_have_help() {
     }
 }
 
+/// A released constant can never be removed, and only tests use these.
+#[test]
+fn new_injected_bugs_are_in_the_unstable_module() {
+    let released: String = files("tests/compat", ".rs").iter().map(|path| read(path)).collect();
+    let source = read("src/env/bugs.rs");
+    let names = source.lines().filter_map(|line| Some(line.strip_prefix("pub const ")?.split_once(':')?.0));
+    let (old, new): (Vec<_>, Vec<_>) = names.partition(|name| released.contains(&format!("q::env::bugs::{name} as _")));
+    assert!(!old.is_empty() && new.is_empty(), "move {new:?} to src/env/unstable.rs");
+}
+
 // -- Dependencies ----------------------------------------------------------------------------------------------------
 
 /// Returns the names of the dependencies in `Cargo.toml`.

@@ -11,6 +11,7 @@ pub(crate) mod isolation;
 pub(crate) mod ports;
 #[cfg(feature = "cli")]
 pub(crate) mod process;
+pub(crate) mod redis;
 #[cfg(feature = "cli")]
 pub(crate) mod server;
 pub(crate) mod skip;

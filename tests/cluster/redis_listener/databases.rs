@@ -7,7 +7,7 @@ use quorate::options::{ReadOptions, WriteOptions};
 use quorate::{Bucket, Key, Kv, ObjectId};
 use serde_json::json;
 
-use super::client::Connection;
+use super::Connection;
 use super::{cluster, configure, connect};
 use crate::support::cpu;
 use crate::support::embedded::{config, stop, wait_until_all_up};

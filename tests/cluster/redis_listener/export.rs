@@ -1,6 +1,6 @@
 //! Collections survive `quorate export` and `quorate import` exactly.
 
-use super::client::Connection;
+use super::Connection;
 use crate::support::cpu;
 use crate::support::ports::free_addresses;
 use crate::support::process::{quorate, stderr};

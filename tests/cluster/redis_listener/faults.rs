@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::client::Connection;
+use super::Connection;
 use crate::support::ports::free_addresses;
 use crate::support::server::{Server, pause, start_all};
 use crate::support::{cpu, is_full_run};

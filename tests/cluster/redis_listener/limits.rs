@@ -1,6 +1,6 @@
 //! The limits that the Redis listener shares with HTTP.
 
-use super::client::Connection;
+use super::Connection;
 use crate::support::cpu;
 use crate::support::ports::free_addresses;
 use crate::support::server::{Server, start_all};

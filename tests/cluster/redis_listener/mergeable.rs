@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
 
-use super::client::Connection;
+use super::Connection;
 use super::{cluster, configure, connect};
 use crate::support::cpu;
 use crate::support::embedded::stop;

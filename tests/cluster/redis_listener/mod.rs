@@ -1,6 +1,5 @@
 //! The Redis listener on real nodes: connections, databases, pipelines, transactions and faults.
 
-mod client;
 mod connections;
 mod databases;
 mod differential;
@@ -18,7 +17,7 @@ use quorate::{Bucket, Kv, Node};
 
 use crate::support::embedded::{config, wait_until_all_up};
 use crate::support::ports::free_addresses;
-use client::Connection;
+use crate::support::redis::Connection;
 
 /// Starts in-memory nodes with Redis listeners.
 async fn cluster(size: usize, adjust: impl Fn(&mut NodeOptions)) -> Vec<Node> {

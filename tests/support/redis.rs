@@ -5,19 +5,19 @@ use std::io;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpStream, ToSocketAddrs};
 
-pub(super) struct Connection(BufReader<TcpStream>);
+pub(crate) struct Connection(BufReader<TcpStream>);
 
 impl Connection {
-    pub(super) async fn open(address: impl ToSocketAddrs) -> io::Result<Self> {
+    pub(crate) async fn open(address: impl ToSocketAddrs) -> io::Result<Self> {
         Ok(Self(BufReader::new(TcpStream::connect(address).await?)))
     }
 
-    pub(super) async fn send(&mut self, text: &str) -> io::Result<()> {
+    pub(crate) async fn send(&mut self, text: &str) -> io::Result<()> {
         self.0.write_all(text.as_bytes()).await
     }
 
     /// Reads a reply. An error keeps its `-`, a null is `nil`, and an aggregate is `[a, b]`.
-    pub(super) async fn reply(&mut self) -> io::Result<String> {
+    pub(crate) async fn reply(&mut self) -> io::Result<String> {
         let mut line = String::new();
         self.0.read_line(&mut line).await?;
         let (kind, rest) = line.trim_end().split_at_checked(1).ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -41,17 +41,17 @@ impl Connection {
     }
 
     /// Sends an inline command and returns its reply.
-    pub(super) async fn try_call(&mut self, command: &str) -> io::Result<String> {
+    pub(crate) async fn try_call(&mut self, command: &str) -> io::Result<String> {
         self.send(&format!("{command}\r\n")).await?;
         self.reply().await
     }
 
-    pub(super) async fn call(&mut self, command: &str) -> String {
+    pub(crate) async fn call(&mut self, command: &str) -> String {
         self.try_call(command).await.unwrap()
     }
 
     /// Sends the commands as one pipeline and checks each reply. An expected error matches by its start.
-    pub(super) async fn expect(&mut self, steps: &[(&str, &str)]) {
+    pub(crate) async fn expect(&mut self, steps: &[(&str, &str)]) {
         self.send(&steps.iter().map(|(command, _)| format!("{command}\r\n")).collect::<String>()).await.unwrap();
         for (command, expected) in steps {
             let reply = self.reply().await.unwrap();
@@ -61,7 +61,7 @@ impl Connection {
     }
 
     /// Sets a key to a value that is too long for an inline command.
-    pub(super) async fn set_long(&mut self, key: &str, bytes: usize) -> String {
+    pub(crate) async fn set_long(&mut self, key: &str, bytes: usize) -> String {
         let value = "x".repeat(bytes);
         self.try_call(&format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${bytes}\r\n{value}", key.len())).await.unwrap()
     }
