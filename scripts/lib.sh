@@ -285,6 +285,9 @@ prepare() {
   take_over_target
 }
 
+# Keeps the compiler's state for the next edit. That slows a first build, and CI has no next one.
+use_incremental_build() { if [ -z "${CI:-}" ]; then export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1}; fi; }
+
 # CI must not change Cargo.lock; local builds may.
 locked() { if [ -n "${CI:-}" ]; then printf '%s\n' --locked; fi; }
 
@@ -365,7 +368,7 @@ check_format() {
 check_lints() {
   need_component clippy clippy
   # shellcheck disable=SC2046
-  cargo clippy --release $(locked) --all-targets -- -D warnings
+  cargo clippy --release $(locked) --features unstable --all-targets -- -D warnings
   # Also lint the pure-Rust, in-memory build.
   # shellcheck disable=SC2046
   cargo clippy --release $(locked) --no-default-features --all-targets -- -D warnings

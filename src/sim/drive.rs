@@ -224,8 +224,8 @@ impl fmt::Display for Report {
         let seconds = self.options.length.as_secs();
         write!(
             f,
-            "replay: QUORATE_SEED={} QUORATE_VARIETY={:?} QUORATE_SECONDS={seconds} cargo test --release \
-             --no-default-features --features sim --test sim replay -- --nocapture",
+            "replay: QUORATE_SEED={} QUORATE_VARIETY={:?} QUORATE_SECONDS={seconds} scripts/test sim replay \
+             --nocapture",
             self.options.seed, self.options.variety
         )
     }

@@ -1,7 +1,7 @@
 //! Generates the reference pages for settings, metrics, commands, HTTP and Redis, and compares them with the files in
 //! `docs`. To regenerate the files:
 //!
-//!     QUORATE_WRITE_REFERENCE=1 cargo test --release --test repo reference
+//!     QUORATE_WRITE_REFERENCE=1 scripts/test repo reference
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::tools::variable;
 use crate::{read, root, settings};
 
-const REGENERATE: &str = "QUORATE_WRITE_REFERENCE=1 cargo test --release --test repo reference";
+const REGENERATE: &str = "QUORATE_WRITE_REFERENCE=1 scripts/test repo reference";
 
 /// Asserts that a page equals `text`, after overwriting it if `QUORATE_WRITE_REFERENCE` is set.
 pub(crate) fn assert_page_is_current(page: &str, text: &str) {
@@ -175,7 +175,8 @@ fn cli_reference_is_up_to_date() {
     let mut text = note("the output of `--help`");
     text += "# Command line\n\n\
         `quorate` prints data to stdout and diagnostics to stderr, and honours `NO_COLOR`.\n\n\
-        Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 quorum not met, 5 siblings, 6 outcome unknown.\n";
+        Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 quorum not met, 5 siblings, 6 outcome unknown,\n\
+        7 condition failed, 8 lock lost.\n";
     let top = help(&[]);
     text += &format!("\n## quorate\n\n```text\n{top}```\n");
     let commands = subcommands(&top);

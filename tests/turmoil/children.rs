@@ -118,8 +118,5 @@ pub(crate) fn assert_deterministic(job: &str, seed: u64) {
 
 /// Returns the command that reruns this seed.
 pub(crate) fn replay(test: &str, seed: u64) -> String {
-    format!(
-        "replay: QUORATE_SEED={seed} QUORATE_SEEDS=1 cargo test --release --no-default-features --features sim,http \
-         --test turmoil {test}"
-    )
+    format!("replay: QUORATE_SEED={seed} QUORATE_SEEDS=1 scripts/test turmoil {test}")
 }

@@ -4,7 +4,7 @@
 //! runs (`normalize`) and compared with the files in `snapshots`. To regenerate those files (review the diff
 //! afterwards):
 //!
-//!     QUORATE_WRITE_REFERENCE=1 cargo test --release --test cli terminal
+//!     QUORATE_WRITE_REFERENCE=1 scripts/test cli terminal
 
 mod commands;
 mod normalize;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-const REGENERATE: &str = "QUORATE_WRITE_REFERENCE=1 cargo test --release --test cli terminal";
+const REGENERATE: &str = "QUORATE_WRITE_REFERENCE=1 scripts/test cli terminal";
 /// Number of context lines in a diff.
 const CONTEXT_LINES: usize = 3;
 

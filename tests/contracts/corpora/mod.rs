@@ -1,6 +1,6 @@
 //! Replays every fuzz corpus file through its fuzz target.
 //!
-//! To regenerate the seed inputs from real encodings: `QUORATE_WRITE_CORPORA=1 cargo test --test contracts corpora`.
+//! To regenerate the seed inputs from real encodings: `QUORATE_WRITE_CORPORA=1 scripts/test contracts corpora`.
 
 mod resp;
 mod stored;
