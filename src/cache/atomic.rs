@@ -35,7 +35,8 @@ impl Cache {
             return Err(not_atomic_error(&ObjectId::new(bucket.name.clone(), key.clone())));
         }
         let (target, deadline) = (Target::new(bucket, key), self.env.clock.now() + timeout);
-        let owners: Vec<_> = self.local_owners(&target).filter(|owner| !self.contacts.is_unreachable(*owner)).collect();
+        let mut owners = self.ranked_owners(&target);
+        owners.retain(|owner| !self.contacts.is_unreachable(*owner));
         for owner in owners {
             let applied = match owner == self.me {
                 true => Some(self.apply_here(&target, operation, level, deadline).await?),

@@ -132,7 +132,8 @@ impl Cache {
         delivery
     }
 
-    /// Waits until the `required` owners have confirmed, and for the others in this region until `optional_deadline`.
+    /// Waits until the `required` owners have confirmed, and for the others in this region until `optional_deadline`,
+    /// unless they are lagging.
     pub(super) async fn confirm(
         &self,
         target: &Target,
@@ -149,7 +150,10 @@ impl Cache {
             delivery.pending.drain(..).map(|(owner, reply)| async move { (owner, reply.await.is_ok()) }).collect();
         loop {
             let shortfall = required.shortfall(|owner| delivery.confirmed.contains(&owner));
-            if shortfall.is_none() && optional.is_empty() {
+            // Without any confirmation, a lagging owner may be the only one that can keep the write.
+            let is_excused = |owner: &StoreId| !self.is_awaited(*owner) && !delivery.confirmed.is_empty();
+            if shortfall.is_none() && optional.iter().all(is_excused) {
+                optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.marker, owner));
                 return Ok(());
             }
             let until = if shortfall.is_some() { deadline } else { optional_deadline };

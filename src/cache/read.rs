@@ -97,8 +97,7 @@ impl Cache {
             Some(found) if !answer.1.as_ref().is_ok_and(|found| found.entry.is_some()) => (answer.0, Ok(found)),
             _ => answer,
         };
-        let earlier_owners: Vec<_> = self.local_owners(target).take_while(|owner| *owner != self.me).collect();
-        for owner in earlier_owners {
+        for owner in self.ranked_owners(target).into_iter().take_while(|owner| *owner != self.me) {
             if self.contacts.is_unreachable(owner) {
                 continue;
             }

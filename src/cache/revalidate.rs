@@ -92,7 +92,8 @@ impl Cache {
         }
         if self.table.peek(target).is_none() && !self.env.buggify.breaks(bugs::CACHE_MISS_SKIPS_OWNERS) {
             let wait = REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 2);
-            let mut probed = self.probe(target, self.local_owners(target), 0, wait).await;
+            let owners: Vec<_> = self.local_owners(target).filter(|owner| self.is_awaited(*owner)).collect();
+            let mut probed = self.probe(target, owners, 0, wait).await;
             // It is still suspect, because its holder may have missed a write.
             probed.records.pop().and_then(|(_, record)| self.table.adopt(target, record));
         }

@@ -88,7 +88,8 @@ impl Cache {
         // Read before the probe, so that a coordinator that stalls in it does not overtake later writes.
         let started = self.contacts.tick();
         let wait = owner_wait(options.timeout);
-        let mut records = self.probe(target, self.local_owners(target), u64::MAX, wait).await.records;
+        let owners: Vec<_> = self.local_owners(target).filter(|owner| self.is_awaited(*owner)).collect();
+        let mut records = self.probe(target, owners, u64::MAX, wait).await.records;
         let is_retry = request.is_some_and(|id| records.iter().any(|(_, known)| known.requests.contains(&id)))
             && !self.env.buggify.breaks(bugs::CACHE_APPLIES_RETRY);
         if is_retry {

@@ -17,10 +17,11 @@ use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedRead, CoordinatedWrite, ReadRequirements, WritePlan};
 use super::replies::{can_retry_elsewhere, is_layout_mismatch, not_applied_error};
 use super::state::{Coordinator, time_left};
+use super::withdrawal::is_withdrawn;
 use crate::causality::{Supersedes, decode_object, decode_vector, digest_of_record, encode_vector};
 use crate::gc::Epoch;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
-use crate::peers::ExtensionError;
+use crate::peers::{ExtensionError, Rank};
 use crate::quorum::{Explain, Level};
 use crate::replica::ReplicaError;
 use crate::ring::Member;
@@ -42,9 +43,10 @@ pub(super) struct Distance {
 
 /// Sort key for choosing the owner to forward to; the lowest is tried first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Rank {
+struct Preference {
     /// The owner would reject the write, or may be missing values that the write should supersede.
     is_unsuitable: bool,
+    rank: Rank,
     /// The owner does not serve reads yet and may be missing data.
     is_joining: bool,
     distance: Distance,
@@ -65,9 +67,14 @@ impl Coordinator {
         member.is_some_and(|member| level.selects_same_replicas(&self.inner.region, &member.region))
     }
 
-    /// Returns the owners to forward to, nearest first. For a write, owners whose last heartbeat shows that they can
+    /// Returns the owners to forward to, by rank and then by distance. For a write, owners whose last heartbeat shows that they can
     /// assign versions and have disk space come before the rest.
-    fn forwarding_targets(&self, located: &ObjectRoute, level: Level, write: Option<&WritePlan>) -> Vec<StoreId> {
+    pub(super) fn forwarding_targets(
+        &self,
+        located: &ObjectRoute,
+        level: Level,
+        write: Option<&WritePlan>,
+    ) -> Vec<StoreId> {
         let up = self.inner.peers.up();
         let mut hosts: Vec<_> = located
             .stores()
@@ -79,16 +86,17 @@ impl Coordinator {
                     up.can_coordinate_writes(member.store)
                         && up.accepts_writes(member.store, plan.adds_value() || plan.is_blind_delete())
                 };
-                let rank = Rank {
+                let preference = Preference {
                     is_unsuitable: !write.is_none_or(accepts),
+                    rank: up.rank(member.store),
                     is_joining: !located.route.reads_from(member.store),
                     distance: self.distance(member),
                 };
-                (rank, member.store)
+                (preference, member.store)
             })
             .collect();
         // A stable sort: the order of the preference list breaks ties.
-        hosts.sort_by_key(|(rank, _)| *rank);
+        hosts.sort_by_key(|(preference, _)| *preference);
         hosts.into_iter().map(|(_, store)| store).collect()
     }
 
@@ -187,6 +195,8 @@ impl Coordinator {
         deadline: Mono,
         mut last: Error,
     ) -> Result<CoordinatedWrite, Error> {
+        // The caller retries a withdrawn write, so a later refusal must not hide that.
+        let mut withdrawn = None;
         for &host in hosts {
             let budget = time_left(deadline, self.inner.env.clock.now());
             if budget.is_zero() {
@@ -204,6 +214,9 @@ impl Coordinator {
                         let may_succeed = error.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(error.code);
                         if error.outcome != Outcome::NotApplied || !may_succeed {
                             return Err(error);
+                        }
+                        if is_withdrawn(&error) {
+                            withdrawn = Some(error.clone());
                         }
                         last = error;
                     }
@@ -227,7 +240,7 @@ impl Coordinator {
                 }
             }
         }
-        Err(last)
+        Err(withdrawn.unwrap_or(last))
     }
 
     async fn send_write(
@@ -399,13 +412,14 @@ mod tests {
         let near = Distance { in_another_region: false, in_another_zone: false, median_ms: Some(9) };
         let zone = Distance { in_another_zone: true, median_ms: Some(5), ..near };
         let region = Distance { in_another_region: true, median_ms: Some(1), ..near };
-        let rank = |distance| Rank { is_unsuitable: false, is_joining: false, distance };
+        let rank = |distance| Preference { is_unsuitable: false, rank: Rank::Healthy, is_joining: false, distance };
         let order = [
             rank(near),
             rank(zone),
             rank(region),
-            Rank { is_joining: true, ..rank(near) },
-            Rank { is_unsuitable: true, ..rank(near) },
+            Preference { is_joining: true, ..rank(near) },
+            Preference { rank: Rank::Degraded, ..rank(near) },
+            Preference { is_unsuitable: true, ..rank(near) },
         ];
         assert!(order.is_sorted(), "{order:?}");
     }

@@ -18,6 +18,8 @@ use crate::cluster::LayoutSnapshot;
 use crate::env::{BoxFuture, bugs};
 use crate::gc::Epoch;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
+use crate::membership::degradation::Cause;
+use crate::peers::Rank;
 use crate::quorum::{Explain, GetAction, GetCore, GetFailure, Level, ReadPlan, ReplicaReply, Requirement};
 use crate::replica::{MergeCause, MergeRequest, ReplicaError};
 use crate::transport::messages::gc::GcRequest;
@@ -276,7 +278,9 @@ impl Coordinator {
             _ => requirements.hold.groups().iter().filter(|group| !group.members.contains(&store)).count(),
         };
         let far = |store| (apart(store), !located.route.is_in_region(store, &self.inner.region));
-        let candidates = order_read_candidates(self.inner.me, &located.route.stores, |store| up.is_up(store), far);
+        let candidates = order_read_candidates(self.inner.me, &located.route.stores, |store| up.rank(store), far);
+        // The local replica is the nearest, unless its disk is slow. It then also lacks recent writes.
+        let own = Some(self.inner.me).filter(|me| up.degradation(*me) != Some(Cause::SlowDisk));
         let ReadRequirements { votes, hold, repair, floor } = requirements;
         // Register the open quorum before any replica responds. Only blocking read repair promises that replicas store
         // the result, so only it must delay replica recovery.
@@ -288,7 +292,7 @@ impl Coordinator {
             votes,
             candidates,
             beside: hints.object,
-            own: Some(self.inner.me),
+            own,
             rules: located.rules,
             repair,
             floor,
@@ -331,24 +335,18 @@ impl Coordinator {
     }
 }
 
-/// Orders replicas for a read: up before down, then nearest first, then by store ID, wrapping around from this node's.
+/// Orders replicas for a read: by rank, then nearest first, then by store ID, wrapping around from this node's.
 ///
 /// A node therefore prefers the same neighbour, which batches its requests into fewer socket writes and wakeups. Load
 /// stays even, because each owner is the first choice of one other owner.
 fn order_read_candidates<F: Ord>(
     me: StoreId,
     stores: &[StoreId],
-    is_up: impl Fn(StoreId) -> bool,
+    rank: impl Fn(StoreId) -> Rank,
     far: impl Fn(StoreId) -> F,
 ) -> Vec<StoreId> {
-    let mut candidates = Vec::with_capacity(stores.len());
-    candidates.extend(stores.iter().copied().filter(|store| is_up(*store)));
-    let up = candidates.len();
-    candidates.extend(stores.iter().copied().filter(|store| !is_up(*store)));
-    let (up, down) = candidates.split_at_mut(up);
-    for part in [up, down] {
-        part.sort_unstable_by_key(|store| (far(*store), store.bits().wrapping_sub(me.bits())));
-    }
+    let mut candidates = stores.to_vec();
+    candidates.sort_unstable_by_key(|store| (rank(*store), far(*store), store.bits().wrapping_sub(me.bits())));
     candidates
 }
 
@@ -405,8 +403,8 @@ impl ReadAttempt {
         }
     }
 
-    /// Returns the delay before a hedged request: the highest p95 latency of the other owners. Without samples it is
-    /// half the `timeout`, so that one silent replica cannot fail a read on a quiet node. Returns `None` at level `all`.
+    /// Returns the delay before a hedged request: the highest p95 latency of the other healthy owners. Without samples
+    /// it is half the `timeout`, so that one silent replica cannot fail a read on a quiet node. Returns `None` at level `all`.
     /// Also credits the hedge budget.
     fn hedge_delay(&self, level: Level, timeout: Duration) -> Option<Duration> {
         let inner = &self.coordinator.inner;
@@ -416,7 +414,9 @@ impl ReadAttempt {
             return None;
         }
         // Only owners that count, so that a distant region does not delay the hedge of a local read.
-        let others = self.hold.members().iter().filter(|store| **store != inner.me);
+        let up = inner.peers.up();
+        let others =
+            self.hold.members().iter().filter(|store| **store != inner.me && up.rank(**store) != Rank::Degraded);
         let slowest = others.filter_map(|store| inner.peers.p95(*store)).max();
         Some(slowest.unwrap_or(timeout / 2).max(MIN_HEDGE_DELAY))
     }
@@ -786,6 +786,10 @@ mod tests {
         StoreId::from_bits(number)
     }
 
+    fn down_if(is_down: bool) -> Rank {
+        if is_down { Rank::Down } else { Rank::Healthy }
+    }
+
     #[test]
     fn global_and_regional_quorum_reads_default_to_blocking_repair() {
         let region = |region: &str, from: u128| {
@@ -806,20 +810,24 @@ mod tests {
     fn each_owner_is_the_first_read_choice_of_another_owner() {
         for order in [[7, 40, 900], [900, 7, 40], [40, 900, 7]] {
             let owners = order.map(store);
-            let mut first: Vec<StoreId> =
-                owners.iter().map(|me| order_read_candidates(*me, &owners, |other| other != *me, |_| 0)[0]).collect();
+            let mut first: Vec<StoreId> = owners
+                .iter()
+                .map(|me| order_read_candidates(*me, &owners, |other| down_if(other == *me), |_| 0)[0])
+                .collect();
             first.sort_unstable();
             assert_eq!(first, [7, 40, 900].map(store), "{order:?}");
         }
     }
 
     #[test]
-    fn read_candidates_are_ordered_by_liveness_then_distance() {
+    fn read_candidates_are_ordered_by_rank_then_distance() {
         let owners = [5, 1, 4, 2].map(store);
-        let is_up = |queried: StoreId| ![store(4), store(1)].contains(&queried);
+        let rank = |queried: StoreId| down_if([store(4), store(1)].contains(&queried));
         let far = |queried: StoreId| ![store(2), store(1)].contains(&queried);
-        assert_eq!(order_read_candidates(store(3), &owners, is_up, |_| 0), [5, 2, 4, 1].map(store));
-        assert_eq!(order_read_candidates(store(3), &owners, is_up, far), [2, 5, 1, 4].map(store));
-        assert_eq!(order_read_candidates(store(9), &[], is_up, far), []);
+        assert_eq!(order_read_candidates(store(3), &owners, rank, |_| 0), [5, 2, 4, 1].map(store));
+        assert_eq!(order_read_candidates(store(3), &owners, rank, far), [2, 5, 1, 4].map(store));
+        assert_eq!(order_read_candidates(store(9), &[], rank, far), []);
+        let degraded = |queried: StoreId| if queried == store(2) { Rank::Degraded } else { rank(queried) };
+        assert_eq!(order_read_candidates(store(3), &owners, degraded, far), [5, 2, 1, 4].map(store));
     }
 }

@@ -305,7 +305,8 @@ impl Coordinator {
             keeps_disputed,
         };
         let wanted = PageBounds { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes };
-        let mut core = ListCore::new(rules, wanted, Cover::new(self.inner.me, requirements), grid.q());
+        let cover = Cover::new(self.inner.me, requirements).avoiding(self.inner.peers.up().avoided());
+        let mut core = ListCore::new(rules, wanted, cover, grid.q());
         let (mut pending, mut under): (Pending<StreamReply>, PartitionEpochs) =
             (Pending::new(), PartitionEpochs::default());
         let clock = Arc::clone(&self.inner.env.clock);

@@ -42,6 +42,7 @@ mod service;
 mod sloppy;
 mod staleness;
 mod state;
+mod withdrawal;
 
 pub(crate) use atomic::{AtomicPlan, AtomicResult};
 pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};

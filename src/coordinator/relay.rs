@@ -57,7 +57,9 @@ impl Coordinator {
         let step = |owner, role| RelayStep { owner, role, digest: write.digest, fetch_timeout };
         for region in located.regions().iter().filter(|owners| *owners.region != *self.inner.region) {
             // Owners are in preference order, which spreads the relay's work over the region.
-            let owners: Vec<StoreId> = region.owners.iter().copied().filter(|owner| self.can_relay(*owner)).collect();
+            let mut owners: Vec<StoreId> =
+                region.owners.iter().copied().filter(|owner| self.can_relay(*owner)).collect();
+            owners.sort_by_key(|owner| self.inner.peers.up().rank(*owner));
             let Some((relay, others)) = owners.split_first().filter(|(_, others)| !others.is_empty()) else { continue };
             let fetch = RelayRole::FetchFrom(Bytes::copy_from_slice(relay.as_bytes()));
             steps.push(step(*relay, RelayRole::ShareWith(u32::try_from(others.len()).unwrap_or(u32::MAX))));

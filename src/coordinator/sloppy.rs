@@ -120,7 +120,8 @@ impl Coordinator {
                 && up.can_be_fallback(*store, plan.adds_value())
                 && self.level_means_same_on(&located, plan.w, *store)
         };
-        let hosts: Vec<StoreId> = fallbacks.stores().filter(accepts).collect();
+        let mut hosts: Vec<StoreId> = fallbacks.stores().filter(accepts).collect();
+        hosts.sort_by_key(|store| up.rank(*store));
         if plan.is_blind_delete() && !hosts.is_empty() {
             return Err(self.context_required_error(Some(&last)));
         }

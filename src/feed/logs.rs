@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::round::Placement;
 use crate::env::Env;
-use crate::peers::{Caller, Peers};
+use crate::peers::{Caller, Peers, Rank};
 use crate::replica::Replica;
 use crate::ring::FeedId;
 use crate::transport::messages::changes::{AwaitLog, LogHead, LogPage, ReadLog};
@@ -55,6 +56,17 @@ impl MemberLogs {
         } else {
             LogPage::default()
         }
+    }
+
+    /// Returns the degraded members, unless some partition has no majority without them.
+    pub(super) fn dispensable_members(&self, placement: Placement<'_>) -> Vec<StoreId> {
+        let up = self.peers.up();
+        let degraded: Vec<StoreId> = up.avoided().collect();
+        let has_healthy_majority = |partition| {
+            let owners = placement.owners(partition);
+            2 * owners.iter().filter(|owner| up.rank(**owner) == Rank::Healthy).count() > owners.len()
+        };
+        if !degraded.is_empty() && placement.partitions().all(has_healthy_majority) { degraded } else { Vec::new() }
     }
 
     /// Returns a channel that signals when one of the logs may have grown beyond its offset in `heads`.

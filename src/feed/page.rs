@@ -24,6 +24,8 @@ use crate::types::{Key, Mono, ObjectId, StoreId};
 const CONCURRENT_READS: usize = 32;
 /// Longest time for which a round waits for a member that is considered up.
 const MAX_LOG_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a degraded member, if the healthy ones are a majority of every partition's owners.
+const DEGRADED_LOG_TIMEOUT: Duration = Duration::from_millis(20);
 /// Entries to request from a log in addition to its expected share of a page.
 const SPARE_ENTRIES: usize = 16;
 
@@ -172,7 +174,11 @@ impl PageBuilder<'_> {
 
     async fn read_logs(&self, request_for: impl Fn(StoreId) -> ReadLog) -> Vec<LogPage> {
         let (logs, timeout) = (&self.feeds.logs, (self.time_left() / 2).min(MAX_LOG_TIMEOUT));
-        let read = |store| logs.read(store, ReadLog { feed: self.feed, ..request_for(store) }, timeout);
+        let dispensable = logs.dispensable_members(self.placement);
+        let read = |store| {
+            let timeout = if dispensable.contains(&store) { timeout.min(DEGRADED_LOG_TIMEOUT) } else { timeout };
+            logs.read(store, ReadLog { feed: self.feed, ..request_for(store) }, timeout)
+        };
         join_all(self.placement.members().map(read)).await
     }
 

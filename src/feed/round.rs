@@ -51,7 +51,7 @@ impl Placement<'_> {
     }
 
     /// Returns the owners that reads use.
-    fn owners(&self, partition: PartitionId) -> Vec<StoreId> {
+    pub(super) fn owners(&self, partition: PartitionId) -> Vec<StoreId> {
         let layout = self.snapshot.chain.get(self.snapshot.read_version());
         self.owners_in(layout.unwrap_or(self.snapshot.newest()), partition)
     }

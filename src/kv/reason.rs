@@ -47,6 +47,8 @@ pub enum ErrorReason {
     CursorExpired,
     /// The bucket does not have `changes=true`.
     ChangesDisabled,
+    /// The disks of the owners that could coordinate the write are stalled.
+    DiskStalled,
 }
 
 impl ErrorReason {

@@ -20,7 +20,7 @@
 //! its data directory was rolled back or copied.
 //!
 //! **Failure detection** ([`FailureDetector`]) uses only direct heartbeats, because indirect reports hide broken links
-//! (scylla#8488). Liveness is local and is not gossiped.
+//! (scylla#8488). Liveness is local and is not gossiped. `degradation` finds the nodes that are up but slow.
 //!
 //! This module does no I/O. The caller supplies time and randomness, sends the messages and interprets the values.
 //!
@@ -29,6 +29,7 @@
 
 mod choose;
 mod compat;
+pub(crate) mod degradation;
 mod exchange;
 mod phi;
 mod process_run;

@@ -59,10 +59,12 @@ impl DrainAdmin for Node {
         // A single-node cluster has no remaining quorum to put at risk.
         let live =
             snapshot.iter().flat_map(|snapshot| snapshot.chain.live()).filter(|layout| layout.members().len() > 1);
-        // Exclude draining peers, which are about to stop, and recovering peers, because heartbeats do not report which
-        // of their partitions are unsynced.
+        // Exclude draining peers, which are about to stop, degraded peers, and recovering peers, because heartbeats do
+        // not report which of their partitions are unsynced.
         let stays = |store| {
-            store != me && up.get(store).is_some_and(|peer| peer.up && !peer.mood.draining && !peer.mood.in_doubt)
+            store != me
+                && up.degradation(store).is_none()
+                && up.get(store).is_some_and(|peer| peer.up && !peer.mood.draining && !peer.mood.in_doubt)
         };
         let short = live.flat_map(|layout| unavailable_partitions(layout, stays));
         let mut risks: Vec<String> = short.map(|short| short.to_string()).collect();
@@ -74,6 +76,11 @@ impl DrainAdmin for Node {
             risks.push(format!(
                 "up, but not serving reads for partitions that are still syncing: {names} (see `quorate doctor`)"
             ));
+        }
+        if !risks.is_empty() {
+            let members = snapshot.iter().flat_map(|snapshot| snapshot.newest().members());
+            let degraded = members.filter_map(|member| Some((&member.name, up.degradation(member.store)?)));
+            risks.extend(degraded.map(|(name, cause)| format!("{name} is up, but degraded: {cause}")));
         }
         DrainView { node: inner.config.node.name.clone(), state: state.into(), under_way, hints, risks }
     }

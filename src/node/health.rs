@@ -9,7 +9,7 @@ use crate::cluster::{JoinState, LayoutSnapshot};
 use crate::kv::admin::plans::{awaited_name, quoted};
 use crate::kv::admin::{FaultsView, HealthWarning};
 use crate::kv::date;
-use crate::peers::{PeerFlags, PeerStatus};
+use crate::peers::{PeerFlags, PeerStatus, UpSet};
 use crate::repair::{Transfers, Worker};
 use crate::ring::bootstrap::{seedless, single_node_warning};
 use crate::ring::risk::unavailable_partitions;
@@ -49,6 +49,7 @@ impl Node {
             for member in layout.members().iter().filter(|member| member.store != me) {
                 self.check_peer(member, &mut list);
             }
+            check_degradation(layout, &self.inner.peers.up(), &mut list);
             self.check_cluster(layout, &mut list);
         }
         if let Some(snapshot) = self.inner.layout_manager.snapshot() {
@@ -449,6 +450,18 @@ impl Node {
         list.0.extend(self.unsatisfiable_levels_warning(layout));
         if let Some(reason) = single_node_warning(layout, seeds) {
             list.add("alone", reason);
+        }
+    }
+}
+
+/// Warns about each member that is up but much slower than the others, which may be this node.
+fn check_degradation(layout: &Layout, up: &UpSet, list: &mut Warnings) {
+    for member in layout.members() {
+        if let Some(cause) = up.degradation(member.store) {
+            list.add(
+                "member_degraded",
+                format!("{} is degraded: {cause}; requests avoid it until it recovers", member.name),
+            );
         }
     }
 }

@@ -79,6 +79,7 @@ use crate::coordinator::{Coordinator, CoordinatorLimits, DataService};
 use crate::env::Env;
 use crate::feed::Feeds;
 use crate::inspect::Inspector;
+use crate::membership::degradation::Cause;
 use crate::metrics::Metrics;
 use crate::pacing::LogLimiter;
 use crate::pacing::Sampler;
@@ -488,11 +489,15 @@ impl Node {
         }
     }
 
-    /// Periodically measures free disk space. Runs as its own task so that a hung disk does not stall housekeeping.
+    /// Periodically measures free disk space, and probes a slow disk. Runs as its own task so that a hung disk does not
+    /// stall housekeeping.
     async fn monitor_disk_space(self) {
         loop {
             self.inner.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
             self.inner.replica.measure().await;
+            if self.inner.peers.own_degradation() == Some(Cause::SlowDisk) {
+                self.inner.replica.probe_disk().await;
+            }
         }
     }
 

@@ -1,7 +1,8 @@
 //! Decides when a started node is ready, which tells an operator that the next node may be stopped (I-READY).
 //!
 //! A node is ready once it is in two-way contact with the members that it can reach, and its replicas count toward
-//! quorums. It then stays ready, so that a later fault elsewhere does not take it out of a load balancer.
+//! quorums. It then stays ready, so that a later fault elsewhere does not take it out of a load balancer. The
+//! exception is a node that is degraded in a way that its clients would notice.
 //!
 //! A rebuild cannot finish while a member is down. The node is then ready only provisionally, if the other replicas can
 //! serve its requests, and waits for the rebuild again when the member returns.
@@ -16,7 +17,9 @@ use super::Node;
 use crate::cluster::{JoinState, LayoutSnapshot};
 use crate::env::bugs;
 use crate::kv::{Error, ErrorCode};
+use crate::membership::degradation::Cause;
 use crate::replica::WriteBlockReason;
+use crate::ring::Member;
 use crate::ring::change::has_same_placement;
 use crate::ring::risk::unavailable_partitions;
 use crate::types::Mono;
@@ -100,10 +103,27 @@ impl Node {
             _ if self.inner.draining.load(Ordering::Acquire) => Err("drained or shutting down".into()),
             JoinState::Serving => match &*self.inner.readiness.lock().unwrap_or_else(PoisonError::into_inner) {
                 Readiness::Waiting(obstacle) => Err(obstacle.to_string()),
-                Readiness::Provisional | Readiness::Ready => Ok(()),
+                Readiness::Provisional | Readiness::Ready => match self.inner.peers.own_degradation() {
+                    Some(cause) if !self.can_serve_despite(cause) => Err(format!("this node is degraded: {cause}")),
+                    _ => Ok(()),
+                },
             },
             JoinState::Starting => Err("starting".into()),
             JoinState::Waiting(reason) | JoinState::Refused(reason) => Err(reason),
+        }
+    }
+
+    fn can_serve_despite(&self, cause: Cause) -> bool {
+        match cause {
+            Cause::Stalls => false,
+            // The node leaves its clients' requests to the other owners.
+            Cause::SlowDisk => self
+                .inner
+                .layout_manager
+                .snapshot()
+                .is_some_and(|snapshot| self.can_serve_from_other_replicas(&snapshot)),
+            // It may merely be far from its peers, and near its clients.
+            Cause::SlowResponses => true,
         }
     }
 
@@ -113,6 +133,9 @@ impl Node {
         let up = self.inner.peers.up();
         let down = snapshot.newest().members().iter().filter(|member| !up.is_up(member.store));
         let mut gaps: Vec<String> = down.map(|member| format!("{} is down", member.name)).collect();
+        let degraded =
+            |member: &Member| Some(format!("{} is degraded: {}", member.name, up.degradation(member.store)?));
+        gaps.extend(snapshot.newest().members().iter().filter_map(degraded));
         let voting = || self.check_voting(&snapshot).err().filter(|obstacle| *obstacle == Obstacle::NotVoting);
         gaps.extend(self.check_replicas(&snapshot).err().or_else(voting).map(|obstacle| obstacle.to_string()));
         let health = self.inner.replica.health();

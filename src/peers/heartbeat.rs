@@ -1,4 +1,5 @@
-//! Heartbeats: one task per member feeds the failure detector, and one further task marks silent members down.
+//! Heartbeats: one task per member feeds the failure detector, and one further task marks silent members down and
+//! samples for degradation.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -53,12 +54,14 @@ pub(super) fn start(peers: &Peers, store: StoreId, address: String) {
             let beat = peers.build_heartbeat(store);
             let sent_wall = Wall(beat.wall_ms);
             let request = Request { head: peers.newest_layout_version(), ..Request::new(RequestBody::Heartbeat(beat)) };
+            peers.degradation().lock().on_heartbeat_sent(store, sent);
             let answer = peers.inner.transport.call(&address, Some(store), request, HEARTBEAT_TIMEOUT).await;
             let now = clock.now();
             let mut every = HEARTBEAT_EVERY;
             if !peers.is_heartbeat_target(store, &address) {
                 return;
             }
+            peers.degradation().lock().on_heartbeat_ended(store, now);
             match answer {
                 Ok(answer) => on_heartbeat_reply(&peers, store, &answer, (sent, sent_wall), now).await,
                 // A full local queue is no evidence about the peer.
@@ -87,14 +90,16 @@ pub(super) fn start(peers: &Peers, store: StoreId, address: String) {
     });
 }
 
-/// Starts the task that marks members down once their phi reaches the threshold.
+/// Starts the task that marks members down once their phi reaches the threshold, and samples for degradation.
 pub(super) fn start_failure_detection(peers: &Peers) {
     let peers = peers.clone();
     let tasks = peers.inner.env.tasks.clone();
     tasks.spawn(async move {
         loop {
+            let due = peers.inner.env.clock.now() + HEARTBEAT_EVERY;
             peers.inner.env.clock.sleep(HEARTBEAT_EVERY).await;
             let now = peers.inner.env.clock.now();
+            peers.degradation().sample(&peers, now.since(due));
             let mut detector = peers.detector();
             for store in detector.detect_failures(now) {
                 mark_down(&peers, store, DownCause::Unresponsive, "it does not answer heartbeats");
@@ -158,6 +163,7 @@ async fn on_heartbeat_reply(
         let reading = ClockSample::new(sent_wall, now.since(sent), Wall(beat.wall_ms));
         peers.inner.clocks.lock().unwrap_or_else(PoisonError::into_inner).record(store, reading);
     }
+    peers.degradation().on_reply(peers, store, answer.from.boot, beat.state);
     let mood = PeerFlags::from_bits(beat.state);
     let up = peers.up();
     let before = up.get(store);

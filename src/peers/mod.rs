@@ -13,6 +13,7 @@
 mod addresses;
 mod clocks;
 mod compat;
+mod degradation;
 mod extensions;
 mod heartbeat;
 mod identity_check;
@@ -30,6 +31,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio::sync::{Notify, watch};
 
 use crate::env::{BoxFuture, Env};
+use crate::membership::degradation::{Cause, Verdict};
 use crate::membership::{FailureDetector, PhiRules};
 use crate::metrics::Metrics;
 use crate::pacing::LatencyWindow;
@@ -42,6 +44,7 @@ use crate::transport::messages::{
 use crate::transport::{CallError, ForeignNode, Handler, Hello, Transport};
 use crate::types::{Mono, StoreId, TraceId, Wall};
 
+pub(crate) use degradation::Rank;
 pub(crate) use extensions::{Caller, ExtensionError};
 pub use identity_check::IDENTITY_CHECK_TIMEOUT;
 pub use observed_stores::{ObservedStores, PREFIX as SEEN, StoreObservation};
@@ -143,6 +146,8 @@ pub struct PeerWithNewerLayout {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct UpSet {
     peers: BTreeMap<StoreId, PeerStatus>,
+    /// The members that are not healthy, which may include this node.
+    verdicts: BTreeMap<StoreId, Verdict>,
 }
 
 impl UpSet {
@@ -210,6 +215,7 @@ struct Inner {
     changes: watch::Sender<u64>,
     /// Held while its results are applied to `up`, to keep the two consistent.
     detector: Mutex<FailureDetector>,
+    degradation: degradation::Degradation,
     latencies: Mutex<BTreeMap<StoreId, LatencyWindow>>,
     /// Duration of the latest answered heartbeat to each member.
     round_trips: Mutex<BTreeMap<StoreId, Duration>>,
@@ -279,6 +285,7 @@ impl Peers {
             up: ArcSwap::default(),
             changes: watch::channel(0).0,
             detector: Mutex::new(FailureDetector::new(PhiRules { every: HEARTBEAT_EVERY, ..PhiRules::default() })),
+            degradation: degradation::Degradation::new(),
             latencies: Mutex::default(),
             round_trips: Mutex::default(),
             unsupported: Mutex::default(),
@@ -378,6 +385,7 @@ impl Peers {
         for store in gone {
             beating.remove(&store);
             self.detector().forget(store);
+            self.degradation().lock().forget(store);
             self.down_causes().remove(&store);
             self.inner.round_trips.lock().unwrap_or_else(PoisonError::into_inner).remove(&store);
             self.inner
@@ -447,6 +455,15 @@ impl Peers {
 
     fn detector(&self) -> MutexGuard<'_, FailureDetector> {
         self.inner.detector.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn degradation(&self) -> &degradation::Degradation {
+        &self.inner.degradation
+    }
+
+    /// Returns the reason that this node is degraded, if it is.
+    pub(crate) fn own_degradation(&self) -> Option<Cause> {
+        self.inner.up.load().degradation(self.inner.hello.load().store)
     }
 
     /// Subscribes to changes in member status.
@@ -749,9 +766,10 @@ impl Peers {
 
     fn build_heartbeat(&self, to: StoreId) -> Heartbeat {
         let owes = self.inner.replica.hints().waiting(to).is_some();
+        let report = self.degradation().lock().report_for(to);
         Heartbeat {
             wall_ms: self.inner.env.clock.wall().0,
-            state: PeerFlags { owes, ..**self.inner.flags.load() }.bits(),
+            state: PeerFlags { owes, ..**self.inner.flags.load() }.bits() | report.bits(),
             progress: self.inner.replica.identity().progress(),
         }
     }

@@ -6,9 +6,11 @@
 //!
 //! Ownership is in `cluster`, quorums in `coordinator`, and recovery in `repair`.
 
+mod activity;
 mod audit;
 mod bucket_names;
 mod change_log;
+mod claim;
 mod class;
 mod clock_status;
 mod compare;
@@ -52,6 +54,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 pub use audit::{Audit, audit};
+pub(crate) use claim::Claim;
 pub use delete::{BucketFn, DigestPage};
 pub use disk_space::{DiskSpaceTracker, Reserve};
 pub use error::ReplicaError;
@@ -75,6 +78,7 @@ use crate::env::{Blocking, Buggify, Clock, Env, rare_paths};
 use crate::metrics::Metrics;
 use crate::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::types::PartitionId;
+use activity::Activity;
 use readers::Readers;
 use replies::ReplySender;
 use runner::{run_inline, run_on_thread};
@@ -128,6 +132,8 @@ struct Inner {
     change_logs: Arc<change_log::ChangeLogs>,
     metrics: Arc<Metrics>,
     queues: Vec<mpsc::Sender<Op>>,
+    /// The timing of each shard, in the order of `queues`.
+    shard_activity: Vec<Arc<Activity>>,
     readers: Readers,
     /// Number of digest reads that missed the caches.
     digest_misses: AtomicU32,
@@ -143,6 +149,7 @@ struct Inner {
 pub struct PendingWrite {
     early: oneshot::Receiver<Result<VersionedWrite, WriteFailure>>,
     done: oneshot::Receiver<Result<bool, ReplicaError>>,
+    claim: Claim,
 }
 
 impl PendingWrite {
@@ -153,6 +160,11 @@ impl PendingWrite {
 
     pub(crate) async fn versioned_or_rejected(&mut self) -> Result<VersionedWrite, WriteFailure> {
         (&mut self.early).await.unwrap_or(Err(ReplicaError::Stopping.into()))
+    }
+
+    /// Returns the claim that withdraws the write, if it is taken before the write has its dot.
+    pub(crate) fn claim(&self) -> Claim {
+        self.claim.clone()
     }
 
     /// Waits for the local commit and returns whether it was flushed.
@@ -185,7 +197,7 @@ impl Replica {
         let snapshotting = Arc::<snapshot::Snapshotting>::default();
         let observers = observer::Observers::default();
         let change_logs = Arc::new(change_log::ChangeLogs::open(&*storage, env.clock.wall(), options.max_clock_drift)?);
-        let mut queues = Vec::new();
+        let (mut queues, mut shard_activity) = (Vec::new(), Vec::new());
         let mut threads = Vec::new();
         let mut readers = Readers::default();
         let spawn_error = |error| StorageError::Io(format!("cannot start a storage thread: {error}"));
@@ -205,15 +217,19 @@ impl Replica {
             shard.snapshotting = Arc::clone(&snapshotting);
             shard.observers = observers.clone();
             shard.change_logs = Arc::clone(&change_logs);
+            let activity = Activity::new(&env.clock);
+            shard_activity.push(Arc::clone(&activity));
             match env.blocking {
-                Blocking::Inline => env.tasks.spawn(run_inline(shard, ops)),
+                Blocking::Inline => env.tasks.spawn(run_inline(shard, ops, activity)),
                 Blocking::Threads => {
                     shard.replies = ReplySender::through_runtime();
                     for _ in 0..READERS_PER_SHARD {
-                        threads.push(readers.add(Arc::clone(&storage), shard.replies.clone()).map_err(spawn_error)?);
+                        let reader =
+                            readers.add(Arc::clone(&storage), shard.replies.clone(), Activity::new(&env.clock));
+                        threads.push(reader.map_err(spawn_error)?);
                     }
                     let thread = std::thread::Builder::new().name(format!("storage-{index}"));
-                    let thread = thread.spawn(move || run_on_thread(shard, ops));
+                    let thread = thread.spawn(move || run_on_thread(shard, ops, &activity));
                     threads.push(thread.map_err(spawn_error)?);
                 }
             }
@@ -232,6 +248,7 @@ impl Replica {
                 change_logs,
                 metrics: Arc::clone(metrics),
                 queues,
+                shard_activity,
                 readers,
                 digest_misses: AtomicU32::new(0),
                 buggify: env.buggify.clone(),
@@ -297,8 +314,9 @@ impl Replica {
     pub fn submit_write(&self, request: ClientWriteRequest) -> Result<PendingWrite, ReplicaError> {
         self.inject_overload()?;
         let ((early, early_answer), (done, done_answer)) = (oneshot::channel(), oneshot::channel());
-        self.send(request.place.partition, Op::Mint { request: Box::new(request), early, done })?;
-        Ok(PendingWrite { early: early_answer, done: done_answer })
+        let (request, claim) = (Box::new(request), Claim::default());
+        self.send(request.place.partition, Op::Mint { request, claim: claim.clone(), early, done })?;
+        Ok(PendingWrite { early: early_answer, done: done_answer, claim })
     }
 
     /// Quarantines a key whose record could not be decoded.

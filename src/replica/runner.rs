@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
+use super::activity::Activity;
 use super::health::Health;
 use super::identity::{Identity, WriteBlockReason};
 use super::shard::{BATCH, Op, Shard};
@@ -25,13 +26,14 @@ impl Drop for PanicGuard {
     }
 }
 
-pub(super) fn run_on_thread(mut shard: Shard, mut queue: mpsc::Receiver<Op>) {
+pub(super) fn run_on_thread(mut shard: Shard, mut queue: mpsc::Receiver<Op>, activity: &Activity) {
     let mut ops = Vec::with_capacity(BATCH);
     while queue.blocking_recv_many(&mut ops, BATCH) > 0 {
         let stop = ops.iter().any(|op| matches!(op, Op::Stop));
         let (health, identity) = (Arc::clone(&shard.health), Arc::clone(&shard.identity));
         let guard = PanicGuard { health, identity };
         while !ops.is_empty() {
+            let _running = activity.begin();
             let prepared = shard.prepare(next_batch(&mut ops));
             let (_, finished) = shard.commit(prepared);
             shard.send_commit_replies(finished);
@@ -43,7 +45,7 @@ pub(super) fn run_on_thread(mut shard: Shard, mut queue: mpsc::Receiver<Op>) {
     }
 }
 
-pub(super) async fn run_inline(mut shard: Shard, mut queue: mpsc::Receiver<Op>) {
+pub(super) async fn run_inline(mut shard: Shard, mut queue: mpsc::Receiver<Op>, activity: Arc<Activity>) {
     let mut ops = Vec::with_capacity(BATCH);
     loop {
         let max = if shard.env.buggify.at(rare_paths::SINGLE_OPERATION_BATCH) { 1 } else { BATCH };
@@ -52,6 +54,11 @@ pub(super) async fn run_inline(mut shard: Shard, mut queue: mpsc::Receiver<Op>) 
         }
         let stop = ops.iter().any(|op| matches!(op, Op::Stop));
         while !ops.is_empty() {
+            let _running = activity.begin();
+            let read_time = shard.storage.simulated_read_time();
+            if !read_time.is_zero() {
+                shard.env.clock.sleep(read_time).await;
+            }
             let prepared = shard.prepare(next_batch(&mut ops));
             if shard.env.buggify.at(rare_paths::DELAY_LOCAL_COMMIT) {
                 // Let other replicas see the dot while a crash could still lose it here.

@@ -31,7 +31,7 @@ use super::recent::RecentWrites;
 use super::register::{Added, Phase, Vote};
 use super::replies::ReplySender;
 use super::snapshot::Snapshotting;
-use super::{ReplicaError, ReplicaOptions, WriteFailure};
+use super::{Claim, ReplicaError, ReplicaOptions, WriteFailure};
 use crate::causality::mergeable::{Command, Writer};
 use crate::causality::{
     self, Fingerprint, MergeRules, NodeClock, Object, decode_object, digest_of_record, encode_object, rollback_proof,
@@ -134,6 +134,7 @@ pub(super) enum Op {
     },
     Mint {
         request: Box<ClientWriteRequest>,
+        claim: Claim,
         early: oneshot::Sender<Result<VersionedWrite, WriteFailure>>,
         done: oneshot::Sender<Merged>,
     },
@@ -147,6 +148,10 @@ pub(super) enum Op {
         request: Box<MergeRequest>,
         dot: causality::Dot,
         vote: oneshot::Sender<Vote>,
+        answer: oneshot::Sender<Merged>,
+    },
+    /// Flushes the store, even if the batch changes nothing.
+    Flush {
         answer: oneshot::Sender<Merged>,
     },
     Hint(HintOp),
@@ -178,6 +183,8 @@ struct Dirty {
 pub(super) struct Prepared {
     batch: Batch,
     durability: Durability,
+    /// Whether an empty batch needs a flush too.
+    always_flushes: bool,
     waiting: Vec<oneshot::Sender<Merged>>,
     /// Keys whose quarantine ends with this commit.
     mended: Vec<Bytes>,
@@ -188,7 +195,7 @@ pub(super) struct Prepared {
 
 impl Prepared {
     pub(super) fn needs_flush(&self) -> bool {
-        self.durability == Durability::Flush && !self.batch.is_empty()
+        self.durability == Durability::Flush && (self.always_flushes || !self.batch.is_empty())
     }
 }
 
@@ -260,7 +267,7 @@ impl Shard {
         let mut mended = Vec::new();
         let mut hints = HintWork::default();
         // A batch with only reference hints needs no flush.
-        let (mut data, mut flush) = (false, false);
+        let (mut data, mut flush, mut always_flushes) = (false, false, false);
         let mut await_commit = |answer, has_data: bool, needs_flush: bool| {
             data |= has_data;
             flush |= needs_flush;
@@ -274,6 +281,13 @@ impl Shard {
                 }
                 Op::Run(job) => job(self),
                 Op::Stop => {}
+                Op::Flush { answer } => match self.check_writable() {
+                    Ok(()) => {
+                        always_flushes = true;
+                        await_commit(answer, true, true);
+                    }
+                    Err(error) => drop(answer.send(Err(error))),
+                },
                 Op::Hint(op) => {
                     let (retains, flush) = op.durability_needs();
                     if let Some(answer) = self.apply_hint_op(&mut hints, op) {
@@ -289,13 +303,15 @@ impl Shard {
                     }
                     Err(error) => drop(answer.send(Err(error))),
                 },
-                Op::Mint { request, early, done } => match self.apply_client_write(&mut loaded, &mut hints, &request) {
-                    Ok(coordinated) => {
-                        versioned.push((early, Ok(coordinated)));
-                        await_commit(done, true, request.flush);
+                Op::Mint { request, claim, early, done } => {
+                    match self.apply_client_write(&mut loaded, &mut hints, &request, &claim) {
+                        Ok(coordinated) => {
+                            versioned.push((early, Ok(coordinated)));
+                            await_commit(done, true, request.flush);
+                        }
+                        Err(error) => drop(early.send(Err(error))),
                     }
-                    Err(error) => drop(early.send(Err(error))),
-                },
+                }
                 Op::AddToRegister { request, phase, early, done } => {
                     let result = self.add_to_register(&mut loaded, &request, phase);
                     if matches!(result, Ok(Some(_))) {
@@ -327,12 +343,12 @@ impl Shard {
             (true, true) => Durability::Flush,
             (true, false) => self.durability,
         };
-        Prepared { batch, durability, waiting, mended, hints, changes, logged }
+        Prepared { batch, durability, always_flushes, waiting, mended, hints, changes, logged }
     }
 
     /// Commits a prepared batch. Returns a simulated disk delay and the replies to send after it.
     pub(super) fn commit(&self, prepared: Prepared) -> (std::time::Duration, CommitReplies) {
-        let Prepared { batch, durability, waiting, mended, hints, changes, logged } = prepared;
+        let Prepared { batch, durability, always_flushes, waiting, mended, hints, changes, logged } = prepared;
         if waiting.is_empty() {
             return (std::time::Duration::ZERO, CommitReplies { waiting, result: Ok(true) });
         }
@@ -349,7 +365,9 @@ impl Shard {
         }
         let committed = match durability {
             // An earlier commit of the same data may still be unflushed.
-            Durability::Flush if nothing_new && self.durability == Durability::Os => self.storage.flush(),
+            Durability::Flush if nothing_new && (always_flushes || self.durability == Durability::Os) => {
+                self.storage.flush()
+            }
             _ if nothing_new => Ok(Committed::default()),
             _ => self.storage.commit(batch, durability),
         };
@@ -585,13 +603,18 @@ impl Shard {
         loaded: &mut BTreeMap<Bytes, Loaded>,
         hints: &mut HintWork,
         request: &ClientWriteRequest,
+        claim: &Claim,
     ) -> Result<VersionedWrite, WriteFailure> {
         self.check_can_start(request)?;
+        let take_claim = || if claim.take() { Ok(()) } else { Err(ReplicaError::TooLate) };
         if let Some(owner) = request.stands_for {
+            take_claim()?;
             return self.write_as_fallback(hints, request, owner);
         }
         let entry = self.load_for_write(loaded, request)?;
         let minted = self.assign_version(&entry.object, request, None, Stamp::default())?;
+        // The steps above can wait for the disk. They change no object, and the dot has not left this thread.
+        take_claim()?;
         if !minted.replayed {
             self.store_write(entry, &minted, request);
         }

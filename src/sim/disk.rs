@@ -80,6 +80,13 @@ impl SimDisk {
         self.disk.set_faults(Faults { flush_stall, ..self.disk.faults() });
     }
 
+    /// Makes every read miss the disk's cache and take `time`. Zero removes the delay.
+    #[cfg(feature = "unstable")]
+    pub fn slow_reads(&self, time: Duration) {
+        self.disk.set_read_time(time);
+        self.disk.set_faults(Faults { uncached: if time.is_zero() { 0.0 } else { 1.0 }, ..self.disk.faults() });
+    }
+
     /// Clears all disk faults.
     pub fn heal(&self) {
         self.disk.set_faults(Faults::default());

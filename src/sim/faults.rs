@@ -88,7 +88,7 @@ pub enum SimFaultKind {
     DiskError,
     /// The disk is full.
     DiskFull,
-    /// Flushes are slow.
+    /// Flushes are slow or hang.
     DiskSlow,
     /// A stored object is corrupted.
     DiskDamage,
@@ -442,6 +442,8 @@ impl Nemesis<'_> {
             SimFaultKind::DiskSlow => {
                 let (node, stall) =
                     (self.random_index(self.profile.nodes), self.random_duration(Duration::from_millis(800)));
+                // One in four is a hung disk. A flush takes at least half of `stall`, so none ends during the fault.
+                let stall = if stall.subsec_micros().is_multiple_of(4) { 2 * time } else { stall };
                 self.add(at, SimFault::DiskSlow { node, stall });
                 self.add(end, SimFault::DiskSlow { node, stall: Duration::ZERO });
             }

@@ -69,6 +69,7 @@ struct State {
     snapshots: Snapshots,
     flushes: u64,
     flush_time: Duration,
+    read_time: Duration,
     /// Point-in-time copies of the store, by name.
     copies: BTreeMap<String, copies::StoredCopy>,
     /// If set, only `live` is maintained and nothing survives a crash.
@@ -237,6 +238,12 @@ impl MemoryDisk {
     #[cfg(feature = "cli")]
     pub(crate) fn set_flush_time(&self, time: Duration) {
         self.drive.write().flush_time = time;
+    }
+
+    /// Sets the virtual time that the reads of one batch take.
+    #[cfg(all(feature = "sim", feature = "unstable"))]
+    pub(crate) fn set_read_time(&self, time: Duration) {
+        self.drive.write().read_time = time;
     }
 
     /// Returns the number of flushes so far.
@@ -415,6 +422,10 @@ impl Storage for MemoryStorage {
 
     fn copies(&self) -> Option<&dyn Copies> {
         Some(self)
+    }
+
+    fn simulated_read_time(&self) -> Duration {
+        self.drive.read().read_time
     }
 
     fn simulated_flush_time(&self) -> Duration {

@@ -230,6 +230,12 @@ pub trait Storage: Send + Sync + 'static {
     fn simulated_flush_time(&self) -> std::time::Duration {
         std::time::Duration::ZERO
     }
+
+    /// Returns the virtual time that a simulated disk takes for the reads of one batch.
+    #[doc(hidden)]
+    fn simulated_read_time(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
 }
 
 /// Decodes a stored value as a 128-bit sum.

@@ -173,6 +173,10 @@ impl Storage for RecordCache {
         self.store.maintenance()
     }
 
+    fn simulated_read_time(&self) -> Duration {
+        self.store.simulated_read_time()
+    }
+
     fn simulated_flush_time(&self) -> Duration {
         self.store.simulated_flush_time()
     }

@@ -275,7 +275,7 @@ pub struct Heartbeat {
     /// The sender's wall clock in milliseconds.
     #[prost(uint64, tag = "1")]
     pub wall_ms: u64,
-    /// Bits: 1 = coordinates no writes now (read-only, drifting, draining), 2 = read-only, 4 = draining.
+    /// The sender's `PeerFlags` in bits 0 to 11, and its degradation report in bits 12 to 29.
     #[prost(uint32, tag = "2")]
     pub state: u32,
     /// Monotonic progress counter of the sender's data directory, flushed before it is sent. Used to detect rollbacks.

@@ -13,6 +13,8 @@ mod buckets;
 mod cache;
 mod changes;
 mod context_pruning;
+#[cfg(feature = "unstable")]
+mod degraded;
 mod dot_assignment;
 mod expiry;
 mod failure_detector;

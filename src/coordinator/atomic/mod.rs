@@ -1,6 +1,6 @@
 //! Requests to linearizable buckets: a variant of CASPaxos per key (I-LINEAR).
 //!
-//! `route` sends an operation to the key's proposer, which is its first live owner. There it waits in the key's `queue`
+//! `route` sends an operation to the key's proposer, which is its first healthy owner. There it waits in the key's `queue`
 //! until `proposer` takes it into a batch. Each phase of a round collects `votes` from the `acceptor` on every owner. A
 //! `read` needs no proposer if a majority agrees.
 //!

@@ -3,15 +3,18 @@
 //! Every queued operation counts against the coordinator's limit of in-flight operations.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
 use super::proposer::Batch;
 use super::{AtomicPlan, AtomicResult};
-use crate::coordinator::state::{Coordinator, time_left};
+use crate::coordinator::object_route::ObjectRoute;
+use crate::coordinator::state::Coordinator;
+use crate::coordinator::withdrawal::{Interrupted, Withdrawal};
 use crate::kv::{Error, ErrorCode, Outcome};
+use crate::quorum::Level;
+use crate::replica::Claim;
 use crate::types::{Mono, ObjectId, Stamp, StoreId};
 
 /// Maximum number of operations that share a proposal. The results of one batch fit into a key's history.
@@ -24,21 +27,12 @@ pub(super) struct Queued {
     pub(super) min_ballot: Stamp,
     pub(super) deadline: Mono,
     pub(super) reply: oneshot::Sender<Result<AtomicResult, Error>>,
+    /// Decides whether the operation is proposed, or is withdrawn or times out unapplied.
     claimed: Claim,
 }
 
-/// Decides whether an operation is proposed or times out unapplied. Only the first of the two to take it succeeds.
-#[derive(Clone, Default)]
-struct Claim(Arc<AtomicBool>);
-
-impl Claim {
-    fn take(&self) -> bool {
-        !self.0.swap(true, Ordering::AcqRel)
-    }
-}
-
 impl Queued {
-    /// Commits to proposing the operation. Returns `false` if its caller has timed out.
+    /// Commits to proposing the operation. Returns `false` if its caller has taken it back.
     pub(super) fn claim(&self) -> bool {
         self.claimed.take()
     }
@@ -93,13 +87,16 @@ impl Coordinator {
     /// Proposes an operation that node `origin` received from a client.
     pub(super) async fn propose(
         &self,
-        id: &ObjectId,
+        located: &ObjectRoute,
         plan: AtomicPlan,
         origin: StoreId,
         min_ballot: Stamp,
         deadline: Mono,
     ) -> Result<AtomicResult, Error> {
-        let env = &self.inner.env;
+        let (env, id) = (&self.inner.env, &located.id);
+        // A proposer in any region can serve a majority.
+        let withdrawal = Withdrawal { coordinator: self, located, level: Level::Quorum };
+        withdrawal.check()?;
         let ((reply, replied), claimed) = (oneshot::channel(), Claim::default());
         let route_hash = (origin.bits() ^ self.inner.me.bits() >> 16) as u16;
         let queued = Queued { plan, route_hash, min_ballot, deadline, reply, claimed: claimed.clone() };
@@ -112,10 +109,13 @@ impl Coordinator {
                 }
             });
         }
-        let (code, cause) = match env.timeout(time_left(deadline, env.clock.now()), replied).await {
+        let (code, cause) = match withdrawal.wait(replied, &claimed, deadline).await {
             Ok(Ok(result)) => return result,
             Ok(Err(_)) => (ErrorCode::NotServing, "the node stopped"),
-            Err(_) => (ErrorCode::WriteTimeout, "the request timed out waiting for a majority of the replicas"),
+            Err(Interrupted::Withdrawn(error)) => return Err(error),
+            Err(Interrupted::TimedOut) => {
+                (ErrorCode::WriteTimeout, "the request timed out waiting for a majority of the replicas")
+            }
         };
         if claimed.take() {
             return Err(Error::refused(code, format!("{cause}; nothing was written")));

@@ -8,6 +8,7 @@ use crate::coordinator::object_route::ObjectRoute;
 use crate::coordinator::replies::can_retry_elsewhere;
 use crate::coordinator::service::{counted_message, explain_json};
 use crate::coordinator::state::{Coordinator, time_left};
+use crate::coordinator::withdrawal::{self, is_withdrawn};
 use crate::env::rare_paths;
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::peers::{Caller, ExtensionError};
@@ -39,6 +40,7 @@ impl Coordinator {
             if uncertain.is_some() && !is_repeatable(plan)
                 || !self.can_retry_in_new_layout(&snapshot, deadline)
                     && !self.wait_for_join_retry(&error, deadline).await
+                    && !withdrawal::wait_for_retry(self, &error, deadline).await
             {
                 break error;
             }
@@ -74,7 +76,7 @@ impl Coordinator {
             let has_next = plan.operation.is_read() && index + 1 < proposers.len();
             let deadline = if has_next { now + time_left(deadline, now) / 2 } else { deadline };
             let result = match proposer == self.inner.me {
-                true => self.propose(&located.id, plan.clone(), proposer, min_ballot, deadline).await,
+                true => self.propose(located, plan.clone(), proposer, min_ballot, deadline).await,
                 false => self.forward_operation(proposer, located, plan, min_ballot, deadline).await,
             };
             let Err(error) = result else { return result };
@@ -87,15 +89,17 @@ impl Coordinator {
                 uncertain.get_or_insert_with(|| error.clone());
                 is_repeatable(plan)
             };
-            last = Some(error);
             if !tries_next {
-                break;
+                return Err(error);
             }
+            // The caller retries a withdrawn operation, so a later refusal must not hide that.
+            last = last.filter(is_withdrawn).or(Some(error));
         }
         Err(last.unwrap_or_else(|| self.no_coordinator_error(located, Level::Quorum, "request")))
     }
 
-    /// Returns the owners that are up, in an order on which all nodes agree. Those that would refuse come last.
+    /// Returns the owners that are up, in an order on which all nodes agree. Degraded ones come later, and
+    /// those that would refuse last.
     fn proposers(&self, located: &ObjectRoute) -> Vec<StoreId> {
         let (me, up) = (self.inner.me, self.inner.peers.up());
         let mut owners = Vec::with_capacity(located.route.stores.len());
@@ -114,7 +118,7 @@ impl Coordinator {
             false => up.can_coordinate_writes(owner),
         };
         let is_suitable = |owner| can_coordinate(owner) && self.accepts_write(owner, true);
-        owners.sort_by_key(|owner| (!is_suitable(*owner), !located.route.reads_from(*owner)));
+        owners.sort_by_key(|owner| (!is_suitable(*owner), up.rank(*owner), !located.route.reads_from(*owner)));
         owners
     }
 
@@ -197,7 +201,7 @@ impl Coordinator {
             let detail = "by this node's clock, the request arrived after its deadline";
             return Err(RefusalReply::new(RefusalCode::ClockDrift, detail));
         }
-        let id = self.locate_as_owner(message.target)?.id;
+        let located = self.locate_as_owner(message.target)?;
         let unknown = || RefusalReply::new(RefusalCode::Unknown, "this node does not know the operation; upgrade it");
         let plan = AtomicPlan {
             operation: message.operation.parse().ok_or_else(unknown)?,
@@ -213,12 +217,12 @@ impl Coordinator {
         };
         let mut min_ballot = Stamp(message.min_ballot);
         if plan.operation.is_read() && !message.needs_proposal {
-            match Box::pin(self.read_without_proposer(&id, &plan, deadline)).await {
+            match Box::pin(self.read_without_proposer(&located.id, &plan, deadline)).await {
                 Ok(result) => return Ok(Ok(result)),
                 Err(promise) => min_ballot = promise,
             }
         }
-        Ok(self.propose(&id, plan, caller.hello.store, min_ballot, deadline).await)
+        Ok(self.propose(&located, plan, caller.hello.store, min_ballot, deadline).await)
     }
 }
 

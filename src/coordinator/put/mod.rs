@@ -18,9 +18,11 @@ use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedWrite, WritePlan};
 use super::replies::not_applied_error;
 use super::state::{Coordinator, time_left};
+use super::withdrawal::{self, Withdrawal, forward_to_healthy_owner, is_withdrawn};
 use crate::causality::mergeable::Command;
 use crate::causality::{self, Payload, Supersedes, VersionVector};
 use crate::kv::{Error, ErrorCode, Outcome};
+use crate::peers::Rank;
 use crate::replica::{ClientWriteRequest, ReplicaError};
 use crate::ring::BucketKind;
 use crate::types::{Mono, ObjectId, StoreId};
@@ -44,12 +46,13 @@ impl Coordinator {
                 // The bucket was emptied after the context was issued, so the context covers nothing in it.
                 plan.supersedes = Supersedes::Covered(VersionVector::new());
             }
-            let wrote = self.route_write(located, &plan, began, deadline, (Arc::clone(&admitted), guard)).await;
+            let wrote = self.route_write(id, located, &plan, began, deadline, (Arc::clone(&admitted), guard)).await;
             let Err(error) = wrote else { return permit.finish(wrote) };
             if error.outcome != Outcome::NotApplied
                 || !self.can_retry_in_new_layout(&snapshot, deadline)
                     && !Box::pin(self.wait_for_floor_retry(&error, &mut floor_attempts, deadline)).await
                     && !Box::pin(self.wait_for_join_retry(&error, deadline)).await
+                    && !Box::pin(withdrawal::wait_for_retry(self, &error, deadline)).await
             {
                 return permit.finish(Err(error));
             }
@@ -58,6 +61,7 @@ impl Coordinator {
 
     async fn route_write(
         &self,
+        id: &ObjectId,
         located: ObjectRoute,
         plan: &WritePlan,
         began: Mono,
@@ -75,7 +79,22 @@ impl Coordinator {
         let mints =
             accepts && self.is_synced_owner(&located) && self.inner.replica.identity().write_block_reason().is_none();
         if mints && !self.should_force_forward(&located) {
-            self.coordinate_write(located, plan.clone(), None, began, deadline, guard).await
+            if self.inner.peers.up().rank(self.inner.me) == Rank::Degraded
+                && let Some(wrote) = Box::pin(forward_to_healthy_owner(self, &located, plan, deadline)).await
+            {
+                return wrote;
+            }
+            let generation = located.generation;
+            let wrote = self.coordinate_write(located, plan.clone(), None, began, deadline, guard).await;
+            if !wrote.as_ref().is_err_and(is_withdrawn) {
+                return wrote;
+            }
+            let located = self.locate(id)?.with_trace(plan.trace);
+            // The bucket may have been emptied, which the caller's retry takes into account.
+            if located.generation != generation {
+                return wrote;
+            }
+            Box::pin(forward_to_healthy_owner(self, &located, plan, deadline)).await.unwrap_or(wrote)
         } else if plan.sloppy {
             let last = match Box::pin(self.forward_write(&located, plan, deadline)).await {
                 Err(last) => last,
@@ -137,6 +156,9 @@ impl Coordinator {
         guard: impl Send + 'static,
     ) -> Result<CoordinatedWrite, Error> {
         let env = &self.inner.env;
+        if fallback_for.is_none() {
+            Withdrawal { coordinator: self, located: &located, level: plan.w }.check()?;
+        }
         let claim = plan.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
         if claim.is_some() || fallback_for.is_none() && located.kind().data_type().is_some() {
             let caught_up = async {

@@ -10,10 +10,11 @@ use crate::coordinator::late_acks::{LateAckWait, MAX_LATE_ACK_WAIT};
 use crate::coordinator::pending::Pending;
 use crate::coordinator::replies::classify_replica_error;
 use crate::coordinator::state::time_left;
+use crate::coordinator::withdrawal::{Interrupted, Withdrawal};
 use crate::env::{BoxFuture, rare_paths};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::quorum::{Level, NoVote, PutAction, PutCore};
-use crate::replica::{PendingWrite, VersionedWrite, WriteFailure};
+use crate::replica::{PendingWrite, ReplicaError, VersionedWrite, WriteFailure};
 use crate::types::{Mono, StoreId};
 
 /// Maximum retries to an owner that reports a layout mismatch but has no newer layout.
@@ -70,16 +71,32 @@ impl WriteTask {
     /// Waits for the local replica to assign the write's version. On failure, responds to the client and returns `None`.
     async fn wait_for_version(&mut self, minting: &mut PendingWrite) -> Option<VersionedWrite> {
         let env = self.coordinator.inner.env.clone();
-        // The storage thread assigns no version after the deadline, but it cannot report that if it hangs.
-        let timeout = time_left(self.deadline, env.clock.now()) + Duration::from_millis(100);
-        let mut minted = env.timeout(timeout, minting.versioned_or_rejected()).await;
-        if minted.is_err() {
-            let detail = "the coordinator's disk did not accept the write in time; it may still be applied";
-            self.respond(Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)));
-            // A write that gets its version late must still be replicated.
-            minted = env.timeout(MAX_LATE_ACK_WAIT, minting.versioned_or_rejected()).await;
-        }
-        match minted.ok()? {
+        let (claim, deadline) = (minting.claim(), self.deadline);
+        let withdrawal = Withdrawal { coordinator: &self.coordinator, located: &self.located, level: self.plan.w };
+        let waited = match self.fallback_for {
+            None => withdrawal.wait(minting.versioned_or_rejected(), &claim, deadline).await,
+            Some(_) => {
+                let timeout = time_left(deadline, env.clock.now());
+                env.timeout(timeout, minting.versioned_or_rejected()).await.map_err(|_| Interrupted::TimedOut)
+            }
+        };
+        let minted = match waited {
+            Ok(minted) => minted,
+            Err(Interrupted::Withdrawn(error)) => {
+                // The client may send the write here again.
+                self.claim = None;
+                self.respond(Err(error));
+                return None;
+            }
+            Err(Interrupted::TimedOut) if claim.take() => Err(ReplicaError::TooLate.into()),
+            Err(Interrupted::TimedOut) => {
+                let detail = "the coordinator's disk did not accept the write in time; it may still be applied";
+                self.respond(Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)));
+                // A write that gets its version late must still be replicated.
+                env.timeout(MAX_LATE_ACK_WAIT, minting.versioned_or_rejected()).await.ok()?
+            }
+        };
+        match minted {
             Ok(coordinated) => Some(coordinated),
             Err(failure) => {
                 self.respond(Err(match failure {

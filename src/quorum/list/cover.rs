@@ -45,6 +45,8 @@ impl PartitionCover {
 pub struct Cover {
     me: StoreId,
     rows: Vec<PartitionCover>,
+    /// The stores that get only the partitions that the others cannot cover.
+    avoided: Vec<StoreId>,
 }
 
 impl Cover {
@@ -52,7 +54,12 @@ impl Cover {
     #[must_use]
     pub fn new(me: StoreId, requirements: impl IntoIterator<Item = Requirement>) -> Self {
         let row = |requirement| PartitionCover { requirement, queried: Vec::new(), failed: Vec::new(), is_gap: false };
-        Self { me, rows: requirements.into_iter().map(row).collect() }
+        Self { me, rows: requirements.into_iter().map(row).collect(), avoided: Vec::new() }
+    }
+
+    /// Uses `stores`, which may include the local one, only for partitions that need them.
+    pub(crate) fn avoiding(self, stores: impl IntoIterator<Item = StoreId>) -> Self {
+        Self { avoided: stores.into_iter().collect(), ..self }
     }
 
     /// Assigns more replicas to `partitions` until each has a quorum, and returns the new assignments. Only stores that
@@ -88,7 +95,7 @@ impl Cover {
             }
         }
         let mut queried: BTreeMap<StoreId, Vec<PartitionId>> = BTreeMap::new();
-        let mut next = Some(self.me);
+        let mut next = if self.avoided.contains(&self.me) { self.best_candidate(&left, &rank) } else { Some(self.me) };
         while let Some(store) = next {
             let wants = |partition: &&PartitionId| self.rows[partition.0 as usize].needs_replica(store);
             let group: Vec<PartitionId> = left.iter().filter(wants).copied().collect();
@@ -110,7 +117,10 @@ impl Cover {
                 *wide.entry(member).or_default() += 1;
             }
         }
-        wide.into_iter().min_by_key(|(store, count)| (std::cmp::Reverse(*count), rank(*store), *store)).map(|(s, _)| s)
+        let order = |&(store, count): &(StoreId, usize)| {
+            (self.avoided.contains(&store), std::cmp::Reverse(count), rank(store), store)
+        };
+        wide.into_iter().min_by_key(order).map(|(store, _)| store)
     }
 
     /// Records that `store` failed to list a partition.

@@ -1,0 +1,99 @@
+//! Feeds the degradation monitor, and publishes its verdicts as the ranking by which requests choose owners.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tracing::{info, warn};
+
+use super::{Peers, UpSet, member_of};
+use crate::env::unstable;
+use crate::membership::degradation::{Cause, DegradationMonitor, Locality, Report, Rules, Verdict};
+use crate::types::StoreId;
+
+/// A member's place in the order in which requests use owners; the lowest comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Rank {
+    Healthy,
+    /// The member is up but slow, so it is used only if a request cannot do without it.
+    Degraded,
+    Down,
+}
+
+impl UpSet {
+    /// Returns the rank of a member, which may be this node.
+    pub(crate) fn rank(&self, store: StoreId) -> Rank {
+        match (self.is_up(store), self.verdicts.contains_key(&store)) {
+            (false, _) => Rank::Down,
+            (true, true) => Rank::Degraded,
+            (true, false) => Rank::Healthy,
+        }
+    }
+
+    /// Returns the members whose rank is [`Rank::Degraded`].
+    pub(crate) fn avoided(&self) -> impl Iterator<Item = StoreId> {
+        self.verdicts.keys().copied().filter(|store| self.is_up(*store))
+    }
+
+    /// Returns why a member that is up is degraded, as operators see it. That omits a peer that was only just slow.
+    pub(crate) fn degradation(&self, store: StoreId) -> Option<Cause> {
+        match self.verdicts.get(&store).filter(|_| self.is_up(store))? {
+            Verdict::Reported(cause) => Some(*cause),
+            Verdict::SlowFromHere => Some(Cause::SlowResponses),
+            Verdict::Suspect => None,
+        }
+    }
+
+    /// Returns whether a member reports that it is slow even without its disk. All nodes agree on this.
+    pub(crate) fn is_lagging(&self, store: StoreId) -> bool {
+        matches!(self.verdicts.get(&store), Some(Verdict::Reported(Cause::Stalls | Cause::SlowResponses)))
+    }
+}
+
+/// This node's degradation monitor.
+pub(crate) struct Degradation(Mutex<DegradationMonitor>);
+
+impl Degradation {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new(DegradationMonitor::new(Rules::DEFAULT)))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, DegradationMonitor> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes the periodic sample. `stall` is the time by which its timer was late.
+    pub(super) fn sample(&self, peers: &Peers, stall: Duration) {
+        let (me, up, mut monitor) = (peers.hello(), peers.up(), self.lock());
+        let others = up.peers.iter().filter(|(store, peer)| peer.up && **store != me.store);
+        let regions = others.filter_map(|(store, peer)| Some((*store, peer.hello.as_ref()?.region.as_str())));
+        let locality = Locality { home: &me.region, peers: regions.collect() };
+        monitor.sample(peers.inner.env.clock.now(), stall, peers.inner.replica.take_longest_operation(), &locality);
+        publish(peers, &monitor);
+    }
+
+    /// Records the report in a heartbeat reply from the process `boot`.
+    pub(super) fn on_reply(&self, peers: &Peers, store: StoreId, boot: u64, state: u32) {
+        let mut monitor = self.lock();
+        monitor.on_report(store, boot, Report::from_bits(state));
+        publish(peers, &monitor);
+    }
+}
+
+/// Copies changed verdicts to the [`UpSet`], and logs those that operators see. The caller holds the monitor's lock.
+fn publish(peers: &Peers, monitor: &DegradationMonitor) {
+    let own = monitor.own_cause().map(|cause| (peers.hello().store, Verdict::Reported(cause)));
+    let (verdicts, before): (BTreeMap<_, _>, _) = (monitor.verdicts().chain(own).collect(), peers.up());
+    if verdicts == before.verdicts || peers.inner.env.buggify.breaks(unstable::IGNORE_DEGRADATION) {
+        return;
+    }
+    peers.update_up_set(|up| up.verdicts.clone_from(&verdicts));
+    let (after, chain) = (peers.up(), peers.inner.chain.load());
+    for &store in after.peers.keys().filter(|store| before.degradation(**store) != after.degradation(**store)) {
+        let name = chain.as_ref().and_then(|chain| member_of(chain, store)).map_or("", |member| &member.name);
+        match after.degradation(store) {
+            Some(cause) => warn!(%store, name, why = %cause, "a member is degraded; requests avoid it"),
+            None => info!(%store, name, "a member is no longer degraded"),
+        }
+    }
+}
