@@ -5,12 +5,16 @@ import { names } from './format.js';
 import { getReplicas } from './objects.js';
 
 export const SLOW_MS = 100;
+export const SLOW_DISK_MS = 400;
 const REPAIR_WORKERS = ['hints', 'anti-entropy'];
 
 const setFault = (via, json) => request('POST', 'admin/faults', { json, via });
+const setDiskFault = (via, json) => request('POST', 'admin/faults/disk', { json, via });
 
 export const cut = (node) => setFault(node, { kind: 'cut' });
 export const slow = (node) => setFault(node, { kind: 'slow', ms: SLOW_MS });
+export const slowDisk = (node) => setDiskFault(node, { kind: 'slow', ms: SLOW_DISK_MS });
+export const hangDisk = (node) => setDiskFault(node, { kind: 'hang' });
 export const healConnected = () => setFault(undefined, { kind: 'heal' });
 
 /** Clears a node's faults, and the other ends of its links, which `quorate fault` also sets. */
@@ -39,16 +43,26 @@ export async function isRepairPaused() {
   return workers.some(({ name, state }) => name === 'hints' && state === 'paused');
 }
 
-/** Returns every owner's copy with its `faults` and pending `hints`, asking directly those that are cut off. */
+/** Returns a node's disk fault, if it has one. Releases before 0.4.0 lack the route. */
+export async function getDiskFault(via) {
+  try {
+    return (await get('admin/faults/disk', {}, via)).disk;
+  } catch (error) {
+    if (error.status !== 404) throw error;
+  }
+}
+
+/** Returns every owner's copy with its `faults`, `diskFault` and pending `hints`, asking directly those that are cut off. */
 export async function inspectThroughRelay(id) {
   const inspect = async (copy) => {
     try {
-      const [{ faults }, { targets }, seen] = await Promise.all([
+      const [{ faults }, diskFault, { targets }, seen] = await Promise.all([
         get('admin/faults', {}, copy.node),
+        getDiskFault(copy.node),
         get('admin/hints', {}, copy.node),
         copy.state === 'unreachable' ? getReplicas(id, copy.node) : [],
       ]);
-      return { ...copy, ...seen.find(({ node }) => node === copy.node), faults, hints: targets };
+      return { ...copy, ...seen.find(({ node }) => node === copy.node), faults, diskFault, hints: targets };
     } catch {
       return copy;
     }
@@ -57,12 +71,14 @@ export async function inspectThroughRelay(id) {
 }
 
 /** Describes a node's faults, with one phrase per kind. */
-export function describeFaults(faults) {
+export function describeFaults(faults, diskFault) {
   const describe = (kind) => {
     const same = faults.filter((fault) => fault.kind === kind);
     const peers = names(same.map((fault) => fault.peer ?? ''));
     const phrases = { cut: `Cut off from ${peers}`, slow: `${same[0].ms} ms delay to ${peers}`, pause: 'Paused' };
     return phrases[kind] ?? `Clock is off by ${same[0].ms} ms`;
   };
-  return [...new Set(faults.map((fault) => fault.kind))].map(describe);
+  const describeDisk = ({ kind, ms }) => (kind === 'hang' ? 'Disk is hung' : `Disk flushes take ${ms} ms longer`);
+  const kinds = [...new Set(faults.map((fault) => fault.kind))];
+  return kinds.map(describe).concat(diskFault ? describeDisk(diskFault) : []);
 }

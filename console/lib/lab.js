@@ -53,6 +53,8 @@ export function useLab(params, cluster, hasRelay) {
     read: (changes) => run(() => send(experiment.read, changes)),
     cut: (node) => run(() => faults.cut(hasRelay && node)),
     slow: (node) => run(() => faults.slow(hasRelay && node)),
+    slowDisk: (node) => run(() => faults.slowDisk(hasRelay && node)),
+    hangDisk: (node) => run(() => faults.hangDisk(hasRelay && node)),
     heal: (node) => run(() => (hasRelay ? faults.heal(node, cluster.members) : faults.healConnected())),
     pauseRepair: (isPaused) => run(() => faults.pauseRepair(isPaused, cluster.members)),
     /** Heals a node and reads from all replicas, with background repair paused so that only the read can repair it. */

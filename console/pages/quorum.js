@@ -1,8 +1,9 @@
 // Sends requests at chosen consistency levels, injects faults, and shows what each replica does.
 
-import { SLOW_MS, describeFaults } from '../lib/faults.js';
+import { SLOW_DISK_MS, SLOW_MS, describeFaults, getDiskFault } from '../lib/faults.js';
 import { byName, count, sentence } from '../lib/format.js';
 import { useLab } from '../lib/lab.js';
+import { useResource } from '../lib/resource.js';
 import { html } from '../lib/ui.js';
 import { Card, Checkbox, Failure, Loaded, NoData, Notice } from '../parts/basics.js';
 import { Lesson } from '../parts/lesson.js';
@@ -47,24 +48,28 @@ function Lab({ params, cluster, access }) {
 /** The faults of the connected node, for a cluster whose other nodes the page cannot control. */
 function OwnFaults({ member, reason, lab }) {
   const faults = member?.report?.faults;
-  if (!faults) return html`<${Notice} title="Faults are not available">${sentence(reason)}<//>`;
+  const isEnabled = Boolean(faults);
+  const disk = useResource(() => isEnabled && getDiskFault(), [isEnabled], { intervalMs: 1000 });
+  if (!isEnabled) return html`<${Notice} title="Faults are not available">${sentence(reason)}<//>`;
   return html`<${Card} title="Faults on ${member.name}">
     <p class="muted">${sentence(reason)}</p>
-    <${FaultControls} copy=${{ node: member.name, faults }} lab=${lab} />
+    <${FaultControls} copy=${{ node: member.name, faults, diskFault: disk.data }} lab=${lab} />
   <//>`;
 }
 
-function FaultControls({ copy: { node, faults = [], hints = [] }, lab }) {
+function FaultControls({ copy: { node, faults = [], diskFault, hints = [] }, lab }) {
   const button = (label, action, title) =>
     html`<button class="small" aria-label="${label} ${node}" title=${title} aria-disabled=${lab.isBusy} onClick=${() => action(node)}>
       ${label}
     </button>`;
   return html`
-    ${describeFaults(faults).map((text) => html`<p class="flag bad">${text}</p>`)}
+    ${describeFaults(faults, diskFault).map((text) => html`<p class="flag bad">${text}</p>`)}
     ${hints.map((target) => html`<p class="flag info">Holds ${count(target.keys, 'hint')} for ${target.node}</p>`)}
     <div class="row controls">
       ${button('Cut', lab.cut, 'Drop all traffic with other nodes')}
       ${button('Slow', lab.slow, `Delay each message by ${SLOW_MS} ms`)}
+      ${button('Slow disk', lab.slowDisk, `Delay each flush by ${SLOW_DISK_MS} ms`)}
+      ${button('Hang disk', lab.hangDisk, 'Block every flush')}
       ${button('Heal', lab.heal, 'Clear its faults')}
     </div>
   `;

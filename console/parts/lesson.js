@@ -43,7 +43,7 @@ export function Lesson({ lab, owners, connectedTo }) {
       ${label}
     </button>`;
   const step = ({ text }, index) => html`<li class=${index < done ? 'done' : ''} aria-current=${index === done && 'step'}>${text}</li>`;
-  const faulty = (lab.copies.data ?? []).filter(({ faults }) => faults?.length).map(({ node }) => node);
+  const faulty = (lab.copies.data ?? []).filter(({ faults, diskFault }) => faults?.length || diskFault).map(({ node }) => node);
   const restart = { label: 'Start again', run: () => setDone(0) };
   return html`<${Card} title="Cause a stale read" aside="${done} of ${steps.length} done">
     <ol class="lesson">${steps.map(step)}</ol>

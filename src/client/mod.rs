@@ -24,9 +24,9 @@ use crate::kv::admin::layouts::{
     SkipRequest,
 };
 use crate::kv::admin::{
-    DrainView, FaultRequest, FaultsView, HintsView, HintsWaited, Members, Owners, RegionsView, RepairBegun,
-    RepairRequest, RingView, SnapshotBegun, SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView,
-    WorkerCommand, WorkerView, WorkersView,
+    DiskFault, DiskFaultView, DrainView, FaultRequest, FaultsView, HintsView, HintsWaited, Members, Owners,
+    RegionsView, RepairBegun, RepairRequest, RingView, SnapshotBegun, SnapshotRequest, SnapshotsView, StalenessView,
+    Status, TombstonesView, WorkerCommand, WorkerView, WorkersView,
 };
 use crate::kv::cache::CacheKv;
 use crate::kv::wire::date;
@@ -42,6 +42,8 @@ mod buckets;
 pub(crate) mod builder;
 mod cache;
 mod compat;
+#[cfg(feature = "cli")]
+mod degraded;
 mod failover;
 mod handle;
 mod health;
@@ -366,6 +368,16 @@ impl Client {
     /// Injects or clears a fault through the first admin endpoint that responds.
     pub async fn set_fault(&self, request: &FaultRequest) -> Result<FaultsView, Error> {
         self.admin_post("/admin/faults", request, true).await
+    }
+
+    /// Returns the injected disk fault of the first admin endpoint that responds.
+    pub async fn disk_fault(&self) -> Result<DiskFaultView, Error> {
+        self.admin_get("/admin/faults/disk").await
+    }
+
+    /// Slows or hangs the disk of the first admin endpoint that responds, until [`Client::set_fault`] heals that node.
+    pub async fn set_disk_fault(&self, fault: DiskFault) -> Result<DiskFaultView, Error> {
+        self.admin_post("/admin/faults/disk", &fault, true).await
     }
 
     /// Starts an anti-entropy repair on the first admin endpoint that responds. Poll it with [`Client::operation`].

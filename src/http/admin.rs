@@ -19,9 +19,9 @@ use crate::kv::admin::layouts::{
     SkipRequest,
 };
 use crate::kv::admin::{
-    DrainView, FaultRequest, FaultsView, HintsView, HintsWaited, LayoutAdmin, Members, NodesView, REPAIR_ID,
-    RegionsView, RepairBegun, RepairRequest, RingView, SNAPSHOT_ID, SnapshotBegun, SnapshotRequest, SnapshotsView,
-    StalenessView, Status, TombstonesView, WorkerView, WorkersView,
+    DiskFault, DiskFaultView, DrainView, FaultRequest, FaultsView, HintsView, HintsWaited, LayoutAdmin, Members,
+    NodesView, REPAIR_ID, RegionsView, RepairBegun, RepairRequest, RingView, SNAPSHOT_ID, SnapshotBegun,
+    SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView, WorkerView, WorkersView,
 };
 use crate::kv::{Error, ErrorCode};
 use crate::listener::access::Requirement;
@@ -373,6 +373,35 @@ pub(super) const TABLE: &[Endpoint] = &[
                 // Report that fault injection is disabled before validating the body.
                 node.faults_view()?;
                 json(&node.set_fault(call.json_body().await?)?)
+            })
+        }),
+        ..POST
+    },
+    Endpoint {
+        path: "/admin/faults/disk",
+        id: "getDiskFault",
+        description: "Get the injected disk fault. Returns 404 unless the node was started with `--enable-faults`",
+        answers: &[ok(&[json_of::<DiskFaultView>()])],
+        problems: &[NOT_FOUND_ERRORS],
+        serve: Some(|call| {
+            immediate(call.api.node.disk_fault_view().map_err(Problem::from).and_then(|view| json(&view)))
+        }),
+        ..GET
+    },
+    Endpoint {
+        path: "/admin/faults/disk",
+        id: "setDiskFault",
+        description: "Delay each disk flush by `ms` (`slow`) or block it (`hang`), until a `heal` without a peer",
+        body: Some(json_of::<DiskFault>()),
+        example: r#"{"kind":"slow","ms":400}"#,
+        answers: &[ok(&[json_of::<DiskFaultView>()])],
+        problems: &[NOT_FOUND_ERRORS],
+        serve: Some(|call| {
+            Box::pin(async {
+                let node = &call.api.node;
+                // Report that fault injection is disabled before validating the body.
+                node.disk_fault_view()?;
+                json(&node.set_disk_fault(call.json_body().await?)?)
             })
         }),
         ..POST

@@ -4,7 +4,8 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::FutureExt;
+use futures_util::future::{join_all, try_join, try_join_all};
 
 use super::error::LabError;
 use super::measure::{Target, sleep_until};
@@ -17,6 +18,7 @@ use crate::kv::Kv;
 use crate::kv::admin::NodeView as _;
 use crate::node::{ClusterConfig, Config, Node, NodeConfig};
 use crate::replica::Reserve;
+use crate::storage::flush_delay::FlushDelay;
 use crate::transport::Transport;
 use crate::types::Mono;
 
@@ -34,13 +36,15 @@ pub(super) struct LabCluster<'a, P> {
     network: Arc<Network>,
     /// `None` while a node is not running.
     nodes: Vec<RefCell<Option<Node>>>,
+    flush_delays: Vec<Arc<FlushDelay>>,
 }
 
 impl<'a, P: Platform> LabCluster<'a, P> {
     pub(super) fn new(platform: P, spec: &'a Spec, n: u8) -> Result<Self, LabError> {
         let env = platform.env();
         let network = Arc::new(Network::new(spec, platform.addresses(spec.node_count())?, &env));
-        Ok(Self { platform, spec, n, env, network, nodes: vec![RefCell::default(); spec.node_count()] })
+        let flush_delays = (0..spec.node_count()).map(|_| Arc::default()).collect();
+        Ok(Self { platform, spec, n, env, network, nodes: vec![RefCell::default(); spec.node_count()], flush_delays })
     }
 
     /// Starts every node and waits until the cluster is healthy.
@@ -59,6 +63,8 @@ impl<'a, P: Platform> LabCluster<'a, P> {
 
     /// Stops every node without draining it, because its data is not needed again.
     pub(super) async fn stop(&self) {
+        // An interrupted run may have left a disk hung.
+        self.flush_delays.iter().for_each(|delay| delay.disable());
         join_all((0..self.nodes.len()).map(|node| self.crash(node))).await;
     }
 
@@ -67,7 +73,8 @@ impl<'a, P: Platform> LabCluster<'a, P> {
         env.clock = Arc::new(PausableClock { inner: env.clock, network: Arc::clone(&network), node });
         let inner = self.platform.transport(&env, &network.addresses[node]).await?;
         let transport: Arc<dyn Transport> = Arc::new(ShapedTransport { inner, network, node, env: env.clone() });
-        let builder = Node::builder().config(self.config(node)).env(env).transport(Arc::clone(&transport));
+        let mut builder = Node::builder().config(self.config(node)).env(env).transport(Arc::clone(&transport));
+        builder.flush_delay = Some(Arc::clone(&self.flush_delays[node]));
         let started = Box::pin(self.platform.attach_storage(node, builder)?.start()).await;
         if started.is_err() {
             transport.shutdown().await;
@@ -117,6 +124,16 @@ impl<'a, P: Platform> LabCluster<'a, P> {
         }
         Ok(())
     }
+
+    /// Applies a disk fault to its nodes. The spec allows a disk only one fault at a time.
+    async fn delay_flushes(&self, fault: &Fault, start: Mono) {
+        let (period, time) = (fault.period(), fault.by.map_or(FlushDelay::HANG, |by| by.0));
+        let delays = || fault.nodes.iter().map(|node| &self.flush_delays[node.0]);
+        sleep_until(&self.env, start + period.start).await;
+        delays().for_each(|delay| delay.set(time, Some(start + period.end)));
+        sleep_until(&self.env, start + period.end).await;
+        delays().for_each(|delay| delay.clear());
+    }
 }
 
 impl<P: Platform> Target for LabCluster<'_, P> {
@@ -137,7 +154,13 @@ impl<P: Platform> Target for LabCluster<'_, P> {
         self.network.start_timeline(start);
         // The probes ran without it. A flush delays their acks and replicas alike, so it would only make them queue.
         self.platform.set_flush_time(self.spec.disk.flush.0);
-        try_join_all((0..self.nodes.len()).map(|node| self.crash_and_restart(node, start))).await.map(drop)
+        let crashes = try_join_all((0..self.nodes.len()).map(|node| self.crash_and_restart(node, start)));
+        let mut disk_faults: Vec<&Fault> =
+            self.spec.faults.iter().filter(|fault| fault.kind.delays_flushes()).collect();
+        // If timers fire together, an earlier fault must be cleared before a later one is set.
+        disk_faults.sort_by_key(|fault| fault.at.0);
+        let disks = join_all(disk_faults.into_iter().map(|fault| self.delay_flushes(fault, start)));
+        try_join(crashes, disks.map(Ok)).await.map(drop)
     }
 }
 

@@ -8,6 +8,7 @@ use super::{Config, ConfigError, FaultHost, MemoryShares, Node, NodeOptions, Res
 use crate::env::{Clock, Env, SkewedClock};
 use crate::replica::Reserve;
 use crate::security::Security;
+use crate::storage::flush_delay::{DelayedStorage, FlushDelay};
 use crate::storage::memory::MemoryStorage;
 use crate::storage::{Storage, StorageError};
 use crate::transport::Transport;
@@ -37,6 +38,8 @@ pub struct Builder {
     #[cfg(feature = "http")]
     pub(crate) http: super::ListenerConfig,
     host: Option<Arc<dyn FaultHost>>,
+    /// Delays the flushes of the node's storage. Fault injection and the lab set it.
+    pub(crate) flush_delay: Option<Arc<FlushDelay>>,
 }
 
 impl std::fmt::Debug for Builder {
@@ -260,12 +263,13 @@ impl Builder {
         self
     }
 
-    /// Enables fault injection through the admin API: cut links, clock skew and crashes. For test clusters only. `host`
-    /// kills and restarts nodes.
+    /// Enables fault injection through the admin API: cut links, slow disks, clock skew and crashes. For test clusters
+    /// only. `host` kills and restarts nodes.
     #[must_use]
     #[doc(hidden)]
     pub fn fault_injection(mut self, host: Arc<dyn FaultHost>) -> Self {
         self.host = Some(host);
+        self.flush_delay = Some(Arc::default());
         self
     }
 
@@ -360,6 +364,10 @@ impl Builder {
             }
             (None, None) => Arc::new(MemoryStorage::ephemeral(Arc::clone(&env.entropy))),
         };
+        let storage: Arc<dyn Storage> = match self.flush_delay.clone() {
+            Some(delay) => Arc::new(DelayedStorage { store: storage, delay, clock: Arc::clone(&env.clock) }),
+            None => storage,
+        };
         let transport = match self.transport {
             Some(transport) => transport,
             None => {
@@ -384,11 +392,11 @@ impl Builder {
                 Arc::new(bound)
             }
         };
-        let Some(host) = self.host else {
+        let Some((host, disk)) = self.host.zip(self.flush_delay) else {
             return Node::start_inner(env, self.config, self.options, security, storage, transport, None).await;
         };
         let links = Arc::new(FaultyTransport::new(env.clone(), transport));
-        let broken = FaultInjection { links: Arc::clone(&links), clock, host };
+        let broken = FaultInjection { links: Arc::clone(&links), clock, disk, host };
         Node::start_inner(env, self.config, self.options, security, storage, links, Some(broken)).await
     }
 }

@@ -1,15 +1,18 @@
 //! Fault injection for `quorate fault`, on nodes built with [`Builder::fault_injection`](super::Builder).
 //!
-//! [`FaultyTransport`] disrupts links, [`SkewedClock`] skews the wall clock, and the [`FaultHost`] kills and restarts nodes. Other
-//! nodes do not have these wrappers and pay nothing for them.
+//! [`FaultyTransport`] disrupts links, [`SkewedClock`] skews the wall clock, [`FlushDelay`] slows the disk, and the
+//! [`FaultHost`] kills and restarts nodes. Other nodes do not have these wrappers and pay nothing for them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Node;
 use crate::env::SkewedClock;
-use crate::kv::admin::{FaultAdmin, FaultKind, FaultRequest, FaultView, FaultsView, no_faults};
+use crate::kv::admin::{
+    DiskFault, DiskFaultView, FaultAdmin, FaultKind, FaultRequest, FaultView, FaultsView, no_faults,
+};
 use crate::kv::{Error, ErrorCode};
+use crate::storage::flush_delay::FlushDelay;
 use crate::transport::faults::{FaultyTransport, LinkFault};
 
 /// Maximum injected delay or clock skew: one hour.
@@ -50,6 +53,7 @@ impl super::Builder {
 pub(super) struct FaultInjection {
     pub(super) links: Arc<FaultyTransport>,
     pub(super) clock: Arc<SkewedClock>,
+    pub(super) disk: Arc<FlushDelay>,
     pub(super) host: Arc<dyn FaultHost>,
 }
 
@@ -103,15 +107,49 @@ impl FaultAdmin for Node {
                 broken.links.heal();
                 broken.links.pause(false);
                 broken.clock.set_ahead(0);
+                broken.disk.clear();
             }
         }
         tracing::warn!(kind = ?request.kind, peer = request.peer, ms = request.ms, "applied a fault injection request");
         self.faults_view()
     }
+
+    fn disk_fault_view(&self) -> Result<DiskFaultView, Error> {
+        self.inner.fault_injection.as_ref().map(|_| DiskFaultView { disk: self.disk_fault() }).ok_or_else(no_faults)
+    }
+
+    fn set_disk_fault(&self, fault: DiskFault) -> Result<DiskFaultView, Error> {
+        let injection = self.inner.fault_injection.as_ref().ok_or_else(no_faults)?;
+        let time = match fault {
+            DiskFault::Slow { ms: ms @ 1..=MAX_FAULT_MS } => Duration::from_millis(ms),
+            DiskFault::Slow { ms } => {
+                let detail = format!("the flush delay must be 1 to {MAX_FAULT_MS} ms, got {ms} ms");
+                return Err(Error::refused(ErrorCode::BadParameter, detail));
+            }
+            DiskFault::Hang {} => FlushDelay::HANG,
+        };
+        injection.disk.set(time, None);
+        tracing::warn!(%fault, "injected a disk fault");
+        self.disk_fault_view()
+    }
 }
 
 impl Node {
-    /// Returns the active faults, or `None` if fault injection is disabled.
+    /// Returns the injected disk fault, if any.
+    pub(super) fn disk_fault(&self) -> Option<DiskFault> {
+        let time = self.inner.fault_injection.as_ref()?.disk.current()?;
+        let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        Some(if time == FlushDelay::HANG { DiskFault::Hang {} } else { DiskFault::Slow { ms } })
+    }
+
+    /// Ends disk faults permanently, so that a hung storage thread can stop.
+    pub(super) fn end_disk_faults(&self) {
+        if let Some(injection) = &self.inner.fault_injection {
+            injection.disk.disable();
+        }
+    }
+
+    /// Returns the active faults other than the disk's, or `None` if fault injection is disabled.
     pub(super) fn faults(&self) -> Option<Vec<FaultView>> {
         let FaultInjection { links, clock, .. } = self.inner.fault_injection.as_ref()?;
         let mut faults = Vec::new();

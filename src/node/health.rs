@@ -38,9 +38,9 @@ impl Node {
     /// Returns all problems that this node knows of in itself, its peers and the cluster.
     pub(super) fn health_warnings(&self, layout: Option<&Layout>) -> Vec<HealthWarning> {
         let mut list = Warnings::default();
-        if let Some(faults) = self.faults().filter(|faults| !faults.is_empty()) {
+        if let Some(faults) = self.faults().filter(|faults| !faults.is_empty() || self.disk_fault().is_some()) {
             let view = FaultsView { node: String::new(), faults };
-            let text = format!("fault injection is active on this node: {}", view.line());
+            let text = format!("fault injection is active on this node: {}", view.line_with_disk(self.disk_fault()));
             list.add_with_command("faults", text, "quorate fault heal");
         }
         self.check_local_node(&mut list);

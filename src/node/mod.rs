@@ -2,6 +2,8 @@
 //!
 //! See `docs/guides/embedding.md` for a guide with runnable examples.
 
+#[cfg(feature = "redis")]
+mod availability;
 mod bucket_names;
 mod buckets;
 mod builder;
@@ -495,7 +497,7 @@ impl Node {
         loop {
             self.inner.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
             self.inner.replica.measure().await;
-            if self.inner.peers.own_degradation() == Some(Cause::SlowDisk) {
+            if self.inner.peers.own_degradation() == Some(Cause::SlowDisk) || self.disk_fault().is_some() {
                 self.inner.replica.probe_disk().await;
             }
         }
@@ -649,6 +651,7 @@ impl Node {
     /// shutdown.
     pub async fn shutdown_within(&self, timeout: Duration) -> Result<(), StorageError> {
         let inner = &self.inner;
+        self.end_disk_faults();
         self.drain();
         let clock = Arc::clone(&inner.env.clock);
         let give_up = clock.now() + timeout;
@@ -670,6 +673,7 @@ impl Node {
     pub async fn crash(&self) {
         let inner = &self.inner;
         inner.env.tasks.cancel();
+        self.end_disk_faults();
         #[cfg(feature = "http")]
         self.stop_listeners(Duration::from_millis(100)).await; // Lets the response to a kill request leave.
         inner.transport.shutdown().await;

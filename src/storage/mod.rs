@@ -16,6 +16,7 @@ mod compat;
 mod copies;
 #[cfg(feature = "rocksdb")]
 pub mod directories;
+pub(crate) mod flush_delay;
 mod maintenance;
 pub mod memory;
 pub mod records;

@@ -82,6 +82,49 @@ fn injected_faults_are_reported_and_healed() {
 }
 
 #[test]
+fn hung_disk_is_reported_avoided_and_healed() {
+    let (mut dev, base) = Process::dev();
+    let wait_for_status = |base: u16, text: &str| {
+        until(text, || {
+            let status = stdout(&run(base, &["status"]));
+            if status.contains(text) { Ok(()) } else { Err(status) }
+        });
+    };
+    let refused = run(base, &["fault", "slow-disk", "n3", "2h"]);
+    assert!(!refused.status.success() && stderr(&refused).contains("1 to 3600000 ms"), "{}", stderr(&refused));
+    expect_exit(0, base, &["fault", "slow-disk", "n3", "400ms"]);
+    wait_for_status(base + 20, "disk flushes take 400 ms longer");
+
+    expect_exit(0, base, &["fault", "hang-disk", "n3"]);
+    let shown = stdout(&expect_exit(0, base, &["fault", "show"]));
+    assert!(shown.contains("n3    disk hung"), "{shown}");
+    for node in [base, base + 10, base + 20] {
+        wait_for_status(node, "n3 is degraded: its disk is slow or hung");
+    }
+    for node in [base, base + 10, base + 20] {
+        expect_exit(0, node, &["put", "disks", &node.to_string(), "v"]);
+    }
+    expect_exit(0, base, &["fault", "heal"]);
+    wait_for_status(base, "Nothing needs attention.");
+    expect_exit(0, base, &["put", "disks", "healed", "v", "-w", "all"]);
+
+    // A hung flush must hold up neither a kill nor a shutdown. The process handles them one after the other.
+    expect_exit(0, base, &["fault", "hang-disk", "n2", "n3"]);
+    assert!(!run(base, &["put", "disks", "blocked", "v", "--timeout", "300ms"]).status.success());
+    expect_exit(0, base, &["fault", "kill", "n3"]);
+    wait_for_n3(base, "down");
+    dev.signal("INT");
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while dev.0.try_wait().unwrap().is_none() {
+        if Instant::now() > deadline {
+            dev.0.kill().unwrap();
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert!(dev.0.wait().unwrap().success(), "the shutdown failed or hung");
+}
+
+#[test]
 fn faults_are_rejected_without_enable_faults() {
     let (base, dir) = (free_base(), tempfile::tempdir().unwrap());
     let start = |flags: &[&str]| {
@@ -93,7 +136,8 @@ fn faults_are_rejected_without_enable_faults() {
         Process::start(command, "serves on")
     };
     let server = start(&[]);
-    for command in [&["fault", "kill", "n1"][..], &["fault", "show"], &["fault", "heal"]] {
+    for command in [&["fault", "kill", "n1"][..], &["fault", "hang-disk", "n1"], &["fault", "show"], &["fault", "heal"]]
+    {
         let refused = expect_exit(1, base, command);
         let message = stderr(&refused);
         assert!(message.contains("with --enable-faults") && message.contains("quorate dev"), "{message}");

@@ -193,6 +193,32 @@ fn both_engines_rank_settings_alike() {
 }
 
 #[test]
+fn a_slow_or_hung_disk_fails_only_the_writes_that_need_it() {
+    let spec = "faults = [
+      { kind = 'slow-disk', node = 3, at = '1s', for = '10s', by = '2s' },
+      { kind = 'hang-disk', node = 3, at = '12s', for = '10s' },
+    ]";
+    let lab = Lab::new(spec);
+    let settings = lab.settings("run spec.toml -r 2 -w 2,3 --duration 24s --rate 50 --probes 0");
+    for fault in 0..2 {
+        let available = format!("/faults/{fault}/availability/writes/share");
+        assert!(number(&settings[0], &available) > 0.8, "{}", settings[0]);
+        assert!(number(&settings[1], &available) < 0.3, "{}", settings[1]);
+    }
+    assert!(settings.iter().all(|setting| setting["converge_ms"].is_number()));
+    assert!(lab.file("report.html").contains("hang-disk n3") && lab.file("run-spec.toml").contains("slow-disk"));
+}
+
+#[test]
+fn a_real_node_recovers_from_a_hung_disk() {
+    let lab = Lab::new("faults = [{ kind = 'hang-disk', node = 3, at = '0s', for = '3s' }]");
+    let run = "run spec.toml -r 1 -w 3 --engine real --duration 3s --rate 100 --keys 5 --probes 0";
+    let measured = &lab.settings(run)[0];
+    assert!(number(measured, "/faults/0/availability/writes/share") < 0.7, "{measured}");
+    assert!(measured["converge_ms"].is_number(), "{measured}");
+}
+
+#[test]
 fn real_nodes_crash_restart_and_converge() {
     let lab = Lab::new("faults = [{ kind = 'crash', nodes = ['n3'], at = '500ms', for = '1s' }]");
     let measured = &lab.settings("run spec.toml -r 1 -w 3 --engine real --duration 2s --rate 100 --keys 5")[0];
@@ -247,7 +273,9 @@ fn an_invalid_spec_is_refused_with_its_line_and_the_fix() {
         (&crash.replace("n3", "n7"), 3, "n1 to n3"),
         (&crash.replace("1s", "5s"), 4, "raise workload.duration"),
         (&crash.replace("crash", "slow"), 1, "extra delay"),
+        (&crash.replace("crash", "slow-disk"), 1, "extra delay"),
         (&crash.repeat(2), 9, "leave a gap"),
+        (&format!("{crash}{}", crash.replace("crash", "hang-disk")), 9, "crash or disk fault"),
     ] {
         let lab = Lab::new(spec);
         let error = stderr(&lab.expect(2, "run spec.toml"));

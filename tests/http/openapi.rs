@@ -115,7 +115,7 @@ fn openapi_ids_are_unique_and_references_resolve() {
 }
 
 /// Operations that may fail on a healthy cluster, with their expected error codes.
-const REFUSED: [(&str, &str); 11] = [
+const REFUSED: [(&str, &str); 14] = [
     // The example bucket has no change feed.
     ("getChanges", "bad_parameter"),
     ("getChangesHead", "bad_parameter"),
@@ -129,6 +129,9 @@ const REFUSED: [(&str, &str); 11] = [
     ("getFaults", "not_known"),
     ("getFaultsHead", "not_known"),
     ("setFault", "not_known"),
+    ("getDiskFault", "not_known"),
+    ("getDiskFaultHead", "not_known"),
+    ("setDiskFault", "not_known"),
     // The snapshot may still be in progress.
     ("removeSnapshot", "not_known"),
 ];

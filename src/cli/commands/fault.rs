@@ -8,12 +8,13 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use comfy_table::Cell;
 use futures_util::future::join_all;
+use serde::Serialize;
 
 use crate::cli::support::args::{AdminArgs, Format};
 use crate::cli::support::connect::{NodeResponse, admin_client, member_clients, target_clients};
 use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print, table};
 use crate::client::Client;
-use crate::kv::admin::{FaultKind, FaultRequest, FaultsView, MemberView};
+use crate::kv::admin::{DiskFault, DiskFaultView, FaultKind, FaultRequest, FaultsView, MemberView};
 use crate::kv::{Error, ErrorCode};
 
 pub(super) const FAULT: &str = "\
@@ -23,6 +24,7 @@ the active faults of the node that it queries.
 Examples:
   quorate fault cut n3                         partition n3 from the other nodes
   quorate fault slow n2 --by 100ms
+  quorate fault hang-disk n2                   n2 keeps running, but cannot flush
   quorate fault kill n3                        simulate a power failure
   quorate fault show
   quorate fault heal                           clear all faults";
@@ -40,6 +42,19 @@ Every peer message to or from the named nodes is delayed, so a round trip is del
 
 Examples:
   quorate fault slow n3 --by 100ms";
+
+const SLOW_DISK: &str = "\
+Each flush of the node's disk takes longer. A node whose disk is much slower than the others' is reported as degraded,
+and requests avoid it.
+
+Examples:
+  quorate fault slow-disk n3 400ms";
+
+const HANG_DISK: &str = "\
+The node keeps running, but no flush of its disk finishes until it is healed or stopped.
+
+Examples:
+  quorate fault hang-disk n3";
 
 const PAUSE: &str = "\
 A paused node responds to neither clients nor peers. It processes the pending requests once it is healed.
@@ -83,6 +98,12 @@ enum FaultCommand {
     /// Delay messages between the named nodes and the rest of the cluster.
     #[command(after_help = SLOW)]
     Slow(SlowArgs),
+    /// Delay the disk flushes of a node.
+    #[command(after_help = SLOW_DISK)]
+    SlowDisk(SlowDiskArgs),
+    /// Block the disk flushes of nodes.
+    #[command(after_help = HANG_DISK)]
+    HangDisk(NodesArgs),
     /// Make nodes unresponsive.
     #[command(after_help = PAUSE)]
     Pause(NodesArgs),
@@ -96,7 +117,7 @@ enum FaultCommand {
     #[command(after_help = HEAL)]
     Heal(HealArgs),
     /// List the active faults.
-    #[command(after_help = SHOW)]
+    #[command(after_help = SHOW, visible_alias = "list")]
     Show(AdminArgs),
 }
 
@@ -116,6 +137,18 @@ struct SlowArgs {
     by: Duration,
     #[command(flatten)]
     which: NodesArgs,
+}
+
+#[derive(Args, Debug)]
+struct SlowDiskArgs {
+    /// A member or a whole region, by name.
+    #[arg(value_name = "NODE")]
+    member: String,
+    /// Delay added to each flush, from 1ms to 1h.
+    #[arg(value_name = "TIME", default_value = "400ms", value_parser = crate::cli::config::duration)]
+    delay: Duration,
+    #[command(flatten)]
+    admin: AdminArgs,
 }
 
 #[derive(Args, Debug)]
@@ -150,6 +183,11 @@ pub(super) async fn fault(args: FaultArgs) -> Result<(), Failure> {
     let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
     let (admin, named, kind, ms) = match args.command {
         FaultCommand::Show(admin) => return show(&admin).await,
+        FaultCommand::SlowDisk(args) => {
+            let fault = DiskFault::Slow { ms: millis(args.delay).unsigned_abs() };
+            return inject_disk_fault(&args.admin, &[args.member], fault).await;
+        }
+        FaultCommand::HangDisk(args) => return inject_disk_fault(&args.admin, &args.nodes, DiskFault::Hang {}).await,
         FaultCommand::Cut(args) => (args.admin, args.nodes, FaultKind::Cut, None),
         FaultCommand::Slow(args) => (args.which.admin, args.which.nodes, FaultKind::Slow, Some(millis(args.by))),
         FaultCommand::Pause(args) => (args.admin, args.nodes, FaultKind::Pause, None),
@@ -162,8 +200,7 @@ pub(super) async fn fault(args: FaultArgs) -> Result<(), Failure> {
     };
     let members = member_clients(&admin).await?;
     let names: Vec<&str> = members.iter().map(|(name, _)| name.as_str()).collect();
-    let status = admin_client(&admin)?.status().await.map_err(|error| Failure::from_read_error(&error))?;
-    let named = select_members(&status.members, &named)?;
+    let named = resolve_names(&admin, &named).await?;
     let mut unreached = Vec::new();
     for Step { at, request } in steps(&names, &named, kind, ms) {
         let Some((_, client)) = members.iter().find(|(name, _)| *name == at) else { continue };
@@ -180,16 +217,45 @@ pub(super) async fn fault(args: FaultArgs) -> Result<(), Failure> {
     }
     // Ignore unreachable nodes that are only the far end of a link: that link is already down.
     let missed: Vec<String> = unreached.into_iter().filter(|node| named.contains(node)).collect();
-    if missed.is_empty() {
-        let named = named.join(" ");
-        match kind {
-            FaultKind::Heal => note(&format!("{named}: faults cleared")),
-            _ => note(&format!("fault injected; clear it with `quorate fault heal {named}`")),
+    ensure_all_reached(&missed)?;
+    match kind {
+        FaultKind::Heal => note(&format!("{}: faults cleared", named.join(" "))),
+        _ => note_injected(&named),
+    }
+    Ok(())
+}
+
+async fn inject_disk_fault(admin: &AdminArgs, names: &[String], fault: DiskFault) -> Result<(), Failure> {
+    let members = member_clients(admin).await?;
+    let named = resolve_names(admin, names).await?;
+    let mut missed = Vec::new();
+    for (name, client) in members.iter().filter(|(name, _)| named.contains(name)) {
+        match client.set_disk_fault(fault).await {
+            Ok(_) => {}
+            Err(error) if error.code == ErrorCode::Unreachable => missed.push(name.clone()),
+            Err(error) => return Err(fault_failure(name, &error)),
         }
+    }
+    ensure_all_reached(&missed)?;
+    note_injected(&named);
+    Ok(())
+}
+
+fn ensure_all_reached(missed: &[String]) -> Result<(), Failure> {
+    if missed.is_empty() {
         return Ok(());
     }
     let next = "restart a `quorate dev` node with `quorate fault heal`, or a standalone server manually";
     Err(Failure::new(Exit::Failed, format!("cannot reach the admin API of {}", missed.join(", ")), next))
+}
+
+fn note_injected(named: &[String]) {
+    note(&format!("fault injected; clear it with `quorate fault heal {}`", named.join(" ")));
+}
+
+async fn resolve_names(admin: &AdminArgs, names: &[String]) -> Result<Vec<String>, Failure> {
+    let status = admin_client(admin)?.status().await.map_err(|error| Failure::from_read_error(&error))?;
+    select_members(&status.members, names)
 }
 
 /// Expands member and region names into member names. No names select all members; a member hides a region of its name.
@@ -257,13 +323,32 @@ async fn revive(members: &[(String, Client)], gone: Vec<String>) -> Vec<String> 
     left
 }
 
+/// All the active faults of one node.
+#[derive(Serialize)]
+struct NodeFaults {
+    #[serde(flatten)]
+    general: FaultsView,
+    #[serde(flatten)]
+    storage: DiskFaultView,
+}
+
+async fn node_faults(client: &Client) -> Result<NodeFaults, Error> {
+    let general = client.faults().await?;
+    let storage = match client.disk_fault().await {
+        // Releases before 0.4.0 lack the route.
+        Err(error) if error.code == ErrorCode::Unexpected => DiskFaultView::default(),
+        result => result?,
+    };
+    Ok(NodeFaults { general, storage })
+}
+
 async fn show(args: &AdminArgs) -> Result<(), Failure> {
     let nodes = target_clients(args).await?;
-    let requests = nodes.iter().map(async |(name, client)| (name, client.faults().await));
+    let requests = nodes.iter().map(async |(name, client)| (name, node_faults(client).await));
     let mut responses = Vec::new();
     for (name, answer) in join_all(requests).await {
         responses.push(match answer {
-            Ok(view) => NodeResponse::success(view.node.clone(), view),
+            Ok(view) => NodeResponse::success(view.general.node.clone(), view),
             Err(error) if error.code == ErrorCode::NotKnown => return Err(fault_failure(name, &error)),
             Err(error) => NodeResponse::failure(name, &error.detail),
         });
@@ -274,11 +359,11 @@ async fn show(args: &AdminArgs) -> Result<(), Failure> {
     }
 }
 
-fn render(responses: &[NodeResponse<FaultsView>], paint: OutputStyle) -> String {
-    let row = |response: &NodeResponse<FaultsView>| {
+fn render(responses: &[NodeResponse<NodeFaults>], paint: OutputStyle) -> String {
+    let row = |response: &NodeResponse<NodeFaults>| {
         let faults = match (&response.body, &response.unreached) {
-            (Some(view), _) if view.faults.is_empty() => "none".to_owned(),
-            (Some(view), _) => view.line(),
+            (Some(view), _) if view.general.faults.is_empty() && view.storage.disk.is_none() => "none".to_owned(),
+            (Some(view), _) => view.general.line_with_disk(view.storage.disk),
             (None, reason) => format!("unreachable: {}", reason.as_deref().unwrap_or("-")),
         };
         vec![Cell::new(&response.node), Cell::new(faults)]

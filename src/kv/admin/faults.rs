@@ -19,6 +19,17 @@ pub trait FaultAdmin: Send + Sync {
         let _ = request;
         Err(no_faults())
     }
+
+    /// Returns the fault injected into this node's disk.
+    fn disk_fault_view(&self) -> Result<DiskFaultView, Error> {
+        Err(no_faults())
+    }
+
+    /// Injects a disk fault, replacing any earlier one. [`FaultKind::Heal`] clears it.
+    fn set_disk_fault(&self, fault: DiskFault) -> Result<DiskFaultView, Error> {
+        let _ = fault;
+        Err(no_faults())
+    }
 }
 
 /// Returns the error for a node that has fault injection disabled.
@@ -111,6 +122,44 @@ impl FaultsView {
     /// Formats the faults as a comma-separated line.
     #[must_use]
     pub fn line(&self) -> String {
-        self.faults.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+        self.line_with_disk(None)
     }
+
+    pub(crate) fn line_with_disk(&self, disk: Option<DiskFault>) -> String {
+        let faults = self.faults.iter().map(ToString::to_string);
+        faults.chain(disk.map(|fault| fault.to_string())).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// A fault that delays the flushes of a node's disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
+#[non_exhaustive]
+pub enum DiskFault {
+    /// Each flush takes longer.
+    Slow {
+        /// Extra time in milliseconds, from 1 to 3,600,000.
+        ms: u64,
+    },
+    /// No flush finishes until the fault is cleared.
+    // Without the braces, serde would accept unknown fields.
+    Hang {},
+}
+
+impl fmt::Display for DiskFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Slow { ms } => write!(f, "disk flushes take {ms} ms longer"),
+            Self::Hang {} => f.write_str("disk hung"),
+        }
+    }
+}
+
+/// The disk fault that is set on one node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct DiskFaultView {
+    /// The active fault. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskFault>,
 }

@@ -6,6 +6,7 @@
 mod bucket_settings;
 mod buckets;
 mod cache_settings;
+mod degraded;
 mod drain;
 mod faults;
 mod hints;
@@ -32,8 +33,11 @@ pub use buckets::{
 };
 pub use cache_settings::CacheView;
 pub(crate) use cache_settings::{CacheSettings, DEFAULT_CACHE_TTL};
+pub use degraded::DegradedMember;
+#[cfg(feature = "http")]
+pub(crate) use degraded::WithDegraded;
 pub use drain::{DrainAdmin, DrainView};
-pub use faults::{FaultAdmin, FaultKind, FaultRequest, FaultView, FaultsView, no_faults};
+pub use faults::{DiskFault, DiskFaultView, FaultAdmin, FaultKind, FaultRequest, FaultView, FaultsView, no_faults};
 pub use hints::{HintAdmin, HintTarget, HintsLeft, HintsView, HintsWaited};
 pub use layouts::LayoutAdmin;
 pub use nodes::{LatencyBucket, NodeEntry, NodeReport, NodesView, RequestCounts};
@@ -41,7 +45,7 @@ pub use regions::{Reachability, RegionView, RegionsView};
 pub use repairs::{REPAIR_ID, RepairAdmin, RepairBegun, RepairRequest, RepairView, unknown_repair};
 pub use replicas::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};
 #[cfg(any(feature = "http", feature = "client"))]
-pub(crate) use routing::MEMBER_HEADER;
+pub(crate) use routing::{DEGRADED_HEADER, MEMBER_HEADER, STALLING_HEADER};
 pub use routing::{MemberIdentity, RoutingMember, RoutingSource, RoutingTable};
 pub use snapshots::{
     SNAPSHOT_ID, SnapshotAdmin, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView,

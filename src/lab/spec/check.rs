@@ -49,17 +49,21 @@ impl Spec {
             Time(period.end)
         );
         ensure(period.end <= duration.0, &key("at"), late)?;
-        match (fault.kind == FaultKind::Slow, fault.by) {
+        match (matches!(fault.kind, FaultKind::Slow | FaultKind::SlowDisk), fault.by) {
             (true, Some(by)) => in_range(&key("by"), by, ms(0), ms(60_000))?,
-            (true, None) => return Err(invalid(&key("by"), "a slow node needs its extra delay, such as 50ms")),
-            (false, by) => ensure(by.is_none(), &key("by"), "applies only to a slow node; remove it")?,
+            (true, None) => return Err(invalid(&key("by"), "a slow node or disk needs its extra delay, such as 50ms")),
+            (false, by) => ensure(by.is_none(), &key("by"), "applies only to a slow node or disk; remove it")?,
         }
-        let stops = |fault: &Fault| matches!(fault.kind, FaultKind::Crash | FaultKind::Pause);
-        let collides = self.faults[..index].iter().any(|other| {
-            let overlaps = other.at.0 <= period.end && period.start <= other.period().end;
-            overlaps && stops(fault) && stops(other) && other.nodes.iter().any(|node| fault.affects(node.0))
-        });
-        ensure(!collides, &key("at"), "overlaps another crash or pause of the same node; leave a gap between them")
+        let collides = |exclusive: fn(FaultKind) -> bool| {
+            self.faults[..index].iter().filter(|other| exclusive(fault.kind) && exclusive(other.kind)).any(|other| {
+                let overlaps = other.at.0 <= period.end && period.start <= other.period().end;
+                overlaps && other.nodes.iter().any(|node| fault.affects(node.0))
+            })
+        };
+        let stopped = collides(|kind| matches!(kind, FaultKind::Crash | FaultKind::Pause));
+        ensure(!stopped, &key("at"), "overlaps another crash or pause of the same node; leave a gap between them")?;
+        let same_disk = collides(|kind| kind == FaultKind::Crash || kind.delays_flushes());
+        ensure(!same_disk, &key("at"), "overlaps a crash or disk fault of the same node; leave a gap between them")
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct Fault {
     pub(crate) at: Time,
     #[serde(rename = "for", alias = "duration")]
     pub(crate) duration: Time,
-    /// Extra delay of each message to or from a slow node.
+    /// Extra delay of each message to or from a slow node, or of each flush of a slow disk.
     pub(crate) by: Option<Time>,
 }
 
@@ -75,21 +75,42 @@ pub(crate) enum FaultKind {
     Partition,
     /// Their messages take longer.
     Slow,
+    /// Their disk flushes take longer.
+    SlowDisk,
+    /// Their disk flushes wait until the fault ends.
+    HangDisk,
+}
+
+impl FaultKind {
+    const ALL: [Self; 6] = [Self::Crash, Self::Pause, Self::Partition, Self::Slow, Self::SlowDisk, Self::HangDisk];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Crash => "crash",
+            Self::Pause => "pause",
+            Self::Partition => "partition",
+            Self::Slow => "slow",
+            Self::SlowDisk => "slow-disk",
+            Self::HangDisk => "hang-disk",
+        }
+    }
+
+    pub(crate) const fn delays_flushes(self) -> bool {
+        matches!(self, Self::SlowDisk | Self::HangDisk)
+    }
 }
 
 impl FromStr for FaultKind {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let kinds =
-            [("crash", Self::Crash), ("pause", Self::Pause), ("partition", Self::Partition), ("slow", Self::Slow)];
-        parse::one_of(text, &kinds)
+        parse::one_of(text, &Self::ALL.map(|kind| (kind.name(), kind)))
     }
 }
 
 impl Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format!("{self:?}").to_lowercase())
+        f.write_str(self.name())
     }
 }
 

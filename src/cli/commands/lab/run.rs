@@ -65,8 +65,8 @@ pub(super) struct RunArgs {
     /// Time that a simulated disk takes to flush a batch of writes. Default: 2ms.
     #[arg(long, value_name = "TIME", conflicts_with = "endpoints")]
     flush: Option<Time>,
-    /// A crash, pause, partition or slow node, such as 'partition n1,n2 at 2s for 5s' or 'slow n3 at 2s for 5s by
-    /// 50ms'. May be repeated. Replaces the spec's faults.
+    /// A fault (crash, pause, partition, slow, slow-disk or hang-disk), such as 'partition n1,n2 at 2s for 5s' or
+    /// 'slow-disk n3 at 2s for 5s by 400ms'. May be repeated. Replaces the spec's faults.
     #[arg(long = "fault", value_name = "FAULT")]
     faults: Option<Vec<Fault>>,
     /// Ignore the spec's faults.
