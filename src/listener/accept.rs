@@ -88,7 +88,7 @@ pub(crate) trait Protocol {
 }
 
 /// Serves `protocol` on `listener` until `shutdown`, then drains. Returns when all connections have closed. Updated
-/// limits apply to new connections only. Loops that share `connections` share their limit, and must stop together.
+/// limits apply to new connections only. Each loop needs its own `connections`.
 pub(crate) async fn accept_loop(
     mut listener: impl Accept,
     protocol: impl Protocol,

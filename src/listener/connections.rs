@@ -36,7 +36,7 @@ pub(crate) enum CloseSignal {
     Close,
 }
 
-/// All connections of a listener, by number.
+/// All connections of the listeners that share a limit, by number.
 #[derive(Default)]
 struct Registry {
     last: u64,
@@ -45,14 +45,17 @@ struct Registry {
 
 /// The open connections of a listener.
 pub(crate) struct Connections {
-    registry: Mutex<Registry>,
+    /// Distinguishes the listeners that share the registry.
+    listener: u64,
+    registry: Arc<Mutex<Registry>>,
     /// Source of eviction ranks. It increases each time a connection becomes idle, so the longest idle has the lowest
     /// rank.
-    rank_counter: AtomicU64,
+    rank_counter: Arc<AtomicU64>,
 }
 
 /// Connection state shared with the registry.
 struct State {
+    listener: u64,
     /// Eviction order, lowest first. See also [`BUSY`], [`SLOW_RESPONSE`] and [`WRITING`].
     eviction_rank: AtomicU64,
     signal: AtomicU8,
@@ -76,7 +79,17 @@ impl State {
 
 impl Connections {
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self { registry: Mutex::default(), rank_counter: AtomicU64::new(BUSY) })
+        Arc::new(Self { listener: 0, registry: Arc::default(), rank_counter: Arc::new(AtomicU64::new(BUSY)) })
+    }
+
+    /// Returns the connections of another listener. The two share the limit and evict each other's idle connections,
+    /// but stop separately.
+    #[cfg(any(feature = "redis", test))]
+    pub(crate) fn sharing_limit(&self) -> Arc<Self> {
+        let mut shared = self.lock();
+        shared.last += 1;
+        let (registry, rank_counter) = (Arc::clone(&self.registry), Arc::clone(&self.rank_counter));
+        Arc::new(Self { listener: shared.last, registry, rank_counter })
     }
 
     fn lock(&self) -> MutexGuard<'_, Registry> {
@@ -95,6 +108,7 @@ impl Connections {
         registry.last += 1;
         let number = registry.last;
         let state = Arc::new(State {
+            listener: self.listener,
             eviction_rank: AtomicU64::new(self.next_rank()),
             signal: AtomicU8::new(CloseSignal::Continue as u8),
             waker: AtomicWaker::new(),
@@ -111,8 +125,9 @@ impl Connections {
         })
     }
 
+    /// Signals this listener's connections.
     pub(crate) fn signal_all(&self, signal: CloseSignal) {
-        for state in self.lock().open.values() {
+        for state in self.lock().open.values().filter(|state| state.listener == self.listener) {
             state.send_signal(signal);
         }
     }
@@ -255,6 +270,18 @@ mod tests {
         assert_eq!(refuse(20, 0, 2), (0, 0), "one early retry is not delayed");
         assert_eq!(refuse(40, 0, 22), (20, 10_000));
         assert_eq!(refuse(51, 1000, 20), (0, 20_000), "delays stop once the client backs off");
+    }
+
+    #[test]
+    fn listeners_that_share_a_limit_stop_separately() {
+        let first = Connections::new();
+        let second = first.sharing_limit();
+        let (stopped, other) = (first.open(2).unwrap(), second.open(2).unwrap());
+        first.signal_all(CloseSignal::Close);
+        assert_eq!((stopped.state.signal(), other.state.signal()), (CloseSignal::Close, CloseSignal::Continue));
+        drop(stopped);
+        let _newest = first.open(1).unwrap();
+        assert_eq!(other.state.signal(), CloseSignal::Close, "the shared limit evicts it");
     }
 
     #[test]
