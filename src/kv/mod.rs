@@ -21,6 +21,8 @@ use crate::types::{Bucket, Digest, ObjectId, Trace, Wall};
 
 pub mod admin;
 pub(crate) mod atomic;
+#[cfg(feature = "redis")]
+pub(crate) mod availability;
 pub mod batch;
 pub mod cache;
 mod changes;

@@ -24,7 +24,8 @@ pub(crate) async fn bind(address: &str) -> io::Result<TcpListener> {
     lookup_host(address).await?.fold(unresolved, |bound, address| bound.or_else(|_| bind_resolved(address)))
 }
 
-fn bind_resolved(address: SocketAddr) -> io::Result<TcpListener> {
+/// Listens on `address`.
+pub(crate) fn bind_resolved(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { tokio::net::TcpSocket::new_v4() } else { tokio::net::TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;

@@ -17,7 +17,7 @@ use crate::listener::open_files::connections_beside;
 use crate::listener::response_budget::ResponseBudget;
 use crate::listener::socket;
 #[cfg(feature = "redis")]
-use crate::redis::Server as RedisServer;
+use crate::redis::{Port as RedisPort, Server as RedisServer};
 use crate::types::Setting;
 
 /// Minimum request header timeout of the admin listener, so that a tight client timeout cannot lock operators out.
@@ -101,7 +101,7 @@ impl BoundListeners {
             listeners.tasks.spawn(serve_secured(socket, routes, connections, limits, Arc::clone(&api), stop));
         }
         #[cfg(feature = "redis")]
-        if let Some(socket) = self.redis {
+        if let (Some(socket), Some(address)) = (self.redis, listeners.redis_addr) {
             let (options, requests) = (&node.options().redis, listeners.requests.clone());
             let server = RedisServer::new(
                 Arc::new(node.clone()),
@@ -111,8 +111,14 @@ impl BoundListeners {
                 Arc::clone(metrics),
                 env.clone(),
             );
-            let socket = TcpSocket::new(socket, env.clone());
-            listeners.tasks.spawn(server.serve(socket, clients, listeners.clients.clone(), listeners.stop.clone()));
+            let port = RedisPort {
+                server: Arc::new(server),
+                address,
+                connections: clients.sharing_limit(),
+                limits: listeners.clients.clone(),
+                shutdown: listeners.stop.clone(),
+            };
+            listeners.tasks.spawn(port.serve(socket));
         }
         listeners.tasks.close();
     }

@@ -2,6 +2,9 @@
 //!
 //! Clients keep connections in pools, so an idle one stays open until it is evicted. A client has `head_time` to
 //! authenticate, and `body_time` to finish a command that it has begun.
+//!
+//! When the node drains, the connection reads no more input, replies to every whole command that it has read, and closes.
+//! The node refuses those that have not started. Leaving them unanswered would make some clients repeat the pipeline.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
@@ -14,12 +17,13 @@ use tokio_util::io::poll_read_buf;
 
 use super::decoder::{Decoder, Frame, Limits, ProtocolError};
 use super::failure::Failure;
+use super::linger;
 use super::output::Output;
 use super::pipeline::Pipeline;
 use super::server::Server;
 use super::session::Session;
 use crate::env::BoxFuture;
-use crate::listener::accept::{ServeLimits, Stream, respond_and_close};
+use crate::listener::accept::{ServeLimits, Stream};
 use crate::listener::body_budget::{BodyReservation, SMALL_BODY_BYTES};
 use crate::listener::connections::{CloseSignal, Connection};
 use crate::redis_core::Reply;
@@ -84,7 +88,7 @@ impl<Io: Stream> Client<'_, Io> {
             self.run_commands().await;
             self.reserve_memory();
         }
-        Box::pin(respond_and_close(self.io, b"", &self.session.server.env)).await;
+        Box::pin(linger::close(self.io, &self.session.server.env)).await;
         Ok(())
     }
 
@@ -104,7 +108,9 @@ impl<Io: Stream> Client<'_, Io> {
             self.connection.mark_flushed();
         }
         if self.state == InputState::Incomplete {
-            if self.connection.poll_signal(&mut self.waker, cx) == CloseSignal::Continue {
+            // The signal follows a drain only after a delay.
+            let signal = self.connection.poll_signal(&mut self.waker, cx);
+            if signal == CloseSignal::Continue && !self.session.server.node.is_draining() {
                 self.input.reserve(READ_BYTES.saturating_sub(self.input.len()).max(READ_BYTES / 4));
                 match poll_read_buf(Pin::new(&mut self.io), cx, &mut self.input)? {
                     Poll::Ready(0) => {}
@@ -116,6 +122,10 @@ impl<Io: Stream> Client<'_, Io> {
         }
         if self.state == InputState::Blocked && self.output.has_capacity() {
             return Poll::Ready(Ok(true));
+        }
+        if self.state == InputState::Ended && sent.is_pending() {
+            // The client may read its replies only after it has sent its whole pipeline.
+            while ready!(linger::poll_discard(&mut self.io, &mut self.input, cx))? > 0 {}
         }
         sent.map(|()| Ok(false))
     }

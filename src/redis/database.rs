@@ -23,7 +23,7 @@ use crate::types::{Bucket, Key, ObjectId};
 pub(super) const BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The consistency levels that a connection chose instead of the bucket's.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Levels {
     pub(super) read: Option<Level>,
     pub(super) write: Option<Level>,

@@ -2,6 +2,7 @@
 
 use super::access::Refusal;
 use super::decoder::ProtocolError;
+use super::health::Unhealthy;
 use super::multi_key::MAX_REPLY_BYTES;
 use crate::causality::mergeable::DataType;
 use crate::kv::{Error, ErrorCode, Outcome};
@@ -17,6 +18,10 @@ pub(super) enum Failure {
     /// A command that changed nothing, and that a retry may let succeed.
     #[error("TRYAGAIN {0}")]
     TryAgain(String),
+    /// A failed health check. Clients know this prefix as that of a server that cannot serve yet: redis-py drops the
+    /// connection, and go-redis retries.
+    #[error("LOADING {0}")]
+    Unhealthy(Unhealthy),
     /// A command that the node refused for a lasting reason.
     #[error("ERR {0}")]
     Refused(String),

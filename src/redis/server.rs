@@ -4,9 +4,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
-use tokio_util::sync::CancellationToken;
-
 use super::failure::Failure;
+use super::health::HealthChecks;
 use super::scan::Cursors;
 use super::scripts::ScriptCache;
 use super::{RedisOptions, connection};
@@ -14,23 +13,23 @@ use crate::env::Env;
 use crate::kv::Kv;
 use crate::kv::admin::NodeView;
 use crate::kv::atomic::AtomicKv;
+use crate::kv::availability::Availability;
 use crate::kv::keyspace::Keyspace;
-use crate::listener::accept::{Protocol, ServeLimits, Stream, accept_loop};
+use crate::listener::accept::{Protocol, ServeLimits, Stream};
 use crate::listener::access::AccessControl;
 use crate::listener::body_budget::BodyBudget;
-use crate::listener::connections::{Connection, Connections};
+use crate::listener::connections::Connection;
 use crate::listener::limits::RequestLimits;
 use crate::listener::response_budget::ResponseBudget;
-use crate::listener::socket::TcpSocket;
 use crate::metrics::Metrics;
 use crate::redis_core::Reply;
 use crate::security::Security;
 use crate::types::{Bucket, Mono, Setting};
 
 /// The parts of a node that the Redis commands use.
-pub(crate) trait Backend: Kv + AtomicKv + Keyspace + NodeView {}
+pub(crate) trait Backend: Kv + AtomicKv + Availability + Keyspace + NodeView {}
 
-impl<T: Kv + AtomicKv + Keyspace + NodeView> Backend for T {}
+impl<T: Kv + AtomicKv + Availability + Keyspace + NodeView> Backend for T {}
 
 /// A node's Redis listener.
 pub(crate) struct Server {
@@ -47,6 +46,7 @@ pub(crate) struct Server {
     pub(super) refuse_cross_key: bool,
     pub(super) scripts: ScriptCache,
     pub(super) cursors: Cursors,
+    pub(super) health: HealthChecks,
     /// Held while a bucket is created, so that concurrent first commands share one layout change.
     pub(super) creation: tokio::sync::Mutex<()>,
     pub(super) last_client_id: AtomicI64,
@@ -70,6 +70,7 @@ impl Server {
             refuse_cross_key: options.refuse_cross_key,
             scripts: ScriptCache::default(),
             cursors: Cursors::default(),
+            health: HealthChecks::default(),
             creation: tokio::sync::Mutex::default(),
             last_client_id: AtomicI64::default(),
             started: env.clock.now(),
@@ -81,22 +82,6 @@ impl Server {
             metrics,
             env,
         }
-    }
-
-    /// Serves `socket` until `shutdown`, then drains.
-    pub(crate) async fn serve(
-        self,
-        socket: TcpSocket,
-        connections: Arc<Connections>,
-        limits: Setting<ServeLimits>,
-        shutdown: CancellationToken,
-    ) {
-        let (env, metrics) = (self.env.clone(), Arc::clone(&self.metrics));
-        #[cfg(feature = "tls")]
-        let socket = crate::listener::tls::TlsListener::new(socket, Arc::clone(&self.security), env.clone(), |cause| {
-            format!("-ERR {cause}; use rediss:// or --tls\r\n").into_bytes()
-        });
-        accept_loop(socket, Arc::new(self), connections, limits, env, metrics, shutdown).await;
     }
 
     /// Converts a command's result to its reply, and counts the failures that an operator should see.

@@ -122,6 +122,11 @@ impl<'a> Session<'a> {
                 Box::pin(pipeline.run(self, output)).await;
                 match call.command.name {
                     "exec" => Box::pin(self.exec()).await,
+                    // A `PING` that is queued in a transaction is no health check.
+                    "ping" => match self.server.health.check(self.server, self.selected, self.levels) {
+                        Ok(()) => Box::pin(self.execute(call)).await,
+                        Err(reason) => Err(Failure::Unhealthy(reason)),
+                    },
                     _ => Box::pin(self.execute(call)).await,
                 }
             }

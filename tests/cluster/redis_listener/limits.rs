@@ -5,12 +5,13 @@ use crate::support::cpu;
 use crate::support::ports::free_addresses;
 use crate::support::server::{Server, start_all};
 
-async fn start(root: &std::path::Path, settings: &[(&str, &str)]) -> (Server, String) {
+pub(super) async fn start(root: &std::path::Path, settings: &[(&str, &str)]) -> (Server, String) {
     let (mut servers, address) = (Server::cluster(1, root), free_addresses(1).remove(0));
     for (key, value) in [("node.redis_listen", address.as_str()), ("cluster.partitions", "16")].iter().chain(settings) {
         servers[0].set(key, value);
     }
     start_all(&mut servers).await;
+    servers[0].wait_until_ready().await;
     (servers.remove(0), address)
 }
 

@@ -5,6 +5,7 @@ mod databases;
 mod differential;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod export;
+mod failover;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod faults;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
@@ -30,6 +31,9 @@ async fn cluster(size: usize, adjust: impl Fn(&mut NodeOptions)) -> Vec<Node> {
         nodes.push(builder.redis_listen("127.0.0.1:0").start().await.unwrap());
     }
     wait_until_all_up(&nodes).await;
+    for node in &nodes {
+        node.wait_until_ready().await.unwrap();
+    }
     nodes
 }
 

@@ -1,0 +1,16 @@
+//! The questions that a protocol's health check asks a node.
+
+use crate::quorum::Level;
+use crate::types::Bucket;
+
+/// A node's ability to serve requests. No method blocks or contacts another node.
+pub(crate) trait Availability: Send + Sync {
+    /// Returns whether the node is drained or shutting down. Cheap enough to call for each request.
+    fn is_draining(&self) -> bool;
+
+    /// Returns whether enough replicas are up to meet `level` in at least half of a store bucket's partitions.
+    ///
+    /// A stricter rule would take every node out of service when a few partitions lose their quorum. While a member is
+    /// down, this visits each partition.
+    fn can_meet_level(&self, bucket: &Bucket, level: Level, sloppy: bool) -> bool;
+}
