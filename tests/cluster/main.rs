@@ -12,6 +12,8 @@ mod cache;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod corruption;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod degraded;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod disk_full;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod durability;

@@ -7,6 +7,8 @@ pub(crate) mod data;
 #[cfg(feature = "cli")]
 pub(crate) mod dev;
 pub(crate) mod embedded;
+#[cfg(feature = "cli")]
+pub(crate) mod faults;
 pub(crate) mod isolation;
 pub(crate) mod ports;
 #[cfg(feature = "cli")]

@@ -1,4 +1,5 @@
-//! Records client histories under kills, pauses and a join, for `scripts/test-linearizable` to check with Porcupine.
+//! Records client histories under kills, pauses, stutters, slow and hung flushes and a join, for
+//! `scripts/test-linearizable` to check with Porcupine.
 //!
 //! The same workload runs on a linearizable bucket and on an ordinary one. The ordinary bucket has no conditions or
 //! increments, so its clients do what an application would: they read at quorum, decide, and write at quorum.
@@ -17,13 +18,16 @@ use serde::Serialize;
 
 use super::{BUCKET, POLL_INTERVAL, create_bucket, id, number, start_cluster, sum, wait_for_layout, wait_until};
 use crate::support::cpu;
+use crate::support::faults::Fault;
 use crate::support::server::{Server, pause};
 
 const ORDINARY_BUCKET: &str = "ordinary";
 const CLIENTS: usize = 8;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than a request and than the failure detector's limit.
-const PAUSE: Duration = Duration::from_secs(5);
+const FAULT_LENGTH: Duration = Duration::from_secs(5);
+/// The faults that follow the kills, in turn. A run has seven, and its seed selects the first.
+const FAULTS: [Fault; 4] = [Fault::Stutter, Fault::Pause, Fault::HungFlushes, Fault::SlowFlushes];
 /// Clients share two keys, and move on to others after this many calls. The checker's work grows exponentially with
 /// the number of unknown outcomes on one key.
 const CALLS_PER_KEY_PAIR: usize = 300;
@@ -175,8 +179,8 @@ async fn emulate(node: &Client, id: ObjectId, request: Request) -> Result<Respon
     Ok(Response { value, ..Response::default() })
 }
 
-/// Kills and then pauses each node in turn.
-async fn disrupt_each(servers: &mut [Server], workload: &Workload) {
+/// Kills and restarts each node in turn, and then gives it the next of `faults`.
+async fn disrupt_each(servers: &mut [Server], workload: &Workload, faults: &mut impl Iterator<Item = Fault>) {
     let members = servers.len();
     for server in servers {
         server.kill();
@@ -184,9 +188,9 @@ async fn disrupt_each(servers: &mut [Server], workload: &Workload) {
         server.start();
         server.wait_until_up(members).await;
         workload.wait_for_progress().await;
-        server.signal("STOP");
-        pause(PAUSE).await;
-        server.signal("CONT");
+        let fault = faults.next().unwrap().inject(server.pid()).unwrap();
+        pause(FAULT_LENGTH).await;
+        drop(fault);
         server.wait_until_up(members).await;
         workload.wait_for_progress().await;
     }
@@ -197,7 +201,7 @@ async fn disrupt_each(servers: &mut [Server], workload: &Workload) {
 async fn record_histories() {
     let _cpu = cpu::exclusive().await;
     let output = PathBuf::from(std::env::var_os("QUORATE_HISTORIES").expect("a directory for the histories"));
-    let seed = std::env::var("QUORATE_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seed: u64 = std::env::var("QUORATE_SEED").map_or(1, |seed| seed.parse().unwrap());
     let root = tempfile::tempdir().unwrap();
     let mut servers = start_cluster(root.path(), &[]).await;
     create_bucket(&servers, ORDINARY_BUCKET, "lww").await;
@@ -206,18 +210,19 @@ async fn record_histories() {
     let nodes: Vec<Client> = servers.iter().chain([&joiner]).map(Server::client).collect();
 
     let workloads = [Workload::new(BUCKET), Workload::new(ORDINARY_BUCKET)];
-    let faults = async {
+    let mut faults = FAULTS.into_iter().cycle().skip(seed as usize % FAULTS.len());
+    let disrupt = async {
         workloads[0].wait_for_progress().await;
-        disrupt_each(&mut servers, &workloads[0]).await;
+        disrupt_each(&mut servers, &workloads[0], &mut faults).await;
         let before = nodes[0].layout().await.unwrap().reads_in;
         joiner.start();
         servers.push(joiner);
         wait_for_layout(&servers, before + 1).await;
-        disrupt_each(&mut servers, &workloads[0]).await;
+        disrupt_each(&mut servers, &workloads[0], &mut faults).await;
         workloads.iter().for_each(|workload| workload.is_stopping.set(true));
     };
     let clients = workloads.iter().flat_map(|workload| (0..CLIENTS).map(move |client| (workload, client)));
-    tokio::join!(join_all(clients.map(|(workload, client)| workload.run_client(client, &nodes, seed))), faults);
+    tokio::join!(join_all(clients.map(|(workload, client)| workload.run_client(client, &nodes, seed))), disrupt);
 
     for (workload, name) in workloads.iter().zip(["linearizable.jsonl", "ordinary.jsonl"]) {
         let calls = workload.calls.take();

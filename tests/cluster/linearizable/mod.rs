@@ -19,7 +19,7 @@ const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-fn id(bucket: &str, key: &str) -> ObjectId {
+pub(crate) fn id(bucket: &str, key: &str) -> ObjectId {
     ObjectId::new(Bucket::new(bucket).unwrap(), Key::new(key.to_owned()).unwrap())
 }
 
@@ -58,10 +58,14 @@ async fn start_cluster(root: &Path, settings: &[(&str, &str)]) -> Vec<Server> {
     servers
 }
 
-/// Creates a bucket, and waits until every node has only the layout that contains it.
 pub(crate) async fn create_bucket(servers: &[Server], name: &str, mode: &str) {
+    configure_bucket(servers, name, serde_json::json!({ "mode": mode })).await;
+}
+
+/// Creates a bucket, and waits until every node has only the layout that contains it.
+pub(crate) async fn configure_bucket(servers: &[Server], name: &str, settings: serde_json::Value) {
     let (client, bucket) = (servers[0].client(), Bucket::new(name).unwrap());
-    client.set_bucket(&bucket, &serde_json::json!({ "mode": mode }), &Precondition::default(), TIMEOUT).await.unwrap();
+    client.set_bucket(&bucket, &settings, &Precondition::default(), TIMEOUT).await.unwrap();
     wait_for_layout(servers, client.layout().await.unwrap().head.unwrap().version).await;
 }
 
