@@ -13,7 +13,8 @@ const LONGEST_BAR: f64 = 115.0;
 const LINE_HEIGHT: i32 = 20;
 const INK: RGBColor = RGBColor(55, 62, 72);
 const HIGHLIGHT: RGBColor = RGBColor(0, 114, 178);
-const CONTRAST: RGBColor = RGBColor(213, 94, 0);
+/// The colours of the lines that are not highlighted.
+const CONTRASTS: [RGBColor; 2] = [RGBColor(213, 94, 0), RGBColor(0, 158, 115)];
 const MUTED: RGBColor = RGBColor(165, 173, 184);
 
 pub(crate) struct Panel {
@@ -85,11 +86,13 @@ fn draw_timeline((title, lines): &(&str, Vec<Line>), area: &Area<'_>) -> Result<
         .x_label_formatter(&|second| format!("{second} s"))
         .y_label_formatter(&|value| format!("{value:.0}"))
         .draw()?;
+    let legend_start = 2 * PANEL_WIDTH - (lines.len() as i32 - 2) * LABEL_WIDTH;
+    let mut contrasts = CONTRASTS.into_iter();
     for (line, column) in lines.iter().zip(0..) {
-        let colour = if line.highlighted { HIGHLIGHT } else { CONTRAST };
+        let colour = if line.highlighted { HIGHLIGHT } else { contrasts.next().unwrap_or(MUTED) };
         chart.draw_series(LineSeries::new(line.values.iter().copied().enumerate(), colour.stroke_width(2)))?;
         let legend = font(15, FontStyle::Bold, HPos::Left).color(&colour);
-        area.draw_text(line.label, &legend, (2 * PANEL_WIDTH + column * LABEL_WIDTH, LINE_HEIGHT / 2))?;
+        area.draw_text(line.label, &legend, (legend_start + column * LABEL_WIDTH, LINE_HEIGHT / 2))?;
     }
     Ok(())
 }

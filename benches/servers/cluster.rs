@@ -77,7 +77,7 @@ impl Cluster {
         Ok(())
     }
 
-    async fn entry_port(&mut self) -> Result<u16> {
+    pub(crate) async fn entry_port(&mut self) -> Result<u16> {
         // Only etcd has several candidates, because its leader can change.
         if let [only] = self.entry_ports[..] { Ok(only) } else { self.ready_port().await }
     }

@@ -1,5 +1,5 @@
-//! Benchmarks of real server processes: `scripts/bench peers`, `release`, `scale`, `join`, `hints`, `linearizable`
-//! and `counters`.
+//! Benchmarks of real server processes: `scripts/bench peers`, `release`, `scale`, `join`, `hints`, `sick`,
+//! `linearizable` and `counters`.
 //!
 //! They use no code of the `quorate` library, so they can measure any build. `docs/performance.md` has the method.
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
@@ -9,6 +9,9 @@ mod chart;
 mod client;
 mod cluster;
 mod counters;
+#[path = "../../tests/support/faults.rs"]
+#[allow(dead_code, reason = "the tests use further faults")]
+mod faults;
 mod hints;
 mod join;
 mod launch;
@@ -25,6 +28,7 @@ mod process;
 mod release;
 mod report;
 mod scale;
+mod sick;
 mod ycsb;
 
 use std::path::PathBuf;
@@ -73,6 +77,14 @@ enum Benchmark {
     Join(Options),
     /// Measure the replay of hints under client load
     Hints(Options),
+    /// Measure p99 and errors while one node has a slow disk or stutters, beside etcd
+    Sick {
+        /// Run only these systems
+        #[arg(long, value_delimiter = ',')]
+        system: Vec<sick::System>,
+        #[command(flatten)]
+        options: Options,
+    },
     /// Compare a linearizable bucket with an ordinary one and with etcd
     Linearizable(Options),
     /// Compare the increments of a counter bucket with quorum writes
@@ -84,12 +96,13 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Peers { filter, options } => (options, filter.is_empty()),
         Benchmark::Release { part, options, .. } => (options, part.is_empty()),
         Benchmark::Scale { part, options } => (options, part.is_empty()),
+        Benchmark::Sick { system, options } => (options, system.is_empty()),
         Benchmark::Join(options) | Benchmark::Hints(options) => (options, true),
         Benchmark::Linearizable(options) | Benchmark::Counters(options) => (options, false),
     };
     check_disk_space(match benchmark {
         _ if options.quick => 2.0,
-        Benchmark::Counters(_) => 2.0,
+        Benchmark::Counters(_) | Benchmark::Sick { .. } => 2.0,
         Benchmark::Release { .. } => 24.0,
         _ => 12.0,
     })?;
@@ -100,6 +113,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Scale { part, .. } => scale::run(options, part, &mut report).await?,
         Benchmark::Join(_) => join::run(options, &report).await?,
         Benchmark::Hints(_) => hints::run(options, &report).await?,
+        Benchmark::Sick { system, .. } => sick::run(options, system, &mut report).await?,
         Benchmark::Linearizable(_) => linearizable::run(options, &report).await?,
         Benchmark::Counters(_) => counters::run(options, &report).await?,
     }

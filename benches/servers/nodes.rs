@@ -106,6 +106,11 @@ impl Nodes {
         Ok(())
     }
 
+    /// Returns a node's process ID, unless it has been killed.
+    pub(crate) fn pid(&self, node: usize) -> Option<u32> {
+        self.servers[node].child.as_ref().map(Child::id)
+    }
+
     pub(crate) fn kill(&mut self, node: usize) {
         self.servers[node].kill();
     }
