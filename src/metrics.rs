@@ -29,6 +29,7 @@ mod atomic;
 mod cache;
 mod changes;
 mod compat;
+mod degradation;
 mod groups;
 mod hints;
 mod redis;
@@ -86,6 +87,7 @@ pub struct Metrics {
     pub(crate) atomic: atomic::AtomicMetrics,
     pub(crate) cache: cache::CacheMetrics,
     pub(crate) changes: changes::ChangeMetrics,
+    pub(crate) degradation: degradation::DegradationMetrics,
     #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "every build exports the same metrics"))]
     pub(crate) redis: redis::RedisMetrics,
     pub(crate) upkeep: upkeep::UpkeepMetrics,
@@ -128,6 +130,7 @@ impl Metrics {
             cache: cache::CacheMetrics::new(at),
             atomic: atomic::AtomicMetrics::new(at),
             changes: changes::ChangeMetrics::new(at),
+            degradation: degradation::DegradationMetrics::new(at),
             redis: redis::RedisMetrics::new(at),
             watch: watch::WatchMetrics::new(at),
             security: security::SecurityMetrics::new(&mut registry),

@@ -31,6 +31,14 @@ groups:
           severity: warning
         annotations:
           summary: "Members that {{ $labels.instance }} considers down: {{ $value }}."
+      # Every node reports on every member, so this fires even if the degraded one cannot be scraped.
+      - alert: QuorateMemberDegraded
+        expr: count by (job, member, cause) (quorate_member_degraded == 1)
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.member }} is degraded ({{ $labels.cause }}). Nodes that report it: {{ $value }}."
       - alert: QuorateReadOnly
         expr: quorate_read_only == 1
         labels:

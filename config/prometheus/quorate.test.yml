@@ -36,6 +36,28 @@ tests:
         eval_time: 4h
         exp_samples: []
 
+  - name: only its peers report a stalling node, which then recovers
+    interval: 1m
+    input_series:
+      - series: quorate_member_degraded{job="quorate", instance="alpha:7401", member="alpha", cause="stalls"}
+        values: 0x30
+      - series: quorate_member_degraded{job="quorate", instance="alpha:7401", member="gamma", cause="stalls"}
+        values: _x5 1x10 stale
+      - series: quorate_member_degraded{job="quorate", instance="beta:7401", member="gamma", cause="stalls"}
+        values: _x5 1x10 stale
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (alertname, member, cause) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="QuorateMemberDegraded", member="gamma", cause="stalls"}'
+            value: 1
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples: []
+
   - name: a node was killed
     interval: 1m
     input_series:

@@ -18,10 +18,14 @@ export function useCluster() {
   const entries = reports.data?.nodes;
   const members = [...(status.data?.members ?? [])]
     .sort((a, b) => byName(a.name, b.name))
-    .map((member) => ({ ...member, ...entries?.find((entry) => entry.name === member.name) }));
+    .map((member) => ({
+      ...member,
+      ...entries?.find((entry) => entry.name === member.name),
+      degraded: status.data.degraded?.find(({ name }) => name === member.name)?.cause,
+    }));
   return {
     status,
-    /** The members by name, each with its `version` and `report` if they are known. */
+    /** The members by name, each with its `version` and `report` if they are known, and in `degraded` the cause if it is. */
     members,
     history: reports.data?.history ?? [],
     colorOf: (name) => color(members.findIndex((member) => member.name === name)),

@@ -10,6 +10,9 @@ export const Pill = ({ tone = '', children }) => html`<span class="pill ${tone}"
 /** The state of a node or of the cluster. */
 export const State = ({ name }) => html`<${Pill} tone=${TONES[name] ?? 'bad'}>${name.replaceAll('_', ' ')}<//>`;
 
+/** Marks a degraded node, with the cause. */
+export const Degraded = ({ cause }) => html`<${Pill} tone="warn">degraded: ${cause.replaceAll('_', ' ')}<//>`;
+
 export const NodeName = ({ name, cluster }) =>
   html`<span class="node-name"><i class="swatch" style=${{ background: cluster.colorOf(name) }} />${name}</span>`;
 

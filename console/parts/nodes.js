@@ -3,7 +3,7 @@
 import { byName, bytes, count, duration, percent } from '../lib/format.js';
 import { link } from '../lib/route.js';
 import { html } from '../lib/ui.js';
-import { Card, NodeName, State } from './basics.js';
+import { Card, Degraded, NodeName, State } from './basics.js';
 
 /** Returns `[value, members]` for each value of a field, in order. */
 function groupBy(members, field) {
@@ -26,13 +26,13 @@ export function Nodes({ cluster }) {
 }
 
 function Node({ member, cluster }) {
-  const { name, state, since, version, report } = member;
+  const { name, state, since, version, report, degraded } = member;
   const used = report?.disk_size_bytes ? 1 - report.disk_free_bytes / report.disk_size_bytes : null;
   const absence = state === 'down' && since ? `Down for ${duration(cluster.status.at - new Date(since))}` : 'No report';
-  return html`<li class="node ${state}" aria-label=${name}>
+  return html`<li class="node ${degraded ? 'degraded' : state}" aria-label=${name}>
     <div class="row spread">
       <a href=${link('ring', { node: name })}><${NodeName} name=${name} cluster=${cluster} /></a>
-      <${State} name=${state} />
+      ${degraded ? html`<${Degraded} cause=${degraded} />` : html`<${State} name=${state} />`}
     </div>
     <div class="row spread muted"><span>${member.addresses.client}</span><span>${version && `v${version}`}</span></div>
     <progress class=${used > 0.9 ? 'bad' : 'quiet'} value=${used ?? 0} aria-label="Disk use" />

@@ -2,7 +2,7 @@
 
 import { latency } from '../lib/format.js';
 import { html } from '../lib/ui.js';
-import { NodeName, Pill } from './basics.js';
+import { Degraded, NodeName, Pill } from './basics.js';
 
 const RESULTS = {
   value: 'sent its copy',
@@ -28,7 +28,7 @@ export function Timeline({ explain, cluster }) {
   const end = 1.1 * Math.max(1, decided_us, ...replicas.flatMap((replica) => [replica.sent_us, replica.answered_us]));
   const at = (micros) => `${(100 * micros) / end}%`;
   const row = (replica) => {
-    const { node, role, sent_us, answered_us, counted, hedged } = replica;
+    const { node, role, sent_us, answered_us, counted, hedged, degraded } = replica;
     const tone = counted ? 'counted' : answered_us === null ? 'pending' : '';
     return html`<li aria-label=${node}>
       <${NodeName} name=${node} cluster=${cluster} />
@@ -41,6 +41,7 @@ export function Timeline({ explain, cluster }) {
         ${counted && html`<${Pill} tone="good">counted<//>`}
         ${role !== 'owner' && html`<${Pill}>${role}<//>`}
         ${hedged && html`<${Pill}>hedged<//>`}
+        ${degraded && html`<${Degraded} cause=${degraded} />`}
         ${repaired.includes(node) && html`<${Pill} tone="info">repaired<//>`}
         ${hinted.includes(node) && html`<${Pill} tone="info">hint stored<//>`}
       </div>

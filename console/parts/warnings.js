@@ -9,6 +9,7 @@ const WAIT = 'Wait: the node resolves this itself. If it stays, run the command.
 /** Remedies for the codes whose text and command do not give one. */
 const REMEDIES = {
   member_down: 'Start the node, or repair its network. If it is permanently lost, replace or remove it.',
+  member_degraded: "Check that machine's disk, CPU and network. Requests return to the node when it recovers.",
   too_few_live: 'Start the nodes that are down, or wait until they have synced.',
   fewer_than_n: 'Add nodes, or use a lower replication factor.',
   settings_differ: 'Give all nodes the same [cluster] settings, and restart those that you change.',

@@ -19,6 +19,7 @@ use super::attempt::{Request, SuccessResponse, header};
 use super::retry::{Failure, Retry, RetryDecision};
 use super::target::{Route, Target};
 use super::{Client, Inner, MAX_TIMEOUT};
+use crate::kv::admin::DEGRADED_HEADER;
 use crate::kv::{Error, Outcome, wire};
 use crate::types::Mono;
 
@@ -118,7 +119,7 @@ impl Client {
             }
             let failure = match result {
                 Ok(mut response) => {
-                    targets[at].record_success(inner, now);
+                    targets[at].record_success(inner, &response, now);
                     if let Some(slower) = probe.and_then(|at| targets[at].endpoint_index()) {
                         inner.health.record_probe_loss(slower);
                     }
@@ -127,6 +128,8 @@ impl Client {
                     if let Some(version) = header(&response, wire::LAYOUT).and_then(|text| text.parse().ok()) {
                         inner.router.observe_layout(version);
                     }
+                    let degraded = header(&response, DEGRADED_HEADER).and_then(|text| text.parse().ok());
+                    inner.router.observe_degraded(degraded.unwrap_or(0));
                     response.other_attempt_may_apply = retry.is_unknown() || !pending.is_empty();
                     return Ok(response);
                 }

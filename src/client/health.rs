@@ -1,7 +1,8 @@
 //! Endpoint selection by health and latency. Performs no I/O.
 //!
 //! The client sticks to the endpoint that last responded, which keeps connections warm and respects the configured
-//! order. An endpoint that is unreachable, times out or loses to a later attempt is avoided, with exponential backoff.
+//! order. An endpoint that is unreachable, times out, loses to a later attempt or reports that it keeps stalling is
+//! avoided, with exponential backoff.
 //!
 //! Periodically a read is also sent to another endpoint as a latency probe. The probe's result is not returned, because
 //! that node may be in another region, where local consistency levels count different replicas. An endpoint that wins

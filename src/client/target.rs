@@ -10,6 +10,7 @@ use super::liveness::{PROBE_DELAY, WAITING_PROBE_DELAY};
 use super::retry::Failure;
 use super::routing::{Member, identity_request};
 use super::{Client, Inner};
+use crate::kv::admin::STALLING_HEADER;
 use crate::kv::{Error, ErrorCode};
 use crate::types::{Mono, ObjectId};
 
@@ -99,9 +100,11 @@ impl Target<'_> {
         liveness.until_frozen(&client.env, delay, probe).await;
     }
 
-    pub(super) fn record_success(&self, client: &Inner, now: Mono) {
+    pub(super) fn record_success(&self, client: &Inner, response: &SuccessResponse, now: Mono) {
         match self {
             Self::Member(member) => member.record_success(now),
+            // The routing table ranks only members, so an endpoint says itself that it should be avoided.
+            Self::Endpoint(_) if attempt::header(response, STALLING_HEADER).is_some() => self.avoid(client, now),
             Self::Endpoint(index) => client.health.record_success(*index, now),
             Self::Admin(_) => {}
         }

@@ -21,7 +21,7 @@ use crate::kv::admin::layouts::{
 use crate::kv::admin::{
     DiskFault, DiskFaultView, DrainView, FaultRequest, FaultsView, HintsView, HintsWaited, LayoutAdmin, Members,
     NodesView, REPAIR_ID, RegionsView, RepairBegun, RepairRequest, RingView, SNAPSHOT_ID, SnapshotBegun,
-    SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView, WorkerView, WorkersView,
+    SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView, WithDegraded, WorkerView, WorkersView,
 };
 use crate::kv::{Error, ErrorCode};
 use crate::listener::access::Requirement;
@@ -98,16 +98,16 @@ pub(super) const TABLE: &[Endpoint] = &[
         path: "/admin/status",
         id: "getStatus",
         description: "Get a cluster summary: members, layout, health, and warnings with suggested commands",
-        answers: &[ok(&[json_of::<Status>()])],
-        serve: Some(|call| immediate(json(&call.api.node.status()))),
+        answers: &[ok(&[json_of::<WithDegraded<Status>>()])],
+        serve: Some(|call| immediate(json_with_degraded(&call, call.api.node.status()))),
         ..GET
     },
     Endpoint {
         path: "/admin/members",
         id: "getMembers",
         description: "List the members as this node sees them",
-        answers: &[ok(&[json_of::<Members>()])],
-        serve: Some(|call| immediate(json(&Members { members: call.api.node.status().members }))),
+        answers: &[ok(&[json_of::<WithDegraded<Members>>()])],
+        serve: Some(|call| immediate(json_with_degraded(&call, Members { members: call.api.node.status().members }))),
         ..GET
     },
     Endpoint {
@@ -434,6 +434,10 @@ fn ready(call: &Call<'_>) -> Result<Reply, Problem> {
         }
         Err(reason) => Err(Error::refused(ErrorCode::NotServing, reason).into()),
     }
+}
+
+fn json_with_degraded(call: &Call<'_>, view: impl serde::Serialize) -> Result<Reply, Problem> {
+    json(&WithDegraded { view, degraded: call.api.node.degraded_members() })
 }
 
 fn operation(call: &Call<'_>) -> Result<Reply, Problem> {

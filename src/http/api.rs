@@ -149,6 +149,7 @@ impl Api {
         if let Ok(id) = HeaderValue::try_from(id) {
             headers.insert(headers::REQUEST_ID, id);
         }
+        discovery::report_degradation(self, headers);
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         // A stored value can be HTML or SVG, which must not run scripts or submit forms with this node's origin.
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

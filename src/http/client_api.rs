@@ -12,7 +12,7 @@ use super::route_table::{
 use super::uri::object_id;
 use super::{batch, buckets, changes, discovery, lists, watch};
 use crate::kv::ErrorCode;
-use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Owners, RoutingTable};
+use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Owners, RoutingTable, WithDegraded};
 use crate::kv::wire::batch::{BatchDocument, Results};
 use crate::kv::wire::changes::{ChangeDocument, ChangePageDocument, CursorLine, InvalidationsDocument};
 use crate::kv::wire::{ENVELOPE_TYPE, Envelope, KeyDocument, LINES_TYPE, PageDocument, TrailerLine};
@@ -343,7 +343,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         id: "getOwners",
         requires: Requirement::Bucket(Right::Read),
         description: "Get an object's placement: token, partition, layout, owners and fallback nodes",
-        answers: &[ok(&[json_of::<Owners>()])],
+        answers: &[ok(&[json_of::<WithDegraded<Owners>>()])],
         problems: &[BUCKET, &[codes::BAD_KEY]],
         serve: Some(|call| immediate(owners(&call))),
         ..GET
@@ -354,7 +354,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         requires: Requirement::Bucket(Right::Read),
         description: "Get the placement of the object whose key is in `key_b64`",
         parameters: &["key_b64"],
-        answers: &[ok(&[json_of::<Owners>()])],
+        answers: &[ok(&[json_of::<WithDegraded<Owners>>()])],
         problems: &[BUCKET, &[codes::BAD_KEY]],
         serve: Some(|call| immediate(owners(&call))),
         ..GET
@@ -391,5 +391,6 @@ pub(super) const TABLE: &[Endpoint] = &[
 ];
 
 fn owners(call: &Call<'_>) -> Result<Reply, Problem> {
-    json(&call.api.node.owners(&object_id(call.parts.uri.path(), "/v1/owners", call.query.get("key_b64"))?)?)
+    let view = call.api.node.owners(&object_id(call.parts.uri.path(), "/v1/owners", call.query.get("key_b64"))?)?;
+    json(&WithDegraded { view, degraded: call.api.node.degraded_members() })
 }

@@ -1,14 +1,16 @@
-//! Handlers for `/v1/routing` and `/v1/identity`, and the check of the `Quorate-Member` header.
+//! Handlers for `/v1/routing` and `/v1/identity`, and the headers with which clients route requests.
 
 use http::request::Parts;
-use http::{HeaderName, Method};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
 use super::api::Api;
 use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
-use crate::kv::admin::{MEMBER_HEADER, RoutingSource};
+use crate::kv::admin::{DEGRADED_HEADER, MEMBER_HEADER, RoutingSource, STALLING_HEADER};
 
 const MEMBER: HeaderName = HeaderName::from_static(MEMBER_HEADER);
+const DEGRADED: HeaderName = HeaderName::from_static(DEGRADED_HEADER);
+const STALLING: HeaderName = HeaderName::from_static(STALLING_HEADER);
 
 fn source(api: &Api) -> Result<&dyn RoutingSource, Problem> {
     api.node.routing().ok_or_else(|| Problem::not_implemented("routing"))
@@ -22,6 +24,18 @@ pub(super) fn routing_table(call: &Call<'_>) -> Result<Reply, Problem> {
 
 pub(super) async fn identity(call: Call<'_>) -> Result<Reply, Problem> {
     json(&source(call.api)?.member_identity().await?)
+}
+
+/// Tells the client about degraded members. Adds nothing while all in this region are healthy.
+pub(super) fn report_degradation(api: &Api, response: &mut HeaderMap) {
+    let Some(source) = api.node.routing() else { return };
+    let degraded = source.degraded_in_region();
+    if degraded > 0 {
+        response.insert(DEGRADED, HeaderValue::from(degraded));
+        if source.is_stalling() {
+            response.insert(STALLING, HeaderValue::from_static("true"));
+        }
+    }
 }
 
 /// Rejects a routed request that this node must not serve.

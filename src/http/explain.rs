@@ -1,4 +1,5 @@
-//! The trace that `explain=1` adds to a response: an [`Explain`] with each replica's region.
+//! The trace that `explain=1` adds to a response: an [`Explain`] with each replica's region and, if it is degraded,
+//! the cause.
 
 use std::time::Duration;
 
@@ -23,9 +24,13 @@ impl Explanation {
     pub(super) fn take(api: &Api, explain: &mut Option<Explain>, started: Mono) -> Option<Self> {
         let explain = explain.take()?;
         let mut trace = json!(explain);
+        let degraded = api.node.degraded_members();
         for (index, replica) in explain.replicas.iter().enumerate() {
             if let Some(region) = api.node.region_of(&replica.node) {
                 trace["replicas"][index]["region"] = region.into();
+            }
+            if let Some(member) = degraded.iter().find(|member| member.name == replica.node) {
+                trace["replicas"][index]["degraded"] = member.cause.as_str().into();
             }
         }
         Some(Self { trace, time: api.env.clock.now().since(started) })

@@ -267,6 +267,8 @@ const GRANTED_LEASE: FieldSpec = field("Quorate-Lease", TOKEN, "the lease, if th
 
 pub(super) const COMMON_RESPONSE_HEADERS: &[FieldSpec] = &[
     field("Quorate-Request-Id", ValueFormat::Text, "request ID, as it appears in the logs"),
+    field("Quorate-Degraded", COUNT, "number of degraded members in this node's region, if there are any"),
+    field("Quorate-Stalling", ValueFormat::OneOf(&["true"]), "this node's process keeps stalling; use another node"),
     field("Cache-Control", ValueFormat::OneOf(&["no-store"]), "responses must not be cached"),
     field("X-Content-Type-Options", ValueFormat::Text, "`nosniff`"),
     field("Content-Security-Policy", ValueFormat::Text, "a sandbox, so that stored HTML cannot call the API"),

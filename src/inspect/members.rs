@@ -3,6 +3,7 @@
 use super::inspector::Inspector;
 use crate::kv::admin::{Addresses, MemberView};
 use crate::kv::date;
+use crate::membership::degradation::Cause;
 use crate::ring::{Layout, Member};
 use crate::types::{PartitionId, Wall};
 
@@ -10,6 +11,13 @@ impl Inspector {
     /// Describes each member of `layout`.
     pub(crate) fn members(&self, layout: &Layout) -> Vec<MemberView> {
         layout.members().iter().map(|member| self.member_view(layout, member)).collect()
+    }
+
+    /// Returns the name of each degraded member, with the cause.
+    pub(crate) fn degraded_members(&self) -> Vec<(String, Cause)> {
+        let (Some(layout), up) = (self.layout_manager.newest(), self.peers.up()) else { return Vec::new() };
+        let degraded = |member: &Member| up.degradation(member.store).map(|cause| (member.name.clone(), cause));
+        layout.members().iter().filter_map(degraded).collect()
     }
 
     /// Returns the region of the member with this name.

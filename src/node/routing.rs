@@ -8,6 +8,7 @@ use crate::cluster::LayoutSnapshot;
 use crate::env::BoxFuture;
 use crate::kv::admin::{MemberIdentity, RoutingMember, RoutingSource, RoutingTable};
 use crate::kv::{Error, ErrorCode};
+use crate::membership::degradation::Cause;
 use crate::ring::{Layout, MemberIndex};
 use crate::types::StoreId;
 
@@ -47,6 +48,7 @@ impl RoutingSource for Node {
             name: member.name.clone(),
             address: self.inner.inspector.client_address(member),
             up: member.store == snapshot.me || up.is_up(member.store),
+            degraded: up.degradation(member.store).map(|cause| cause.as_str().to_owned()),
         });
         let position = |owner| u16::try_from(indexes.binary_search_by_key(&owner, |index| index.0).ok()?).ok();
         let owners = |partition| {
@@ -84,5 +86,20 @@ impl RoutingSource for Node {
             return Ok(());
         };
         Err(Error::refused(ErrorCode::NotServing, detail))
+    }
+
+    fn degraded_in_region(&self) -> usize {
+        let up = self.inner.peers.up();
+        if up.avoided().next().is_none() {
+            return 0;
+        }
+        let Some(snapshot) = self.inner.layout_manager.snapshot() else { return 0 };
+        let (layout, region) = (snapshot.view().read_layout(), &self.inner.config.node.region);
+        let members = layout.members().iter();
+        members.filter(|member| member.region == *region && up.degradation(member.store).is_some()).count()
+    }
+
+    fn is_stalling(&self) -> bool {
+        self.inner.peers.own_degradation() == Some(Cause::Stalls)
     }
 }

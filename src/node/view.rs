@@ -9,8 +9,8 @@ use crate::env::BoxFuture;
 use crate::inspect::build_report;
 use crate::kv::Error;
 use crate::kv::admin::{
-    BucketAdmin, HintsLeft, NodeReport, NodeView, NodesView, Owners, RegionsView, ReplicasView, RingView,
-    RoutingSource, StalenessView, Status,
+    BucketAdmin, DegradedMember, HintsLeft, NodeReport, NodeView, NodesView, Owners, RegionsView, ReplicasView,
+    RingView, RoutingSource, StalenessView, Status,
 };
 use crate::metrics::{TransportMetrics, set_counter};
 use crate::replica::TargetHintStats;
@@ -80,6 +80,11 @@ impl NodeView for Node {
         self.inner.inspector.region_of(name)
     }
 
+    fn degraded_members(&self) -> Vec<DegradedMember> {
+        let members = self.inner.inspector.degraded_members().into_iter();
+        members.map(|(name, cause)| DegradedMember { name, cause: cause.as_str().into() }).collect()
+    }
+
     fn staleness_view(&self) -> StalenessView {
         self.summarize_staleness()
     }
@@ -139,6 +144,7 @@ impl NodeView for Node {
         metrics.peers.members.set(count(layout.as_ref().map_or(0, |layout| layout.members().len())));
         let version = layout.as_ref().map_or(0, |layout| layout.version());
         metrics.peers.layout.set(i64::try_from(version).unwrap_or(i64::MAX));
+        metrics.degradation.set(&self.inner.config.node.name, self.inner.inspector.degraded_members());
         metrics.text()
     }
 }

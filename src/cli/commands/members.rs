@@ -4,25 +4,26 @@ use comfy_table::Cell;
 
 use crate::cli::support::args::{AdminArgs, Format};
 use crate::cli::support::connect::admin_client;
+use crate::cli::support::degraded::degraded_label;
 use crate::cli::support::output::{
     Failure, OutputStyle, format_timestamp, json, print, shows_regions, state_cell, table,
 };
-use crate::kv::admin::Members;
+use crate::kv::admin::{Members, WithDegraded};
 
 /// Largest phi displayed. Higher values only mean that the member has been down for a long time.
 const MAX_DISPLAYED_PHI: f64 = 99.0;
 
 pub(super) async fn members(args: AdminArgs) -> Result<(), Failure> {
     let client = admin_client(&args)?;
-    let members = client.members().await.map_err(|error| Failure::from_read_error(&error))?;
+    let members = client.members_with_degraded().await.map_err(|error| Failure::from_read_error(&error))?;
     match args.reach.output {
         Some(Format::Json) => print(&json(&members)?),
         other => print(render(&members, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
     }
 }
 
-fn render(members: &Members, wide: bool, paint: OutputStyle) -> String {
-    let mut members: Vec<_> = members.members.iter().collect();
+fn render(body: &WithDegraded<Members>, wide: bool, paint: OutputStyle) -> String {
+    let mut members: Vec<_> = body.view.members.iter().collect();
     if members.is_empty() {
         return "No members: this node has not joined a cluster yet.\n".to_owned();
     }
@@ -37,7 +38,7 @@ fn render(members: &Members, wide: bool, paint: OutputStyle) -> String {
         let layout = if member.layout == 0 { "-".to_owned() } else { member.layout.to_string() };
         let mut row = vec![
             Cell::new(&member.name),
-            state_cell(&member.state),
+            state_cell(degraded_label(&body.degraded, &member.name).as_deref().unwrap_or(&member.state)),
             Cell::new(phi),
             Cell::new(format_timestamp(member.since.as_deref())),
             Cell::new(layout),
@@ -71,7 +72,7 @@ fn render(members: &Members, wide: bool, paint: OutputStyle) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::admin::{Addresses, MemberView};
+    use crate::kv::admin::{Addresses, DegradedMember, MemberView};
 
     fn member(name: &str, state: &str, phi: Option<f64>, layout: u64) -> MemberView {
         MemberView {
@@ -91,13 +92,14 @@ mod tests {
 
     #[test]
     fn renders_members_sorted_by_name() {
-        let members = Members {
+        let view = Members {
             members: vec![
                 member("n3", "down", Some(4e11), 0),
                 member("n1", "up", None, 7),
                 member("n2", "up", Some(0.31), 6),
             ],
         };
+        let mut members = WithDegraded { view, degraded: Vec::new() };
         let lines = [
             "MEMBER  STATE  PHI  SINCE                 LAYOUT  ZONE  CLIENTS",
             "n1      up     -    2026-01-01T00:00:00Z  7       a     n1:7400",
@@ -109,6 +111,9 @@ mod tests {
         let wide = render(&members, true, plain);
         let last = |line: usize| wide.lines().nth(line).unwrap().split_whitespace().rev().take(2).collect::<Vec<_>>();
         assert_eq!((last(0), last(1), last(3)), (vec!["INCARNATION", "ID"], vec!["0a", "id-n1"], vec!["-", "id-n3"]));
-        assert!(render(&Members::default(), false, plain).starts_with("No members"));
+        assert!(render(&WithDegraded::default(), false, plain).starts_with("No members"));
+        members.degraded.push(DegradedMember { name: "n2".into(), cause: "slow_disk".into() });
+        let text = render(&members, false, plain);
+        assert!(text.contains("n2      degraded (slow disk)  0.3") && text.contains("n1      up "), "{text}");
     }
 }

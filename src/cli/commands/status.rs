@@ -5,6 +5,7 @@ use comfy_table::Cell;
 use super::layout::describe_blockers;
 use crate::cli::support::args::{AdminArgs, Format};
 use crate::cli::support::connect::admin_client;
+use crate::cli::support::degraded::mark_degraded;
 use crate::cli::support::output::{
     Failure, OutputStyle, format_timestamp, json, print, shows_regions, state_cell, table,
 };
@@ -12,10 +13,13 @@ use crate::kv::admin::{ChangeView, Status};
 
 pub(super) async fn status(args: AdminArgs) -> Result<(), Failure> {
     let client = admin_client(&args)?;
-    let status = client.status().await.map_err(|error| Failure::from_read_error(&error))?;
+    let mut status = client.status_with_degraded().await.map_err(|error| Failure::from_read_error(&error))?;
     match args.reach.output {
         Some(Format::Json) => print(&json(&status)?),
-        other => print(render(&status, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
+        other => {
+            mark_degraded(&mut status.view.members, &status.degraded);
+            print(render(&status.view, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes())
+        }
     }
 }
 

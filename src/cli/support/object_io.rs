@@ -25,9 +25,10 @@ pub(crate) const BUCKET_NAME_ADVICE: &str = "use a name such as `carts` or `eu.o
 
 /// Prints a request's per-replica trace to stderr.
 pub(crate) async fn show_explain(client: &Client, id: &ObjectId, explain: &Explain) {
-    // The request has succeeded, so a failed lookup only omits the regions.
-    let placement = client.owners(id).await.unwrap_or_default();
-    note(explain_table(explain, &[placement.owners, placement.fallbacks].concat(), OutputStyle::stderr()).trim_end());
+    // The request has succeeded, so a failed lookup only omits the regions and the degraded members.
+    let placement = client.owners_with_degraded(id).await.unwrap_or_default();
+    let nodes = [placement.view.owners, placement.view.fallbacks].concat();
+    note(explain_table(explain, &nodes, &placement.degraded, OutputStyle::stderr()).trim_end());
 }
 
 pub(crate) fn object_id(object: &ObjectArgs) -> Result<ObjectId, Failure> {

@@ -6,8 +6,9 @@ use std::process::ExitCode;
 use comfy_table::Cell;
 use serde::Serialize;
 
+use super::degraded::degraded_label;
 pub(crate) use super::terminal::{OutputStyle, state_cell, table};
-use crate::kv::admin::OwnerView;
+use crate::kv::admin::{DegradedMember, OwnerView};
 use crate::kv::wire::cache::ORIGIN_FAILED;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::NodeConfig;
@@ -309,10 +310,16 @@ pub(crate) fn shows_regions<'a>(mut regions: impl Iterator<Item = &'a String>) -
 }
 
 /// Renders the per-replica trace printed by `--explain`, taking the regions from `nodes`.
-pub(crate) fn explain_table(explain: &Explain, nodes: &[OwnerView], paint: OutputStyle) -> String {
+pub(crate) fn explain_table(
+    explain: &Explain,
+    nodes: &[OwnerView],
+    degraded: &[DegradedMember],
+    paint: OutputStyle,
+) -> String {
     let regional = shows_regions(nodes.iter().map(|node| &node.region));
     let rows = explain.replicas.iter().map(|replica| {
         let role = serde_json::to_value(replica.role).unwrap_or_default();
+        let degraded = degraded_label(degraded, &replica.node);
         let mut marks = Vec::new();
         for (applies, mark) in [
             (replica.counted, "counted"),
@@ -323,6 +330,7 @@ pub(crate) fn explain_table(explain: &Explain, nodes: &[OwnerView], paint: Outpu
         ] {
             marks.extend(applies.then_some(mark));
         }
+        marks.extend(degraded.as_deref());
         let mut row = vec![
             Cell::new(&replica.node),
             Cell::new(&replica.zone),

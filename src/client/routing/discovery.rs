@@ -43,7 +43,8 @@ impl Client {
         self.check_addresses().await;
         let known = router.topology.load_full();
         let newest_layout = router.newest_layout.swap(0, Relaxed);
-        if clock.now() >= *table_due || known.as_ref().is_some_and(|known| known.table.layout < newest_layout) {
+        let degraded = router.degraded.load(Relaxed);
+        if clock.now() >= *table_due || known.as_ref().is_some_and(|known| known.is_behind(newest_layout, degraded)) {
             let interval = self.refresh_table(known.as_deref(), newest_layout).await;
             *table_due = clock.now() + interval;
             self.check_addresses().await;
@@ -57,7 +58,9 @@ impl Client {
         let members = known.map(|known| known.choose(None)).unwrap_or_default();
         let home = known.map_or(0, |known| known.home);
         let mut sources: Vec<_> = (0..inner.endpoints.len()).map(|index| (index, None)).collect();
-        sources.splice(home + 1..home + 1, members.into_iter().map(|member| (home, Some(member))));
+        // The endpoint may be a degraded member, so the healthy ones then come before it.
+        let position = if known.is_some_and(|known| known.degraded() > 0) { home } else { home + 1 };
+        sources.splice(position..position, members.into_iter().map(|member| (home, Some(member))));
         let is_outdated = |table: &RoutingTable| {
             known.is_some_and(|known| {
                 (&known.table.cluster, &known.table.region) == (&table.cluster, &table.region)

@@ -9,7 +9,7 @@ mod member;
 mod topology;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -32,6 +32,8 @@ pub(super) struct Router {
     next_run: AtomicU64,
     /// The highest layout version in a response since the table was last fetched.
     newest_layout: AtomicU64,
+    /// The number of degraded members according to the latest response.
+    degraded: AtomicUsize,
 }
 
 impl Router {
@@ -39,6 +41,13 @@ impl Router {
     pub(super) fn observe_layout(&self, version: u64) {
         if version > self.newest_layout.load(Relaxed) {
             self.newest_layout.fetch_max(version, Relaxed);
+        }
+    }
+
+    /// Records the number of degraded members in a response. A number other than the table's causes a fetch.
+    pub(super) fn observe_degraded(&self, members: usize) {
+        if members != self.degraded.load(Relaxed) {
+            self.degraded.store(members, Relaxed);
         }
     }
 }

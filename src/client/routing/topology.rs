@@ -14,6 +14,24 @@ use crate::types::ObjectId;
 /// Number of members that one call tries before the configured endpoints.
 const MAX_CHOICES: usize = 3;
 
+/// A member's place in the order of choice, as the table's source sees it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rank {
+    Healthy,
+    Degraded,
+    Down,
+}
+
+impl Rank {
+    const fn of(member: &RoutingMember) -> Self {
+        match (member.up, member.degraded.is_some()) {
+            (true, false) => Self::Healthy,
+            (true, true) => Self::Degraded,
+            (false, _) => Self::Down,
+        }
+    }
+}
+
 pub(super) struct Topology {
     pub(super) table: RoutingTable,
     /// The index of the configured endpoint whose region this is.
@@ -54,8 +72,18 @@ impl Topology {
         self.members.iter().flatten()
     }
 
+    /// Returns the number of degraded members.
+    pub(super) fn degraded(&self) -> usize {
+        self.table.members.iter().filter(|member| Rank::of(member) == Rank::Degraded).count()
+    }
+
+    /// Returns whether responses with this layout version and number of degraded members show a change.
+    pub(super) fn is_behind(&self, layout: u64, degraded: usize) -> bool {
+        self.table.layout < layout || self.degraded() != degraded
+    }
+
     /// Returns the usable members to try: the object's owners, the table's source, then the others. Those that the
-    /// source considers down come last.
+    /// source considers degraded follow all healthy ones, and those that it considers down come last.
     ///
     /// Owners keep their order of preference. The first is the one to which nodes forward in linearizable and cache
     /// buckets. In other buckets, it gives each key one coordinator, which has seen the client's earlier writes.
@@ -66,13 +94,13 @@ impl Topology {
         });
         let order = owners.map(|owner| usize::from(*owner)).chain(self.source).chain(0..self.members.len());
         let mut chosen = Vec::new();
-        for up in [true, false] {
+        for rank in [Rank::Healthy, Rank::Degraded, Rank::Down] {
             for index in order.clone() {
                 if chosen.len() == MAX_CHOICES {
                     return chosen;
                 }
                 if let Some(Some(member)) = self.members.get(index)
-                    && self.table.members[index].up == up
+                    && Rank::of(&self.table.members[index]) == rank
                     && member.is_usable()
                     && !chosen.iter().any(|other| Arc::ptr_eq(other, member))
                 {
@@ -134,12 +162,13 @@ mod tests {
     }
 
     #[test]
-    fn usable_owners_come_first_and_members_reported_down_last() {
+    fn usable_owners_come_first_and_degraded_or_down_members_last() {
         let member = |name: &str| RoutingMember {
             id: name.into(),
             name: name.into(),
             address: format!("{name}.example:1"),
             up: name != "d",
+            degraded: None,
         };
         let table = RoutingTable {
             member: "b".into(),
@@ -159,6 +188,16 @@ mod tests {
         assert_eq!(names(&topology, "any"), "", "no address is confirmed");
         topology.members().for_each(|member| member.record_check(true, Mono(0)));
         assert_eq!(["any", "pair", "remote"].map(|bucket| names(&topology, bucket)), ["cab", "cba", "bac"]);
+
+        let mut slow = table.clone();
+        slow.members[2].degraded = Some("slow_disk".into());
+        let one_slow = Topology::new(slow.clone(), source, Some(&topology)).unwrap();
+        assert_eq!(["any", "pair"].map(|bucket| names(&one_slow, bucket)), ["abc", "bac"]);
+        assert_eq!([0, 1].map(|degraded| topology.is_behind(0, degraded)), [false, true]);
+        assert_eq!([0, 1, 2].map(|degraded| one_slow.is_behind(0, degraded)), [true, false, true]);
+        slow.members[1].degraded = Some("stalls".into());
+        let slow_source = Topology::new(slow, source, Some(&topology)).unwrap();
+        assert_eq!(slow_source.choose(None)[0].name, "a", "a healthy member supplies the next table");
 
         let mut moved = table.clone();
         moved.members[2].address = "elsewhere.example:1".into();

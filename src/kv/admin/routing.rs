@@ -11,6 +11,12 @@ use crate::kv::Error;
 /// The request header that names the member for which a request is meant.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const MEMBER_HEADER: &str = "quorate-member";
+/// The response header with [`RoutingSource::degraded_in_region`], unless that is zero.
+#[cfg(any(feature = "http", feature = "client"))]
+pub(crate) const DEGRADED_HEADER: &str = "quorate-degraded";
+/// The response header of a node for which [`RoutingSource::is_stalling`] holds.
+#[cfg(any(feature = "http", feature = "client"))]
+pub(crate) const STALLING_HEADER: &str = "quorate-stalling";
 
 /// The part of a node that clients query to route their requests.
 pub trait RoutingSource: Send + Sync {
@@ -20,6 +26,14 @@ pub trait RoutingSource: Send + Sync {
     fn member_identity(&self) -> BoxFuture<'_, Result<MemberIdentity, Error>>;
     /// Checks that this node may serve a request that a client has routed to the member with this ID.
     fn check_routed_request(&self, member: &[u8], writes: bool) -> Result<(), Error>;
+    /// Returns the number of degraded members in the routing table. Called for every response.
+    fn degraded_in_region(&self) -> usize {
+        0
+    }
+    /// Returns whether this node is degraded because its process keeps stalling.
+    fn is_stalling(&self) -> bool {
+        false
+    }
 }
 
 /// The members and owners in the responding node's region.
@@ -58,6 +72,9 @@ pub struct RoutingMember {
     pub address: String,
     /// Whether the responding node considers the member up.
     pub up: bool,
+    /// Why the member is degraded: `slow_disk`, `stalls` or `slow_responses`. Absent if it is healthy or down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub degraded: Option<String>,
 }
 
 /// The identity of the responding node.

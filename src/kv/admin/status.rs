@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::layouts::WaitView;
 use super::{
-    BucketAdmin, DrainAdmin, FaultAdmin, HintAdmin, HintsLeft, LayoutAdmin, NodesView, RegionsView, RepairAdmin,
-    ReplicasView, RoutingSource, SnapshotAdmin, StalenessView, TombstoneAdmin, WorkerAdmin,
+    BucketAdmin, DegradedMember, DrainAdmin, FaultAdmin, HintAdmin, HintsLeft, LayoutAdmin, NodesView, RegionsView,
+    RepairAdmin, ReplicasView, RoutingSource, SnapshotAdmin, StalenessView, TombstoneAdmin, WorkerAdmin,
 };
 use crate::env::BoxFuture;
 use crate::kv::{Error, ErrorCode};
@@ -46,6 +46,10 @@ pub trait NodeView:
     /// Returns the region of the member with this name.
     fn region_of(&self, _member: &str) -> Option<String> {
         None
+    }
+    /// Returns the members that this node considers degraded, which may include itself.
+    fn degraded_members(&self) -> Vec<DegradedMember> {
+        Vec::new()
     }
     /// Returns the results of staleness sampling.
     fn staleness_view(&self) -> StalenessView {

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod commands;
+mod degraded;
 mod failures;
 mod owners;
 

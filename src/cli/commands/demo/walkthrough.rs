@@ -292,7 +292,7 @@ impl<'a> Walkthrough<'a> {
         let answer = self.send(DemoRequest::get(2, format!("{TOWN}?r=3&explain=1")).envelope()).await?;
         let envelope = self.envelope(&answer)?;
         let explain = envelope.explain.unwrap_or_default();
-        for line in explain_table(&explain, &[], self.paint).lines() {
+        for line in explain_table(&explain, &[], &[], self.paint).lines() {
             self.print_text(line)?;
         }
         let newest = envelope.siblings.first().and_then(|sibling| sibling.value.clone()).unwrap_or_default();

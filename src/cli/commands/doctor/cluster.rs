@@ -183,7 +183,11 @@ fn check_health_warnings(answered: &[(&MemberProbe, &Status)]) -> Vec<Finding> {
         return vec![Finding::ok("attention", "no health warnings")];
     }
     let finding = |((code, text, command), by): ((&str, &str, &str), Vec<&str>)| {
-        let next = if command.is_empty() { "quorate status" } else { command };
+        let next = match (code, command) {
+            ("member_degraded", _) => "check the disk, CPU and network of that machine; `quorate top` shows the effect",
+            (_, "") => "quorate status",
+            _ => command,
+        };
         Finding::failed("attention", format!("{code}: {text} (reported by {})", by.join(", ")), next)
     };
     all.into_iter().map(finding).collect()

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::{admin_client, target_clients};
+use crate::cli::support::degraded::mark_degraded;
 use crate::cli::support::output::{Exit, Failure};
 use crate::env::Env;
 use rates::{Sample, cluster_stats};
@@ -101,9 +102,13 @@ async fn watch(args: &TopArgs, terminal: &mut ratatui::DefaultTerminal, mut view
 /// Fetches the metrics of every member and the cluster status from one of them.
 async fn scrape(args: &AdminArgs) -> (Option<crate::kv::admin::Status>, Vec<Sample>) {
     let status = match admin_client(args) {
-        Ok(client) => client.status().await.ok(),
+        Ok(client) => client.status_with_degraded().await.ok(),
         Err(_) => None,
     };
+    let status = status.map(|mut status| {
+        mark_degraded(&mut status.view.members, &status.degraded);
+        status.view
+    });
     let Ok(members) = target_clients(args).await else { return (status, Vec::new()) };
     let requests = members.iter().map(async |(name, client)| {
         let series = client.metrics().await.ok().map(|text| crate::cli::support::series::Series::parse(&text));

@@ -77,8 +77,8 @@ const COLUMNS: [(&str, &str); 6] = [
     ("FREE", "how much of the disk is free"),
 ];
 
-/// Minimum width of the node name column.
-const MIN_NAME_WIDTH: u16 = 14;
+/// Minimum width of the name and state columns together.
+const MIN_NAME_AND_STATE_WIDTH: u16 = 21;
 
 fn rate(number: f64) -> String {
     match number {
@@ -112,7 +112,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, view: &View) {
         [Constraint::Length(2), height(nodes.len()), height(levels.len()), Constraint::Min(0), Constraint::Length(1)];
     let [head, members, by_level, notes, foot] = Layout::vertical(parts).areas(frame.area());
 
-    let up = nodes.iter().filter(|node| node.state == "up").count();
+    let up = nodes.iter().filter(|node| matches!(node.state.as_str(), "up" | "degraded")).count();
     let whole = |number: f64| if number == 0.0 { "0".to_owned() } else { rate(number) };
     let sum = |select: fn(&NodeRates) -> f64| whole(nodes.iter().map(select).sum());
     let line = Line::from(vec![
@@ -154,11 +154,12 @@ pub(super) fn draw(frame: &mut Frame<'_>, view: &View) {
             right(free),
         ])
     };
-    let numbers: [u16; 9] = [7, 7, 6, 7, 6, 6, 6, 7, 5];
+    let state_width = if nodes.iter().any(|node| node.state == "degraded") { 8 } else { 7 };
+    let numbers: [u16; 9] = [state_width, 7, 6, 7, 6, 6, 6, 7, 5];
     // Size the column to the longest name, so that the numbers stay beside the names on a wide terminal.
     let longest = nodes.iter().map(|node| node.name.chars().count()).max().unwrap_or_default();
     let free_width = members.width.saturating_sub(numbers.iter().map(|width| width + 1).sum());
-    let first = u16::try_from(longest).unwrap_or(u16::MAX).min(free_width).max(MIN_NAME_WIDTH);
+    let first = u16::try_from(longest).unwrap_or(u16::MAX).min(free_width).max(MIN_NAME_AND_STATE_WIDTH - state_width);
     let widths = std::iter::once(first).chain(numbers).map(Constraint::Length);
     let names = ["NODE", "STATE", "READS/S", "P99", "WRITE/S", "P99", "FAIL/S", "HINTS", "FIXED/S", "FREE"];
     frame.render_widget(Table::new(nodes.iter().map(row), widths).header(header(&names, 2)), members);
@@ -260,6 +261,15 @@ mod tests {
         ];
         assert_eq!(render_lines(&view(), 80, 14), lines);
         assert_eq!(render_lines(&view(), 200, 14)[3], lines[3], "the numbers stay beside the names");
+    }
+
+    #[test]
+    fn a_degraded_node_counts_as_up_and_fits_eighty_columns() {
+        let mut view = view();
+        view.picture.nodes[1].state = "degraded".into();
+        let lines = render_lines(&view, 80, 14);
+        assert!(lines[0].contains("2 of 2 up"), "{lines:?}");
+        assert_eq!(lines[4], "n2            degraded   99999      -    1234  2.5ms    0.5  1235k       -   42%");
     }
 
     #[test]
