@@ -303,7 +303,7 @@ impl Node {
         let inspector = Inspector::new(&env, &replica, &peers, &layout_manager, &gossiper, &cache, &node.region);
         peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
         let (keys, draining, busy) = (Mutex::new(None), AtomicBool::new(false), AtomicBool::new(false));
-        let worker_registry = WorkerRegistry::new(&env);
+        let worker_registry = WorkerRegistry::yielding(&env, peers.clone());
         let inner = Inner {
             env,
             current_config: ArcSwap::from_pointee(config.clone()),

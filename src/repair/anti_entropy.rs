@@ -6,8 +6,9 @@
 //! roots in one message, descends into differing trees (see `merkle`), then sends objects both ways through the normal
 //! write path. It runs only while one layout is live; transfers cover layout changes.
 //!
-//! Limits: one round at a time, up to 128 partitions per request, 16 objects in flight, and a byte rate. An unfinished
-//! round is retried in one to two minutes. The worker backs off when a storage queue is full.
+//! Limits: one round works at a time, with up to 128 partitions per request, 16 objects in flight, and a byte rate. It
+//! rests after each request and its repairs (see `pacer`). An unfinished round is retried in one to two minutes. The
+//! worker backs off when a storage queue is full. Degraded peers are compared last.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,12 +17,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use tokio::sync::Mutex as Turn;
+use tokio::sync::{Mutex as Turn, MutexGuard as TurnGuard};
 use tracing::{debug, info, warn};
 
 use super::error::RepairError;
 use super::gc::Reaper;
 use super::marks::Marks;
+use super::pacer::Priority;
 use super::rate::RateLimiter;
 use super::recovery::merge_into;
 use super::worker::{Worker, WorkerRegistry};
@@ -33,7 +35,7 @@ use crate::merkle::{
     CompareParams, Difference, Exchange, FingerprintWidth, MerkleReadResult as Surveyed, Root, Roots, RootsReply, Walk,
 };
 use crate::metrics::Metrics;
-use crate::peers::Peers;
+use crate::peers::{Peers, Rank};
 use crate::replica::{MergeCause, Place, Replica, ReplicaError, name_of};
 use crate::ring::live::replicas_of;
 use crate::ring::{BucketSettings, Layout};
@@ -147,10 +149,36 @@ struct Inner {
     rate: RateLimiter,
     worker: Worker,
     reaper: Reaper,
-    /// Serializes rounds.
+    /// Held by the round that is working.
     round_lock: Turn<()>,
     due: Mutex<BTreeMap<StoreId, PeerSchedule>>,
     marks: Mutex<Marks>,
+}
+
+/// A round's permission to work, which it gives up while it rests.
+struct RoundPermit<'a> {
+    inner: &'a Inner,
+    guard: Option<TurnGuard<'a, ()>>,
+    step_began: Mono,
+}
+
+impl<'a> RoundPermit<'a> {
+    async fn acquire(inner: &'a Inner) -> Self {
+        let guard = Some(inner.round_lock.lock().await);
+        Self { inner, guard, step_began: inner.env.clock.now() }
+    }
+
+    /// Rests after the previous step, and waits while the worker is paused.
+    async fn next_step(&mut self) {
+        let Inner { env, worker, round_lock, .. } = self.inner;
+        if let Some(rest) = worker.rest_due(Priority::High, env.clock.now().since(self.step_began)) {
+            drop(self.guard.take());
+            env.clock.sleep(rest).await;
+            self.guard = Some(round_lock.lock().await);
+        }
+        worker.wait_if_paused().await;
+        self.step_began = env.clock.now();
+    }
 }
 
 /// The comparison schedule for one peer.
@@ -224,7 +252,7 @@ impl AntiEntropy {
                 self.repair(Scope::default()).await;
             }
             self.repair_marked_partition(&snapshot).await;
-            for peer in self.due_now(&snapshot) {
+            for peer in self.healthy_first(self.due_now(&snapshot)) {
                 let (done, _) = self.round(peer, &Scope::default(), &|_| {}).await;
                 if done.keys > 0 {
                     info!(%peer, ?done, "anti-entropy found differences between replicas");
@@ -276,7 +304,8 @@ impl AntiEntropy {
         let Some(snapshot) = self.stable_layout() else {
             return (Repaired { unfinished: 1, ..done }, Some(RepairError::LayoutChanging.to_string()));
         };
-        for peer in self.peers_in_scope(&snapshot, scope) {
+        let peers = self.healthy_first(self.peers_in_scope(&snapshot, scope).collect());
+        for peer in peers {
             let before = done;
             let so_far = |round: &Repaired| {
                 let mut sum = before;
@@ -307,6 +336,13 @@ impl AntiEntropy {
 
     fn peers_in_scope<'a>(&self, snapshot: &'a LayoutSnapshot, scope: &'a Scope) -> impl Iterator<Item = StoreId> + 'a {
         other_members(snapshot).filter(|peer| !scope.once || snapshot.me < *peer)
+    }
+
+    /// Moves degraded peers to the end, so that they do not delay the rounds with the others.
+    fn healthy_first(&self, mut peers: Vec<StoreId>) -> Vec<StoreId> {
+        let up = self.inner.peers.up();
+        peers.sort_by_key(|peer| up.rank(*peer) == Rank::Degraded);
+        peers
     }
 
     /// Returns the layout state if exactly one layout is live and this node is a member.
@@ -363,7 +399,7 @@ impl AntiEntropy {
 
     /// Runs one anti-entropy round with `peer`. Returns its statistics and last error.
     async fn round(&self, peer: StoreId, scope: &Scope, on_progress: ProgressFn<'_>) -> (Repaired, Option<String>) {
-        let _guard = self.inner.round_lock.lock().await;
+        let mut permit = RoundPermit::acquire(&self.inner).await;
         let (mut done, mut last_error) = (Repaired::default(), None);
         let Some(snapshot) = self.stable_layout() else {
             return (Repaired { unfinished: 1, ..done }, Some(RepairError::LayoutChanging.to_string()));
@@ -379,8 +415,9 @@ impl AntiEntropy {
                     self.inner.reaper.finish(&snapshot, partition).await;
                 }
             }
-            if let Err(reason) =
-                self.compare(&snapshot, peer, classes, scope, &mut unfinished, &mut done, on_progress).await
+            if let Err(reason) = self
+                .compare(&mut permit, &snapshot, peer, classes, scope, &mut unfinished, &mut done, on_progress)
+                .await
             {
                 debug!(%peer, why = %reason, "an anti-entropy comparison ended early");
                 let reason = format!("cannot compare with {}: {reason}", snapshot.chain.name(peer));
@@ -402,6 +439,7 @@ impl AntiEntropy {
     #[allow(clippy::too_many_arguments, reason = "the comparison's inputs and progress outputs")]
     async fn compare(
         &self,
+        permit: &mut RoundPermit<'_>,
         snapshot: &LayoutSnapshot,
         peer: StoreId,
         classes: Vec<u16>,
@@ -417,7 +455,7 @@ impl AntiEntropy {
         let mut at_once = PARTITIONS;
         for some in partitions.chunks(PARTITIONS) {
             self.inner.worker.progress((partitions.len() - unfinished.len()) as u64, partitions.len() as u64);
-            self.inner.worker.wait_if_paused().await;
+            permit.next_step().await;
             let (same, differ) = self.compare_roots(snapshot, peer, &mut params, some).await?;
             done.compared += (same.len() + differ.len()) as u64;
             done.differed += differ.len() as u64;
@@ -427,7 +465,7 @@ impl AntiEntropy {
             while !left.is_empty() {
                 let (batch, later) = left.split_at(at_once.min(left.len()));
                 let mut walk = Walk::new(params.clone(), batch.iter().copied());
-                match self.walk(snapshot, peer, &mut walk, scope, done).await {
+                match self.walk(permit, snapshot, peer, &mut walk, scope, done).await {
                     Ok(()) => {
                         on_progress(done);
                         let ended = |partition: &PartitionId| {
@@ -480,6 +518,7 @@ impl AntiEntropy {
 
     async fn walk(
         &self,
+        permit: &mut RoundPermit<'_>,
         snapshot: &LayoutSnapshot,
         peer: StoreId,
         walk: &mut Walk,
@@ -488,7 +527,7 @@ impl AntiEntropy {
     ) -> Result<(), RepairError> {
         let Inner { replica, .. } = &*self.inner;
         loop {
-            self.inner.worker.wait_if_paused().await;
+            permit.next_step().await;
             self.check_layout_unchanged(snapshot)?;
             let wanted = walk.next_reads(replica.first_hour());
             if wanted.is_empty() {

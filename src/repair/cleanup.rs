@@ -5,10 +5,10 @@
 //! new ownership ID, because it is about to lose its own dots (I-MINT). It deletes only the compared objects, and only
 //! if they are unchanged and still not owned.
 //!
-//! Cleanup waits until one layout is live, and handles one partition and `LIST` keys at a time. It runs every few
-//! seconds while data remains, and otherwise once a minute.
+//! Cleanup waits until one layout is live, and handles one partition and `LIST` keys at a time, with a rest after
+//! each page (see `pacer`). It runs every few seconds while data remains, and otherwise once a minute.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use tracing::{debug, info, warn};
 
 use super::error::RepairError;
+use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
 use crate::cluster::{LayoutManager, LayoutSnapshot};
 use crate::env::Env;
@@ -91,7 +92,8 @@ impl CleanupWorker {
         }
     }
 
-    /// Cleans up all partitions with data that is no longer owned. Fails if any must be retried.
+    /// Cleans up all partitions with data that is no longer owned. Fails if any must be retried. Stops at a newer
+    /// layout, which gets its own round.
     async fn round(&self, snapshot: &LayoutSnapshot) -> Result<(), RepairError> {
         if self.replica.snapshot_in_progress() {
             return Err(RepairError::SnapshotInProgress);
@@ -103,6 +105,9 @@ impl CleanupWorker {
         for partition in grid.partitions() {
             self.worker.progress(u64::from(partition.0), u64::from(grid.q()));
             self.worker.wait_if_paused().await;
+            if self.is_superseded(snapshot) {
+                break;
+            }
             if classes.iter().any(|bucket| view.may_delete(partition, bucket.as_ref())) {
                 match self.clean_partition(snapshot, partition).await {
                     Ok(0) => {}
@@ -117,16 +122,17 @@ impl CleanupWorker {
         kept.map_or(Ok(()), Err)
     }
 
+    fn is_superseded(&self, snapshot: &LayoutSnapshot) -> bool {
+        self.layout_manager.newest().is_none_or(|newest| newest.version() != snapshot.newest().version())
+    }
+
     async fn clean_partition(&self, snapshot: &LayoutSnapshot, partition: PartitionId) -> Result<u64, RepairError> {
         let (mut after, mut deleted, mut started, mut changed) = (Bytes::new(), 0, false, false);
         loop {
+            let began = self.env.clock.now();
             let page = self.replica.digests(partition, after.clone(), Bytes::new(), LIST).await?;
-            let mine = |stored: &Bytes| {
-                let bucket = name_of(stored).map(|(id, _)| id.bucket);
-                bucket.filter(|bucket| snapshot.view().may_delete(partition, Some(bucket)))
-            };
-            let left: Vec<(Bytes, Digest)> =
-                page.entries.iter().filter(|(stored, _)| mine(stored).is_some()).cloned().collect();
+            let is_empty = page.entries.is_empty();
+            let left = unowned_entries(snapshot, partition, page.entries);
             if !left.is_empty() {
                 let covered = self.ensure_replicated(snapshot, partition, &after, left).await?;
                 let sure = covered.len() as u64;
@@ -146,7 +152,11 @@ impl CleanupWorker {
                 changed |= done < sure;
                 deleted += done;
             }
+            if !is_empty {
+                self.worker.rest(Priority::Low, self.env.clock.now().since(began)).await;
+            }
             match page.next {
+                Some(_) if self.is_superseded(snapshot) => return Ok(deleted),
                 Some(next) => after = next,
                 None if changed => return Err(RepairError::ChangedDuringCleanup),
                 None => return Ok(deleted),
@@ -164,30 +174,49 @@ impl CleanupWorker {
         left: Vec<(Bytes, Digest)>,
     ) -> Result<Vec<(Bytes, Digest)>, RepairError> {
         let mut covered = Vec::with_capacity(left.len());
-        let wanted: BTreeSet<Bytes> = left.iter().map(|(stored, _)| stored.clone()).collect();
-        let to = wanted.last().cloned().unwrap_or_default();
-        let buckets: BTreeSet<Bucket> = left.iter().filter_map(|(stored, _)| Some(name_of(stored)?.0.bucket)).collect();
-        let owners_of = |bucket: &Bucket| -> Vec<StoreId> {
-            replicas_of(snapshot.newest(), partition, Some(bucket)).stores().collect()
-        };
-        let owners: BTreeSet<StoreId> = buckets.iter().flat_map(owners_of).collect();
-        let lists =
-            join_all(owners.iter().map(|owner| self.fetch_digests(snapshot, *owner, partition, after, &to, &wanted)))
-                .await;
-        let local: Vec<(StoreId, BTreeSet<(Bytes, Digest)>)> =
-            owners.iter().copied().zip(lists).filter_map(|(owner, list)| Some((owner, list?))).collect();
+        let mut by_bucket: BTreeMap<Bucket, BTreeMap<Bytes, Digest>> = BTreeMap::new();
         for (stored, digest) in left {
             let Some((id, generation)) = name_of(&stored) else { continue };
-            let owners = owners_of(&id.bucket);
-            let alike = |owner: &StoreId| {
-                local.iter().any(|(from, list)| from == owner && list.contains(&(stored.clone(), digest)))
-            };
             // Objects of a purged or deleted bucket need no handoff.
-            let ended = generation < snapshot.newest().settings(&id.bucket).generation;
-            if ended || owners.iter().any(alike) {
+            if generation < snapshot.newest().settings(&id.bucket).generation {
                 covered.push((stored, digest));
-                continue;
+            } else {
+                by_bucket.entry(id.bucket).or_default().insert(stored, digest);
             }
+        }
+        // Buckets with the same replicas share their listings.
+        let mut by_owners: BTreeMap<Vec<StoreId>, BTreeMap<Bytes, Digest>> = BTreeMap::new();
+        for (bucket, objects) in by_bucket {
+            let owners = replicas_of(snapshot.newest(), partition, Some(&bucket)).stores().collect();
+            by_owners.entry(owners).or_default().extend(objects);
+        }
+        for (owners, mut unmatched) in by_owners {
+            // One replica usually has every object, so the others need not be listed.
+            let (up, mut sources) = (self.peers.up(), owners.clone());
+            sources.sort_by_key(|source| up.rank(*source));
+            for source in sources {
+                let Some(to) = unmatched.keys().next_back().cloned() else { break };
+                let matched = self.matching_objects(snapshot, source, partition, after, &to, &unmatched).await;
+                for stored in matched.unwrap_or_default() {
+                    covered.extend(unmatched.remove_entry(&stored));
+                }
+            }
+            covered.extend(self.hand_off(snapshot, partition, &owners, unmatched).await?);
+        }
+        Ok(covered)
+    }
+
+    /// Sends objects to all their replicas, and returns those that are then safe to delete.
+    async fn hand_off(
+        &self,
+        snapshot: &LayoutSnapshot,
+        partition: PartitionId,
+        owners: &[StoreId],
+        objects: BTreeMap<Bytes, Digest>,
+    ) -> Result<Vec<(Bytes, Digest)>, RepairError> {
+        let mut covered = Vec::new();
+        for (stored, digest) in objects {
+            let Some((id, generation)) = name_of(&stored) else { continue };
             let place = Place::of(snapshot.newest().grid(), &id, generation);
             // Take the GC epoch before reading the record.
             let epoch = self.replica.unowned_epoch(partition).0;
@@ -228,31 +257,49 @@ impl CleanupWorker {
         Ok(covered)
     }
 
-    /// Fetches a replica's digests of the `wanted` keys in `(after, to]`. Returns `None` if a request fails.
-    async fn fetch_digests(
+    /// Returns the `wanted` keys in `(after, to]` that a replica has with the same digest, or `None` on failure.
+    async fn matching_objects(
         &self,
         snapshot: &LayoutSnapshot,
         owner: StoreId,
         partition: PartitionId,
         after: &Bytes,
         to: &Bytes,
-        wanted: &BTreeSet<Bytes>,
-    ) -> Option<BTreeSet<(Bytes, Digest)>> {
-        let (mut stored, mut after) = (BTreeSet::new(), after.clone());
+        wanted: &BTreeMap<Bytes, Digest>,
+    ) -> Option<Vec<Bytes>> {
+        let (mut matched, mut after) = (Vec::new(), after.clone());
         loop {
             let most = u32::try_from(2 * LIST).unwrap_or(u32::MAX);
             let list = ListDigests { partition: partition.0, after, to: to.clone(), most };
             let version = snapshot.newest().version();
             let reply = self.peers.call(owner, RequestBody::ListDigests(list), version, RPC_TIMEOUT).await.ok()?;
             let Some(ReplyBody::Digests(digests)) = reply.tell else { return None };
-            let requested = digests.entries.into_iter().filter(|item| wanted.contains(&item.stored));
-            stored.extend(requested.filter_map(|item| Some((item.stored, Digest::from_slice(&item.digest)?))));
+            for item in digests.entries {
+                if Digest::from_slice(&item.digest).is_some_and(|digest| wanted.get(&item.stored) == Some(&digest)) {
+                    matched.push(item.stored);
+                }
+            }
             match digests.next {
                 Some(next) => after = next,
-                None => return Some(stored),
+                None => return Some(matched),
             }
         }
     }
+}
+
+/// Keeps the entries of the buckets that this node no longer owns in a partition.
+fn unowned_entries(
+    snapshot: &LayoutSnapshot,
+    partition: PartitionId,
+    mut entries: Vec<(Bytes, Digest)>,
+) -> Vec<(Bytes, Digest)> {
+    let mut unowned: BTreeMap<Bucket, bool> = BTreeMap::new();
+    entries.retain(|(stored, _)| {
+        name_of(stored).is_some_and(|(id, _)| {
+            *unowned.entry(id.bucket).or_insert_with_key(|bucket| snapshot.view().may_delete(partition, Some(bucket)))
+        })
+    });
+    entries
 }
 
 /// Returns whether exactly one layout is live and this node is a member.

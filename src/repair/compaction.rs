@@ -9,6 +9,7 @@ use std::time::Duration;
 use thiserror::Error;
 use tracing::{info, warn};
 
+use super::pacer::Priority;
 use super::worker::{RunSignal, Worker, WorkerRegistry};
 use crate::env::Env;
 use crate::replica::Replica;
@@ -17,8 +18,9 @@ use crate::storage::{COMPACTION_INPUT, StorageError, Usage};
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Maximum polls to wait for ongoing deletions to finish.
 const MAX_DEFERRALS: u32 = 20;
-/// Rest after a run as a multiple of its working time, which limits automatic runs to a fifth of the time.
-const REST_FACTOR: u32 = 4;
+/// Interval after a run as a multiple of its working time. It limits how often the whole store is rewritten, even on an
+/// idle node.
+const INTERVAL_FACTOR: u32 = 4;
 /// Least amount of deleted data that starts an automatic run.
 const MIN_GARBAGE: u64 = 1 << 20;
 
@@ -50,7 +52,7 @@ struct Compactor {
     garbage: u64,
     /// Consecutive polls at which a run was worthwhile but deletions were continuing.
     deferrals: u32,
-    /// Time spent compacting since the last rest.
+    /// Time spent compacting in the last run.
     busy: Duration,
 }
 
@@ -62,8 +64,8 @@ impl Compactor {
         }
         let mut last_error = None;
         loop {
-            let rest = POLL_INTERVAL.max(std::mem::take(&mut self.busy) * REST_FACTOR);
-            if !self.worker.wait_for_next_run(&mut signal, rest).await && !self.is_due().await {
+            let interval = POLL_INTERVAL.max(std::mem::take(&mut self.busy) * INTERVAL_FACTOR);
+            if !self.worker.wait_for_next_run(&mut signal, interval).await && !self.is_due().await {
                 continue;
             }
             let _run = self.worker.begin();
@@ -88,10 +90,14 @@ impl Compactor {
         self.replica.health().disk_space().space().map_or((u64::MAX, 0), |(space, reserve)| (space.free, reserve))
     }
 
+    fn is_disk_filling(&self) -> bool {
+        let (free, reserve) = self.space();
+        free / 2 < reserve
+    }
+
     async fn is_due(&mut self) -> bool {
         let Ok(Usage { total, garbage }) = self.usage().await else { return false };
-        let (free, reserve) = self.space();
-        let worthwhile = garbage >= MIN_GARBAGE && (garbage >= total / 10 || free / 2 < reserve);
+        let worthwhile = garbage >= MIN_GARBAGE && (garbage >= total / 10 || self.is_disk_filling());
         let growing = garbage > std::mem::replace(&mut self.garbage, garbage);
         let defer = worthwhile && growing && self.deferrals < MAX_DEFERRALS;
         self.deferrals = if defer { self.deferrals + 1 } else { 0 };
@@ -121,8 +127,11 @@ impl Compactor {
             self.worker.wait_if_paused().await;
             let began = self.env.clock.now();
             let result = self.replica.maintain(move |store| store.compact_step(&step)).await;
-            self.busy += self.env.clock.now().since(began);
+            let worked = self.env.clock.now().since(began);
+            self.busy += worked;
             result?;
+            let priority = if self.is_disk_filling() { Priority::High } else { Priority::Low };
+            self.worker.rest(priority, worked).await;
         }
         let after = self.usage().await?;
         info!(bytes_before = before.total, bytes_after = after.total, "compacted the store");

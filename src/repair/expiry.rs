@@ -2,7 +2,8 @@
 //!
 //! It covers all partitions, owned or not, because expired data needs no handoff.
 //!
-//! Each partition is checked about once a minute, in chunks of 1,024 index entries with a pause after each.
+//! Each partition is checked about once a minute, in chunks of 1,024 index entries with a rest after each (see
+//! `pacer`).
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use bytes::Bytes;
 use tracing::{info, warn};
 
 use super::failures::Failures;
-use super::worker::WorkerRegistry;
+use super::pacer::Priority;
+use super::worker::{Worker, WorkerRegistry};
 use crate::cluster::LayoutManager;
 use crate::env::Env;
 use crate::replica::{Replica, ReplicaError};
@@ -18,8 +20,6 @@ use crate::types::PartitionId;
 
 /// Average interval between expiry passes.
 const ROUND: Duration = Duration::from_secs(60);
-/// Pause after each chunk, which leaves capacity for clients.
-const CHUNK_PAUSE: Duration = Duration::from_millis(2);
 
 /// Starts the expiry worker.
 pub fn start(env: &Env, replica: Replica, layout_manager: LayoutManager, registry: &WorkerRegistry) {
@@ -36,7 +36,7 @@ pub fn start(env: &Env, replica: Replica, layout_manager: LayoutManager, registr
             for partition in newest.grid().partitions() {
                 worker.progress(u64::from(partition.0), u64::from(newest.grid().q()));
                 worker.wait_if_paused().await;
-                match this.expire(partition).await {
+                match this.expire(&worker, partition).await {
                     Ok(some) => dropped += some,
                     // Yield to clients when overloaded. A read-only store is reported elsewhere.
                     Err(ReplicaError::Overloaded | ReplicaError::ReadOnly(_)) => {}
@@ -61,16 +61,19 @@ struct Expiry {
 }
 
 impl Expiry {
-    async fn expire(&self, partition: PartitionId) -> Result<u64, ReplicaError> {
+    async fn expire(&self, worker: &Worker, partition: PartitionId) -> Result<u64, ReplicaError> {
         let (mut after, mut dropped) = (Bytes::new(), 0);
         loop {
+            let began = self.env.clock.now();
             let (some, next) = self.replica.expire(partition, after).await?;
             dropped += some;
+            if some > 0 || next.is_some() {
+                worker.rest(Priority::High, self.env.clock.now().since(began)).await;
+            }
             match next {
                 Some(next) => after = next,
                 None => return Ok(dropped),
             }
-            self.env.clock.sleep(CHUNK_PAUSE).await;
         }
     }
 }

@@ -13,7 +13,7 @@
 //!
 //! Limits: four partitions at a time, one round in each, and 256 keys or a few MiB per round. A partition is rescanned
 //! after a quarter of `linger`, or within a minute if it has eligible tombstones, in chunks of 1,024 index entries, 64
-//! records or 4 MiB.
+//! records or 4 MiB. The worker rests after each partition for the time of its scan (see `pacer`).
 
 mod step;
 
@@ -28,6 +28,7 @@ use tracing::{debug, info};
 
 pub use step::execute_gc_step;
 
+use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
 use crate::cluster::{LayoutManager, LayoutSnapshot};
 use crate::env::{Env, bugs};
@@ -50,8 +51,6 @@ const MAX_CONCURRENT_PARTITIONS: usize = 4;
 const MAX_PASS_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval between passes while a round is unfinished.
 const UNFINISHED_PASS_INTERVAL: Duration = Duration::from_secs(2);
-/// Pause after each index chunk, which leaves capacity for clients.
-const CHUNK_PAUSE: Duration = Duration::from_millis(2);
 /// Record bytes per round; the last scan chunk may exceed it. Needed because rounds include expired values, and each
 /// replica processes a round in one storage job.
 const MAX_ROUND_BYTES: u64 = 4 << 20;
@@ -275,10 +274,10 @@ impl Reaper {
 
     /// Runs GC on one partition and schedules its next scan. Returns the number of tombstones removed.
     async fn process_partition(&self, snapshot: &LayoutSnapshot, layout: &Layout, partition: PartitionId) -> u64 {
-        let Some(_busy) = self.try_claim(partition) else { return 0 };
+        let Some(claim) = self.try_claim(partition) else { return 0 };
         let Inner { env, worker, .. } = &*self.inner;
-        let (mut waits, mut collected) = (GcBacklog::default(), 0);
-        let ended = self.collect(snapshot, layout, partition, &mut waits, &mut collected).await;
+        let (mut waits, mut collected, mut scan_time) = (GcBacklog::default(), 0, Duration::ZERO);
+        let ended = self.collect(snapshot, layout, partition, &mut waits, &mut collected, &mut scan_time).await;
         if let Err(GcError::HeldUp(held_up)) = &ended {
             debug!(%partition, by = %held_up.by, why = held_up.why, "tombstone GC is blocked by a node");
             waits.held_up = Some(held_up.clone());
@@ -295,12 +294,16 @@ impl Reaper {
         let replica = &self.inner.replica;
         let soon = waits.ripe > 0 || ended.is_err() && (waits.deletions > 0 || replica.still_filters_dots(partition));
         let pause = if soon { self.pass_interval() } else { self.inner.grace_period / 4 };
-        let mut memory = self.lock_state();
-        memory.due.insert(partition, env.clock.now() + pause);
-        match waits == GcBacklog::default() {
-            true => drop(memory.backlog.remove(&partition)),
-            false => drop(memory.backlog.insert(partition, waits)),
+        {
+            let mut memory = self.lock_state();
+            memory.due.insert(partition, env.clock.now() + pause);
+            match waits == GcBacklog::default() {
+                true => drop(memory.backlog.remove(&partition)),
+                false => drop(memory.backlog.insert(partition, waits)),
+            }
         }
+        drop(claim);
+        worker.rest(Priority::High, scan_time).await;
         collected
     }
 
@@ -317,6 +320,7 @@ impl Reaper {
         partition: PartitionId,
         waits: &mut GcBacklog,
         collected: &mut u64,
+        scan_time: &mut Duration,
     ) -> Result<(), GcError> {
         let Inner { env, replica, grace_period: linger, .. } = &*self.inner;
         // A wrong clock could make any tombstone look old enough.
@@ -341,7 +345,7 @@ impl Reaper {
         loop {
             let (mut listed, mut next, mut bytes) = (Vec::new(), None, 0);
             while listed.len() < MAX_KEYS_PER_ROUND && bytes < MAX_ROUND_BYTES {
-                let mine = Arc::clone(&mine);
+                let (mine, began) = (Arc::clone(&mine), env.clock.now());
                 let found = replica.deletions(partition, after.clone(), before, few, mine).await?;
                 let GcCandidates { ripe, young, others, bytes: some, next: resume_at } = found;
                 bytes += some;
@@ -354,7 +358,7 @@ impl Reaper {
                 waits.ripe += deletions;
                 listed.extend(ripe);
                 next = resume_at;
-                env.clock.sleep(CHUNK_PAUSE).await;
+                *scan_time += env.clock.now().since(began);
                 match &next {
                     Some(resume_at) => after = resume_at.clone(),
                     None => break,

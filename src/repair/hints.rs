@@ -41,7 +41,7 @@ use crate::env::{Env, bugs};
 use crate::gc::Epoch;
 use crate::metrics::{HintDropReason, Metrics};
 use crate::pacing::{AdaptiveWindow, Backoff};
-use crate::peers::Peers;
+use crate::peers::{Peers, Rank};
 use crate::replica::{
     Hint, HintEnd, HintPage, MergeCause, MergeRequest, Place, Replica, ReplicaError, ValueHintRequest, name_of,
 };
@@ -152,6 +152,8 @@ struct Inner {
 }
 
 const MAX_OBJECTS_IN_FLIGHT: usize = 32;
+/// Maximum objects in flight to a degraded target while hints are being delivered to another.
+const DEGRADED_WINDOW: usize = MAX_OBJECTS_IN_FLIGHT / 4;
 /// Total bytes of in-flight value hints at which further sends wait.
 pub const HINTS_CARRIED: u64 = 4 << 20;
 
@@ -453,10 +455,11 @@ impl Hints {
         let mut queue: VecDeque<(Bytes, Hint)> = VecDeque::new();
         let (mut sending, mut calls) = (FuturesUnordered::new(), FuturesUnordered::new());
         loop {
+            let size = window.size().min(self.max_window(target));
             // Refill only when half the window is free, so that reads, remote merges and removals are batched.
-            let can_refill = sending.len() <= window.size() / 2;
+            let can_refill = sending.len() <= size / 2;
             while can_refill
-                && sending.len() < window.size()
+                && sending.len() < size
                 && unsent.is_none()
                 && (sending.is_empty() || self.bytes_in_flight() < HINTS_CARRIED)
             {
@@ -514,6 +517,15 @@ impl Hints {
         }
         // Report key failures if nothing succeeded, so that the caller backs off.
         unsent.or(failed.filter(|_| ended == 0)).map_or(Ok(()), Err)
+    }
+
+    /// Returns the limit of a target's window, which keeps a degraded target from taking all the shared permits.
+    fn max_window(&self, target: StoreId) -> usize {
+        let competes = |(other, delivery): (&StoreId, &Replaying)| {
+            *other != target && matches!(delivery.stage, HandoffStage::Replaying | HandoffStage::Replaced)
+        };
+        let is_degraded = self.inner.peers.up().rank(target) == Rank::Degraded;
+        if is_degraded && self.targets().iter().any(competes) { DEGRADED_WINDOW } else { WINDOW }
     }
 
     async fn page(&self, target: StoreId, after: &Bytes) -> Result<HintPage, ReplicaError> {

@@ -11,7 +11,8 @@
 //! - [`Reaper`] garbage-collects tombstones.
 //! - Compaction frees the disk space of deleted data.
 //!
-//! Each is a named [`Worker`] that an operator can list, pause and trigger. [`Snapshots`] are taken on request.
+//! Each is a named [`Worker`] that an operator can list, pause and trigger, and `pacer` makes them yield to clients.
+//! [`Snapshots`] are taken on request.
 
 mod anti_entropy;
 mod cleanup;
@@ -23,6 +24,7 @@ mod failures;
 mod gc;
 mod hints;
 mod marks;
+mod pacer;
 mod purge;
 mod rate;
 mod recovery;

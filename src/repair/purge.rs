@@ -2,7 +2,7 @@
 //! after a bucket's N changes.
 //!
 //! Neither is urgent: old generations are never read and writes to them are rejected, and a write reclassifies its own
-//! bucket. The worker deletes 256 objects at a time and pauses after each chunk.
+//! bucket. The worker deletes 256 objects at a time and rests after each chunk (see `pacer`).
 //!
 //! It starts once this node has acknowledged the layout, so no write under an older one is in flight. Reads do not
 //! delay that, but check the newest layout before read repair. Progress is stored as one entry per finished bucket, so
@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::{info, warn};
 
+use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
 use crate::cluster::LayoutManager;
 use crate::env::Env;
@@ -27,8 +28,6 @@ use crate::types::Bucket;
 
 const PREFIX: &[u8] = b"purged/";
 const END: &[u8] = b"purged0";
-/// Pause after each chunk of deletions, which leaves capacity for clients.
-const CHUNK_PAUSE: Duration = Duration::from_millis(2);
 /// Retry delay when a storage queue is full, and initial backoff after a failed round.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -157,12 +156,13 @@ impl Purger {
                 self.env.clock.sleep(RETRY_DELAY).await;
             }
             loop {
+                let began = self.env.clock.now();
                 let (some, all) =
                     self.retry_if_overloaded(|| self.replica.drop_before(partition, bucket, generation)).await?;
                 dropped += some;
                 self.metrics.replica.purged.inc_by(some);
                 if some > 0 {
-                    self.env.clock.sleep(CHUNK_PAUSE).await;
+                    self.worker.rest(Priority::Low, self.env.clock.now().since(began)).await;
                 }
                 if all {
                     break;

@@ -33,7 +33,7 @@ use crate::causality::{Object, decode_object, encode_object};
 use crate::cluster::LayoutManager;
 use crate::env::{Env, bugs};
 use crate::gc::Epoch;
-use crate::peers::Peers;
+use crate::peers::{Peers, Rank};
 use crate::replica::{MergeCause, MergeRequest, Place, Replica, ReplicaError, name_of};
 use crate::ring::Layout;
 use crate::ring::live::replicas_of;
@@ -214,7 +214,7 @@ impl RecoveryWorker {
             self.worker.wait_if_paused().await;
         };
         let mut failures = Failures::default();
-        for partition in unsynced {
+        for partition in self.healthy_sources_first(unsynced) {
             next().await;
             if let Err(reason) = self.resync_partition(partition).await {
                 self.worker.record_error(format!("partition {partition}: {reason}"));
@@ -227,7 +227,9 @@ impl RecoveryWorker {
             keys.entry(partition).or_default().push(stored);
         }
         let mut failures = Failures::default();
-        for (partition, keys) in keys {
+        let partitions = self.healthy_sources_first(keys.keys().copied());
+        for partition in partitions {
+            let keys = keys.remove(&partition).unwrap_or_default();
             let settled = self.wait_for_open_quorums(partition).await;
             for stored in keys {
                 next().await;
@@ -238,6 +240,15 @@ impl RecoveryWorker {
             }
         }
         failures.log("cannot recover quarantined keys; will retry");
+    }
+
+    /// Moves the partitions that need a degraded replica to the end, so that they do not delay the others.
+    fn healthy_sources_first(&self, partitions: impl IntoIterator<Item = PartitionId>) -> Vec<PartitionId> {
+        let (up, mut partitions) = (self.peers.up(), partitions.into_iter().collect::<Vec<_>>());
+        partitions.sort_by_cached_key(|partition| {
+            self.other_replicas(*partition).into_iter().any(|store| up.rank(store) == Rank::Degraded)
+        });
+        partitions
     }
 
     /// Waits until every replica has finished its open quorums for a partition, since they may count acknowledgements

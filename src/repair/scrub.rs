@@ -7,7 +7,7 @@
 //! Scrub misses corruption that is masked by the OS or RocksDB cache (until a later pass), and a well-formed record
 //! with a matching index entry.
 //!
-//! It reads 256 keys or 256 KiB at a time and pauses after each chunk.
+//! It reads 256 keys or 256 KiB at a time and rests after each chunk (see `pacer`).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
+use super::pacer::Priority;
 use super::rate::RateLimiter;
 use super::worker::{Worker, WorkerRegistry};
 use crate::cluster::LayoutManager;
@@ -27,8 +28,6 @@ use crate::storage::{Keyspace, StorageError};
 use crate::types::{PartitionId, Setting, Wall};
 
 const REPORT: &[u8] = b"scrub/report";
-/// Pause after each chunk, which leaves capacity for clients.
-const CHUNK_PAUSE: Duration = Duration::from_millis(2);
 /// Delay between polls of a full storage queue or a pending recovery.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay after a failed pass, and maximum wait for recovery.
@@ -318,6 +317,7 @@ impl Scrub {
         let (mut sums, mut unknown, mut after, mut gap) = (Leaves::new(), BTreeSet::new(), Bytes::new(), false);
         loop {
             worker.wait_if_paused().await;
+            let began = env.clock.now();
             let Scrubbed {
                 keys,
                 bytes,
@@ -360,8 +360,8 @@ impl Scrub {
                 let capacity = MAX_TRACKED_KEYS.saturating_sub(found.len());
                 found.extend(damaged.into_iter().take(capacity));
             }
+            worker.rest(Priority::Low, env.clock.now().since(began)).await;
             rate.pace(bytes).await;
-            env.clock.sleep(CHUNK_PAUSE).await;
             match next {
                 Some(next) => after = next,
                 None => break,

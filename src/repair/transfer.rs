@@ -12,11 +12,11 @@
 //! Flushes dominate the cost of small partitions. There is one per non-final page and one per group of finished
 //! transfers; each persists progress together with the data merged before it.
 //!
-//! Limits: four transfers at a time, each with one 1 MiB page and 64 merges in flight, and a shared byte rate. While
-//! any member serves clients, a transfer works a third of the time. A failed transfer waits for the next round, and low
-//! disk space ends the round.
+//! Limits: four transfers at a time, each with one 1 MiB page and 64 merges in flight, and a shared byte rate. A
+//! transfer rests after each page (see `pacer`). A failed transfer waits for the next round, and low disk space ends
+//! the round. Degraded sources are read last.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ use futures_util::StreamExt;
 use tracing::{debug, info};
 
 use super::failures::Failures;
+use super::pacer::Priority;
 use super::rate::RateLimiter;
 use super::recovery::merge_into;
 use super::worker::{Worker, WorkerRegistry};
@@ -32,7 +33,7 @@ use crate::cluster::{LayoutManager, resume_key};
 use crate::env::{Env, bugs};
 use crate::gc::{Epoch, GcStateTransfer};
 use crate::metrics::Metrics;
-use crate::peers::Peers;
+use crate::peers::{Peers, Rank};
 use crate::replica::{MergeCause, Replica, ReplicaError};
 use crate::ring::sync::PendingTransfer;
 use crate::storage::Keyspace;
@@ -45,11 +46,6 @@ const MAX_CONCURRENT_TRANSFERS: usize = 4;
 /// Maximum merges in flight per transfer.
 const MERGES: usize = 64;
 const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
-/// Ratio of pause to work time while any member serves clients. Applies cluster-wide, because machines may handle both
-/// loads.
-const PAUSE_FACTOR: u32 = 2;
-/// Maximum pause per page. A very slow page was mostly waiting, not working.
-const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum interval between rounds while transfers remain.
 const ROUND: Duration = Duration::from_millis(500);
 /// Delay after a round that ran out of disk space.
@@ -203,8 +199,13 @@ impl Transfers {
             self.is_source_ready(snapshot.trackers.of(*source).ack, layout) && self.inner.peers.up().is_up(*source)
         };
         let jobs = schedule_transfers(&gains).into_iter().filter(|(_, source)| ready(source));
-        let jobs: Vec<(PartitionId, StoreId)> = jobs.collect();
-        let mut running = futures_util::stream::iter(jobs.into_iter().map(|(partition, source)| {
+        let mut jobs: VecDeque<(PartitionId, StoreId)> = jobs.collect();
+        // Choose each job when a slot is free, because a source can become degraded during the round.
+        let jobs = std::iter::from_fn(move || {
+            let up = self.inner.peers.up();
+            take_next_transfer(&mut jobs, |source| up.rank(source) == Rank::Degraded)
+        });
+        let mut running = futures_util::stream::iter(jobs.map(|(partition, source)| {
             let this = self.clone();
             async move { (partition, source, this.copy(partition, source, layout).await) }
         }))
@@ -345,9 +346,7 @@ impl Transfers {
             // Throttle after releasing the guard. Charge for every page, including the last (often the only one) and
             // failed ones, and for inventory objects, which both sides read.
             self.inner.rate.pace(bytes + scanned_bytes).await;
-            if peers.is_busy() {
-                env.clock.sleep((worked * PAUSE_FACTOR).min(MAX_PAUSE)).await;
-            }
+            self.inner.worker.rest(Priority::High, worked).await;
             let Some(next) = next? else { return Ok(!after.is_empty()) };
             after = next;
         }
@@ -474,6 +473,15 @@ fn schedule_transfers(gains: &[PendingTransfer]) -> Vec<(PartitionId, StoreId)> 
     (0..max).flat_map(transfers_in_round).collect()
 }
 
+/// Removes the first transfer whose source is not degraded, or else the first of all.
+fn take_next_transfer(
+    jobs: &mut VecDeque<(PartitionId, StoreId)>,
+    is_degraded: impl Fn(StoreId) -> bool,
+) -> Option<(PartitionId, StoreId)> {
+    let at = jobs.iter().position(|(_, source)| !is_degraded(*source)).unwrap_or(0);
+    jobs.remove(at)
+}
+
 fn encode_checkpoint(layout: u64, after: &Bytes) -> Bytes {
     let mut point = BytesMut::with_capacity(8 + after.len());
     point.put_u64(layout);
@@ -484,6 +492,14 @@ fn encode_checkpoint(layout: u64, after: &Bytes) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn degraded_source_is_read_last() {
+        let job = |(partition, source)| (PartitionId(partition), StoreId::from_bits(source));
+        let mut jobs = VecDeque::from([(0, 1), (1, 2), (2, 1), (3, 3)].map(job));
+        let order = std::iter::from_fn(|| take_next_transfer(&mut jobs, |source| source == StoreId::from_bits(1)));
+        assert_eq!(order.collect::<Vec<_>>(), [(1, 2), (3, 3), (0, 1), (2, 1)].map(job));
+    }
 
     #[test]
     fn schedule_covers_each_source_once_and_interleaves_partitions() {

@@ -12,13 +12,17 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::pacer::{Pacer, Priority};
 use crate::env::{Clock, Env};
+use crate::membership::degradation::Cause;
+use crate::peers::Peers;
 use crate::types::{Setting, Wall};
 
 /// A cloneable registry of a node's background workers.
 #[derive(Clone)]
 pub struct WorkerRegistry {
     clock: Arc<dyn Clock>,
+    pacer: Arc<Pacer>,
     workers: Arc<Mutex<Vec<Worker>>>,
 }
 
@@ -29,18 +33,30 @@ impl std::fmt::Debug for WorkerRegistry {
 }
 
 impl WorkerRegistry {
-    /// Creates an empty registry.
+    /// Creates an empty registry, whose workers run at full speed.
     #[must_use]
     pub fn new(env: &Env) -> Self {
-        Self { clock: Arc::clone(&env.clock), workers: Arc::default() }
+        Self::paced_by(env, Pacer::new(env, || false))
+    }
+
+    /// Creates an empty registry, whose workers yield while this node's disk is degraded or any member serves clients.
+    /// Any member counts, because a step also loads the peers, and nodes may share a machine.
+    pub(crate) fn yielding(env: &Env, peers: Peers) -> Self {
+        let should_yield = move || peers.is_busy() || matches!(peers.own_degradation(), Some(Cause::SlowDisk));
+        Self::paced_by(env, Pacer::new(env, should_yield))
+    }
+
+    fn paced_by(env: &Env, pacer: Pacer) -> Self {
+        Self { clock: Arc::clone(&env.clock), pacer: Arc::new(pacer), workers: Arc::default() }
     }
 
     /// Registers a worker with a one-sentence description and, if it supports one, a rate limit in bytes per second (0
     /// is unlimited).
     pub(super) fn register(&self, name: &'static str, about: &'static str, rate: Option<u64>) -> Worker {
         let (clock, orders, log) = (Arc::clone(&self.clock), watch::Sender::default(), Mutex::default());
-        let rate = rate.map(Setting::from);
-        let worker = Worker { inner: Arc::new(Inner { name, description: about, rate, clock, control: orders, log }) };
+        let (rate, pacer) = (rate.map(Setting::from), Arc::clone(&self.pacer));
+        let inner = Inner { name, description: about, rate, clock, pacer, control: orders, log };
+        let worker = Worker { inner: Arc::new(inner) };
         self.workers.lock().unwrap_or_else(PoisonError::into_inner).push(worker.clone());
         worker
     }
@@ -92,6 +108,7 @@ struct Inner {
     description: &'static str,
     rate: Option<Setting<u64>>,
     clock: Arc<dyn Clock>,
+    pacer: Arc<Pacer>,
     control: watch::Sender<WorkerControl>,
     log: Mutex<WorkerStatus>,
 }
@@ -176,6 +193,16 @@ impl Worker {
             // Cannot fail, because the worker owns the sender.
             let _ = self.inner.control.subscribe().wait_for(|orders| !orders.paused).await;
         }
+    }
+
+    /// Yields to clients after a step that took `worked`. Call only at a safe point.
+    pub(super) async fn rest(&self, priority: Priority, worked: Duration) {
+        self.inner.pacer.rest(priority, worked).await;
+    }
+
+    /// Like [`Worker::rest`], but returns the time to sleep, for a caller that must release a lock first.
+    pub(super) fn rest_due(&self, priority: Priority, worked: Duration) -> Option<Duration> {
+        self.inner.pacer.charge(priority, worked)
     }
 
     /// Subscribes to manual triggers. Each loop of a worker needs its own signal.

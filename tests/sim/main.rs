@@ -30,6 +30,7 @@ mod layout_rules;
 mod layouts;
 mod linearizable;
 mod lists;
+mod maintenance;
 mod mergeable;
 mod operators;
 #[path = "../options/mod.rs"]
