@@ -93,7 +93,7 @@ pub(super) fn start(peers: &Peers) {
                     if was_ahead || began_ahead {
                         // Change incarnation, so the corrected clock cannot reissue timestamps assigned while it was
                         // ahead.
-                        if let Err(error) = identity.renew(Renewal::ClockReset) {
+                        if let Err(error) = peers.inner.replica.renew_incarnation(Renewal::ClockReset).await {
                             error!(failed = %error, "the clock is back in sync, but storing a new incarnation failed");
                             continue;
                         }

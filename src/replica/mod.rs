@@ -351,6 +351,11 @@ impl Replica {
         .await?
     }
 
+    /// Starts a new incarnation. Runs on a storage thread, because a hung disk must not block the runtime.
+    pub(crate) async fn renew_incarnation(&self, reason: Renewal) -> Result<(), ReplicaError> {
+        Ok(self.run(PartitionId(0), move |shard| shard.identity.renew(reason)).await??)
+    }
+
     /// Durably writes node state, such as layouts and peer records, to [`Keyspace::Meta`].
     pub async fn persist_meta(&self, entries: Vec<(Bytes, Bytes)>) -> Result<(), ReplicaError> {
         self.run(PartitionId(0), move |shard| {

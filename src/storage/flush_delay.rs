@@ -160,6 +160,7 @@ mod tests {
         let delay = FlushDelay::default();
         delay.set(FlushDelay::HANG, None);
         delay.wait();
+        assert_eq!(delay.current(), Some(FlushDelay::HANG), "the call returned although the hang lasts");
     }
 
     #[test]

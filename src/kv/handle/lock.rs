@@ -237,7 +237,7 @@ impl Lock {
             Ok(version) => version,
             Err(HandleError::ConditionFailed { .. }) => return Ok(None),
             Err(error) if error.outcome() == Outcome::NotApplied => return Err(error),
-            Err(error) => match self.version_if_held_by(&id).await {
+            Err(error) => match version_if_held_by(&self.bucket, &self.key, &id).await {
                 Ok(Some(version)) => version,
                 Ok(None) if matches!(&error, HandleError::Kv(cause) if cause.code == ErrorCode::PreconditionFailed) => {
                     return Ok(None);
@@ -257,11 +257,11 @@ impl Lock {
         }
         Ok(Some(guard))
     }
+}
 
-    async fn version_if_held_by(&self, id: &Bytes) -> Result<Option<Version>, HandleError> {
-        let found = self.bucket.get_with_version(&self.key).await?;
-        Ok(found.filter(|(holder, _)| holder == id).map(|(_, version)| version))
-    }
+async fn version_if_held_by(bucket: &BucketHandle, key: &str, id: &Bytes) -> Result<Option<Version>, HandleError> {
+    let found = bucket.get_with_version(key).await?;
+    Ok(found.filter(|(holder, _)| holder == id).map(|(_, version)| version))
 }
 
 /// The background task of a guard.
@@ -313,7 +313,7 @@ impl Holder {
                 self.lease.update(|_| Some(sent));
             }
             // The newer version may be an earlier renewal whose response was lost.
-            Err(HandleError::ConditionFailed { .. }) => match self.lock.version_if_held_by(&self.id).await? {
+            Err(HandleError::ConditionFailed { .. }) => match version_if_held_by(&bucket, key, &self.id).await? {
                 Some(version) => self.version = version,
                 None => drop(self.lease.update(|_| None)),
             },
@@ -328,7 +328,7 @@ impl Holder {
         for _ in 1..RELEASE_ATTEMPTS {
             let Err(HandleError::ConditionFailed { .. }) = result else { break };
             let lost = || HandleError::LockLost { key: key.clone() };
-            version = self.lock.version_if_held_by(&self.id).await?.ok_or_else(lost)?;
+            version = version_if_held_by(&self.lock.bucket, &self.lock.key, &self.id).await?.ok_or_else(lost)?;
             result = bucket.compare_and_delete(key, version).await;
         }
         result
