@@ -133,7 +133,7 @@ impl Cache {
     }
 
     /// Waits until the `required` owners have confirmed, and for the others in this region until `optional_deadline`,
-    /// unless they are lagging.
+    /// unless they report being slow.
     pub(super) async fn confirm(
         &self,
         target: &Target,
@@ -150,7 +150,7 @@ impl Cache {
             delivery.pending.drain(..).map(|(owner, reply)| async move { (owner, reply.await.is_ok()) }).collect();
         loop {
             let shortfall = required.shortfall(|owner| delivery.confirmed.contains(&owner));
-            // Without any confirmation, a lagging owner may be the only one that can keep the write.
+            // Without any confirmation, a slow owner may be the only one that can keep the write.
             let is_excused = |owner: &StoreId| !self.is_awaited(*owner) && !delivery.confirmed.is_empty();
             if shortfall.is_none() && optional.iter().all(is_excused) {
                 optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.marker, owner));

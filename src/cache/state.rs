@@ -149,13 +149,13 @@ impl Cache {
     /// Returns the region's owners in the order in which requests use them. A slow disk does not matter to a cache.
     pub(super) fn ranked_owners(&self, target: &Target) -> Vec<StoreId> {
         let (mut owners, up): (Vec<_>, _) = (self.local_owners(target).collect(), self.peers.up());
-        owners.sort_by_key(|owner| up.is_lagging(*owner));
+        owners.sort_by_key(|owner| up.reports_slow_process(*owner));
         owners
     }
 
     /// Returns whether requests wait for an owner that their level does not require.
     pub(super) fn is_awaited(&self, owner: StoreId) -> bool {
-        owner == self.me || !self.peers.up().is_lagging(owner)
+        owner == self.me || !self.peers.up().reports_slow_process(owner)
     }
 
     pub(super) fn missed_writes(&self) -> MutexGuard<'_, MissedWrites> {

@@ -32,6 +32,9 @@ use crate::transport::messages::{
 };
 use crate::types::{Digest, Mono, StoreId, Wall};
 
+/// Longest wait for the layouts of an owner that has refused a forwarded request.
+const LAYOUT_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A member's distance from this node; nearer sorts first. Zones are meaningful only within a region, because regions
 /// may reuse zone names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -285,7 +288,8 @@ impl Coordinator {
         refused: &messages::RefusalReply,
     ) -> Error {
         if is_layout_mismatch(refused.why()) {
-            self.sync_layouts_with(host).await;
+            // Adopting a layout needs a flush, which may hang. The caller then gets the refusal.
+            let _ = self.inner.env.timeout(LAYOUT_SYNC_TIMEOUT, self.sync_layouts_with(host)).await;
         }
         let code = match refused.why() {
             RefusalCode::ReadOnly => ErrorCode::ReadOnly,

@@ -154,22 +154,24 @@ impl Node {
         }
     }
 
-    /// Returns whether a layout change is in progress and all members that it waits for are up.
+    /// Returns whether a layout change is in progress and all members that it waits for can store it.
     fn is_change_progressing(&self) -> bool {
         let waits =
             self.inner.layout_manager.snapshot().map_or_else(Vec::new, |snapshot| snapshot.view().pending_steps());
         let up = self.inner.peers.up();
-        !waits.is_empty() && waits.iter().all(|(store, _)| up.is_up(*store))
+        !waits.is_empty() && waits.iter().all(|(store, _)| up.has_working_disk(*store))
     }
 
-    /// Waits until all running members use the newest layout, or until the deadline.
+    /// Waits until all members with a working disk use the newest layout, or until the deadline.
     async fn wait_for_layout_acks(&self, deadline: Mono) {
         let (clock, layout_manager, peers) = (&self.inner.env.clock, &self.inner.layout_manager, &self.inner.peers);
         while clock.now() < deadline {
             let Some(snapshot) = layout_manager.snapshot() else { return };
             let up = peers.up();
             let mut waits = snapshot.view().pending_steps().into_iter();
-            if !waits.any(|(store, awaited)| awaited == PendingStep::Ack && (store == snapshot.me || up.is_up(store))) {
+            if !waits.any(|(store, awaited)| {
+                awaited == PendingStep::Ack && (store == snapshot.me || up.has_working_disk(store))
+            }) {
                 return;
             }
             clock.sleep(POLL_INTERVAL).await;

@@ -85,6 +85,7 @@ impl Node {
     ) -> BoxFuture<'_, Result<CacheRead, Error>> {
         let cache = &self.inner.cache;
         if !self.inner.draining.load(Ordering::Acquire)
+            && !self.inner.peers.degradation().misses_layout()
             && let Some(hit) = cache.read_local(&bucket, &id.key, options.floor.as_ref())
         {
             return Box::pin(ready(Ok(hit)));

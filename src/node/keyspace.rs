@@ -38,7 +38,11 @@ impl Keyspace for Node {
 
     fn local_hit_if(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes> {
         let is_draining = self.inner.draining.load(Ordering::Acquire);
-        if is_draining { None } else { self.inner.cache.local_value(bucket, key, accepted) }
+        if is_draining || self.inner.peers.degradation().misses_layout() {
+            None
+        } else {
+            self.inner.cache.local_value(bucket, key, accepted)
+        }
     }
 
     fn keys<'a>(

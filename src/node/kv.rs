@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::TryFutureExt as _;
 
 use super::Node;
+use super::readiness::MISSES_LAYOUT;
 use super::slow_log::RequestInfo;
 use crate::atomic::{Applied, Operation};
 use crate::causality::{Object, Payload, Supersedes, TokenKeys};
@@ -278,6 +279,7 @@ impl Node {
     pub(super) fn ensure_serving(&self) -> Result<Arc<TokenKeys>, Error> {
         let reason = match self.join_state() {
             _ if self.inner.draining.load(Ordering::Acquire) => "it is drained or shutting down".to_owned(),
+            _ if self.inner.peers.degradation().misses_layout() => MISSES_LAYOUT.to_owned(),
             JoinState::Serving => match self.token_keys() {
                 Some(keys) => return Ok(keys),
                 None => "it is starting".to_owned(),

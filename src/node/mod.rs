@@ -347,7 +347,7 @@ impl Node {
         let tasks = this.inner.env.tasks.clone();
         tasks.spawn(this.clone().join_and_serve());
         tasks.spawn(this.clone().run_housekeeping());
-        tasks.spawn(this.clone().monitor_disk_space());
+        tasks.spawn(this.clone().monitor_disk());
         Ok(this)
     }
 
@@ -493,7 +493,7 @@ impl Node {
 
     /// Periodically measures free disk space, and probes a slow disk. Runs as its own task so that a hung disk does not
     /// stall housekeeping.
-    async fn monitor_disk_space(self) {
+    async fn monitor_disk(self) {
         loop {
             self.inner.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
             self.inner.replica.measure().await;

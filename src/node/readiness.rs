@@ -34,6 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const STALLED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+pub(super) const MISSES_LAYOUT: &str = "its disk is slow or hung, and has not stored the newest layout";
+
 /// The reason that a serving node is not ready.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum Obstacle {
@@ -101,6 +103,9 @@ impl Node {
     pub(super) fn check_ready(&self) -> Result<(), String> {
         match self.join_state() {
             _ if self.inner.draining.load(Ordering::Acquire) => Err("drained or shutting down".into()),
+            _ if self.inner.peers.degradation().misses_layout() => {
+                Err(format!("this node is degraded: {MISSES_LAYOUT}"))
+            }
             JoinState::Serving => match &*self.inner.readiness.lock().unwrap_or_else(PoisonError::into_inner) {
                 Readiness::Waiting(obstacle) => Err(obstacle.to_string()),
                 Readiness::Provisional | Readiness::Ready => match self.inner.peers.own_degradation() {

@@ -1,6 +1,7 @@
 //! Feeds the degradation monitor, and publishes its verdicts as the ranking by which requests choose owners.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -44,22 +45,37 @@ impl UpSet {
         }
     }
 
-    /// Returns whether a member reports that it is slow even without its disk. All nodes agree on this.
-    pub(crate) fn is_lagging(&self, store: StoreId) -> bool {
+    /// Returns whether a member is up and does not report a slow disk.
+    pub(crate) fn has_working_disk(&self, store: StoreId) -> bool {
+        self.is_up(store) && self.degradation(store) != Some(Cause::SlowDisk)
+    }
+
+    /// Returns whether a member reports that it is slow even without its disk. Unlike a rank, this is the same on every
+    /// node after the next heartbeat.
+    pub(crate) fn reports_slow_process(&self, store: StoreId) -> bool {
         matches!(self.verdicts.get(&store), Some(Verdict::Reported(Cause::Stalls | Cause::SlowResponses)))
     }
 }
 
 /// This node's degradation monitor.
-pub(crate) struct Degradation(Mutex<DegradationMonitor>);
+pub(crate) struct Degradation {
+    monitor: Mutex<DegradationMonitor>,
+    misses_layout: AtomicBool,
+}
 
 impl Degradation {
     pub(super) fn new() -> Self {
-        Self(Mutex::new(DegradationMonitor::new(Rules::DEFAULT)))
+        Self { monitor: Mutex::new(DegradationMonitor::new(Rules::DEFAULT)), misses_layout: AtomicBool::new(false) }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, DegradationMonitor> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.monitor.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether a peer has a newer layout that this node's slow disk has not stored. The peers then reject its
+    /// requests, and its caches may have been purged.
+    pub(crate) fn misses_layout(&self) -> bool {
+        self.misses_layout.load(Ordering::Relaxed)
     }
 
     /// Takes the periodic sample. `stall` is the time by which its timer was late.
@@ -82,6 +98,9 @@ impl Degradation {
 
 /// Copies changed verdicts to the [`UpSet`], and logs those that operators see. The caller holds the monitor's lock.
 fn publish(peers: &Peers, monitor: &DegradationMonitor) {
+    let is_behind = || peers.inner.ahead.borrow().is_some_and(|ahead| ahead.head > peers.newest_layout_version());
+    let misses_layout = monitor.own_cause() == Some(Cause::SlowDisk) && is_behind();
+    peers.degradation().misses_layout.store(misses_layout, Ordering::Relaxed);
     let own = monitor.own_cause().map(|cause| (peers.hello().store, Verdict::Reported(cause)));
     let (verdicts, before): (BTreeMap<_, _>, _) = (monitor.verdicts().chain(own).collect(), peers.up());
     if verdicts == before.verdicts || peers.inner.env.buggify.breaks(unstable::IGNORE_DEGRADATION) {

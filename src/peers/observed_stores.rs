@@ -69,6 +69,10 @@ impl ObservedStores {
     /// Durably records a store's current run if its generation is the newest seen.
     pub(super) async fn record_run(&self, replica: &Replica, hello: &Hello) -> Result<(), ReplicaError> {
         let Hello { store, generation, boot, .. } = *hello;
+        // Do not wait for another flush, which may hang.
+        if self.get(store).is_some_and(|recorded| recorded.generation >= generation) {
+            return Ok(());
+        }
         self.change(replica, store, |observation| {
             if generation > observation.generation {
                 (observation.generation, observation.boot) = (generation, boot);

@@ -98,7 +98,7 @@ impl Coordinator {
         Err(last.unwrap_or_else(|| self.no_coordinator_error(located, Level::Quorum, "request")))
     }
 
-    /// Returns the owners that are up, in an order on which all nodes agree. Degraded ones come later, and
+    /// Returns the owners that are up, in the order of the layout. Degraded ones come later, and
     /// those that would refuse last.
     fn proposers(&self, located: &ObjectRoute) -> Vec<StoreId> {
         let (me, up) = (self.inner.me, self.inner.peers.up());

@@ -17,13 +17,13 @@ use self::task::WriteTask;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedWrite, WritePlan};
 use super::replies::not_applied_error;
-use super::state::{Coordinator, time_left};
-use super::withdrawal::{self, Withdrawal, forward_to_healthy_owner, is_withdrawn};
+use super::state::Coordinator;
+use super::withdrawal::{self, Interrupted, Withdrawal, forward_to_healthy_owner, is_withdrawn};
 use crate::causality::mergeable::Command;
 use crate::causality::{self, Payload, Supersedes, VersionVector};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::peers::Rank;
-use crate::replica::{ClientWriteRequest, ReplicaError};
+use crate::replica::{Claim, ClientWriteRequest, ReplicaError};
 use crate::ring::BucketKind;
 use crate::types::{Mono, ObjectId, StoreId};
 
@@ -156,26 +156,33 @@ impl Coordinator {
         guard: impl Send + 'static,
     ) -> Result<CoordinatedWrite, Error> {
         let env = &self.inner.env;
-        if fallback_for.is_none() {
-            Withdrawal { coordinator: self, located: &located, level: plan.w }.check()?;
-        }
-        let claim = plan.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
-        if claim.is_some() || fallback_for.is_none() && located.kind().data_type().is_some() {
+        let withdrawal = Withdrawal { coordinator: self, located: &located, level: plan.w };
+        withdrawal.check()?;
+        let idempotency_claim = plan.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
+        if idempotency_claim.is_some() || fallback_for.is_none() && located.kind().data_type().is_some() {
             let caught_up = async {
                 match fallback_for {
                     None => self.catch_up(&located, &plan, deadline).await,
                     Some(owner) => self.fetch_hints_for_deduplication(&located, owner, deadline).await,
                 }
             };
-            // A hung disk must not block the client past its deadline. Version assignment reports the failure below.
-            let _ = env.timeout(time_left(deadline, env.clock.now()), Box::pin(caught_up)).await;
+            // After a timeout, version assignment reports the failure.
+            if let Err(Interrupted::Withdrawn(error)) =
+                withdrawal.wait(Box::pin(caught_up), &Claim::default(), deadline).await
+            {
+                return Err(error);
+            }
         }
         if plan.floor.is_some() {
             let met = Box::pin(self.meet_floor(&located, &plan, fallback_for, deadline));
-            env.timeout(time_left(deadline, env.clock.now()), met).await.unwrap_or_else(|_| {
-                let detail = "timed out checking the local copy against the session floor; nothing was written";
-                Err(Error::new(ErrorCode::WriteTimeout, Outcome::NotApplied, detail))
-            })?;
+            match withdrawal.wait(met, &Claim::default(), deadline).await {
+                Ok(met) => met?,
+                Err(Interrupted::Withdrawn(error)) => return Err(error),
+                Err(Interrupted::TimedOut) => {
+                    let detail = "timed out checking the local copy against the session floor; nothing was written";
+                    return Err(Error::new(ErrorCode::WriteTimeout, Outcome::NotApplied, detail));
+                }
+            }
         }
         // Expiry uses the coordinator's clock. A node whose clock is known to be wrong does not assign versions.
         let expires_at = plan.expires_at(|| env.clock.wall());
@@ -215,7 +222,7 @@ impl Coordinator {
             began,
             deadline,
             answer,
-            claim,
+            idempotency_claim,
             explain_from,
             layout_retries: refused,
         };

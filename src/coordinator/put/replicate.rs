@@ -73,18 +73,12 @@ impl WriteTask {
         let env = self.coordinator.inner.env.clone();
         let (claim, deadline) = (minting.claim(), self.deadline);
         let withdrawal = Withdrawal { coordinator: &self.coordinator, located: &self.located, level: self.plan.w };
-        let waited = match self.fallback_for {
-            None => withdrawal.wait(minting.versioned_or_rejected(), &claim, deadline).await,
-            Some(_) => {
-                let timeout = time_left(deadline, env.clock.now());
-                env.timeout(timeout, minting.versioned_or_rejected()).await.map_err(|_| Interrupted::TimedOut)
-            }
-        };
+        let waited = withdrawal.wait(minting.versioned_or_rejected(), &claim, deadline).await;
         let minted = match waited {
             Ok(minted) => minted,
             Err(Interrupted::Withdrawn(error)) => {
                 // The client may send the write here again.
-                self.claim = None;
+                self.idempotency_claim = None;
                 self.respond(Err(error));
                 return None;
             }

@@ -58,7 +58,7 @@ pub(super) struct WriteTask {
     pub(super) deadline: Mono,
     /// The response channel, and a guard that registers the quorum as open until the response is sent.
     pub(super) answer: Option<(oneshot::Sender<Result<CoordinatedWrite, Error>>, QuorumGuard)>,
-    pub(super) claim: Option<IdempotencyClaim>,
+    pub(super) idempotency_claim: Option<IdempotencyClaim>,
     /// The time from which the response includes an explain trace.
     pub(super) explain_from: Option<Mono>,
     /// Number of layout mismatches per owner that did not lead to a newer layout.
@@ -68,7 +68,7 @@ pub(super) struct WriteTask {
 impl WriteTask {
     pub(super) fn finish(&mut self, action: PutAction, core: &PutCore, coordinated: &VersionedWrite) {
         // From now on, a duplicate request finds its ID in the object.
-        self.claim = None;
+        self.idempotency_claim = None;
         let inner = &self.coordinator.inner;
         let is_due = |from: Mono| from <= inner.env.clock.now();
         let recorder = core.recorder().filter(|_| self.explain_from.is_some_and(is_due));

@@ -20,7 +20,7 @@ const SUSTAINED: Duration = Duration::from_secs(2);
 /// A node's verdict on a member that is not healthy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// The member reports that it is degraded, so all nodes agree.
+    /// The member reports that it is degraded.
     Reported(Cause),
     /// The member keeps responding slowly to this node.
     SlowFromHere,
@@ -109,7 +109,7 @@ impl DegradationMonitor {
                 let delay = slowest.max(now.since(peer.sent.unwrap_or(now)));
                 peer.responses.record(now, if has_stalled { Duration::ZERO } else { delay });
             } else {
-                peer.responses.excuse();
+                peer.responses.excuse(now);
             }
         }
         self.judge_peers(locality);

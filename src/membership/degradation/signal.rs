@@ -78,8 +78,10 @@ impl Signal {
         self.episode.map_or(Duration::ZERO, |(first, last)| last.since(first))
     }
 
-    /// Forgets the samples and relapses, which an outage explains. The current episode ends at its usual time.
-    pub(super) fn excuse(&mut self) {
+    /// Forgets the samples and relapses, which an outage explains. The current episode ends at its usual time, and
+    /// its length does not include the outage.
+    pub(super) fn excuse(&mut self, now: Mono) {
+        self.episode = self.episode.map(|(_, last)| (now, last));
         self.samples.clear();
         self.doublings = 0;
     }

@@ -1,12 +1,13 @@
 //! Every node names the degraded node and its cause, and no other.
 
-use quorate::kv::admin::NodeView as _;
+use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition};
 use quorate::sim::cluster::NodeWrappers;
+use quorate::{Bucket, ErrorCode};
 
 use super::{Fault, MS, degradation_warnings, inject, inject_everywhere, load, start};
 use crate::relay::two_regions;
 use crate::sloppy::{SECOND, sim};
-use crate::world::World;
+use crate::world::{World, id};
 
 /// Asserts for `seconds` that no node calls any node degraded.
 async fn assert_no_warning(world: &World, seconds: u32) {
@@ -114,5 +115,30 @@ fn node_with_a_hung_disk_is_not_ready_while_the_others_have_no_quorum() {
             assert!(world.cluster.until(SECOND, || ready().is_err_and(|why| why.contains("disk"))).await);
         };
         tokio::join!(inject(&world, Fault::HungDisk, 1, 10 * SECOND), check);
+    });
+}
+
+#[test]
+fn node_whose_hung_disk_misses_a_purge_stops_serving_until_it_has_the_layout() {
+    sim(1, |time| async move {
+        let world = start(time, 1, 3, None).await;
+        let (healthy, hung) = (world.cluster.node(0).unwrap(), world.cluster.node(1).unwrap());
+        let cache = healthy.open_bucket("cache").unwrap();
+        let check = async {
+            cache.put("k", "purged").await.unwrap();
+            load::run(&world, 2 * SECOND, SECOND).await;
+            assert_eq!(world.read(1, id("cache", "k")).await.unwrap(), "purged");
+            healthy.purge_bucket(&Bucket::new("cache").unwrap(), Precondition::default(), SECOND).await.unwrap();
+            assert!(world.cluster.until(SECOND, || hung.ready().is_err()).await);
+            for bucket in ["cache", "plain"] {
+                assert_eq!(world.read(1, id(bucket, "k")).await.unwrap_err().code, ErrorCode::NotServing);
+            }
+            let sent = load::run(&world, 2 * SECOND, SECOND).await;
+            let failed = sent.iter().find(|sent| sent.was_ready && sent.result.is_err());
+            assert!(failed.is_none(), "{failed:#?}");
+        };
+        tokio::join!(inject(&world, Fault::HungDisk, 1, 10 * SECOND), check);
+        assert!(world.cluster.wait_until_healthy(30 * SECOND).await, "{:?}", world.cluster.health_problems());
+        assert_eq!(world.read(1, id("cache", "k")).await.unwrap(), "");
     });
 }
