@@ -1,6 +1,6 @@
 //! Every node names the degraded node and its cause, and no other.
 
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition};
+use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
 use quorate::sim::cluster::NodeWrappers;
 use quorate::{Bucket, ErrorCode};
 
@@ -128,7 +128,7 @@ fn node_whose_hung_disk_misses_a_purge_stops_serving_until_it_has_the_layout() {
             cache.put("k", "purged").await.unwrap();
             load::run(&world, 2 * SECOND, SECOND).await;
             assert_eq!(world.read(1, id("cache", "k")).await.unwrap(), "purged");
-            healthy.purge_bucket(&Bucket::new("cache").unwrap(), Precondition::default(), SECOND).await.unwrap();
+            healthy.purge_bucket(Bucket::new("cache").unwrap(), SECOND).await.unwrap();
             assert!(world.cluster.until(SECOND, || hung.ready().is_err()).await);
             for bucket in ["cache", "plain"] {
                 assert_eq!(world.read(1, id(bucket, "k")).await.unwrap_err().code, ErrorCode::NotServing);
