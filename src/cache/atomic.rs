@@ -50,7 +50,7 @@ impl Cache {
         Err(Error::refused(ErrorCode::QuorumUnavailable, detail))
     }
 
-    /// Forwards an operation. Returns `None` if it provably did not reach `owner`.
+    /// Forwards an operation. Returns `None` if `owner` provably did not apply it, and the next one may.
     async fn apply_at(
         &self,
         owner: StoreId,
@@ -67,7 +67,10 @@ impl Cache {
         };
         match self.peers.send(owner, &message, deadline.since(self.env.clock.now())).await {
             Ok(OperationReply { error: Some(error), .. }) => {
-                Err(serde_json::from_slice(&error).unwrap_or_else(|why| unknown(&why)))
+                let error: Error = serde_json::from_slice(&error).unwrap_or_else(|why| unknown(&why));
+                // Such an owner refuses every node until it has stored the layout, so all choose the same next one.
+                let misses_layout = error.code == ErrorCode::NotServing && !self.peers.up().has_working_disk(owner);
+                if misses_layout && error.outcome == Outcome::NotApplied { Ok(None) } else { Err(error) }
             }
             Ok(reply) => {
                 reply.applied.and_then(|applied| applied.parse()).map(Some).ok_or_else(|| unknown(&"bad reply"))

@@ -14,8 +14,8 @@ const STALL_SAMPLES: usize = 3;
 const REPORTED_SAMPLE: usize = 2;
 /// Slow samples after which a peer is avoided. One lost heartbeat gives two.
 const SLOW_RESPONSE_SAMPLES: usize = 2;
-/// Time for which a peer must respond slowly to be called degraded. A peer that has stopped is down before then.
-const SUSTAINED: Duration = Duration::from_secs(2);
+/// Slow samples after which a peer is called degraded. A peer that has stopped is down before then.
+const SUSTAINED_SAMPLES: usize = 9;
 
 /// A node's verdict on a member that is not healthy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -109,7 +109,7 @@ impl DegradationMonitor {
                 let delay = slowest.max(now.since(peer.sent.unwrap_or(now)));
                 peer.responses.record(now, if has_stalled { Duration::ZERO } else { delay });
             } else {
-                peer.responses.excuse(now);
+                peer.responses.excuse();
             }
         }
         self.judge_peers(locality);
@@ -171,7 +171,7 @@ impl DegradationMonitor {
 
     fn observed(&self, peer: &Peer) -> Option<Verdict> {
         let verdict =
-            if peer.responses.episode_length() >= SUSTAINED { Verdict::SlowFromHere } else { Verdict::Suspect };
+            if peer.responses.slow_samples >= SUSTAINED_SAMPLES { Verdict::SlowFromHere } else { Verdict::Suspect };
         peer.responses.is_slow(&self.rules, self.now).then_some(verdict)
     }
 

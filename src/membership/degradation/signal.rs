@@ -36,8 +36,9 @@ impl Rules {
 #[derive(Default)]
 pub(super) struct Signal {
     samples: VecDeque<(Mono, Duration)>,
-    /// The first and last slow sample of the current or last episode.
-    episode: Option<(Mono, Mono)>,
+    last_slow: Option<Mono>,
+    /// The number of slow samples in the latest episode.
+    pub(super) slow_samples: usize,
     doublings: u32,
 }
 
@@ -58,31 +59,24 @@ impl Signal {
     /// one to extend it.
     pub(super) fn judge(&mut self, rules: &Rules, needed: usize, usual: Duration) {
         let Some(&(now, _)) = self.samples.back().filter(|(_, delay)| rules.is_slow(*delay, usual)) else { return };
-        match self.episode {
-            Some((first, _)) if self.is_slow(rules, now) => self.episode = Some((first, now)),
-            last_episode if rules.is_slow(self.longest(needed), usual) => {
-                let is_relapse = last_episode.is_some_and(|(_, last)| now.since(last) < RELAPSE_TIME);
-                self.doublings = if is_relapse { MAX_DOUBLINGS.min(self.doublings + 1) } else { 0 };
-                self.episode = Some((now, now));
-            }
-            _ => {}
+        if self.is_slow(rules, now) {
+            self.slow_samples += 1;
+        } else if rules.is_slow(self.longest(needed), usual) {
+            let is_relapse = self.last_slow.is_some_and(|last| now.since(last) < RELAPSE_TIME);
+            self.doublings = if is_relapse { MAX_DOUBLINGS.min(self.doublings + 1) } else { 0 };
+            self.slow_samples = needed;
+        } else {
+            return;
         }
+        self.last_slow = Some(now);
     }
 
     pub(super) fn is_slow(&self, rules: &Rules, now: Mono) -> bool {
-        self.episode.is_some_and(|(_, last)| now.since(last) <= rules.recovery * (1 << self.doublings))
+        self.last_slow.is_some_and(|last| now.since(last) <= rules.recovery * (1 << self.doublings))
     }
 
-    /// Returns the time between the first and the last slow sample of the latest episode.
-    pub(super) fn episode_length(&self) -> Duration {
-        self.episode.map_or(Duration::ZERO, |(first, last)| last.since(first))
-    }
-
-    /// Forgets the samples and relapses, which an outage explains. The current episode ends at its usual time, and
-    /// its length does not include the outage.
-    pub(super) fn excuse(&mut self, now: Mono) {
-        self.episode = self.episode.map(|(_, last)| (now, last));
-        self.samples.clear();
-        self.doublings = 0;
+    /// Forgets the samples and relapses, which an outage explains. The current episode ends at its usual time.
+    pub(super) fn excuse(&mut self) {
+        *self = Self { last_slow: self.last_slow, ..Self::default() };
     }
 }

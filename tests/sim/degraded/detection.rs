@@ -60,9 +60,9 @@ fn cluster_that_is_slow_everywhere_degrades_no_node_and_serves_every_request() {
             let faulty = inject_everywhere(&world, fault, 6 * SECOND);
             let (sent, (), ()) =
                 tokio::join!(load::run(&world, 6 * SECOND, 30 * SECOND), faulty, assert_no_warning(&world, 10));
-            // A feed gives each member's log a second.
-            let failed =
-                sent.iter().find(|sent| !sent.was_ready || sent.result.is_err() && sent.kind != load::Kind::Feed);
+            // Feeds and listings give each member a second, whatever their timeout.
+            let is_exempt = |kind| matches!(kind, load::Kind::Feed | load::Kind::List);
+            let failed = sent.iter().find(|sent| !sent.was_ready || sent.result.is_err() && !is_exempt(sent.kind));
             assert!(failed.is_none(), "{nodes} nodes, {fault:?}: {failed:#?}");
         });
     }
@@ -93,13 +93,13 @@ fn one_pause_cut_or_restart_degrades_no_node() {
                 world.cluster.pause(1);
                 time.sleep(length).await;
                 world.cluster.resume(1);
-                time.sleep(5 * SECOND).await;
+                time.sleep(7 * SECOND).await;
             }
             inject(&world, Fault::CutLink, 1, 3 * SECOND).await;
             world.kill(2);
             world.revive(2).await;
         };
-        tokio::join!(faults, assert_no_warning(&world, 30));
+        tokio::join!(faults, assert_no_warning(&world, 35));
     });
 }
 
