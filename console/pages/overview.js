@@ -51,7 +51,7 @@ function Summary({ status, members, reports }) {
   }
   const down = members.filter((member) => member.state === 'down').length;
   const degraded = members.filter((member) => member.degraded).length;
-  const tone = down ? 'bad' : degraded ? 'warn' : '';
+  const health = down ? 'bad' : degraded ? 'warn' : '';
   const distinct = (select) => new Set(members.map(select).filter(Boolean));
   const versions = [...distinct((member) => member.version)].sort();
   const isChanging = status.change && !status.change.complete;
@@ -60,7 +60,7 @@ function Summary({ status, members, reports }) {
     html`<div class="card stat"><dt>${label}</dt><dd class="figure ${tone}">${value}</dd><dd>${detail}</dd></div>`;
   return html`<h1 class="hidden">Overview</h1>
     <dl class="stats">
-      ${stat('Nodes up', `${members.length - down} of ${members.length}`, degraded ? `${degraded} degraded` : places.join(', '), tone)}
+      ${stat('Nodes up', `${members.length - down} of ${members.length}`, degraded ? `${degraded} degraded` : places.join(', '), health)}
       ${stat('Data stored', bytes(sum(reports, (report) => report.data_bytes)), `on ${count(reports.length, 'node')}`)}
       ${stat('Layout', `v${status.layout}`, isChanging ? html`<a href=${link('ring')}>Change in progress</a>` : 'No change in progress')}
       ${stat('Software', versions.join(', ') || status.version, versions.length > 1 ? 'Mixed versions' : 'One version')}
