@@ -4,6 +4,8 @@
 //! therefore use up all slots on healthy nodes and make them reject requests. To prevent that, waiting writes get half
 //! of the slots. Once half of that share is used, the wait shrinks linearly to zero. A replica that has not
 //! acknowledged when the wait ends gets a hint.
+//!
+//! A waiting write also keeps its node from acknowledging a new layout, so the wait is short beside a slow disk.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,6 +15,9 @@ use super::state::Inner;
 
 /// Maximum wait for slow replicas after responding to the client.
 pub(super) const MAX_LATE_ACK_WAIT: Duration = Duration::from_secs(5);
+
+/// Maximum wait while a member reports a slow disk.
+const SLOW_DISK_ACK_WAIT: Duration = Duration::from_secs(1);
 
 /// Guard that counts one write as waiting for late acks.
 pub(super) struct LateAckWait {
@@ -25,7 +30,8 @@ impl LateAckWait {
     /// Registers a waiting write and computes its timeout.
     pub(super) fn begin(inner: &Arc<Inner>) -> Self {
         let others = inner.late.fetch_add(1, Ordering::Relaxed);
-        Self { inner: Arc::clone(inner), timeout: late_ack_timeout(others, inner.max_in_flight.get()) }
+        let limit = if inner.peers.up().has_slow_disk() { SLOW_DISK_ACK_WAIT } else { MAX_LATE_ACK_WAIT };
+        Self { inner: Arc::clone(inner), timeout: late_ack_timeout(others, inner.max_in_flight.get()).min(limit) }
     }
 
     /// Returns the additional time to wait for the local commit, which is in progress regardless.

@@ -50,6 +50,11 @@ impl UpSet {
         self.is_up(store) && self.degradation(store) != Some(Cause::SlowDisk)
     }
 
+    /// Returns whether any member that is up reports a slow disk.
+    pub(crate) fn has_slow_disk(&self) -> bool {
+        self.verdicts.keys().any(|store| self.degradation(*store) == Some(Cause::SlowDisk))
+    }
+
     /// Returns whether a member reports that it is slow even without its disk. Unlike a rank, this is the same on every
     /// node after the next heartbeat.
     pub(crate) fn reports_slow_process(&self, store: StoreId) -> bool {

@@ -142,3 +142,20 @@ fn node_whose_hung_disk_misses_a_purge_stops_serving_until_it_has_the_layout() {
         assert_eq!(world.read(1, id("cache", "k")).await.unwrap(), "");
     });
 }
+
+#[test]
+fn bucket_change_does_not_wait_out_the_writes_to_a_hung_disk() {
+    sim(1, |time| async move {
+        let world = start(time, 1, 3, None).await;
+        let healthy = world.cluster.node(0).unwrap();
+        let check = async {
+            load::run(&world, 7 * SECOND, SECOND).await;
+            healthy.open_bucket("plain").unwrap().put("k", "in flight").await.unwrap();
+            tokio::select! {
+                purged = healthy.purge_bucket(Bucket::new("cache").unwrap(), 10 * SECOND) => drop(purged.unwrap()),
+                () = world.time.sleep(3 * SECOND) => panic!("the purge still waits for the hung disk"),
+            }
+        };
+        tokio::join!(inject(&world, Fault::HungDisk, 1, 20 * SECOND), check);
+    });
+}
