@@ -17,10 +17,10 @@ use super::write::NO_REQUEST;
 use crate::atomic::{Action, Applied, Change, Entry, Operation, Version};
 use crate::kv::atomic::not_atomic_error;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, Value};
-use crate::peers::{Caller, ExtensionError};
+use crate::peers::{Caller, ExtensionError, Rank};
 use crate::quorum::Level;
 use crate::transport::messages::atomic::OperationReply;
-use crate::transport::messages::cache::{ApplyOperation, CacheRecord};
+use crate::transport::messages::cache::{ApplyOperation, CacheRecord, RelayOperation, RelayReply, store_to_wire};
 use crate::types::{Key, Mono, ObjectId, StoreId, Wall};
 
 impl Cache {
@@ -61,24 +61,55 @@ impl Cache {
     ) -> Result<Option<Applied>, Error> {
         let message =
             ApplyOperation { key: target.to_wire(), operation: operation.clone().into(), level: level.to_string() };
-        let unknown = |cause: &dyn std::fmt::Display| {
-            let detail = format!("the key's first owner did not answer ({cause}); a write may still have been applied");
-            Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)
-        };
-        match self.peers.send(owner, &message, deadline.since(self.env.clock.now())).await {
+        match self.send_operation(owner, target, message, deadline).await {
             Ok(OperationReply { error: Some(error), .. }) => {
-                let error: Error = serde_json::from_slice(&error).unwrap_or_else(|why| unknown(&why));
+                let error: Error = serde_json::from_slice(&error).unwrap_or_else(unanswered_error);
                 // Such an owner refuses every node until it has stored the layout, so all choose the same next one.
                 let misses_layout = error.code == ErrorCode::NotServing && !self.peers.up().has_working_disk(owner);
                 if misses_layout && error.outcome == Outcome::NotApplied { Ok(None) } else { Err(error) }
             }
             Ok(reply) => {
-                reply.applied.and_then(|applied| applied.parse()).map(Some).ok_or_else(|| unknown(&"bad reply"))
+                reply.applied.and_then(|applied| applied.parse()).map(Some).ok_or_else(|| unanswered_error("bad reply"))
             }
             Err(ExtensionError::Call(error)) if error.is_definitely_undelivered() || operation.is_read() => Ok(None),
-            Err(ExtensionError::Call(error)) => Err(unknown(&error)),
+            Err(ExtensionError::Call(error)) => Err(unanswered_error(error)),
             Err(refused) => Err(Error::refused(ErrorCode::ReplicasFailed, format!("the key's first owner: {refused}"))),
         }
+    }
+
+    /// Sends an operation to `owner`, through another owner if only this node finds it slow. Choosing another first owner
+    /// instead would give the key two.
+    async fn send_operation(
+        &self,
+        owner: StoreId,
+        target: &Target,
+        operation: ApplyOperation,
+        deadline: Mono,
+    ) -> Result<OperationReply, ExtensionError> {
+        let (up, time_left) = (self.peers.up(), || deadline.since(self.env.clock.now()));
+        let is_healthy = |other: &StoreId| *other != self.me && up.rank(*other) == Rank::Healthy;
+        if up.may_have_bad_link(owner)
+            && let Some(relay) = self.local_owners(target).find(is_healthy)
+        {
+            let message = RelayOperation { owner: store_to_wire(owner), operation: operation.clone() };
+            match self.peers.send(relay, &message, time_left()).await {
+                Ok(RelayReply { reply: Some(reply) }) => return Ok(reply),
+                Err(ExtensionError::Call(error)) if !error.is_definitely_undelivered() => return Err(error.into()),
+                _ => {}
+            }
+        }
+        self.peers.send(owner, &operation, time_left()).await
+    }
+
+    pub(super) async fn handle_relay(self: Arc<Self>, caller: Caller, message: RelayOperation) -> RelayReply {
+        let Some(owner) = StoreId::from_slice(&message.owner) else { return RelayReply::default() };
+        let reply = match self.peers.send(owner, &message.operation, caller.budget).await {
+            Err(ExtensionError::Call(error)) if !error.is_definitely_undelivered() => {
+                Some(error_reply(&unanswered_error(error)))
+            }
+            reply => reply.ok(),
+        };
+        RelayReply { reply }
     }
 
     pub(super) async fn handle_operation(self: Arc<Self>, caller: Caller, message: ApplyOperation) -> OperationReply {
@@ -91,10 +122,7 @@ impl Cache {
         };
         match result {
             Ok(applied) => OperationReply { applied: Some(applied.into()), ..OperationReply::default() },
-            Err(error) => {
-                let error = Some(serde_json::to_vec(&error).unwrap_or_default().into());
-                OperationReply { error, ..OperationReply::default() }
-            }
+            Err(error) => error_reply(&error),
         }
     }
 
@@ -166,6 +194,15 @@ impl Cache {
         let delivery = self.deliver(target, &change, target.bucket.all_owners(target.partition), timeout);
         Ok((result_of(Ok(output), &change, entry.as_ref()), Some(delivery)))
     }
+}
+
+fn unanswered_error(cause: impl std::fmt::Display) -> Error {
+    let detail = format!("the key's first owner did not answer ({cause}); a write may still have been applied");
+    Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)
+}
+
+fn error_reply(error: &Error) -> OperationReply {
+    OperationReply { error: Some(serde_json::to_vec(error).unwrap_or_default().into()), ..OperationReply::default() }
 }
 
 /// Returns a record's value. Its expiry comes from the write time, because the record's age is rounded down, and would

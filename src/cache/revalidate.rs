@@ -101,10 +101,12 @@ impl Cache {
         self.metrics.cache.revalidations.inc();
         let (started, version) = (self.contacts.tick(), entry.record.version);
         let owners = target.bucket.all_owners(target.partition);
-        let nodes: BTreeSet<_> = owners.chain(self.contacts.peers_reporting_misses()).chain([self.me]).collect();
+        let nodes = owners.chain(self.contacts.peers_reporting_misses()).chain([self.me]);
+        let (nodes, skipped): (BTreeSet<_>, BTreeSet<_>) = nodes.partition(|node| self.is_awaited(*node));
         // Not cut short by the deadline: readers with short timeouts would then never reach a distant region.
         let Probed { mut records, written, watermarks, is_incomplete, .. } =
             self.probe(target, nodes, version, REVALIDATION_WAIT).await;
+        let is_incomplete = is_incomplete || !skipped.is_empty();
         let newest = records.last().map_or(version, |(_, newest)| newest.version.max(version));
         let holders = records.iter().filter(|(_, record)| record.version == newest);
         let watermark = holders.map(|(holder, _)| watermarks.get(holder).copied().unwrap_or(0)).min().unwrap_or(0);

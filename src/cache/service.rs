@@ -32,6 +32,7 @@ impl Cache {
         self.peers.register(Arc::clone(self), Self::handle_status);
         self.peers.register(Arc::clone(self), Self::handle_probe);
         self.peers.register(Arc::clone(self), Self::handle_operation);
+        self.peers.register(Arc::clone(self), Self::handle_relay);
         self.peers.register(Arc::clone(self), Self::handle_list);
         let (queue, changes) = mpsc::channel(MAX_ANNOUNCEMENTS);
         replica.observe_commits(Announcer { cache: Arc::downgrade(self), queue });

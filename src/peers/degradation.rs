@@ -10,7 +10,7 @@ use tracing::{info, warn};
 use super::{Peers, UpSet, member_of};
 use crate::env::unstable;
 use crate::membership::degradation::{Cause, DegradationMonitor, Locality, Report, Rules, Verdict};
-use crate::types::StoreId;
+use crate::types::{Mono, StoreId};
 
 /// A member's place in the order in which requests use owners; the lowest comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -43,6 +43,11 @@ impl UpSet {
             Verdict::SlowFromHere => Some(Cause::SlowResponses),
             Verdict::Suspect => None,
         }
+    }
+
+    /// Returns whether a peer is slow or down as seen from here, but has reported no cause of its own.
+    pub(crate) fn may_have_bad_link(&self, store: StoreId) -> bool {
+        self.rank(store) != Rank::Healthy && !matches!(self.verdicts.get(&store), Some(Verdict::Reported(_)))
     }
 
     /// Returns whether a member is up and does not report a slow disk.
@@ -98,6 +103,25 @@ impl Degradation {
         let mut monitor = self.lock();
         monitor.on_report(store, boot, Report::from_bits(state));
         publish(peers, &monitor);
+    }
+}
+
+/// A replica read or write whose round trip the monitor times until this is dropped.
+pub(super) struct TimedCall<'a> {
+    peers: &'a Peers,
+    store: StoreId,
+}
+
+impl<'a> TimedCall<'a> {
+    pub(super) fn start(peers: &'a Peers, store: StoreId, now: Mono) -> Option<Self> {
+        let is_timed = peers.degradation().lock().on_call_sent(store, now);
+        is_timed.then(|| Self { peers, store })
+    }
+}
+
+impl Drop for TimedCall<'_> {
+    fn drop(&mut self) {
+        self.peers.degradation().lock().on_call_ended(self.store, self.peers.inner.env.clock.now());
     }
 }
 

@@ -590,6 +590,7 @@ impl Peers {
         // Barriers, listings and extensions can take long on the peer, so they would distort the latency estimate.
         let waits =
             matches!(body, RequestBody::Settle(_) | RequestBody::List(_)) || extension::name_of(&body).is_some();
+        let is_replica_call = matches!(body, RequestBody::Read(_) | RequestBody::Write(_));
         let this = self.clone();
         async move {
             let called = {
@@ -607,7 +608,9 @@ impl Peers {
                 this.inner.transport.call(this.inner.addresses.moves().address_of(member), Some(store), request, budget)
             };
             let sent = this.inner.env.clock.now();
+            let timed = is_replica_call.then(|| degradation::TimedCall::start(&this, store, sent));
             let answer = called.await;
+            drop(timed);
             let now = this.inner.env.clock.now();
             if answer.is_err() {
                 this.inner.metrics.transport.call_failures.inc();

@@ -755,8 +755,12 @@ impl Request {
     /// Returns whether the receiver is to coordinate a client's write.
     pub(crate) fn is_forwarded_write(&self) -> bool {
         use extension::Extension;
-        let extensions =
-            [expiring_write::ExpiringWrite::NAME, atomic::ForwardedOperation::NAME, cache::ApplyOperation::NAME];
+        let extensions = [
+            expiring_write::ExpiringWrite::NAME,
+            atomic::ForwardedOperation::NAME,
+            cache::ApplyOperation::NAME,
+            cache::RelayOperation::NAME,
+        ];
         self.ask.as_ref().is_some_and(|body| {
             matches!(body, RequestBody::HandedWrite(_))
                 || extension::name_of(body).is_some_and(|name| extensions.contains(&name))

@@ -16,6 +16,8 @@ const REPORTED_SAMPLE: usize = 2;
 const SLOW_RESPONSE_SAMPLES: usize = 2;
 /// Slow samples after which a peer is called degraded. A peer that has stopped is down before then.
 const SUSTAINED_SAMPLES: usize = 9;
+/// Age after which an unanswered call is no longer timed.
+const MAX_CALL_AGE: Duration = Duration::from_millis(500);
 
 /// A node's verdict on a member that is not healthy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,11 +46,38 @@ impl Locality<'_> {
 struct Peer {
     boot: u64,
     report: Option<Report>,
-    responses: Signal,
-    /// The time at which the unanswered heartbeat was sent.
+    heartbeats: RoundTrips,
+    /// Replica reads and writes. Under load they reveal a lossy link that has spared the heartbeats.
+    calls: RoundTrips,
+}
+
+/// The round trips of one kind of message to one peer, timed one at a time.
+#[derive(Default)]
+struct RoundTrips {
+    signal: Signal,
+    /// The time at which the unanswered message was sent.
     sent: Option<Mono>,
     /// The longest round trip since the last sample.
     slowest: Duration,
+}
+
+impl RoundTrips {
+    fn end(&mut self, now: Mono) {
+        self.slowest = self.slowest.max(now.since(self.sent.take().unwrap_or(now)));
+    }
+
+    fn sample(&mut self, rules: &Rules, now: Mono, is_up: bool, has_stalled: bool) {
+        let slowest = std::mem::take(&mut self.slowest);
+        if has_stalled || !is_up {
+            self.sent = self.sent.map(|_| now);
+        }
+        if is_up {
+            let delay = slowest.max(now.since(self.sent.unwrap_or(now)));
+            self.signal.record(now, if has_stalled { Duration::ZERO } else { delay });
+        } else {
+            self.signal.excuse(rules, now);
+        }
+    }
 }
 
 /// The state from which a node judges itself and its peers. Call [`Self::sample`] once per heartbeat interval.
@@ -69,13 +98,26 @@ impl DegradationMonitor {
     }
 
     pub(crate) fn on_heartbeat_sent(&mut self, store: StoreId, now: Mono) {
-        self.peers.entry(store).or_default().sent = Some(now);
+        self.peers.entry(store).or_default().heartbeats.sent = Some(now);
     }
 
     /// Records that a heartbeat was answered, failed or timed out.
     pub(crate) fn on_heartbeat_ended(&mut self, store: StoreId, now: Mono) {
         if let Some(peer) = self.peers.get_mut(&store) {
-            peer.slowest = peer.slowest.max(now.since(peer.sent.take().unwrap_or(now)));
+            peer.heartbeats.end(now);
+        }
+    }
+
+    /// Starts timing a replica read or write. Returns `false` if another one to this peer is being timed.
+    pub(crate) fn on_call_sent(&mut self, store: StoreId, now: Mono) -> bool {
+        let calls = self.peers.get_mut(&store).map(|peer| &mut peer.calls);
+        calls.filter(|calls| calls.sent.is_none()).map(|calls| calls.sent = Some(now)).is_some()
+    }
+
+    /// Records that the timed call was answered, failed or was abandoned.
+    pub(crate) fn on_call_ended(&mut self, store: StoreId, now: Mono) {
+        if let Some(peer) = self.peers.get_mut(&store) {
+            peer.calls.end(now);
         }
     }
 
@@ -101,30 +143,26 @@ impl DegradationMonitor {
         self.stalls.record(now, stall);
         self.disk.record(now, if has_stalled { disk_delay.saturating_sub(stall) } else { disk_delay });
         for (store, peer) in &mut self.peers {
-            let slowest = std::mem::take(&mut peer.slowest);
-            if has_stalled {
-                peer.sent = peer.sent.map(|_| now);
+            for round_trips in [&mut peer.heartbeats, &mut peer.calls] {
+                round_trips.sample(&self.rules, now, locality.peers.contains_key(store), has_stalled);
             }
-            if locality.peers.contains_key(store) {
-                let delay = slowest.max(now.since(peer.sent.unwrap_or(now)));
-                peer.responses.record(now, if has_stalled { Duration::ZERO } else { delay });
-            } else {
-                peer.responses.excuse();
-            }
+            // A lost call counts like a lost heartbeat, however long its caller waits.
+            peer.calls.sent.take_if(|sent| now.since(*sent) >= MAX_CALL_AGE);
         }
-        self.judge_peers(locality);
+        self.judge_peers(locality, |peer| &mut peer.heartbeats.signal);
+        self.judge_peers(locality, |peer| &mut peer.calls.signal);
         self.judge_self(locality);
     }
 
     /// Compares each peer with the others in its region, which are equally far away.
-    fn judge_peers(&mut self, locality: &Locality<'_>) {
+    fn judge_peers(&mut self, locality: &Locality<'_>, signal: fn(&mut Peer) -> &mut Signal) {
         let longest: BTreeMap<StoreId, Duration> =
-            self.peers.iter().map(|(store, peer)| (*store, peer.responses.longest(1))).collect();
+            self.peers.iter_mut().map(|(store, peer)| (*store, signal(peer).longest(1))).collect();
         for (store, region) in &locality.peers {
             let others = locality.in_region(region).filter(|other| other != store);
             let usual = majority_bound(others.filter_map(|other| longest.get(&other).copied()));
             if let (Some(peer), Some(usual)) = (self.peers.get_mut(store), usual) {
-                peer.responses.judge(&self.rules, SLOW_RESPONSE_SAMPLES, usual);
+                signal(peer).judge(&self.rules, SLOW_RESPONSE_SAMPLES, usual);
             }
         }
     }
@@ -170,9 +208,12 @@ impl DegradationMonitor {
     }
 
     fn observed(&self, peer: &Peer) -> Option<Verdict> {
-        let verdict =
-            if peer.responses.slow_samples >= SUSTAINED_SAMPLES { Verdict::SlowFromHere } else { Verdict::Suspect };
-        peer.responses.is_slow(&self.rules, self.now).then_some(verdict)
+        let is_slow = |round_trips: &RoundTrips| round_trips.signal.is_slow(&self.rules, self.now);
+        if is_slow(&peer.heartbeats) && peer.heartbeats.signal.slow_samples >= SUSTAINED_SAMPLES {
+            return Some(Verdict::SlowFromHere);
+        }
+        // Calls also wait for the peer's disk, on which it reports itself.
+        (is_slow(&peer.heartbeats) || is_slow(&peer.calls)).then_some(Verdict::Suspect)
     }
 
     /// Returns whether a local storage operation of this age is slow compared with the peer's.

@@ -75,8 +75,9 @@ impl Signal {
         self.last_slow.is_some_and(|last| now.since(last) <= rules.recovery * (1 << self.doublings))
     }
 
-    /// Forgets the samples and relapses, which an outage explains. The current episode ends at its usual time.
-    pub(super) fn excuse(&mut self) {
-        *self = Self { last_slow: self.last_slow, ..Self::default() };
+    /// Forgets the samples and relapses, which an outage explains. The outage does not count toward a recovery.
+    pub(super) fn excuse(&mut self, rules: &Rules, now: Mono) {
+        let last_slow = if self.is_slow(rules, now) { Some(now) } else { self.last_slow };
+        *self = Self { last_slow, ..Self::default() };
     }
 }

@@ -160,6 +160,31 @@ fn an_intermittent_fault_flaps_only_without_the_recovery_time() {
 }
 
 #[test]
+fn a_lost_call_makes_a_peer_suspect_but_never_degraded() {
+    let mut model = Model::new(&["eu"; 3], Rules::DEFAULT);
+    for _ in 0..10 {
+        assert!(model.monitors[0].on_call_sent(store(1), Mono(model.step * STEP_MS * 1000)));
+        assert!(is_never_degraded(&model.run(1, |_, _| HEALTHY)));
+        assert_eq!(model.verdicts(0), [(store(1), Verdict::Suspect)]);
+    }
+    model.run(4, |_, _| HEALTHY);
+    assert_eq!(model.verdicts(0), []);
+}
+
+#[test]
+fn an_outage_does_not_count_toward_a_recovery() {
+    let mut model = Model::new(&["eu"; 3], Rules::DEFAULT);
+    model.run(1, only_first(Delays { link: 200, ..HEALTHY }));
+    let without_first = Locality { home: "eu", peers: [(store(2), "eu")].into() };
+    for _ in 0..10 * STEPS_PER_SECOND {
+        model.step += 1;
+        model.monitors[1].sample(Mono(model.step * STEP_MS * 1000), ms(1), ms(5), &without_first);
+    }
+    model.run(2, |_, _| HEALTHY);
+    assert_eq!(model.verdicts(1), [(store(0), Verdict::Suspect)]);
+}
+
+#[test]
 fn report_has_fixed_bits_and_is_absent_from_older_heartbeats() {
     let report = Report { cause: Some(Cause::Stalls), finds_recipient_slow: true, disk_delay: ms(400), stall: ms(9) };
     assert_eq!(report.bits(), 0x0194_b000);

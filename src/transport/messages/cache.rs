@@ -41,6 +41,28 @@ impl Extension for ApplyOperation {
     type Reply = OperationReply;
 }
 
+/// An operation that the receiver passes on to `owner`, because the sender's own link to it is bad. It must be delivered
+/// at most once.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct RelayOperation {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) owner: Vec<u8>,
+    #[prost(message, required, tag = "2")]
+    pub(crate) operation: ApplyOperation,
+}
+
+impl Extension for RelayOperation {
+    const NAME: &'static str = "cache.relay";
+    type Reply = RelayReply;
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct RelayReply {
+    /// The owner's reply, or `None` if the operation was not delivered.
+    #[prost(message, optional, tag = "1")]
+    pub(crate) reply: Option<OperationReply>,
+}
+
 /// A cached value and its lifetimes. Times are relative, so clock skew does not affect expiry.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CacheRecord {

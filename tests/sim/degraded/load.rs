@@ -57,8 +57,6 @@ pub(super) struct Sent {
     pub(super) at: Duration,
     /// Whether the node reported ready at that time.
     pub(super) was_ready: bool,
-    /// Whether any heartbeat of the node had been lost by then.
-    pub(super) had_lost_heartbeat: bool,
     pub(super) result: Result<(), Error>,
 }
 
@@ -112,17 +110,14 @@ pub(super) async fn run(world: &World, length: Duration, timeout: Duration) -> V
     let (began, sent) = (world.time.now(), RefCell::new(Vec::new()));
     let run_client = async |mut client: Client| {
         let (kind, machine, kv) = (client.kind, client.machine, world.cluster.kv(client.machine).unwrap());
-        let lost_heartbeats = || world.cluster.node(machine).unwrap().metrics().peers.heartbeat_misses.get();
-        let lost_before = lost_heartbeats();
         for number in 0.. {
             let at = Duration::from_micros(world.time.now() - began);
             if at >= length {
                 return;
             }
             let was_ready = world.cluster.node(machine).unwrap().ready().is_ok();
-            let had_lost_heartbeat = lost_heartbeats() > lost_before;
             let result = client.send(&*kv, number).await;
-            sent.borrow_mut().push(Sent { kind, machine, at, was_ready, had_lost_heartbeat, result });
+            sent.borrow_mut().push(Sent { kind, machine, at, was_ready, result });
             world.time.sleep(170 * MS).await;
         }
     };

@@ -30,14 +30,9 @@ fn failures(fault: Fault, nodes: usize, seed: u64, bug: Bug) -> Vec<Sent> {
             // A cache waits for a stalling node until that node's own report arrives, which can be one stall later.
             let is_cache = matches!(sent.kind, Kind::CachePut | Kind::CacheGet | Kind::CacheIncrement);
             let wait = if fault == Fault::Stutter && is_cache { 600 * MS } else { Duration::ZERO };
-            let is_on_link = [sick, (sick + 1) % nodes].contains(&sent.machine);
             sent.at >= onset + DETECTION + wait
-                // Random loss can spare the first heartbeats.
-                && !(fault == Fault::LossyLink && is_on_link && !sent.had_lost_heartbeat)
                 && sent.was_ready
                 && !(fault == Fault::SlowLinks && sent.machine == sick)
-                // It is atomic only at the key's first owner, so one node's view of a link does not move it.
-                && !(is_link && sent.kind == Kind::CacheIncrement)
         });
         assert!(sent.len() > 100, "only {} requests ran", sent.len());
         sent.retain(|sent| sent.result.is_err());
