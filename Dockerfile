@@ -53,7 +53,8 @@ WORKDIR /var/lib/quorate
 # (see config/node1.toml), or set QUORATE_... variables.
 ENV QUORATE_NODE__DATA_DIR=/var/lib/quorate
 VOLUME /var/lib/quorate
-EXPOSE 7400 7401 7402
+# Clients, administration, peers and Redis clients. The Redis listener is off until node.redis_listen is set.
+EXPOSE 7400 7401 7402 6379
 STOPSIGNAL SIGTERM
 # A node is not ready while it rebuilds its replicas. The start period ends at the first success.
 HEALTHCHECK --interval=5s --timeout=2s --start-period=1h --retries=3 \

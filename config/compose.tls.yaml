@@ -8,6 +8,9 @@
 #   quorate put greetings world hello --endpoint https://127.0.0.1:7400 \
 #     --ca-file config/certs/ca.crt --token-file config/certs/app.token
 #
+# The Redis port then needs TLS too, and a token as the password. The first command on database 0 creates its bucket,
+# so add --manage redis0 to that token, or create the bucket with another one.
+#
 # The nodes share one certificate. Compose mounts single files, so restart the nodes after replacing one. For the
 # metrics profile, uncomment the TLS lines in prometheus/prometheus.yml.
 x-secure: &secure

@@ -6,7 +6,10 @@
 #   sudo chown 10001:65534 config/cluster-secret config/admin-token
 #   docker compose -f config/compose.yaml up --build
 #   curl -i -X PUT --data hello http://127.0.0.1:7400/v1/kv/greetings/world
+#   redis-cli -p 7403 SET greeting hello
 #   docker compose -f config/compose.yaml exec alpha quorate doctor --admin-token-file /run/secrets/admin-token
+#
+# The client and Redis ports have no authentication, so they are published on loopback only.
 #
 # The nodes run as user 10001, and Prometheus reads admin-token as group 65534. The chown is for Linux hosts only.
 #
@@ -42,21 +45,21 @@ services:
     build:
       context: ..
     hostname: alpha
-    ports: ["127.0.0.1:7400:7400", "127.0.0.1:7401:7401"]
+    ports: ["127.0.0.1:7400:7400", "127.0.0.1:7401:7401", "127.0.0.1:7403:6379"]
     volumes:
       - alpha-data:/var/lib/quorate
       - ./node1.toml:/etc/quorate/quorate.toml:ro
   beta:
     <<: *node
     hostname: beta
-    ports: ["127.0.0.1:7410:7400", "127.0.0.1:7411:7401"]
+    ports: ["127.0.0.1:7410:7400", "127.0.0.1:7411:7401", "127.0.0.1:7413:6379"]
     volumes:
       - beta-data:/var/lib/quorate
       - ./node2.toml:/etc/quorate/quorate.toml:ro
   gamma:
     <<: *node
     hostname: gamma
-    ports: ["127.0.0.1:7420:7400", "127.0.0.1:7421:7401"]
+    ports: ["127.0.0.1:7420:7400", "127.0.0.1:7421:7401", "127.0.0.1:7423:6379"]
     volumes:
       - gamma-data:/var/lib/quorate
       - ./node3.toml:/etc/quorate/quorate.toml:ro

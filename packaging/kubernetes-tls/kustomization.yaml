@@ -7,6 +7,9 @@
 #     --from-file=tls.crt=certs/quorate.crt --from-file=tls.key=certs/quorate.key
 #   kubectl -n quorate apply -k packaging/kubernetes-tls
 #
+# The Redis port then needs TLS too, and a token as the password. The first command on database 0 creates its bucket,
+# so add --manage redis0 to that token, or create the bucket with another one.
+#
 # The certificate lists 16 pods, because TLS libraries reject a wildcard as short as *.quorate-peers. For a cluster that
 # already runs, roll out the modes allowed, preferred and required in turn. After changing the secret, restart the pods
 # one at a time.

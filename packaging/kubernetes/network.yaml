@@ -17,7 +17,8 @@ spec:
               app.kubernetes.io/component: node
       ports:
         - port: peer
-    # The client port has no authentication. Pods in other namespaces also need the label on their namespace.
+    # The client and Redis ports have no authentication. Pods in other namespaces also need the label on their
+    # namespace.
     - from:
         - podSelector:
             matchLabels:
@@ -30,6 +31,7 @@ spec:
               quorate-client: "true"
       ports:
         - port: client
+        - port: redis
     # The admin port is protected by the admin token.
     - ports:
         - port: admin

@@ -1,4 +1,4 @@
-# Client service. Any node can serve any request.
+# Service for HTTP and Redis clients. Any node can serve any request.
 apiVersion: v1
 kind: Service
 metadata:
@@ -11,6 +11,9 @@ spec:
     - name: client
       port: 7400
       targetPort: client
+    - name: redis
+      port: 6379
+      targetPort: redis
 ---
 # DNS names for all pods, ready or not: nodes must find each other before they can become ready.
 apiVersion: v1
@@ -33,3 +36,6 @@ spec:
     - name: client
       port: 7400
       targetPort: client
+    - name: redis
+      port: 6379
+      targetPort: redis

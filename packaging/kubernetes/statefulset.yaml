@@ -83,8 +83,10 @@ spec:
               containerPort: 7401
             - name: peer
               containerPort: 7402
+            - name: redis
+              containerPort: 6379
           # Allow ten minutes for crash recovery. Never probe /readyz here or for liveness: a rebuild can take hours,
-          # and the kubelet would kill it.
+          # and the kubelet would kill it. Nor probe the Redis port, which a drained node closes.
           startupProbe:
             httpGet:
               path: /livez

@@ -14,6 +14,23 @@ fn shutdown_seconds() -> u64 {
     seconds(config["node"]["shutdown_timeout"].as_str().unwrap())
 }
 
+/// Returns the Redis port that the sample configuration suggests. The listener is off by default.
+fn redis_port() -> u16 {
+    let sample = read("config/quorate.toml");
+    port(sample.lines().find_map(|line| line.strip_prefix("#redis_listen = ")).unwrap().trim_matches('"'))
+}
+
+/// Returns the client, admin, peer and Redis ports.
+fn all_ports() -> [u16; 4] {
+    let [client, admin, peer] = ports();
+    [client, admin, peer, redis_port()]
+}
+
+/// Returns the ports that a configuration file's `[node]` table listens on, in the order of [`all_ports`].
+fn listen_ports(node: &toml::Value) -> [u16; 4] {
+    ["client_listen", "admin_listen", "peer_listen", "redis_listen"].map(|key| port(node[key].as_str().unwrap()))
+}
+
 /// Asserts that the admin listener serves `path` without a token.
 fn assert_health_route(path: &str) {
     let document: Value = serde_json::from_slice(&quorate::http::openapi::admin()).unwrap();
@@ -51,11 +68,39 @@ fn manifests_use_the_portable_yaml_subset() {
     assert!(read_in >= 10, "{read_in}");
 }
 
+#[test]
+fn sample_configurations_and_the_deploy_guide_have_every_listener() {
+    let listeners = |file: &str| -> Vec<String> {
+        settings(&read(file)).into_iter().filter(|key| key.ends_with("_listen")).collect()
+    };
+    let all = listeners("config/quorate.toml");
+    assert_eq!(all.len(), all_ports().len(), "add the new listener to all_ports and to every package: {all:?}");
+    for file in [files("config", ".toml"), files("packaging", ".toml")].concat() {
+        assert_eq!(listeners(&file), all, "{file}");
+    }
+    let guide = read("docs/guides/deploy.md");
+    for port in all_ports() {
+        assert!(guide.contains(&format!("_listen = \"0.0.0.0:{port}\"")), "the deploy guide omits port {port}");
+    }
+    assert!(read("docs/guides/security.md").contains("`node.redis_listen`"), "the security guide omits Redis");
+}
+
+#[test]
+fn image_and_debian_package_leave_the_redis_listener_off() {
+    for file in ["config/quorate.toml", "packaging/debian/quorate.toml"] {
+        let config: toml::Table = toml::from_str(&read(file)).unwrap();
+        assert!(config["node"].get("redis_listen").is_none(), "{file}");
+    }
+    let dockerfile = read("Dockerfile");
+    let mut instructions = dockerfile.lines().filter(|line| !line.starts_with('#'));
+    assert_eq!(instructions.find(|line| line.to_lowercase().contains("redis")), None);
+}
+
 // -- Containers --------------------------------------------------------------------------------------------------------
 
 #[test]
 fn dockerfile_exposes_and_probes_the_server_ports() {
-    let (dockerfile, ports) = (read("Dockerfile"), ports());
+    let (dockerfile, ports) = (read("Dockerfile"), all_ports());
     let exposed = dockerfile.lines().find_map(|line| line.strip_prefix("EXPOSE ")).unwrap();
     assert_eq!(exposed, ports.map(|port| port.to_string()).join(" "));
     let check = dockerfile.split_once("HEALTHCHECK").unwrap().1;
@@ -79,17 +124,20 @@ fn compose_file_describes_a_three_node_cluster() {
     // from a registry.
     assert_eq!(nodes.iter().filter(|(_, node)| node["build"].is_object()).count(), 1, "one builds the image for all");
     assert!(nodes.iter().all(|(_, node)| node["pull_policy"] == "never"));
-    let [client, admin, peer] = ports();
+    let [client, admin, peer, redis] = all_ports();
     let mut given = BTreeSet::new();
     let mut zones = BTreeSet::new();
     for (name, node) in &nodes {
         assert_eq!(node["hostname"], name.as_str());
+        let mut targets = Vec::new();
         for published in node["ports"].as_array().unwrap() {
             let published = published.as_str().unwrap();
             assert!(published.starts_with("127.0.0.1:"), "{name}: {published} is open to everybody");
-            assert!([client, admin].contains(&port(published)), "{name}: {published}");
-            assert!(given.insert(published.to_owned()), "{name}: {published} twice");
+            let (outside, _) = published.rsplit_once(':').unwrap();
+            assert!(given.insert(outside.to_owned()), "{name}: {outside} twice");
+            targets.push(port(published));
         }
+        assert_eq!(targets, [client, admin, redis], "{name}");
         let volumes: Vec<&str> =
             node["volumes"].as_array().unwrap().iter().map(|item| item.as_str().unwrap()).collect();
         let data = volumes.iter().find_map(|volume| volume.strip_suffix(":/var/lib/quorate")).unwrap();
@@ -97,6 +145,7 @@ fn compose_file_describes_a_three_node_cluster() {
         let file = volumes.iter().find_map(|volume| volume.strip_suffix(":/etc/quorate/quorate.toml:ro")).unwrap();
         let config: toml::Table = toml::from_str(&read(&format!("config/{file}"))).unwrap();
         let node_config = &config["node"];
+        assert_eq!(listen_ports(node_config), all_ports(), "{file}");
         assert_eq!(node_config["advertise"].as_str(), Some(format!("{name}:{peer}").as_str()));
         let seeds: Vec<_> =
             node_config["seeds"].as_array().unwrap().iter().map(|seed| seed.as_str().unwrap()).collect();
@@ -161,7 +210,7 @@ fn objects() -> BTreeMap<String, Value> {
 #[test]
 fn pods_discover_each_other_before_they_are_ready() {
     let objects = objects();
-    let (set, [client, admin, peer]) = (&objects["StatefulSet/quorate"]["spec"], ports());
+    let (set, [client, admin, peer, redis]) = (&objects["StatefulSet/quorate"]["spec"], all_ports());
     let service = set["serviceName"].as_str().unwrap();
     let peers = &objects[&format!("Service/{service}")]["spec"];
     assert_eq!(peers["clusterIP"], "None");
@@ -175,7 +224,8 @@ fn pods_discover_each_other_before_they_are_ready() {
         .iter()
         .map(|port| (port["name"].as_str().unwrap(), port["containerPort"].as_u64().unwrap()))
         .collect();
-    assert_eq!(named, BTreeMap::from([("client", client.into()), ("admin", admin.into()), ("peer", peer.into())]));
+    let expected = [("client", client), ("admin", admin), ("peer", peer), ("redis", redis)];
+    assert_eq!(named, BTreeMap::from(expected.map(|(name, port)| (name, u64::from(port)))));
     for (name, object) in objects.iter().filter(|(name, _)| name.starts_with("Service/")) {
         for port in object["spec"]["ports"].as_array().unwrap() {
             let target = port["targetPort"].as_str().unwrap();
@@ -203,6 +253,23 @@ fn pods_discover_each_other_before_they_are_ready() {
 }
 
 #[test]
+fn redis_port_is_reachable_exactly_where_the_client_port_is() {
+    let objects = objects();
+    let rules = objects["NetworkPolicy/quorate"]["spec"]["ingress"].as_array().unwrap();
+    let services = objects.iter().filter(|(name, _)| name.starts_with("Service/"));
+    let lists = services.map(|(_, service)| (&service["spec"], "targetPort"));
+    let mut with_redis = 0;
+    for (list, field) in lists.chain(rules.iter().map(|rule| (rule, "port"))) {
+        // A policy rule without ports would open all of them, and a number would bypass the comparison of names.
+        let names: Vec<&str> =
+            list["ports"].as_array().unwrap().iter().map(|port| port[field].as_str().unwrap()).collect();
+        assert_eq!(names.contains(&"redis"), names.contains(&"client"), "{list}");
+        with_redis += usize::from(names.contains(&"redis"));
+    }
+    assert_eq!(with_redis, 3, "two services and one policy rule");
+}
+
+#[test]
 fn pod_probes_mounts_and_grace_period_match_the_server() {
     let objects = objects();
     let pod = &objects["StatefulSet/quorate"]["spec"]["template"]["spec"];
@@ -220,9 +287,7 @@ fn pod_probes_mounts_and_grace_period_match_the_server() {
     let pause: u64 = command[1].as_str().unwrap().parse().unwrap();
     assert!(pod["terminationGracePeriodSeconds"].as_u64().unwrap() > pause + stop);
     assert_eq!(objects["PodDisruptionBudget/quorate"]["spec"]["maxUnavailable"], 1);
-    let listens =
-        ["client_listen", "admin_listen", "peer_listen"].map(|key| port(config["node"][key].as_str().unwrap()));
-    assert_eq!(listens, ports());
+    assert_eq!(listen_ports(&config["node"]), all_ports());
 
     let mounts: BTreeMap<&str, &str> = node["volumeMounts"]
         .as_array()
@@ -306,7 +371,7 @@ fn selectors_match_node_and_client_labels() {
         assert_eq!(&objects[service]["spec"]["selector"], node, "{service}");
     }
     let clients = &objects["NetworkPolicy/quorate"]["spec"]["ingress"][1];
-    assert_eq!(clients["ports"], serde_json::json!([{ "port": "client" }]));
+    assert_eq!(clients["ports"], serde_json::json!([{ "port": "client" }, { "port": "redis" }]));
     let label = serde_json::json!({ "quorate-client": "true" });
     let [near, far] = &clients["from"].as_array().unwrap()[..] else { panic!("{clients}") };
     assert_eq!((&near["podSelector"]["matchLabels"], &near["namespaceSelector"]), (&label, &Value::Null));
@@ -347,6 +412,7 @@ fn systemd_unit_matches_the_server_and_is_sandboxed() {
         assert_eq!(one(&format!("Service.{key}")), "yes", "{key}");
     }
     assert_eq!((one("Service.ProtectSystem"), one("Service.CapabilityBoundingSet")), ("strict", ""));
+    assert!(all_ports().iter().all(|port| *port >= 1024), "the service has no capability to bind a lower port");
     // The boot ID is read from /proc/sys. Hiding it would make a machine crash look like a process crash.
     assert_ne!(unit.get("Service.ProcSubset").map(|values| values[0].as_str()), Some("pid"));
     assert!(read("src/cli/config/mod.rs").contains("/proc/sys/kernel/random/boot_id"));
