@@ -156,6 +156,57 @@ groups:
         annotations:
           summary: "1 % of the objects that are read have more than 8 siblings."
 
+  - name: quorate-redis
+    rules:
+      # Each delay exceeds the rate's window, so that the short burst of errors at a restart does not fire.
+      - alert: QuorateRedisRejecting
+        expr: rate(quorate_redis_retryable_errors_total[5m]) > 0.01 * rate(quorate_redis_commands_total[5m])
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} answers more than 1 % of the Redis commands with TRYAGAIN."
+      # The total includes reads, so the threshold is lower than that of QuorateUnknownWrites.
+      - alert: QuorateRedisUnknownWrites
+        expr: rate(quorate_redis_unknown_outcomes_total[5m]) > 0.001 * rate(quorate_redis_commands_total[5m])
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} answers more than 0.1 % of the Redis commands with UNKNOWN."
+      - alert: QuorateRedisProtocolErrors
+        expr: rate(quorate_redis_protocol_errors_total[5m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} keeps closing Redis connections that send malformed or oversized input."
+
+  - name: quorate-watches
+    rules:
+      - alert: QuorateWatchesRejected
+        expr: rate(quorate_watch_rejected_total[5m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is rejecting waiting reads, near cache requests or change streams."
+      - alert: QuorateFeedFailing
+        expr: >-
+          rate(quorate_changes_failures_total[5m])
+          > 0.05 * (rate(quorate_changes_failures_total[5m]) + rate(quorate_changes_pages_total[5m]))
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 5 % of the change feed requests to {{ $labels.instance }} fail."
+      - alert: QuorateFeedCursorExpired
+        expr: increase(quorate_changes_expired_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A change feed consumer of {{ $labels.instance }} lost changes and must rebuild its copy."
+
   - name: quorate-replicas
     rules:
       - alert: QuorateQuarantinedKeys

@@ -307,3 +307,144 @@ tests:
         exp_samples:
           - labels: '{alertname="QuorateCertificateExpiring"}'
             value: 1
+
+  - name: Redis errors fire only above their share of the commands
+    interval: 1m
+    input_series:
+      - series: quorate_redis_commands_total{job="quorate", instance="alpha:7401"}
+        values: 0+10000x60
+      - series: quorate_redis_retryable_errors_total{job="quorate", instance="alpha:7401"}
+        values: 0+200x30 6000x29
+      - series: quorate_redis_unknown_outcomes_total{job="quorate", instance="alpha:7401"}
+        values: 0+5x60
+      - series: quorate_redis_commands_total{job="quorate", instance="beta:7401"}
+        values: 0+10000x60
+      - series: quorate_redis_retryable_errors_total{job="quorate", instance="beta:7401"}
+        values: 0+50x60
+      - series: quorate_redis_unknown_outcomes_total{job="quorate", instance="beta:7401"}
+        values: 0+20x30 600x29
+      - series: quorate_redis_commands_total{job="quorate", instance="gamma:7401"}
+        values: 0x60
+      - series: quorate_redis_retryable_errors_total{job="quorate", instance="gamma:7401"}
+        values: 0x60
+      - series: quorate_redis_unknown_outcomes_total{job="quorate", instance="gamma:7401"}
+        values: 0x60
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="QuorateRedisRejecting", instance="alpha:7401"}'
+            value: 1
+          - labels: '{alertname="QuorateRedisUnknownWrites", instance="beta:7401"}'
+            value: 1
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: a burst of Redis, watch and feed errors at a restart does not fire
+    interval: 1m
+    input_series:
+      - series: quorate_redis_commands_total{job="quorate", instance="alpha:7401"}
+        values: 0+10000x30
+      - series: quorate_redis_retryable_errors_total{job="quorate", instance="alpha:7401"}
+        values: 0x9 5000x20
+      - series: quorate_redis_unknown_outcomes_total{job="quorate", instance="alpha:7401"}
+        values: 0x9 500x20
+      - series: quorate_redis_protocol_errors_total{job="quorate", instance="alpha:7401"}
+        values: 0x9 50x20
+      - series: quorate_watch_rejected_total{job="quorate", instance="alpha:7401"}
+        values: 0x9 500x20
+      - series: quorate_changes_pages_total{job="quorate", instance="alpha:7401"}
+        values: 0+60x30
+      - series: quorate_changes_failures_total{job="quorate", instance="alpha:7401"}
+        values: 0x9 500x20
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 11m
+        exp_samples: []
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 21m
+        exp_samples: []
+
+  - name: an HTTP health check points at the Redis port
+    interval: 1m
+    input_series:
+      - series: quorate_redis_commands_total{job="quorate", instance="alpha:7401"}
+        values: 0x30
+      - series: quorate_redis_protocol_errors_total{job="quorate", instance="alpha:7401"}
+        values: 0+6x30
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="QuorateRedisProtocolErrors", instance="alpha:7401"}'
+            value: 1
+
+  - name: all watchers connect to one node
+    interval: 1m
+    input_series:
+      - series: quorate_watch_rejected_total{job="quorate", instance="alpha:7401"}
+        values: 0+30x30
+      - series: quorate_watch_rejected_total{job="quorate", instance="beta:7401"}
+        values: 0x30
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="QuorateWatchesRejected", instance="alpha:7401"}'
+            value: 1
+
+  - name: change feeds fail on one node and rarely on another
+    interval: 1m
+    input_series:
+      - series: quorate_changes_pages_total{job="quorate", instance="alpha:7401"}
+        values: 0x30
+      - series: quorate_changes_failures_total{job="quorate", instance="alpha:7401"}
+        values: 0+12x30
+      - series: quorate_changes_pages_total{job="quorate", instance="beta:7401"}
+        values: 0+100x30
+      - series: quorate_changes_failures_total{job="quorate", instance="beta:7401"}
+        values: 0+2x30
+      - series: quorate_changes_pages_total{job="quorate", instance="gamma:7401"}
+        values: 0x30
+      - series: quorate_changes_failures_total{job="quorate", instance="gamma:7401"}
+        values: 0x30
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="QuorateFeedFailing", instance="alpha:7401"}'
+            value: 1
+
+  - name: a consumer returns after the retention of its feed
+    interval: 1m
+    input_series:
+      - series: quorate_changes_expired_total{job="quorate", instance="alpha:7401"}
+        values: 0x9 1x110
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{alertname="QuorateFeedCursorExpired", instance="alpha:7401"}'
+            value: 1
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 90m
+        exp_samples: []

@@ -178,6 +178,25 @@ fn dashboard_uses_exported_metrics() {
 }
 
 #[test]
+fn redis_watches_and_change_feeds_have_panels_and_tested_alerts() {
+    let dashboard: Value = serde_json::from_str(&read(DASHBOARD)).unwrap();
+    let panels = panels(&dashboard);
+    let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
+    let shown: BTreeSet<String> = targets.flat_map(|target| metric_names(target["expr"].as_str().unwrap())).collect();
+    let (rules, tests) = (rules(), read("config/prometheus/quorate.test.yml"));
+    for prefix in ["quorate_redis_", "quorate_watch_", "quorate_changes_"] {
+        let hidden: Vec<String> =
+            series().into_iter().filter(|name| name.starts_with(prefix) && !shown.contains(name)).collect();
+        assert!(hidden.is_empty(), "no panel shows {hidden:?}");
+        let alerts: Vec<_> = rules.iter().filter(|(_, rule)| rule["expr"].as_str().unwrap().contains(prefix)).collect();
+        assert!(!alerts.is_empty(), "no alert uses {prefix}*");
+        for (alert, _) in alerts {
+            assert!(tests.contains(&format!("alertname=\"{alert}\"")), "no rule test makes {alert} fire");
+        }
+    }
+}
+
+#[test]
 fn grafana_finds_its_source_and_its_dashboard() {
     for file in files("config/grafana", ".yaml") {
         let document = yaml::document(&read(&file));
