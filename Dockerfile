@@ -46,7 +46,7 @@ RUN apt-get update \
     && install -d /etc/quorate
 COPY --from=build /quorate /usr/local/bin/quorate
 COPY config/quorate.toml /etc/quorate/quorate.toml
-COPY LICENSE /usr/share/doc/quorate/LICENSE
+COPY LICENSE packaging/debian/copyright packaging/third-party-notices.txt /usr/share/doc/quorate/
 USER quorate
 WORKDIR /var/lib/quorate
 # The server listens on loopback until you configure addresses and a secret. Mount a file over /etc/quorate/quorate.toml

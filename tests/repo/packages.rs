@@ -469,6 +469,9 @@ fn debian_package_contains_the_files_the_unit_needs() {
     for path in ["man/man1/quorate.1.gz", "man/man1/quorate-put.1.gz", "bash-completion/completions/quorate"] {
         assert!(stored.contains(&format!(" ./usr/share/{path}\n")), "{path} is not in\n{stored}");
     }
+    for name in ["copyright", "third-party-notices.txt"] {
+        assert!(stored.contains(&format!(" ./usr/share/doc/quorate/{name}\n")), "{name} is not in\n{stored}");
+    }
     assert!(stored.lines().all(|line| line.contains(" root/root ")), "{stored}");
     let control = output_text(&tool("dpkg-deb", &["--field", &package], &root()).unwrap());
     // The unit reloads with /bin/kill, and HTTPS origins need the system's certificates.
@@ -478,4 +481,54 @@ fn debian_package_contains_the_files_the_unit_needs() {
         kept.contains("/etc/quorate/quorate.toml"),
         "the configuration must be a conffile, or upgrades overwrite it"
     );
+}
+
+// -- Licence notices --------------------------------------------------------------------------------------------------
+
+const COPYRIGHT: &str = "packaging/debian/copyright";
+const NOTICES: &str = "packaging/third-party-notices.txt";
+
+#[test]
+fn third_party_notices_match_the_dependencies() {
+    let output = tool("env", &["CARGO_NET_OFFLINE=true", "bash", "scripts/notices"], &root()).unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let notices = read(NOTICES);
+    assert!(output.stdout == notices.as_bytes(), "{NOTICES} is out of date; run: scripts/notices > {NOTICES}");
+    for holder in ["Lua.org, PUC-Rio", "The LevelDB Authors", "Yann Collet", "Daan Leijen", "Jason Miller", "GeoNames"]
+    {
+        assert!(notices.contains(holder), "{NOTICES} omits {holder}");
+    }
+}
+
+#[test]
+fn debian_copyright_covers_bundled_code_and_has_its_licence_texts() {
+    let (copyright, notices) = (read(COPYRIGHT), read(NOTICES));
+    let paths: Vec<&str> =
+        copyright.lines().filter_map(|line| line.strip_prefix("Files: ")).flat_map(str::split_whitespace).collect();
+    for file in files("console/vendor", ".js") {
+        assert!(paths.contains(&file.as_str()), "{COPYRIGHT} omits {file}");
+    }
+    // The notices list every linked crate as "name: licence". linux-raw-sys has only Rust declarations.
+    let crates = notices.lines().filter_map(|line| Some(line.split_once(": ")?.0));
+    let native: Vec<&str> = crates.filter(|name| name.ends_with("-sys") && *name != "linux-raw-sys").collect();
+    assert!(native.contains(&"mlua-sys"), "{native:?}");
+    for name in native {
+        let directory = format!("vendor/{}/", if name == "mlua-sys" { "lua-src" } else { name });
+        assert!(paths.iter().any(|path| path.starts_with(&directory)), "{COPYRIGHT} omits the library in {name}");
+    }
+    assert!(copyright.contains("Lua.org, PUC-Rio\nLicense: MIT\n"));
+    for licence in
+        copyright.lines().filter_map(|line| line.strip_prefix("License: ")).flat_map(|all| all.split(" and "))
+    {
+        // A licence's text follows its name as indented lines.
+        assert!(copyright.contains(&format!("\nLicense: {licence}\n ")), "{COPYRIGHT} has no text for {licence}");
+    }
+}
+
+#[test]
+fn image_contains_the_licence_notices() {
+    let dockerfile = read("Dockerfile");
+    let runtime = dockerfile.rsplit_once("\nFROM ").unwrap().1;
+    let copied = runtime.lines().find_map(|line| line.strip_prefix("COPY ")?.strip_suffix(" /usr/share/doc/quorate/"));
+    assert_eq!(copied.unwrap().split(' ').collect::<Vec<_>>(), ["LICENSE", COPYRIGHT, NOTICES]);
 }
