@@ -1,14 +1,14 @@
 // The partitions and their owners, the place of a key, and the layout change in progress.
 
 import { get } from '../lib/api.js';
-import { count, names, number } from '../lib/format.js';
+import { count, number } from '../lib/format.js';
 import { PLAYGROUND, getOwners, objectId } from '../lib/objects.js';
 import { movement, partitionCounts } from '../lib/placement.js';
 import { useResource } from '../lib/resource.js';
 import { link, setParams } from '../lib/route.js';
 import { html, useMemo } from '../lib/ui.js';
 import { Card, Empty, Failure, Loaded, NoData, NodeName, State, TextField } from '../parts/basics.js';
-import { LayoutChange } from '../parts/layout-change.js';
+import { LayoutChange, describeChanges } from '../parts/layout-change.js';
 import { CloseUp, RingDrawing } from '../parts/ring-drawing.js';
 
 export function RingPage(props) {
@@ -31,7 +31,7 @@ function Ring({ ring, params, cluster, access }) {
   const place = useResource(locate, [bucket, key], { refreshOn: [ring, states] });
   const moves = useMemo(() => movement(ring), [ring]);
   const change = cluster.status.data?.change;
-  const lastChange = change?.complete && change.changes.length > 0 && `Last change: ${names(change.changes)}`;
+  const lastChange = change?.complete && change.changes.length > 0 && `Last change: ${describeChanges(change)}`;
   return html`<div class="columns">
     <${Card} title="Partitions and their owners" aside=${lastChange}>
       <${RingDrawing} ring=${ring} cluster=${cluster} place=${place.data} focus=${node} moving=${moves.partitions} />

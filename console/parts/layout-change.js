@@ -6,6 +6,13 @@ import { Card, NodeName } from './basics.js';
 
 const AWAITED = { ack: 'to adopt the layout', synced: 'to finish copying', sync_ack: 'to read from the new owners' };
 
+/** Lists a layout's changes. The node also reports a new counter, set, map or linearizable bucket as emptied. */
+export function describeChanges({ changes }) {
+  const isCreated = (bucket) => ['emptied', 'configured'].every((verb) => changes.includes(`${bucket} ${verb}`));
+  const reword = (text, bucket) => (isCreated(bucket) ? `${bucket} created` : text);
+  return names(new Set(changes.map((text) => text.replace(/^(bucket \S+) (?:emptied|configured)$/, reword))));
+}
+
 export function LayoutChange({ change, moves, cluster }) {
   const receiver = ({ name, partitions, from }) => {
     const left = cluster.members.find((member) => member.name === name)?.report?.partitions_to_receive;
@@ -24,7 +31,7 @@ export function LayoutChange({ change, moves, cluster }) {
     return members.length > 0 && html`<p class="muted">Waiting for ${names(listed)} ${action}.</p>`;
   });
   return html`<${Card} title="Layout change in progress" aside="Step ${change.done} of ${change.total}">
-    <p><b>${names(change.changes)}</b></p>
+    <p><b>${describeChanges(change)}</b></p>
     <progress value=${change.done} max=${change.total || 1} aria-label="Progress of the layout change" />
     ${waits}
     ${moves.receivers.length > 0 &&

@@ -1,4 +1,4 @@
-// The ring page while a node joins.
+// The ring page while buckets change and a node joins.
 
 import assert from 'node:assert/strict';
 import { after, before, describe } from 'node:test';
@@ -10,6 +10,18 @@ describe('a layout change', () => {
   before(() => cluster.start(1, '--set=cluster.partitions=64', '--set=node.membership.auto_join=false'));
   after(() => cluster.stop());
   const test = browserTests();
+
+  test('a new bucket is reported as created, and only a purged one as emptied', async (page) => {
+    const lastChange = async (text, ...command) => {
+      await cluster.run('bucket', ...command);
+      await page.goto('about:blank');
+      await open(page, cluster.admin(), 'ring');
+      await page.getByText(`Last change: bucket ${text}`, { exact: true }).waitFor();
+    };
+    for (const mode of ['linearizable', 'counter']) await lastChange(`${mode} created`, 'set', mode, `mode=${mode}`);
+    await lastChange('counter emptied', 'purge', 'counter', '--yes');
+    await lastChange('plain configured', 'set', 'plain', 'mode=lww');
+  });
 
   test('the ring shows what moves, and then the result', async (page) => {
     await open(page, cluster.admin(), 'ring');
