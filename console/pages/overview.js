@@ -27,8 +27,6 @@ const STALENESS = { title: 'Stale reads', series: single('staleShare', 'Share'),
 export function OverviewPage({ cluster }) {
   const { members, history } = cluster;
   const reports = members.map((member) => member.report).filter(Boolean);
-  const isUnsampled = reports.length > 0 && reports.every((report) => !report.staleness_sample);
-  const samplingNote = html`Sampling is off. Set <code>node.staleness.sample</code>, or run <code>quorate dev --staleness-sample 10%</code>.`;
   return html`<${Loaded} resource=${cluster.status}>
     ${(status) => html`
       <${Summary} status=${status} members=${members} reports=${reports} />
@@ -36,11 +34,23 @@ export function OverviewPage({ cluster }) {
       ${members.length > 0 &&
       html`<div class="charts">
         ${CHARTS.map((chart) => html`<${Chart} history=${history} ...${chart} />`)}
-        <${Chart} history=${history} note=${isUnsampled && samplingNote} ...${STALENESS} />
+        <${Chart} history=${history} note=${samplingNote(reports, history)} ...${STALENESS} />
       </div>`}
       <${Nodes} cluster=${cluster} />
     `}
   <//>`;
+}
+
+/** Explains why the chart of stale reads is blank, if it is. */
+function samplingNote(reports, history) {
+  if (!reports.length || history.some((point) => point.staleShare !== null)) return undefined;
+  const share = Math.max(...reports.map((report) => report.staleness_sample));
+  const cause = share
+    ? `No samples yet. Nodes check ${percent(share)} of weak reads, such as R = 1, and no cache hits.`
+    : 'Sampling is off.';
+  return html`${cause} ${share < 1 &&
+    html`${share ? 'For more, raise' : 'To turn it on, set'} <code>node.staleness.sample</code> or
+      run <code>quorate dev --staleness-sample 100%</code>.`}`;
 }
 
 function Summary({ status, members, reports }) {
