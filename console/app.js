@@ -3,6 +3,7 @@
 import { getAccess, session } from './lib/api.js';
 import { POLL_MS, useCluster } from './lib/cluster.js';
 import { time } from './lib/format.js';
+import { useLabHistory } from './lib/lab-history.js';
 import { useResource } from './lib/resource.js';
 import { link, useRoute } from './lib/route.js';
 import { html, render, useEffect, useRef, useState } from './lib/ui.js';
@@ -41,6 +42,10 @@ function Console({ access, isOffline, signOut }) {
   const cluster = useCluster();
   const status = cluster.status.data;
   const current = PAGES.find((page) => page.name === route.page) ?? PAGES[0];
+  const labHistory = useLabHistory();
+  // The navigation returns to each page's last selection.
+  const selections = useRef({ quorum: { bucket: labHistory.lesson.bucket, key: labHistory.lesson.key } }).current;
+  selections[current.name] = route.params;
   const main = useRef();
   useEffect(() => {
     document.title = [current.title, status?.node, 'Quorate'].filter(Boolean).join(' · ');
@@ -52,7 +57,8 @@ function Console({ access, isOffline, signOut }) {
       <a class="brand" href=${link('overview')}><img src="icon.svg" alt="" />Quorate</a>
       <nav aria-label="Pages">
         ${PAGES.map(
-          (page) => html`<a href=${link(page.name)} aria-current=${page === current && 'page'}>${page.title}</a>`,
+          (page) =>
+            html`<a href=${link(page.name, selections[page.name])} aria-current=${page === current && 'page'}>${page.title}</a>`,
         )}
       </nav>
       <div class="row">
@@ -68,7 +74,7 @@ function Console({ access, isOffline, signOut }) {
         trying. Other nodes serve the same console on their admin ports.
       <//>`}
       <div class="stack ${isOffline ? 'outdated' : ''}">
-        <${current.Page} params=${route.params} cluster=${cluster} access=${access} />
+        <${current.Page} params=${route.params} ...${{ cluster, access, labHistory }} />
       </div>
     </main>
     <${Confirmation} />

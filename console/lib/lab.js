@@ -7,13 +7,12 @@ import * as faults from './faults.js';
 import { PLAYGROUND, getReplicas, objectId } from './objects.js';
 import { useAction, useResource } from './resource.js';
 import { setParams } from './route.js';
-import { useRef, useState } from './ui.js';
+import { useState } from './ui.js';
 
-const MAX_LOG_ENTRIES = 20;
 const RECONNECT_TIMEOUT_MS = 15_000;
 
 /** `hasRelay` tells whether the page can reach the other nodes. Without it, faults apply to the connected node. */
-export function useLab(params, cluster, hasRelay) {
+export function useLab(params, cluster, hasRelay, labHistory) {
   const { bucket = PLAYGROUND, key = 'fruit', r = '1', w = 'quorum' } = params;
   const [draft, setDraft] = useState({ value: 'apple', repairs: true });
   const via = hasRelay ? (params.via ?? cluster.status.data?.node) : undefined;
@@ -23,8 +22,6 @@ export function useLab(params, cluster, hasRelay) {
   const inspect = () => (hasRelay ? faults.inspectThroughRelay(id) : getReplicas(id));
   const copies = useResource(inspect, [bucket, key, hasRelay], { intervalMs: 1000 });
   const repairPaused = useResource(() => hasRelay && faults.isRepairPaused(), [hasRelay], { intervalMs: 2000 });
-  const [log, setLog] = useState([]);
-  const sent = useRef(0);
   const action = useAction();
 
   function update({ value = draft.value, repairs = draft.repairs, ...shared }) {
@@ -40,15 +37,16 @@ export function useLab(params, cluster, hasRelay) {
   }
   async function send(perform, changes = {}) {
     update(changes);
-    const entry = { ...(await perform(id, { ...request, ...changes }, inspect)), number: (sent.current += 1) };
-    setLog((before) => [entry, ...before].slice(0, MAX_LOG_ENTRIES));
+    const entry = await perform(id, { ...request, ...changes }, inspect);
+    labHistory.record(entry);
     return !entry.error;
   }
   const text = `This replaces whatever ${key} in bucket ${bucket} holds now, with its TTL and metadata. To edit it, use Data.`;
   const mayOverwrite = () => bucket === PLAYGROUND || confirm({ title: 'Overwrite this key?', text, action: 'Overwrite' });
 
   return {
-    ...{ request, update, copies, log, isRepairPaused: repairPaused.data, isBusy: action.isBusy, error: action.error },
+    ...labHistory,
+    ...{ request, update, copies, isRepairPaused: repairPaused.data, isBusy: action.isBusy, error: action.error },
     write: async (changes) => (await mayOverwrite()) && run(() => send(experiment.write, changes)),
     read: (changes) => run(() => send(experiment.read, changes)),
     cut: (node) => run(() => faults.cut(hasRelay && node)),

@@ -15,9 +15,9 @@ export function QuorumPage(props) {
   return props.access.data_refusal ? html`<${NoData} access=${props.access} />` : html`<${Lab} ...${props} />`;
 }
 
-function Lab({ params, cluster, access }) {
+function Lab({ params, cluster, access, labHistory }) {
   const hasRelay = !access.relay_refusal && !cluster.status.error?.isDenied;
-  const lab = useLab(params, cluster, hasRelay);
+  const lab = useLab(params, cluster, hasRelay, labHistory);
   const { bucket, key } = lab.request;
   const sorted = (copies) => [...copies].sort((a, b) => byName(a.node, b.node));
   const owners = sorted(lab.copies.data ?? []).map((copy) => copy.node);
@@ -29,7 +29,7 @@ function Lab({ params, cluster, access }) {
     <div class="lab">
       <div class="stack">
         ${hasRelay && owners.length >= 3 &&
-        html`<${Lesson} key="${bucket}/${key}" lab=${lab} owners=${owners} connectedTo=${cluster.status.data?.node} />`}
+        html`<${Lesson} lab=${lab} owners=${owners} connectedTo=${cluster.status.data?.node} />`}
         <${RequestForm} request=${lab.request} onRequest=${lab.update} n=${owners.length} coordinators=${coordinators} lab=${lab} />
         ${!hasRelay && html`<${OwnFaults} member=${connected} reason=${access.relay_refusal ?? 'they need the admin right'} lab=${lab} />`}
       </div>

@@ -49,6 +49,7 @@ export function browserTests() {
 
 export const open = (page, admin, name, params) => page.goto(`${admin}/console/#/${name}?${new URLSearchParams(params)}`);
 export const click = (scope, name) => scope.getByRole('button', { name, exact: true }).click();
+export const goTo = (page, title) => page.getByRole('navigation').getByRole('link', { name: title }).click();
 export const fill = (scope, label, text) => scope.getByLabel(label, { exact: true }).fill(text);
 export const labelled = (scope, label) => scope.getByLabel(label, { exact: true });
 export const see = (scope, text) => scope.getByText(text).first().waitFor();

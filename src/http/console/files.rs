@@ -24,6 +24,7 @@ const FILES: &[(&str, &[u8])] = embed![
     "lib/experiment.js",
     "lib/faults.js",
     "lib/format.js",
+    "lib/lab-history.js",
     "lib/lab.js",
     "lib/objects.js",
     "lib/placement.js",

@@ -1,0 +1,35 @@
+// The lesson and the overview while an injected fault is active.
+
+import assert from 'node:assert/strict';
+import { after, before, describe } from 'node:test';
+import { browserTests, click, goTo, labelled, open, see } from './browser.js';
+import { Cluster } from './nodes.js';
+
+describe('injected faults', () => {
+  const cluster = new Cluster();
+  before(() => cluster.start(3, '--enable-faults', '--set=cluster.partitions=64'));
+  after(() => cluster.stop());
+  const test = browserTests();
+
+  test('the lesson survives other pages and a reload, and notices that its node was healed', async (page) => {
+    await open(page, cluster.admin(), 'quorum', { key: 'pear' });
+    for (const step of ['Write “apple” with W = all', 'Cut off n3']) await click(page, step);
+    await see(page, '2 of 5 done');
+    await goTo(page, 'Overview');
+    await see(page, 'Nodes up');
+    await goTo(page, 'Try a quorum');
+    await see(page.locator('summary'), 'apple');
+    await click(page, 'Write “banana” with W = quorum');
+    await see(page, '3 of 5 done');
+    await goTo(page, 'Overview');
+    await page.reload();
+    await goTo(page, 'Try a quorum');
+    await Promise.all([see(page, '3 of 5 done'), see(page, 'playground/pear'), see(labelled(page, 'Replica n3'), 'Cut off')]);
+
+    await click(page, 'Heal n3');
+    await see(page, 'n3 is no longer cut off');
+    await click(page, 'Start again');
+    await see(page, '0 of 5 done');
+    assert.equal(await page.getByText('First heal').count(), 0);
+  });
+});
