@@ -24,13 +24,13 @@ const CHARTS = [
 ];
 const STALENESS = { title: 'Stale reads', series: single('staleShare', 'Share'), format: percent, minTop: 0.01 };
 
-export function OverviewPage({ cluster }) {
+export function OverviewPage({ cluster, access }) {
   const { members, history } = cluster;
   const reports = members.map((member) => member.report).filter(Boolean);
   return html`<${Loaded} resource=${cluster.status}>
     ${(status) => html`
       <${Summary} status=${status} members=${members} reports=${reports} />
-      <${Warnings} status=${status} members=${members} />
+      <${Warnings} status=${status} members=${members} hasRelay=${!access.relay_refusal} />
       ${members.length > 0 &&
       html`<div class="charts">
         ${CHARTS.map((chart) => html`<${Chart} history=${history} ...${chart} />`)}

@@ -1,10 +1,12 @@
 // The health warnings of all members, each with its remedy.
 
+import { useFaultCauses } from '../lib/fault-causes.js';
 import { count, names } from '../lib/format.js';
 import { html } from '../lib/ui.js';
 import { Card } from './basics.js';
 
 const WAIT = 'Wait: the node resolves this itself. If it stays, run the command.';
+const HEAL = 'An injected fault causes this. Heal it with the command, or under Try a quorum.';
 
 /** Remedies for the codes whose text and command do not give one. */
 const REMEDIES = {
@@ -42,19 +44,25 @@ function collect(status, members) {
   return [...merged.values()];
 }
 
-export function Warnings({ status, members }) {
+export function Warnings({ status, members, hasRelay }) {
+  const isInjected = useFaultCauses(status.node, members, hasRelay);
   const warnings = collect(status, members);
-  if (!warnings.length) return null;
-  const item = ({ code, text, command, reporters }) =>
+  if (!warnings.length || !isInjected) return null;
+  // The node's own advice follows a semicolon, and assumes a real failure.
+  const advise = (warning) =>
+    isInjected(warning)
+      ? { ...warning, text: warning.text.replace(/; (start|if) .*/, ''), remedy: HEAL, command: 'quorate fault heal' }
+      : { ...warning, remedy: REMEDIES[warning.code] };
+  const item = ({ text, remedy, command, reporters }) =>
     html`<li>
       <div>
         <b>${text}</b>
-        ${REMEDIES[code] && html`<p>${REMEDIES[code]}</p>`}
+        ${remedy && html`<p>${remedy}</p>`}
         <p class="muted">Reported by ${names(reporters)}</p>
       </div>
       <div class="remedy"><span class="muted">Run</span><code>${command || 'quorate doctor'}</code></div>
     </li>`;
   return html`<${Card} title="Needs attention" aside=${count(warnings.length, 'warning')}>
-    <ul class="warnings" tabindex="0" aria-label="Warnings">${warnings.map(item)}</ul>
+    <ul class="warnings" tabindex="0" aria-label="Warnings">${warnings.map(advise).map(item)}</ul>
   <//>`;
 }

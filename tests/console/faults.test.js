@@ -32,4 +32,34 @@ describe('injected faults', () => {
     await see(page, '0 of 5 done');
     assert.equal(await page.getByText('First heal').count(), 0);
   });
+
+  const inject = async (number, kind) => {
+    const options = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ kind }) };
+    assert.ok((await fetch(`${cluster.admin(number)}/admin/faults`, options)).ok);
+  };
+  const warning = (page, text) => page.locator('.warnings li', { hasText: text });
+
+  for (const [number, kind, what] of [[3, 'cut', 'another node'], [3, 'pause', 'another node'], [1, 'cut', 'its own node']]) {
+    test(`after a ${kind} of ${what}, the overview advises only to heal`, async (page, context) => {
+      await Promise.all([1, 2, 3].map((each) => cluster.waitUntilReady(each)));
+      context.after(() => inject(number, 'heal'));
+      await inject(number, kind);
+      await open(page, cluster.admin(), 'overview');
+      await see(warning(page, /n3 at \S+ is down/), 'quorate fault heal');
+      if (number === 1) await see(warning(page, 'the layout cannot change'), 'An injected fault causes this');
+      assert.doesNotMatch(await labelled(page, 'Warnings').innerText(), /\bstart|force|remove/i);
+    });
+  }
+
+  test(
+    'a stopped node must still be started while another is cut off',
+    async (page) => {
+      await cluster.kill(3);
+      await inject(2, 'cut');
+      await open(page, cluster.admin(), 'overview');
+      await see(warning(page, /n2 at \S+ is down/), 'quorate fault heal');
+      await see(warning(page, /n3 at \S+ is down/), 'Start the node');
+    },
+    { failures: /503/ },
+  );
 });

@@ -230,7 +230,7 @@ describe('three nodes', () => {
     await see(labelled(page, 'n3'), /Down for/);
     await see(page, '2 of 3 nodes up');
     await see(page.locator('.warnings li', { hasText: /n3 at \S+ is down/ }), 'Start the node');
-  });
+  }, { failures: /503/ });
 
   test(
     'the page reports that its own node is unreachable, and recovers',

@@ -22,6 +22,7 @@ const FILES: &[(&str, &[u8])] = embed![
     "lib/api.js",
     "lib/cluster.js",
     "lib/experiment.js",
+    "lib/fault-causes.js",
     "lib/faults.js",
     "lib/format.js",
     "lib/lab-history.js",
