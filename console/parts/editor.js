@@ -1,8 +1,9 @@
 // Forms that change a key. The editor keeps the metadata and the expiry time of the siblings that it replaces.
 
+import { compact, indent } from '../lib/json.js';
 import { PATCH_EXAMPLES } from '../lib/objects.js';
 import { html, submitting, useEffect, useMemo, useRef, useState } from '../lib/ui.js';
-import { Field, Notice, TextField } from './basics.js';
+import { Checkbox, Field, Notice, TextField } from './basics.js';
 
 const PATCH_HELP = {
   counter: 'Give the amount to add, which may be negative.',
@@ -25,6 +26,15 @@ function mergeBase(siblings) {
   return { ...live[0], expires_at, meta: Object.assign({}, ...live.map((sibling) => sibling.meta).reverse()) };
 }
 
+/** Returns the editor's text for a value. JSON is indented only if removing the indentation restores every byte. */
+function toDraft(value) {
+  const isIndented = compact(value) === value && indent(value) !== value;
+  const text = isIndented ? indent(value) : value.replace(/\r\n?/g, '\n');
+  return { text, isIndented, isCrLf: text !== value && text.replaceAll('\n', '\r\n') === value };
+}
+
+const fromDraft = ({ text, isIndented, isCrLf }) => (isIndented ? compact(text) : isCrLf ? text.replaceAll('\n', '\r\n') : text);
+
 function TextArea({ label, value, onValue, rows }) {
   const area = useRef();
   useEffect(() => area.current.focus(), []);
@@ -40,25 +50,31 @@ export function ValueEditor({ object, onSave, onCancel }) {
   const base = mergeBase(object.siblings);
   const [firstEtag] = useState(object.etag);
   // An untouched field follows the latest read.
-  const [typedValue, setValue] = useState();
+  const [typed, setTyped] = useState();
   const [typedType, setType] = useState();
-  const value = typedValue ?? base?.value ?? '';
+  const stored = useMemo(() => toDraft(base?.value ?? ''), [base?.value]);
+  const draft = typed ?? stored;
+  const value = fromDraft(draft);
+  const isEdited = value !== fromDraft(stored);
+  const setIndented = (isIndented) => setTyped({ isIndented, text: isIndented ? indent(value) : value });
   const type = typedType ?? (base ? (base.content_type ?? '') : 'text/plain');
   const [ttl, setTtl] = useState('');
   const save = () =>
     onSave({
       ...(base ? putOf(base) : { op: 'put' }),
       // An untouched value keeps its exact bytes.
-      ...(!(base && value === (base.value ?? '')) && { value, value_b64: undefined }),
+      ...((!base || isEdited) && { value, value_b64: undefined }),
       ...(ttl.trim() && { ttl: ttl.trim(), expires_at: undefined }),
       content_type: type.trim() || undefined,
     });
   return html`<form class="stack" onSubmit=${submitting(save)}>
-    ${typedValue !== undefined && object.etag !== firstEtag &&
+    ${isEdited && object.etag !== firstEtag &&
     html`<${Notice} tone="warn" title="The key has changed">Your text replaces the new value above.<//>`}
-    <${TextArea} label="Value" rows="7" value=${value} onValue=${setValue} />
+    <${TextArea} label="Value" rows="9" value=${draft.text} onValue=${(text) => setTyped({ ...draft, text })} />
+    ${(stored.isIndented || draft.isIndented) &&
+    html`<${Checkbox} label="Indent while editing; save on one line" checked=${draft.isIndented} onValue=${setIndented} />`}
     ${base && base.value === undefined && html`<p class="muted">The value is binary. Text typed here replaces it.</p>`}
-    ${base?.value?.includes('\r') && html`<p class="muted">Editing turns carriage returns into line feeds.</p>`}
+    ${base?.value?.includes('\r') && !stored.isCrLf && html`<p class="muted">Editing turns carriage returns into line feeds.</p>`}
     ${object.siblings.length > 1 && html`<p class="muted">The result keeps the siblings' metadata and their longest TTL.</p>`}
     <div class="fields">
       <${TextField} label="Content type" value=${type} onValue=${setType} />

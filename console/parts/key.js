@@ -10,7 +10,7 @@ import { Card, Empty, Failure, Loaded, Notice } from './basics.js';
 import { confirm } from './confirm.js';
 import { PatchEditor, ValueEditor, putOf } from './editor.js';
 import { Replicas } from './replicas.js';
-import { Value, ValueFacts } from './value.js';
+import { FormattedValue, ValueFacts } from './value.js';
 
 export function Key({ id, label, settings, cluster, onChange }) {
   const hasReplicas = settings.role !== 'cache';
@@ -69,7 +69,7 @@ function Versions({ id, label, settings, object, onChange }) {
 
   const version = (sibling) =>
     html`<li class="stack">
-      <${Value} sibling=${sibling} /><${ValueFacts} sibling=${sibling} />
+      <${FormattedValue} sibling=${sibling} /><${ValueFacts} sibling=${sibling} />
       ${siblings.length > 1 && html`<div><button onClick=${() => keep(sibling)}>Keep this one</button></div>`}
     </li>`;
   const cancel = () => setEditing(false);

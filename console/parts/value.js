@@ -1,8 +1,10 @@
 // One sibling: its value, always as text, and its timestamps.
 
 import { bytes, dateTime, duration } from '../lib/format.js';
+import { indent } from '../lib/json.js';
 import { escapeBytes } from '../lib/objects.js';
-import { html, useEffect, useState } from '../lib/ui.js';
+import { html, useEffect, useMemo, useState } from '../lib/ui.js';
+import { Checkbox } from './basics.js';
 
 /** A multiple of four, so that base64 can be cut there. */
 const MAX_SHOWN_CHARS = 20_000;
@@ -16,6 +18,13 @@ export function Value({ sibling }) {
   const start = source.slice(0, MAX_SHOWN_CHARS);
   const isCut = start !== source || sibling.size > base64Size(sibling.value_b64);
   return html`<pre class="value">${sibling.value === undefined ? escapeBytes(start) : start}${isCut && '…'}</pre>`;
+}
+
+export function FormattedValue({ sibling }) {
+  const [isOn, setOn] = useState(true);
+  const value = useMemo(() => indent(sibling.value), [sibling.value]);
+  return html`<${Value} sibling=${isOn ? { ...sibling, value } : sibling} />
+    ${value !== sibling.value && html`<${Checkbox} label="Format JSON" checked=${isOn} onValue=${setOn} />`}`;
 }
 
 export function ValueFacts({ sibling }) {

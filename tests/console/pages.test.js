@@ -164,7 +164,7 @@ describe('three nodes', () => {
       await fill(page, 'Change, as JSON', change);
       await click(page, 'Apply');
       await confirm(page, 'Apply');
-      const shown = () => page.locator('.value').allInnerTexts();
+      const shown = async () => (await page.locator('.value').allInnerTexts()).map((text) => text.replace(/\s/g, ''));
       await eventually(`the key and its replicas show ${expected}`, async () => `${await shown()}` === `${Array(4).fill(expected)}`);
     }
     await click(page, 'Delete');

@@ -25,6 +25,7 @@ const FILES: &[(&str, &[u8])] = embed![
     "lib/fault-causes.js",
     "lib/faults.js",
     "lib/format.js",
+    "lib/json.js",
     "lib/lab-history.js",
     "lib/lab.js",
     "lib/objects.js",

@@ -1,0 +1,47 @@
+// The data page on one node.
+
+import assert from 'node:assert/strict';
+import { after, before, describe } from 'node:test';
+import { browserTests, click, confirm, fill, labelled, open, see } from './browser.js';
+import { Cluster } from './nodes.js';
+
+describe('the data page', () => {
+  const cluster = new Cluster();
+  before(() => cluster.start(1, '--enable-faults', '--set=cluster.partitions=64'));
+  after(() => cluster.stop());
+  const test = browserTests();
+  const visit = (page, params) => open(page, cluster.admin(), 'data', params);
+  const stored = async (path) => (await cluster.send('GET', `/v1/kv/${path}`)).text();
+
+  test('JSON is shown indented with its exact numbers and keys, or as stored', async (page) => {
+    const text = '{"id":9007199254740993,"id":"<u>"}';
+    await cluster.put('json', 'shown', text);
+    await visit(page, { bucket: 'json', key: 'shown' });
+    const value = labelled(page, 'Siblings').locator('.value');
+    assert.equal(await value.textContent(), '{\n  "id": 9007199254740993,\n  "id": "<u>"\n}');
+    await labelled(page, 'Format JSON').uncheck();
+    assert.equal(await value.textContent(), text);
+  });
+
+  test('an edit changes only the bytes that were edited', async (page) => {
+    const texts = {
+      compact: String.raw`{"id":9007199254740993,"a":1.10,"a":"\u0041 b","drink":"tea"}`,
+      spaced: '{ "id" :\t9007199254740993, "drink": "tea" }\n',
+      windows: '{\r\n "drink": "tea"\r\n}\r\n',
+      mixed: 'a\r\nb\nc\r',
+    };
+    for (const [key, text] of Object.entries(texts)) {
+      await cluster.put('json', key, text);
+      await visit(page, { bucket: 'json', key });
+      await see(page.locator('.detail h2'), key);
+      await click(page, 'Edit');
+      const shown = await labelled(page, 'Value').inputValue();
+      if (key === 'compact') assert.match(shown, /^\{\n {2}"id": 9007199254740993,\n/);
+      await fill(page, 'Value', shown.replace('tea', 'milk'));
+      await click(page, 'Save');
+      await confirm(page, 'Overwrite');
+      await page.getByRole('button', { name: 'Edit' }).waitFor();
+      assert.equal(await stored(`json/${key}`), text.replace('tea', 'milk'));
+    }
+  });
+});
