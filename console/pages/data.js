@@ -9,6 +9,7 @@ import { html, submitting, useState } from '../lib/ui.js';
 import { Card, Empty, Loaded, NoData, TextField } from '../parts/basics.js';
 import { KeyList } from '../parts/key-list.js';
 import { Key } from '../parts/key.js';
+import { Settings } from '../parts/settings.js';
 
 const kind = ({ role, mode }) => (role === 'cache' ? 'cache' : mode);
 
@@ -59,6 +60,7 @@ function Bucket({ params, cluster, changes, onChange }) {
       ? html`<${Key} key=${key_b64} id=${{ bucket, key_b64 }} settings=${data} ...${{ label, cluster, onChange }} />`
       : html`<div class="card"><${Empty} title="Choose a key">Then see its value, its siblings and each replica's copy.<//></div>`;
   return html`<${Card} title=${bucket} aside=${settings.data && describe(settings.data)}>
+      ${settings.data && html`<${Settings} settings=${settings.data} />`}
       <${Loaded} resource=${settings}>
         ${(data) => html`<${KeyList} settings=${data} selected=${key_b64} ...${{ prefix, cursor, changes }} />`}
       <//>

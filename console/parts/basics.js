@@ -27,6 +27,9 @@ export const Empty = ({ title, children }) => html`<div class="empty"><b>${title
 export const Notice = ({ tone = '', title, children }) =>
   html`<div class="notice ${tone}" role=${tone === 'bad' ? 'alert' : 'status'}><b>${title}</b><div>${children}</div></div>`;
 
+export const Facts = ({ facts }) =>
+  html`<dl class="facts">${facts.map(([name, fact]) => fact && html`<div><dt>${name}</dt><dd>${fact}</dd></div>`)}</dl>`;
+
 export const Field = ({ label, children }) => html`<label class="field"><span>${label}</span>${children}</label>`;
 
 export const TextField = ({ label, onValue, ...rest }) =>

@@ -4,7 +4,7 @@ import { bytes, dateTime, duration } from '../lib/format.js';
 import { indent } from '../lib/json.js';
 import { escapeBytes } from '../lib/objects.js';
 import { html, useEffect, useMemo, useState } from '../lib/ui.js';
-import { Checkbox } from './basics.js';
+import { Checkbox, Facts } from './basics.js';
 
 /** A multiple of four, so that base64 can be cut there. */
 const MAX_SHOWN_CHARS = 20_000;
@@ -35,9 +35,7 @@ export function ValueFacts({ sibling }) {
     ['Type', sibling.content_type],
     ...Object.entries(sibling.meta).map(([name, text]) => [`Meta ${name}`, text]),
   ];
-  return html`<dl class="facts">
-    ${facts.map(([name, fact]) => fact && html`<div><dt>${name}</dt><dd>${fact}</dd></div>`)}
-  </dl>`;
+  return html`<${Facts} facts=${facts} />`;
 }
 
 export function Countdown({ until }) {

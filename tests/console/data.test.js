@@ -44,4 +44,20 @@ describe('the data page', () => {
       assert.equal(await stored(`json/${key}`), text.replace('tea', 'milk'));
     }
   });
+
+  test('a bucket shows its settings, and a cache its source', async (page) => {
+    await cluster.run('bucket', 'set', 'tuned', 'mode=lww', 'ttl=1h', 'max_siblings=7');
+    await cluster.run('bucket', 'set', 'front', 'role=cache', 'backing=tuned');
+    for (const [bucket, expected] of [
+      ['tuned', { mode: 'lww', ttl: '1h', max_siblings: '7', r: 'quorum (default)', changes: 'false' }],
+      ['front', { role: 'cache', backing: 'tuned' }],
+    ]) {
+      await visit(page, { bucket });
+      await see(page.getByRole('heading'), bucket);
+      await page.getByText('Settings', { exact: true }).click();
+      for (const [name, value] of Object.entries(expected)) {
+        assert.equal(await page.locator(`dt:text-is("${name}") + dd`).innerText(), value);
+      }
+    }
+  });
 });

@@ -51,6 +51,7 @@ const FILES: &[(&str, &[u8])] = embed![
     "parts/request-form.js",
     "parts/request-log.js",
     "parts/ring-drawing.js",
+    "parts/settings.js",
     "parts/timeline.js",
     "parts/token-form.js",
     "parts/value.js",
