@@ -2,6 +2,7 @@
 
 import { getAccess, session } from './lib/api.js';
 import { POLL_MS, useCluster } from './lib/cluster.js';
+import { mayDiscard, mayNavigate } from './lib/draft.js';
 import { time } from './lib/format.js';
 import { useLabHistory } from './lib/lab-history.js';
 import { useResource } from './lib/resource.js';
@@ -29,7 +30,7 @@ function App() {
     session.setToken(token);
     setHasToken(session.hasToken());
   };
-  return html`<${Loaded} resource=${access}>
+  return html`<${Loaded} resource=${access.data ? { data: access.data } : access}>
     ${(rules) =>
       rules.needs_token && !hasToken
         ? html`<${TokenForm} onToken=${setToken} />`
@@ -38,7 +39,7 @@ function App() {
 }
 
 function Console({ access, isOffline, signOut }) {
-  const route = useRoute();
+  const route = useRoute(mayNavigate);
   const cluster = useCluster();
   const status = cluster.status.data;
   const current = PAGES.find((page) => page.name === route.page) ?? PAGES[0];
@@ -64,7 +65,7 @@ function Console({ access, isOffline, signOut }) {
       <div class="row">
         ${status && html`<span class="muted">Connected to <b>${status.node}</b></span>`}
         ${(status || isOffline) && html`<${State} name=${isOffline ? 'unreachable' : status.health} />`}
-        ${signOut && html`<button class="small" onClick=${signOut}>Forget token</button>`}
+        ${signOut && html`<button class="small" onClick=${async () => (await mayDiscard()) && signOut()}>Forget token</button>`}
       </div>
     </header>
     <main ref=${main} tabindex="-1">

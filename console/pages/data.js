@@ -50,7 +50,8 @@ function Buckets({ selected, changes }) {
 }
 
 function Bucket({ params, cluster, changes, onChange }) {
-  const { bucket, prefix, cursor, key } = params;
+  const { bucket, prefix, cursor, ...selection } = params;
+  const { key } = selection;
   const settings = useResource(() => getBucket(bucket), []);
   const key_b64 = key ? toBase64(key) : params.key_b64;
   const label = key ?? escapeBytes(key_b64 ?? '');
@@ -62,7 +63,7 @@ function Bucket({ params, cluster, changes, onChange }) {
   return html`<${Card} title=${bucket} aside=${settings.data && describe(settings.data)}>
       ${settings.data && html`<${Settings} settings=${settings.data} />`}
       <${Loaded} resource=${settings}>
-        ${(data) => html`<${KeyList} settings=${data} selected=${key_b64} ...${{ prefix, cursor, changes }} />`}
+        ${(data) => html`<${KeyList} settings=${data} selected=${key_b64} ...${{ prefix, cursor, selection, changes }} />`}
       <//>
     <//>
     <div class="stack detail">${settings.data && detail(settings.data)}</div>`;

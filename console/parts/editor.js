@@ -1,5 +1,6 @@
 // Forms that change a key. The editor keeps the metadata and the expiry time of the siblings that it replaces.
 
+import { mayDiscard, useDraft } from '../lib/draft.js';
 import { compact, indent } from '../lib/json.js';
 import { PATCH_EXAMPLES } from '../lib/objects.js';
 import { html, submitting, useEffect, useMemo, useRef, useState } from '../lib/ui.js';
@@ -44,7 +45,10 @@ function TextArea({ label, value, onValue, rows }) {
 }
 
 const Buttons = ({ action, onCancel }) =>
-  html`<div class="row"><button class="primary">${action}</button><button type="button" onClick=${onCancel}>Cancel</button></div>`;
+  html`<div class="row">
+    <button class="primary">${action}</button>
+    <button type="button" onClick=${async () => (await mayDiscard()) && onCancel()}>Cancel</button>
+  </div>`;
 
 export function ValueEditor({ object, onSave, onCancel }) {
   const base = mergeBase(object.siblings);
@@ -57,8 +61,10 @@ export function ValueEditor({ object, onSave, onCancel }) {
   const value = fromDraft(draft);
   const isEdited = value !== fromDraft(stored);
   const setIndented = (isIndented) => setTyped({ isIndented, text: isIndented ? indent(value) : value });
-  const type = typedType ?? (base ? (base.content_type ?? '') : 'text/plain');
+  const storedType = base ? (base.content_type ?? '') : 'text/plain';
+  const type = typedType ?? storedType;
   const [ttl, setTtl] = useState('');
+  useDraft(isEdited || type !== storedType || ttl !== '');
   const save = () =>
     onSave({
       ...(base ? putOf(base) : { op: 'put' }),
@@ -86,6 +92,7 @@ export function ValueEditor({ object, onSave, onCancel }) {
 
 export function PatchEditor({ mode, onSave, onCancel }) {
   const [body, setBody] = useState(PATCH_EXAMPLES[mode]);
+  useDraft(body !== PATCH_EXAMPLES[mode]);
   // Applying the same change again after an unknown outcome must not count it twice.
   const idempotencyKey = useMemo(() => crypto.getRandomValues(new Uint32Array(4)).join('-'), [body]);
   return html`<form class="stack" onSubmit=${submitting(() => onSave(body, idempotencyKey))}>

@@ -11,7 +11,7 @@ const PAGE_KEYS = 50;
 const TYPING_PAUSE_MS = 200;
 
 /** The list is loaded again whenever `changes` rises. */
-export function KeyList({ settings: { bucket, role, backing }, prefix = '', cursor, selected, changes }) {
+export function KeyList({ settings: { bucket, role, backing }, prefix = '', cursor, selected, selection, changes }) {
   const isCache = role === 'cache';
   const load = () => (isCache ? null : listKeys(bucket, { prefix, cursor, limit: PAGE_KEYS }));
   const page = useResource(load, [bucket, prefix, cursor], { refreshOn: [changes] });
@@ -38,8 +38,8 @@ export function KeyList({ settings: { bucket, role, backing }, prefix = '', curs
       : html`<${Empty} title="No keys">To create one, type its name and choose Open.<//>`}
     ${(cursor || next) &&
     html`<div class="row spread">
-      <span>${cursor && html`<a href=${here()}>First page</a>`}</span>
-      ${next && html`<a href=${here({ cursor: next })}>Next page</a>`}
+      <span>${cursor && html`<a href=${here(selection)}>First page</a>`}</span>
+      ${next && html`<a href=${here({ ...selection, cursor: next })}>Next page</a>`}
     </div>`}
   `;
   return html`<form class="fields" onSubmit=${submitting(open)}>

@@ -24,9 +24,9 @@ export function Key({ id, label, settings, cluster, onChange }) {
   };
   return html`
     <${Card} title=${html`<code class="key">${label}</code>`} aside=${html`<button class="small" onClick=${reload}>Read again</button>`}>
-      <${Loaded} resource=${read}>
-        ${(object) => html`<${Versions} ...${{ id, label, settings, object }} onChange=${changed} />`}
-      <//>
+      ${read.data
+        ? html`<${Failure} error=${read.error} /><${Versions} ...${{ id, label, settings }} object=${read.data} onChange=${changed} />`
+        : html`<${Loaded} resource=${read} />`}
     <//>
     ${hasReplicas &&
     html`<${Card} title="Replicas" aside="Updated continuously, without read repair">
@@ -70,7 +70,7 @@ function Versions({ id, label, settings, object, onChange }) {
   const version = (sibling) =>
     html`<li class="stack">
       <${FormattedValue} sibling=${sibling} /><${ValueFacts} sibling=${sibling} />
-      ${siblings.length > 1 && html`<div><button onClick=${() => keep(sibling)}>Keep this one</button></div>`}
+      ${siblings.length > 1 && !editing && html`<div><button onClick=${() => keep(sibling)}>Keep this one</button></div>`}
     </li>`;
   const cancel = () => setEditing(false);
   return html`

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { after, before, describe } from 'node:test';
-import { browserTests, click, confirm, fill, labelled, open, see } from './browser.js';
+import { browserTests, click, confirm, fill, goTo, labelled, open, see } from './browser.js';
 import { Cluster } from './nodes.js';
 
 describe('the data page', () => {
@@ -60,4 +60,63 @@ describe('the data page', () => {
       }
     }
   });
+
+  async function startDraft(page, bucket) {
+    for (const key of ['a', 'b']) await cluster.put(bucket, key, key);
+    await visit(page, { bucket });
+    await labelled(page, 'Keys').getByRole('link', { name: 'a' }).click();
+    await click(page, 'Edit');
+    await fill(page, 'Value', 'draft');
+  }
+
+  test('every way out of a draft asks first, and declining keeps the draft and the address', async (page) => {
+    await cluster.put('elsewhere', 'k', 'v');
+    await startDraft(page, 'drafts');
+    const address = page.url();
+    const otherKey = () => labelled(page, 'Keys').getByRole('link', { name: 'b' }).click();
+    for (const leave of [
+      otherKey,
+      () => page.getByRole('link', { name: 'elsewhere' }).click(),
+      () => goTo(page, 'Ring'),
+      () => page.evaluate(() => history.back()),
+      () => click(page, 'Cancel'),
+    ]) {
+      await leave();
+      await see(page.getByRole('dialog'), 'Discard your draft?');
+      await confirm(page, 'Cancel');
+      await page.waitForURL(address);
+      assert.equal(await labelled(page, 'Value').inputValue(), 'draft');
+    }
+    const prompt = page.waitForEvent('dialog').then((dialog) => dialog.dismiss().then(() => dialog.type()));
+    await page.evaluate(() => location.reload());
+    assert.equal(await prompt, 'beforeunload');
+    assert.equal(await labelled(page, 'Value').inputValue(), 'draft');
+
+    await otherKey();
+    await confirm(page, 'Discard');
+    await see(page.locator('.detail h2 code'), 'b');
+    // Neither a discarded draft nor an untouched editor is worth a question.
+    await click(page, 'Edit');
+    await goTo(page, 'Ring');
+    await see(page, 'Partitions per node');
+    assert.equal(await stored('drafts/a'), 'a');
+  });
+
+  test(
+    'a draft survives filtering the keys and a failed read, and saving ends it',
+    async (page) => {
+      await startDraft(page, 'kept');
+      await fill(page, 'Key or prefix', 'b');
+      await labelled(page, 'Keys').getByRole('link', { name: 'a' }).waitFor({ state: 'detached' });
+      await page.route(/\/v1\/kv\/kept/, (route) => route.fulfill({ status: 500 }), { times: 1 });
+      await click(page, 'Read again');
+      await see(page.getByRole('alert'), 'HTTP 500');
+      await click(page, 'Save');
+      await confirm(page, 'Overwrite');
+      await see(labelled(page, 'Siblings'), 'draft');
+      await goTo(page, 'Ring');
+      await see(page, 'Partitions per node');
+    },
+    { failures: /500/ },
+  );
 });
