@@ -59,6 +59,12 @@ export async function replace(id, settings, read, operation) {
   if (error) throw new ApiError({ ...error, status, outcome });
 }
 
+/** Applies a JSON change to a counter, set or map. A removal covers only what was `read`. */
+export function patch(id, { context }, body, idempotencyKey) {
+  const headers = { 'Content-Type': 'application/json', 'Idempotency-Key': idempotencyKey };
+  return sendObject('PATCH', id, { body, headers: { ...headers, ...(context && { 'Quorate-Context': context }) } });
+}
+
 const hasSource = ({ origin, backing }) => Boolean(origin || backing);
 
 /** Returns the timestamp of the newest of these siblings, as text that sorts by time. */

@@ -9,6 +9,7 @@ import { html, submitting, useState } from '../lib/ui.js';
 import { Card, Empty, Loaded, NoData, TextField } from '../parts/basics.js';
 import { KeyList } from '../parts/key-list.js';
 import { Key } from '../parts/key.js';
+import { NewKey } from '../parts/new-key.js';
 import { Settings } from '../parts/settings.js';
 
 const kind = ({ role, mode }) => (role === 'cache' ? 'cache' : mode);
@@ -66,5 +67,7 @@ function Bucket({ params, cluster, changes, onChange }) {
         ${(data) => html`<${KeyList} settings=${data} selected=${key_b64} ...${{ prefix, cursor, selection, changes }} />`}
       <//>
     <//>
-    <div class="stack detail">${settings.data && detail(settings.data)}</div>`;
+    <div class="stack detail">
+      ${settings.data && (params.add ? html`<${NewKey} settings=${settings.data} onChange=${onChange} />` : detail(settings.data))}
+    </div>`;
 }

@@ -38,7 +38,7 @@ const fromDraft = ({ text, isIndented, isCrLf }) => (isIndented ? compact(text) 
 
 function TextArea({ label, value, onValue, rows }) {
   const area = useRef();
-  useEffect(() => area.current.focus(), []);
+  useEffect(() => area.current.closest('.card').querySelector('.field > :is(input, textarea)').focus(), []);
   return html`<${Field} label=${label}>
     <textarea ref=${area} rows=${rows} spellcheck=${false} value=${value} onInput=${(event) => onValue(event.target.value)} />
   <//>`;
@@ -50,7 +50,7 @@ const Buttons = ({ action, onCancel }) =>
     <button type="button" onClick=${async () => (await mayDiscard()) && onCancel()}>Cancel</button>
   </div>`;
 
-export function ValueEditor({ object, onSave, onCancel }) {
+export function ValueEditor({ object, name = '', onSave, onCancel }) {
   const base = mergeBase(object.siblings);
   const [firstEtag] = useState(object.etag);
   // An untouched field follows the latest read.
@@ -64,7 +64,7 @@ export function ValueEditor({ object, onSave, onCancel }) {
   const storedType = base ? (base.content_type ?? '') : 'text/plain';
   const type = typedType ?? storedType;
   const [ttl, setTtl] = useState('');
-  useDraft(isEdited || type !== storedType || ttl !== '');
+  useDraft(isEdited || type !== storedType || ttl !== '' || name !== '');
   const save = () =>
     onSave({
       ...(base ? putOf(base) : { op: 'put' }),
@@ -90,11 +90,11 @@ export function ValueEditor({ object, onSave, onCancel }) {
   </form>`;
 }
 
-export function PatchEditor({ mode, onSave, onCancel }) {
+export function PatchEditor({ mode, name = '', onSave, onCancel }) {
   const [body, setBody] = useState(PATCH_EXAMPLES[mode]);
-  useDraft(body !== PATCH_EXAMPLES[mode]);
+  useDraft(body !== PATCH_EXAMPLES[mode] || name !== '');
   // Applying the same change again after an unknown outcome must not count it twice.
-  const idempotencyKey = useMemo(() => crypto.getRandomValues(new Uint32Array(4)).join('-'), [body]);
+  const idempotencyKey = useMemo(() => crypto.getRandomValues(new Uint32Array(4)).join('-'), [body, name]);
   return html`<form class="stack" onSubmit=${submitting(() => onSave(body, idempotencyKey))}>
     <p class="muted">A ${mode} is not overwritten. ${PATCH_HELP[mode]}</p>
     <${TextArea} label="Change, as JSON" rows="3" value=${body} onValue=${setBody} />

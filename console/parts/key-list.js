@@ -35,7 +35,7 @@ export function KeyList({ settings: { bucket, role, backing }, prefix = '', curs
     ${gaps.length > 0 && html`<${Notice} tone="warn" title="Keys may be missing">The replicas of some partitions did not respond.<//>`}
     ${keys.length > 0
       ? html`<ul class="list keys" aria-label="Keys">${keys.map(item)}</ul>`
-      : html`<${Empty} title="No keys">To create one, type its name and choose Open.<//>`}
+      : html`<${Empty} title="No keys" />`}
     ${(cursor || next) &&
     html`<div class="row spread">
       <span>${cursor && html`<a href=${here(selection)}>First page</a>`}</span>
@@ -45,6 +45,7 @@ export function KeyList({ settings: { bucket, role, backing }, prefix = '', curs
   return html`<form class="fields" onSubmit=${submitting(open)}>
       <${TextField} label=${isCache ? 'Key' : 'Key or prefix'} value=${typed} onValue=${setTyped} /><button>Open</button>
     </form>
+    ${!backing && html`<a href=${here({ cursor, add: 1 })}>Add a key</a>`}
     ${isCache ? html`<${CacheNote} backing=${backing} />` : html`<${Loaded} resource=${page}>${list}<//>`}`;
 }
 

@@ -2,7 +2,7 @@
 
 import { POLL_MS } from '../lib/cluster.js';
 import { count } from '../lib/format.js';
-import { PATCH_EXAMPLES, getReplicas, replace, sendObject } from '../lib/objects.js';
+import { PATCH_EXAMPLES, getReplicas, patch, replace, sendObject } from '../lib/objects.js';
 import { useAction, useResource } from '../lib/resource.js';
 import { link } from '../lib/route.js';
 import { html, useState } from '../lib/ui.js';
@@ -58,11 +58,9 @@ function Versions({ id, label, settings, object, onChange }) {
     const question = siblings.length > 0 && { title: `${verb} this key?`, text, action: verb };
     return change(question, () => replace(id, settings, object, operation));
   };
-  const patch = (body, idempotencyKey) => {
+  const apply = (body, idempotencyKey) => {
     const question = { title: 'Apply this change?', text: `${body} is applied to ${label}.`, action: 'Apply' };
-    const context = object.context && { 'Quorate-Context': object.context };
-    const headers = { 'Content-Type': 'application/json', 'Idempotency-Key': idempotencyKey, ...context };
-    return change(question, () => sendObject('PATCH', id, { body, headers }));
+    return change(question, () => patch(id, object, body, idempotencyKey));
   };
   const save = (operation) => write(siblings.length > 1 ? 'Resolve' : 'Overwrite', operation);
   const keep = (sibling) => write('Resolve', sibling.deleted ? { op: 'delete' } : putOf(sibling));
@@ -81,7 +79,7 @@ function Versions({ id, label, settings, object, onChange }) {
     <//>`}
     ${siblings.length > 0 && html`<ul class="siblings" aria-label="Siblings">${siblings.map(version)}</ul>`}
     <${Failure} error=${action.error} />
-    ${editing && isPatched && html`<${PatchEditor} mode=${settings.mode} onSave=${patch} onCancel=${cancel} />`}
+    ${editing && isPatched && html`<${PatchEditor} mode=${settings.mode} onSave=${apply} onCancel=${cancel} />`}
     ${editing && !isPatched && html`<${ValueEditor} object=${object} onSave=${save} onCancel=${cancel} />`}
     ${settings.backing && html`<${Backed} id=${id} backing=${settings.backing} />`}
     ${!editing && !settings.backing &&

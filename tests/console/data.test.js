@@ -119,4 +119,39 @@ describe('the data page', () => {
     },
     { failures: /500/ },
   );
+
+  const addKey = (page) => page.getByRole('link', { name: 'Add a key' }).click();
+
+  test('a key is added to every kind of bucket', async (page) => {
+    const key = '<u>a/b &c';
+    for (const setting of ['mode=siblings', 'mode=lww', 'mode=linearizable', 'role=cache', 'mode=counter']) {
+      const bucket = setting.replace('=', '-');
+      const [field, text, action] = bucket === 'mode-counter' ? ['Change, as JSON', '{"increment": 7}', 'Apply'] : ['Value', '7', 'Save'];
+      await cluster.run('bucket', 'set', bucket, setting);
+      await visit(page, { bucket });
+      await see(page.getByRole('heading'), bucket);
+      await addKey(page);
+      await fill(page, 'Name', key);
+      await fill(page, field, text);
+      await click(page, action);
+      await see(labelled(page, 'Siblings'), /^7$/);
+      if (bucket !== 'role-cache') await see(labelled(page, 'Keys'), key);
+      assert.equal(await stored(`${bucket}/${encodeURIComponent(key)}`), '7');
+    }
+  });
+
+  test('adding a key needs a new name, and its draft is guarded', async (page) => {
+    await cluster.put('taken', 'k', 'old');
+    await visit(page, { bucket: 'taken' });
+    await addKey(page);
+    await click(page, 'Save');
+    await see(page.getByRole('alert'), 'Give the key a name');
+    await fill(page, 'Name', 'k');
+    await click(page, 'Save');
+    await see(page.getByRole('alert'), 'k exists');
+    await click(page, 'Cancel');
+    await confirm(page, 'Discard');
+    await see(page, 'Choose a key');
+    assert.equal(await stored('taken/k'), 'old');
+  });
 });

@@ -47,6 +47,7 @@ const FILES: &[(&str, &[u8])] = embed![
     "parts/key.js",
     "parts/layout-change.js",
     "parts/lesson.js",
+    "parts/new-key.js",
     "parts/nodes.js",
     "parts/replicas.js",
     "parts/request-form.js",
