@@ -35,7 +35,7 @@ describe('the request rates', () => {
     }
   };
 
-  for (const setting of ['mode=siblings', 'mode=lww', 'mode=linearizable', 'mode=counter']) {
+  for (const setting of ['mode=siblings', 'mode=lww', 'mode=linearizable', 'mode=counter', 'role=cache']) {
     it(`count HTTP requests to a bucket with ${setting}`, async () => {
       const bucket = setting.replace('=', '-');
       const path = `/v1/kv/${bucket}/k`;
@@ -47,7 +47,7 @@ describe('the request rates', () => {
     });
   }
 
-  for (const [database, setting] of ['mode=linearizable'].entries()) {
+  for (const [database, setting] of ['mode=linearizable', 'role=cache'].entries()) {
     it(`count Redis commands on a bucket with ${setting}`, async () => {
       await cluster.run('bucket', 'set', `redis${database}`, setting);
       await assertCounted('writes', redis(database, 'SET k v', '+OK'));
