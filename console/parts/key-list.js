@@ -12,8 +12,7 @@ const TYPING_PAUSE_MS = 200;
 
 /** The list is loaded again whenever `changes` rises. */
 export function KeyList({ settings: { bucket, role, backing }, prefix = '', cursor, selected, selection, changes }) {
-  const isCache = role === 'cache';
-  const load = () => (isCache ? null : listKeys(bucket, { prefix, cursor, limit: PAGE_KEYS }));
+  const load = () => listKeys(bucket, { prefix, cursor, limit: PAGE_KEYS });
   const page = useResource(load, [bucket, prefix, cursor], { refreshOn: [changes] });
   const [typed, setTyped] = useState(prefix);
   useEffect(() => setTyped(prefix), [prefix]);
@@ -43,13 +42,12 @@ export function KeyList({ settings: { bucket, role, backing }, prefix = '', curs
     </div>`}
   `;
   return html`<form class="fields" onSubmit=${submitting(open)}>
-      <${TextField} label=${isCache ? 'Key' : 'Key or prefix'} value=${typed} onValue=${setTyped} /><button>Open</button>
+      <${TextField} label="Key or prefix" value=${typed} onValue=${setTyped} /><button>Open</button>
     </form>
     ${!backing && html`<a href=${here({ cursor, add: 1 })}>Add a key</a>`}
-    ${isCache ? html`<${CacheNote} backing=${backing} />` : html`<${Loaded} resource=${page}>${list}<//>`}`;
+    ${role === 'cache' &&
+    html`<p class="muted">
+      These keys are cached in this region. ${backing && html`<a href=${link('data', { bucket: backing })}>Browse all of ${backing}</a>`}
+    </p>`}
+    <${Loaded} resource=${page}>${list}<//>`;
 }
-
-const CacheNote = ({ backing }) =>
-  html`<${Empty} title="A cache does not list its keys">
-    Type a key and choose Open${backing && html`, or browse <a href=${link('data', { bucket: backing })}>${backing}</a>`}.
-  <//>`;

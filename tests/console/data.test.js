@@ -135,7 +135,7 @@ describe('the data page', () => {
       await fill(page, field, text);
       await click(page, action);
       await see(labelled(page, 'Siblings'), /^7$/);
-      if (bucket !== 'role-cache') await see(labelled(page, 'Keys'), key);
+      await see(labelled(page, 'Keys'), key);
       assert.equal(await stored(`${bucket}/${encodeURIComponent(key)}`), '7');
     }
   });
@@ -153,5 +153,17 @@ describe('the data page', () => {
     await confirm(page, 'Discard');
     await see(page, 'Choose a key');
     assert.equal(await stored('taken/k'), 'old');
+  });
+
+  test('a cache lists its keys by prefix and by page', async (page) => {
+    await cluster.run('bucket', 'set', 'hot', 'role=cache');
+    await Promise.all(Array.from({ length: 60 }, (_, n) => cluster.put('hot', `k${100 + n}`, `v${n}`)));
+    await visit(page, { bucket: 'hot' });
+    await page.getByRole('link', { name: 'Next page' }).click();
+    await page.getByRole('link', { name: 'k159' }).click();
+    await see(labelled(page, 'Siblings'), 'v59');
+    await fill(page, 'Key or prefix', 'k12');
+    await see(labelled(page, 'Keys'), 'k120');
+    assert.equal(await labelled(page, 'Keys').getByRole('link').count(), 10);
   });
 });

@@ -120,7 +120,6 @@ describe('three nodes', () => {
       await confirm(page, 'Overwrite');
       await see(labelled(page, 'Siblings'), 'mine');
     }
-    await see(page, 'A cache does not list its keys');
   });
 
   test('an edit after reading again keeps the new value, and a merge the longest TTL and all metadata', async (page) => {
