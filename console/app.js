@@ -2,7 +2,9 @@
 
 import { getAccess, session } from './lib/api.js';
 import { POLL_MS, useCluster } from './lib/cluster.js';
+import { mayDiscard, mayNavigate } from './lib/draft.js';
 import { time } from './lib/format.js';
+import { useLabHistory } from './lib/lab-history.js';
 import { useResource } from './lib/resource.js';
 import { link, useRoute } from './lib/route.js';
 import { html, render, useEffect, useRef, useState } from './lib/ui.js';
@@ -28,7 +30,7 @@ function App() {
     session.setToken(token);
     setHasToken(session.hasToken());
   };
-  return html`<${Loaded} resource=${access}>
+  return html`<${Loaded} resource=${access.data ? { data: access.data } : access}>
     ${(rules) =>
       rules.needs_token && !hasToken
         ? html`<${TokenForm} onToken=${setToken} />`
@@ -37,10 +39,14 @@ function App() {
 }
 
 function Console({ access, isOffline, signOut }) {
-  const route = useRoute();
+  const route = useRoute(mayNavigate);
   const cluster = useCluster();
   const status = cluster.status.data;
   const current = PAGES.find((page) => page.name === route.page) ?? PAGES[0];
+  const labHistory = useLabHistory();
+  // The navigation returns to each page's last selection.
+  const selections = useRef({ quorum: { bucket: labHistory.lesson.bucket, key: labHistory.lesson.key } }).current;
+  selections[current.name] = route.params;
   const main = useRef();
   useEffect(() => {
     document.title = [current.title, status?.node, 'Quorate'].filter(Boolean).join(' · ');
@@ -52,13 +58,14 @@ function Console({ access, isOffline, signOut }) {
       <a class="brand" href=${link('overview')}><img src="icon.svg" alt="" />Quorate</a>
       <nav aria-label="Pages">
         ${PAGES.map(
-          (page) => html`<a href=${link(page.name)} aria-current=${page === current && 'page'}>${page.title}</a>`,
+          (page) =>
+            html`<a href=${link(page.name, selections[page.name])} aria-current=${page === current && 'page'}>${page.title}</a>`,
         )}
       </nav>
       <div class="row">
         ${status && html`<span class="muted">Connected to <b>${status.node}</b></span>`}
         ${(status || isOffline) && html`<${State} name=${isOffline ? 'unreachable' : status.health} />`}
-        ${signOut && html`<button class="small" onClick=${signOut}>Forget token</button>`}
+        ${signOut && html`<button class="small" onClick=${async () => (await mayDiscard()) && signOut()}>Forget token</button>`}
       </div>
     </header>
     <main ref=${main} tabindex="-1">
@@ -68,7 +75,7 @@ function Console({ access, isOffline, signOut }) {
         trying. Other nodes serve the same console on their admin ports.
       <//>`}
       <div class="stack ${isOffline ? 'outdated' : ''}">
-        <${current.Page} params=${route.params} cluster=${cluster} access=${access} />
+        <${current.Page} params=${route.params} ...${{ cluster, access, labHistory }} />
       </div>
     </main>
     <${Confirmation} />

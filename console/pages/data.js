@@ -9,6 +9,8 @@ import { html, submitting, useState } from '../lib/ui.js';
 import { Card, Empty, Loaded, NoData, TextField } from '../parts/basics.js';
 import { KeyList } from '../parts/key-list.js';
 import { Key } from '../parts/key.js';
+import { NewKey } from '../parts/new-key.js';
+import { Settings } from '../parts/settings.js';
 
 const kind = ({ role, mode }) => (role === 'cache' ? 'cache' : mode);
 
@@ -49,7 +51,8 @@ function Buckets({ selected, changes }) {
 }
 
 function Bucket({ params, cluster, changes, onChange }) {
-  const { bucket, prefix, cursor, key } = params;
+  const { bucket, prefix, cursor, ...selection } = params;
+  const { key } = selection;
   const settings = useResource(() => getBucket(bucket), []);
   const key_b64 = key ? toBase64(key) : params.key_b64;
   const label = key ?? escapeBytes(key_b64 ?? '');
@@ -59,9 +62,12 @@ function Bucket({ params, cluster, changes, onChange }) {
       ? html`<${Key} key=${key_b64} id=${{ bucket, key_b64 }} settings=${data} ...${{ label, cluster, onChange }} />`
       : html`<div class="card"><${Empty} title="Choose a key">Then see its value, its siblings and each replica's copy.<//></div>`;
   return html`<${Card} title=${bucket} aside=${settings.data && describe(settings.data)}>
+      ${settings.data && html`<${Settings} settings=${settings.data} />`}
       <${Loaded} resource=${settings}>
-        ${(data) => html`<${KeyList} settings=${data} selected=${key_b64} ...${{ prefix, cursor, changes }} />`}
+        ${(data) => html`<${KeyList} settings=${data} selected=${key_b64} ...${{ prefix, cursor, selection, changes }} />`}
       <//>
     <//>
-    <div class="stack detail">${settings.data && detail(settings.data)}</div>`;
+    <div class="stack detail">
+      ${settings.data && (params.add ? html`<${NewKey} settings=${settings.data} onChange=${onChange} />` : detail(settings.data))}
+    </div>`;
 }

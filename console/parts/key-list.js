@@ -11,9 +11,8 @@ const PAGE_KEYS = 50;
 const TYPING_PAUSE_MS = 200;
 
 /** The list is loaded again whenever `changes` rises. */
-export function KeyList({ settings: { bucket, role, backing }, prefix = '', cursor, selected, changes }) {
-  const isCache = role === 'cache';
-  const load = () => (isCache ? null : listKeys(bucket, { prefix, cursor, limit: PAGE_KEYS }));
+export function KeyList({ settings: { bucket, role, backing }, prefix = '', cursor, selected, selection, changes }) {
+  const load = () => listKeys(bucket, { prefix, cursor, limit: PAGE_KEYS });
   const page = useResource(load, [bucket, prefix, cursor], { refreshOn: [changes] });
   const [typed, setTyped] = useState(prefix);
   useEffect(() => setTyped(prefix), [prefix]);
@@ -35,20 +34,20 @@ export function KeyList({ settings: { bucket, role, backing }, prefix = '', curs
     ${gaps.length > 0 && html`<${Notice} tone="warn" title="Keys may be missing">The replicas of some partitions did not respond.<//>`}
     ${keys.length > 0
       ? html`<ul class="list keys" aria-label="Keys">${keys.map(item)}</ul>`
-      : html`<${Empty} title="No keys">To create one, type its name and choose Open.<//>`}
+      : html`<${Empty} title="No keys" />`}
     ${(cursor || next) &&
     html`<div class="row spread">
-      <span>${cursor && html`<a href=${here()}>First page</a>`}</span>
-      ${next && html`<a href=${here({ cursor: next })}>Next page</a>`}
+      <span>${cursor && html`<a href=${here(selection)}>First page</a>`}</span>
+      ${next && html`<a href=${here({ ...selection, cursor: next })}>Next page</a>`}
     </div>`}
   `;
   return html`<form class="fields" onSubmit=${submitting(open)}>
-      <${TextField} label=${isCache ? 'Key' : 'Key or prefix'} value=${typed} onValue=${setTyped} /><button>Open</button>
+      <${TextField} label="Key or prefix" value=${typed} onValue=${setTyped} /><button>Open</button>
     </form>
-    ${isCache ? html`<${CacheNote} backing=${backing} />` : html`<${Loaded} resource=${page}>${list}<//>`}`;
+    ${!backing && html`<a href=${here({ cursor, add: 1 })}>Add a key</a>`}
+    ${role === 'cache' &&
+    html`<p class="muted">
+      These keys are cached in this region. ${backing && html`<a href=${link('data', { bucket: backing })}>Browse all of ${backing}</a>`}
+    </p>`}
+    <${Loaded} resource=${page}>${list}<//>`;
 }
-
-const CacheNote = ({ backing }) =>
-  html`<${Empty} title="A cache does not list its keys">
-    Type a key and choose Open${backing && html`, or browse <a href=${link('data', { bucket: backing })}>${backing}</a>`}.
-  <//>`;

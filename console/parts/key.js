@@ -2,7 +2,7 @@
 
 import { POLL_MS } from '../lib/cluster.js';
 import { count } from '../lib/format.js';
-import { PATCH_EXAMPLES, getReplicas, replace, sendObject } from '../lib/objects.js';
+import { PATCH_EXAMPLES, getReplicas, patch, replace, sendObject } from '../lib/objects.js';
 import { useAction, useResource } from '../lib/resource.js';
 import { link } from '../lib/route.js';
 import { html, useState } from '../lib/ui.js';
@@ -10,7 +10,7 @@ import { Card, Empty, Failure, Loaded, Notice } from './basics.js';
 import { confirm } from './confirm.js';
 import { PatchEditor, ValueEditor, putOf } from './editor.js';
 import { Replicas } from './replicas.js';
-import { Value, ValueFacts } from './value.js';
+import { FormattedValue, ValueFacts } from './value.js';
 
 export function Key({ id, label, settings, cluster, onChange }) {
   const hasReplicas = settings.role !== 'cache';
@@ -24,9 +24,9 @@ export function Key({ id, label, settings, cluster, onChange }) {
   };
   return html`
     <${Card} title=${html`<code class="key">${label}</code>`} aside=${html`<button class="small" onClick=${reload}>Read again</button>`}>
-      <${Loaded} resource=${read}>
-        ${(object) => html`<${Versions} ...${{ id, label, settings, object }} onChange=${changed} />`}
-      <//>
+      ${read.data
+        ? html`<${Failure} error=${read.error} /><${Versions} ...${{ id, label, settings }} object=${read.data} onChange=${changed} />`
+        : html`<${Loaded} resource=${read} />`}
     <//>
     ${hasReplicas &&
     html`<${Card} title="Replicas" aside="Updated continuously, without read repair">
@@ -58,19 +58,17 @@ function Versions({ id, label, settings, object, onChange }) {
     const question = siblings.length > 0 && { title: `${verb} this key?`, text, action: verb };
     return change(question, () => replace(id, settings, object, operation));
   };
-  const patch = (body, idempotencyKey) => {
+  const apply = (body, idempotencyKey) => {
     const question = { title: 'Apply this change?', text: `${body} is applied to ${label}.`, action: 'Apply' };
-    const context = object.context && { 'Quorate-Context': object.context };
-    const headers = { 'Content-Type': 'application/json', 'Idempotency-Key': idempotencyKey, ...context };
-    return change(question, () => sendObject('PATCH', id, { body, headers }));
+    return change(question, () => patch(id, object, body, idempotencyKey));
   };
   const save = (operation) => write(siblings.length > 1 ? 'Resolve' : 'Overwrite', operation);
   const keep = (sibling) => write('Resolve', sibling.deleted ? { op: 'delete' } : putOf(sibling));
 
   const version = (sibling) =>
     html`<li class="stack">
-      <${Value} sibling=${sibling} /><${ValueFacts} sibling=${sibling} />
-      ${siblings.length > 1 && html`<div><button onClick=${() => keep(sibling)}>Keep this one</button></div>`}
+      <${FormattedValue} sibling=${sibling} /><${ValueFacts} sibling=${sibling} />
+      ${siblings.length > 1 && !editing && html`<div><button onClick=${() => keep(sibling)}>Keep this one</button></div>`}
     </li>`;
   const cancel = () => setEditing(false);
   return html`
@@ -81,7 +79,7 @@ function Versions({ id, label, settings, object, onChange }) {
     <//>`}
     ${siblings.length > 0 && html`<ul class="siblings" aria-label="Siblings">${siblings.map(version)}</ul>`}
     <${Failure} error=${action.error} />
-    ${editing && isPatched && html`<${PatchEditor} mode=${settings.mode} onSave=${patch} onCancel=${cancel} />`}
+    ${editing && isPatched && html`<${PatchEditor} mode=${settings.mode} onSave=${apply} onCancel=${cancel} />`}
     ${editing && !isPatched && html`<${ValueEditor} object=${object} onSave=${save} onCancel=${cancel} />`}
     ${settings.backing && html`<${Backed} id=${id} backing=${settings.backing} />`}
     ${!editing && !settings.backing &&

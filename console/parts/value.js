@@ -1,8 +1,10 @@
 // One sibling: its value, always as text, and its timestamps.
 
 import { bytes, dateTime, duration } from '../lib/format.js';
+import { indent } from '../lib/json.js';
 import { escapeBytes } from '../lib/objects.js';
-import { html, useEffect, useState } from '../lib/ui.js';
+import { html, useEffect, useMemo, useState } from '../lib/ui.js';
+import { Checkbox, Facts } from './basics.js';
 
 /** A multiple of four, so that base64 can be cut there. */
 const MAX_SHOWN_CHARS = 20_000;
@@ -18,6 +20,13 @@ export function Value({ sibling }) {
   return html`<pre class="value">${sibling.value === undefined ? escapeBytes(start) : start}${isCut && '…'}</pre>`;
 }
 
+export function FormattedValue({ sibling }) {
+  const [isOn, setOn] = useState(true);
+  const value = useMemo(() => indent(sibling.value), [sibling.value]);
+  return html`<${Value} sibling=${isOn ? { ...sibling, value } : sibling} />
+    ${value !== sibling.value && html`<${Checkbox} label="Format JSON" checked=${isOn} onValue=${setOn} />`}`;
+}
+
 export function ValueFacts({ sibling }) {
   const facts = [
     ['Written', dateTime(sibling.written_at)],
@@ -26,9 +35,7 @@ export function ValueFacts({ sibling }) {
     ['Type', sibling.content_type],
     ...Object.entries(sibling.meta).map(([name, text]) => [`Meta ${name}`, text]),
   ];
-  return html`<dl class="facts">
-    ${facts.map(([name, fact]) => fact && html`<div><dt>${name}</dt><dd>${fact}</dd></div>`)}
-  </dl>`;
+  return html`<${Facts} facts=${facts} />`;
 }
 
 export function Countdown({ until }) {

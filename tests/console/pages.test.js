@@ -120,7 +120,6 @@ describe('three nodes', () => {
       await confirm(page, 'Overwrite');
       await see(labelled(page, 'Siblings'), 'mine');
     }
-    await see(page, 'A cache does not list its keys');
   });
 
   test('an edit after reading again keeps the new value, and a merge the longest TTL and all metadata', async (page) => {
@@ -164,7 +163,7 @@ describe('three nodes', () => {
       await fill(page, 'Change, as JSON', change);
       await click(page, 'Apply');
       await confirm(page, 'Apply');
-      const shown = () => page.locator('.value').allInnerTexts();
+      const shown = async () => (await page.locator('.value').allInnerTexts()).map((text) => text.replace(/\s/g, ''));
       await eventually(`the key and its replicas show ${expected}`, async () => `${await shown()}` === `${Array(4).fill(expected)}`);
     }
     await click(page, 'Delete');
@@ -230,7 +229,7 @@ describe('three nodes', () => {
     await see(labelled(page, 'n3'), /Down for/);
     await see(page, '2 of 3 nodes up');
     await see(page.locator('.warnings li', { hasText: /n3 at \S+ is down/ }), 'Start the node');
-  });
+  }, { failures: /503/ });
 
   test(
     'the page reports that its own node is unreachable, and recovers',

@@ -1,0 +1,169 @@
+// The data page on one node.
+
+import assert from 'node:assert/strict';
+import { after, before, describe } from 'node:test';
+import { browserTests, click, confirm, fill, goTo, labelled, open, see } from './browser.js';
+import { Cluster } from './nodes.js';
+
+describe('the data page', () => {
+  const cluster = new Cluster();
+  before(() => cluster.start(1, '--enable-faults', '--set=cluster.partitions=64'));
+  after(() => cluster.stop());
+  const test = browserTests();
+  const visit = (page, params) => open(page, cluster.admin(), 'data', params);
+  const stored = async (path) => (await cluster.send('GET', `/v1/kv/${path}`)).text();
+
+  test('JSON is shown indented with its exact numbers and keys, or as stored', async (page) => {
+    const text = '{"id":9007199254740993,"id":"<u>"}';
+    await cluster.put('json', 'shown', text);
+    await visit(page, { bucket: 'json', key: 'shown' });
+    const value = labelled(page, 'Siblings').locator('.value');
+    assert.equal(await value.textContent(), '{\n  "id": 9007199254740993,\n  "id": "<u>"\n}');
+    await labelled(page, 'Format JSON').uncheck();
+    assert.equal(await value.textContent(), text);
+  });
+
+  test('an edit changes only the bytes that were edited', async (page) => {
+    const texts = {
+      compact: String.raw`{"id":9007199254740993,"a":1.10,"a":"\u0041 b","drink":"tea"}`,
+      spaced: '{ "id" :\t9007199254740993, "drink": "tea" }\n',
+      windows: '{\r\n "drink": "tea"\r\n}\r\n',
+      mixed: 'a\r\nb\nc\r',
+    };
+    for (const [key, text] of Object.entries(texts)) {
+      await cluster.put('json', key, text);
+      await visit(page, { bucket: 'json', key });
+      await see(page.locator('.detail h2'), key);
+      await click(page, 'Edit');
+      const shown = await labelled(page, 'Value').inputValue();
+      if (key === 'compact') assert.match(shown, /^\{\n {2}"id": 9007199254740993,\n/);
+      await fill(page, 'Value', shown.replace('tea', 'milk'));
+      await click(page, 'Save');
+      await confirm(page, 'Overwrite');
+      await page.getByRole('button', { name: 'Edit' }).waitFor();
+      assert.equal(await stored(`json/${key}`), text.replace('tea', 'milk'));
+    }
+  });
+
+  test('a bucket shows its settings, and a cache its source', async (page) => {
+    await cluster.run('bucket', 'set', 'tuned', 'mode=lww', 'ttl=1h', 'max_siblings=7');
+    await cluster.run('bucket', 'set', 'front', 'role=cache', 'backing=tuned');
+    for (const [bucket, expected] of [
+      ['tuned', { mode: 'lww', ttl: '1h', max_siblings: '7', r: 'quorum (default)', changes: 'false' }],
+      ['front', { role: 'cache', backing: 'tuned' }],
+    ]) {
+      await visit(page, { bucket });
+      await see(page.getByRole('heading'), bucket);
+      await page.getByText('Settings', { exact: true }).click();
+      for (const [name, value] of Object.entries(expected)) {
+        assert.equal(await page.locator(`dt:text-is("${name}") + dd`).innerText(), value);
+      }
+    }
+  });
+
+  async function startDraft(page, bucket) {
+    for (const key of ['a', 'b']) await cluster.put(bucket, key, key);
+    await visit(page, { bucket });
+    await labelled(page, 'Keys').getByRole('link', { name: 'a' }).click();
+    await click(page, 'Edit');
+    await fill(page, 'Value', 'draft');
+  }
+
+  test('every way out of a draft asks first, and declining keeps the draft and the address', async (page) => {
+    await cluster.put('elsewhere', 'k', 'v');
+    await startDraft(page, 'drafts');
+    const address = page.url();
+    const otherKey = () => labelled(page, 'Keys').getByRole('link', { name: 'b' }).click();
+    for (const leave of [
+      otherKey,
+      () => page.getByRole('link', { name: 'elsewhere' }).click(),
+      () => goTo(page, 'Ring'),
+      () => page.evaluate(() => history.back()),
+      () => click(page, 'Cancel'),
+    ]) {
+      await leave();
+      await see(page.getByRole('dialog'), 'Discard your draft?');
+      await confirm(page, 'Cancel');
+      await page.waitForURL(address);
+      assert.equal(await labelled(page, 'Value').inputValue(), 'draft');
+    }
+    const prompt = page.waitForEvent('dialog').then((dialog) => dialog.dismiss().then(() => dialog.type()));
+    await page.evaluate(() => location.reload());
+    assert.equal(await prompt, 'beforeunload');
+    assert.equal(await labelled(page, 'Value').inputValue(), 'draft');
+
+    await otherKey();
+    await confirm(page, 'Discard');
+    await see(page.locator('.detail h2 code'), 'b');
+    // Neither a discarded draft nor an untouched editor is worth a question.
+    await click(page, 'Edit');
+    await goTo(page, 'Ring');
+    await see(page, 'Partitions per node');
+    assert.equal(await stored('drafts/a'), 'a');
+  });
+
+  test(
+    'a draft survives filtering the keys and a failed read, and saving ends it',
+    async (page) => {
+      await startDraft(page, 'kept');
+      await fill(page, 'Key or prefix', 'b');
+      await labelled(page, 'Keys').getByRole('link', { name: 'a' }).waitFor({ state: 'detached' });
+      await page.route(/\/v1\/kv\/kept/, (route) => route.fulfill({ status: 500 }), { times: 1 });
+      await click(page, 'Read again');
+      await see(page.getByRole('alert'), 'HTTP 500');
+      await click(page, 'Save');
+      await confirm(page, 'Overwrite');
+      await see(labelled(page, 'Siblings'), 'draft');
+      await goTo(page, 'Ring');
+      await see(page, 'Partitions per node');
+    },
+    { failures: /500/ },
+  );
+
+  const addKey = (page) => page.getByRole('link', { name: 'Add a key' }).click();
+
+  test('a key is added to every kind of bucket', async (page) => {
+    const key = '<u>a/b &c';
+    for (const setting of ['mode=siblings', 'mode=lww', 'mode=linearizable', 'role=cache', 'mode=counter']) {
+      const bucket = setting.replace('=', '-');
+      const [field, text, action] = bucket === 'mode-counter' ? ['Change, as JSON', '{"increment": 7}', 'Apply'] : ['Value', '7', 'Save'];
+      await cluster.run('bucket', 'set', bucket, setting);
+      await visit(page, { bucket });
+      await see(page.getByRole('heading'), bucket);
+      await addKey(page);
+      await fill(page, 'Name', key);
+      await fill(page, field, text);
+      await click(page, action);
+      await see(labelled(page, 'Siblings'), /^7$/);
+      await see(labelled(page, 'Keys'), key);
+      assert.equal(await stored(`${bucket}/${encodeURIComponent(key)}`), '7');
+    }
+  });
+
+  test('adding a key needs a new name, and its draft is guarded', async (page) => {
+    await cluster.put('taken', 'k', 'old');
+    await visit(page, { bucket: 'taken' });
+    await addKey(page);
+    await click(page, 'Save');
+    await see(page.getByRole('alert'), 'Give the key a name');
+    await fill(page, 'Name', 'k');
+    await click(page, 'Save');
+    await see(page.getByRole('alert'), 'k exists');
+    await click(page, 'Cancel');
+    await confirm(page, 'Discard');
+    await see(page, 'Choose a key');
+    assert.equal(await stored('taken/k'), 'old');
+  });
+
+  test('a cache lists its keys by prefix and by page', async (page) => {
+    await cluster.run('bucket', 'set', 'hot', 'role=cache');
+    await Promise.all(Array.from({ length: 60 }, (_, n) => cluster.put('hot', `k${100 + n}`, `v${n}`)));
+    await visit(page, { bucket: 'hot' });
+    await page.getByRole('link', { name: 'Next page' }).click();
+    await page.getByRole('link', { name: 'k159' }).click();
+    await see(labelled(page, 'Siblings'), 'v59');
+    await fill(page, 'Key or prefix', 'k12');
+    await see(labelled(page, 'Keys'), 'k120');
+    assert.equal(await labelled(page, 'Keys').getByRole('link').count(), 10);
+  });
+});
