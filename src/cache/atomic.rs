@@ -11,10 +11,12 @@ use bytes::Bytes;
 use super::catalog::{CacheBucket, Source, Target};
 use super::entry::record_of;
 use super::invalidate::{Delivery, Required, owner_wait};
+use super::revalidate::REVALIDATION_WAIT;
 use super::state::Cache;
 use super::table::MAX_REQUESTS;
 use super::write::NO_REQUEST;
 use crate::atomic::{Action, Applied, Change, Entry, Operation, Version};
+use crate::env::compute::compute;
 use crate::kv::atomic::not_atomic_error;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, Value};
 use crate::peers::{Caller, ExtensionError, Rank};
@@ -134,12 +136,15 @@ impl Cache {
         deadline: Mono,
     ) -> Result<Applied, Error> {
         let required = Required::new(target, &self.region, level)?;
-        self.revalidate(target, deadline).await;
+        // This leaves time for the delivery, and for the way back over a slow link.
+        self.revalidate(target, deadline, REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 8)).await;
         let now = self.env.clock.now();
         if now >= deadline {
             return Err(Error::refused(ErrorCode::WriteTimeout, "timed out comparing the key with its other owners"));
         }
-        let (applied, delivery) = self.execute(target, operation, deadline.since(now))?;
+        let stored = || self.table.peek(target).and_then(|entry| entry_of(&entry.record));
+        let is_heavy = matches!(operation.action, Action::Redis(_)) && operation.is_heavy(stored().as_ref());
+        let (applied, delivery) = compute(is_heavy, || self.execute(target, operation, deadline.since(now))).await?;
         if let Some(mut delivery) = delivery {
             self.confirm(target, &mut delivery, &required, (now + owner_wait(deadline.since(now)), deadline)).await?;
         }

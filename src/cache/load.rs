@@ -58,7 +58,7 @@ impl Cache {
         let has_source = target.bucket.source != Source::Callers;
         loop {
             if target.bucket.backing().is_none() {
-                self.revalidate(target, deadline).await;
+                self.revalidate(target, deadline, REVALIDATION_WAIT).await;
                 // Contact may have changed again, and a suspect entry must not be mistaken for a miss.
                 let now = self.env.clock.now();
                 if now < deadline && self.table.peek(target).is_some() && self.table.needs_peers(target, now) {

@@ -85,7 +85,7 @@ impl Cache {
         let deadline = self.env.clock.now() + if lease.is_some() { timeout / 3 } else { timeout };
         if target.bucket.backing().is_none() && self.table.peek(target).is_some() {
             // This node may be the only owner that kept a put.
-            self.revalidate(target, deadline).await;
+            self.revalidate(target, deadline, REVALIDATION_WAIT).await;
             let entry = self.table.get(&target.bucket, target.key.as_bytes(), self.env.clock.now());
             if let Some(entry) = entry.filter(|entry| entry.is_fresh(self.env.clock.now())) {
                 return (self.me, Ok(Found::new(LookupOutcome::Hit, entry)));

@@ -80,8 +80,8 @@ impl Cache {
     }
 
     /// Fetches a missing entry from the other owners, or checks a suspect one. Unreachable nodes are ignored, because the
-    /// entry becomes suspect again when they return.
-    pub(super) async fn revalidate(&self, target: &Target, deadline: Mono) {
+    /// entry becomes suspect again when they return. Each of the two steps waits for at most `max_wait`.
+    pub(super) async fn revalidate(&self, target: &Target, deadline: Mono, max_wait: Duration) {
         if !self.table.needs_peers(target, self.env.clock.now()) {
             return;
         }
@@ -91,7 +91,7 @@ impl Cache {
             return;
         }
         if self.table.peek(target).is_none() && !self.env.buggify.breaks(bugs::CACHE_MISS_SKIPS_OWNERS) {
-            let wait = REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 2);
+            let wait = max_wait.min(deadline.since(self.env.clock.now()) / 2);
             let owners: Vec<_> = self.local_owners(target).filter(|owner| self.is_awaited(*owner)).collect();
             let mut probed = self.probe(target, owners, 0, wait).await;
             // It is still suspect, because its holder may have missed a write.
@@ -105,7 +105,7 @@ impl Cache {
         let (nodes, skipped): (BTreeSet<_>, BTreeSet<_>) = nodes.partition(|node| self.is_awaited(*node));
         // Not cut short by the deadline: readers with short timeouts would then never reach a distant region.
         let Probed { mut records, written, watermarks, is_incomplete, .. } =
-            self.probe(target, nodes, version, REVALIDATION_WAIT).await;
+            self.probe(target, nodes, version, max_wait).await;
         let is_incomplete = is_incomplete || !skipped.is_empty();
         let newest = records.last().map_or(version, |(_, newest)| newest.version.max(version));
         let holders = records.iter().filter(|(_, record)| record.version == newest);
