@@ -27,14 +27,20 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs the command that the process was started with.
 #[must_use]
 pub fn main() -> ExitCode {
-    let width = help::line_width(OutputStyle::stdout().width());
-    let mut matches = group_commands(help::fit_to_width(Cli::command(), width), width).get_matches();
-    let cli = Cli::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.exit());
+    let is_supervisor = std::env::args_os().next().is_some_and(|name| name == commands::SUPERVISOR);
+    let cli = (!is_supervisor).then(parse_arguments);
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return Failure::new(Exit::Failed, format!("cannot start threads: {error}"), "").report(),
     };
+    let Some(cli) = cli else { return runtime.block_on(commands::supervise(std::env::args_os().skip(1).collect())) };
     let ended = runtime.block_on(cli.run());
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     log_queue::finish(ended)
+}
+
+fn parse_arguments() -> Cli {
+    let width = help::line_width(OutputStyle::stdout().width());
+    let mut matches = group_commands(help::fit_to_width(Cli::command(), width), width).get_matches();
+    Cli::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.exit())
 }

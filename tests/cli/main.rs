@@ -18,6 +18,8 @@ mod import_detection;
 mod lab;
 mod layouts;
 mod linearizable;
+#[cfg(target_os = "linux")]
+mod lock;
 mod manual;
 mod mergeable;
 mod mock_servers;

@@ -18,9 +18,11 @@ impl Signals {
         Ok(Self { terminate, interrupt, hangup: None })
     }
 
-    /// Also listens for SIGHUP, so that an interactive command cleans up when its terminal closes.
+    /// Also listens for SIGHUP, so that an interactive command cleans up when its terminal closes, unless it runs
+    /// under `nohup`.
     pub(crate) fn for_terminal() -> Result<Self, Failure> {
-        Ok(Self { hangup: Some(listen_for(SignalKind::hangup())?), ..Self::for_server()? })
+        let hangup = Some(SignalKind::hangup()).filter(|kind| !is_ignored(*kind));
+        Ok(Self { hangup: hangup.map(listen_for).transpose()?, ..Self::for_server()? })
     }
 
     /// Waits for a shutdown signal and returns its name.
@@ -42,4 +44,18 @@ impl Signals {
 
 pub(crate) fn listen_for(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::new(Exit::Failed, format!("cannot install a signal handler: {error}"), ""))
+}
+
+/// Returns whether this process ignores a signal, as its parent can arrange.
+pub(crate) fn is_ignored(kind: SignalKind) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).map(str::to_owned);
+    let mask = mask.unwrap_or_else(|| ps(&["-o", "sigignore=", "-p", &std::process::id().to_string()]));
+    u64::from_str_radix(mask.trim(), 16).is_ok_and(|mask| mask >> (kind.as_raw_value() - 1) & 1 == 1)
+}
+
+/// Returns the output of `ps`, for systems without `/proc`.
+pub(crate) fn ps(args: &[&str]) -> String {
+    let output = std::process::Command::new("ps").args(args).output();
+    output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }

@@ -1,93 +1,67 @@
-//! The command that runs under a lock, and the signals that stop it.
+//! The command that runs under a lock, as `quorate lock` controls it through its `supervisor`.
 
 use std::ffi::OsString;
-use std::io::IsTerminal;
-use std::process::{ExitStatus, Stdio};
+use std::fs::File;
+use std::io::{self, PipeWriter, Write};
+use std::os::fd::AsRawFd;
+use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Signal, getpgrp};
 use tokio::process::{Child, Command};
-use tokio::signal::unix::SignalKind;
 
-use crate::cli::support::output::{Exit, Failure, warn};
-use crate::cli::support::signals::listen_for;
+use super::descendants;
+use super::supervisor::{Order, Plan, SUPERVISOR};
+use crate::env::Env;
 use crate::kv::Version;
 
 const TOKEN_VARIABLE: &str = "QUORATE_FENCING_TOKEN";
 
-/// A running command.
 pub(super) struct Job {
-    child: Child,
-    /// The command's own process group. It has none if stdin is a terminal, which only the foreground group may read.
-    group: Option<Pid>,
-    watchdog: Option<Child>,
+    supervisor: Child,
+    orders: PipeWriter,
+    /// The controlling terminal. With one, the command shares this process's group, so that job control treats both alike.
+    terminal: Option<File>,
 }
 
 impl Job {
-    pub(super) fn start(words: &[OsString], fencing_token: Version) -> Result<Self, Failure> {
-        let (program, has_group) = (&words[0], !std::io::stdin().is_terminal());
-        if has_group {
-            // Ctrl-Z would stop only this process, and leave the command running without renewals. The handler stays.
-            drop(listen_for(SignalKind::from_raw(Signal::TSTP.as_raw()))?);
-        }
+    /// Starts the supervisor, which starts the command after the first [`Job::run_for`].
+    pub(super) fn start(words: &[OsString], token: Version, grace: Duration, last_grace: Duration) -> io::Result<Self> {
+        let ((reader, orders), terminal) = (io::pipe()?, File::open("/dev/tty").ok());
+        rustix::io::fcntl_setfd(&reader, rustix::io::FdFlags::empty())?;
+        // Renewals must go on if the supervisor is suspended.
+        rustix::io::ioctl_fionbio(&orders, true)?;
+        let group = terminal.as_ref().map_or(0, |_| getpgrp().as_raw_nonzero().get());
+        let plan = serde_json::to_string(&Plan { pipe: reader.as_raw_fd(), group, grace, last_grace })?;
+        // An upgrade may have replaced the file while this process waited for the lock.
+        let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
+        descendants::adopt_orphans();
         let mut command = Command::new(program);
-        command.args(&words[1..]).env(TOKEN_VARIABLE, fencing_token.to_string());
-        if has_group {
-            command.process_group(0);
-        }
-        let child = command.spawn().map_err(|error| {
-            Failure::new(Exit::Failed, format!("cannot run {}: {error}", program.to_string_lossy()), "")
-        })?;
-        let (group, watchdog) = (pid_of(&child).filter(|_| has_group), start_watchdog(&child, has_group));
-        Ok(Self { child, group, watchdog })
+        command.arg0(SUPERVISOR).arg(plan).args(words).env(TOKEN_VARIABLE, token.to_string()).process_group(0);
+        Ok(Self { supervisor: command.spawn()?, orders, terminal })
     }
 
-    pub(super) async fn wait(&mut self) -> Result<ExitStatus, Failure> {
-        let status = self.child.wait().await;
-        // The command's children must not outlive the lock either.
-        self.signal(Signal::KILL);
-        if let Some(watchdog) = &mut self.watchdog {
-            let _ = watchdog.kill().await;
-        }
-        status.map_err(|error| Failure::new(Exit::Failed, format!("cannot wait for the command: {error}"), ""))
+    /// Lets the command run for this long from now.
+    pub(super) fn run_for(&mut self, time: Duration) {
+        self.send(Order::RunFor(time));
     }
 
-    /// Passes on a signal that this process received.
-    pub(super) fn forward(&self, name: &str) {
-        match name {
-            // The terminal has sent it to the command too.
-            "SIGINT" if self.group.is_none() => {}
-            "SIGINT" => self.signal(Signal::INT),
-            "SIGHUP" => self.signal(Signal::HUP),
-            _ => self.signal(Signal::TERM),
+    /// Passes on a signal, unless the terminal has sent it to the command too.
+    pub(super) fn forward(&mut self, signal: Signal) {
+        let is_foreground = |terminal: &File| rustix::termios::tcgetpgrp(terminal) == Ok(getpgrp());
+        if !((signal == Signal::INT || signal == Signal::QUIT) && self.terminal.as_ref().is_some_and(is_foreground)) {
+            self.send(Order::Signal(signal.as_raw()));
         }
     }
 
-    /// Sends a signal, unless the processes have ended.
-    pub(super) fn signal(&self, signal: Signal) {
-        let _ = match (self.group, pid_of(&self.child)) {
-            (Some(group), _) => kill_process_group(group, signal),
-            (None, Some(pid)) => kill_process(pid, signal),
-            (None, None) => Ok(()),
-        };
+    fn send(&mut self, order: Order) {
+        // If the supervisor has ended, `wait` reports that.
+        let _ = self.orders.write_all(format!("{}\n", serde_json::json!(order)).as_bytes());
     }
 
-    pub(super) async fn kill(mut self) {
-        self.signal(Signal::KILL);
-        let _ = self.wait().await;
+    /// Waits until every descendant has ended. Returns the command's exit code, or `None` if the supervisor was killed.
+    pub(super) async fn wait(&mut self, env: &Env) -> Option<i32> {
+        let code = self.supervisor.wait().await.ok().and_then(|status| status.code());
+        descendants::kill_all(env).await;
+        code
     }
-}
-
-fn pid_of(child: &Child) -> Option<Pid> {
-    Pid::from_raw(child.id()?.try_into().ok()?)
-}
-
-/// Starts a shell that kills the command when its stdin closes. Otherwise the command would go on without the lock after
-/// this process is killed.
-fn start_watchdog(child: &Child, has_group: bool) -> Option<Child> {
-    let target = format!("{}{}", if has_group { "-" } else { "" }, child.id()?);
-    let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", r#"read -r line; kill -KILL "$0""#, &target]).process_group(0);
-    let started = shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-    let unguarded = "the command will keep running if `quorate lock` is killed";
-    started.inspect_err(|error| warn("warning:", &format!("cannot start /bin/sh, so {unguarded}: {error}"))).ok()
 }

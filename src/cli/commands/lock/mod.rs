@@ -1,11 +1,13 @@
 //! `quorate lock`: runs a command while it holds a lock.
 
+mod descendants;
 mod job;
+mod relay;
+mod supervisor;
 
 use std::ffi::OsString;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::CommandExt;
 use std::pin::pin;
-use std::process::ExitStatus;
 use std::time::Duration;
 
 use clap::Args;
@@ -17,16 +19,18 @@ use crate::cli::support::args::{ConnectionArgs, ObjectArgs};
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::object_id;
 use crate::cli::support::output::{Exit, Failure, note, warn};
-use crate::cli::support::signals::Signals;
 use crate::env::Env;
 use crate::kv::{BucketHandle, HandleError, LockGuard};
 use crate::types::ObjectId;
 use job::Job;
+use relay::Relay;
+pub(in crate::cli) use supervisor::{SUPERVISOR, supervise};
 
 pub(super) const LOCK: &str = "\
 The bucket must have mode=linearizable. The command finds its fencing token, which is higher than that of every earlier
-holder, in QUORATE_FENCING_TOKEN. If the lock cannot be renewed, the command gets SIGTERM, and SIGKILL before the lock
-expires. So do the processes that it started, unless stdin is a terminal.
+holder, in QUORATE_FENCING_TOKEN. The lock is held until the command and every process that it started have ended.
+Those that outlive the command get SIGTERM, and SIGKILL after --grace. If the lock cannot be renewed, all get SIGTERM,
+and SIGKILL before it expires.
 
 The exit code is the command's, 7 if the lock stayed taken for the time in --wait, or 8 if it was lost.
 
@@ -45,6 +49,9 @@ pub(super) struct LockArgs {
     /// Longest wait for a lock that is taken. Default: no limit.
     #[arg(long, value_name = "TIME", value_parser = config::duration)]
     wait: Option<Duration>,
+    /// Time that the command's other processes get to end after it, while the lock is still held.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = config::duration)]
+    grace: Duration,
     #[command(flatten)]
     reach: ConnectionArgs,
     /// The command and its arguments.
@@ -55,19 +62,19 @@ pub(super) struct LockArgs {
 pub(super) async fn lock(args: LockArgs) -> Result<(), Failure> {
     let (id, env) = (object_id(&args.object)?, Env::real());
     let guard = acquire(&id, &args, &env).await?;
-    let ended = run(&args.command, &guard, &id, &env).await;
+    let ended = run(&args, &guard, &id, &env).await;
     let released = guard.release().await;
-    let status = ended?;
+    let Ended { code, was_interrupted } = ended?;
     match released {
         Ok(()) => {}
         Err(HandleError::LockLost { .. }) => return Err(lost(&id, "before the command ended")),
         Err(error) => warn("warning:", &format!("cannot release {id}, so it may stay taken until it expires: {error}")),
     }
-    // A shell reports death by a signal in the same way.
-    match status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default()) {
-        0 => Ok(()),
-        code => std::process::exit(code),
+    if was_interrupted && code == 128 + Signal::INT.as_raw() {
+        // A shell leaves its loop only if the signal itself ends this process. `exec` removes the handler.
+        let _ = std::process::Command::new("/bin/sh").args(["-c", "kill -INT $$"]).exec();
     }
+    if code == 0 { Ok(()) } else { std::process::exit(code) }
 }
 
 async fn acquire(id: &ObjectId, args: &LockArgs, env: &Env) -> Result<LockGuard, Failure> {
@@ -93,26 +100,51 @@ async fn acquire(id: &ObjectId, args: &LockArgs, env: &Env) -> Result<LockGuard,
     .map_err(failure)
 }
 
-/// Runs the command until it ends, or stops it when the lock is about to be lost.
-async fn run(command: &[OsString], guard: &LockGuard, id: &ObjectId, env: &Env) -> Result<ExitStatus, Failure> {
-    let (mut signals, grace) = (Signals::for_terminal()?, guard.remaining() / 4);
-    if grace.is_zero() {
-        return Err(lost(id, "before the command started"));
-    }
-    let mut job = Job::start(command, guard.fencing_token())?;
-    let mut expiring = pin!(guard.expiring(grace));
+struct Ended {
+    code: i32,
+    /// Whether this process received SIGINT.
+    was_interrupted: bool,
+}
+
+/// Runs the command until it and its descendants have ended, or stops them when the lock is about to be lost.
+async fn run(args: &LockArgs, guard: &LockGuard, id: &ObjectId, env: &Env) -> Result<Ended, Failure> {
+    let (mut signals, margin) = (Relay::listen()?, guard.remaining() / 4);
+    // Half of the margin, so that the processes are gone before the lock expires.
+    let mut job = Job::start(&args.command, guard.fencing_token(), args.grace, margin / 2)
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start {SUPERVISOR}: {error}"), ""))?;
+    let (mut expiring, mut run_until, mut was_interrupted) = (pin!(guard.expiring(margin)), None, false);
     loop {
+        let (now, time) = (env.clock.now(), guard.remaining().saturating_sub(margin));
+        // The supervisor may have stopped the command, even if a late renewal has succeeded since.
+        if time.is_zero() || run_until.is_some_and(|until| until <= now) {
+            break;
+        }
+        job.run_for(time);
+        let until = *run_until.insert(now + time);
         tokio::select! {
             biased;
             () = &mut expiring => break,
-            status = job.wait() => return status,
-            name = signals.next() => job.forward(name),
+            code = job.wait(env) => match code {
+                _ if until <= env.clock.now() => break,
+                Some(code) => return Ok(Ended { code, was_interrupted }),
+                None => return Err(Failure::new(Exit::Failed, format!("{SUPERVISOR} was killed, and so was the command"), "")),
+            },
+            signal = signals.next() => {
+                was_interrupted |= signal == Signal::INT;
+                job.forward(signal);
+            }
+            () = env.clock.sleep((margin / 4).min(time / 2)) => {}
         }
     }
-    job.signal(Signal::TERM);
-    // Half of the time that is left, so that the command is gone before the lock expires.
-    let _ = env.timeout(grace / 2, job.wait()).await;
-    job.kill().await;
+    if run_until.is_none() {
+        return Err(lost(id, "before the command started"));
+    }
+    job.run_for(Duration::ZERO);
+    if env.timeout(margin / 4 * 3, job.wait(env)).await.is_err()
+        && env.timeout(margin, descendants::kill_all(env)).await.is_err()
+    {
+        return Err(lost(id, "while the command ran, and some of its processes cannot be killed"));
+    }
     Err(lost(id, "while the command ran, so the command was stopped"))
 }
 
