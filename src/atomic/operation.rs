@@ -91,6 +91,11 @@ impl Operation {
         matches!(self.action, Action::Read)
     }
 
+    /// Returns whether applying the operation to `current` can take long.
+    pub(crate) fn is_heavy(&self, current: Option<&Entry>) -> bool {
+        matches!(&self.action, Action::Redis(program) if program.is_heavy(current))
+    }
+
     /// Computes the change and the output. `current` is the key's unexpired value, and `version` its version.
     pub(crate) fn apply(
         &self,

@@ -19,6 +19,8 @@ pub(crate) struct Moment {
     pub(crate) now: Wall,
     /// The partition's GC epoch, read after the state was adopted.
     pub(crate) gc_epoch: u64,
+    /// A further lower bound on the upper half of new versions; see [`Version::floor_after_restore`].
+    pub(crate) version_floor: u64,
     /// Time for which the results of requests with an idempotency key are kept.
     pub(crate) idempotency_window: Duration,
 }
@@ -103,7 +105,7 @@ impl Register {
     }
 
     fn replace(&mut self, entry: Option<Entry>, moment: Moment) {
-        (self.entry, self.version) = (entry, self.version.next(moment.gc_epoch));
+        (self.entry, self.version) = (entry, self.version.next(moment.gc_epoch.max(moment.version_floor)));
     }
 
     fn result(&self, output: Result<bytes::Bytes, Rejection>) -> Applied {

@@ -10,6 +10,15 @@ use crate::types::{ClusterId, StoreId};
 
 pub use crate::ring::compat::restored_aliases::*;
 
+/// The bits that mark the ID of a restored cluster.
+const MARK: u128 = 0x5e57_04ed << 64;
+const MARK_MASK: u128 = 0xffff_ffff << 64;
+
+/// Returns whether a cluster was restored from a snapshot.
+pub(crate) const fn is_restored(cluster: ClusterId) -> bool {
+    cluster.bits() & MARK_MASK == MARK
+}
+
 /// The initial layout history and store ids of a restored cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RestoredLayouts {
@@ -61,7 +70,7 @@ pub fn restored(
         half.copy_from_slice(&blake3::keyed_hash(&secret, bytes).as_bytes()[..16]);
         u128::from_be_bytes(half)
     };
-    let cluster = ClusterId::from_bits(id(b"cluster"));
+    let cluster = ClusterId::from_bits(id(b"cluster") & !MARK_MASK | MARK);
     let stores: BTreeMap<StoreId, StoreId> =
         members.iter().map(|member| (member.store, StoreId::from_bits(id(member.store.as_bytes())))).collect();
     members.iter_mut().for_each(|member| member.store = stores[&member.store]);

@@ -2,10 +2,13 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
+
+use super::{Stamp, Wall};
 
 /// The version of a key in a linearizable bucket, which serves as its ETag and as a fencing token.
 ///
-/// It rises with every change, also across deletes, expiry and purges. Its text form has 32 hex digits, and sorts in
+/// It rises with every change, also across deletes, expiry, purges and restores. Its text form has 32 hex digits, and sorts in
 /// the same order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Version(pub(crate) u128);
@@ -21,6 +24,14 @@ impl Version {
     /// removed, so the counter in the lower half may start again.
     pub(crate) fn next(self, gc_epoch: u64) -> Self {
         Self(self.0.max(u128::from(gc_epoch) << 64).saturating_add(1))
+    }
+
+    /// Returns the upper half of the versions that a restored cluster assigns under `ballot`.
+    ///
+    /// The lost cluster may have reached any GC epoch, so only time can order the two. Ballots rise across GC, but not
+    /// across a purge, so each generation of the bucket adds the greatest difference between two clocks.
+    pub(crate) fn floor_after_restore(ballot: Stamp, generation: u64, max_clock_drift: Duration) -> u64 {
+        ballot.0 + Stamp::at(Wall(generation * max_clock_drift.as_millis() as u64)).0
     }
 
     /// Returns the version as a number.

@@ -6,16 +6,18 @@ use std::time::Duration;
 use super::AtomicResult;
 use super::queue::Queued;
 use super::votes::{Candidate, VoteCollector, VoteError};
-use crate::atomic::{Applied, Attempts, Moment, Register};
+use crate::atomic::{Applied, Attempts, Moment, Register, Version};
 use crate::causality::{self, Dot, Object, Payload, Supersedes, VersionVector, decode_object};
 use crate::coordinator::object_route::ObjectRoute;
 use crate::coordinator::state::{Coordinator, time_left};
 use crate::env::bugs;
+use crate::env::compute::compute;
 use crate::gc::Epoch;
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::pacing::Backoff;
 use crate::quorum::{Explain, Level, Requirement};
 use crate::replica::{ClientWriteRequest, Phase, ReplicaError};
+use crate::ring::restored::is_restored;
 use crate::types::{Mono, ObjectId, Stamp};
 
 /// Random delay between rounds, which lets one of two rival proposers finish.
@@ -141,7 +143,7 @@ impl<'a> Batch<'a> {
         if gc_epoch.layout() != located.version() {
             return Err(RoundError::Retry(coordinator.client_error(&ReplicaError::Syncing)));
         }
-        let (proposal, results) = self.execute(&adopted, attempt, gc_epoch)?;
+        let (proposal, results) = self.execute(&located, &adopted, attempt, gc_epoch).await?;
         let sent = self.store_proposal(&located, &requirement, &adopted, proposal, gc_epoch).await;
         let (mut votes, _) = sent.inspect_err(|_| self.attempts.withdraw(attempt))?;
         coordinator.inner.metrics.atomic.proposals.inc();
@@ -184,8 +186,9 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns the proposal that applies the batch to the adopted state, and the operations' results.
-    fn execute(
+    async fn execute(
         &mut self,
+        located: &ObjectRoute,
         adopted: &Adopted,
         attempt: u64,
         gc_epoch: Epoch,
@@ -203,13 +206,20 @@ impl<'a> Batch<'a> {
         let moment = Moment {
             now: inner.env.clock.wall(),
             gc_epoch: if inner.env.buggify.breaks(bugs::VERSION_OMITS_EPOCH) { 0 } else { gc_epoch.0 },
+            version_floor: match is_restored(located.snapshot.newest().cluster()) {
+                true => {
+                    Version::floor_after_restore(adopted.ballot, located.generation, inner.replica.max_clock_drift())
+                }
+                false => 0,
+            },
             idempotency_window: inner.idempotency_window,
         };
         if inner.env.buggify.breaks(bugs::RETRY_IGNORES_HISTORY) {
             self.attempts = Attempts::new(inner.me.bits() as u64);
         }
         let operations = self.operations.iter().map(|queued| (&queued.plan.operation, queued.route_hash));
-        match self.attempts.next(state, operations, attempt, moment) {
+        let is_heavy = operations.clone().any(|(operation, _)| operation.is_heavy(state.entry.as_ref()));
+        match compute(is_heavy, || self.attempts.next(state, operations, attempt, moment)).await {
             Some((state, results)) => Ok((state.into_proposal(adopted.ballot), results)),
             None => {
                 let detail = "the key's history no longer shows whether other proposers adopted the write";
