@@ -1,12 +1,11 @@
-//! Conditional writes, `incr`, `lock` and the other commands on a linearizable bucket.
+//! Conditional writes, `incr` and the other commands on a linearizable bucket.
 
-use std::io::{BufRead, BufReader, Read};
-use std::process::{ChildStdout, Output, Stdio};
+use std::process::Output;
 
 use crate::support::dev::{self, dev_port, json};
-use crate::support::process::{Process, quorate, stderr, stdout};
+use crate::support::process::{quorate, stderr, stdout};
 
-fn expect_exit(code: i32, line: &str) -> Output {
+pub(crate) fn expect_exit(code: i32, line: &str) -> Output {
     let mut words: Vec<_> = line.split(' ').collect();
     words.insert(words.iter().position(|word| *word == "--").unwrap_or(words.len()), "--timeout=20s");
     dev::expect_exit(code, &words)
@@ -61,72 +60,35 @@ fn other_commands_work_on_a_linearizable_bucket() {
     let (dir, exported) = (tempfile::tempdir().unwrap(), stdout(&expect_exit(0, "export b -r all")));
     let file = dir.path().join("b.jsonl");
     std::fs::write(&file, &exported).unwrap();
-    expect_exit(0, "bucket set copy mode=linearizable");
     for _repeat in 0..2 {
         expect_exit(0, &format!("import copy {}", file.display()));
         assert_eq!(stdout(&expect_exit(0, "export copy -r all")), exported);
         expect_exit(0, "delete copy --prefix k --yes");
     }
+    assert!(stdout(&expect_exit(0, "bucket show copy")).contains("linearizable"));
     assert!(exported.lines().count() == 3 && !exported.contains("history"), "{exported}");
     expect_exit(0, "bench --bucket copy --keys 20 --duration 300ms --warmup 0s");
 }
 
-/// A `quorate lock` process whose command prints its token and then waits in a subprocess.
-struct Holder {
-    process: Process,
-    output: BufReader<ChildStdout>,
-    token: String,
-}
-
-impl Holder {
-    fn start(key: &str, ttl: &str, on_term: &str) -> Self {
-        let script = format!("trap '{on_term}' TERM; sleep 600 & echo $QUORATE_FENCING_TOKEN; wait");
-        let mut command = quorate(["lock", "b", key, "--ttl", ttl, "--timeout=20s", "--", "sh", "-c", &script]);
-        command.env("QUORATE_ENDPOINTS", format!("127.0.0.1:{}", dev_port())).stdout(Stdio::piped());
-        let mut process = Process(command.spawn().unwrap());
-        let (mut output, mut token) = (BufReader::new(process.0.stdout.take().unwrap()), String::new());
-        output.read_line(&mut token).unwrap();
-        assert_eq!(token.len(), 33, "{token}");
-        Self { process, output, token }
-    }
-
-    /// Returns the exit code and the remaining output, which ends only when the subprocess has ended too.
-    fn end(mut self) -> (Option<i32>, String) {
-        let mut rest = String::new();
-        self.output.read_to_string(&mut rest).unwrap();
-        (self.process.0.wait().unwrap().code(), rest)
-    }
-}
-
 #[test]
-fn lock_excludes_others_and_passes_on_signals_and_exit_codes() {
-    expect_exit(0, "bucket set b mode=linearizable");
-    let first = Holder::start("k", "10m", "exit 42");
-    for wait in ["0s", "200ms"] {
-        assert_eq!(stdout(&expect_exit(7, &format!("lock b k --wait {wait} -- echo ran"))), "");
+fn import_creates_a_bucket_that_can_hold_the_export() {
+    let dir = tempfile::tempdir().unwrap();
+    let (value, file) = (dir.path().join("value"), dir.path().join("export"));
+    std::fs::write(&value, vec![0; 5 << 20]).unwrap();
+    expect_exit(0, "bucket set large max_value=6MiB max_object=6MiB");
+    let mut put = quorate(["put", "large", "k", "-", "--timeout=20s"]);
+    put.env("QUORATE_ENDPOINTS", format!("127.0.0.1:{}", dev_port())).stdin(std::fs::File::open(value).unwrap());
+    assert!(put.status().unwrap().success());
+    for (mode, write) in [("counter", "incr counter k 5"), ("set", "patch set k --add tea"), ("lww", "put lww k v")] {
+        expect_exit(0, &format!("bucket set {mode} mode={mode}"));
+        expect_exit(0, write);
     }
-    let token = first.token.clone();
-    first.process.signal("TERM");
-    assert_eq!(first.end().0, Some(42));
-    assert!(stderr(&expect_exit(1, "lock b k --wait 0s -- /no/such/program")).contains("cannot run"));
-    assert!(stdout(&expect_exit(0, "lock b k --wait 0s -- printenv QUORATE_FENCING_TOKEN")) > token);
-    expect_exit(3, "get b k");
-}
-
-#[test]
-fn command_is_stopped_when_its_lock_is_lost() {
-    expect_exit(0, "bucket set b mode=linearizable");
-    let [deleted, paused] =
-        [("deleted", "echo stopping"), ("paused", "")].map(|(key, trap)| Holder::start(key, "5s", trap));
-    let killed = Holder::start("killed", "10m", "");
-    paused.process.signal("STOP");
-    killed.process.signal("KILL");
-    assert_eq!(killed.end().0, None);
-    expect_exit(0, "delete b deleted");
-    assert_eq!(deleted.end(), (Some(8), "stopping\n".into()));
-    let next = Holder::start("paused", "10m", "exit 0");
-    assert!(next.token > paused.token);
-    paused.process.signal("CONT");
-    assert_eq!(paused.end().0, Some(8), "a command that ignores SIGTERM is killed");
-    expect_exit(7, "lock b paused --wait 0s -- true");
+    for bucket in ["large", "counter", "set", "lww"] {
+        let exported = stdout(&expect_exit(0, &format!("export {bucket} -r all")));
+        std::fs::write(&file, &exported).unwrap();
+        let import = format!("import {bucket}-copy {}", file.display());
+        assert!(stderr(&expect_exit(0, &format!("{import} --dry-run"))).contains("would create"));
+        assert!(stderr(&expect_exit(0, &import)).contains("note: created"));
+        assert!(stdout(&expect_exit(0, &format!("export {bucket}-copy -r all"))) == exported, "{bucket}");
+    }
 }

@@ -6,7 +6,7 @@ use super::bucket::parse_bucket;
 use super::keys::gap_line;
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
-use crate::cli::support::export_format::{ExportedKey, INCOMPLETE_MARKER};
+use crate::cli::support::export_format::{ExportedKey, ExportedSettings, INCOMPLETE_MARKER};
 use crate::cli::support::output::{Exit, Failure, note, print, print_if_open};
 use crate::client::Client;
 use crate::kv::{Error, KeyView, Kv, ListOptions, Pages, ReadOptions, SiblingView};
@@ -14,8 +14,8 @@ use crate::quorum::Level;
 use crate::types::{Bucket, ObjectId};
 
 pub(super) const EXPORT: &str = "\
-Prints one JSON object per key, in byte order, with its siblings, content types, metadata and expiry times. `quorate
-import` restores it. If too few replicas respond for any partition, the export stops with exit code 4.
+Prints one JSON object per key, in byte order, with its siblings, content types, metadata and expiry times, and the
+bucket's mode. `quorate import` restores it. If too few replicas respond for any partition, the export stops with exit code 4.
 
 Examples:
   quorate export towns >towns.jsonl
@@ -48,10 +48,8 @@ pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
 async fn write_keys(client: &Client, bucket: &Bucket, args: ExportArgs) -> Result<(), Failure> {
     let failed = |error: Error| Failure::from_read_error(&error);
     let timeout = args.reach.timeout.max(ListOptions::default().timeout);
-    let r = match args.r {
-        Some(r) => r,
-        None => client.bucket(bucket, timeout).await.map_err(failed)?.r.parse().unwrap_or(Level::Quorum),
-    };
+    let view = client.bucket(bucket, timeout).await.map_err(failed)?;
+    let (r, settings) = (args.r.or(view.r.parse().ok()).unwrap_or(Level::Quorum), ExportedSettings::of(&view));
     let prefix = args.prefix.unwrap_or_default().into();
     let mut pages =
         Pages::new(client, bucket.clone(), ListOptions { prefix, values: true, r, timeout, ..ListOptions::default() });
@@ -67,7 +65,7 @@ async fn write_keys(client: &Client, bucket: &Bucket, args: ExportArgs) -> Resul
             let key = listed.key.clone();
             let siblings = all_siblings(client, bucket, listed, &read).await.map_err(failed)?;
             if !siblings.is_empty() {
-                serde_json::to_writer(&mut lines, &ExportedKey::new(&key, siblings))
+                serde_json::to_writer(&mut lines, &ExportedKey::new(&key, siblings, settings.clone()))
                     .expect("strings serialize to a Vec");
                 lines.push(b'\n');
                 count += 1;

@@ -7,8 +7,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::kv::admin::BucketView;
 use crate::kv::wire::{date, from_base64, to_base64};
 use crate::kv::{SiblingView, Value};
+use crate::node::Config;
+use crate::ring::BucketKind;
 use crate::types::{InvalidKey, Key, Wall};
 
 /// The last line of a failed export, so that the file cannot be mistaken for a complete one.
@@ -24,6 +27,47 @@ pub(crate) struct ExportedKey {
     key_b64: Option<String>,
     /// Newest first.
     pub(crate) siblings: Vec<ExportedSibling>,
+    /// Every line has them, so that any part of an export can be imported.
+    #[serde(default, skip_serializing_if = "ExportedSettings::is_empty")]
+    pub(crate) bucket: ExportedSettings,
+}
+
+/// The settings that a bucket needs to hold the exported keys, where they differ from the defaults.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct ExportedSettings {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mode: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_value: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_object: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_siblings: Option<u32>,
+}
+
+impl ExportedSettings {
+    pub(crate) fn of(bucket: &BucketView) -> Self {
+        let usual = Config::default().node;
+        let is_large = bucket.max_value > usual.max_value as u64 || bucket.max_object > usual.max_object as u64;
+        Self {
+            mode: Some(bucket.mode.clone()).filter(|_| bucket.kind() != Some(BucketKind::Siblings)),
+            max_value: is_large.then_some(bucket.max_value),
+            max_object: is_large.then_some(bucket.max_object),
+            max_siblings: Some(bucket.max_siblings).filter(|max| *max > usual.max_siblings),
+        }
+    }
+
+    /// Changes a view as creating the bucket with these settings would.
+    pub(crate) fn apply_to(&self, bucket: &mut BucketView) {
+        self.mode.iter().for_each(|mode| bucket.mode.clone_from(mode));
+        bucket.max_value = self.max_value.unwrap_or(bucket.max_value);
+        bucket.max_object = self.max_object.unwrap_or(bucket.max_object);
+        bucket.max_siblings = self.max_siblings.unwrap_or(bucket.max_siblings);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -59,9 +103,9 @@ pub(crate) enum FieldError {
 }
 
 impl ExportedKey {
-    pub(crate) fn new(key: &Key, siblings: Vec<SiblingView>) -> Self {
+    pub(crate) fn new(key: &Key, siblings: Vec<SiblingView>, bucket: ExportedSettings) -> Self {
         let (key, key_b64) = encode(key.as_bytes());
-        Self { key, key_b64, siblings: siblings.into_iter().map(ExportedSibling::new).collect() }
+        Self { key, key_b64, siblings: siblings.into_iter().map(ExportedSibling::new).collect(), bucket }
     }
 
     pub(crate) fn key(&self) -> Result<Key, FieldError> {

@@ -24,7 +24,7 @@ async fn import_restores_binary_members_exact_scores_and_expiries() {
         ])
         .await;
     let expiry = connection.call("PEXPIRETIME set").await;
-    connection.expect(&[("SELECT 1", "OK"), ("SET creates-the-bucket 1", "OK")]).await;
+    connection.expect(&[("SELECT 1", "OK")]).await;
 
     let (endpoint, file) = (format!("http://{}", servers[0].client_address()), root.path().join("export.jsonl"));
     let exported = quorate(["export", "redis0", "--endpoint", &endpoint]).output().unwrap();
@@ -42,6 +42,11 @@ async fn import_restores_binary_members_exact_scores_and_expiries() {
             (r#"SMISMEMBER set "\xff" "\xfe" "\xfd""#, "[1, 1, 0]"),
             (r#"ZMSCORE zset "\xff" sum last"#, "[-inf, 0.30000000000000004, inf]"),
             ("PEXPIRETIME set", &expiry),
+            ("FLUSHDB", "OK"),
+            ("DBSIZE", "0"),
         ])
         .await;
+
+    assert!(quorate(["put", "redis2", "k", "v", "--endpoint", &endpoint]).output().unwrap().status.success());
+    connection.expect(&[("SELECT 2", "OK"), ("FLUSHDB", "-ERR database 2 is bucket redis2, which holds data")]).await;
 }

@@ -17,7 +17,7 @@ pub(in crate::cli) const IMPORT: &str = "\
 Stores each row as a JSON object, replacing the key's current value. CSV cells stay strings. The format, delimiter,
 gzip and UTF-16 are detected. Bad rows and duplicate keys are reported by line and skipped, and the exit code is then
 1. Importing again creates no siblings, but overwrites any newer writes to the keys in the file. It replaces
-counters, sets and maps too; create their bucket first.
+counters, sets and maps too. An export creates a bucket that has no settings, with the mode that it came from.
 
 Examples:
   quorate import towns data/cities.tsv --key key

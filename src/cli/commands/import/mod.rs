@@ -16,29 +16,27 @@ mod progress;
 mod row;
 mod source;
 mod table;
+mod target;
 mod transcode;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::bucket::parse_bucket;
-use crate::causality::mergeable::DataType;
 use crate::cli::support::args::Format;
 use crate::cli::support::connect::routed_client;
 use crate::cli::support::levels::Levels;
 use crate::cli::support::output::{self, Exit, Failure, note, print, warn};
-use crate::client::Client;
 use crate::env::Env;
-use crate::kv::ErrorCode;
 use crate::quorum::Level;
-use crate::types::Bucket;
 pub(super) use args::{IMPORT, ImportArgs};
 use loader::Loader;
 use progress::Progress;
 use source::Limits;
+use target::Target;
 
 /// Minimum timeout of a batch, which takes longer than the single request that `--timeout` is sized for.
 const MIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,21 +50,30 @@ const UNVERIFIED_WARNING: &str = "any imported row may be wrong, because gzip da
 pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
     let (bucket, client) = (parse_bucket(&args.bucket)?, routed_client(&args.reach, args.routing, |_| {})?);
     let timeout = args.reach.timeout.max(MIN_TIMEOUT);
-    let limits = fetch_limits(&client, &bucket, timeout, &args).await?;
-    check_rows_fit(&limits, &args)?;
-    // In a linearizable bucket, a weaker read returns no context.
-    let r = if limits.is_linearizable { Some(Level::Quorum) } else { args.r };
-    let levels = Levels::for_write(r, args.w, args.consistency, false);
-    let client = levels.apply_to(&client);
+    let target = Target::fetch(&client, &bucket, &args, timeout).await?;
     let (env, progress) = (Env::real(), Arc::new(Progress::new(args.dry_run)));
     if !args.dry_run {
         let _continues_in_background = env.timeout(DISCOVERY_WAIT, client.discover()).await;
     }
-    let (read, write) = (levels.read_options(timeout), levels.write_options(timeout));
-    let loader = Loader { client, bucket, read, write, retry_for: args.retry_for, env: &env, progress: &progress };
+    let loader_for = |limits: Limits| {
+        // In a linearizable bucket, a weaker read returns no context.
+        let r = if limits.is_linearizable { Some(Level::Quorum) } else { args.r };
+        let levels = Levels::for_write(r, args.w, args.consistency, false);
+        let (client, read, write) =
+            (levels.apply_to(&client), levels.read_options(timeout), levels.write_options(timeout));
+        Loader {
+            client,
+            bucket: bucket.clone(),
+            read,
+            write,
+            retry_for: args.retry_for,
+            env: &env,
+            progress: &progress,
+        }
+    };
     let result = tokio::select! {
         biased;
-        result = load_file(&args, limits, &loader, Arc::clone(&progress)) => result,
+        result = load_file(&args, target, loader_for, Arc::clone(&progress)) => result,
         never = progress.show(&env) => match never {},
     };
     let totals = progress.finish();
@@ -91,43 +98,22 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails if the rows are objects, and the bucket holds counters or sets.
-fn check_rows_fit(limits: &Limits, args: &ImportArgs) -> Result<(), Failure> {
-    match limits.mergeable.map(|bucket| bucket.data_type) {
-        Some(data_type @ (DataType::Counter | DataType::Set)) if !args.file.key.is_empty() => {
-            let text = format!("--key stores each row as an object, but {} has mode={}", args.bucket, data_type.name());
-            let next = "omit --key to restore the output of `quorate export`, or use a bucket with mode=map";
-            Err(Failure::new(Exit::Usage, text, next))
-        }
-        _ => Ok(()),
-    }
-}
-
-async fn fetch_limits(
-    client: &Client,
-    bucket: &Bucket,
-    timeout: Duration,
+async fn load_file<'a>(
     args: &ImportArgs,
-) -> Result<Limits, Failure> {
-    match client.bucket(bucket, timeout).await {
-        Ok(view) => Ok(Limits::of(&view)),
-        Err(error) if args.dry_run && error.code == ErrorCode::Unreachable => {
-            note("note: no node is reachable; checking the file against the default limits");
-            Ok(Limits::default())
-        }
-        Err(error) => Err(Failure::from_read_error(&error)),
-    }
-}
-
-async fn load_file(
-    args: &ImportArgs,
-    limits: Limits,
-    loader: &Loader<'_>,
+    mut target: Target<'_>,
+    loader_for: impl FnOnce(Limits) -> Loader<'a>,
     progress: Arc<Progress>,
 ) -> Result<(), Failure> {
-    let (sender, mut batches) = mpsc::channel(1);
-    let file = args.file.clone();
-    let parser = tokio::task::spawn_blocking(move || source::read(&file, &limits, &progress, &sender));
+    let ((sender, mut batches), file, max_object) = (mpsc::channel(1), args.file.clone(), target.limits().max_object);
+    let ((report_settings, settings), (report_limits, limits)) = (oneshot::channel(), oneshot::channel());
+    let limits_for = move |settings| report_settings.send(settings).ok().and_then(|()| limits.blocking_recv().ok());
+    let parser = tokio::task::spawn_blocking(move || source::read(&file, max_object, limits_for, &progress, &sender));
+    // Otherwise the parser has failed, which is reported below.
+    if let Ok(settings) = settings.await {
+        target.adopt(&settings).await?;
+        let _ = report_limits.send(target.limits());
+    }
+    let loader = &loader_for(target.limits());
     let stored = stream::poll_fn(|context| batches.poll_recv(context)).map(Ok).try_for_each_concurrent(
         usize::from(args.concurrency),
         |batch| async move {

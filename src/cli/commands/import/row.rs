@@ -1,7 +1,7 @@
 //! A parsed row: a key and the versions to store under it.
 
 use super::error::{FileError, RowError};
-use crate::cli::support::export_format::{ExportedKey, FieldError};
+use crate::cli::support::export_format::{ExportedKey, ExportedSettings, FieldError};
 use crate::http::check_header_safe;
 use crate::kv::{Error, Lifetime, Update, Value, WriteOptions, check_expiry, check_write};
 use crate::types::{Key, Wall};
@@ -12,6 +12,8 @@ pub(super) struct Row {
     pub(super) versions: Vec<Version>,
     /// For a counter, set or map, the update that gives an absent key the row's value.
     pub(super) contents: Option<Update>,
+    /// The settings of the bucket that the row was exported from.
+    pub(super) settings: ExportedSettings,
 }
 
 pub(super) struct Version {
@@ -38,11 +40,16 @@ impl Row {
     pub(super) fn from_json(key: &str, object: Vec<u8>) -> Result<Self, RowError> {
         let value = Value { content_type: Some("application/json".to_owned()), ..Value::from(object) };
         let version = Version { value: Some(value), expiry: Expiry::After(Lifetime::Unsaid) };
-        Ok(Self { key: Key::new(key.to_owned())?, versions: vec![version], contents: None })
+        Ok(Self {
+            key: Key::new(key.to_owned())?,
+            versions: vec![version],
+            contents: None,
+            settings: ExportedSettings::default(),
+        })
     }
 
     pub(super) fn from_export(exported: ExportedKey) -> Result<Self, FieldError> {
-        let mut row = Self { key: exported.key()?, versions: Vec::new(), contents: None };
+        let mut row = Self { key: exported.key()?, versions: Vec::new(), contents: None, settings: exported.bucket };
         for sibling in exported.siblings.into_iter().rev() {
             let expiry = sibling.expires_at()?.map_or(Expiry::After(Lifetime::Forever), Expiry::At);
             row.versions.push(Version { expiry, value: sibling.into_value()? });

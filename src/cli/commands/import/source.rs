@@ -9,9 +9,10 @@ use super::format::open_reader;
 use super::input::Input;
 use super::mergeable::MergeableBucket;
 use super::progress::Progress;
-use super::row::{Expiry, Row, RowReader};
+use super::row::{Expiry, ParsedRow, Row, RowReader};
+use crate::cli::support::export_format::ExportedSettings;
 use crate::env::Env;
-use crate::kv::admin::BucketView;
+use crate::kv::admin::{BucketView, LARGEST_OBJECT};
 use crate::kv::batch::MAX_BATCH_OPS;
 use crate::node::Config;
 use crate::ring::BucketKind;
@@ -26,9 +27,10 @@ const ENCODING_OVERHEAD: u64 = 3;
 pub(super) type Batch = Vec<(u64, Row)>;
 
 /// The limits of the target bucket.
+#[derive(Clone, Copy)]
 pub(super) struct Limits {
     max_value: u64,
-    max_object: u64,
+    pub(super) max_object: u64,
     max_siblings: usize,
     pub(super) is_linearizable: bool,
     pub(super) mergeable: Option<MergeableBucket>,
@@ -80,22 +82,30 @@ impl Limits {
 }
 
 /// Sends the file's rows to `batches`, until it ends or the receiver is dropped. Blocks the thread.
+///
+/// `limits_for` gets the settings in the first row, and returns the limits that then apply, or `None` to stop.
 pub(super) fn read(
     args: &FileArgs,
-    limits: &Limits,
+    max_object: u64,
+    limits_for: impl FnOnce(ExportedSettings) -> Option<Limits>,
     progress: &Progress,
     batches: &Sender<Batch>,
 ) -> Result<(), FileError> {
-    let input = Input::open(args, ENCODING_OVERHEAD * limits.max_object.max(Limits::default().max_object))?;
+    // An export's own limit is known only after its first row.
+    let max_object = if args.key.is_empty() { LARGEST_OBJECT } else { max_object.max(Limits::default().max_object) };
+    let input = Input::open(args, ENCODING_OVERHEAD * max_object)?;
     progress.set_unverified(input.is_unverified);
-    let mut source = Source {
-        reader: open_reader(input, args)?,
-        seen: SeenKeys::default(),
-        env: Env::real(),
-        args,
-        limits,
-        progress,
+    let mut reader = open_reader(input, args)?;
+    let first = loop {
+        match reader.next_row()? {
+            Some((line, Err(error))) => progress.reject(line, &error),
+            Some((line, Ok(row))) => break Some((line, row)),
+            None => break None,
+        }
     };
+    let settings = first.as_ref().map(|(_, row)| row.settings.clone()).unwrap_or_default();
+    let Some(limits) = &limits_for(settings) else { return Ok(()) };
+    let mut source = Source { first, reader, seen: SeenKeys::default(), env: Env::real(), args, limits, progress };
     let (mut batch, mut bytes) = (Batch::new(), 0);
     loop {
         let next = source.next_valid();
@@ -119,6 +129,7 @@ pub(super) fn read(
 }
 
 struct Source<'a> {
+    first: Option<(u64, Row)>,
     reader: Box<dyn RowReader>,
     seen: SeenKeys,
     env: Env,
@@ -128,9 +139,13 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
+    fn next_row(&mut self) -> Result<Option<ParsedRow>, FileError> {
+        self.first.take().map_or_else(|| self.reader.next_row(), |(line, row)| Ok(Some((line, Ok(row)))))
+    }
+
     /// Returns the next row to store, and reports the rows that it skips.
     fn next_valid(&mut self) -> Result<Option<(u64, Row)>, FileError> {
-        while let Some((line, parsed)) = self.reader.next_row()? {
+        while let Some((line, parsed)) = self.next_row()? {
             let checked = parsed.and_then(|row| self.limits.check(row));
             let Ok(mut row) = checked.inspect_err(|error| self.progress.reject(line, error)) else { continue };
             if let Some(ttl) = self.args.ttl {

@@ -1,0 +1,80 @@
+//! The bucket that an import writes to.
+
+use std::time::Duration;
+
+use super::args::ImportArgs;
+use super::source::Limits;
+use crate::causality::mergeable::DataType;
+use crate::cli::support::export_format::ExportedSettings;
+use crate::cli::support::output::{Exit, Failure, note};
+use crate::client::Client;
+use crate::kv::ErrorCode;
+use crate::kv::admin::{BucketView, Precondition};
+use crate::types::Bucket;
+
+pub(super) struct Target<'a> {
+    client: &'a Client,
+    bucket: &'a Bucket,
+    args: &'a ImportArgs,
+    timeout: Duration,
+    /// `None` in a dry run without a node.
+    view: Option<BucketView>,
+}
+
+impl<'a> Target<'a> {
+    /// Fetches the bucket's settings. Fails if the rows are objects, and the bucket holds counters or sets.
+    pub(super) async fn fetch(
+        client: &'a Client,
+        bucket: &'a Bucket,
+        args: &'a ImportArgs,
+        timeout: Duration,
+    ) -> Result<Self, Failure> {
+        let view = match client.bucket(bucket, timeout).await {
+            Ok(view) => Some(view),
+            Err(error) if args.dry_run && error.code == ErrorCode::Unreachable => {
+                note("note: no node is reachable; checking the file against the default limits");
+                None
+            }
+            Err(error) => return Err(Failure::from_read_error(&error)),
+        };
+        let target = Self { client, bucket, args, timeout, view };
+        match target.limits().mergeable.map(|bucket| bucket.data_type) {
+            Some(data_type @ (DataType::Counter | DataType::Set)) if !args.file.key.is_empty() => {
+                let text = format!("--key stores each row as an object, but {bucket} has mode={}", data_type.name());
+                let next = "omit --key to restore the output of `quorate export`, or use a bucket with mode=map";
+                Err(Failure::new(Exit::Usage, text, next))
+            }
+            _ => Ok(target),
+        }
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        self.view.as_ref().map(Limits::of).unwrap_or_default()
+    }
+
+    /// Gives the bucket the settings of an export, unless it has its own.
+    pub(super) async fn adopt(&mut self, settings: &ExportedSettings) -> Result<(), Failure> {
+        let Self { client, bucket, timeout, .. } = *self;
+        let Some(view) = self.view.as_mut().filter(|view| !view.configured && !settings.is_empty()) else {
+            return Ok(());
+        };
+        let document = serde_json::json!(settings);
+        if self.args.dry_run {
+            note(&format!("note: the import would create {bucket} with {document}"));
+            settings.apply_to(view);
+            return Ok(());
+        }
+        let created =
+            match client.set_bucket(bucket, &document, &Precondition { matches: None, absent: true }, timeout).await {
+                // Another import has just created it.
+                Err(error) if error.code == ErrorCode::PreconditionFailed => client.bucket(bucket, timeout).await,
+                created => created.inspect(|_| note(&format!("note: created {bucket} with {document}"))),
+            };
+        *view = created.map_err(|error| {
+            let failure = Failure::from_read_error(&error);
+            let text = format!("cannot create {bucket} with the export's settings {document}: {}", failure.text);
+            Failure::new(failure.exit, text, format!("create it first with `quorate bucket set {bucket} mode=MODE`"))
+        })?;
+        Ok(())
+    }
+}
