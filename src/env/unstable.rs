@@ -11,3 +11,6 @@ pub const IGNORE_DEGRADATION: &str = "ignore degradation";
 pub const NEVER_WITHDRAW: &str = "never withdraw";
 /// A coordinator sends a write to another owner, although its own replica can still apply it.
 pub const WITHDRAW_WITHOUT_CLAIM: &str = "withdraw without claim";
+
+/// A node deletes old change log entries although a consumer could not reach them.
+pub const TRIM_UNREADABLE_LOG: &str = "trim_unreadable_log";

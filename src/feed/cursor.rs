@@ -70,6 +70,15 @@ impl Cursor {
         self.logs.iter().find(|log| log.store == store).copied().unwrap_or(LogCursor { store, ..LogCursor::default() })
     }
 
+    /// Moves the position in a store's log past entries that have nothing to report, if it is at `from`.
+    pub(super) fn skip(&mut self, store: StoreId, from: LogPosition, to: LogPosition) {
+        let log = self.log(store);
+        if log.position == from && from != to {
+            self.logs.retain(|other| other.store != log.store);
+            self.logs.push(LogCursor { position: to, ..log });
+        }
+    }
+
     /// Records that a state is being reported. Returns false if it has just been reported.
     pub(super) fn remember(&mut self, state: u64) -> bool {
         let is_new = !self.recent.contains(&state);

@@ -3,12 +3,14 @@
 //! All requests that wait on this node share one outstanding call per feed and member.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use super::round::Placement;
+use super::waiters::{Head, Waiters};
 use crate::env::Env;
 use crate::peers::{Caller, Peers, Rank};
 use crate::replica::Replica;
@@ -18,6 +20,8 @@ use crate::types::StoreId;
 
 /// Time limit of one call that waits for a log to grow.
 const POLL_TIME: Duration = Duration::from_secs(8);
+/// Pause after a log has grown, so that the next call covers several commits.
+const POLL_PAUSE: Duration = Duration::from_millis(2);
 /// Delay before waiting requests are woken after such a call has failed.
 const FAILURE_DELAY: Duration = Duration::from_millis(200);
 
@@ -26,14 +30,29 @@ pub(super) struct MemberLogs {
     env: Env,
     replica: Replica,
     peers: Peers,
-    watched: Arc<Mutex<BTreeMap<FeedId, Watched>>>,
+    watched: Arc<Mutex<BTreeMap<FeedId, Waiters>>>,
 }
 
-#[derive(Default)]
-struct Watched {
-    grown: watch::Sender<()>,
-    /// The head offset that each outstanding call names.
-    polls: BTreeMap<StoreId, u64>,
+/// A request that waits for the logs to grow.
+pub(super) struct Wait<'a> {
+    logs: &'a MemberLogs,
+    feed: FeedId,
+    number: u64,
+    /// Closed when a log may have an entry for the request.
+    pub(super) woken: oneshot::Receiver<()>,
+}
+
+impl Wait<'_> {
+    /// Ends the wait, and returns the positions before which the logs have no entry for the request.
+    pub(super) fn finish(&self) -> Vec<Head> {
+        self.logs.update(self.feed, |waiters| waiters.remove(self.number))
+    }
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        self.finish();
+    }
 }
 
 impl MemberLogs {
@@ -69,53 +88,54 @@ impl MemberLogs {
         if !degraded.is_empty() && placement.partitions().all(has_healthy_majority) { degraded } else { Vec::new() }
     }
 
-    /// Returns a channel that signals when one of the logs may have grown beyond its offset in `heads`.
-    pub(super) fn watch(&self, feed: FeedId, heads: &[(StoreId, u64)]) -> watch::Receiver<()> {
-        let mut all = self.watched();
-        let watched = all.entry(feed).or_default();
-        let mut grown = watched.grown.subscribe();
-        for &(store, head) in heads {
-            match watched.polls.get(&store) {
-                Some(polled) if *polled > head => grown.mark_changed(),
-                Some(_) => {}
-                None => {
-                    watched.polls.insert(store, head);
-                    self.env.tasks.spawn(self.clone().poll(store, AwaitLog { feed, head }));
-                }
-            }
+    /// Waits for a key with `prefix` after one of `heads`.
+    pub(super) fn watch(&self, feed: FeedId, prefix: &Bytes, heads: &[Head]) -> Wait<'_> {
+        let (wake, woken) = oneshot::channel();
+        let (number, unpolled) = self.update(feed, |waiters| waiters.add(prefix.clone(), heads, wake));
+        for Head { store, position, .. } in unpolled {
+            self.env.tasks.spawn(self.clone().poll(store, AwaitLog { feed, head: position.offset }));
         }
-        grown
+        Wait { logs: self, feed, number, woken }
     }
 
-    async fn poll(self, store: StoreId, request: AwaitLog) {
+    async fn poll(self, store: StoreId, mut request: AwaitLog) {
         loop {
-            let reply = match store == self.replica.identity().store() {
-                true => Some(self.await_local(&request, POLL_TIME / 2).await),
-                false => self.peers.send(store, &request, POLL_TIME).await.ok(),
+            let LogHead { head, growth } = match store == self.replica.identity().store() {
+                true => self.await_local(&request, POLL_TIME / 2).await,
+                false => self.peers.send(store, &request, POLL_TIME).await.unwrap_or_default(),
             };
-            let head = reply.and_then(|reply| reply.head);
             if head.is_none() {
                 self.env.clock.sleep(FAILURE_DELAY).await;
             }
-            let mut all = self.watched();
-            let Some(watched) = all.get_mut(&request.feed) else { return };
-            if head != Some(request.head) || watched.grown.receiver_count() == 0 {
-                watched.polls.remove(&store);
-                watched.grown.send_replace(());
-                if watched.polls.is_empty() {
-                    all.remove(&request.feed);
-                }
+            let is_silent = head == Some(request.head);
+            request.head = growth.as_ref().map_or(request.head, |growth| growth.end.offset);
+            let record = |waiters: &mut Waiters| {
+                if is_silent { waiters.on_silence(store) } else { waiters.on_growth(store, growth) }
+            };
+            if !self.update(request.feed, record) {
                 return;
+            }
+            if !is_silent {
+                self.env.clock.sleep(POLL_PAUSE).await;
             }
         }
     }
 
     async fn await_local(&self, request: &AwaitLog, time: Duration) -> LogHead {
         let grown = self.replica.await_change_log(request.feed, request.head);
-        LogHead { head: self.env.timeout(time, grown).await.unwrap_or(Some(request.head)) }
+        match self.env.timeout(time, grown).await {
+            Ok(head) => LogHead { head, growth: self.replica.read_log_growth(request.feed, request.head).await },
+            Err(_) => LogHead { head: Some(request.head), growth: None },
+        }
     }
 
-    fn watched(&self) -> MutexGuard<'_, BTreeMap<FeedId, Watched>> {
-        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
+    fn update<T>(&self, feed: FeedId, change: impl FnOnce(&mut Waiters) -> T) -> T {
+        let mut all = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let waiters = all.entry(feed).or_default();
+        let result = change(waiters);
+        if waiters.is_idle() {
+            all.remove(&feed);
+        }
+        result
     }
 }

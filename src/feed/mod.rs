@@ -10,6 +10,7 @@ mod request;
 mod retention;
 mod round;
 mod state;
+mod waiters;
 
 pub use retention::ChangeLogOptions;
 pub(crate) use state::{FeedHost, Feeds};

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use super::cursor::{Cursor, LogCursor, hash_of};
 use super::round::{CursorExpiry, Placement, Round};
 use super::state::{FeedHost, Feeds};
+use super::waiters::Head;
 use crate::atomic::{Action, Operation, Version};
 use crate::coordinator::{AtomicPlan, ListPlan};
 use crate::env::bugs;
@@ -34,8 +35,8 @@ const SPARE_ENTRIES: usize = 16;
 pub(super) struct Progress {
     pub(super) changes: Vec<Change>,
     pub(super) more: bool,
-    /// The head offset of each log that was read.
-    pub(super) heads: Vec<(StoreId, u64)>,
+    /// The head of each log that was read.
+    pub(super) heads: Vec<Head>,
 }
 
 pub(super) enum Failure {

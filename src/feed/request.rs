@@ -79,16 +79,19 @@ impl Feeds {
         let (mut request, wait_until) =
             (FeedRequest { feeds: self, host, bucket, options, cursor }, clock.now() + options.wait);
         loop {
-            let (Progress { changes, more, heads }, cursor) = request.attempt().await?;
+            let (Progress { changes, more, heads }, mut cursor) = request.attempt().await?;
             let wait = wait_until.since(clock.now());
             if changes.is_empty() && !more && !wait.is_zero() {
-                let mut grown = self.logs.watch(cursor.feed, &heads);
+                let mut waiting = self.logs.watch(cursor.feed, &options.prefix, &heads);
                 tokio::select! {
                     biased;
-                    _ = grown.changed() => {}
+                    _ = &mut waiting.woken => {}
                     _ = interrupted.changed() => {}
                     _ = layouts.changed() => {}
                     () = clock.sleep(wait.min(RECHECK_INTERVAL)) => {}
+                }
+                for (before, after) in heads.iter().zip(waiting.finish()) {
+                    cursor.skip(before.store, before.position, after.position);
                 }
             } else if !changes.is_empty() || wait.is_zero() {
                 return Ok(ChangePage::new(changes, cursor.encode(bucket, &options.prefix), more));

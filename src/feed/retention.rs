@@ -5,20 +5,23 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::state::Feeds;
+use crate::env::unstable;
 use crate::replica::ReplicaError;
 use crate::types::Wall;
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Time after a start in which consumers can read the records that aged while the node was down.
-const STARTUP_GRACE: Duration = Duration::from_secs(600);
+/// Time in which the other members notice that a node is back.
+const DETECTION_TIME: Duration = Duration::from_secs(2);
+/// Time in which consumers can read the records that aged while the node was down, paused or cut off.
+const GRACE: Duration = Duration::from_secs(600);
 const MAX_RETENTION: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The limits of the change log that a node keeps for each bucket with `changes=true`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ChangeLogOptions {
-    /// Maximum age of an entry (`node.changes.retention`).
+    /// Age at which an entry is deleted, while all members are up (`node.changes.retention`).
     pub retention: Duration,
     /// Maximum size of one bucket's log (`node.changes.max_bytes`).
     pub max_bytes: usize,
@@ -49,13 +52,18 @@ impl Feeds {
     /// Enforces the limits for as long as the node runs. `options` returns those in effect.
     pub(crate) async fn trim_logs(&self, options: impl Fn() -> ChangeLogOptions) {
         let (clock, replica) = (&self.env.clock, &self.replica);
-        let started = clock.now();
+        // The end of the latest time in which some consumer could not read this node's logs.
+        let (mut readable_since, mut last_check) = (clock.now(), clock.now());
         loop {
             clock.sleep(TRIM_INTERVAL).await;
-            let ChangeLogOptions { retention, max_bytes } = options();
-            let uses_age =
-                clock.now().since(started) >= retention.min(STARTUP_GRACE) && replica.identity().is_clock_confirmed();
-            let oldest = if uses_age { clock.wall().0.saturating_sub(retention.as_millis() as u64) } else { 0 };
+            let (ChangeLogOptions { retention, max_bytes }, wall, now) = (options(), clock.wall(), clock.now());
+            let has_stalled = now.since(std::mem::replace(&mut last_check, now)) > 2 * TRIM_INTERVAL;
+            if (has_stalled || !self.peers.up().are_all_up()) && !self.env.buggify.breaks(unstable::TRIM_UNREADABLE_LOG)
+            {
+                readable_since = now + DETECTION_TIME;
+            }
+            let uses_age = now.since(readable_since) >= retention.min(GRACE) && replica.identity().is_clock_confirmed();
+            let oldest = if uses_age { wall.0.saturating_sub(retention.as_millis() as u64) } else { 0 };
             match replica.trim_change_logs(Wall(oldest), max_bytes as u64).await {
                 Ok(bytes) => drop(self.metrics.changes.log_bytes.set(bytes as i64)),
                 // A read-only store is reported elsewhere.

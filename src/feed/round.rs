@@ -8,11 +8,12 @@ use std::collections::{BTreeSet, BinaryHeap};
 use bytes::Bytes;
 
 use super::cursor::{Cursor, LogCursor};
+use super::waiters::Head;
 use crate::cluster::LayoutSnapshot;
 use crate::env::{Buggify, bugs};
 use crate::ring::Layout;
 use crate::ring::live::replicas_of;
-use crate::transport::messages::changes::{LogPage, LogStatus};
+use crate::transport::messages::changes::{LogPage, LogPosition, LogStatus};
 use crate::types::{Bucket, Key, PartitionId, StoreId, Token};
 
 /// The cause of an expired cursor.
@@ -176,9 +177,16 @@ impl<'a> Round<'a> {
         keys
     }
 
-    /// Returns the head offset of each log that was read.
-    pub(super) fn heads(&self) -> Vec<(StoreId, u64)> {
-        self.sources.iter().filter_map(|source| Some((source.store, source.page.as_ref()?.head))).collect()
+    /// Returns the head of each log that was read.
+    pub(super) fn heads(&self) -> Vec<Head> {
+        let head = |source: &Source| {
+            let page = source.page.as_ref()?;
+            // The cursor stays before deferred entries.
+            let reaches_head = source.ready_entries == page.entries.len() && page.end.offset == page.head;
+            let run = if reaches_head { page.run } else { 0 };
+            Some(Head { store: source.store, position: LogPosition { offset: page.head, ..page.end }, run })
+        };
+        self.sources.iter().filter_map(head).collect()
     }
 
     /// Moves the cursor past the entries of the keys that were `read` after the logs. Returns whether more are ready.

@@ -50,6 +50,8 @@ pub(super) struct ChangeLogs {
     /// The position at which a log without records starts.
     origin: LogPosition,
     missed_gc: Mutex<BTreeMap<PartitionId, u64>>,
+    /// The time at which the logs were opened, which identifies this process.
+    run: u64,
     max_clock_drift: Duration,
 }
 
@@ -108,7 +110,14 @@ impl ChangeLogs {
             all.insert(feed, ChangeLog::new(feed, trimmed, head));
         }
         let missed_gc = super::identity::per_partition(storage, MISSED_GC)?.into_iter().collect();
-        Ok(Self { all: Mutex::new(all), origin, missed_gc: Mutex::new(missed_gc), max_clock_drift, ..Self::default() })
+        Ok(Self {
+            all: Mutex::new(all),
+            origin,
+            missed_gc: Mutex::new(missed_gc),
+            run: now.0,
+            max_clock_drift,
+            ..Self::default()
+        })
     }
 
     fn active_log(&self, feed: FeedId) -> Option<Arc<ChangeLog>> {
@@ -188,6 +197,10 @@ fn load_origin(storage: &dyn Storage, now: Wall) -> Result<LogPosition, StorageE
 }
 
 impl Replica {
+    pub(crate) fn max_clock_drift(&self) -> Duration {
+        self.inner.change_logs.max_clock_drift
+    }
+
     /// Starts and ends logs according to the newest layout. Call it before any request can use that layout.
     pub(crate) fn follow_feeds(&self, layout: &Layout) {
         let logs = &self.inner.change_logs;

@@ -11,11 +11,12 @@ use crate::env::{Buggify, bugs};
 use crate::replica::{Replica, ReplicaError};
 use crate::ring::FeedId;
 use crate::storage::StorageError;
-use crate::transport::messages::changes::{LogPage, LogPosition, LogStart, LogStatus, ReadLog};
+use crate::transport::messages::changes::{LogGrowth, LogPage, LogPosition, LogStart, LogStatus, ReadLog};
 use crate::types::PartitionId;
 
 /// Bytes of a log after which one read stops.
 const MAX_READ_BYTES: u64 = 256 << 10;
+const MAX_GROWTH_KEYS: u32 = 1024;
 
 impl Replica {
     pub(crate) async fn read_change_log(&self, request: ReadLog) -> LogPage {
@@ -30,7 +31,7 @@ impl Replica {
         let missed = lock(&logs.missed_gc);
         let missed = missed.iter().filter(|(_, layout)| **layout >= request.missed_gc_since);
         let missed_gc = missed.map(|(partition, _)| partition.0).collect();
-        LogPage { missed_gc, newest_layout: logs.layout.load(Ordering::Acquire), ..page }
+        LogPage { missed_gc, run: logs.run, newest_layout: logs.layout.load(Ordering::Acquire), ..page }
     }
 
     async fn read_log_entries(&self, request: &ReadLog) -> Result<LogPage, ReplicaError> {
@@ -71,6 +72,24 @@ impl Replica {
             }
         });
         Ok(page.await??)
+    }
+
+    /// Returns the first keys after `offset`, or `None` if the log does not have them.
+    pub(crate) async fn read_log_growth(&self, feed: FeedId, offset: u64) -> Option<LogGrowth> {
+        let log = self.inner.change_logs.active_log(feed)?;
+        let page = self.run_read(PartitionId(feed.bucket_id as u32), move |storage| {
+            let head = Some(lock(&log.state).head).filter(|head| head.offset > offset)?;
+            let request = ReadLog { max_entries: MAX_GROWTH_KEYS, ..ReadLog::default() };
+            let at_head = LogPage { end: head, head: head.offset, ..LogPage::default() };
+            let page = read_entries(StoredLog { storage, feed }, offset, &request, at_head).ok();
+            page.filter(|_| lock(&log.state).trimmed.offset <= offset)
+        });
+        let LogPage { entries, end, .. } = page.await.ok()??;
+        Some(LogGrowth {
+            run: self.inner.change_logs.run,
+            keys: entries.into_iter().map(|entry| entry.key).collect(),
+            end,
+        })
     }
 
     /// Waits until the log's head is not at offset `known`, and returns it. Returns `None` for an unknown feed.

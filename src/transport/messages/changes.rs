@@ -94,6 +94,9 @@ pub(crate) struct LogPage {
     /// See [`ReadLog::missed_gc_since`]. In ascending order.
     #[prost(uint32, repeated, tag = "8")]
     pub(crate) missed_gc: Vec<u32>,
+    /// Identifies the store's process, within which the log never rewinds. Zero before 0.4.0.
+    #[prost(uint64, tag = "9")]
+    pub(crate) run: u64,
 }
 
 impl Extension for ReadLog {
@@ -115,6 +118,21 @@ pub(crate) struct LogHead {
     /// `None` if the store's newest layout does not have the feed.
     #[prost(uint64, optional, tag = "1")]
     pub(crate) head: Option<u64>,
+    /// The entries after the offset in the request. Absent before 0.4.0, and if they cannot be read.
+    #[prost(message, optional, tag = "2")]
+    pub(crate) growth: Option<LogGrowth>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct LogGrowth {
+    /// See [`LogPage::run`].
+    #[prost(uint64, tag = "1")]
+    pub(crate) run: u64,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub(crate) keys: Vec<Bytes>,
+    /// The position up to which `keys` is complete.
+    #[prost(message, required, tag = "3")]
+    pub(crate) end: LogPosition,
 }
 
 impl Extension for AwaitLog {

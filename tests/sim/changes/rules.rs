@@ -232,6 +232,66 @@ async fn size_limit_expires_a_slow_consumer(time: SimTime, bug: Bug) -> bool {
     world.ends_identical(&mut mirror).await
 }
 
+/// Returns whether a consumer that keeps reading has no 410 after a member was paused or cut off beyond the retention.
+async fn cursor_outlasts_an_absent_member(time: SimTime, bug: Bug) -> bool {
+    let (world, mut mirror) = start(time, setup(3, bug), json!({})).await;
+    let mut options = NodeOptions::default();
+    options.changes.retention = 3 * SECOND;
+    (0..3).for_each(|machine| world.cluster.set_options(machine, &options));
+    for is_pause in [true, false] {
+        world.put_at(0, &format!("paused-{is_pause}"), Level::All).await;
+        if is_pause {
+            world.cluster.pause(2)
+        } else {
+            (0..2).for_each(|other| world.cut(2, other))
+        }
+        for second in 0..20 {
+            if second == 10 {
+                if is_pause { world.cluster.resume(2) } else { world.heal() }
+            }
+            time.sleep(SECOND).await;
+            assert!(mirror.catch_up(&world.cluster, 0).await);
+        }
+        assert_eq!(world.cluster.node(2).unwrap().metrics().text().matches("changes_log_bytes 0\n").count(), 1);
+    }
+    mirror.expiries.is_empty() && mirror.copy.len() == 3
+}
+
+#[test]
+fn request_on_an_unused_prefix_reads_no_log_while_other_keys_change() {
+    sim(1, |time| async move {
+        let (world, _) = start(time, setup(3, None), json!({})).await;
+        let reads = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
+        let counter = std::sync::Arc::clone(&reads);
+        world.lose(move |_, _, request| {
+            let is_log_read = matches!(request, RequestBody::ReadKept(read) if read.target.bucket == "/changes.read");
+            counter.fetch_add(is_log_read.into(), std::sync::atomic::Ordering::Relaxed);
+            false
+        });
+        let kv = world.cluster.kv(0).unwrap();
+        let options = ChangeOptions::default().with_prefix("rare/").with_cursor(Some(quorate::ChangeCursor::now()));
+        let writes = async {
+            time.sleep(SECOND / 10).await;
+            for index in 0..200 {
+                world.put_at(index % 3, &format!("k{index}"), Level::All).await;
+            }
+            world.put_at(1, "rare/k", Level::All).await;
+            time.now()
+        };
+        let (page, written) =
+            tokio::join!(quorate::Kv::changes(&*kv, bucket(), options.with_wait(60 * SECOND)), writes);
+        assert_eq!(page.unwrap().changes.len(), 1);
+        assert!(time.now() < written + 100_000, "the request was not woken by its key");
+        assert!((1..20).contains(&reads.load(std::sync::atomic::Ordering::Relaxed)), "{reads:?}");
+    });
+}
+
+#[test]
+fn member_that_was_absent_keeps_its_log_only_with_the_grace_period() {
+    assert!(sim(1, |time| cursor_outlasts_an_absent_member(time, None)));
+    assert!(!sim(1, |time| cursor_outlasts_an_absent_member(time, Some(quorate::env::unstable::TRIM_UNREADABLE_LOG))));
+}
+
 async fn rollback_of_the_only_replica_expires_the_cursor(time: SimTime, bug: Bug) -> bool {
     let (world, mut mirror) = start(time, setup(1, bug), json!({})).await;
     world.keep_copy(0).await;
