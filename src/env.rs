@@ -5,6 +5,7 @@
 //! number generator directly. Clippy enforces this.
 
 pub mod bugs;
+pub(crate) mod compute;
 #[cfg(feature = "cli")]
 pub(crate) mod ordered;
 pub mod rare_paths;

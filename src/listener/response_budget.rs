@@ -17,6 +17,7 @@ use tokio::sync::{Mutex, Notify};
 use crate::env::Env;
 use crate::kv::{Error, ErrorCode, SiblingView};
 use crate::metrics::Metrics;
+use crate::types::Mono;
 
 /// The limit of a node without a memory budget.
 pub(crate) const DEFAULT_LIMIT: usize = 256 << 20;
@@ -75,7 +76,7 @@ impl ResponseBudget {
         loop {
             if !reservation.try_grow(expected) {
                 // Boxed to keep the future small when no wait is needed.
-                Box::pin(reservation.wait_for(expected, (began + timeout / 2).since(self.env.clock.now()))).await?;
+                Box::pin(reservation.wait_until(expected, began + timeout / 2)).await?;
                 left = timeout.saturating_sub(self.env.clock.now().since(began)).max(timeout / 4);
             }
             let result = read(left).await?;
@@ -90,8 +91,17 @@ impl ResponseBudget {
 
     /// Fails if the budget is used up. Call it before a write that returns siblings, whose response cannot be refused.
     pub(crate) fn check_not_full(&self) -> Result<(), Error> {
-        let is_full = self.used.load(Ordering::Relaxed) >= self.limit.load(Ordering::Relaxed).max(1);
-        if is_full { Err(self.refuse()) } else { Ok(()) }
+        if self.is_full() { Err(self.refuse()) } else { Ok(()) }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.used.load(Ordering::Relaxed) >= self.limit.load(Ordering::Relaxed).max(1)
+    }
+
+    /// Returns the time until which a request with this timeout may wait for memory.
+    #[cfg(feature = "redis")]
+    pub(crate) fn deadline(&self, timeout: Duration) -> Mono {
+        self.env.clock.now() + timeout / 2
     }
 
     /// Counts a large part of a response against the limit until its last clone is dropped.
@@ -144,7 +154,8 @@ impl Reservation<'_> {
         bytes <= self.bytes.max(SMALL_RESPONSE_BYTES)
     }
 
-    fn try_grow(&mut self, bytes: usize) -> bool {
+    /// Reserves `bytes` in total, if that needs no wait.
+    pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
         // A new reservation must not overtake those that wait.
         let may_take = self.bytes > 0 || self.budget.waiting.load(Ordering::Relaxed) == 0;
         self.covers(bytes) || may_take && self.take_if_free(bytes)
@@ -162,8 +173,12 @@ impl Reservation<'_> {
         taken
     }
 
-    async fn wait_for(&mut self, bytes: usize, timeout: Duration) -> Result<(), Error> {
-        let budget = self.budget;
+    /// Reserves `bytes` in total, once they are free.
+    pub(crate) async fn wait_until(&mut self, bytes: usize, deadline: Mono) -> Result<(), Error> {
+        if self.try_grow(bytes) {
+            return Ok(());
+        }
+        let (budget, timeout) = (self.budget, deadline.since(self.budget.env.clock.now()));
         let _counted = Waiter::new(&budget.waiting);
         let wait = async {
             let _first = budget.queue.lock().await;

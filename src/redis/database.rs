@@ -6,10 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::failure::Failure;
+use super::held_replies::{HeldReplies, Repeatable};
 use super::server::Server;
 use super::session::{Call, Session};
 use super::transaction::WatchedKey;
 use crate::atomic::{Action, Change, Entry, Operation, Rejection, Version};
+use crate::env::compute::compute;
 use crate::kv::admin::{BucketAdmin, Precondition};
 use crate::kv::defaults::parse_spec;
 use crate::kv::keyspace::KeyspaceKind;
@@ -36,6 +38,7 @@ pub(super) struct Database<'a> {
     pub(super) kind: KeyspaceKind,
     pub(super) limits: RequestLimits,
     pub(super) protocol: Protocol,
+    pub(super) held: Arc<HeldReplies<'a>>,
     levels: Levels,
     watched: Option<Arc<WatchedKey>>,
 }
@@ -100,6 +103,7 @@ impl<'a> Session<'a> {
                     kind,
                     limits,
                     protocol: self.protocol,
+                    held: Arc::clone(&self.held),
                     levels: self.levels,
                     watched,
                 }))
@@ -125,11 +129,15 @@ impl Database<'_> {
     }
 
     /// Runs a script that names no key.
-    pub(super) fn run_without_key(session: &Session<'_>, call: Call) -> Result<Reply, Failure> {
-        let env = &session.server.env;
+    pub(super) async fn run_without_key(session: &Session<'_>, call: Call) -> Result<Reply, Failure> {
+        let Server { env, limits, .. } = session.server;
         let program = Program::single(call.args, session.protocol, env.entropy.u64());
-        let output = program.read(None, Version::default(), env.clock.wall());
-        output.map(Reply::Encoded).map_err(|_| Failure::invalid("a script without a key cannot write"))
+        let program = &program;
+        let run = |_| async move {
+            let output = compute(true, || program.read(None, Version::default(), env.clock.wall())).await;
+            output.map_err(|_| Failure::invalid("a script without a key cannot write"))
+        };
+        session.held.run(Repeatable::Always, limits.get().timeout, run).await.map(Reply::Encoded)
     }
 
     /// Runs a command that names one key.
@@ -137,7 +145,7 @@ impl Database<'_> {
         self.check_supports(&call)?;
         let key = call.only_key().ok_or(Failure::SYNTAX)?.clone();
         if !call.is_write() {
-            return self.evaluate(&self.read(&key, needs_exact_read(&call)).await?, call);
+            return self.read_together(&key, vec![call]).await?.pop().ok_or(Failure::SYNTAX);
         }
         if let Some(data_type) = self.kind.data_type() {
             return Box::pin(self.write_mergeable(data_type, &key, call)).await;
@@ -153,31 +161,66 @@ impl Database<'_> {
         &self,
         key: &Bytes,
         calls: Vec<Call>,
-        watched: Option<Version>,
+        watched: Option<&WatchedKey>,
     ) -> Result<Vec<Reply>, Failure> {
-        let Server { node, env, .. } = self.server;
-        let commands = calls.into_iter().map(|call| call.args).collect();
-        let program = Program { commands, protocol: self.protocol, watched, seed: env.entropy.u64() };
-        let output = if program.is_read_only() {
-            let Snapshot { entry, version } = self.read(key, true).await?;
-            program.read(entry.as_ref(), version, env.clock.wall())
-        } else {
-            // A cache applies its own time to live, which `TTL` does not report.
-            let admin = node.bucket_admin().filter(|_| !self.kind.is_cache());
-            let default_ttl = admin.and_then(|admin| admin.bucket_values(self.bucket).ttl);
-            let max_value = self.limits.max_value as u64;
-            let operation = Operation { max_value, default_ttl, ..Operation::new(Action::Redis(program)) };
-            node.apply(self.id(key)?, operation, self.limits.timeout).await.map_err(Failure::of_write)?.output
-        };
-        Ok(split_replies(output.map_err(|rejection| self.failure_of(rejection))?).map(Reply::Encoded).collect())
+        let mut program = self.program(calls);
+        if program.is_read_only() {
+            return self.evaluate(key, &program, true, watched).await;
+        }
+        program.watched = watched.map(WatchedKey::version);
+        match self.write(key, &program).await {
+            Err(Failure::WatchedKeyChanged) if watched.is_some_and(WatchedKey::was_deleted) => {
+                self.write(key, &Program { watched: Some(Version::default()), ..program }).await
+            }
+            result => result,
+        }
     }
 
-    /// Runs a command that cannot write.
-    pub(super) fn evaluate(&self, snapshot: &Snapshot, call: Call) -> Result<Reply, Failure> {
-        let env = &self.server.env;
-        let program = Program::single(call.args, self.protocol, env.entropy.u64());
-        let output = program.read(snapshot.entry.as_ref(), snapshot.version, env.clock.wall());
-        output.map(Reply::Encoded).map_err(|rejection| self.failure_of(rejection))
+    /// Runs commands that cannot write on one state of `key`, which is decoded once.
+    pub(super) async fn read_together(&self, key: &Bytes, calls: Vec<Call>) -> Result<Vec<Reply>, Failure> {
+        let exact = calls.iter().any(needs_exact_read);
+        self.evaluate(key, &self.program(calls), exact, None).await
+    }
+
+    fn program(&self, calls: Vec<Call>) -> Program {
+        let (commands, seed) = (calls.into_iter().map(|call| call.args).collect(), self.server.env.entropy.u64());
+        Program { commands, protocol: self.protocol, watched: None, seed, room: None }
+    }
+
+    async fn write(&self, key: &Bytes, program: &Program) -> Result<Vec<Reply>, Failure> {
+        let node = &self.server.node;
+        // A cache applies its own time to live, which `TTL` does not report.
+        let admin = node.bucket_admin().filter(|_| !self.kind.is_cache());
+        let (default_ttl, max_value) =
+            (admin.and_then(|admin| admin.bucket_values(self.bucket).ttl), self.limits.max_value as u64);
+        let run = |room: usize| async move {
+            let action = Action::Redis(Program { room: Some(room as u64), ..program.clone() });
+            let operation = Operation { max_value, default_ttl, ..Operation::new(action) };
+            let applied = node.apply(self.id(key)?, operation, self.limits.timeout).await.map_err(Failure::of_write)?;
+            applied.output.map_err(|rejection| self.failure_of(rejection))
+        };
+        let output = self.held.run(Repeatable::WithoutRoom, self.limits.timeout, run).await?;
+        Ok(split_replies(output).map(Reply::Encoded).collect())
+    }
+
+    async fn evaluate(
+        &self,
+        key: &Bytes,
+        program: &Program,
+        exact: bool,
+        watched: Option<&WatchedKey>,
+    ) -> Result<Vec<Reply>, Failure> {
+        let run = |_| async move {
+            let snapshot = self.read(key, exact).await?;
+            if watched.is_some_and(|watched| watched.has_changed_in(&snapshot)) {
+                return Err(Failure::WatchedKeyChanged);
+            }
+            let (entry, now) = (snapshot.entry.as_ref(), self.server.env.clock.wall());
+            let output = compute(program.is_heavy(entry), || program.read(entry, snapshot.version, now)).await;
+            output.map_err(|rejection| self.failure_of(rejection))
+        };
+        let output = self.held.run(Repeatable::Always, self.limits.timeout, run).await?;
+        Ok(split_replies(output).map(Reply::Encoded).collect())
     }
 
     pub(super) fn failure_of(&self, rejection: Rejection) -> Failure {
@@ -193,12 +236,15 @@ impl Database<'_> {
     pub(super) async fn read(&self, key: &Bytes, exact: bool) -> Result<Snapshot, Failure> {
         let watched = self.watched.as_deref().filter(|watched| watched.key == key);
         let (id, exact) = (&self.id(key)?, exact || watched.is_some());
-        let size = |snapshot: &Snapshot| snapshot.entry.as_ref().map_or(0, |entry| entry.value.len());
-        // The reservation only delays large values while memory is short. `Output` counts the reply.
+        // The reservation only delays large values while memory is short. `HeldReplies` counts the reply, and a
+        // connection that holds some must not wait for its own memory.
+        let is_counted = !self.held.is_large();
+        let size =
+            |snapshot: &Snapshot| snapshot.entry.as_ref().filter(|_| is_counted).map_or(0, |entry| entry.value.len());
         let loaded = self.server.responses.load(0, self.limits.timeout, |time| self.fetch(id, exact, time), size).await;
         let (snapshot, _reservation) = loaded.map_err(Failure::of_read)?;
         if let Some(watched) = watched {
-            watched.record_read(snapshot.version);
+            watched.record_read(&snapshot);
         }
         Ok(snapshot)
     }
@@ -254,7 +300,7 @@ impl Database<'_> {
 }
 
 /// Returns whether a read can see the key's expiry.
-pub(super) fn needs_exact_read(call: &Call) -> bool {
+fn needs_exact_read(call: &Call) -> bool {
     call.command.scope == Scope::Script || matches!(call.command.name, "ttl" | "pttl" | "expiretime" | "pexpiretime")
 }
 

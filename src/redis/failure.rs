@@ -3,7 +3,7 @@
 use super::access::Refusal;
 use super::decoder::ProtocolError;
 use super::health::Unhealthy;
-use super::multi_key::MAX_REPLY_BYTES;
+use super::held_replies::MAX_REPLY_BYTES;
 use crate::causality::mergeable::DataType;
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::redis_core::CommandError;
@@ -35,7 +35,7 @@ pub(super) enum Failure {
     KeyLength(usize),
     #[error("ERR the value would exceed the bucket's max_value of {0} bytes, so nothing was changed")]
     ValueTooLarge(usize),
-    #[error("ERR the reply would exceed {} MiB; request less", MAX_REPLY_BYTES >> 20)]
+    #[error("ERR the replies would exceed {} MiB; request less at once", MAX_REPLY_BYTES >> 20)]
     ReplyTooLarge,
     #[error(
         "ERR database {0} is bucket {1}, which keeps siblings that Redis clients cannot resolve; in \
@@ -74,6 +74,14 @@ pub(super) enum Failure {
     NoScript,
     #[error("EXECABORT Transaction discarded because {0}")]
     Aborted(&'static str),
+    /// An `EXEC` that was itself refused.
+    #[error("EXECABORT Transaction discarded because of: {}", .0.to_string().trim_start_matches("ERR "))]
+    ExecRefused(Box<Self>),
+    #[error(
+        "ERR database {0} is bucket {1}, which holds data that Redis clients cannot use; export it if you need it, and \
+         empty it with `quorate bucket purge {1}`"
+    )]
+    ForeignData(usize, Bucket),
     /// Becomes the null reply of `EXEC`.
     #[error("ERR the watched key has changed")]
     WatchedKeyChanged,

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 
 use super::database::{BUCKET_TIMEOUT, Database};
 use super::failure::Failure;
@@ -31,12 +32,16 @@ impl Session<'_> {
         if args.len() > 1 || args.iter().any(|mode| !matches!(keyword(mode).as_str(), "sync" | "async")) {
             return Err(Failure::SYNTAX);
         }
-        let mut databases = Vec::new();
+        let (mut databases, mut unconfigured) = (Vec::new(), Vec::new());
         for number in numbers {
-            let Some(database) = self.existing_database(number)? else { continue };
+            let Some(database) = self.existing_database(number)? else {
+                unconfigured.push(number);
+                continue;
+            };
             self.caller(name, database.bucket)?.require(Right::Manage, database.bucket)?;
             databases.push(database);
         }
+        try_join_all(unconfigured.into_iter().map(|number| self.check_unused(name, number))).await?;
         for (flushed, database) in databases.iter().enumerate() {
             match self.manage(name, database.bucket, database.flush()).await {
                 Ok(()) => {}
@@ -45,6 +50,21 @@ impl Session<'_> {
             }
         }
         Ok(Reply::OK)
+    }
+
+    /// Fails if a database's bucket has no settings but has data, which a flush would leave.
+    async fn check_unused(&self, name: &'static str, number: usize) -> Result<(), Failure> {
+        let bucket = &self.server.buckets[number];
+        let mut range = KeyRange { prefix: Bytes::new(), after: Bytes::new(), limit: 1 };
+        loop {
+            let page = self.server.node.keys(bucket, &range, BUCKET_TIMEOUT).await.map_err(Failure::of_read)?;
+            if !page.keys.is_empty() {
+                self.caller(name, bucket)?.require(Right::Manage, bucket)?;
+                return Err(Failure::ForeignData(number, bucket.clone()));
+            }
+            let Some(after) = page.resume_after else { return Ok(()) };
+            range.after = after;
+        }
     }
 }
 

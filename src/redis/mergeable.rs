@@ -7,6 +7,7 @@ use super::failure::Failure;
 use super::session::Call;
 use crate::atomic::{Change, Entry, Version};
 use crate::causality::mergeable::DataType;
+use crate::env::compute::compute;
 use crate::kv::{ErrorReason, Lifetime, Outcome, ReadOptions, Update, WriteAnswer, WriteOptions, WriteRequest};
 use crate::quorum::Level;
 use crate::redis_core::{CommandError, Merging, Program, Reply, sum_reply, to_redis_type};
@@ -69,7 +70,8 @@ impl Database<'_> {
         let seen = self.server.node.get(id, read).await.map_err(Failure::of_read)?;
         let entry = newest_entry(&seen).and_then(|entry| to_redis_type(data_type, entry));
         let (program, now) = (Program::single(call.args, self.protocol, 0), self.server.env.clock.wall());
-        let ran = program.run(entry.as_ref(), Version::default(), now, u64::MAX, None);
+        let run = || program.run(entry.as_ref(), Version::default(), now, u64::MAX, None);
+        let ran = compute(program.is_heavy(entry.as_ref()), run).await;
         let (change, reply) = ran.map_err(|rejection| self.failure_of(rejection))?;
         // A write that changes nothing here must still replace concurrent states, such as a shorter expiry.
         let change = match (change, entry) {

@@ -12,6 +12,7 @@ mod failure;
 mod flush;
 mod handshake;
 mod health;
+mod held_replies;
 mod info;
 mod linger;
 mod mergeable;

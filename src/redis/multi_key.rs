@@ -11,9 +11,6 @@ use super::pipeline::MAX_IN_FLIGHT;
 use super::session::Call;
 use crate::redis_core::{Reply, ValueType};
 
-/// Maximum size of a reply that is assembled from several keys.
-pub(super) const MAX_REPLY_BYTES: usize = 64 << 20;
-
 impl Database<'_> {
     pub(super) async fn run_on_each_key(&self, call: &Call) -> Result<Reply, Failure> {
         self.check_supports(call)?;
@@ -26,26 +23,22 @@ impl Database<'_> {
         }
     }
 
-    /// Returns the content type and value of each key.
-    pub(super) async fn read_all(&self, keys: &[Bytes]) -> Result<Vec<Option<(ValueType, Bytes)>>, Failure> {
-        let snapshots = try_join_all(keys.iter().map(|key| self.read(key, false))).await?;
-        let entries = snapshots.into_iter().map(|snapshot| snapshot.entry);
-        Ok(entries
-            .map(|entry| entry.map(|entry| (ValueType::of(entry.content_type.as_deref()), entry.value)))
-            .collect())
+    /// Returns the type of each key that has a value.
+    pub(super) async fn types_of(&self, keys: &[Bytes]) -> Result<Vec<Option<ValueType>>, Failure> {
+        let type_of = async |key: &Bytes| {
+            Ok(self.read(key, false).await?.entry.map(|entry| ValueType::of(entry.content_type.as_deref())))
+        };
+        try_join_all(keys.iter().map(type_of)).await
     }
 
     async fn mget(&self, keys: &[Bytes]) -> Result<Reply, Failure> {
-        let (mut values, mut size) = (Vec::new(), 0);
+        let mut values = Vec::new();
         for keys in keys.chunks(MAX_IN_FLIGHT) {
-            for found in self.read_all(keys).await? {
-                let string = found.filter(|(kind, _)| *kind == ValueType::String).map(|(_, value)| value);
-                size += string.as_ref().map_or(0, Bytes::len);
-                values.push(Reply::bulk_or_null(string));
-            }
-            if size > MAX_REPLY_BYTES {
-                return Err(Failure::ReplyTooLarge);
-            }
+            let get =
+                async |key: &Bytes| self.read_together(key, vec![Call::new(vec!["get".into(), key.clone()])?]).await;
+            let replies = try_join_all(keys.iter().map(get)).await?.into_iter().flatten();
+            // The only error of `GET` is that of another type.
+            values.extend(replies.map(|reply| if reply.is_error() { Reply::Null } else { reply }));
         }
         Ok(Reply::Array(values))
     }
@@ -53,7 +46,7 @@ impl Database<'_> {
     async fn count_existing(&self, keys: &[Bytes]) -> Result<Reply, Failure> {
         let mut count = 0;
         for keys in keys.chunks(MAX_IN_FLIGHT) {
-            count += self.read_all(keys).await?.iter().flatten().count();
+            count += self.types_of(keys).await?.iter().flatten().count();
         }
         Ok(Reply::count(count))
     }

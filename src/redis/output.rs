@@ -37,9 +37,9 @@ impl<'a> Output<'a> {
         reply.encode(protocol, &mut self.buffer);
         self.needs_flush = true;
         if self.buffer.len() > SMALL_RESPONSE_BYTES {
-            self.is_over_budget |= self.budget.reservation().grow_to(self.buffer.len()).is_err();
             self.chunk_bytes += self.buffer.len();
             self.chunks.push_back(self.budget.track(std::mem::take(&mut self.buffer).into_boxed_slice().into()));
+            self.is_over_budget |= self.budget.check_not_full().is_err();
         }
     }
 

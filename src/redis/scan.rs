@@ -8,9 +8,9 @@ use bytes::Bytes;
 
 use super::database::{BUCKET_TIMEOUT, Database};
 use super::failure::Failure;
-use super::multi_key::MAX_REPLY_BYTES;
 use super::pipeline::MAX_IN_FLIGHT;
 use super::session::keyword;
+use crate::env::compute::compute;
 use crate::kv::keyspace::{KeyRange, Keys};
 use crate::kv::{MAX_PAGE_KEYS, MAX_PREFIX_BYTES};
 use crate::redis_core::{CommandError, Reply, glob_matches, parse_integer};
@@ -47,6 +47,12 @@ fn range_of(pattern: &Bytes) -> Result<KeyRange, Failure> {
     Ok(KeyRange { prefix: pattern.slice(..literal), after: Bytes::new(), limit: MAX_PAGE_KEYS })
 }
 
+async fn matching(pattern: &[u8], mut keys: Vec<Bytes>) -> Vec<Bytes> {
+    let comparisons = pattern.len() * keys.iter().map(Bytes::len).sum::<usize>();
+    compute(comparisons > 1 << 20, || keys.retain(|key| glob_matches(pattern, key))).await;
+    keys
+}
+
 impl Database<'_> {
     pub(super) async fn page(&self, range: &KeyRange) -> Result<Keys, Failure> {
         self.server.node.keys(self.bucket, range, BUCKET_TIMEOUT).await.map_err(Failure::of_read)
@@ -74,18 +80,17 @@ impl Database<'_> {
     }
 
     pub(super) async fn keys(&self, pattern: &Bytes) -> Result<Reply, Failure> {
-        let (mut keys, mut size) = (Vec::new(), 0);
-        let collect = |key: &Bytes| {
-            if glob_matches(pattern, key) {
-                // A listed key may keep its whole record in memory.
-                keys.push(Reply::Bulk(Bytes::copy_from_slice(key)));
-                size += key.len() + size_of::<Reply>();
-            }
-            size > MAX_REPLY_BYTES
-        };
-        match self.visit(range_of(pattern)?, collect).await? {
-            None => Ok(Reply::Array(keys)),
-            Some(_) => Err(Failure::ReplyTooLarge),
+        let (mut keys, mut range) = (Vec::new(), range_of(pattern)?);
+        loop {
+            let page = self.page(&range).await?;
+            let matching = matching(pattern, page.keys).await;
+            self.held
+                .reserve(matching.iter().map(|key| key.len() + size_of::<Reply>()).sum(), self.limits.timeout)
+                .await?;
+            // A listed key may keep its whole record in memory.
+            keys.extend(matching.iter().map(|key| Reply::Bulk(Bytes::copy_from_slice(key))));
+            let Some(after) = page.resume_after else { return Ok(Reply::Array(keys)) };
+            range.after = after;
         }
     }
 
@@ -109,7 +114,8 @@ impl Database<'_> {
             self.server.cursors.0.insert(cursor_of(last), Bytes::copy_from_slice(last));
             cursor_of(last)
         });
-        keys.retain(|key| glob_matches(&pattern, key));
+        keys = matching(&pattern, keys).await;
+        self.held.reserve(keys.iter().map(Bytes::len).sum(), self.limits.timeout).await?;
         if let Some(name) = value_type {
             keys = self.keys_of_type(&keys, &name).await?;
         }
@@ -119,8 +125,8 @@ impl Database<'_> {
     async fn keys_of_type(&self, keys: &[Bytes], name: &str) -> Result<Vec<Bytes>, Failure> {
         let mut matching = Vec::new();
         for keys in keys.chunks(MAX_IN_FLIGHT) {
-            for (key, found) in keys.iter().zip(self.read_all(keys).await?) {
-                matching.extend(found.filter(|(kind, _)| kind.name() == name).map(|_| key.clone()));
+            for (key, found) in keys.iter().zip(self.types_of(keys).await?) {
+                matching.extend(found.filter(|kind| kind.name() == name).map(|_| key.clone()));
             }
         }
         Ok(matching)

@@ -5,6 +5,7 @@ use quick_cache::Weighter;
 
 use super::failure::Failure;
 use super::session::{Call, keyword};
+use crate::env::compute::compute;
 use crate::redis_core::{Reply, check_script, sha1_hex};
 
 const CAPACITY_BYTES: u64 = 16 << 20;
@@ -37,13 +38,13 @@ impl ScriptCache {
     }
 
     /// Caches a script if it compiles. Returns its hash, or else the compiler's error.
-    fn load(&self, source: &Bytes) -> Result<Reply, Failure> {
+    async fn load(&self, source: &Bytes) -> Result<Reply, Failure> {
         if source.len() > MAX_SCRIPT_BYTES {
             return Err(Failure::Refused(format!("a script can have at most {MAX_SCRIPT_BYTES} bytes")));
         }
         let sha1 = sha1_hex(source);
         if self.0.get(&sha1).is_none() {
-            if let Err(error) = check_script(source) {
+            if let Err(error) = compute(true, || check_script(source)).await {
                 return Ok(error);
             }
             self.0.insert(sha1.clone(), source.clone());
@@ -52,23 +53,26 @@ impl ScriptCache {
     }
 
     /// Turns an `EVALSHA` into the `EVAL` of its script, and caches the script of an `EVAL`.
-    pub(super) fn resolve(&self, Call { command, mut args }: Call) -> Result<Call, Failure> {
+    pub(super) async fn resolve(&self, Call { command, mut args }: Call) -> Result<Call, Failure> {
         let name = match command.name {
             "evalsha" => "eval",
             "evalsha_ro" => "eval_ro",
             // Running the script reports an error of the compiler.
-            _ => return self.load(&args[1]).map(|_| Call { command, args }),
+            _ => return self.load(&args[1]).await.map(|_| Call { command, args }),
         };
         (args[0], args[1]) = (name.into(), self.get(&args[1]).ok_or(Failure::NoScript)?);
         Ok(Call::new(args)?)
     }
 
     /// Runs `SCRIPT`.
-    pub(super) fn command(&self, args: &[Bytes]) -> Result<Reply, Failure> {
+    pub(super) async fn command(&self, args: &[Bytes]) -> Result<Reply, Failure> {
         match (keyword(&args[0]).as_str(), &args[1..]) {
-            ("load", [source]) => self.load(source),
+            ("load", [source]) => self.load(source).await,
             ("exists", hashes @ [_, ..]) => {
                 Ok(Reply::Array(hashes.iter().map(|sha1| Reply::flag(self.get(sha1).is_some())).collect()))
+            }
+            ("flush", [mode]) if !matches!(keyword(mode).as_str(), "sync" | "async") => {
+                Err(Failure::invalid("SCRIPT FLUSH only support SYNC|ASYNC option"))
             }
             ("flush", [] | [_]) => {
                 self.0.clear();

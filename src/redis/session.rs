@@ -1,12 +1,14 @@
 //! The state of a connection, and the dispatch of its commands.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
 use super::database::{Database, Levels};
 use super::failure::Failure;
+use super::held_replies::HeldReplies;
 use super::output::Output;
 use super::pipeline::Pipeline;
 use super::server::Server;
@@ -64,6 +66,7 @@ pub(super) struct Session<'a> {
     pub(super) selected: usize,
     pub(super) levels: Levels,
     pub(super) transaction: Transaction,
+    pub(super) held: Arc<HeldReplies<'a>>,
     pub(super) has_quit: bool,
 }
 
@@ -79,6 +82,7 @@ impl<'a> Session<'a> {
             selected: 0,
             levels: Levels::default(),
             transaction: Transaction::default(),
+            held: Arc::new(HeldReplies::new(&server.responses)),
             has_quit: false,
         }
     }
@@ -108,12 +112,14 @@ impl<'a> Session<'a> {
 
     /// Adds a command to the pipeline, or runs the pipeline and then the command.
     pub(super) async fn receive(&mut self, args: Vec<Bytes>, pipeline: &mut Pipeline, output: &mut Output<'_>) {
-        let is_watch = args.first().is_some_and(|name| name.eq_ignore_ascii_case(b"watch"));
-        let result = match self.admit(args) {
+        let [is_watch, is_exec] =
+            ["watch", "exec"].map(|name| args.first().is_some_and(|own| own.eq_ignore_ascii_case(name.as_bytes())));
+        let result = match self.admit(args).await {
             Ok(call) if self.transaction.queues(&call) => self.transaction.queue(call),
             Ok(call) if call.only_key().is_some() => {
                 pipeline.push(call);
-                if pipeline.is_full() {
+                // Small replies are never refused, so only one may be in flight while memory is short.
+                if pipeline.is_full() || self.server.responses.is_full() {
                     Box::pin(pipeline.run(self, output)).await;
                 }
                 return;
@@ -130,25 +136,37 @@ impl<'a> Session<'a> {
                     _ => Box::pin(self.execute(call)).await,
                 }
             }
+            Err(failure) if is_exec => {
+                Box::pin(pipeline.run(self, output)).await;
+                self.transaction = Transaction::default();
+                Err(Failure::ExecRefused(failure.into()))
+            }
             Err(failure) => {
                 Box::pin(pipeline.run(self, output)).await;
                 self.transaction.reject();
-                if is_watch {
+                // Without a key, nothing was meant to be watched.
+                if is_watch && !matches!(failure, Failure::Command(CommandError::Arity(_))) {
                     self.transaction.reject_watch();
                 }
                 Err(failure)
             }
         };
+        self.held.clear();
         output.push(&self.server.reply(result), self.protocol);
     }
 
-    /// Checks a command's form, rights and keys, and replaces a script's hash by its source.
-    fn admit(&self, args: Vec<Bytes>) -> Result<Call, Failure> {
+    /// Checks a command's form, rights and keys. Outside a transaction, it also replaces a script's hash by its source.
+    async fn admit(&self, args: Vec<Bytes>) -> Result<Call, Failure> {
         let call = Call::new(args)?;
         self.authorize(&call)?;
-        let call = if call.command.scope == Scope::Script { self.server.scripts.resolve(call)? } else { call };
-        call.command.keys(&call.args)?.try_for_each(|key| Key::new(key.clone()).map(drop))?;
-        Ok(call)
+        // As in Redis, a wrong number of keys fails only when the script runs. One with several keys must not run in part.
+        let keys = match call.command.keys(&call.args) {
+            Err(error) if error == CommandError::ScriptKeys || !self.transaction.is_open() => return Err(error.into()),
+            keys => keys.into_iter().flatten(),
+        };
+        keys.cloned().try_for_each(|key| Key::new(key).map(drop))?;
+        let resolves = call.command.scope == Scope::Script && !self.transaction.is_open();
+        if resolves { Box::pin(self.server.scripts.resolve(call)).await } else { Ok(call) }
     }
 
     /// Runs any admitted command but `EXEC`.
@@ -156,11 +174,7 @@ impl<'a> Session<'a> {
         let args = &call.args[1..];
         match (call.command.scope, call.command.name) {
             _ if call.only_key().is_some() => self.database().await?.run_one(call).await,
-            (Scope::Script, _) => {
-                // Such a script awaits nothing, so a pipeline of them would keep the thread.
-                tokio::task::yield_now().await;
-                Database::run_without_key(self, call)
-            }
+            (Scope::Script, _) => Database::run_without_key(self, call).await,
             (Scope::Keys { .. }, _) => self.database().await?.run_on_each_key(&call).await,
             (_, "dbsize") => self.database().await?.dbsize().await,
             (_, "keys") => self.database().await?.keys(&args[0]).await,
@@ -171,7 +185,7 @@ impl<'a> Session<'a> {
             (_, "unwatch") => Ok(self.transaction.unwatch()),
             (_, "multi") => self.transaction.begin(),
             (_, "discard") => self.transaction.discard(),
-            (_, "script") => self.server.scripts.command(args),
+            (_, "script") => self.server.scripts.command(args).await,
             (_, "auth") => self.auth(args),
             (_, "hello") => self.hello(args),
             (_, "client") => self.client(args),

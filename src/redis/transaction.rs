@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
+use super::database::Snapshot;
 use super::decoder::Limits;
 use super::failure::Failure;
-use super::multi_key::MAX_REPLY_BYTES;
 use super::session::{Call, Session};
 use crate::atomic::Version;
 use crate::redis_core::{Reply, Scope};
@@ -49,14 +49,29 @@ pub(super) struct WatchedKey {
     database: usize,
     pub(super) key: Bytes,
     version: Version,
+    existed: bool,
     was_read_at_other_version: AtomicBool,
 }
 
 impl WatchedKey {
     /// Makes `EXEC` fail if the client has read another version. In a cache, the watched version can be current again
     /// by then: the change may have been undone, or a lagging owner may have answered the read.
-    pub(super) fn record_read(&self, version: Version) {
-        self.was_read_at_other_version.fetch_or(version != self.version, Ordering::Relaxed);
+    pub(super) fn record_read(&self, snapshot: &Snapshot) {
+        self.was_read_at_other_version.fetch_or(self.has_changed_in(snapshot), Ordering::Relaxed);
+    }
+
+    pub(super) const fn version(&self) -> Version {
+        self.version
+    }
+
+    /// Returns whether the key had only a tombstone. GC or a purge can remove that, which resets the version but is no
+    /// change.
+    pub(super) fn was_deleted(&self) -> bool {
+        !self.existed && self.version != Version::default()
+    }
+
+    pub(super) fn has_changed_in(&self, snapshot: &Snapshot) -> bool {
+        snapshot.version != self.version && !(self.was_deleted() && snapshot.version == Version::default())
     }
 }
 
@@ -149,9 +164,15 @@ impl Session<'_> {
             Watch::None => {
                 let database = self.database().await?;
                 database.check_supports(call)?;
-                let version = database.read(&key, true).await?.version;
-                let was_read_at_other_version = AtomicBool::new(false);
-                Watch::Key(Arc::new(WatchedKey { database: self.selected, key, version, was_read_at_other_version }))
+                let Snapshot { entry, version } = database.read(&key, true).await?;
+                let (existed, was_read_at_other_version) = (entry.is_some(), AtomicBool::new(false));
+                Watch::Key(Arc::new(WatchedKey {
+                    database: self.selected,
+                    key,
+                    version,
+                    existed,
+                    was_read_at_other_version,
+                }))
             }
         };
         Ok(Reply::OK)
@@ -175,7 +196,7 @@ impl Session<'_> {
                 if watched.was_read_at_other_version.load(Ordering::Relaxed) {
                     return Ok(Reply::NullArray);
                 }
-                self.exec_on_key(&watched.key, calls, Some(watched.version)).await
+                self.exec_on_key(&watched.key, calls, Some(&watched)).await
             }
             (Watch::Key(_), _) => Err(Failure::Aborted("WATCH is unsupported across keys; use only the watched key")),
             (Watch::None, None) if stays_on(None) => self.exec_in_order(calls).await,
@@ -194,55 +215,84 @@ impl Session<'_> {
     }
 
     /// Runs the commands that name the key atomically, and then those that name none.
-    async fn exec_on_key(&mut self, key: &Bytes, calls: Vec<Call>, watched: Option<Version>) -> Result<Reply, Failure> {
-        let on_key = calls.iter().filter(|call| call.only_key().is_some()).cloned().collect();
+    async fn exec_on_key(
+        &mut self,
+        key: &Bytes,
+        calls: Vec<Call>,
+        watched: Option<&WatchedKey>,
+    ) -> Result<Reply, Failure> {
+        let mut steps = Vec::with_capacity(calls.len());
+        for call in calls {
+            steps.push(self.prepare(call).await);
+        }
+        let on_key = steps.iter().filter_map(Step::call).filter(|call| call.only_key().is_some()).cloned().collect();
         let mut atomic = match self.database().await?.run_atomically(key, on_key, watched).await {
             Err(Failure::WatchedKeyChanged) => return Ok(Reply::NullArray),
             result => result?.into_iter(),
         };
-        let mut replies = Replies::default();
-        for call in calls {
-            replies.push(match call.only_key().and_then(|_| atomic.next()) {
+        let mut replies = Vec::with_capacity(steps.len());
+        for step in steps {
+            replies.push(match step.call().and_then(Call::only_key).and_then(|_| atomic.next()) {
                 Some(reply) => reply,
-                None => self.server.reply(self.execute(call).await),
+                None => self.server.reply(self.finish(step).await),
             });
         }
-        Ok(Reply::Array(replies.all))
+        Ok(Reply::Array(replies))
     }
 
     /// Runs the commands one by one. As in Redis, an error does not stop the others, but a failure of the cluster does.
     async fn exec_in_order(&mut self, calls: Vec<Call>) -> Result<Reply, Failure> {
-        let (mut replies, mut has_written) = (Replies::default(), false);
+        let (mut replies, mut has_written) = (Vec::with_capacity(calls.len()), false);
         for (ran, call) in calls.into_iter().enumerate() {
-            let is_write = call.is_write();
-            match self.execute(call).await {
-                Err(failure @ (Failure::Unknown(_) | Failure::TryAgain(_))) if has_written => {
-                    return Err(failure.after_changes(format_args!("the first {ran} commands ran")));
+            let (is_write, step) = (call.is_write(), self.prepare(call).await);
+            match self.finish(step).await {
+                Err(failure @ (Failure::Unknown(_) | Failure::TryAgain(_) | Failure::ReplyTooLarge)) => {
+                    return Err(if has_written {
+                        failure.after_changes(format_args!("the first {ran} commands ran"))
+                    } else {
+                        failure
+                    });
                 }
-                Err(failure @ (Failure::Unknown(_) | Failure::TryAgain(_))) => return Err(failure),
                 result => replies.push(self.server.reply(result)),
             }
             has_written |= is_write;
         }
-        Ok(Reply::Array(replies.all))
+        Ok(Reply::Array(replies))
+    }
+
+    /// Runs the part of a queued command that uses the script cache, which earlier commands may have changed.
+    async fn prepare(&mut self, call: Call) -> Step {
+        match (call.command.scope, call.command.keys(&call.args).map(drop)) {
+            (_, Err(error)) => Step::Done(Err(error.into())),
+            (Scope::Script, _) => {
+                self.server.scripts.resolve(call).await.map_or_else(|failure| Step::Done(Err(failure)), Step::Run)
+            }
+            _ if call.command.name == "script" => Step::Done(self.execute(call).await),
+            _ => Step::Run(call),
+        }
+    }
+
+    async fn finish(&mut self, step: Step) -> Result<Reply, Failure> {
+        match step {
+            Step::Done(result) => result,
+            Step::Run(call) if call.command.scope != Scope::Connection => self.execute(call).await,
+            // Such a reply can be far larger than its command, as that of `COMMAND` is.
+            Step::Run(call) => {
+                let reply = self.execute(call).await?;
+                self.held.reserve(reply.approximate_len(), self.server.limits.get().timeout).await.map(|()| reply)
+            }
+        }
     }
 }
 
-/// The replies of a transaction, within the limit on a reply's size.
-#[derive(Default)]
-struct Replies {
-    all: Vec<Reply>,
-    bytes: usize,
+/// A queued command during `EXEC`.
+enum Step {
+    Run(Call),
+    Done(Result<Reply, Failure>),
 }
 
-impl Replies {
-    fn push(&mut self, reply: Reply) {
-        let bytes = self.bytes + reply.approximate_len();
-        if bytes > MAX_REPLY_BYTES {
-            self.all.push(Reply::error("ERR the command ran, but its reply does not fit in that of the transaction"));
-        } else {
-            self.all.push(reply);
-            self.bytes = bytes;
-        }
+impl Step {
+    const fn call(&self) -> Option<&Call> {
+        if let Self::Run(call) = self { Some(call) } else { None }
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::limits::{MAX_OUTPUT_BYTES, MAX_STEPS};
+use super::limits::{MAX_OUTPUT_BYTES, MAX_SCRIPT_TIME, MAX_STEPS};
 use super::reply::Reply;
 use super::stored::ValueType;
 
@@ -50,6 +50,8 @@ pub(crate) enum CommandError {
     TooManySteps,
     #[error("ERR the script exceeded its memory limit, so nothing was changed")]
     ScriptMemory,
+    #[error("ERR the script exceeded its limit of {} s of CPU time, so nothing was changed", MAX_SCRIPT_TIME.as_secs())]
+    ScriptTime,
 }
 
 impl CommandError {
@@ -66,7 +68,7 @@ impl CommandError {
 
     /// Returns whether the error cancels the whole program, including its earlier commands.
     pub(super) const fn aborts_program(&self) -> bool {
-        matches!(self, Self::ReplyTooLarge | Self::TooManySteps | Self::ScriptMemory)
+        matches!(self, Self::ReplyTooLarge | Self::TooManySteps | Self::ScriptMemory | Self::ScriptTime)
     }
 }
 

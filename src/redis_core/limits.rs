@@ -6,3 +6,5 @@ pub(super) const MAX_OUTPUT_BYTES: usize = 8 << 20;
 pub(super) const MAX_STEPS: u64 = 10_000_000;
 /// Number of bytes that take about one step to copy or compare.
 pub(super) const BYTES_PER_STEP: usize = 64;
+/// Maximum CPU time of a script. Only work that steps do not count reaches it, such as collisions in Lua's hash tables.
+pub(super) const MAX_SCRIPT_TIME: std::time::Duration = std::time::Duration::from_secs(1);

@@ -35,7 +35,7 @@ pub(crate) use commands::{Access, Command, Merging, Scope, all_commands, find, l
 pub(crate) use error::CommandError;
 pub(crate) use glob::glob_matches;
 pub(crate) use number::parse_integer;
-pub(crate) use program::Program;
+pub(crate) use program::{Program, needed_room};
 pub(crate) use reply::{Protocol, Reply, split_replies};
 #[cfg(feature = "redis")]
 pub(crate) use script::{check_script, sha1_hex};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::commands::{Access, Scope, find, lookup};
+use super::commands::{Access, Command, Scope, find, lookup};
 use super::error::{CommandError, Outcome};
 use super::reply::{Protocol, Reply};
 use super::slot::Slot;
@@ -18,7 +18,8 @@ use crate::types::version::Version;
 /// program changes nothing if
 ///
 /// - the key's version is not the watched one ([`Rejection::ConditionFailed`]),
-/// - the final value has grown beyond `max_value` ([`Rejection::ValueTooLarge`]), or
+/// - the final value has grown beyond `max_value` ([`Rejection::ValueTooLarge`]),
+/// - its output exceeds `room`, for which see [`needed_room`], or
 /// - it exceeds a limit on work, memory or output, which every reply then reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Program {
@@ -30,18 +31,42 @@ pub(crate) struct Program {
     pub(crate) watched: Option<Version>,
     /// The seed of random choices, such as those of `SPOP`.
     pub(crate) seed: u64,
+    /// The bytes of output that the caller has memory for. A proposer before 0.4.0 ignores it.
+    pub(crate) room: Option<u64>,
+}
+
+/// Size of a value from which decoding it takes about as long as moving the work to another thread.
+const HEAVY_BYTES: usize = 32 << 10;
+/// The first byte of the output of a program that lacks room. No reply starts with it.
+const NO_ROOM: &str = "?";
+
+/// Returns the room that a program needs, if its output says that it had too little.
+pub(crate) fn needed_room(output: &[u8]) -> Option<usize> {
+    std::str::from_utf8(output.strip_prefix(NO_ROOM.as_bytes())?).ok()?.parse().ok()
 }
 
 impl Program {
     /// Creates a program of one command.
     pub(crate) fn single(command: Vec<Bytes>, protocol: Protocol, seed: u64) -> Self {
-        Self { commands: vec![command], protocol, watched: None, seed }
+        Self { commands: vec![command], protocol, watched: None, seed, room: None }
     }
 
     /// Returns whether no command can change the key, so that [`Program::read`] can run the program.
     pub(crate) fn is_read_only(&self) -> bool {
         let mut commands = self.commands.iter().filter_map(|args| find(args.first()?));
         commands.all(|command| matches!(command.access, Access::None | Access::Read))
+    }
+
+    /// Returns whether running the program on `current` can take long.
+    pub(crate) fn is_heavy(&self, current: Option<&Entry>) -> bool {
+        let is_large = |entry: &Entry| entry.value.len() > HEAVY_BYTES && entry.content_type.is_some();
+        // These can repeat an element many times, or backtrack in a pattern.
+        let may_loop = |command: &Command| {
+            command.scope == Scope::Script || command.name.ends_with("scan") || command.name.contains("rand")
+        };
+        current.is_some_and(is_large)
+            || self.commands.iter().flatten().map(|arg| arg.len() + size_of::<Bytes>()).sum::<usize>() > 4 * HEAVY_BYTES
+            || self.commands.iter().filter_map(|args| find(args.first()?)).any(may_loop)
     }
 
     /// Runs a read-only program on the entry and version that a read returned, and returns its output.
@@ -70,6 +95,9 @@ impl Program {
                 Err(error) => Reply::from(error).encode(self.protocol, &mut output),
             }
         }
+        if self.room.is_some_and(|room| output.len() as u64 > room) {
+            return Ok((Change::Keep, format!("{NO_ROOM}{}", output.len()).into()));
+        }
         Ok((slot.into_change()?, output.into()))
     }
 
@@ -94,6 +122,6 @@ impl Program {
 use super::script::run as run_script;
 
 #[cfg(not(feature = "redis"))]
-fn run_script(_: &mut Slot<'_>, command: &super::commands::Command, _: &[Bytes]) -> Outcome {
+fn run_script(_: &mut Slot<'_>, command: &Command, _: &[Bytes]) -> Outcome {
     Err(CommandError::Unsupported { name: command.name, reason: "the key's node was built without the redis feature" })
 }

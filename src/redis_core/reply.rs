@@ -71,6 +71,10 @@ impl Reply {
         Self::Array(items.into_iter().map(Self::Bulk).collect())
     }
 
+    pub(crate) fn is_error(&self) -> bool {
+        matches!(self, Self::Error(_)) || matches!(self, Self::Encoded(bytes) if bytes.starts_with(b"-"))
+    }
+
     /// Appends the encoded reply to `out`.
     pub(crate) fn encode(&self, protocol: Protocol, out: &mut impl BufMut) {
         use Protocol::{Resp2, Resp3};

@@ -10,6 +10,7 @@
 //! | Sorted set | `application/vnd.quorate.zset+json` | `[["a",1.5],["b","inf"]]` |
 //!
 //! An element that is not UTF-8 is `{"base64":"/w=="}`. Removing an element always shortens the encoding.
+//! HTTP can store any other JSON value as an element, which reads as its JSON text.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -123,28 +124,33 @@ impl Collection {
         }
     }
 
-    /// Decodes a value, or returns `None` if it is not a collection of this type with at least one element.
+    /// Decodes a value, or returns `None` if it is not a collection of this type.
     pub(super) fn decode(value_type: ValueType, json: &[u8]) -> Option<Self> {
-        let elements = || Some(parse::<Vec<Element<Bytes>>>(json)?.into_iter().map(|element| element.0));
-        let collection = match value_type {
+        // The second form scans each element twice.
+        Self::decode_as::<Element<Bytes>>(value_type, json)
+            .or_else(|| Self::decode_as::<AnyElement<'_>>(value_type, json))
+    }
+
+    fn decode_as<'a, E: Deserialize<'a> + Into<Bytes>>(value_type: ValueType, json: &'a [u8]) -> Option<Self> {
+        let elements = || Some(parse::<Vec<E>>(json)?.into_iter().map(E::into));
+        Some(match value_type {
             ValueType::String => return None,
-            ValueType::Hash => {
-                let pairs: Vec<(Element<Bytes>, Element<Bytes>)> = match json.trim_ascii_start().first() {
-                    Some(b'{') => parse::<BTreeMap<_, _>>(json)?.into_iter().collect(),
-                    _ => parse(json)?,
-                };
-                Self::Hash(pairs.into_iter().map(|(field, value)| (field.0, value.0)).collect())
+            ValueType::Hash if json.trim_ascii_start().starts_with(b"{") => {
+                let pairs = parse::<BTreeMap<Element<Bytes>, E>>(json)?.into_iter();
+                Self::Hash(pairs.map(|(field, value)| (field.0, value.into())).collect())
             }
+            ValueType::Hash => Self::Hash(
+                parse::<Vec<(E, E)>>(json)?.into_iter().map(|(field, value)| (field.into(), value.into())).collect(),
+            ),
             ValueType::List => Self::List(elements()?.collect()),
             ValueType::Set => Self::Set(elements()?.collect()),
             ValueType::SortedSet => {
                 // `serde_json` can misread the last bit of a number, so scores are parsed here.
-                let pairs = parse::<Vec<(Element<Bytes>, &RawValue)>>(json)?.into_iter();
+                let pairs = parse::<Vec<(E, &RawValue)>>(json)?.into_iter();
                 let score = |raw: &RawValue| parse_double(raw.get().trim_matches('"').as_bytes());
-                Self::SortedSet(pairs.map(|(member, raw)| Some((member.0, score(raw)?))).collect::<Option<_>>()?)
+                Self::SortedSet(pairs.map(|(member, raw)| Some((member.into(), score(raw)?))).collect::<Option<_>>()?)
             }
-        };
-        (collection.len() > 0).then_some(collection)
+        })
     }
 
     pub(super) fn encode(&self) -> Bytes {
@@ -189,6 +195,23 @@ impl Serialize for Element<&Bytes> {
 impl<'de> Deserialize<'de> for Element<Bytes> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(ElementVisitor).map(Element)
+    }
+}
+
+impl From<Element<Self>> for Bytes {
+    fn from(element: Element<Self>) -> Self {
+        element.0
+    }
+}
+
+/// An element, or any other JSON value as its text.
+#[derive(Deserialize)]
+struct AnyElement<'a>(#[serde(borrow)] &'a RawValue);
+
+impl From<AnyElement<'_>> for Bytes {
+    fn from(AnyElement(raw): AnyElement<'_>) -> Self {
+        parse::<Element<Self>>(raw.get().as_bytes())
+            .map_or_else(|| Self::copy_from_slice(raw.get().as_bytes()), Self::from)
     }
 }
 

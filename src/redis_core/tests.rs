@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Program, Protocol, Reply, Scope, ValueType, all_commands, lookup, split_replies};
+use super::{Program, Protocol, Reply, Scope, ValueType, all_commands, lookup, needed_room, split_replies};
 use crate::atomic::{Action, Change, Entry, Operation, Rejection, Version};
 use crate::types::Wall;
 
@@ -25,7 +25,13 @@ fn words(command: &str) -> Vec<Bytes> {
 
 /// Parses commands that are separated by `; `.
 fn program(commands: &str) -> Program {
-    Program { commands: commands.split("; ").map(words).collect(), protocol: Protocol::Resp2, watched: None, seed: 1 }
+    Program {
+        commands: commands.split("; ").map(words).collect(),
+        protocol: Protocol::Resp2,
+        watched: None,
+        seed: 1,
+        room: None,
+    }
 }
 
 impl Key {
@@ -94,8 +100,7 @@ fn stored_scores_keep_every_bit() {
 #[test]
 fn malformed_collection_gives_an_error_and_can_be_deleted() {
     let deep = "[".repeat(100_000);
-    let values =
-        ["", "[]", "{}", "1", "[1]", "[[\"a\"]]", "[[\"a\",\"nan\",1]]", "[{\"base64\":\"!\"}]", "[{}]", &deep];
+    let values = ["", "1", "[", "[\"a\",]", "{\"a\"}", &deep];
     let types = [ValueType::Hash, ValueType::List, ValueType::Set, ValueType::SortedSet];
     for (value_type, command) in types.into_iter().zip(["HSET k a b", "LPOP k", "SPOP k", "ZCARD k"]) {
         for value in values {
@@ -106,6 +111,28 @@ fn malformed_collection_gives_an_error_and_can_be_deleted() {
         }
     }
     assert!(Key::holding(ValueType::SortedSet, r#"[["a","nan"]]"#).run("ZCARD k").contains("is not a valid one"));
+}
+
+#[test]
+fn collection_stays_usable_after_an_edit_as_json() {
+    let mut hash =
+        Key::holding(ValueType::Hash, r#"{"age": 37, "big": 1e400, "tags": ["a"], "x": {"base64": "YQ=="}}"#);
+    assert_eq!(hash.run("HVALS k; HINCRBY k age 1"), r#"*4 $2 37 $5 1e400 $5 ["a"] $1 a :38"#);
+    assert_eq!(Key::holding(ValueType::List, "[true, null]").run("LRANGE k 0 -1"), "*2 $4 true $4 null");
+    assert_eq!(Key::holding(ValueType::Set, r#"[1, "1"]"#).run("SCARD k"), ":1");
+    assert_eq!(Key::holding(ValueType::SortedSet, r#"[[7, "2"]]"#).run("ZSCORE k 7"), "$1 2");
+    assert_eq!(Key::holding(ValueType::Hash, "{}").run("HGETALL k; HSET k a b; HLEN k"), "*0 :1 :1");
+    assert_eq!(Key::holding(ValueType::List, "[]").run("RPUSH k a"), ":1");
+}
+
+#[test]
+fn program_without_room_for_its_replies_changes_nothing_and_reports_their_size() {
+    let mut key = Key::holding(ValueType::String, "0123456789");
+    let within = |room| Program { room: Some(room), ..program("GETDEL k") };
+    let (change, output) = within(16).run(key.entry.as_ref(), key.version, NOW, 100, None).unwrap();
+    assert!(matches!((change, needed_room(&output)), (Change::Keep, Some(17))));
+    assert_eq!(key.apply(within(17)).as_deref(), Ok("$10 0123456789"));
+    assert_eq!(key.entry, None);
 }
 
 #[test]
@@ -265,6 +292,19 @@ mod scripts {
         }
     }
 
+    /// Lua's hash of these strings skips their digits, so interning each compares it with all the others.
+    #[test]
+    fn script_whose_time_is_not_counted_in_steps_is_stopped() {
+        let key = |n: u32| {
+            format!("{n:06}").chars().flat_map(|digit| [digit, '-']).chain("-".repeat(28).chars()).collect::<String>()
+        };
+        let mut program = script("redis.call('SET', 'k', 1)");
+        program.commands[0].extend((0..130_000).map(|n| Bytes::from(key(n))));
+        let mut key = Key::new();
+        assert!(key.apply(program).unwrap().contains("limit of 1 s of CPU time"));
+        assert_eq!(key.entry, None);
+    }
+
     #[test]
     fn script_has_only_these_globals() {
         let names = "local names = {} for name in pairs(_G) do table.insert(names, name) end \
@@ -280,6 +320,7 @@ mod scripts {
         let cases = [
             ("\x1bLuaQ\0\x01\x04\x08\x04\x08\0", "binary chunk"),
             (&" ".repeat(300_000), "longer than 256 KiB"),
+            (&format!("return {}1", "a or ".repeat(50_000)), "at most 5000 branches"),
             ("return redis.call('GET', 'other')", "only one key"),
             ("return redis.call('MGET', 'k', 'other')", "only one key"),
             ("return redis.call('EVAL', 'return 1', 0)", "not allowed from script"),

@@ -1,6 +1,6 @@
 //! The limits on a script's work and memory.
 //!
-//! There is no clock, so work is counted in steps. One instruction can compare or copy a long string, and Lua reports
+//! Work is counted in steps, so that a script passes or fails alike on every node. One instruction can compare or copy a long string, and Lua reports
 //! neither that nor the length of its strings. But the meter alone runs the garbage collector, so no string or table is
 //! larger than the largest growth of the heap between two checks. Each instruction costs steps in proportion to that.
 //!
@@ -8,12 +8,13 @@
 
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use mlua::{HookTriggers, Lua, LuaOptions, StdLib, Value, VmState};
 
 use super::lua_error::{message_of, root_cause};
 use crate::redis_core::error::{CommandError, Outcome};
-use crate::redis_core::limits::BYTES_PER_STEP;
+use crate::redis_core::limits::{BYTES_PER_STEP, MAX_SCRIPT_TIME};
 use crate::redis_core::reply::Reply;
 use crate::redis_core::slot::Slot;
 
@@ -28,6 +29,12 @@ const GARBAGE_BYTES: usize = 4 << 20;
 pub(super) const STEPS_PER_CALL: usize = 20;
 /// Number of steps that raising and catching an error takes.
 const STEPS_PER_ERROR: usize = 200;
+
+const STEPS_PER_TIME_CHECK: u64 = 1000;
+
+fn thread_time() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
 
 /// Creates a Lua state with limited memory, whose garbage collector runs only on request.
 pub(super) fn new_state(libraries: StdLib) -> mlua::Result<Lua> {
@@ -46,11 +53,14 @@ pub(super) struct Meter {
     live_bytes: Cell<usize>,
     /// An upper bound on the size of any string or table.
     largest_bytes: Cell<usize>,
+    /// The thread's CPU time at the start, and the steps that were left when it was last read.
+    started: Duration,
+    timed_at: Cell<u64>,
 }
 
 impl Meter {
     pub(super) fn new(steps: u64) -> Self {
-        Self { steps_left: steps.into(), ..Self::default() }
+        Self { steps_left: steps.into(), started: thread_time(), timed_at: steps.into(), ..Self::default() }
     }
 
     /// Starts counting instructions.
@@ -77,6 +87,12 @@ impl Meter {
         match self.steps_left.get().checked_sub(steps as u64).filter(|_| self.exceeded.get().is_none()) {
             Some(left) => self.steps_left.set(left),
             None => return Err(self.abort(CommandError::TooManySteps)),
+        }
+        if self.timed_at.get().saturating_sub(self.steps_left.get()) >= STEPS_PER_TIME_CHECK {
+            self.timed_at.set(self.steps_left.get());
+            if thread_time().saturating_sub(self.started) > MAX_SCRIPT_TIME {
+                return Err(self.abort(CommandError::ScriptTime));
+            }
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ mod convert;
 mod lua_error;
 mod meter;
 mod pattern;
+mod rand48;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,6 +18,7 @@ use mlua::{Function, Lua, LuaString, StdLib, Table, Value};
 
 use self::lua_error::{MAX_MESSAGE_BYTES, message_of};
 use self::meter::{Meter, STEPS_PER_CALL};
+use self::rand48::Rand48;
 use super::commands::{Access, Command, lookup, script_keys};
 use super::error::{CommandError, Outcome, excerpt};
 use super::reply::Reply;
@@ -24,6 +26,8 @@ use super::slot::Slot;
 
 /// Maximum length of a script's source.
 const MAX_SOURCE_BYTES: usize = 256 << 10;
+/// Maximum number of branches. The compiler cannot be interrupted, and its time can grow with their square.
+const MAX_BRANCHES: usize = 5000;
 /// Number of steps that creating a Lua state takes.
 const STEPS_TO_START: usize = 2000;
 const CHUNK_NAME: &str = "@user_script";
@@ -42,6 +46,14 @@ pub(crate) fn check_script(source: &[u8]) -> Result<(), Reply> {
 fn compile(lua: &Lua, source: &[u8]) -> Result<Function, Reply> {
     if source.len() > MAX_SOURCE_BYTES {
         return Err(Reply::Error(format!("ERR the script is longer than {} KiB", MAX_SOURCE_BYTES >> 10)));
+    }
+    let words = source.split(|byte| !byte.is_ascii_alphabetic());
+    let is_branch = |word: &&[u8]| matches!(*word, b"and" | b"or" | b"if" | b"elseif" | b"break" | b"while" | b"until");
+    if words.filter(is_branch).count() > MAX_BRANCHES {
+        let counted = "the words and, or, if, elseif, break, while and until";
+        return Err(Reply::Error(format!(
+            "ERR a script can have at most {MAX_BRANCHES} branches, counted as {counted}"
+        )));
     }
     let compiled = lua.load(source).set_name(CHUNK_NAME).set_mode(ChunkMode::Text).into_function();
     compiled.map_err(|error| Reply::Error(format!("ERR Error compiling script (new function): {}", message_of(&error))))
@@ -155,7 +167,18 @@ fn host_functions(
         metered.spend(STEPS_PER_CALL + text.as_bytes().len()).map(|()| sha1_hex(&text.as_bytes()))
     };
     host.raw_set("sha1", lua.create_function(sha1)?)?;
-    host.raw_set("seed", slot.random.next() >> 33)?;
+    let generator = Rc::new(Cell::new(Rand48::new(slot.random.next() as u32)));
+    let seeded = Rc::clone(&generator);
+    let seed = move |_: &Lua, seed: f64| {
+        seeded.set(Rand48::new(seed as i64 as u32));
+        Ok(())
+    };
+    host.raw_set("seed", lua.create_function(seed)?)?;
+    let random = move |_: &Lua, ()| {
+        generator.set(generator.get().next());
+        Ok(generator.get().fraction())
+    };
+    host.raw_set("random", lua.create_function(random)?)?;
     let failed_line = Rc::clone(failed_line);
     let locate = move |lua: &Lua, error: Value| {
         failed_line.set(current_line(lua));

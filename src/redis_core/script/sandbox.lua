@@ -213,22 +213,24 @@ function string.gsub(subject, pattern, replacement, limit)
   return concat(parts), count
 end
 
--- Random numbers. C's generator is shared by the whole process; this is Park and Miller's.
+-- Random numbers. C's generator is shared by the whole process.
 
-local MODULUS, state = 2 ^ 31 - 1, nil
+local random, seed = host.random, host.seed
 
-function math.randomseed(seed)
-  state = integer(seed) % (MODULUS - 1) + 1
+function math.randomseed(value)
+  spend(0)
+  seed(integer(value))
 end
-math.randomseed(host.seed)
 
-function math.random(low, high)
-  state = state * 48271 % MODULUS
-  if low == nil then return state / MODULUS end
-  if high == nil then low, high = 1, low end
+function math.random(...)
+  spend(0)
+  local fraction, count, low, high = random(), select("#", ...), ...
+  if count == 0 then return fraction end
+  if count > 2 then error("wrong number of arguments", 2) end
+  if count == 1 then low, high = 1, low end
   low, high = integer(low), integer(high)
-  if low > high then error("bad argument to 'random' (interval is empty)", 2) end
-  return low + floor(state / MODULUS * (high - low + 1))
+  if low > high then error("bad argument #" .. count .. " to 'random' (interval is empty)", 2) end
+  return low + floor(fraction * (high - low + 1))
 end
 
 -- The `redis` table

@@ -158,6 +158,8 @@ struct WireProgram {
     watched: Option<WireVersion>,
     #[prost(fixed64, tag = "4")]
     seed: u64,
+    #[prost(uint64, optional, tag = "5")]
+    room: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -254,17 +256,17 @@ impl From<WireEntry> for Entry {
 }
 
 impl From<Program> for WireProgram {
-    fn from(Program { commands, protocol, watched, seed }: Program) -> Self {
+    fn from(Program { commands, protocol, watched, seed, room }: Program) -> Self {
         let commands = commands.into_iter().map(|args| WireCommand { args }).collect();
-        Self { commands, resp3: protocol == Protocol::Resp3, watched: watched.map(Into::into), seed }
+        Self { commands, resp3: protocol == Protocol::Resp3, watched: watched.map(Into::into), seed, room }
     }
 }
 
 impl From<WireProgram> for Program {
-    fn from(WireProgram { commands, resp3, watched, seed }: WireProgram) -> Self {
+    fn from(WireProgram { commands, resp3, watched, seed, room }: WireProgram) -> Self {
         let commands = commands.into_iter().map(|command| command.args).collect();
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        Self { commands, protocol, watched: watched.map(Into::into), seed }
+        Self { commands, protocol, watched: watched.map(Into::into), seed, room }
     }
 }
 

@@ -63,6 +63,63 @@ async fn unread_replies_delay_only_large_reads_of_other_clients() {
 }
 
 #[tokio::test]
+async fn replies_of_transactions_and_scripts_wait_for_the_budget_and_change_nothing_without_it() {
+    let _cpu = cpu::shared().await;
+    let dir = tempfile::tempdir().unwrap();
+    let (_server, address) = start(dir.path(), &[("node.limits.responses", "4MiB")]).await;
+    let (mut slow, mut other) = (Connection::open(&address).await.unwrap(), Connection::open(&address).await.unwrap());
+    for (key, bytes) in [("big", 1 << 20), ("medium", 60 << 10)] {
+        assert_eq!(other.set_long(key, bytes).await, "OK");
+    }
+    slow.send(&"GET big\r\n".repeat(40)).await.unwrap();
+    while !other.call("GET big").await.contains("node.limits.responses") {}
+    for get in ["GET big", "GET medium"] {
+        let steps = [("MULTI", "OK"), ("GET small", "QUEUED")].into_iter().chain([(get, "QUEUED"); 60]);
+        other.expect(&steps.chain([("EXEC", "-TRYAGAIN")]).collect::<Vec<_>>()).await;
+    }
+    other
+        .expect(&[
+            ("EVAL \"return ('x'):rep(2e6)\" 0", "-TRYAGAIN"),
+            ("EVAL \"redis.call('SET', KEYS[1], 1) return ('x'):rep(2e6)\" 1 small", "-TRYAGAIN"),
+            ("GETDEL big", "-TRYAGAIN"),
+            (&format!("MGET small{}", " medium".repeat(40)), "-TRYAGAIN"),
+            ("EXISTS big small", "1"),
+        ])
+        .await;
+    drop(slow);
+    while other.call("GETDEL big").await.starts_with("-TRYAGAIN") {}
+    other.expect(&[("EXISTS big", "0")]).await;
+}
+
+/// With one runtime thread, a script that kept it would delay the other connection's reply until after its own.
+#[tokio::test]
+async fn other_clients_are_served_while_a_script_runs() {
+    let _cpu = cpu::shared().await;
+    let (dir, address) = (tempfile::tempdir().unwrap(), free_addresses(1).remove(0));
+    let mut servers = Server::cluster(1, dir.path());
+    servers[0].set("node.redis_listen", &address);
+    servers[0].runner = vec!["env".into(), "TOKIO_WORKER_THREADS=1".into()];
+    start_all(&mut servers).await;
+    let (mut busy, mut other) = (Connection::open(&address).await.unwrap(), Connection::open(&address).await.unwrap());
+    busy.expect(&[("SET k 1", "OK")]).await;
+    let colliding = "local t = {} for i = 1e5, 1e6 do t[#t + 1] = (tostring(i):gsub('.', '%0-')) .. ('-'):rep(28) end";
+    for command in [format!("EVAL \"{colliding}\" 1 k"), format!("EVAL_RO \"{colliding}\" 1 k")] {
+        let mut served = 0;
+        let pings = async {
+            loop {
+                other.expect(&[("ECHO x", "x")]).await;
+                served += 1;
+            }
+        };
+        tokio::select! {
+            reply = busy.call(&command) => assert!(reply.contains("nothing was changed"), "{reply}"),
+            () = pings => {}
+        }
+        assert!(served > 20, "{served}");
+    }
+}
+
+#[tokio::test]
 async fn without_a_majority_commands_report_that_nothing_changed() {
     let _cpu = cpu::shared().await;
     let mut nodes = super::cluster(3, |_| {}).await;

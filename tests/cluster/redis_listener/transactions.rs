@@ -34,6 +34,23 @@ async fn watch_detects_changes_through_another_node() {
     stop(nodes).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn purge_of_a_watched_key_is_a_change_only_if_it_had_a_value() {
+    let _cpu = cpu::shared().await;
+    let nodes = cluster(1, |_| {}).await;
+    let mut client = connect(&nodes[0]).await;
+    let many: String = (0..300).map(|index| format!(" k{index} v")).collect();
+    for (before, queued, result) in
+        [("DEL k", "SET k 2", "[OK]"), ("DEL k", "GET k", "[nil]"), ("GET k", "SET k 2", "nil")]
+    {
+        client
+            .expect(&[(&format!("MSET k 1{many}"), "OK"), (before, "1"), ("WATCH k", "OK"), ("FLUSHALL", "OK")])
+            .await;
+        client.expect(&[("GET k", "nil"), MULTI, (queued, "QUEUED"), ("EXEC", result)]).await;
+    }
+    stop(nodes).await;
+}
+
 /// A node's own copy of a cached key can lag behind the version that `WATCH` has just read from the first owner.
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_watched_increments_in_a_cache_lose_nothing() {

@@ -51,6 +51,41 @@ const SCRIPTS: &[&str] = &[
      return {r, table.remove(t), table.concat(t, ','), u, table.maxn({[7] = 1}), select('#', table.remove({}))}",
     "return {('ab'):rep(3), ('ab'):rep(-1), string.format('%5.2f %q', 1.5, 'a'), tostring(1e100), tostring(nil), \
      tostring(setmetatable({}, {__tostring = function() return 'x' end})), math.random(3, 3), math.floor(-1.5)}",
+    "local t = {} for seed = -3, 400 do math.randomseed(seed) t[#t + 1] = {math.random(100), math.random(-5, 1e9), \
+     tostring(math.random())} end math.randomseed(2 ^ 40 + 7.9) return {t, math.random(1e6)}",
+    "return {(pcall(math.random, 0)), (pcall(math.random, 2, 1)), (pcall(math.random, 1, 2, 3))}",
+];
+
+/// Commands on the state of a connection and the script cache. `SHA` is the hash of `return(1)`. The watched key never
+/// repeats a value, because a cache compares contents.
+const STATEFUL: &[&str] = &[
+    "MULTI",
+    "MULTI",
+    "EXEC",
+    "EXEC",
+    "EXEC extra",
+    "DISCARD",
+    "DISCARD extra",
+    "MULTI extra",
+    "WATCH",
+    "WATCH count",
+    "UNWATCH",
+    "NOSUCH",
+    "GET count",
+    "INCR count",
+    "SCRIPT LOAD return(1)",
+    "SCRIPT LOAD return(",
+    "SCRIPT EXISTS SHA",
+    "SCRIPT FLUSH",
+    "SCRIPT FLUSH now",
+    "EVAL return(1) 1 count",
+    "EVAL return(1) 2 count",
+    "EVAL return(1) -1",
+    "EVALSHA SHA 0",
+    "EVALSHA SHA 1 count",
+    "CLIENT SETNAME name",
+    "CLIENT GETNAME",
+    "PING",
 ];
 
 /// Two connections with the same protocol, to empty databases.
@@ -96,6 +131,10 @@ pub(super) fn run(quorate: &str, redis: &str, protocol: u8, seed: u64, count: us
     }
     for script in SCRIPTS {
         pair.same(&["EVAL", script, "1", "string", "argument"].map(Text::from));
+    }
+    let sha = String::from_utf8(pair.same(&words("SCRIPT LOAD return(1)")).leaves().remove(0).0).unwrap();
+    for _ in 0..count {
+        pair.same(&words(&STATEFUL[generator.below(STATEFUL.len())].replace(" SHA", &format!(" {sha}"))));
     }
     pair.succeeded
 }
