@@ -19,6 +19,11 @@ pub(super) struct ExpectedMember {
 }
 
 impl ExpectedMember {
+    pub(super) fn no_address_error(&self) -> Error {
+        let detail = format!("{} has not reported an admin address; if it is running, give it with --admin", self.name);
+        Error::refused(ErrorCode::Unreachable, detail)
+    }
+
     /// Describes how the node that reported `status` differs from the expected member, if it does.
     fn mismatch(&self, status: &Status, read_only: bool) -> Option<String> {
         let is_other_member = status.node != self.name && status.members.iter().any(|other| other.name == status.node);

@@ -459,7 +459,11 @@ impl Client {
 
     fn admin_request(&self, method: Method, path: &str) -> Result<Request, Error> {
         if self.inner.admin.is_empty() {
-            return Err(no_admin_endpoint());
+            return Err(self
+                .inner
+                .expected
+                .get()
+                .map_or_else(no_admin_endpoint, identity::ExpectedMember::no_address_error));
         }
         let mut request = Request::new(method, (path.to_owned(), Vec::new()));
         if let Some(token) = &self.inner.config.admin_token {

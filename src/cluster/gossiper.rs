@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -24,7 +24,7 @@ use tracing::{debug, error, warn};
 use super::node_metadata::{DiskState, LayoutHead, NodeMetadata, rounded_used_bytes};
 use super::{BucketSettingsManager, LayoutManager};
 use crate::env::{BoxFuture, Env};
-use crate::membership::{Delta, Digest, GossipEvent, GossipView, ProcessRun, Push, ViewHash, choose};
+use crate::membership::{Delta, Digest, GossipEvent, GossipView, Name, ProcessRun, Push, ViewHash, choose};
 use crate::metrics::Metrics;
 use crate::peers::{Peers, Service};
 use crate::replica::{Replica, ReplicaError, WriteBlockReason};
@@ -101,6 +101,9 @@ enum ExchangeError {
     ForeignCluster,
 }
 
+/// The attribute with a node's admin address. It is not in [`NodeMetadata`], which cannot gain fields.
+const ADMIN_ADDRESS: &str = "admin_address";
+
 /// Service that runs gossip rounds and answers peers' gossip requests.
 #[derive(Clone)]
 pub struct Gossiper {
@@ -117,6 +120,7 @@ struct Inner {
     /// The seeds, without those that turned out to lead to this node.
     seeds: ArcSwap<Vec<String>>,
     started_at: Wall,
+    admin_address: OnceLock<String>,
     view: Mutex<Option<GossipView>>,
     snapshot: ArcSwap<GossipSnapshot>,
     changes: watch::Sender<u64>,
@@ -154,6 +158,7 @@ impl Gossiper {
                 metrics,
                 seeds: ArcSwap::from_pointee(seeds),
                 started_at,
+                admin_address: OnceLock::new(),
                 view,
                 snapshot: heard,
                 changes,
@@ -214,9 +219,23 @@ impl Gossiper {
         Some(result)
     }
 
+    /// Tells the other members the `host:port` of this node's admin listener.
+    #[cfg(feature = "http")]
+    pub(crate) fn advertise_admin_address(&self, address: String) {
+        self.inner.admin_address.get_or_init(|| address);
+        self.advertise_metadata();
+    }
+
+    /// Returns the `host:port` of a node's admin listener, if it has told it.
+    pub(crate) fn admin_address_of(&self, node: NodeId) -> Option<String> {
+        let value = self.with_view(|view| view.get(node)?.get(&Name::new(ADMIN_ADDRESS).ok()?).cloned())??;
+        String::from_utf8(value.to_vec()).ok()
+    }
+
     /// Writes this node's current metadata into the gossip view.
     fn advertise_metadata(&self) {
-        let values = self.local_metadata().values();
+        let mut values = self.local_metadata().values();
+        values.extend(Name::new(ADMIN_ADDRESS).ok().zip(self.inner.admin_address.get().cloned().map(Into::into)));
         let generation = self.inner.replica.identity().generation();
         let _started = self.with_view(|view| {
             // A peer's rollback check may have raised the generation. It is already flushed.

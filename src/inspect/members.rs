@@ -1,5 +1,7 @@
 //! The state of each member, as this node sees it.
 
+use std::collections::BTreeMap;
+
 use super::inspector::Inspector;
 use crate::kv::admin::{Addresses, MemberView};
 use crate::kv::date;
@@ -11,6 +13,23 @@ impl Inspector {
     /// Describes each member of `layout`.
     pub(crate) fn members(&self, layout: &Layout) -> Vec<MemberView> {
         layout.members().iter().map(|member| self.member_view(layout, member)).collect()
+    }
+
+    /// Returns the admin address of each member whose address is known, by name.
+    pub(crate) fn admin_addresses(&self) -> BTreeMap<String, String> {
+        let (Some(layout), gossip) = (self.layout_manager.newest(), self.gossiper.snapshot()) else {
+            return BTreeMap::new();
+        };
+        let address = |member: &Member| {
+            // Earlier releases do not tell it, and their commands relied on this convention.
+            let software = gossip.of(member.node).and_then(|metadata| metadata.software.as_deref());
+            let is_older =
+                software.is_some_and(|version| ["0.1.", "0.2.", "0.3."].iter().any(|old| version.starts_with(old)));
+            let (host, port) = member.client_address.rsplit_once(':').filter(|_| is_older)?;
+            Some(format!("{host}:{}", port.parse::<u16>().ok()?.checked_add(1)?))
+        };
+        let known = |member: &Member| self.gossiper.admin_address_of(member.node).or_else(|| address(member));
+        layout.members().iter().filter_map(|member| Some((member.name.clone(), known(member)?))).collect()
     }
 
     /// Returns the name of each degraded member, with the cause.

@@ -66,11 +66,16 @@ pub(crate) fn build_report(
     faults: Option<Vec<FaultView>>,
 ) -> NodeReport {
     let metrics = Samples::parse(metrics_text);
+    let mut reads = metrics.requests("read");
+    reads.total += ["hits", "stale_hits", "misses"]
+        .iter()
+        .map(|kind| metrics.sum(&format!("cache_{kind}_total"), ""))
+        .sum::<u64>();
     NodeReport {
         disk_size_bytes: metrics.sum("disk_size_bytes", ""),
         disk_free_bytes: metrics.sum("disk_free_bytes", ""),
         data_bytes: metrics.sum("store_table_bytes", "") + metrics.sum("store_buffer_bytes", ""),
-        reads: metrics.requests("read"),
+        reads,
         writes: metrics.requests("write"),
         hints: metrics.sum("hints_waiting_keys", ""),
         read_repairs: metrics.sum("read_repairs_total", ""),

@@ -31,6 +31,10 @@ impl UpSet {
         }
     }
 
+    pub(crate) fn are_all_up(&self) -> bool {
+        self.peers.values().all(|peer| peer.up)
+    }
+
     /// Returns the members whose rank is [`Rank::Degraded`].
     pub(crate) fn avoided(&self) -> impl Iterator<Item = StoreId> {
         self.verdicts.keys().copied().filter(|store| self.is_up(*store))

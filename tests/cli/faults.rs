@@ -179,3 +179,33 @@ fn drained_node_rejects_clients_and_reports_when_it_can_stop() {
         if status.ends_with("Nothing needs attention.\n") { Ok(()) } else { Err(status) }
     });
 }
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_contacts_only_given_and_reported_admin_addresses() {
+    use crate::support::server::{Server, free_ports, start_all};
+
+    let root = tempfile::tempdir().unwrap();
+    let (mut servers, mut bystanders) = (Server::cluster(3, root.path()), Vec::new());
+    for ((server, spare), name) in servers.iter_mut().zip(free_ports(3)).zip(["n1", "n2", "n3"]) {
+        server.set("node.name", name);
+        bystanders.push(std::net::TcpListener::bind(("127.0.0.1", server.ports.client + 1)).unwrap());
+        server.ports.admin = spare.client;
+        server.flags.push("--enable-faults".into());
+    }
+    start_all(&mut servers).await;
+    let admins: Vec<_> = servers.iter().map(|server| format!("--admin={}", server.admin_address())).collect();
+    let fault = |words: &[&str], admins: &[String]| quorate(["fault"]).args(words).args(admins).output().unwrap();
+    let cut = fault(&["cut", "n3"], &admins);
+    assert!(cut.status.success(), "{}", stderr(&cut));
+    assert!(stdout(&fault(&["show"], &admins)).contains("cut off from n1, cut off from n2"));
+    assert!(fault(&["heal"], &admins).status.success());
+    until("n1 reports the address of n3", || {
+        let skew = fault(&["skew", "n3", "--by", "1ms"], &admins[..1]);
+        if skew.status.success() { Ok(()) } else { Err(stderr(&skew)) }
+    });
+    for bystander in bystanders {
+        bystander.set_nonblocking(true).unwrap();
+        assert!(bystander.accept().is_err());
+    }
+}

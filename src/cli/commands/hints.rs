@@ -22,7 +22,7 @@ use crate::kv::admin::{HintsLeft, HintsView, HintsWaited};
 use crate::types::Wall;
 
 pub(super) const HINTS: &str = "\
-Queries every member on its client port + 1, or only the nodes given with --admin. A hint records a write that a
+Queries every member, or only the nodes given with --admin. A hint records a write that a
 replica missed, and is replayed when the replica is back. OWED hints counted toward a sloppy quorum and are never
 dropped. Anti-entropy repairs the writes of dropped hints.
 

@@ -99,7 +99,7 @@ mod tests {
                 member("n2", "up", Some(0.31), 6),
             ],
         };
-        let mut members = WithDegraded { view, degraded: Vec::new() };
+        let mut members = WithDegraded { view, ..WithDegraded::default() };
         let lines = [
             "MEMBER  STATE  PHI  SINCE                 LAYOUT  ZONE  CLIENTS",
             "n1      up     -    2026-01-01T00:00:00Z  7       a     n1:7400",

@@ -65,6 +65,7 @@ use keys::{KEYS, KeysArgs};
 use lab::{LAB, LabArgs};
 use layout::LayoutArgs;
 use lock::{LOCK, LockArgs};
+pub(super) use lock::{SUPERVISOR, supervise};
 use manual::{COMPLETIONS, CompletionsArgs, MAN, ManArgs};
 use patch::{PATCH, PatchArgs};
 use ping::PING;

@@ -13,7 +13,7 @@ use crate::cli::support::output::{
 use crate::kv::admin::{ScrubView, WorkerCommand, WorkerView, WorkersView};
 
 pub(super) const WORKERS: &str = "\
-Applies to every member, contacted on its client port + 1, or only to the nodes given with --node or --admin. A paused
+Applies to every member, or only to the nodes given with --node or --admin. A paused
 worker stops at its next safe point until it is resumed or its node restarts; `quorate status` warns about it. RATE is
 the worker's limit in bytes per second.
 

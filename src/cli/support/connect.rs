@@ -1,6 +1,9 @@
 //! Builds clients from command-line arguments, and collects the responses of commands that query several nodes.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
+use futures_util::future::join_all;
 use serde::Serialize;
 
 use super::args::{AdminArgs, ConnectionArgs};
@@ -9,7 +12,7 @@ use super::output::{Exit, Failure, shorten_error, warn};
 use super::text_file;
 use crate::cli::config::host_port;
 use crate::client::{Client, ClientBuildError, ClientBuilder, ClientConfig, ClientError};
-use crate::kv::admin::Status;
+use crate::kv::admin::{MemberView, Status, WithDegraded};
 use crate::types::parse;
 
 /// The choice of nodes for a command that sends many requests.
@@ -85,34 +88,47 @@ pub(crate) async fn target_clients(args: &AdminArgs) -> Result<Vec<(String, Clie
     if args.admin.is_empty() {
         return member_clients(args).await;
     }
-    clients(args, args.admin.iter().map(|url| (url.clone(), url.trim_end_matches('/').to_owned())).collect())
+    args.admin
+        .iter()
+        .map(|url| Ok((url.clone(), client_of(args, Some(url.trim_end_matches('/').to_owned()))?)))
+        .collect()
 }
 
-/// Fetches the member list and returns an admin client for each member, sorted by name. Each client refuses to act on a
-/// node other than its member.
+/// Fetches the member list and returns an admin client for each member, sorted by name. A member's address is the
+/// `--admin` at which it responds, or else the one that the cluster reports. Each client refuses to act on another node.
 pub(crate) async fn member_clients(args: &AdminArgs) -> Result<Vec<(String, Client)>, Failure> {
-    let Status { cluster, members, .. } =
-        admin_client(args)?.status().await.map_err(|error| Failure::from_read_error(&error))?;
-    let given = if args.admin.is_empty() { &args.reach.endpoints } else { &args.admin };
-    let admin = |client: &str| admin_url(&args.reach.credentials.discovered_url(given, client));
-    let mut named: Vec<_> =
-        members.into_iter().filter_map(|member| Some((member.name, admin(&member.addresses.client)?))).collect();
-    named.sort();
-    let clients = clients(args, named)?;
-    if let Some(cluster) = cluster {
-        clients.iter().for_each(|(name, client)| client.expect_member(&cluster, name));
+    let fetched = admin_client(args)?.status_with_degraded().await;
+    let WithDegraded { view: Status { cluster, members, .. }, admin_addresses, .. } =
+        fetched.map_err(|error| Failure::from_read_error(&error))?;
+    let (given, credentials) =
+        (if args.admin.is_empty() { &args.reach.endpoints } else { &args.admin }, &args.reach.credentials);
+    let identify = async |url: &String| {
+        let status = client_of(args, Some(url.trim_end_matches('/').to_owned())).ok()?.status().await.ok()?;
+        (status.cluster == cluster).then(|| (status.node, credentials.url(url)))
+    };
+    let identified: BTreeMap<_, _> = join_all(args.admin.iter().map(identify)).await.into_iter().flatten().collect();
+    let conventional = |member: &MemberView| admin_url(&credentials.discovered_url(given, &member.addresses.client));
+    // Releases before 0.4.0 report no addresses.
+    let follows_convention = admin_addresses.is_empty()
+        && members
+            .iter()
+            .all(|member| identified.get(&member.name).is_none_or(|url| Some(url) == conventional(member).as_ref()));
+    let mut clients = Vec::new();
+    for member in &members {
+        let reported = admin_addresses.get(&member.name).map(|address| credentials.discovered_url(given, address));
+        let url =
+            identified.get(&member.name).cloned().or(reported).or(conventional(member).filter(|_| follows_convention));
+        let client = client_of(args, url)?;
+        cluster.iter().for_each(|cluster| client.expect_member(cluster, &member.name));
+        clients.push((member.name.clone(), client));
     }
+    clients.sort_by(|(first, _), (second, _)| first.cmp(second));
     Ok(clients)
 }
 
-fn clients(args: &AdminArgs, admins: Vec<(String, String)>) -> Result<Vec<(String, Client)>, Failure> {
+fn client_of(args: &AdminArgs, admin_url: Option<String>) -> Result<Client, Failure> {
     let token = admin_token(args)?;
-    let one = |(name, url): (String, String)| {
-        let client =
-            client(&args.reach, |config| (config.admin_endpoints, config.admin_token) = (vec![url], token.clone()));
-        client.map(|client| (name, client))
-    };
-    admins.into_iter().map(one).collect()
+    client(&args.reach, |config| (config.admin_endpoints, config.admin_token) = (Vec::from_iter(admin_url), token))
 }
 
 /// The nodes that an admin command applies to.

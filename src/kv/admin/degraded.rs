@@ -24,6 +24,9 @@ pub(crate) struct WithDegraded<T> {
     /// The members that the responding node considers degraded. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) degraded: Vec<DegradedMember>,
+    /// On the admin API, the `host:port` of the members' admin listeners by member name, as far as they are known.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub(crate) admin_addresses: std::collections::BTreeMap<String, String>,
 }
 
 #[cfg(all(test, feature = "http"))]

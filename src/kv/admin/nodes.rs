@@ -36,7 +36,7 @@ pub struct NodeReport {
     pub disk_free_bytes: u64,
     /// Size of the store's table files and write buffers.
     pub data_bytes: u64,
-    /// Reads that the node has coordinated.
+    /// Reads that the node has coordinated. Those of caches count only in the total.
     pub reads: RequestCounts,
     /// Writes and deletes that the node has coordinated.
     pub writes: RequestCounts,

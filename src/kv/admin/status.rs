@@ -47,6 +47,10 @@ pub trait NodeView:
     fn region_of(&self, _member: &str) -> Option<String> {
         None
     }
+    /// Returns the `host:port` of the members' admin listeners by member name, as far as this node knows them.
+    fn admin_addresses(&self) -> std::collections::BTreeMap<String, String> {
+        std::collections::BTreeMap::new()
+    }
     /// Returns the members that this node considers degraded, which may include itself.
     fn degraded_members(&self) -> Vec<DegradedMember> {
         Vec::new()

@@ -112,7 +112,8 @@ pub(super) fn cluster_stats(
         let Some(old) = earlier(&sample.name) else { return row };
         let rate = |name: &str, labels: &[(&str, &str)]| counter_increase(Some(old), series, name, labels) / seconds;
         let pair = [(Some(old), series)];
-        row.reads = rate("quorate_reads_total", &[]);
+        let reads = ["reads", "cache_hits", "cache_stale_hits", "cache_misses"];
+        row.reads = reads.iter().map(|name| rate(&format!("quorate_{name}_total"), &[])).sum();
         row.writes = rate("quorate_writes_total", &[]);
         row.read_p99 = quantile(&pair, READS, &[], 0.99);
         row.write_p99 = quantile(&pair, WRITES, &[], 0.99);
