@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use http::header;
 use schemars::{Schema, SchemaGenerator, json_schema};
 
 use super::codes::{self, Code, of};
@@ -418,8 +417,7 @@ pub(super) const TABLE: &[Endpoint] = &[
 
 fn metrics(call: &Call<'_>) -> Reply {
     let text = call.api.node.metrics_text();
-    let mut accepted = call.parts.headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    if accepted.any(|types| types.contains("application/openmetrics-text")) {
+    if super::negotiation::alternative(&call.parts.headers, "text/plain", &["application/openmetrics-text"]).is_some() {
         return typed_response(text.into(), METRICS.media_type);
     }
     typed_response(crate::metrics::to_prometheus_text(&text).into(), PLAIN_METRICS.media_type)
@@ -437,7 +435,11 @@ fn ready(call: &Call<'_>) -> Result<Reply, Problem> {
 }
 
 fn json_with_degraded(call: &Call<'_>, view: impl serde::Serialize) -> Result<Reply, Problem> {
-    json(&WithDegraded { view, degraded: call.api.node.degraded_members() })
+    json(&WithDegraded {
+        view,
+        degraded: call.api.node.degraded_members(),
+        admin_addresses: call.api.node.admin_addresses(),
+    })
 }
 
 fn operation(call: &Call<'_>) -> Result<Reply, Problem> {

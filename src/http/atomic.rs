@@ -1,14 +1,14 @@
 //! The parts of object requests that are specific to atomic writes: conditions, rights and `Quorate-Version`.
 
-use http::{HeaderMap, header};
+use http::{HeaderMap, HeaderName, header};
 
 use super::access::Caller;
 use super::api::Api;
-use super::params::header_text;
+use super::entity_tags::EntityTags;
 use super::problem::Problem;
 use super::{codes, headers};
 use crate::kv::atomic::not_atomic_error;
-use crate::kv::{Condition, Error, WriteRequest, wire};
+use crate::kv::{Condition, ETag, Error, FloorToken, ReadOptions, WriteRequest, wire};
 use crate::security::tokens::Right;
 use crate::types::{Bucket, ObjectId};
 
@@ -16,26 +16,52 @@ pub(super) fn is_linearizable(api: &Api, bucket: &Bucket) -> bool {
     api.node.bucket_admin().is_some_and(|admin| admin.is_linearizable(bucket))
 }
 
-/// Parses the conditional headers of a write. The node decides whether the bucket supports a valid condition.
-pub(super) fn condition(api: &Api, id: &ObjectId, headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
+/// Reduces the conditional headers of a write to one condition. The node decides whether the bucket supports it.
+pub(super) async fn condition(
+    api: &Api,
+    caller: &Caller<'_>,
+    id: &ObjectId,
+    headers: &HeaderMap,
+) -> Result<Option<Condition>, Problem> {
+    let is_cache = || api.node.bucket_admin().is_some_and(|admin| admin.cache_view(&id.bucket).is_some());
+    let is_atomic = || is_linearizable(api, &id.bucket) || is_cache();
+    let [required, excluded] = [header::IF_MATCH, header::IF_NONE_MATCH].map(|name| EntityTags::of(headers, &name));
     let by_time = [header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE, header::IF_RANGE];
-    if let Some(name) = by_time.iter().find(|name| headers.contains_key(*name)) {
+    // The other two apply only to reads.
+    let is_binding = |name: &HeaderName| (name == header::IF_UNMODIFIED_SINCE && required.is_none()) || !is_atomic();
+    if let Some(name) = by_time.iter().find(|name| headers.contains_key(*name) && is_binding(name)) {
         let detail = format!("{name} on a write is not supported; use If-Match in a bucket with mode=linearizable");
         return Err(Problem::new(codes::PRECONDITION_NEEDS_CAS, detail));
     }
-    if !headers.contains_key(header::IF_MATCH) && !headers.contains_key(header::IF_NONE_MATCH) {
-        return Ok(None);
-    }
-    if headers.contains_key(wire::cache::LEASE) {
+    if (required.is_some() || excluded.is_some()) && headers.contains_key(wire::cache::LEASE) {
         let detail = "a request with Quorate-Lease cannot have a condition; remove If-Match and If-None-Match";
         return Err(Problem::new(codes::PRECONDITION_NEEDS_CAS, detail));
     }
-    let parse =
-        || Ok(wire::parse_condition(header_text(headers, "if-match")?, header_text(headers, "if-none-match")?)?);
-    parse().map_err(|invalid| {
-        let is_cache = api.node.bucket_admin().is_some_and(|admin| admin.cache_view(&id.bucket).is_some());
-        // Correcting the header would not help in any other bucket.
-        if is_cache || is_linearizable(api, &id.bucket) { invalid } else { not_atomic_error(id).into() }
+    match (&required, &excluded) {
+        (None, None) => return Ok(None),
+        (Some(EntityTags::Any), None) => return Ok(Some(Condition::Exists)),
+        (None, Some(EntityTags::Any)) => return Ok(Some(Condition::Absent)),
+        (Some(_), Some(EntityTags::Any)) => return Ok(Some(Condition::NEVER)),
+        (Some(EntityTags::Listed(tags)), None) if tags.len() < 2 => {
+            return Ok(Some(Condition::of(tags.first().copied())));
+        }
+        _ if !is_atomic() => return Err(not_atomic_error(id).into()),
+        _ => caller.require(Right::Read, &id.bucket)?,
+    }
+    let (timeout, floor) = (api.limits_of(&id.bucket).timeout, (!is_cache()).then(FloorToken::latest));
+    let read = Box::pin(api.kv.get(id.clone(), ReadOptions { timeout, floor, ..ReadOptions::default() })).await?;
+    let current = read.etag.filter(|_| !read.siblings.is_empty());
+    Ok(match required {
+        _ if excluded.is_some_and(|tags| tags.matches(current)) => Some(Condition::NEVER),
+        // A retry after the write has been applied must choose the same tag.
+        Some(EntityTags::Listed(tags)) => {
+            let past = tags.into_iter().filter(|tag| Some(tag.version()) <= current.map(ETag::version));
+            Some(Condition::of(past.max_by_key(|tag| tag.version())))
+        }
+        // A cache's excluded tag can return, but a version cannot.
+        _ if is_cache() && current.is_some() => Some(Condition::of(current)),
+        Some(EntityTags::Any) => Some(Condition::Exists),
+        None => is_cache().then_some(Condition::Absent),
     })
 }
 

@@ -12,13 +12,14 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::stream;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, header};
+use http::{HeaderMap, HeaderValue, Method};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::access::Caller;
 use super::api::Api;
+use super::negotiation;
 use super::params::header_text;
 use super::problem::Problem;
 use super::response_size;
@@ -51,12 +52,10 @@ enum Format {
 
 impl Format {
     /// Returns the stream format that the client accepts, if any.
-    fn of(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
-        let accept = header_text(headers, header::ACCEPT.as_str())?.unwrap_or_default();
-        Ok(accept.split(',').find_map(|kind| {
-            let kind = kind.split(';').next()?.trim();
-            [Self::Lines, Self::Events].into_iter().find(|format| kind.eq_ignore_ascii_case(format.media_type()))
-        }))
+    fn of(headers: &HeaderMap) -> Option<Self> {
+        let formats = [Self::Lines, Self::Events];
+        negotiation::alternative(headers, "application/json", &formats.map(Self::media_type))
+            .map(|index| formats[index])
     }
 
     const fn media_type(self) -> &'static str {
@@ -103,7 +102,7 @@ pub(super) async fn changes(call: Call<'_>) -> Result<Reply, Problem> {
     if let Some(id) = header_text(&parts.headers, "last-event-id")?.filter(|id| !id.is_empty()) {
         options.cursor = Some(ChangeCursor::new(id));
     }
-    let Some(format) = Format::of(&parts.headers)? else {
+    let Some(format) = Format::of(&parts.headers) else {
         let options = options.with_wait(wait.unwrap_or_default());
         let (page, _reservation) = fetch_page(api, parts, &bucket, &options).await?;
         return json(&ChangePageDocument::new(&bucket, &page));

@@ -284,6 +284,17 @@ pub(super) const TABLE: &[Endpoint] = &[
         ..POST
     },
     Endpoint {
+        path: "/v1/buckets/{bucket}/cached-keys",
+        id: "listCachedKeys",
+        requires: Requirement::Bucket(Right::Read),
+        description: "List a page of the keys that a cache holds in this region, in byte order. Each page scans the \
+         nodes' memory",
+        parameters: &["prefix", "prefix_b64", "cursor", "limit", "timeout"],
+        answers: &[ok(&[json_of::<super::cached_keys::CachedKeysPage>()])],
+        serve: Some(|call| Box::pin(super::cached_keys::cached_keys(call))),
+        ..GET
+    },
+    Endpoint {
         path: "/v1/buckets/{bucket}/keys",
         id: "listKeys",
         requires: Requirement::Bucket(Right::Read),
@@ -392,5 +403,5 @@ pub(super) const TABLE: &[Endpoint] = &[
 
 fn owners(call: &Call<'_>) -> Result<Reply, Problem> {
     let view = call.api.node.owners(&object_id(call.parts.uri.path(), "/v1/owners", call.query.get("key_b64"))?)?;
-    json(&WithDegraded { view, degraded: call.api.node.degraded_members() })
+    json(&WithDegraded { view, degraded: call.api.node.degraded_members(), admin_addresses: Default::default() })
 }

@@ -159,12 +159,15 @@ const IF_OBJECT_MATCHES: FieldSpec =
     field("If-Match", ValueFormat::Text, "on a read, return 412 unless the object has this ETag");
 const IF_VERSION_MATCHES: FieldSpec = field(
     "If-Match",
-    ValueFormat::Pattern("^(\\*|\"[0-9a-f]{32}\"|[0-9a-f]{32})$"),
-    "in a linearizable bucket or a cache without a source, write only if the key has a value with this ETag, or any \
-     value for `*`; needs the read right",
+    ValueFormat::Text,
+    "in a linearizable bucket or a cache without a source, write only if the key has a value with one of these ETags, \
+     or any value for `*`; needs the read right",
 );
-const IF_NO_VALUE: FieldSpec =
-    field("If-None-Match", ValueFormat::OneOf(&["*"]), "like `If-Match`, but write only if the key has no value");
+const IF_NO_VALUE: FieldSpec = field(
+    "If-None-Match",
+    ValueFormat::Text,
+    "like `If-Match`, but write only if the key has none of these ETags, or no value for `*`",
+);
 const IF_NONE_MATCH: FieldSpec =
     field("If-None-Match", ValueFormat::Text, "return 304 if the object still has this ETag");
 const IF_MATCH: FieldSpec = field(

@@ -20,9 +20,11 @@ use super::atomic;
 use super::body;
 use super::cache;
 use super::codes;
+use super::entity_tags::EntityTags;
 use super::explain::{Explained, Explanation};
 use super::fields;
 use super::headers::{self, Headers};
+use super::negotiation;
 use super::params::{self, Query};
 use super::problem::{Overloaded, Problem};
 use super::response_size;
@@ -143,7 +145,7 @@ async fn handle_object(
         caller.require(Right::Write, &id.bucket)?;
     }
     if writes {
-        let condition = atomic::condition(api, &id, &parts.headers)?;
+        let condition = atomic::condition(api, &caller, &id, &parts.headers).await?;
         let limits = api.limits_of(&id.bucket);
         let mut options = query.write_options(&parts.headers, &limits)?;
         options.trace = start.trace(&parts.headers);
@@ -170,8 +172,9 @@ async fn handle_object(
     drop(query);
     if let Some(wait) = wait {
         start.waits = true;
-        connection.mark_slow_response();
+        let waiting = connection.begin_wait(!wait.is_zero());
         Box::pin(watch::wait_for_key(api, &id, &parts.headers, wait, &mut options)).await?;
+        drop(waiting);
         // The token may have been revoked during the wait.
         Caller::authenticate(api, &parts, connection.remote, None)?.require(Right::Read, &id.bucket)?;
     }
@@ -270,11 +273,8 @@ fn refuse_encodings(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 pub(super) fn accepts_envelope(headers: &HeaderMap) -> bool {
-    headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()).any(|value| {
-        value.split(',').any(|item| {
-            item.split(';').next().is_some_and(|kind| kind.trim().eq_ignore_ascii_case(wire::ENVELOPE_TYPE))
-        })
-    })
+    // A stored value can have any type, so only a wildcard stands for it.
+    negotiation::alternative(headers, "*/*", &[wire::ENVELOPE_TYPE]).is_some()
 }
 
 /// The form of read response that the client requested.
@@ -510,17 +510,6 @@ fn check_if_match(id: &ObjectId, request: &HeaderMap, etag: Option<ETag>) -> Res
     Err(Problem::of_read(Error::refused(ErrorCode::PreconditionFailed, detail)))
 }
 
-/// Returns whether a conditional header matches `etag`. Only `If-None-Match` accepts weak tags (RFC 9110, 13.1).
 fn matches_etag(request: &HeaderMap, name: &HeaderName, etag: ETag) -> bool {
-    if !request.contains_key(name) {
-        return false;
-    }
-    let own = format!("\"{etag}\"");
-    let weak = name == header::IF_NONE_MATCH;
-    request.get_all(name).iter().filter_map(|value| value.to_str().ok()).any(|value| {
-        value
-            .split(',')
-            .map(str::trim)
-            .any(|tag| tag == "*" || tag.strip_prefix("W/").filter(|_| weak).unwrap_or(tag) == own)
-    })
+    EntityTags::of(request, name).is_some_and(|tags| tags.matches(Some(etag)))
 }

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::stream;
-use http::{Method, header};
+use http::Method;
 use serde::Serialize;
 
 use super::api::Api;
-use super::params;
+use super::negotiation;
 use super::problem::Problem;
 use super::response_size;
 use super::route_table::{Call, Reply, json, typed_response};
@@ -24,8 +24,7 @@ use crate::types::Bucket;
 
 pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     let (api, bucket) = (call.api, call.bucket()?);
-    let accept = params::header_text(&call.parts.headers, header::ACCEPT.as_str())?.unwrap_or_default();
-    let by_line = accept.split(',').any(|kind| kind.split(';').next().is_some_and(|kind| kind.trim() == LINES_TYPE));
+    let by_line = negotiation::alternative(&call.parts.headers, "application/json", &[LINES_TYPE]).is_some();
     let (options, limit) = call.query.list_options(by_line)?;
     let options = ListOptions { trace: call.begun.trace(&call.parts.headers), ..options };
     let to_head = call.parts.method == Method::HEAD;

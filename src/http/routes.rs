@@ -113,10 +113,9 @@ impl Routes {
                 if let Some(remote) = connection.remote {
                     request.extensions_mut().insert(remote);
                 }
-                if ["/changes", "/invalidations"].iter().any(|end| request.uri().path().ends_with(end)) {
-                    // These requests wait, and must not keep other clients from connecting.
-                    connection.mark_slow_response();
-                }
+                let may_wait = ["/changes", "/invalidations"].iter().any(|end| request.uri().path().ends_with(end));
+                let has_wait = || request.uri().query().is_some_and(|query| query.contains("wait="));
+                let _waiting = may_wait.then(|| connection.begin_wait(has_wait()));
                 let Ok(answer) = Box::pin(self.rest.call(request)).await;
                 answer.map(Either::Right)
             }

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::api::Api;
 use super::guarded_body::GuardedBody;
+use super::hang_up::HangUpDetector;
 use super::head_timer::HeadTimer;
 use super::problem::Overloaded;
 use super::routes::{AnyBody, Routes};
@@ -125,10 +126,11 @@ impl Protocol for Http {
         limits: ServeLimits,
     ) -> impl Future<Output = ()> + Send + 'static {
         let (routes, heads) = (Arc::clone(&self.routes), HeadTimer::new(limits.head_time));
+        let io = HangUpDetector::new(io, Arc::clone(&connection));
         let io =
             Shed::new(io, Arc::clone(&connection), Arc::clone(&routes), Arc::clone(&self.env.clock), heads.clone());
         let mut http = http1::Builder::new();
-        // A client may close its sending side and still await the response, as `nc -N` does.
+        // A client may close its sending side and still await the response, as `nc -N` does, unless it waits.
         http.half_close(true);
         // `max_headers` is left unset: hyper's default (100, then a bare 431) is free, any other value costs two
         // allocations per request, and our own limit is lower.

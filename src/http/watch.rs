@@ -7,7 +7,7 @@ use http::{HeaderMap, header};
 use super::access::Caller;
 use super::api::Api;
 use super::atomic;
-use super::params::header_text;
+use super::entity_tags::EntityTags;
 use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
 use crate::kv::wire::changes::InvalidationsDocument;
@@ -28,34 +28,36 @@ pub(super) async fn wait_for_key(
     wait: Duration,
     options: &mut ReadOptions,
 ) -> Result<(), Problem> {
-    let until = parse_until(headers)?;
+    if headers.contains_key(header::IF_MATCH) || headers.contains_key(wire::cache::LEASE) {
+        return Err(Problem::bad_parameter("wait cannot be combined with If-Match or Quorate-Lease; remove one"));
+    }
     if atomic::is_linearizable(api, &id.bucket) {
         options.floor = Some(FloorToken::latest());
     }
-    if !wait.is_zero() {
+    let until = match EntityTags::of(headers, &header::IF_NONE_MATCH) {
+        _ if wait.is_zero() => None,
+        None => Some(Until::Present),
+        Some(EntityTags::Any) => Some(Until::Absent),
+        Some(EntityTags::Listed(tags)) if tags.len() < 2 => tags.first().copied().map(Until::ChangedFrom),
+        Some(EntityTags::Listed(tags)) => {
+            let answer = api.kv.get(id.clone(), options.clone()).await.map_err(Problem::of_read)?;
+            tags.into_iter().map(Until::ChangedFrom).find(|until| !until.is_met_by(&answer))
+        }
+    };
+    if let Some(until) = until {
         let changed = watch_of(api)?.wait(id.clone(), until, wait, options.clone()).await.map_err(Problem::of_read)?;
         options.floor = changed.map(|answer| answer.floor).or(options.floor.take());
     }
     Ok(())
 }
 
-fn parse_until(headers: &HeaderMap) -> Result<Until, Problem> {
-    if headers.contains_key(header::IF_MATCH) || headers.contains_key(wire::cache::LEASE) {
-        return Err(Problem::bad_parameter("wait cannot be combined with If-Match or Quorate-Lease; remove one"));
-    }
-    let invalid = || Problem::bad_parameter("with wait, If-None-Match must be * or one ETag from an earlier response");
-    match header_text(headers, header::IF_NONE_MATCH.as_str())? {
-        None => Ok(Until::Present),
-        Some("*") => Ok(Until::Absent),
-        Some(text) => {
-            wire::parse_etag(text.strip_prefix("W/").unwrap_or(text)).map(Until::ChangedFrom).ok_or_else(invalid)
-        }
-    }
-}
-
-/// Returns whether a read that has waited still shows the state that its `If-None-Match` names.
+/// Returns whether a read that has waited still shows a state that its `If-None-Match` names.
 pub(super) fn is_unchanged(headers: &HeaderMap, answer: &crate::kv::ReadAnswer) -> bool {
-    parse_until(headers).is_ok_and(|until| until != Until::Present && !until.is_met_by(answer))
+    match EntityTags::of(headers, &header::IF_NONE_MATCH) {
+        None => false,
+        Some(EntityTags::Any) => !Until::Absent.is_met_by(answer),
+        Some(EntityTags::Listed(tags)) => tags.into_iter().any(|tag| !Until::ChangedFrom(tag).is_met_by(answer)),
+    }
 }
 
 pub(super) async fn invalidations(call: Call<'_>) -> Result<Reply, Problem> {

@@ -47,6 +47,17 @@ impl ETag {
     }
 }
 
+#[cfg(feature = "http")]
+impl Condition {
+    /// A condition that cannot hold, because no value has the initial version.
+    pub(crate) const NEVER: Self = Self::Version(Version(0));
+
+    /// Returns the condition of an `If-Match`. `None` stands for a weak or foreign tag.
+    pub(crate) fn of(etag: Option<ETag>) -> Self {
+        etag.filter(|etag| etag.expired == 0).map_or(Self::NEVER, |etag| Self::Version(etag.version()))
+    }
+}
+
 impl FloorToken {
     /// Returns the token that makes a read of a linearizable bucket use a majority at any level.
     pub(crate) fn latest() -> Self {

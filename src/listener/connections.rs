@@ -122,6 +122,7 @@ impl Connections {
             responses: AtomicU64::new(0),
             next_rejection: AtomicU64::new(0),
             is_malformed: AtomicBool::new(false),
+            is_waiting: AtomicBool::new(false),
         })
     }
 
@@ -158,6 +159,7 @@ pub(crate) struct Connection {
     next_rejection: AtomicU64,
     /// Whether the next request is malformed in a way that its parser does not report.
     is_malformed: AtomicBool,
+    is_waiting: AtomicBool,
 }
 
 impl Connection {
@@ -215,6 +217,18 @@ impl Connection {
         self.state.eviction_rank.store(SLOW_RESPONSE | self.all.next_rank(), Ordering::Relaxed);
     }
 
+    /// Marks a request that can wait for a change, so that it does not keep other clients from connecting. If it `waits`,
+    /// the connection also closes when the client stops sending, until the guard is dropped.
+    pub(crate) fn begin_wait(&self, waits: bool) -> WaitGuard<'_> {
+        self.mark_slow_response();
+        self.is_waiting.store(waits, Ordering::Relaxed);
+        WaitGuard(self)
+    }
+
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.is_waiting.load(Ordering::Relaxed)
+    }
+
     /// Returns the current shutdown signal and arranges a wake-up when it changes. `registered` caches the registered waker.
     pub(crate) fn poll_signal(&self, registered: &mut Option<Waker>, cx: &mut Context<'_>) -> CloseSignal {
         let signal = self.state.signal();
@@ -233,6 +247,14 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.all.lock().open.remove(&self.number);
+    }
+}
+
+pub(crate) struct WaitGuard<'a>(&'a Connection);
+
+impl Drop for WaitGuard<'_> {
+    fn drop(&mut self) {
+        self.0.is_waiting.store(false, Ordering::Relaxed);
     }
 }
 

@@ -15,10 +15,10 @@ use crate::coordinator::{AtomicPlan, AtomicResult};
 use crate::env::{BoxFuture, Env, bugs};
 use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheKv, CacheOutcome, CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
-use crate::kv::keyspace::Keyspace as _;
+use crate::kv::keyspace::{KeyRange, Keys, Keyspace as _};
 use crate::kv::{
-    ContextToken, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer,
-    WriteOptions, check_write, open_floor,
+    ContextToken, Error, ErrorCode, FloorToken, Lifetime, ListCursor, ListOptions, Outcome, ReadAnswer, ReadOptions,
+    Value, WriteAnswer, WriteOptions, check_write, open_floor,
 };
 use crate::quorum::Level;
 use crate::replica::Change;
@@ -45,6 +45,28 @@ impl CacheKv for Node {
                 check_write(Some(value), &options, node.rules_of(&id.bucket).max_value)?;
             }
             node.inner.cache.update_lease(&bucket, &id.key, lease, update).await
+        })
+    }
+
+    fn cached_keys(
+        &self,
+        bucket: Bucket,
+        options: ListOptions,
+    ) -> BoxFuture<'_, Result<(Vec<Bytes>, Option<ListCursor>), Error>> {
+        Box::pin(async move {
+            options.check()?;
+            if !self.kind(&bucket)?.is_cache() {
+                let detail = format!("{bucket} is not a cache; list /v1/buckets/{bucket}/keys instead");
+                return Err(Error::refused(ErrorCode::BadParameter, detail));
+            }
+            let range = KeyRange { after: options.start_after(&bucket)?, prefix: options.prefix, limit: options.limit };
+            let Keys { mut keys, mut resume_after } = self.keys(&bucket, &range, options.timeout).await?;
+            // Each member replies with up to a page.
+            if keys.len() > range.limit {
+                keys.truncate(range.limit);
+                resume_after = keys.last().cloned();
+            }
+            Ok((keys, resume_after.map(|key| ListCursor::after(&bucket, &range.prefix, &key))))
         })
     }
 

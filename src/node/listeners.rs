@@ -83,6 +83,10 @@ impl BoundListeners {
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         });
+        if let Some(admin) = listeners.admin_addr {
+            let advertised = &node.config().node.client_address;
+            node.inner.gossiper.advertise_admin_address(admin_address(advertised, listeners.client_addr, admin));
+        }
         let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
         let api = Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone());
         let api = Arc::new(api.with_response_budget(Arc::clone(&listeners.responses)));
@@ -189,4 +193,18 @@ impl Node {
         listeners.stop.cancel();
         listeners.tasks.wait().await;
     }
+}
+
+/// Returns the address under which others reach the admin listener. A container's ports may be published under other
+/// numbers, so the port moves as far as that of the `advertised` client address has.
+fn admin_address(advertised: &str, client: Option<SocketAddr>, admin: SocketAddr) -> String {
+    let Some((host, port)) = advertised.rsplit_once(':') else { return admin.to_string() };
+    let ip = admin.ip();
+    // Another machine must not be sent to its own loopback.
+    let has_own_host = |client: SocketAddr| ip != client.ip() && (!ip.is_loopback() || client.ip().is_loopback());
+    if !ip.is_unspecified() && client.is_some_and(has_own_host) {
+        return admin.to_string();
+    }
+    let moved = client.zip(port.parse::<u16>().ok()).map_or(0, |(client, port)| port.wrapping_sub(client.port()));
+    format!("{host}:{}", admin.port().wrapping_add(moved))
 }

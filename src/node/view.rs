@@ -80,6 +80,10 @@ impl NodeView for Node {
         self.inner.inspector.region_of(name)
     }
 
+    fn admin_addresses(&self) -> std::collections::BTreeMap<String, String> {
+        self.inner.inspector.admin_addresses()
+    }
+
     fn degraded_members(&self) -> Vec<DegradedMember> {
         let members = self.inner.inspector.degraded_members().into_iter();
         members.map(|(name, cause)| DegradedMember { name, cause: cause.as_str().into() }).collect()

@@ -46,20 +46,45 @@ async fn conditions_decide_writes_and_versions_rise() {
     let again = cluster.send(2, "PUT", KEY, &[IF_ABSENT], b"three").await;
     assert!([&first, &second, &deleted, &again].map(version).is_sorted_by(|a, b| a < b));
 
-    let list = format!("{0}, {0}", if_first[0].1);
-    let weak = format!("W/{}", if_first[0].1);
-    for invalid in [
-        &[("If-Match", &*list)][..],
-        &[("If-Match", &*weak)],
-        &[("If-None-Match", if_first[0].1)],
-        &[IF_ABSENT, if_first[0]],
-    ] {
-        assert_eq!(cluster.send(0, "PUT", KEY, invalid, b"no").await.problem(), "bad_parameter", "{invalid:?}");
-    }
     for weak in ["w=one", "w=any", "sloppy=on"] {
         assert_eq!(cluster.send(0, "PUT", &format!("{KEY}&{weak}"), &[], b"no").await.problem(), "bad_parameter");
     }
     assert_eq!(cluster.send(0, "GET", KEY, &[], b"").await.body, b"three");
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn conditional_headers_follow_rfc_9110() {
+    const DATE: &str = "Sat, 01 Jan 2000 00:00:00 GMT";
+    let cluster = linearizable_cluster().await;
+    let old = format!("\"{}\"", version(&cluster.send(0, "PUT", KEY, &[], b"").await));
+    let cases: [(&[(&str, &str)], u16); 13] = [
+        (&[("If-Match", "W/NOW")], 412),
+        (&[("If-Match", "\"foreign\"")], 412),
+        (&[("If-Match", "OLD, \"foreign\", W/NOW")], 412),
+        (&[("If-Match", "OLD, NOW")], 204),
+        (&[("If-Match", "NOW"), ("If-Match", "OLD")], 204),
+        (&[("If-Match", "NOW"), ("If-Unmodified-Since", DATE)], 204),
+        (&[("If-Match", "OLD"), ("If-Modified-Since", DATE)], 412),
+        (&[("If-Unmodified-Since", DATE)], 400),
+        (&[("If-Range", "OLD")], 204),
+        (&[("If-None-Match", "OLD, W/NOW")], 412),
+        (&[("If-None-Match", "OLD")], 204),
+        (&[("If-Match", "*"), ("If-None-Match", "OLD")], 204),
+        (&[("If-Match", "NOW"), IF_ABSENT], 412),
+    ];
+    for (headers, status) in cases {
+        let now = format!("\"{}\"", version(&cluster.send(0, "PUT", KEY, &[], b"before").await));
+        let values: Vec<_> = headers.iter().map(|(_, value)| value.replace("NOW", &now).replace("OLD", &old)).collect();
+        let headers: Vec<_> = headers.iter().zip(&values).map(|((name, _), value)| (*name, value.as_str())).collect();
+        assert_eq!(cluster.send(1, "PUT", KEY, &headers, b"after").await.status, status, "{headers:?}");
+        assert_eq!(cluster.send(2, "GET", KEY, &[], b"").await.body == b"after", status == 204, "{headers:?}");
+    }
+    let now = format!("{old}, \"{}\"", version(&cluster.send(0, "GET", KEY, &[], b"").await));
+    for (tags, wait, status) in [("\"foreign\"", "5m", 200), (&now, "10ms", 304)] {
+        let waited = cluster.send(0, "GET", &format!("{KEY}&wait={wait}"), &[("If-None-Match", tags)], b"").await;
+        assert_eq!(waited.status, status);
+    }
     cluster.end().await;
 }
 

@@ -72,6 +72,23 @@ async fn wait_during(node: &Node, etag: Option<&str>, change: impl Future<Output
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_that_hangs_up_frees_the_slot_of_its_wait() {
+    let nodes = cluster(1).await;
+    open(&nodes[0], "b").configure(json!({"changes": true})).await.unwrap();
+    let waits =
+        [("/v1/kv/b/k?wait=5m", "watch_waiting"), ("/v1/buckets/b/changes?cursor=now&wait=5m", "changes_requests")];
+    for ((target, gauge), pipelined) in waits.into_iter().flat_map(|wait| [(wait, ""), (wait, "GET / HTTP/1.1\r\n")]) {
+        let mut socket = TcpStream::connect(address(&nodes[0])).await.unwrap();
+        socket.write_all(format!("GET {target} HTTP/1.1\r\nhost: x\r\n\r\n").as_bytes()).await.unwrap();
+        until("the request waits", async || metric(nodes[0].metrics(), gauge) == 1).await;
+        socket.write_all(pipelined.as_bytes()).await.unwrap();
+        drop(socket);
+        until("the slot is free", async || metric(nodes[0].metrics(), gauge) == 0).await;
+    }
+    embedded::stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn read_waits_for_a_value_a_change_a_delete_and_a_shutdown() {
     let nodes = cluster(3).await;
     let (node, writer) = (&nodes[0], open(&nodes[1], "b").level(Level::All));

@@ -21,6 +21,7 @@ const FILES: &[(&str, &[u8])] = embed![
     "index.html",
     "lib/api.js",
     "lib/cluster.js",
+    "lib/collections.js",
     "lib/draft.js",
     "lib/experiment.js",
     "lib/fault-causes.js",

@@ -44,8 +44,8 @@ pub(super) enum Refusal {
     #[error("fault injection is disabled; use `quorate dev`, or start the nodes with --enable-faults")]
     FaultsDisabled,
     #[error(
-        "the console controls other nodes only if they listen on loopback, without TLS, and each admin port is the \
-         client port + 1; use `quorate fault`, or each node's own console"
+        "the console controls other nodes only if they listen on loopback, without TLS; use \
+         `quorate fault`, or each node's own console"
     )]
     NotALocalCluster,
 }

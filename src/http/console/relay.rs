@@ -38,7 +38,7 @@ pub(super) fn remove_prefix(uri: &mut Uri) {
 
 pub(super) fn check_enabled(console: &Console) -> Result<(), Refusal> {
     console.api.node.faults_view().map_err(|_| Refusal::FaultsDisabled)?;
-    let is_local = console.addresses.is_some_and(|own| admin_address(own.client) == Some(own.admin));
+    let is_local = console.addresses.is_some_and(|own| own.client.ip().is_loopback() && own.admin.ip().is_loopback());
     if is_local && !console.api.security.policy().requires_tls() { Ok(()) } else { Err(Refusal::NotALocalCluster) }
 }
 
@@ -55,13 +55,11 @@ pub(super) fn destination(console: &Console, name: &str, request: &HeaderMap) ->
         let detail = format!("{} cannot forward a request to {:?}", status.node, String::from_utf8_lossy(&name));
         return Err(Error::refused(ErrorCode::NotKnown, detail).into());
     };
-    let address = member.addresses.client.parse().ok().and_then(admin_address);
+    let reported = console.api.node.admin_addresses().remove(&member.name).ok_or_else(|| {
+        Error::refused(ErrorCode::NotServing, format!("{} has not reported an admin address", member.name))
+    })?;
+    let address = reported.parse().ok().filter(|address: &SocketAddr| address.ip().is_loopback());
     Ok(Some(address.ok_or(Refusal::NotALocalCluster)?))
-}
-
-/// Returns the admin address that `quorate fault` also assumes, if it is on loopback.
-fn admin_address(client: SocketAddr) -> Option<SocketAddr> {
-    Some(SocketAddr::new(client.ip(), client.port().checked_add(1)?)).filter(|admin| admin.ip().is_loopback())
 }
 
 pub(super) async fn forward(env: &Env, address: SocketAddr, mut request: Request<Incoming>) -> Result<Reply, Problem> {

@@ -6,8 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::env::{BoxFuture, Env};
-use crate::kv::{Error, Lifetime, ReadAnswer, ReadOptions, Value};
+use crate::kv::{Error, ErrorCode, Lifetime, ListCursor, ListOptions, ReadAnswer, ReadOptions, Value};
 use crate::types::{Bucket, ObjectId, StoreId};
+
+pub(crate) type CachedKeys = (Vec<Bytes>, Option<ListCursor>);
 
 /// Time after which a lease lapses unless it is renewed.
 pub(crate) const LEASE_TIME: Duration = Duration::from_secs(3);
@@ -122,6 +124,14 @@ pub trait CacheKv: Send + Sync {
 
     /// Renews or ends a lease. Has no effect if the lease has lapsed or was revoked.
     fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>>;
+
+    /// Lists a page of the keys that have a fresh value in this region, and returns the cursor of the next. Of `options`, it
+    /// uses the prefix, cursor, limit and timeout.
+    #[doc(hidden)]
+    fn cached_keys(&self, bucket: Bucket, _: ListOptions) -> BoxFuture<'_, Result<CachedKeys, Error>> {
+        let detail = format!("the cached keys of {bucket} can be listed only by a node");
+        Box::pin(std::future::ready(Err(Error::refused(ErrorCode::BadParameter, detail))))
+    }
 
     /// Returns the environment in which leases are renewed and released.
     #[doc(hidden)]

@@ -80,7 +80,8 @@ impl MockKv {
 }
 
 fn execute(register: &mut Register, operation: &Operation, now: Wall) -> Applied {
-    let moment = Moment { now, gc_epoch: 0, idempotency_window: MergeRules::default().idempotency_window };
+    let moment =
+        Moment { now, gc_epoch: 0, version_floor: 0, idempotency_window: MergeRules::default().idempotency_window };
     register.execute_all([(operation, 0)], moment).swap_remove(0)
 }
 

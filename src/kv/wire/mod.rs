@@ -96,7 +96,7 @@ pub fn parse_etag(text: &str) -> Option<ETag> {
     Some(ETag { digest: Digest(hex(digest, 32)?.to_be_bytes()), expired })
 }
 
-/// Parses the values of `If-Match` and `If-None-Match` on a write.
+/// Parses the fields `if_match` and `if_none_match` of a write in JSON.
 #[cfg(feature = "http")]
 pub(crate) fn parse_condition(
     if_match: Option<&str>,
@@ -110,10 +110,8 @@ pub(crate) fn parse_condition(
         (None, Some("*")) => Ok(Some(Condition::Absent)),
         (None, Some(_)) => Err(invalid("If-None-Match on a write must be *; use If-Match to compare an ETag")),
         (Some("*"), None) => Ok(Some(Condition::Exists)),
-        (Some(text), None) => match parse_etag(text) {
-            Some(etag) if etag.expired == 0 => Ok(Some(Condition::Version(etag.version()))),
-            _ => Err(invalid("If-Match on a write must be * or one ETag from an earlier response, with 32 hex digits")),
-        },
+        (Some(text), None) if text.contains(',') => Err(invalid("if_match must be * or one ETag")),
+        (Some(text), None) => Ok(Some(Condition::of(parse_etag(text)))),
     }
 }
 

@@ -1,0 +1,37 @@
+//! Handler for `/v1/buckets/{bucket}/cached-keys`.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::problem::Problem;
+use super::route_table::{Call, Reply, json};
+use crate::kv::ListCursor;
+use crate::kv::wire::to_base64;
+
+/// A page of the keys that a region has cached.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct CachedKeysPage {
+    /// The keys, in byte order.
+    keys: Vec<CachedKey>,
+    /// The cursor of the next page, or `null` on the last.
+    cursor: Option<ListCursor>,
+}
+
+/// A key that has a fresh value.
+#[derive(Serialize, JsonSchema)]
+struct CachedKey {
+    /// The key, if it is valid UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    /// The key in base64url.
+    key_b64: String,
+}
+
+pub(super) async fn cached_keys(call: Call<'_>) -> Result<Reply, Problem> {
+    let (api, bucket, (options, _)) = (call.api, call.bucket()?, call.query.list_options(false)?);
+    drop(call);
+    let cache = api.kv.as_cache().ok_or_else(|| Problem::not_implemented("caching in this store"))?;
+    let (keys, cursor) = cache.cached_keys(bucket, options).await.map_err(Problem::of_read)?;
+    let describe = |key: &[u8]| CachedKey { key: String::from_utf8(key.to_vec()).ok(), key_b64: to_base64(key) };
+    json(&CachedKeysPage { keys: keys.iter().map(|key| describe(key)).collect(), cursor })
+}

@@ -1,0 +1,38 @@
+//! The values of `If-Match` and `If-None-Match` (RFC 9110, 13.1).
+
+use http::{HeaderMap, HeaderName, header};
+
+use crate::kv::{ETag, wire};
+
+pub(super) enum EntityTags {
+    /// `*`, which matches any value.
+    Any,
+    /// The listed tags that can match. A foreign one cannot, nor a weak one in `If-Match`.
+    Listed(Vec<ETag>),
+}
+
+impl EntityTags {
+    /// Returns `None` if the request lacks the header.
+    pub(super) fn of(headers: &HeaderMap, name: &HeaderName) -> Option<Self> {
+        headers.get(name)?;
+        let (fields, mut listed) = (headers.get_all(name).iter(), Vec::new());
+        for tag in fields.flat_map(|field| field.as_bytes().split(|byte| *byte == b',')) {
+            match std::str::from_utf8(tag).unwrap_or_default().trim() {
+                "*" => return Some(Self::Any),
+                tag => {
+                    let strong = tag.strip_prefix("W/").filter(|_| name == header::IF_NONE_MATCH).unwrap_or(tag);
+                    listed.extend(wire::parse_etag(strong));
+                }
+            }
+        }
+        Some(Self::Listed(listed))
+    }
+
+    /// `current` is the tag of the key's value, if it has one.
+    pub(super) fn matches(&self, current: Option<ETag>) -> bool {
+        match self {
+            Self::Any => current.is_some(),
+            Self::Listed(tags) => current.is_some_and(|current| tags.contains(&current)),
+        }
+    }
+}
