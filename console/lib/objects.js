@@ -34,7 +34,7 @@ export const objectId = (bucket, key) => ({ bucket, key_b64: toBase64(key) });
 const path = (api, bucket) => `v1/${api}/${encodeURIComponent(bucket)}`;
 
 export const getBucket = (bucket) => get(path('buckets', bucket));
-export const listKeys = (bucket, query) => get(`${path('buckets', bucket)}/keys`, query);
+export const listKeys = (bucket, role, query) => get(`${path('buckets', bucket)}/${role === 'cache' ? 'cached-keys' : 'keys'}`, query);
 export const getOwners = ({ bucket, key_b64 }) => get(path('owners', bucket), { key_b64 });
 
 export async function getReplicas({ bucket, key_b64 }, via) {

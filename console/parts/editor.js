@@ -1,5 +1,6 @@
 // Forms that change a key. The editor keeps the metadata and the expiry time of the siblings that it replaces.
 
+import { collectionProblem } from '../lib/collections.js';
 import { mayDiscard, useDraft } from '../lib/draft.js';
 import { compact, indent } from '../lib/json.js';
 import { PATCH_EXAMPLES } from '../lib/objects.js';
@@ -65,7 +66,9 @@ export function ValueEditor({ object, name = '', onSave, onCancel }) {
   const type = typedType ?? storedType;
   const [ttl, setTtl] = useState('');
   useDraft(isEdited || type !== storedType || ttl !== '' || name !== '');
+  const problem = (isEdited || type !== storedType) && collectionProblem(type, value);
   const save = () =>
+    problem ||
     onSave({
       ...(base ? putOf(base) : { op: 'put' }),
       // An untouched value keeps its exact bytes.
@@ -82,6 +85,7 @@ export function ValueEditor({ object, name = '', onSave, onCancel }) {
     ${base && base.value === undefined && html`<p class="muted">The value is binary. Text typed here replaces it.</p>`}
     ${base?.value?.includes('\r') && !stored.isCrLf && html`<p class="muted">Editing turns carriage returns into line feeds.</p>`}
     ${object.siblings.length > 1 && html`<p class="muted">The result keeps the siblings' metadata and their longest TTL.</p>`}
+    ${problem && html`<${Notice} tone="warn" title="This value cannot be saved">${problem}<//>`}
     <div class="fields">
       <${TextField} label="Content type" value=${type} onValue=${setType} />
       <${TextField} label="TTL, such as 90s or never" placeholder=${base ? 'unchanged' : "the bucket's default"} value=${ttl} onValue=${setTtl} />

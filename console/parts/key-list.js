@@ -12,7 +12,7 @@ const TYPING_PAUSE_MS = 200;
 
 /** The list is loaded again whenever `changes` rises. */
 export function KeyList({ settings: { bucket, role, backing }, prefix = '', cursor, selected, selection, changes }) {
-  const load = () => listKeys(bucket, { prefix, cursor, limit: PAGE_KEYS });
+  const load = () => listKeys(bucket, role, { prefix, cursor, limit: PAGE_KEYS });
   const page = useResource(load, [bucket, prefix, cursor], { refreshOn: [changes] });
   const [typed, setTyped] = useState(prefix);
   useEffect(() => setTyped(prefix), [prefix]);
@@ -30,7 +30,7 @@ export function KeyList({ settings: { bucket, role, backing }, prefix = '', curs
         ${siblings > 1 && html`<${Pill} tone="warn">${count(siblings, 'sibling')}<//>`}
       </a>
     </li>`;
-  const list = ({ keys, gaps, cursor: next }) => html`
+  const list = ({ keys, gaps = [], cursor: next }) => html`
     ${gaps.length > 0 && html`<${Notice} tone="warn" title="Keys may be missing">The replicas of some partitions did not respond.<//>`}
     ${keys.length > 0
       ? html`<ul class="list keys" aria-label="Keys">${keys.map(item)}</ul>`
