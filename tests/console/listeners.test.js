@@ -7,7 +7,6 @@ import { Cluster } from './nodes.js';
 
 describe('other listeners', () => {
   const [plain, faulty] = [new Cluster(), new Cluster()];
-  faulty.offsets.admin = 5;
   before(() => Promise.all([plain.start(1), faulty.start(1, '--enable-faults')]));
   after(() => Promise.all([plain.stop(), faulty.stop()]));
   const test = browserTests();
@@ -32,6 +31,11 @@ describe('other listeners', () => {
   );
 
   test('without the relay, the page controls the faults of its own node', async (page) => {
+    // A node refuses to relay if it listens beyond loopback, which no test may do.
+    await page.route('**/console/access.json', async (route) => {
+      const access = await (await route.fetch()).json();
+      await route.fulfill({ json: { ...access, relay_refusal: 'the nodes do not listen on loopback' } });
+    });
     await open(page, faulty.admin(), 'quorum');
     await see(page, 'Faults on n1');
     const response = page.waitForResponse(`${faulty.admin()}/admin/faults`);
