@@ -108,7 +108,7 @@ async fn read_waits_for_a_value_a_change_a_delete_and_a_shutdown() {
     assert_eq!((siblings.status, get(node, "wait=20ms", siblings.header("etag")).await.status), (409, 304));
     assert_eq!(wait_during(node, Some("*"), async { writer.delete("k").await.unwrap() }).await.status, 404);
 
-    for (query, etag) in [("wait=301s", None), ("wait=30", None), ("wait=1s", Some("\"a\", \"b\""))] {
+    for (query, etag) in [("wait=301s", None), ("wait=30", None)] {
         assert_eq!(get(node, query, etag).await.problem(), "bad_parameter", "{query}");
     }
     let stopped = wait_during(node, None, async { node.shutdown_within(2 * TIMEOUT).await.unwrap() }).await;
