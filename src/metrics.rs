@@ -39,6 +39,7 @@ mod security;
 mod staleness;
 mod store;
 mod text;
+mod transactions;
 mod upkeep;
 mod watch;
 
@@ -93,6 +94,7 @@ pub struct Metrics {
     pub(crate) upkeep: upkeep::UpkeepMetrics,
     pub(crate) relay: relay::RelayMetrics,
     pub(crate) staleness: staleness::StalenessMetrics,
+    pub(crate) transactions: transactions::TransactionMetrics,
     pub(crate) watch: watch::WatchMetrics,
 }
 
@@ -132,6 +134,7 @@ impl Metrics {
             changes: changes::ChangeMetrics::new(at),
             degradation: degradation::DegradationMetrics::new(at),
             redis: redis::RedisMetrics::new(at),
+            transactions: transactions::TransactionMetrics::new(at),
             watch: watch::WatchMetrics::new(at),
             security: security::SecurityMetrics::new(&mut registry),
             registry,

@@ -6,7 +6,7 @@
 use super::history::AttemptRecord;
 use super::{Applied, Moment, Operation, Register, Version};
 
-/// A proposal that executed the batch and changed the key.
+/// A proposal that executed the batch and changed the key or its lock.
 struct Attempt {
     id: u64,
     version: Version,
@@ -51,14 +51,14 @@ impl Attempts {
         }
         // GC removes a deleted key's history, but only after every owner has raised its epoch.
         let is_untraceable =
-            |attempt: &Attempt| attempt.version <= adopted.history.evicted || attempt.gc_epoch < moment.gc_epoch;
+            |attempt: &Attempt| adopted.history.may_have_evicted(attempt.version) || attempt.gc_epoch < moment.gc_epoch;
         if self.made.iter().any(is_untraceable) {
             return None;
         }
-        let before = adopted.version;
+        let before = (adopted.version, adopted.lock);
         let results = adopted.execute_all(operations, moment);
         let version = adopted.version;
-        if version != before {
+        if (version, adopted.lock) != before {
             adopted.history.add_attempt(AttemptRecord { proposer: self.proposer, attempt: id, version });
             self.made.push(Attempt { id, version, gc_epoch: moment.gc_epoch, results: results.clone() });
         }

@@ -76,6 +76,11 @@ impl History {
         self.attempts.iter().find(|known| known.proposer == proposer).map(|known| known.attempt)
     }
 
+    /// Returns whether an attempt that left the key with `version` may have been evicted.
+    pub(super) fn may_have_evicted(&self, version: Version) -> bool {
+        self.attempts.len() >= MAX_PROPOSERS && version <= self.evicted
+    }
+
     pub(super) fn add_attempt(&mut self, attempt: AttemptRecord) {
         self.attempts.retain(|known| known.proposer != attempt.proposer);
         self.attempts.push(attempt);
@@ -164,6 +169,6 @@ fn decode_request(from: &mut Bytes) -> Result<RequestRecord, UnreadableHistory> 
     let output = from.split_to(output_len);
     let output =
         if rejection == 0 { Ok(output) } else { Err(Rejection::from_code(rejection).ok_or(UnreadableHistory)?) };
-    let applied = Applied { output, version, exists: flags & EXISTS != 0, expires_at, entry: None, replayed: false };
+    let applied = Applied { exists: flags & EXISTS != 0, expires_at, ..Applied::new(output, version, None) };
     Ok(RequestRecord { request, route, at, applied })
 }

@@ -8,6 +8,7 @@ mod attempts;
 mod history;
 mod operation;
 mod register;
+mod step;
 
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ pub(crate) use attempts::Attempts;
 pub use operation::Condition;
 pub(crate) use operation::{Action, Applied, Expiry, Idempotency, Operation};
 pub(crate) use register::{Moment, Register};
+pub(crate) use step::Step;
 
 pub(crate) use crate::types::entry::{Change, Entry, Rejection};
 pub use crate::types::version::{InvalidVersion, Version};

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::Step;
 use crate::redis_core::Program;
 use crate::types::Wall;
 use crate::types::entry::{Change, Entry, Rejection};
+use crate::types::lock::Lock;
 use crate::types::version::Version;
 
 /// The state that a key must be in for a write to apply.
@@ -43,6 +45,8 @@ pub(crate) enum Action {
     Increment(i64, Expiry),
     /// Runs Redis commands, and outputs their encoded replies.
     Redis(Program),
+    /// Takes part in a transaction.
+    Step(Box<Step>),
 }
 
 /// The identity of a request that has an idempotency key.
@@ -74,10 +78,26 @@ pub(crate) struct Applied {
     pub(crate) version: Version,
     pub(crate) exists: bool,
     pub(crate) expires_at: Option<Wall>,
-    /// The value, for [`Action::Read`].
+    /// The value, if the operation [returns](Operation::returns_entry) it.
     pub(crate) entry: Option<Entry>,
     /// Whether this is the result of an earlier request with the same idempotency key.
     pub(crate) replayed: bool,
+    pub(crate) lock: Option<Box<Lock>>,
+    /// The partition's GC epoch at the moment of the operation, for [`Step::Peek`].
+    pub(crate) gc_epoch: u64,
+}
+
+impl Applied {
+    /// Creates the result of an operation that left the key with `entry`. It does not include that.
+    pub(crate) fn new(output: Result<Bytes, Rejection>, version: Version, entry: Option<&Entry>) -> Self {
+        let (exists, expires_at) = (entry.is_some(), entry.and_then(|entry| entry.expires_at));
+        Self { output, version, exists, expires_at, entry: None, replayed: false, lock: None, gc_epoch: 0 }
+    }
+
+    /// Returns the lock that kept the operation from being applied.
+    pub(crate) fn blocker(&self) -> Option<&Lock> {
+        self.lock.as_deref().filter(|_| self.output == Err(Rejection::Locked))
+    }
 }
 
 impl Operation {
@@ -87,8 +107,38 @@ impl Operation {
     }
 
     /// Returns whether the operation never changes the key.
-    pub(crate) const fn is_read(&self) -> bool {
-        matches!(self.action, Action::Read)
+    pub(crate) fn is_read(&self) -> bool {
+        matches!(self.action, Action::Read) || matches!(self.step(), Some(Step::Peek { .. }))
+    }
+
+    pub(crate) fn step(&self) -> Option<&Step> {
+        if let Action::Step(step) = &self.action { Some(step) } else { None }
+    }
+
+    /// Returns whether the result includes an entry that has `version`.
+    pub(crate) fn returns_entry(&self, version: Version) -> bool {
+        self.step().map_or(matches!(self.action, Action::Read), |step| step.returns_entry(version))
+    }
+
+    /// Returns whether the operation should settle `lock` at once. An older transaction does not wait for a younger one,
+    /// so no deadlock forms.
+    pub(crate) fn outranks(&self, lock: &Lock) -> bool {
+        matches!(self.step(), Some(Step::Lock { lock: own, .. }) if own.age <= lock.age)
+    }
+
+    /// Like [`Operation::apply`], for a key that may be locked. `next` is the version that a change would get now.
+    pub(crate) fn apply_with_lock(
+        &self,
+        current: Option<&Entry>,
+        [version, next]: [Version; 2],
+        lock: &mut Option<Lock>,
+        now: Wall,
+    ) -> Result<(Change, Bytes), Rejection> {
+        match self.step() {
+            Some(step) => step.apply(current, [version, next], lock, now).map(|change| (change, Bytes::new())),
+            None if lock.is_some() => Err(Rejection::Locked),
+            None => self.apply(current, version, now),
+        }
     }
 
     /// Returns whether applying the operation to `current` can take long.
@@ -116,7 +166,7 @@ impl Operation {
             Change::Put(Entry { written_at: now, expires_at: self.expires_at(expiry, current, now), ..entry })
         };
         let (change, output) = match &self.action {
-            Action::Read => (Change::Keep, Bytes::new()),
+            Action::Read | Action::Step(_) => (Change::Keep, Bytes::new()),
             Action::Put(entry, expiry) => (written(entry.clone(), *expiry), Bytes::new()),
             Action::Delete => (Change::Delete, Bytes::new()),
             Action::Increment(amount, expiry) => {

@@ -7,7 +7,8 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::history::{History, RequestRecord, UnreadableHistory};
 use super::{Applied, Change, Entry, Operation, Rejection, Version};
-use crate::causality::{Object, Payload};
+use crate::causality::{LOCK_META, Object, Payload};
+use crate::types::lock::Lock;
 use crate::types::{Stamp, Wall};
 
 /// Reserved metadata entry that holds the encoded [`History`] in base64.
@@ -30,6 +31,7 @@ pub(crate) struct Moment {
 pub(crate) struct Register {
     pub(crate) entry: Option<Entry>,
     pub(crate) version: Version,
+    pub(crate) lock: Option<Lock>,
     pub(super) history: History,
 }
 
@@ -38,7 +40,9 @@ impl Register {
     pub(crate) fn of(object: &Object) -> Result<Self, UnreadableHistory> {
         let Some(payload) = proposed_payload(object) else { return Ok(Self::default()) };
         let encoded = payload.meta.get(HISTORY).and_then(|text| STANDARD_NO_PAD.decode(text).ok());
-        Ok(Self { history: History::decode(encoded.ok_or(UnreadableHistory)?.into())?, ..Self::to_read(object) })
+        let state =
+            Self { history: History::decode(encoded.ok_or(UnreadableHistory)?.into())?, ..Self::to_read(object) };
+        if state.lock.is_some() == object.is_locked() { Ok(state) } else { Err(UnreadableHistory) }
     }
 
     /// Like [`Register::of`], but skips the history, which only writes need.
@@ -51,7 +55,13 @@ impl Register {
             written_at: payload.written_at,
             expires_at: payload.expires_at,
         });
-        Self { entry, version: Version(payload.proposed_version().unwrap_or_default()), history: History::default() }
+        let lock = payload.meta.get(LOCK_META).and_then(|text| Lock::decode(&STANDARD_NO_PAD.decode(text).ok()?));
+        Self {
+            entry,
+            version: Version(payload.proposed_version().unwrap_or_default()),
+            lock,
+            history: History::default(),
+        }
     }
 
     /// Encodes the state as a proposal under the promise with timestamp `ballot`.
@@ -61,6 +71,7 @@ impl Register {
             Payload { value: Some(value), content_type, meta, written_at, expires_at }
         });
         payload.meta.insert(HISTORY.to_owned(), STANDARD_NO_PAD.encode(self.history.encode()));
+        payload.meta.extend(self.lock.map(|lock| (LOCK_META.to_owned(), STANDARD_NO_PAD.encode(lock.encode()))));
         payload.into_proposal(ballot, self.version.0)
     }
 
@@ -77,9 +88,10 @@ impl Register {
     }
 
     fn execute(&mut self, operation: &Operation, route: u16, moment: Moment) -> Applied {
-        // Expiry is committed as a delete, so that a node with a slower clock cannot see the value again.
-        if self.entry.as_ref().is_some_and(|entry| entry.is_expired(moment.now)) {
-            self.replace(None, moment);
+        // Expiry is committed as a delete, so that a node with a slower clock cannot see the value again. A
+        // transaction relies on the value of a key that it has locked.
+        if self.lock.is_none() && self.entry.as_ref().is_some_and(|entry| entry.is_expired(moment.now)) {
+            (self.entry, self.version) = (None, self.next_version(moment));
         }
         if let Some(request) = operation.idempotency
             && let Some(earlier) = self.history.request(request.id)
@@ -89,35 +101,31 @@ impl Register {
                 false => self.result(Err(Rejection::KeyReused)),
             };
         }
-        let output = operation.apply(self.entry.as_ref(), self.version, moment.now).map(|(change, output)| {
+        let (current, next) = (self.entry.as_ref(), self.next_version(moment));
+        let output = operation.apply_with_lock(current, [self.version, next], &mut self.lock, moment.now);
+        let output = output.map(|(change, output)| {
             match change {
                 Change::Keep => {}
-                Change::Put(entry) => self.replace(Some(entry), moment),
-                Change::Delete => self.replace(None, moment),
+                Change::Put(entry) => (self.entry, self.version) = (Some(entry), next),
+                Change::Delete => (self.entry, self.version) = (None, next),
             }
             output
         });
         let applied = self.result(output);
-        if let Some(request) = operation.idempotency {
+        if let Some(request) = operation.idempotency.filter(|_| applied.blocker().is_none()) {
             self.history.add_request(RequestRecord { request, route, at: moment.now, applied: applied.clone() });
         }
-        Applied { entry: operation.is_read().then(|| self.entry.clone()).flatten(), ..applied }
+        let entry = operation.returns_entry(self.version).then(|| self.entry.clone()).flatten();
+        Applied { entry, gc_epoch: operation.step().map_or(0, |_| moment.gc_epoch), ..applied }
     }
 
-    fn replace(&mut self, entry: Option<Entry>, moment: Moment) {
-        (self.entry, self.version) = (entry, self.version.next(moment.gc_epoch.max(moment.version_floor)));
+    /// Returns the version of the next change. Locking fixes it, so that a transaction knows it before it commits.
+    fn next_version(&self, moment: Moment) -> Version {
+        self.lock.map_or_else(|| self.version.next(moment.gc_epoch.max(moment.version_floor)), |lock| lock.next)
     }
 
     fn result(&self, output: Result<bytes::Bytes, Rejection>) -> Applied {
-        let expires_at = self.entry.as_ref().and_then(|entry| entry.expires_at);
-        Applied {
-            output,
-            version: self.version,
-            exists: self.entry.is_some(),
-            expires_at,
-            entry: None,
-            replayed: false,
-        }
+        Applied { lock: self.lock.map(Box::new), ..Applied::new(output, self.version, self.entry.as_ref()) }
     }
 
     /// Returns the result of a read of this state.

@@ -173,3 +173,49 @@ proptest! {
         prop_assert_eq!(result.highest().and_then(|sibling| sibling.rank()), all.into_iter().max());
     }
 }
+
+fn lock_of(version: u128) -> crate::types::lock::Lock {
+    use crate::types::lock::{Age, AttemptId, Lock, SlotId};
+    let slot = SlotId { store: crate::types::StoreId::from_bits(1), index: 2 };
+    let (attempt, age) = (AttemptId { slot, version: Version(version) }, Age { began: Wall(3), tiebreak: 4 });
+    Lock { attempt, age, patience: Duration::from_millis(5), taken_at: Wall(0), next: Version(0) }
+}
+
+fn step(step: Step) -> Operation {
+    Operation::new(step.into())
+}
+
+#[test]
+fn locked_key_neither_changes_nor_expires_until_its_own_release() {
+    let (mut register, lock) = (Register::default(), lock_of(7));
+    let brief = Action::Put(Entry::default(), Expiry::After(Duration::from_millis(1)));
+    let before = run(&mut register, &Operation::new(brief), START).version;
+    let next = run(&mut register, &step(Step::Lock { lock, known: None }), START).lock.unwrap().next;
+    let later = Moment { now: START.now + Duration::from_secs(1), gc_epoch: START.gc_epoch + 1, ..START };
+    let release = |attempt| step(Step::Release { attempt, change: Change::Put(Entry::default()) });
+    for blocked in [increment(1), Operation::new(Action::Read), step(Step::Lock { lock: lock_of(8), known: None })] {
+        assert_eq!(run(&mut register, &blocked, later).output, Err(Rejection::Locked));
+    }
+    run(&mut register, &release(lock_of(8).attempt), later);
+    assert_eq!((register.version, register.entry.is_some(), register.lock.is_some()), (before, true, true));
+    for _repeat in 0..2 {
+        run(&mut register, &release(lock.attempt), later);
+        assert_eq!((register.version, register.lock), (next, None));
+    }
+    assert!(!Step::Lock { lock, known: None }.is_repeatable());
+}
+
+#[test]
+fn proposer_recognises_its_own_lock_after_a_rival_has_adopted_it() {
+    let (mut attempts, lock) = (Attempts::new(1), step(Step::Lock { lock: lock_of(7), known: None }));
+    let (proposed, results) = attempts.next(Register::default(), [(&lock, 0)], 1, START).unwrap();
+    assert_eq!(attempts.next(proposed.clone(), [(&lock, 0)], 2, START), Some((proposed, results)));
+}
+
+#[test]
+fn lock_keeps_its_encoding() {
+    let encoded = lock_of(7).encode();
+    let nonzero: Vec<_> = encoded.iter().copied().enumerate().filter(|(_, byte)| *byte != 0).collect();
+    assert_eq!((encoded.len(), nonzero), (81, vec![(15, 1), (16, 2), (32, 7), (40, 3), (48, 4), (56, 5)]));
+    assert_eq!(crate::types::lock::Lock::decode(&encoded), Some(lock_of(7)));
+}

@@ -15,7 +15,7 @@ use super::revalidate::REVALIDATION_WAIT;
 use super::state::Cache;
 use super::table::MAX_REQUESTS;
 use super::write::NO_REQUEST;
-use crate::atomic::{Action, Applied, Change, Entry, Operation, Version};
+use crate::atomic::{Action, Applied, Change, Entry, Operation, Step, Version};
 use crate::env::compute::compute;
 use crate::kv::atomic::not_atomic_error;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, Value};
@@ -135,6 +135,9 @@ impl Cache {
         level: Level,
         deadline: Mono,
     ) -> Result<Applied, Error> {
+        if operation.step().is_some_and(Step::is_on_slot) {
+            return Ok(self.transactions.apply_to_slot(id_of(target), operation, self.env.clock.wall()));
+        }
         let required = Required::new(target, &self.region, level)?;
         // This leaves time for the delivery, and for the way back over a slow link.
         self.revalidate(target, deadline, REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 8)).await;
@@ -181,11 +184,19 @@ impl Cache {
                 return Err(Error::new(ErrorCode::IdempotencyReused, Outcome::Applied, detail));
             }
         }
-        let (entry, output) = match operation.apply(current.as_ref(), unchanged(Ok(Bytes::new())).version, wall) {
+        let (id, version) = (id_of(target), unchanged(Ok(Bytes::new())).version);
+        let before = self.transactions.lock_of(&id);
+        let mut lock = before;
+        let changed = operation.apply_with_lock(current.as_ref(), [version, Version::default()], &mut lock, wall);
+        if lock != before {
+            self.transactions.set_lock(id, lock);
+        }
+        let unchanged = |output| Applied { lock: lock.map(Box::new), ..unchanged(output) };
+        let (entry, output) = match changed {
             Ok((Change::Put(entry), output)) => (Some(entry).filter(|entry| !entry.is_expired(wall)), output),
             Ok((Change::Delete, output)) => (None, output),
             Ok((Change::Keep, output)) => {
-                let entry = current.clone().filter(|_| operation.is_read());
+                let entry = current.clone().filter(|_| operation.returns_entry(version));
                 return Ok((Applied { entry, ..unchanged(Ok(output)) }, None));
             }
             Err(rejection) => return Ok((unchanged(Err(rejection)), None)),
@@ -199,6 +210,10 @@ impl Cache {
         let delivery = self.deliver(target, &change, target.bucket.all_owners(target.partition), timeout);
         Ok((result_of(Ok(output), &change, entry.as_ref()), Some(delivery)))
     }
+}
+
+fn id_of(target: &Target) -> ObjectId {
+    ObjectId::new(target.bucket.name.clone(), target.key.clone())
 }
 
 fn unanswered_error(cause: impl std::fmt::Display) -> Error {
@@ -234,12 +249,5 @@ fn record_for(bucket: &CacheBucket, entry: Entry, now: Wall) -> CacheRecord {
 /// Builds a result. The version is the content hash that reads return as the ETag.
 fn result_of(output: Result<Bytes, crate::atomic::Rejection>, record: &CacheRecord, entry: Option<&Entry>) -> Applied {
     let digest = record.digest[..].try_into().ok().filter(|_| entry.is_some());
-    Applied {
-        output,
-        version: Version(digest.map_or(0, u128::from_be_bytes)),
-        exists: entry.is_some(),
-        expires_at: entry.and_then(|entry| entry.expires_at),
-        entry: None,
-        replayed: false,
-    }
+    Applied::new(output, Version(digest.map_or(0, u128::from_be_bytes)), entry)
 }

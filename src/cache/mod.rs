@@ -16,6 +16,7 @@ mod entry;
 mod invalidate;
 mod list;
 mod load;
+mod locks;
 mod memory;
 mod missed;
 mod options;

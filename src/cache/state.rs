@@ -46,6 +46,7 @@ pub(crate) struct Cache {
     pub(super) forwarded_reads: Semaphore,
     /// Orders the atomic operations on the keys of one stripe.
     pub(super) operation_locks: [Mutex<()>; 256],
+    pub(super) transactions: super::locks::TransactionState,
     pub(super) host: OnceLock<Box<dyn CacheHost>>,
     layouts: LayoutManager,
     settings: BucketSettingsManager,
@@ -79,6 +80,7 @@ impl Cache {
             missed_writes: Mutex::default(),
             forwarded_reads: Semaphore::new(MAX_FORWARDED_READS),
             operation_locks: std::array::from_fn(|_| Mutex::default()),
+            transactions: super::locks::TransactionState::default(),
             host: OnceLock::new(),
             layouts: layouts.clone(),
             settings: settings.clone(),

@@ -11,6 +11,8 @@ use crate::types::{ActorId, Stamp};
 pub(crate) const RESERVED_META: char = '\0';
 /// Metadata entry that is empty in a promise. In a proposal it holds the ballot's timestamp and the version, in hex.
 const BALLOT: &str = "\0ballot";
+/// Metadata entry of a proposal that holds a transaction's lock.
+pub(crate) const LOCK_META: &str = "\0lock";
 
 /// The order of promises and proposals: by ballot, and within one ballot by the sibling's own timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -79,6 +81,12 @@ impl Object {
         self.siblings.iter().any(Sibling::is_promise)
     }
 
+    /// Returns whether a transaction has locked the highest proposal, which GC must then keep.
+    pub(crate) fn is_locked(&self) -> bool {
+        let is_locked = |sibling: &Sibling| sibling.payloads.iter().any(|payload| payload.meta.contains_key(LOCK_META));
+        self.siblings.iter().any(is_locked) && self.proposal().is_some_and(is_locked)
+    }
+
     /// Returns the promise or proposal with the highest rank.
     pub(crate) fn highest(&self) -> Option<&Sibling> {
         self.siblings.iter().max_by_key(|sibling| sibling.rank())
@@ -89,11 +97,11 @@ impl Object {
         self.siblings.iter().filter(|sibling| !sibling.is_promise()).max_by_key(|sibling| sibling.rank())
     }
 
-    /// Returns whether `payload` proposes the version that this object already has. A read may need such a proposal, so
-    /// it is stored even if the disk's remaining space is reserved.
-    pub(crate) fn is_repeated_by(&self, payload: &Payload) -> bool {
+    /// Returns whether `payload` is stored even if the disk's remaining space is reserved. A read may need a proposal of the
+    /// version that this object already has, and a committed transaction must be able to release its locks.
+    pub(crate) fn admits_on_full_disk(&self, payload: &Payload) -> bool {
         let stored = || self.proposal()?.payloads.first()?.proposed_version();
-        payload.proposed_version().is_some_and(|version| stored() == Some(version))
+        payload.proposed_version().is_some_and(|version| stored() == Some(version) || self.is_locked())
     }
 
     /// Removes the promises and proposals that can no longer affect a vote.

@@ -478,7 +478,7 @@ impl Coordinator {
         budget: Duration,
     ) -> Result<ListKeysReply, Reply> {
         let malformed = |detail: String| Reply::refused(RefusalCode::Malformed, detail);
-        let bucket = Bucket::new(&request.bucket).map_err(|error| malformed(error.to_string()))?;
+        let bucket = Bucket::or_hidden(&request.bucket).map_err(|error| malformed(error.to_string()))?;
         let layout = snapshot.newest();
         let (grid, generation) = (layout.grid(), layout.settings(&bucket).generation);
         if request.generation != generation {

@@ -163,6 +163,9 @@ impl Routes {
         for bucket in live.iter().flat_map(|layout| layout.spec().buckets.keys()) {
             let class = class_of(live.iter().map(|layout| layout.settings(bucket)).collect());
             of_bucket.insert(bucket.clone(), class);
+            if known.newest().settings(bucket).kind() == crate::ring::BucketKind::Linearizable {
+                of_bucket.insert(bucket.hidden(), class);
+            }
         }
         Self { snapshot: known, home: home.to_owned(), classes, of_bucket }
     }

@@ -71,6 +71,7 @@ pub(super) struct Inner {
     pub(super) lists: AtomicUsize,
     pub(super) requests: Mutex<BTreeSet<RequestId>>,
     pub(super) key_queues: KeyQueues,
+    pub(super) seen_locks: super::atomic::SeenLocks,
     pub(super) relay_buffer: Mutex<RelayBuffer>,
     pub(super) hedges: Mutex<Budget>,
     pub(super) metrics: Arc<Metrics>,
@@ -83,7 +84,7 @@ impl std::fmt::Debug for Coordinator {
 }
 
 /// Guard that counts one operation against the in-flight limit.
-pub(super) struct InFlightSlot(Arc<Inner>);
+pub(crate) struct InFlightSlot(Arc<Inner>);
 
 impl Drop for InFlightSlot {
     fn drop(&mut self) {
@@ -124,6 +125,7 @@ impl Coordinator {
             lists: AtomicUsize::new(0),
             requests: Mutex::default(),
             key_queues: KeyQueues::default(),
+            seen_locks: super::atomic::SeenLocks::default(),
             relay_buffer: Mutex::default(),
             hedges: Mutex::new(if env.buggify.at(rare_paths::NO_HEDGE_BUDGET) {
                 Budget::new(50, 0)
@@ -170,7 +172,7 @@ impl Coordinator {
         (recorder, if queried { Some(began) } else { slow.map(|slow| began + slow) })
     }
 
-    pub(super) fn admit(&self) -> Result<InFlightSlot, Error> {
+    pub(crate) fn admit(&self) -> Result<InFlightSlot, Error> {
         let admitted = InFlightSlot(Arc::clone(&self.inner));
         if self.inner.in_flight.fetch_add(1, Ordering::Relaxed) < self.inner.max_in_flight.get() {
             return Ok(admitted);

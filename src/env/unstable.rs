@@ -14,3 +14,26 @@ pub const WITHDRAW_WITHOUT_CLAIM: &str = "withdraw without claim";
 
 /// A node deletes old change log entries although a consumer could not reach them.
 pub const TRIM_UNREADABLE_LOG: &str = "trim_unreadable_log";
+
+// Transactions
+
+/// A linearizable read returns the value of a locked key.
+pub const READ_PASSES_LOCK: &str = "read passes lock";
+/// A transaction does not check the keys that it only read.
+pub const SKIP_VALIDATION: &str = "skip validation";
+/// Validation accepts a key that another transaction has locked.
+pub const VALIDATION_IGNORES_LOCK: &str = "validation ignores lock";
+/// A transaction keeps its results although a key changed before it was locked.
+pub const NO_RERUN_AFTER_LOCK: &str = "no rerun after lock";
+/// A node removes the lock of an undecided attempt without raising its slot's version.
+pub const SETTLE_WITHOUT_RAISE: &str = "settle without raise";
+/// A node removes the lock of a committed attempt without applying its write.
+pub const SETTLE_DROPS_WRITE: &str = "settle drops write";
+/// A node reuses a slot without releasing the writes that it holds.
+pub const REUSE_UNRELEASED_SLOT: &str = "reuse unreleased slot";
+/// A transaction runs again after a commit whose outcome is unknown.
+pub const UNKNOWN_COMMIT_MEANS_ABORTED: &str = "unknown commit means aborted";
+/// A retry does not look for the receipt of its idempotency key.
+pub const IGNORE_RECEIPT: &str = "ignore receipt";
+/// Transactions continue while the members take their checkpoints.
+pub const COMMIT_DURING_SNAPSHOT: &str = "commit during snapshot";

@@ -150,7 +150,7 @@ impl DiskSpaceTracker {
             sibling.is_tombstone()
                 || sibling.is_head()
                 || local.context().covers(sibling.dot)
-                || sibling.payloads.iter().all(|payload| local.is_repeated_by(payload))
+                || sibling.payloads.iter().all(|payload| local.admits_on_full_disk(payload))
         })
     }
 }

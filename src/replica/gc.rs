@@ -668,7 +668,8 @@ impl Shard {
         if !gone {
             return None;
         }
-        let object = decode_object(record.clone()).ok().filter(|object| !object.has_promise())?;
+        let object =
+            decode_object(record.clone()).ok().filter(|object| !object.has_promise() && !object.is_locked())?;
         let written = context.greatest_stamp().map(|stamp| stamp.wall() + object.extra_gc_grace());
         let since = siblings.iter().filter_map(|sibling| sibling.expires_at).chain(written).max();
         let dots = siblings.iter().map(|sibling| sibling.dot).collect();

@@ -74,7 +74,9 @@ pub(super) fn index_entry(digest: &Digest, object: &Object) -> Bytes {
 pub(super) fn needs_tombstone_gc(object: &Object) -> bool {
     let expires = |sibling: &Sibling| sibling.payloads.iter().all(|payload| payload.expires_at.is_some());
     let lasts = object.horizon() == Horizon::INFINITE;
-    object.siblings().iter().all(|sibling| sibling.is_tombstone() || lasts && expires(sibling)) && !object.has_promise()
+    object.siblings().iter().all(|sibling| sibling.is_tombstone() || lasts && expires(sibling))
+        && !object.has_promise()
+        && !object.is_locked()
 }
 
 /// Returns whether the version vector has more than [`UNUSED`] unused entries.
@@ -127,6 +129,17 @@ mod tests {
             let put = Write { payload, supersedes, request: None };
             write(&base, put, ActorId(at), reading, Stamp(0), &MergeRules::default()).object
         })
+    }
+
+    #[test]
+    fn locked_key_without_a_value_is_not_collected() {
+        for is_locked in [false, true] {
+            let meta = is_locked.then(|| (crate::causality::LOCK_META.to_owned(), String::new())).into_iter().collect();
+            let payload = Payload { meta, ..Payload::default() }.into_proposal(Stamp(1), 0);
+            let put = Write { payload, supersedes: Supersedes::Covered(Default::default()), request: None };
+            let object = write(&Object::new(), put, ActorId(1), Stamp(2), Stamp(0), &MergeRules::default()).object;
+            assert_eq!(needs_tombstone_gc(&object), !is_locked);
+        }
     }
 
     #[test]

@@ -41,7 +41,7 @@ mod runner;
 pub(crate) mod salvage;
 mod scrub;
 mod shard;
-mod snapshot;
+pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
 

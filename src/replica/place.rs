@@ -55,7 +55,7 @@ pub fn name_of(stored: &Bytes) -> Option<(ObjectId, u64)> {
     let len = bucket.len();
     let generation = u64::from_be_bytes(stored.get(5 + len..13 + len)?.try_into().ok()?);
     let key = Key::new(stored.slice(13 + len..)).ok()?;
-    Some((ObjectId::new(Bucket::new(bucket).ok()?, key), generation))
+    Some((ObjectId::new(Bucket::or_hidden(bucket).ok()?, key), generation))
 }
 
 /// Returns a partition's half-open storage key range. The end is `None` for partition `u32::MAX`.

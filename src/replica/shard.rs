@@ -672,7 +672,7 @@ impl Shard {
         }
         if write.payload.value.is_some()
             && self.health.disk_space().is_below_reserve()
-            && !local.is_repeated_by(&write.payload)
+            && !local.admits_on_full_disk(&write.payload)
         {
             return Err(self.reject_for_disk_space().into());
         }

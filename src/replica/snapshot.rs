@@ -5,7 +5,7 @@
 //! Copying runs on a separate thread.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::class::bucket_prefix;
 use super::{Replica, ReplicaError};
-use crate::env::{Blocking, bugs};
+use crate::env::{Blocking, BoxFuture, bugs};
 use crate::snapshot::SnapshotParticipant;
 use crate::storage::{Copies, CopySize, Keyspace, StorageError};
 use crate::types::{Bucket, Mono, PartitionId};
@@ -27,6 +27,13 @@ pub(super) struct Snapshotting {
     last_contact: AtomicU64,
     /// Size of this round's store copy.
     weight: Mutex<CopySize>,
+    transactions: OnceLock<Weak<dyn RunningTransactions>>,
+}
+
+/// The transactions that this node coordinates, which a snapshot must not cut in two.
+pub(crate) trait RunningTransactions: Send + Sync {
+    /// Ends every attempt that has begun, and completes those that are committed. Returns whether that succeeded.
+    fn finish(&self) -> BoxFuture<'_, bool>;
 }
 
 impl Snapshotting {
@@ -37,6 +44,14 @@ impl Snapshotting {
 }
 
 impl Replica {
+    pub(crate) fn register_transactions(&self, transactions: Weak<dyn RunningTransactions>) {
+        self.inner.snapshotting.transactions.get_or_init(|| transactions);
+    }
+
+    pub(crate) fn running_transactions(&self) -> Option<std::sync::Arc<dyn RunningTransactions>> {
+        self.inner.snapshotting.transactions.get()?.upgrade()
+    }
+
     /// Returns whether this node is taking part in a snapshot and must postpone data removal.
     #[must_use]
     pub fn snapshot_in_progress(&self) -> bool {

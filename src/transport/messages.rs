@@ -21,6 +21,7 @@ pub mod lists;
 pub mod merkle;
 pub(crate) mod relay;
 pub mod snapshot;
+pub(crate) mod transaction;
 pub(crate) mod watch;
 
 use bytes::Bytes;

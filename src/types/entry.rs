@@ -22,11 +22,46 @@ impl Entry {
     }
 }
 
+/// An [`Entry`] in peer messages and commit records.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct WireEntry {
+    #[prost(bytes = "bytes", tag = "1")]
+    value: Bytes,
+    #[prost(string, optional, tag = "2")]
+    content_type: Option<String>,
+    #[prost(btree_map = "string, string", tag = "3")]
+    meta: BTreeMap<String, String>,
+    #[prost(uint64, tag = "4")]
+    written_at_ms: u64,
+    #[prost(uint64, optional, tag = "5")]
+    expires_at_ms: Option<u64>,
+}
+
+impl From<Entry> for WireEntry {
+    fn from(Entry { value, content_type, meta, written_at, expires_at }: Entry) -> Self {
+        Self { value, content_type, meta, written_at_ms: written_at.0, expires_at_ms: expires_at.map(|at| at.0) }
+    }
+}
+
+impl From<WireEntry> for Entry {
+    fn from(WireEntry { value, content_type, meta, written_at_ms, expires_at_ms }: WireEntry) -> Self {
+        Self { value, content_type, meta, written_at: Wall(written_at_ms), expires_at: expires_at_ms.map(Wall) }
+    }
+}
+
 /// The effect of an action on a key.
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
     Keep,
     Put(Entry),
     Delete,
+}
+
+impl Change {
+    /// Returns the change after which a key has `entry`.
+    pub(crate) fn to(entry: Option<Entry>) -> Self {
+        entry.map_or(Self::Delete, Self::Put)
+    }
 }
 
 /// The reason that an operation changed nothing.
@@ -38,12 +73,14 @@ pub(crate) enum Rejection {
     ValueTooLarge,
     /// Another request had the same idempotency key.
     KeyReused,
+    /// A transaction has locked the key.
+    Locked,
 }
 
 impl Rejection {
     /// The rejections in the order of their stored and transmitted codes, which start at 1.
-    const BY_CODE: [Self; 5] =
-        [Self::ConditionFailed, Self::NotAnInteger, Self::Overflow, Self::ValueTooLarge, Self::KeyReused];
+    const BY_CODE: [Self; 6] =
+        [Self::ConditionFailed, Self::NotAnInteger, Self::Overflow, Self::ValueTooLarge, Self::KeyReused, Self::Locked];
 
     pub(crate) fn code(self) -> u8 {
         (1..).zip(Self::BY_CODE).find(|(_, known)| *known == self).map_or(0, |(code, _)| code)

@@ -10,6 +10,8 @@ use thiserror::Error;
 pub const MAX_KEY_LEN: usize = 1024;
 /// Maximum length of a bucket name, in bytes.
 pub const MAX_BUCKET_LEN: usize = 128;
+/// The suffix of a hidden bucket's name.
+const HIDDEN: char = '~';
 
 /// A bucket name: 1 to 128 characters from `A-Z a-z 0-9 . _ -`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,6 +31,22 @@ impl Bucket {
         } else {
             Err(InvalidBucket(name.chars().take(2 * MAX_BUCKET_LEN).collect()))
         }
+    }
+
+    /// Validates a name from storage or from a peer, which may be that of a hidden bucket.
+    pub(crate) fn or_hidden(name: &str) -> Result<Self, InvalidBucket> {
+        name.strip_suffix(HIDDEN).map_or_else(|| Self::new(name), |parent| Ok(Self::new(parent)?.hidden()))
+    }
+
+    /// Returns the bucket for this one's internal records. It has this one's placement and generation, and no client can
+    /// name it.
+    pub(crate) fn hidden(&self) -> Self {
+        Self(format!("{}{HIDDEN}", self.0).into())
+    }
+
+    /// Returns the bucket whose settings a hidden bucket has.
+    pub(crate) fn parent(&self) -> Option<Self> {
+        self.0.strip_suffix(HIDDEN).map(|name| Self(name.into()))
     }
 
     /// Returns the bucket name.
@@ -119,10 +137,10 @@ impl fmt::Display for ObjectId {
 pub struct Token(pub u64);
 
 impl Token {
-    /// Hashes a bucket and key. The input is at most 128 + 1 + 1,024 bytes, so it is assembled on the stack.
+    /// Hashes a bucket and key. The input is at most 129 + 1 + 1,024 bytes, so it is assembled on the stack.
     #[must_use]
     pub fn of(bucket: &Bucket, key: &Key) -> Self {
-        let mut buffer = [0u8; MAX_BUCKET_LEN + 1 + MAX_KEY_LEN];
+        let mut buffer = [0u8; MAX_BUCKET_LEN + 2 + MAX_KEY_LEN];
         let (name, key) = (bucket.as_str().as_bytes(), key.as_bytes());
         let len = name.len() + 1 + key.len();
         buffer[..name.len()].copy_from_slice(name);
@@ -151,7 +169,7 @@ mod tests {
     fn bucket_names_are_checked() {
         assert!(Bucket::new("a.b_c-9").is_ok());
         assert!(Bucket::new(&"x".repeat(128)).is_ok());
-        for bad in ["", "a/b", "a b", "é", &"x".repeat(129)] {
+        for bad in ["", "a/b", "a b", "a~", "é", &"x".repeat(129)] {
             assert!(Bucket::new(bad).is_err(), "{bad:?}");
         }
     }

@@ -9,6 +9,7 @@ pub(crate) mod escape;
 mod id;
 pub(crate) mod json;
 mod key;
+pub(crate) mod lock;
 mod nearest;
 pub(crate) mod parse;
 pub(crate) mod secret;

@@ -41,6 +41,27 @@ impl Version {
     }
 }
 
+/// A [`Version`] in peer messages and commit records.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct WireVersion {
+    #[prost(uint64, tag = "1")]
+    upper: u64,
+    #[prost(uint64, tag = "2")]
+    lower: u64,
+}
+
+impl From<Version> for WireVersion {
+    fn from(Version(bits): Version) -> Self {
+        Self { upper: (bits >> 64) as u64, lower: bits as u64 }
+    }
+}
+
+impl From<WireVersion> for Version {
+    fn from(WireVersion { upper, lower }: WireVersion) -> Self {
+        Self(u128::from(upper) << 64 | u128::from(lower))
+    }
+}
+
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)

@@ -27,7 +27,7 @@ impl Coordinator {
         newest: u64,
         request: VoteRequest,
     ) -> Result<VoteReply, RefusalReply> {
-        let VoteRequest { target, record, epoch, actor, stamp, flush, layouts, read_layout } = request;
+        let VoteRequest { target, record, epoch, actor, stamp, flush, layouts, read_layout, is_locked } = request;
         // Register as in flight before reading the layouts; see `InFlightOps`.
         let _guard = self.inner.layout_manager.in_flight().take();
         let Some(snapshot) = self.inner.layout_manager.snapshot() else {
@@ -54,6 +54,7 @@ impl Coordinator {
         let reply = VoteReply { layouts, ..VoteReply::default() };
         match self.inner.replica.vote(merge, Dot::new(ActorId(actor), Stamp(stamp))).await {
             Ok(Vote::Granted(object)) => {
+                self.inner.seen_locks.record(&found.id, is_locked, || self.inner.env.clock.now());
                 Ok(VoteReply { record: object.as_ref().map(encode_object).filter(|own| *own != record), ..reply })
             }
             Ok(Vote::Outranked(Stamp(highest))) => Ok(VoteReply { outranked_by: Some(highest), ..reply }),

@@ -7,15 +7,18 @@
 //! The proposer is only a convention that avoids conflicts: any synced owner may safely propose.
 
 mod acceptor;
+mod lock_waits;
 mod proposer;
 mod queue;
 mod read;
 mod route;
+mod seen_locks;
 mod votes;
 
 use std::time::Duration;
 
 pub(super) use self::queue::KeyQueues;
+pub(crate) use self::seen_locks::SeenLocks;
 use super::object_route::ObjectRoute;
 use super::state::Coordinator;
 use crate::atomic::{Applied, Operation};
@@ -23,7 +26,7 @@ use crate::kv::{Counted, Error, ErrorCode};
 use crate::quorum::{Explain, Level, OwnersIn, Requirement};
 use crate::ring::BucketKind;
 use crate::transport::messages::atomic::SupportProbe;
-use crate::types::{ObjectId, Stamp, TraceId};
+use crate::types::{Mono, ObjectId, Stamp, TraceId};
 
 /// Time after a pause in which a node works off the requests that waited for it.
 const STALE_REQUEST_TIME: Duration = Duration::from_millis(500);
@@ -47,6 +50,14 @@ pub(crate) struct AtomicResult {
     pub(crate) applied: Applied,
     pub(crate) counted: Counted,
     pub(crate) explain: Option<Explain>,
+    /// If the operation met a lock, the failure of an earlier proposer that may still apply it.
+    pub(crate) uncertain: Option<Box<Error>>,
+}
+
+impl AtomicResult {
+    pub(crate) const fn new(applied: Applied, counted: Counted, explain: Option<Explain>) -> Self {
+        Self { applied, counted, explain, uncertain: None }
+    }
 }
 
 impl Coordinator {
@@ -57,20 +68,32 @@ impl Coordinator {
         self.inner.peers.register(self.clone(), Self::serve_operation);
     }
 
-    /// Applies an operation atomically, on this node or by forwarding it.
+    /// Applies an operation atomically, on this node or by forwarding it. The result can be that the key is locked.
     pub(crate) async fn apply(&self, id: &ObjectId, plan: AtomicPlan) -> Result<AtomicResult, Error> {
-        let _admitted = self.admit()?;
         let deadline = self.inner.env.clock.now() + plan.timeout;
+        // A transaction is admitted as a whole. Its steps must not queue behind the requests that wait for its locks.
+        if plan.operation.step().is_some() {
+            return self.apply_admitted(id, &plan, deadline).await;
+        }
+        let _admitted = self.admit()?;
         let admission = if plan.operation.is_read() { &self.inner.reads } else { &self.inner.writes };
         let permit = self.acquire_permit(admission, plan.timeout / 4 * 3).await?;
+        permit.finish(self.apply_admitted(id, &plan, deadline).await)
+    }
+
+    async fn apply_admitted(&self, id: &ObjectId, plan: &AtomicPlan, deadline: Mono) -> Result<AtomicResult, Error> {
         let mut min_ballot = Stamp::default();
         if plan.operation.is_read() {
-            match self.read_without_proposer(id, &plan, deadline).await {
-                Ok(result) => return permit.finish(Ok(result)),
+            match self.read_without_proposer(id, plan, deadline).await {
+                Ok(result) => return Ok(result),
                 Err(promise) => min_ballot = promise,
             }
         }
-        permit.finish(Box::pin(self.route_operation(id, &plan, min_ballot, deadline)).await)
+        Box::pin(self.route_operation(id, plan, min_ballot, deadline)).await
+    }
+
+    pub(crate) fn seen_locks(&self) -> &SeenLocks {
+        &self.inner.seen_locks
     }
 
     /// Returns whether `level` needs fewer responses than a majority of the key's replicas.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::AtomicResult;
-use super::queue::Queued;
+use super::queue::{Progress, Queued};
 use super::votes::{Candidate, VoteCollector, VoteError};
+use super::{AtomicResult, lock_waits};
 use crate::atomic::{Applied, Attempts, Moment, Register, Version};
 use crate::causality::{self, Dot, Object, Payload, Supersedes, VersionVector, decode_object};
 use crate::coordinator::object_route::ObjectRoute;
@@ -111,13 +111,13 @@ impl<'a> Batch<'a> {
             error
         };
         // A caller that has timed out no longer listens.
-        self.operations.into_iter().for_each(|queued| drop(queued.reply.send(Err(error.clone()))));
+        self.operations.into_iter().for_each(|queued| drop(queued.reply.send(Progress::Done(Err(error.clone())))));
     }
 
     fn reply(self, Chosen { results, counted, explain }: Chosen) {
         self.coordinator.inner.metrics.atomic.operations.inc_by(results.len() as u64);
         for (queued, applied) in self.operations.into_iter().zip(results) {
-            let _ = queued.reply.send(Ok(AtomicResult { applied, counted, explain: explain.clone() }));
+            lock_waits::reply(self.coordinator, self.id, queued, AtomicResult::new(applied, counted, explain.clone()));
         }
     }
 
@@ -198,7 +198,7 @@ impl<'a> Batch<'a> {
             // After a pause, this task can run before the timers of the callers.
             let now = inner.env.clock.now();
             for late in self.operations.extract_if(.., |queued| queued.deadline <= now || !queued.claim()) {
-                let _ = late.reply.send(Err(self.coordinator.client_error(&ReplicaError::TooLate)));
+                let _ = late.reply.send(Progress::Done(Err(self.coordinator.client_error(&ReplicaError::TooLate))));
             }
         }
         let state =
@@ -238,7 +238,7 @@ impl<'a> Batch<'a> {
         gc_epoch: Epoch,
     ) -> Result<(VoteCollector, Object), RoundError> {
         if proposal.value.is_some()
-            && !adopted.object.is_repeated_by(&proposal)
+            && !adopted.object.admits_on_full_disk(&proposal)
             && let Err(short) = requirement.feasible(|store| self.coordinator.accepts_write(store, true))
         {
             return Err(self.coordinator.disk_full_error(located, &short).into());
@@ -274,7 +274,9 @@ impl<'a> Batch<'a> {
         let (write, commit) = added.map_err(|error| self.coordinator.client_error(&error))?.ok_or_else(preempted)?;
         let explain = self.operations.iter().any(|queued| queued.plan.explain);
         let (recorder, _) = self.coordinator.recorder(explain, self.began);
-        let candidate = Candidate { record: write.record, dot: write.dot, epoch: write.epoch, flush };
+        let (inner, is_locked) = (&self.coordinator.inner, write.object.is_locked());
+        inner.seen_locks.record(self.id, is_locked, || inner.env.clock.now());
+        let candidate = Candidate { record: write.record, dot: write.dot, epoch: write.epoch, flush, is_locked };
         let mut votes = VoteCollector::new(self.coordinator, located, requirement.clone(), candidate, recorder);
         votes.count_local_commit(commit);
         Ok((votes, write.object))

@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
+use super::lock_waits::{LockWait, Parked, order_for_release};
 use super::proposer::Batch;
 use super::{AtomicPlan, AtomicResult};
 use crate::coordinator::object_route::ObjectRoute;
@@ -26,9 +27,17 @@ pub(super) struct Queued {
     pub(super) route_hash: u16,
     pub(super) min_ballot: Stamp,
     pub(super) deadline: Mono,
-    pub(super) reply: oneshot::Sender<Result<AtomicResult, Error>>,
+    pub(super) reply: oneshot::Sender<Progress>,
     /// Decides whether the operation is proposed, or is withdrawn or times out unapplied.
-    claimed: Claim,
+    pub(super) claimed: Claim,
+}
+
+/// The answer to a queued operation.
+#[expect(clippy::large_enum_variant, reason = "boxing the usual answer would add an allocation to every write")]
+pub(super) enum Progress {
+    Done(Result<AtomicResult, Error>),
+    /// The key is locked, and the operation waits for the release.
+    Parked(Box<LockWait>),
 }
 
 impl Queued {
@@ -40,11 +49,14 @@ impl Queued {
 
 /// The waiting operations of each key that has a batch in flight.
 #[derive(Default)]
-pub(in crate::coordinator) struct KeyQueues(Mutex<BTreeMap<ObjectId, VecDeque<Queued>>>);
+pub(in crate::coordinator) struct KeyQueues {
+    ready: Mutex<BTreeMap<ObjectId, VecDeque<Queued>>>,
+    pub(super) parked: Parked,
+}
 
 impl KeyQueues {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectId, VecDeque<Queued>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ready.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Appends an operation, and returns whether the key was idle.
@@ -62,6 +74,7 @@ impl KeyQueues {
     fn next_batch(&self, id: &ObjectId) -> Option<Vec<Queued>> {
         let mut queues = self.lock();
         let queue = queues.get_mut(id)?;
+        order_for_release(queue, || self.parked.take(id));
         queue.retain(|queued| !queued.reply.is_closed());
         let Some(level) = queue.front().map(|first| first.plan.level) else {
             queues.remove(id);
@@ -97,7 +110,7 @@ impl Coordinator {
         // A proposer in any region can serve a majority.
         let withdrawal = Withdrawal { coordinator: self, located, level: Level::Quorum };
         withdrawal.check()?;
-        let ((reply, replied), claimed) = (oneshot::channel(), Claim::default());
+        let ((reply, mut replied), mut claimed) = (oneshot::channel(), Claim::default());
         let route_hash = (origin.bits() ^ self.inner.me.bits() >> 16) as u16;
         let queued = Queued { plan, route_hash, min_ballot, deadline, reply, claimed: claimed.clone() };
         if self.inner.key_queues.push(id, queued) {
@@ -109,13 +122,20 @@ impl Coordinator {
                 }
             });
         }
-        let (code, cause) = match withdrawal.wait(replied, &claimed, deadline).await {
-            Ok(Ok(result)) => return result,
-            Ok(Err(_)) => (ErrorCode::NotServing, "the node stopped"),
-            Err(Interrupted::Withdrawn(error)) => return Err(error),
-            Err(Interrupted::TimedOut) => {
-                (ErrorCode::WriteTimeout, "the request timed out waiting for a majority of the replicas")
+        let (code, cause) = loop {
+            let mut wait = match withdrawal.wait(replied, &claimed, deadline).await {
+                Ok(Ok(Progress::Done(result))) => return result,
+                Ok(Ok(Progress::Parked(wait))) => wait,
+                Ok(Err(_)) => break (ErrorCode::NotServing, "the node stopped"),
+                Err(Interrupted::Withdrawn(error)) => return Err(error),
+                Err(Interrupted::TimedOut) => {
+                    break (ErrorCode::WriteTimeout, "the request timed out waiting for a majority of the replicas");
+                }
+            };
+            if wait.gives_up(self, id, deadline).await {
+                return Ok(wait.blocked);
             }
+            (replied, claimed) = (wait.replied, wait.claimed);
         };
         if claimed.take() {
             return Err(Error::refused(code, format!("{cause}; nothing was written")));

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use super::votes::{Candidate, VoteCollector};
 use super::{AtomicPlan, AtomicResult};
-use crate::atomic::Register;
+use crate::atomic::{Applied, Register};
 use crate::causality::encode_object;
 use crate::coordinator::hint_replies::HintReplies;
 use crate::coordinator::object_route::ObjectRoute;
 use crate::coordinator::operation::CoordinatedRead;
 use crate::coordinator::state::{Coordinator, time_left};
-use crate::env::bugs;
+use crate::env::{bugs, unstable};
 use crate::kv::{ReadOptions, RepairMode};
 use crate::quorum::Level;
 use crate::types::{Mono, ObjectId, Stamp, Trace};
@@ -33,19 +33,33 @@ impl Coordinator {
         // Leave time for the proposer.
         let began = env.clock.now();
         let deadline = began + time_left(deadline, began) / 4 * 3;
+        let gc_epoch = self.inner.replica.epoch(located.place.partition);
         let (found, divergent) = self.read_majority(&located, plan, began, deadline).await.ok_or(any_ballot)?;
+        let is_peek = plan.operation.step().is_some();
+        if is_peek && gc_epoch != self.inner.replica.epoch(located.place.partition) {
+            return Err(any_ballot);
+        }
+        let result_of = |state: Register| {
+            let read = state.into_read();
+            let entry = read.entry.filter(|_| plan.operation.returns_entry(read.version));
+            Applied { entry, gc_epoch: if is_peek { gc_epoch.0 } else { 0 }, ..read }
+        };
         let CoordinatedRead { object, epoch, mut counted, explain, .. } = found;
         let Some((object, highest)) = object.as_deref().and_then(|object| Some((object, object.highest()?))) else {
-            return Ok(AtomicResult { applied: Register::default().into_read(), counted, explain });
+            return Ok(AtomicResult::new(result_of(Register::default()), counted, explain));
         };
         if highest.is_promise() {
             return Err(highest.dot.stamp);
         }
         let state = Register::to_read(object);
+        // The lock's transaction may be committed, and another client may have read one of its other writes.
+        if object.is_locked() && !is_peek && !env.buggify.breaks(unstable::READ_PASSES_LOCK) {
+            return Err(any_ballot);
+        }
         let may_have_expired = |expires_at| expires_at <= env.clock.wall() || !self.has_trusted_clock();
         if state.entry.as_ref().and_then(|entry| entry.expires_at).is_some_and(may_have_expired) {
             if env.buggify.breaks(bugs::READ_HIDES_EXPIRED) {
-                return Ok(AtomicResult { applied: Register::default().into_read(), counted, explain });
+                return Ok(AtomicResult::new(result_of(Register::default()), counted, explain));
             }
             return Err(any_ballot);
         }
@@ -53,12 +67,13 @@ impl Coordinator {
         if (divergent || located.route.live.len() > 1) && !env.buggify.breaks(bugs::READ_SKIPS_VOTES) {
             self.inner.metrics.atomic.read_votes.inc();
             let requirement = self.votes_needed(&located, plan.level).map_err(|_| any_ballot)?;
-            let candidate = Candidate { record: encode_object(object), dot: highest.dot, epoch, flush: false };
+            let (record, is_locked) = (encode_object(object), object.is_locked());
+            let candidate = Candidate { record, dot: highest.dot, epoch, flush: false, is_locked };
             let mut votes = VoteCollector::new(self, &Arc::new(located), requirement, candidate, None);
             Box::pin(votes.collect(deadline)).await.map_err(|_| any_ballot)?;
             counted = votes.counted();
         }
-        Ok(AtomicResult { applied: state.into_read(), counted, explain })
+        Ok(AtomicResult::new(result_of(state), counted, explain))
     }
 
     /// Performs a digest read without repair. Also returns whether the replies differed.

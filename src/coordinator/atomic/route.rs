@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{AtomicPlan, AtomicResult};
+use crate::atomic::Step;
 use crate::coordinator::forward::{counts_from_wire, error_of, explain_of, malformed_reply_error};
 use crate::coordinator::object_route::ObjectRoute;
 use crate::coordinator::replies::can_retry_elsewhere;
@@ -34,7 +35,7 @@ impl Coordinator {
             };
             let snapshot = Arc::clone(&located.snapshot);
             let error = match self.try_proposers(&located, plan, min_ballot, deadline, &mut uncertain).await {
-                Ok(result) => return Ok(result),
+                Ok(result) => return Ok(AtomicResult { uncertain: uncertain.map(Box::new), ..result }),
                 Err(error) => error,
             };
             if uncertain.is_some() && !is_repeatable(plan)
@@ -72,8 +73,9 @@ impl Coordinator {
                 break;
             }
             self.check_not_stale(plan)?;
-            // A read can be tried elsewhere at any time, so a silent proposer gets only half of the timeout.
-            let has_next = plan.operation.is_read() && index + 1 < proposers.len();
+            // These can be tried elsewhere at any time, so a silent proposer gets only half of the timeout.
+            let can_move = plan.operation.is_read() || plan.operation.step().is_some_and(Step::is_repeatable);
+            let has_next = can_move && index + 1 < proposers.len();
             let deadline = if has_next { now + time_left(deadline, now) / 2 } else { deadline };
             let result = match proposer == self.inner.me {
                 true => self.propose(located, plan.clone(), proposer, min_ballot, deadline).await,
@@ -165,11 +167,8 @@ impl Coordinator {
             return Err(error_of(error));
         }
         let applied = reply.applied.and_then(|applied| applied.parse());
-        Ok(AtomicResult {
-            applied: applied.ok_or_else(|| malformed_reply_error(Outcome::Unknown))?,
-            counted: counts_from_wire(&reply.counted),
-            explain: explain_of(&reply.explain),
-        })
+        let applied = applied.ok_or_else(|| malformed_reply_error(Outcome::Unknown))?;
+        Ok(AtomicResult::new(applied, counts_from_wire(&reply.counted), explain_of(&reply.explain)))
     }
 
     pub(super) async fn serve_operation(self, caller: Caller, message: ForwardedOperation) -> OperationReply {
@@ -179,7 +178,7 @@ impl Coordinator {
             Ok(Err(error)) => {
                 OperationReply { error: Some(serde_json::to_vec(&error).unwrap_or_default().into()), ..nothing }
             }
-            Ok(Ok(AtomicResult { applied, counted, explain })) => OperationReply {
+            Ok(Ok(AtomicResult { applied, counted, explain, .. })) => OperationReply {
                 applied: Some(applied.into()),
                 counted: counted_message(counted),
                 explain: explain_json(explain.as_ref()),
@@ -228,7 +227,8 @@ impl Coordinator {
 
 /// Returns whether the operation may be sent again although it may have been applied.
 fn is_repeatable(plan: &AtomicPlan) -> bool {
-    plan.operation.is_read() || plan.operation.idempotency.is_some()
+    let operation = &plan.operation;
+    operation.is_read() || operation.idempotency.is_some() || operation.step().is_some_and(Step::is_repeatable)
 }
 
 fn as_read_error(error: Error) -> Error {

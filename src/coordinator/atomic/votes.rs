@@ -28,6 +28,7 @@ pub(super) struct Candidate {
     /// The GC epoch in which the record was read.
     pub(super) epoch: Epoch,
     pub(super) flush: bool,
+    pub(super) is_locked: bool,
 }
 
 /// The reason that a candidate has no majority.
@@ -133,7 +134,7 @@ impl VoteCollector {
 
     fn request_vote(&mut self, owner: StoreId, budget: std::time::Duration) {
         let (coordinator, located) = (self.coordinator.clone(), &self.located);
-        let Candidate { record, dot, epoch, flush } = &self.candidate;
+        let Candidate { record, dot, epoch, flush, is_locked } = &self.candidate;
         let request = VoteRequest {
             target: located.target(),
             record: record.clone(),
@@ -143,6 +144,7 @@ impl VoteCollector {
             flush: *flush,
             layouts: located.snapshot.live(),
             read_layout: located.snapshot.read_version(),
+            is_locked: *is_locked,
         };
         if owner == coordinator.inner.me {
             let newest = located.version();

@@ -43,7 +43,7 @@ impl Coordinator {
         layout: &Layout,
         target: Target,
     ) -> Result<ResolvedTarget, RefusalReply> {
-        let bucket = Bucket::new(&target.bucket)
+        let bucket = Bucket::or_hidden(&target.bucket)
             .map_err(|error| RefusalReply::new(RefusalCode::Malformed, error.to_string()))?;
         let key = Key::new(target.key).map_err(|error| RefusalReply::new(RefusalCode::Malformed, error.to_string()))?;
         let id = ObjectId::new(bucket, key);

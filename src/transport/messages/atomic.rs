@@ -1,16 +1,19 @@
 //! Messages of linearizable buckets: requests for votes, and operations forwarded to a proposer.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
 use super::extension::Extension;
+use super::transaction::WireStep;
 use super::{QuorumCounts, RefusalReply, Target};
-use crate::atomic::{Action, Applied, Condition, Entry, Expiry, Idempotency, Operation, Rejection, Version};
+use crate::atomic::{Action, Applied, Condition, Expiry, Idempotency, Operation, Rejection};
 use crate::redis_core::{Program, Protocol};
 use crate::types::Wall;
+use crate::types::entry::WireEntry;
+use crate::types::lock::Lock;
+use crate::types::version::WireVersion;
 
 /// Asks a joiner whether it knows linearizable buckets. An older node reports the message as unsupported.
 #[derive(Clone, PartialEq, Message)]
@@ -45,6 +48,9 @@ pub(crate) struct VoteRequest {
     /// The sender's read layout, in which only a synced owner votes.
     #[prost(uint64, tag = "8")]
     pub(crate) read_layout: u64,
+    /// Whether the record's proposal has a transaction's lock.
+    #[prost(bool, tag = "9")]
+    pub(crate) is_locked: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -117,7 +123,7 @@ impl Extension for ForwardedOperation {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WireOperation {
-    #[prost(oneof = "WireAction", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "WireAction", tags = "1, 2, 3, 4, 5, 6")]
     action: Option<WireAction>,
     /// Absent for [`Expiry::Keep`].
     #[prost(oneof = "WireExpiry", tags = "16, 17, 18")]
@@ -146,6 +152,8 @@ enum WireAction {
     Increment(i64),
     #[prost(message, tag = "5")]
     Redis(WireProgram),
+    #[prost(message, tag = "6")]
+    Step(WireStep),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -186,28 +194,6 @@ enum WireCondition {
     Version(WireVersion),
 }
 
-#[derive(Clone, Copy, PartialEq, Message)]
-struct WireVersion {
-    #[prost(uint64, tag = "1")]
-    upper: u64,
-    #[prost(uint64, tag = "2")]
-    lower: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct WireEntry {
-    #[prost(bytes = "bytes", tag = "1")]
-    value: Bytes,
-    #[prost(string, optional, tag = "2")]
-    content_type: Option<String>,
-    #[prost(btree_map = "string, string", tag = "3")]
-    meta: BTreeMap<String, String>,
-    #[prost(uint64, tag = "4")]
-    written_at_ms: u64,
-    #[prost(uint64, optional, tag = "5")]
-    expires_at_ms: Option<u64>,
-}
-
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WireApplied {
     #[prost(bytes = "bytes", tag = "1")]
@@ -225,34 +211,14 @@ pub(crate) struct WireApplied {
     entry: Option<WireEntry>,
     #[prost(bool, tag = "7")]
     replayed: bool,
+    #[prost(bytes = "vec", optional, tag = "8")]
+    lock: Option<Vec<u8>>,
+    #[prost(uint64, tag = "9")]
+    gc_epoch: u64,
 }
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-impl From<Version> for WireVersion {
-    fn from(Version(bits): Version) -> Self {
-        Self { upper: (bits >> 64) as u64, lower: bits as u64 }
-    }
-}
-
-impl From<WireVersion> for Version {
-    fn from(WireVersion { upper, lower }: WireVersion) -> Self {
-        Self(u128::from(upper) << 64 | u128::from(lower))
-    }
-}
-
-impl From<Entry> for WireEntry {
-    fn from(Entry { value, content_type, meta, written_at, expires_at }: Entry) -> Self {
-        Self { value, content_type, meta, written_at_ms: written_at.0, expires_at_ms: expires_at.map(|at| at.0) }
-    }
-}
-
-impl From<WireEntry> for Entry {
-    fn from(WireEntry { value, content_type, meta, written_at_ms, expires_at_ms }: WireEntry) -> Self {
-        Self { value, content_type, meta, written_at: Wall(written_at_ms), expires_at: expires_at_ms.map(Wall) }
-    }
 }
 
 impl From<Program> for WireProgram {
@@ -278,6 +244,7 @@ impl From<Operation> for WireOperation {
             Action::Delete => (WireAction::Delete(()), Expiry::Keep),
             Action::Increment(amount, expiry) => (WireAction::Increment(amount), expiry),
             Action::Redis(program) => (WireAction::Redis(program.into()), Expiry::Keep),
+            Action::Step(step) => (WireAction::Step((*step).into()), Expiry::Keep),
         };
         Self {
             action: Some(action),
@@ -315,6 +282,7 @@ impl WireOperation {
                 WireAction::Delete(()) => Action::Delete,
                 WireAction::Increment(amount) => Action::Increment(amount, expiry),
                 WireAction::Redis(program) => Action::Redis(program.into()),
+                WireAction::Step(step) => step.parse()?.into(),
             },
             condition: self.condition.map(|condition| match condition {
                 WireCondition::Exists(false) => Condition::Absent,
@@ -329,7 +297,7 @@ impl WireOperation {
 }
 
 impl From<Applied> for WireApplied {
-    fn from(Applied { output, version, exists, expires_at, entry, replayed }: Applied) -> Self {
+    fn from(Applied { output, version, exists, expires_at, entry, replayed, lock, gc_epoch }: Applied) -> Self {
         Self {
             rejection: output.as_ref().err().map_or(0, |rejection| rejection.code().into()),
             output: output.unwrap_or_default(),
@@ -338,6 +306,8 @@ impl From<Applied> for WireApplied {
             expires_at_ms: expires_at.map(|at| at.0),
             entry: entry.map(Into::into),
             replayed,
+            lock: lock.map(|lock| lock.encode()),
+            gc_epoch,
         }
     }
 }
@@ -356,6 +326,8 @@ impl WireApplied {
             expires_at: self.expires_at_ms.map(Wall),
             entry: self.entry.map(Into::into),
             replayed: self.replayed,
+            lock: self.lock.map_or(Some(None), |lock| Lock::decode(&lock).map(|lock| Some(Box::new(lock))))?,
+            gc_epoch: self.gc_epoch,
         })
     }
 }
