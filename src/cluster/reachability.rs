@@ -11,6 +11,7 @@ use crate::ring::Layout;
 use crate::transport::Hello;
 use crate::transport::messages::addresses::{ReachJoiner, Reachability, StoreAddress};
 use crate::transport::messages::atomic::SupportProbe;
+use crate::transport::messages::transaction::TransactionProbe;
 use crate::types::StoreId;
 
 /// Timeout for another member's check, which includes its connection attempt.
@@ -31,6 +32,11 @@ pub(super) async fn check(peers: &Peers, layout: &Layout, joiner: &Hello) -> Rea
                 "the cluster has a linearizable, counter, set or map bucket or a change feed, but {error}"
             )),
         };
+    }
+    if layout.buckets_with_transactions().next().is_some()
+        && let Err(error) = peers.send_to_address(&joiner.peer_address, &TransactionProbe {}, CHECK_TIMEOUT).await
+    {
+        return Reachability { problem: Some(format!("the cluster has run transactions, but {error}")) };
     }
     let store = Bytes::copy_from_slice(joiner.store.as_bytes());
     let request = ReachJoiner { joiner: StoreAddress { store, address: joiner.peer_address.clone() } };

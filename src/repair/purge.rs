@@ -104,12 +104,16 @@ impl Purger {
         let wanted: Vec<(Bucket, PurgeState)> = buckets
             .map(|(bucket, settings)| (bucket.clone(), (settings.generation, layout.class_of(settings))))
             .collect();
-        let classes: Arc<BTreeMap<Bucket, u16>> =
-            Arc::new(wanted.iter().map(|(bucket, (_, class))| (bucket.clone(), *class)).collect());
+        let mut classes: BTreeMap<Bucket, u16> = BTreeMap::new();
+        for (bucket, (_, class)) in &wanted {
+            classes.insert(bucket.clone(), *class);
+            classes.extend(layout.settings(bucket).has_transactions().then(|| (bucket.hidden(), *class)));
+        }
+        let classes = Arc::new(classes);
         let mut elsewhere = BTreeSet::new();
         for partition in layout.grid().partitions().filter(|_| !classes.is_empty()) {
             let hung = self.retry_if_overloaded(|| self.replica.misclassified_buckets(partition, Arc::clone(&classes)));
-            elsewhere.extend(hung.await?);
+            elsewhere.extend(hung.await?.into_iter().map(|bucket| bucket.parent().unwrap_or(bucket)));
         }
         let is_due = |(bucket, wanted): &(Bucket, PurgeState)| {
             self.done.get(bucket).unwrap_or(&untouched) != wanted || elsewhere.contains(bucket)
@@ -129,7 +133,11 @@ impl Purger {
         let (_run, total) = ((!due.is_empty()).then(|| self.worker.begin()), due.len() as u64);
         for (done, (bucket, wanted)) in (0..).zip(due) {
             self.worker.progress(done, total);
-            let dropped = self.purge_bucket(layout, &bucket, wanted).await?;
+            let mut dropped = self.purge_bucket(layout, &bucket, wanted).await?;
+            // A deleted bucket no longer says whether it had transactions.
+            if wanted.0 > 1 || layout.settings(&bucket).has_transactions() {
+                dropped += self.purge_bucket(layout, &bucket.hidden(), wanted).await?;
+            }
             let key = Bytes::from([PREFIX, bucket.as_str().as_bytes()].concat());
             let value = [&wanted.0.to_be_bytes()[..], &wanted.1.to_be_bytes()].concat();
             self.replica.persist_meta(vec![(key, value.into())]).await?;
@@ -168,7 +176,9 @@ impl Purger {
                     break;
                 }
             }
-            self.retry_if_overloaded(|| self.replica.reclassify(partition, bucket, class)).await?;
+            if bucket.parent().is_none() || layout.settings(bucket).has_transactions() {
+                self.retry_if_overloaded(|| self.replica.reclassify(partition, bucket, class)).await?;
+            }
         }
         Ok(dropped)
     }

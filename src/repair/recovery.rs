@@ -560,7 +560,7 @@ pub(super) async fn merge_into(
     cause: MergeCause,
 ) -> Result<(), ReplicaError> {
     let bad = |what: String| ReplicaError::Malformed(what);
-    let bucket = Bucket::new(&target.bucket).map_err(|error| bad(error.to_string()))?;
+    let bucket = Bucket::or_hidden(&target.bucket).map_err(|error| bad(error.to_string()))?;
     let key = Key::new(target.key).map_err(|error| bad(error.to_string()))?;
     let id = ObjectId::new(bucket, key);
     let settings = layout.settings(&id.bucket);

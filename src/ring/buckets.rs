@@ -256,7 +256,11 @@ fn validate_replica_counts(
     if settings.replicas_in(newest) == 0 { Err(BucketError::Nowhere) } else { Ok(settings.n_in_region) }
 }
 
-fn successor_with_bucket(newest: &Layout, bucket: &Bucket, settings: BucketSettings) -> Result<Layout, BucketError> {
+pub(super) fn successor_with_bucket(
+    newest: &Layout,
+    bucket: &Bucket,
+    settings: BucketSettings,
+) -> Result<Layout, BucketError> {
     let mut spec = LayoutSpec {
         version: newest.version() + 1,
         parent: newest.hash(),

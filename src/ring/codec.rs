@@ -15,8 +15,13 @@ const FORMAT: u8 = 1;
 /// The same encoding, for a layout with a bucket kind or change feed that older releases lack. They refuse it, instead
 /// of accepting ordinary or unlogged writes to that bucket.
 const FORMAT_WITH_KINDS: u8 = 2;
+/// The same encoding, for a layout with a bucket that may hold locks, which older releases would ignore.
+const FORMAT_WITH_TRANSACTIONS: u8 = 3;
 
 fn format_of(buckets: &BTreeMap<Bucket, BucketSettings>) -> u8 {
+    if buckets.values().any(BucketSettings::has_transactions) {
+        return FORMAT_WITH_TRANSACTIONS;
+    }
     if buckets.values().any(BucketSettings::needs_format_2) { FORMAT_WITH_KINDS } else { FORMAT }
 }
 
@@ -89,7 +94,7 @@ fn put_settings(out: &mut BytesMut, settings: &BucketSettings) {
 pub(super) fn decode(bytes: &[u8]) -> Result<LayoutSpec, LayoutError> {
     let mut from = Reader(bytes);
     let format = from.u8()?;
-    if format != FORMAT && format != FORMAT_WITH_KINDS {
+    if !(FORMAT..=FORMAT_WITH_TRANSACTIONS).contains(&format) {
         return Err(LayoutError::Format(format));
     }
     let version = from.u64()?;

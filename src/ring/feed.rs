@@ -5,6 +5,7 @@
 
 use super::live::settings_of;
 use super::risk::ReplicaShortfall;
+use super::transactions::TRANSACTIONS;
 use super::{BucketSettings, Layout, LayoutError};
 use crate::types::Bucket;
 
@@ -25,7 +26,7 @@ pub(crate) struct FeedId {
 impl BucketSettings {
     /// Returns the bucket's change feed, if it has `changes=true`.
     pub(crate) fn feed(&self) -> Option<FeedId> {
-        (self.id & ENABLED != 0).then_some(FeedId { bucket_id: self.id, generation: self.generation })
+        (self.id & ENABLED != 0).then_some(FeedId { bucket_id: self.id & !TRANSACTIONS, generation: self.generation })
     }
 
     /// Sets `changes`. Enabling it starts a new feed.

@@ -7,12 +7,13 @@
 use std::time::Duration;
 
 use super::feed::FEED_BITS;
+use super::transactions::TRANSACTIONS;
 use super::{BucketSettings, Layout, Mode, Role};
 use crate::causality::MergeRules;
 use crate::causality::mergeable::DataType;
 
 /// The bits of a bucket ID that hold a kind which has no [`Mode`]. Such a bucket's mode is `Siblings`.
-const KIND_BITS: u64 = 0x3f << 56;
+const KIND_BITS: u64 = 0x1f << 56;
 const LINEARIZABLE: u64 = 1 << 56;
 const COUNTER: u64 = 2 << 56;
 const SET: u64 = 3 << 56;
@@ -109,7 +110,7 @@ impl BucketSettings {
 
     /// Returns the ID under which the bucket's other settings are gossiped. It rises when a bucket is created again.
     pub(crate) const fn gossip_id(&self) -> u64 {
-        self.id & !(KIND_BITS | FEED_BITS)
+        self.id & !(KIND_BITS | FEED_BITS | TRANSACTIONS)
     }
 
     /// Returns the `mode` setting.

@@ -319,7 +319,8 @@ impl Layout {
     /// Returns the settings of `bucket`, or the defaults if it has no entry.
     #[must_use]
     pub fn settings(&self, bucket: &Bucket) -> &BucketSettings {
-        self.spec.buckets.get(bucket).unwrap_or(&self.spec.default_bucket)
+        let buckets = &self.spec.buckets;
+        buckets.get(bucket).or_else(|| buckets.get(&bucket.parent()?)).unwrap_or(&self.spec.default_bucket)
     }
 
     /// Iterates over the region labels in sorted order.

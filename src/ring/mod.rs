@@ -42,6 +42,7 @@ pub mod risk;
 pub mod sync;
 mod targets;
 pub mod trackers;
+pub(crate) mod transactions;
 pub mod validation;
 
 pub use chain::{Chain, ChainError};

@@ -134,6 +134,11 @@ impl SnapshotParticipant {
         self.0.as_ref().map_or(0, |at| at.opening)
     }
 
+    /// Returns whether some member may have yet to be copied, so that no transaction may start.
+    pub(crate) fn pauses_transactions(&self) -> bool {
+        self.0.as_ref().is_some_and(|at| at.step <= SnapshotStep::Copy && !matches!(at.step_result, Some(Err(_))))
+    }
+
     /// Returns whether a round is open, meaning that GC and cleanup must stay suspended.
     #[must_use]
     pub fn is_open(&self) -> bool {

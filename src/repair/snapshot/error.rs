@@ -68,6 +68,8 @@ pub(super) enum StepError {
     LayoutChanged,
     #[error("bucket {0} was purged or deleted during the snapshot; retry")]
     BucketEmptied(Bucket),
+    #[error("running transactions did not finish; check `quorate status` and retry")]
+    Transactions,
     #[error(transparent)]
     Replica(#[from] ReplicaError),
     #[error(transparent)]

@@ -164,7 +164,7 @@ async fn run_step(
     }
 }
 
-/// Waits for in-flight deletions, then checks the layout, store health, disk space and snapshot name.
+/// Waits for in-flight deletions and transactions, and checks the layout, store health, disk space and snapshot name.
 async fn open(
     replica: &Replica,
     layout_manager: &LayoutManager,
@@ -184,6 +184,11 @@ async fn open(
     }
     if health.disk_space().is_below_reserve() {
         return Err(StepError::DiskFull);
+    }
+    if let Some(transactions) = replica.running_transactions()
+        && !transactions.finish().await
+    {
+        return Err(StepError::Transactions);
     }
     let name = request.name.clone();
     let taken = move |copies: &dyn Copies| {

@@ -272,3 +272,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_a_bucket_with_transactions_needs_format_3_and_it_keeps_its_feed() {
+    let b = name("b");
+    let created = set_with_kind(founded(&[1, 2, 3]).newest(), &b, &wanted(2), BucketKind::Linearizable, Some(true));
+    let before = created.unwrap().unwrap();
+    let after = crate::ring::transactions::enable(&before, &b).unwrap().unwrap();
+    assert_eq!((before.encode()[0], after.encode()[0]), (2, 3));
+    assert_eq!(Layout::decode(&after.encode()).as_ref(), Ok(&after));
+    let identity = |settings: &BucketSettings| (settings.kind(), settings.feed(), settings.gossip_id());
+    assert_eq!(identity(before.settings(&b)), identity(after.settings(&b.hidden())));
+    assert!(purge(&after, &b).unwrap().settings(&b).has_transactions());
+}
