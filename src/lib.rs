@@ -76,6 +76,12 @@ pub mod changes {
     pub use crate::kv::{Change, ChangeCursor, ChangeOptions, ChangePage, Invalidations, Until, Watch, WatchKv};
 }
 
+/// Transactions across the keys of a linearizable bucket.
+pub mod transactions {
+    #[doc(inline)]
+    pub use crate::kv::{KeyOperation, KeyResult, Transaction, TransactionAnswer, TransactionRequest};
+}
+
 /// Key listing.
 pub mod listing {
     #[doc(inline)]
@@ -108,6 +114,7 @@ mod redis_core;
 pub mod ring;
 #[doc(hidden)]
 pub mod snapshot;
+mod transaction;
 #[doc(hidden)]
 pub mod types;
 
@@ -143,6 +150,7 @@ pub mod peers;
 pub mod repair;
 #[doc(hidden)]
 pub mod replica;
+mod transactor;
 mod watch;
 
 // Front ends and the simulator.
@@ -187,6 +195,11 @@ struct ChangesGuide;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/guides/linearizable.md")]
 struct LinearizableGuide;
+
+/// Runs the example in the guide to transactions as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/guides/transactions.md")]
+struct TransactionsGuide;
 
 /// Runs the example in the guide to counters, sets and maps as a doctest.
 #[cfg(doctest)]

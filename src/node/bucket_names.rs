@@ -41,7 +41,7 @@ async fn local_names(env: &Env, replica: &Replica, layout: &Layout, timeout: Dur
     {
         let current =
             scan.found.iter().filter(|(bucket, generation)| *generation >= layout.settings(bucket).generation);
-        names.extend(current.map(|(bucket, _)| bucket.to_string()));
+        names.extend(current.filter(|(bucket, _)| bucket.parent().is_none()).map(|(bucket, _)| bucket.to_string()));
         next = scan.next;
     }
     BucketNamesReply { names: names.into_iter().collect(), complete: next.is_none() }

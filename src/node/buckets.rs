@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::Node;
 use super::linearizable::{check_majority_defaults, with_majority_defaults};
+use super::special_modes::FIRST_RELEASE;
 use crate::cache::{Source, parse_settings};
 use crate::causality::BlindWrites;
 use crate::cluster::{LayoutSnapshot, ProposalOutcome, ProposeError, SettingsUpdateError};
@@ -104,7 +105,7 @@ impl Node {
 
     /// Proposes the layout that `make` derives from the newest one, retrying on conflict. Returns `None` if no change
     /// is needed.
-    async fn propose_bucket_change(
+    pub(super) async fn propose_bucket_change(
         &self,
         deadline: Mono,
         make: impl Fn(&Layout) -> Result<Option<Layout>, Error>,
@@ -229,7 +230,7 @@ impl Node {
             let (values, kept) = (spec.values(&defaults, chained.replicas_in(after))?, chained.effective_n(after));
             if let Some(setting) = spec.newer_setting(current)? {
                 // A node may have joined since the first check.
-                self.check_members_support(&setting, newest)?;
+                self.check_members_support(&setting, FIRST_RELEASE, newest)?;
             }
             if chained.kind() == BucketKind::Linearizable {
                 let regions = after.regions().filter(|region| chained.n_in(region) > 0).count();
@@ -409,7 +410,7 @@ fn not_in_cluster_error() -> Error {
     Error::refused(ErrorCode::NotServing, "this node is not in a cluster yet")
 }
 
-fn bucket_error(error: &BucketError) -> Error {
+pub(super) fn bucket_error(error: &BucketError) -> Error {
     let code = match error {
         BucketError::NotConfigured(_) => ErrorCode::NotKnown,
         BucketError::TooMany => ErrorCode::LayoutRefused,

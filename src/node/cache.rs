@@ -11,7 +11,7 @@ use futures_util::TryFutureExt as _;
 use super::{Inner, Node};
 use crate::cache::{CacheBucket, CacheHost, Source};
 use crate::causality::{BlindWrites, VersionVector};
-use crate::coordinator::{AtomicPlan, AtomicResult};
+use crate::coordinator::AtomicPlan;
 use crate::env::{BoxFuture, Env, bugs};
 use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheKv, CacheOutcome, CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
@@ -85,17 +85,14 @@ impl Node {
         if bucket.source == Source::Unknown { Err(unknown_settings_error(name)) } else { Ok(()) }
     }
 
-    pub(super) async fn apply_cached(
+    pub(super) fn check_cached_operation(
         &self,
-        bucket: &Arc<CacheBucket>,
+        bucket: &CacheBucket,
         id: &ObjectId,
-        plan: AtomicPlan,
-    ) -> Result<AtomicResult, Error> {
+        plan: &AtomicPlan,
+    ) -> Result<(), Error> {
         self.ensure_cache_serving(bucket, &id.bucket)?;
-        reject_durable(plan.durable, &id.bucket)?;
-        let limits = (plan.level, plan.timeout);
-        let (applied, counted) = self.inner.cache.apply_operation(bucket, &id.key, &plan.operation, limits).await?;
-        Ok(AtomicResult { applied, counted, explain: None })
+        reject_durable(plan.durable, &id.bucket)
     }
 
     pub(super) fn read_cache(

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
 
-use super::Node;
 use super::readiness::MISSES_LAYOUT;
 use super::slow_log::RequestInfo;
+use super::{Node, transactions};
 use crate::atomic::{Applied, Operation};
 use crate::causality::{Object, Payload, Supersedes, TokenKeys};
 use crate::cluster::JoinState;
@@ -17,9 +17,10 @@ use crate::coordinator::{AtomicPlan, CoordinatedRead, CoordinatedWrite, SessionF
 use crate::env::BoxFuture;
 use crate::feed::FeedHost;
 use crate::kv::admin::{BucketAdmin, BucketRules};
-use crate::kv::atomic::AtomicKv;
+use crate::kv::atomic::{AtomicKv, Body, Output};
 use crate::kv::cache::{CacheKv, OnMiss};
 use crate::kv::mergeable::{not_mergeable_error, tokens_of};
+use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::{
     BucketDefaults, ChangeOptions, ChangePage, ContextToken, ETag, Error, ErrorCode, FloorToken, KeyPage, Kv,
     ListOptions, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions, WriteRequest, check_write,
@@ -29,7 +30,7 @@ use crate::metrics::{OperationMetrics, OutcomeLabel};
 use crate::peers::trace::{RequestSpan, is_on};
 use crate::quorum::{Explain, Level};
 use crate::ring::BucketKind;
-use crate::types::{Bucket, Mono, ObjectId, Trace, Wall};
+use crate::types::{Bucket, Key, Mono, ObjectId, Trace, Wall};
 
 impl Kv for Node {
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
@@ -75,6 +76,13 @@ impl Kv for Node {
         }
     }
 
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        match self.start_span(request.trace, "transaction", &request.bucket) {
+            None => Box::pin(transactions::transact(self, request)),
+            Some(traced) => Box::pin(traced.run(transactions::transact(self, request))),
+        }
+    }
+
     fn bucket_defaults(&self, bucket: Bucket, _timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
         Box::pin(async move { self.request_defaults(&bucket) })
     }
@@ -101,6 +109,36 @@ impl AtomicKv for Node {
             result
         })
     }
+
+    fn has_transactions(&self, bucket: &Bucket) -> bool {
+        transactions::check_available(self, bucket).is_ok()
+    }
+
+    fn run_transaction<'a>(
+        &'a self,
+        bucket: &'a Bucket,
+        body: &'a dyn Body,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Output, Error>> {
+        Box::pin(timed_transaction(self, bucket, body, (timeout, 0, None)))
+    }
+}
+
+/// Runs a transaction, and counts it as one read or write.
+pub(super) async fn timed_transaction(
+    node: &Node,
+    bucket: &Bucket,
+    body: &dyn Body,
+    options @ (_, _, trace): (Duration, u32, Option<Trace>),
+) -> Result<Output, Error> {
+    node.wait_while_paused().await;
+    let metrics = if body.is_read_only() { &node.inner.metrics.reads } else { &node.inner.metrics.writes };
+    let id = ObjectId::new(bucket.clone(), Key::new("*").expect("the key is valid"));
+    let timer =
+        OperationTimer::begin(node, metrics, RequestInfo { verb: "transaction", id: &id, level: Level::Quorum, trace });
+    let result = transactions::run(node, bucket, body, options).await;
+    timer.end(result.as_ref().map_or_else(error_outcome, |_| OutcomeLabel::Ok), None, result.as_ref().err());
+    result
 }
 
 impl FeedHost for Node {

@@ -9,6 +9,7 @@ use crate::kv::atomic::not_atomic_error;
 use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
 use crate::quorum::Level;
 use crate::ring::BucketKind;
+use crate::transactor::Registers;
 use crate::types::{Bucket, ObjectId};
 
 impl Node {
@@ -18,11 +19,12 @@ impl Node {
 
     pub(super) async fn apply_atomically(&self, id: &ObjectId, plan: AtomicPlan) -> Result<AtomicResult, Error> {
         self.ensure_serving()?;
-        if self.kind_of(&id.bucket) == Some(BucketKind::Linearizable) {
-            return self.inner.coordinator.apply(id, plan).await;
+        if self.kind_of(&id.bucket) != Some(BucketKind::Linearizable) {
+            let cache = self.inner.cache.bucket(&id.bucket).ok_or_else(|| not_atomic_error(id))?;
+            self.check_cached_operation(&cache, id, &plan)?;
         }
-        let cache = self.inner.cache.bucket(&id.bucket).ok_or_else(|| not_atomic_error(id))?;
-        Box::pin(self.apply_cached(&cache, id, plan)).await
+        let registers = Registers::new(&self.inner.transactor, id.bucket.clone(), plan.timeout);
+        registers.with(plan.durable, plan.trace).apply(id, plan).await
     }
 
     pub(super) async fn read_linearizable(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
@@ -44,7 +46,7 @@ impl Node {
             explain: options.explain,
             trace: options.trace.map(|trace| trace.id),
         };
-        let AtomicResult { applied, counted, explain } = self.inner.coordinator.apply(id, plan).await?;
+        let AtomicResult { applied, counted, explain, .. } = self.apply_atomically(id, plan).await?;
         Ok(applied.into_read_answer(counted, with_trace_id(options.trace, explain)))
     }
 
@@ -64,7 +66,7 @@ impl Node {
             explain: options.explain,
             trace: options.trace.map(|trace| trace.id),
         };
-        let AtomicResult { applied, counted, explain } = self.apply_atomically(id, plan).await?;
+        let AtomicResult { applied, counted, explain, .. } = self.apply_atomically(id, plan).await?;
         if applied.replayed {
             self.inner.metrics.quorum.replays.inc();
         }

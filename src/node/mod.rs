@@ -43,6 +43,7 @@ mod snapshots;
 mod special_modes;
 mod staleness;
 mod tombstones;
+mod transactions;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 pub(crate) mod verify_snapshot;
 mod view;
@@ -96,6 +97,7 @@ use crate::ring::{BucketSettings, Grid, Layout, Member};
 use crate::security::Security;
 use crate::storage::records::RecordCache;
 use crate::storage::{Storage, StorageError};
+use crate::transactor::Transactor;
 use crate::transport::{Hello, Transport};
 use crate::types::{Setting, StoreId};
 use crate::watch::Watches;
@@ -157,6 +159,9 @@ struct Inner {
     cache: Arc<Cache>,
     watches: Arc<Watches>,
     feeds: Feeds,
+    transactor: Arc<Transactor>,
+    /// Serializes the layout changes that let buckets hold locks.
+    marking_bucket: tokio::sync::Mutex<()>,
     inspector: Inspector,
     /// Background workers, started once the node is a cluster member.
     workers: OnceLock<Workers>,
@@ -300,6 +305,7 @@ impl Node {
         coordinator.serve_linearizable_buckets();
         bucket_names::serve(&peers, &env, &replica, &layout_manager);
         let feeds = Feeds::start(&env, &replica, &peers, &layout_manager, &coordinator, &metrics, drift);
+        let transactor = Transactor::start(&env, &replica, &peers, &layout_manager, &coordinator, &cache, &metrics);
         let inspector = Inspector::new(&env, &replica, &peers, &layout_manager, &gossiper, &cache, &node.region);
         peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
         let (keys, draining, busy) = (Mutex::new(None), AtomicBool::new(false), AtomicBool::new(false));
@@ -320,6 +326,8 @@ impl Node {
             cache,
             watches,
             feeds,
+            transactor,
+            marking_bucket: tokio::sync::Mutex::default(),
             inspector,
             workers: OnceLock::new(),
             worker_registry,

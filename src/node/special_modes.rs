@@ -9,7 +9,7 @@ use crate::ring::Layout;
 use crate::types::Bucket;
 
 /// The first release that has these features, as major and minor version.
-const FIRST_RELEASE: (u64, u64) = (0, 3);
+pub(super) const FIRST_RELEASE: (u64, u64) = (0, 3);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Node {
@@ -32,7 +32,7 @@ impl Node {
         let clock = &self.inner.env.clock;
         let deadline = clock.now() + timeout / 2;
         loop {
-            let checked = match self.check_members_support(&setting, layout) {
+            let checked = match self.check_members_support(&setting, FIRST_RELEASE, layout) {
                 Ok(()) if mode.is_some() => self.check_no_stored_data(bucket, &has_data, timeout / 2).await,
                 checked => checked,
             };
@@ -49,7 +49,7 @@ impl Node {
     }
 
     /// Checks the release that each member last gossiped. An older node cannot decode a layout with such a bucket.
-    pub(super) fn check_members_support(&self, setting: &str, layout: &Layout) -> Result<(), Error> {
+    pub(super) fn check_members_support(&self, setting: &str, first: (u64, u64), layout: &Layout) -> Result<(), Error> {
         let (gossip, me) = (self.gossip_state(), self.inner.replica.identity().store());
         for member in layout.members().iter().filter(|member| member.store != me) {
             let name = &member.name;
@@ -58,7 +58,7 @@ impl Node {
                 return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
             };
             let mut numbers = release.split('.').map(|number| number.parse().unwrap_or(0));
-            if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < FIRST_RELEASE {
+            if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < first {
                 let detail = format!("{name} runs a release without {setting}; upgrade every member first");
                 return Err(Error::refused(ErrorCode::LayoutRefused, detail));
             }

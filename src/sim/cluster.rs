@@ -26,6 +26,7 @@ use crate::causality::{MAX_CONTEXT_LEN, TokenKeys, TokenKind, VersionVector};
 use crate::cluster::JoinState;
 use crate::env::{Blocking, BoxFuture, Buggify, Clock, Entropy, Env, Tasks};
 use crate::kv::admin::NodeView as _;
+use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::{
     ChangeOptions, ChangePage, ContextToken, Error, FloorToken, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions,
     Value, WriteAnswer, WriteOptions, WriteRequest,
@@ -671,6 +672,10 @@ impl Kv for ClientLink {
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
         Box::pin(self.with_latency(self.kv.changes(bucket, options)))
+    }
+
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        Box::pin(self.with_latency(self.kv.transact(request)))
     }
 }
 

@@ -16,6 +16,7 @@ const PURE: &[&str] = &[
     "causality",
     "redis_core",
     "atomic",
+    "transaction",
     "pacing",
     "quorum",
     "ring",
@@ -26,14 +27,26 @@ const PURE: &[&str] = &[
     "snapshot",
 ];
 /// Modules that perform I/O, lowest first. Each may import the ones before it.
-const SHELL: &[&str] =
-    &["replica", "peers", "cluster", "repair", "coordinator", "cache", "watch", "feed", "inspect", "node"];
+const SHELL: &[&str] = &[
+    "replica",
+    "peers",
+    "cluster",
+    "repair",
+    "coordinator",
+    "cache",
+    "transactor",
+    "watch",
+    "feed",
+    "inspect",
+    "node",
+];
 /// Modules that every [`SHELL`] module may import.
 const BELOW_SHELL: &[&str] = &[
     "types",
     "causality",
     "redis_core",
     "atomic",
+    "transaction",
     "pacing",
     "quorum",
     "ring",
@@ -57,6 +70,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("redis_core", &["types", "causality"]),
     // An atomic operation can be a Redis program.
     ("atomic", &["types", "causality", "redis_core"]),
+    ("transaction", &["types"]),
     ("pacing", &["types"]),
     ("quorum", &["types", "causality"]),
     ("ring", &["types", "causality"]),

@@ -49,5 +49,6 @@ mod sloppy;
 mod sloppy_layouts;
 mod snapshots;
 mod sweep;
+mod transactions;
 mod watch;
 mod world;

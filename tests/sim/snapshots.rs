@@ -38,10 +38,10 @@ const OPEN_ROUND: &str = bugs::DELETE_DURING_SNAPSHOT;
 
 /// Addresses of the members whose snapshot copy step is stalled.
 #[derive(Clone, Default)]
-struct StalledMembers(Arc<Mutex<BTreeSet<String>>>);
+pub(crate) struct StalledMembers(Arc<Mutex<BTreeSet<String>>>);
 
 impl StalledMembers {
-    fn set(&self, late: impl IntoIterator<Item = String>) {
+    pub(crate) fn set(&self, late: impl IntoIterator<Item = String>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = late.into_iter().collect();
     }
 
@@ -88,7 +88,7 @@ impl Transport for StallingTransport {
     }
 }
 
-async fn bootstrap(time: SimTime, setup: Setup, broken: Option<&'static str>) -> (Cluster, StalledMembers) {
+pub(crate) async fn bootstrap(time: SimTime, setup: Setup, broken: Option<&'static str>) -> (Cluster, StalledMembers) {
     let late = StalledMembers::default();
     let held = late.clone();
     let transport: Option<quorate::sim::cluster::WrapTransport> =
@@ -97,7 +97,7 @@ async fn bootstrap(time: SimTime, setup: Setup, broken: Option<&'static str>) ->
     (Cluster::bootstrapped(time, Setup { linger: Some(LINGER), wraps, ..setup }).await, late)
 }
 
-fn begin(cluster: &Cluster, machine: usize, name: &str) -> String {
+pub(crate) fn begin(cluster: &Cluster, machine: usize, name: &str) -> String {
     let node = cluster.node(machine).unwrap();
     node.begin_snapshot(SnapshotRequest { name: Some(name.to_owned()) }).unwrap().id
 }
@@ -112,7 +112,7 @@ async fn ended(cluster: &Cluster, machine: usize, id: &str) -> OperationView {
     state(cluster, machine, id)
 }
 
-async fn await_success(cluster: &Cluster, machine: usize, id: &str) {
+pub(crate) async fn await_success(cluster: &Cluster, machine: usize, id: &str) {
     let ended = ended(cluster, machine, id).await;
     assert_eq!((ended.state.as_str(), ended.error), ("done", None));
 }
@@ -147,7 +147,7 @@ fn restore(old: &Cluster, name: &str, from: usize, restored_layouts: &RestoredLa
 }
 
 /// Restores a snapshot into a new cluster on its own network. Returns `None` if it does not become healthy.
-async fn restore_cluster(time: SimTime, old: &Cluster, name: &str, seed: u64) -> Option<Cluster> {
+pub(crate) async fn restore_cluster(time: SimTime, old: &Cluster, name: &str, seed: u64) -> Option<Cluster> {
     let has = |machine: &usize| old.disk(*machine, |disk| disk.copy_made(name)).is_some();
     let members: Vec<usize> = (0..old.len()).filter(has).collect();
     assert_eq!(members, (0..members.len()).collect::<Vec<_>>(), "machines are numbered as they came");

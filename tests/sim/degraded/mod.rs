@@ -23,7 +23,7 @@ const MS: Duration = Duration::from_millis(1);
 
 /// A fault of one node, or of its link to one peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Fault {
+pub(crate) enum Fault {
     SlowFlushes,
     HungDisk,
     SlowReads,
@@ -55,7 +55,7 @@ async fn start(time: SimTime, seed: u64, nodes: usize, broken: Bug) -> World {
 }
 
 /// Applies a fault to `sick`, or to its link to the next machine, for `length`.
-async fn inject(world: &World, fault: Fault, sick: usize, length: Duration) {
+pub(crate) async fn inject(world: &World, fault: Fault, sick: usize, length: Duration) {
     let (cluster, peer) = (&world.cluster, (sick + 1) % world.cluster.len());
     let set_link = |other: usize, link: Option<Link>| {
         cluster.net().set_link(&cluster.address(sick), &cluster.address(other), link.clone());

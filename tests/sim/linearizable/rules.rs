@@ -66,7 +66,7 @@ impl World {
     }
 
     /// Sums a counter over the running nodes.
-    fn total(&self, metric: &str) -> u64 {
+    pub(crate) fn total(&self, metric: &str) -> u64 {
         let value = |machine| {
             let text = self.cluster.node(machine)?.metrics().text();
             text.lines().find_map(|line| line.strip_prefix(metric)?.strip_prefix(' ')?.parse::<u64>().ok())

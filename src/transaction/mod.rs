@@ -1,0 +1,14 @@
+//! The decisions of a transaction across keys (I-SERIAL).
+//!
+//! A transaction's body runs on a private [`View`], which then names the keys to load, lock or validate. The attempt
+//! commits by storing a [`CommitRecord`] in its slot. `transactor` performs the I/O, and
+//! `docs/internals/transactions.md` describes the protocol.
+
+mod record;
+mod view;
+
+#[cfg(test)]
+mod tests;
+
+pub(crate) use record::{CommitRecord, Writes};
+pub(crate) use view::{Isolation, KeyState, MAX_KEYS, MAX_WRITTEN_BYTES, Need, TooLarge, View};

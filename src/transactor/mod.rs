@@ -1,0 +1,112 @@
+//! Runs transactions across keys on this node (I-SERIAL), and single operations that may meet their locks.
+//!
+//! An `attempt` performs the steps that its [`View`] asks for, on the `registers` of a bucket. It commits in one of
+//! this node's `slots`. `settle` ends the attempts of other nodes, and `recovery` those that no client waits for.
+
+mod attempt;
+mod recovery;
+mod registers;
+mod settle;
+mod slots;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+
+use self::attempt::{Attempt, Ended};
+pub(crate) use self::registers::Registers;
+use self::slots::Pools;
+use crate::cache::Cache;
+use crate::cluster::LayoutManager;
+use crate::coordinator::Coordinator;
+use crate::env::{BoxFuture, Env};
+use crate::kv::atomic::{Body, Output};
+use crate::kv::{Error, ErrorCode, Outcome};
+use crate::metrics::Metrics;
+use crate::pacing::Backoff;
+use crate::peers::Peers;
+use crate::replica::Replica;
+use crate::transport::messages::transaction::TransactionProbe;
+use crate::types::lock::Age;
+use crate::types::{Bucket, Mono};
+
+/// Delay before a step or an attempt is repeated.
+const BACKOFF: Backoff = Backoff { base: Duration::from_millis(1), cap: Duration::from_millis(50) };
+
+/// Maximum number of attempts that go on loading keys although they hold large values.
+const MAX_LARGE_ATTEMPTS: usize = 2;
+
+/// The node's part in a transaction.
+pub(crate) trait TransactionHost: Sync {
+    /// Makes sure that a linearizable bucket may hold locks.
+    fn allow_locks<'a>(&'a self, bucket: &'a Bucket, deadline: Mono) -> BoxFuture<'a, Result<(), Error>>;
+}
+
+pub(crate) struct Transactor {
+    env: Env,
+    replica: Replica,
+    peers: Peers,
+    layouts: LayoutManager,
+    coordinator: Coordinator,
+    cache: Arc<Cache>,
+    metrics: Arc<Metrics>,
+    pools: Pools,
+    /// Limits the attempts that hold large values.
+    large_attempts: Semaphore,
+}
+
+impl Transactor {
+    pub(crate) fn start(
+        env: &Env,
+        replica: &Replica,
+        peers: &Peers,
+        layouts: &LayoutManager,
+        coordinator: &Coordinator,
+        cache: &Arc<Cache>,
+        metrics: &Arc<Metrics>,
+    ) -> Arc<Self> {
+        let this = Arc::new(Self {
+            env: env.clone(),
+            replica: replica.clone(),
+            peers: peers.clone(),
+            layouts: layouts.clone(),
+            coordinator: coordinator.clone(),
+            cache: Arc::clone(cache),
+            metrics: Arc::clone(metrics),
+            pools: Pools::default(),
+            large_attempts: Semaphore::new(MAX_LARGE_ATTEMPTS),
+        });
+        peers.register((), |(), _, _: TransactionProbe| async {});
+        recovery::start(&this);
+        this
+    }
+}
+
+/// Runs `body` as a transaction, and returns the output of the run that took effect.
+pub(crate) async fn run(registers: &Registers, host: &dyn TransactionHost, body: &dyn Body) -> Result<Output, Error> {
+    let Transactor { env, metrics, coordinator, .. } = &*registers.transactor;
+    let _admitted = coordinator.admit()?;
+    let age = Age { began: env.clock.wall(), tiebreak: env.entropy.u64() };
+    let mut aborts = 0;
+    loop {
+        let error = match Attempt::new(registers, age, aborts).run(host, body).await {
+            Ok(output) => {
+                metrics.transactions.completed.inc();
+                return Ok(output);
+            }
+            Err(Ended::Aborted(_)) if registers.pause(aborts).await => {
+                metrics.transactions.aborts.inc();
+                aborts += 1;
+                continue;
+            }
+            Err(Ended::Aborted(cause)) => {
+                let detail = format!("the transaction timed out and changed nothing; retry (cause: {})", cause.detail);
+                Error { code: ErrorCode::WriteTimeout, outcome: Outcome::NotApplied, detail, ..cause }
+            }
+            Err(Ended::Failed(error)) => error,
+        };
+        metrics.transactions.failed.inc();
+        return Err(error);
+    }
+}
