@@ -29,6 +29,7 @@ use crate::kv::admin::{
     Status, TombstonesView, WorkerCommand, WorkerView, WorkersView,
 };
 use crate::kv::cache::CacheKv;
+use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::wire::date;
 use crate::kv::{
     BucketDefaults, ChangeOptions, ChangePage, Condition, Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome,
@@ -54,6 +55,7 @@ mod liveness;
 mod retry;
 mod routing;
 mod target;
+mod transaction;
 mod watch;
 
 use attempt::{Destination, Request, SuccessResponse};
@@ -534,6 +536,10 @@ impl Kv for Client {
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
         Box::pin(self.fetch_changes(bucket, options))
+    }
+
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        Box::pin(transaction::send(self, request))
     }
 
     fn as_watch(&self) -> Option<&dyn WatchKv> {

@@ -10,11 +10,12 @@ use super::route_table::{
     typed_response,
 };
 use super::uri::object_id;
-use super::{batch, buckets, changes, discovery, lists, watch};
+use super::{batch, buckets, changes, discovery, lists, transaction, watch};
 use crate::kv::ErrorCode;
 use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Owners, RoutingTable, WithDegraded};
 use crate::kv::wire::batch::{BatchDocument, Results};
 use crate::kv::wire::changes::{ChangeDocument, ChangePageDocument, CursorLine, InvalidationsDocument};
+use crate::kv::wire::transaction::{TransactionDocument, TransactionResults};
 use crate::kv::wire::{ENVELOPE_TYPE, Envelope, KeyDocument, LINES_TYPE, PageDocument, TrailerLine};
 use crate::listener::access::Requirement;
 use crate::security::tokens::Right;
@@ -214,6 +215,20 @@ pub(super) const TABLE: &[Endpoint] = &[
             ..ok(&[json_of::<Results>()])
         }],
         serve: Some(|call| Box::pin(batch::handle_batch(call))),
+        ..POST
+    },
+    Endpoint {
+        path: "/v1/buckets/{bucket}/transaction",
+        id: "transaction",
+        requires: Requirement::AnyToken,
+        description: "Check conditions and run operations on up to 1,024 keys of a linearizable bucket. All apply or none",
+        parameters: &["durable", "timeout"],
+        headers: fields::TRANSACTION_REQUEST_HEADERS,
+        body: Some(json_of::<TransactionDocument>()),
+        example: r#"{"conditions":[{"key":"ada","exists":true}],"ops":[{"op":"increment","key":"ada","amount":-30},{"op":"increment","key":"bob","amount":30}]}"#,
+        answers: &[Success { description: "the result of each operation", ..ok(&[json_of::<TransactionResults>()]) }],
+        problems: &[BUCKET, QUORUM, WRITES, CHANGE],
+        serve: Some(|call| Box::pin(transaction::transaction(call))),
         ..POST
     },
     Endpoint {

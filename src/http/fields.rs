@@ -239,6 +239,7 @@ pub(super) const PATCH_REQUEST_HEADERS: &[FieldSpec] = &[
 ];
 pub(super) const BATCH_REQUEST_HEADERS: &[FieldSpec] =
     &[IDEMPOTENCY_KEY, CONSISTENCY, X_CONSISTENCY, R, W, TTL, TRACEPARENT];
+pub(super) const TRANSACTION_REQUEST_HEADERS: &[FieldSpec] = &[IDEMPOTENCY_KEY, TRACEPARENT];
 pub(super) const BUCKET_REQUEST_HEADERS: &[FieldSpec] = &[IF_MATCH, IF_ABSENT];
 
 const COUNT: ValueFormat = ValueFormat::Pattern("^[0-9]+$");

@@ -42,6 +42,7 @@ mod route_table;
 mod routes;
 mod serve;
 mod shed;
+mod transaction;
 mod uri;
 mod watch;
 

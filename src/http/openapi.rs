@@ -137,6 +137,10 @@ impl Schemas {
                 "description": "Specific cause, for some errors that share a code. Later releases may add reasons.",
                 "examples": [ErrorReason::ForceRequired, ErrorReason::DataLossNotAccepted, ErrorReason::Decommissioned],
             });
+            entry["properties"]["condition"] = json!({
+                "type": "integer",
+                "description": "After a transaction's 412, the position of the first condition that did not hold.",
+            });
         }
         all
     }

@@ -22,6 +22,7 @@ pub(super) struct Problem(Box<Inner>);
 struct Inner {
     document: ProblemDocument,
     reason: Option<ErrorReason>,
+    condition: Option<usize>,
     envelope: Option<Explained<Envelope>>,
     headers: HeaderMap,
 }
@@ -33,6 +34,8 @@ struct Body<'a> {
     problem: &'a ProblemDocument,
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<ErrorReason>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    condition: Option<usize>,
     #[serde(flatten)]
     envelope: Option<Explained<Envelope>>,
 }
@@ -44,7 +47,7 @@ impl Problem {
         let mut document = ProblemDocument::of(refused, code.status.as_u16(), code.title, None);
         document.kind = wire::problem_type(code.name);
         code.name.clone_into(&mut document.code);
-        Self(Box::new(Inner { document, reason: None, envelope: None, headers: HeaderMap::new() }))
+        Self(Box::new(Inner { document, reason: None, condition: None, envelope: None, headers: HeaderMap::new() }))
     }
 
     /// Converts a read error. Reads are safe to repeat, so the retry advice never requires an idempotency key.
@@ -56,7 +59,7 @@ impl Problem {
         if error.is_origin_failure() {
             return Self::new(codes::ORIGIN_FAILED, error.detail);
         }
-        let reason = error.reason();
+        let (reason, condition) = (error.reason(), error.failed_condition());
         let own_code = match reason {
             Some(ErrorReason::NotLinearizable) => Some(codes::PRECONDITION_NEEDS_CAS),
             Some(ErrorReason::CursorExpired) => Some(codes::CURSOR_EXPIRED),
@@ -77,7 +80,7 @@ impl Problem {
             _ => None,
         };
         let document = ProblemDocument::of(error, status.as_u16(), title, retry);
-        Self(Box::new(Inner { document, reason, envelope: None, headers: HeaderMap::new() }))
+        Self(Box::new(Inner { document, reason, condition, envelope: None, headers: HeaderMap::new() }))
     }
 
     /// Removes the retry advice.
@@ -158,9 +161,9 @@ impl Problem {
     /// Builds the response. `entropy` adds jitter to `Retry-After` on 429 and 503.
     pub(super) fn into_response<B: From<Bytes>>(self, request_id: &str, entropy: &Entropy) -> Response<B> {
         let status = self.status();
-        let Inner { mut document, reason, envelope, headers } = *self.0;
+        let Inner { mut document, reason, condition, envelope, headers } = *self.0;
         request_id.clone_into(&mut document.request_id);
-        let body = serde_json::to_vec(&Body { problem: &document, reason, envelope });
+        let body = serde_json::to_vec(&Body { problem: &document, reason, condition, envelope });
         let mut response = Response::new(B::from(body.unwrap_or_default().into()));
         *response.status_mut() = status;
         *response.headers_mut() = headers;

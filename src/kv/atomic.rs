@@ -16,7 +16,8 @@ use crate::atomic::{Action, Applied, Condition, Entry, Expiry, Idempotency, Oper
 use crate::causality::{BlindWrites, Dot};
 use crate::env::BoxFuture;
 use crate::quorum::Explain;
-use crate::types::{ActorId, Digest, ObjectId, Stamp, Wall};
+use crate::transaction::{TooLarge, View};
+use crate::types::{ActorId, Bucket, Digest, ObjectId, Stamp, Wall};
 
 /// The context of a key without a value.
 const ABSENT: &str = "absent";
@@ -31,6 +32,38 @@ pub(crate) trait AtomicKv: Send + Sync {
     /// Applies a pure function to a key's current value and expiry, in a linearizable bucket or a cache without a
     /// source. In any other bucket it fails with [`ErrorReason::NotLinearizable`].
     fn apply(&self, id: ObjectId, operation: Operation, timeout: Duration) -> BoxFuture<'_, Result<Applied, Error>>;
+
+    /// Returns whether the bucket has atomic operations, and every member can take part in a transaction.
+    fn has_transactions(&self, bucket: &Bucket) -> bool;
+
+    /// Runs `body` as a transaction on a bucket that has atomic operations.
+    fn run_transaction<'a>(
+        &'a self,
+        bucket: &'a Bucket,
+        body: &'a dyn Body,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Output, Error>>;
+}
+
+pub(crate) type Output = Result<Bytes, Rejection>;
+
+/// The work of a transaction, as a pure function of the keys that it reads. It may run many times.
+pub(crate) trait Body: Sync {
+    fn run(&self, view: &mut View) -> Output;
+
+    fn is_read_only(&self) -> bool;
+
+    /// Returns whether a run can take long even on small values.
+    fn is_heavy(&self) -> bool {
+        false
+    }
+}
+
+impl From<TooLarge> for Error {
+    fn from(limit: TooLarge) -> Self {
+        Self::refused(ErrorCode::ValueTooLarge, format!("{limit}; split it"))
+            .with_reason(ErrorReason::TransactionTooLarge)
+    }
 }
 
 impl From<Version> for ETag {
@@ -85,7 +118,7 @@ impl Error {
     }
 }
 
-fn context_of(applied: &Applied) -> ContextToken {
+pub(super) fn context_of(applied: &Applied) -> ContextToken {
     ContextToken(if applied.exists { applied.version.to_string() } else { ABSENT.to_owned() })
 }
 
@@ -214,7 +247,7 @@ impl ReadAnswer {
     }
 }
 
-fn rejection_error(id: &ObjectId, rejection: Rejection, applied: &Applied) -> Error {
+pub(super) fn rejection_error(id: &ObjectId, rejection: Rejection, applied: &Applied) -> Error {
     let invalid = |detail: String, reason| Error::refused(ErrorCode::BadParameter, detail).with_reason(reason);
     match rejection {
         Rejection::ConditionFailed => {
@@ -236,6 +269,7 @@ fn rejection_error(id: &ObjectId, rejection: Rejection, applied: &Applied) -> Er
             ErrorCode::ValueTooLarge,
             format!("the new value of {id} would exceed the bucket's max_value"),
         ),
+        Rejection::Locked => Error::refused(ErrorCode::WriteTimeout, format!("a transaction has locked {id}; retry")),
         Rejection::KeyReused => Error::refused(
             ErrorCode::IdempotencyReused,
             "this Idempotency-Key was used for another request; use a new key",

@@ -23,6 +23,7 @@ use crate::kv::admin::{
     DrainAdmin, FaultAdmin, HintAdmin, LayoutAdmin, NodeView, OwnerView, Owners, PartitionView, RepairAdmin, RingView,
     SnapshotAdmin, Status, TombstoneAdmin, WorkerAdmin,
 };
+use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::{
     BucketDefaults, BucketHandle, ChangeOptions, ChangePage, ContextToken, Counted, Error, ErrorCode, FloorToken,
     HandleError, KeyGap, KeyPage, KeyView, Kv, LIST_BYTES, ListCursor, ListOptions, Outcome, ReadAnswer, ReadOptions,
@@ -38,6 +39,7 @@ mod buckets;
 mod changes;
 mod layouts;
 mod mergeable;
+mod transaction;
 
 pub use layouts::{MockDecision, MockLayouts, member};
 
@@ -157,7 +159,7 @@ impl MockKv {
     #[must_use]
     pub fn len(&self) -> usize {
         let state = self.state();
-        state.objects.len() + state.registers.len()
+        state.objects.len() + state.registers.keys().filter(|id| id.bucket.parent().is_none()).count()
     }
 
     /// Returns whether the store is empty.
@@ -395,6 +397,10 @@ impl Kv for MockKv {
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
         Box::pin(async move { self.read_changes(&bucket, options).await })
+    }
+
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        Box::pin(async move { transaction::run(self, &request) })
     }
 
     fn bucket_defaults(&self, bucket: Bucket, _timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {

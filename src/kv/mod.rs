@@ -42,6 +42,7 @@ mod reason;
 mod request;
 mod session;
 pub(crate) mod streams;
+pub(crate) mod transaction;
 mod watch;
 pub mod wire;
 
@@ -54,7 +55,7 @@ pub(crate) use convert::{check_expiry, requested_lifetime};
 pub use convert::{check_write, etag_of, expired, open_context, open_floor, payload_of, request_of, views};
 pub use defaults::BucketDefaults;
 pub use error::{Error, ErrorCode, ReplicaReport};
-pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set};
+pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set, Transaction};
 pub use lifetime::{LONGEST_TTL, Lifetime, LifetimeError};
 pub use list::{
     GapsSeen, KeyGap, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, Pages,
@@ -65,6 +66,7 @@ pub(crate) use request::writes_through_submit;
 pub use request::{Patch, WriteRequest};
 pub use session::Session;
 pub use streams::Watch;
+pub use transaction::{KeyOperation, KeyResult, TransactionAnswer, TransactionRequest};
 pub(crate) use watch::check_wait;
 pub use watch::{Invalidations, Until, WatchKv};
 
@@ -340,6 +342,12 @@ pub trait Kv: Send + Sync {
         Box::pin(async { Err(Error::refused(ErrorCode::NotYet, detail)) })
     }
 
+    /// Runs a transaction on the keys of a linearizable bucket. The default implementation rejects the request.
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        let detail = format!("cannot change bucket {}: this Kv implementation has no transactions", request.bucket);
+        Box::pin(async { Err(Error::refused(ErrorCode::NotYet, detail)) })
+    }
+
     /// Returns a bucket's request defaults. The default implementation reports quorum reads and writes.
     fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
         let _ = (bucket, timeout);
@@ -387,6 +395,10 @@ impl<K: Kv + ?Sized> Kv for std::sync::Arc<K> {
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
         (**self).changes(bucket, options)
+    }
+
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        (**self).transact(request)
     }
 
     fn as_cache(&self) -> Option<&dyn cache::CacheKv> {

@@ -25,6 +25,7 @@ use super::{
     ReadOptions, Session, SiblingView, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::env::{BoxFuture, Clock, SystemClock};
+use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::quorum::Level;
 use crate::types::{Bucket, Mono, ObjectId};
 use subscriptions::{Checkpoint, Subscriptions};
@@ -304,6 +305,13 @@ impl Kv for NearCache {
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
         self.0.source.changes(bucket, options)
+    }
+
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        Box::pin(async move {
+            let _invalidations: Vec<_> = request.written().map(|id| self.invalidate_on_drop(id)).collect();
+            self.0.source.transact(request).await
+        })
     }
 
     fn as_watch(&self) -> Option<&dyn WatchKv> {

@@ -14,6 +14,9 @@ use super::{Error, ErrorCode, ReplicaReport};
 /// Start of the message of an origin failure. Release 0.2.0 identifies them by it.
 const ORIGIN_FAILURE_PREFIX: &str = "cannot load from the origin: ";
 
+/// Start of the entry that holds the position of a failed condition, in an error without a reason.
+const CONDITION_PREFIX: &str = "condition ";
+
 /// The specific cause of an error, for callers that must tell apart errors with the same code.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -49,6 +52,10 @@ pub enum ErrorReason {
     ChangesDisabled,
     /// The disks of the owners that could coordinate the write are stalled.
     DiskStalled,
+    /// The transaction exceeds a limit on its keys or bytes.
+    TransactionTooLarge,
+    /// Some member runs a release without transactions, or has not reported its release.
+    TransactionsUnavailable,
 }
 
 impl ErrorReason {
@@ -96,6 +103,17 @@ impl Error {
         let replicas = self.replicas.into_iter().filter(|report| !report.holds_reason());
         let entry = ReplicaReport { node: String::new(), state: reason.name() };
         Self { replicas: replicas.chain([entry]).collect(), ..self }
+    }
+
+    /// Returns the position of the condition that made a transaction fail.
+    #[must_use]
+    pub fn failed_condition(&self) -> Option<usize> {
+        self.replicas.iter().find(|report| report.holds_reason())?.state.strip_prefix(CONDITION_PREFIX)?.parse().ok()
+    }
+
+    pub(crate) fn with_failed_condition(self, position: Option<usize>) -> Self {
+        let entry = |position| ReplicaReport { node: String::new(), state: format!("{CONDITION_PREFIX}{position}") };
+        Self { replicas: self.replicas.into_iter().chain(position.map(entry)).collect(), ..self }
     }
 
     pub(crate) fn origin_failure(cause: impl std::fmt::Display) -> Self {

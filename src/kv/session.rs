@@ -44,6 +44,7 @@ use super::{
     ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::env::{BoxFuture, Clock, Env, SystemClock};
+use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::types::{Bucket, ObjectId};
 
 /// The session's tokens for one object, locked for the duration of an operation on it.
@@ -302,6 +303,19 @@ impl<K: Kv> Kv for Session<K> {
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
         self.kv.changes(bucket, options)
+    }
+
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        Box::pin(async move {
+            let keys =
+                request.conditions.iter().map(|(key, _)| key).chain(request.operations.iter().map(|(key, _)| key));
+            let ids: Vec<_> = keys.map(|key| request.id(key)).collect();
+            let answer = self.kv.transact(request).await?;
+            for id in ids {
+                self.entry(&id).lock().await.floor = Some(FloorToken::latest());
+            }
+            Ok(answer)
+        })
     }
 
     fn as_watch(&self) -> Option<&dyn WatchKv> {

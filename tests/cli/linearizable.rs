@@ -92,3 +92,19 @@ fn import_creates_a_bucket_that_can_hold_the_export() {
         assert!(stdout(&expect_exit(0, &format!("export {bucket}-copy -r all"))) == exported, "{bucket}");
     }
 }
+
+#[test]
+fn transaction_prints_its_results_and_names_a_failed_condition() {
+    expect_exit(0, "bucket set b mode=linearizable");
+    let request = r#"{"conditions":[{"key":"a","exists":false}],"ops":[{"op":"increment","key":"a"},{"op":"put","key":"b","value":"x"}]}"#;
+    for replayed in [false, true] {
+        let output = stdout(&expect_exit(0, &format!("transaction b {request} --idempotency-key one")));
+        let printed: serde_json::Value = serde_json::from_str(&output).unwrap();
+        assert_eq!(
+            (printed["results"][0]["value"].as_str(), printed["replayed"].as_bool()),
+            (Some("1"), Some(replayed))
+        );
+    }
+    assert!(stderr(&expect_exit(7, &format!("transaction b {request}"))).contains("conditions[0]"));
+    assert!(stderr(&expect_exit(2, "transaction b {")).contains("invalid transaction"));
+}

@@ -8,7 +8,7 @@ use crate::raw_http::Response;
 const KEY: &str = "/v1/kv/b/k?timeout=20s";
 const IF_ABSENT: (&str, &str) = ("If-None-Match", "*");
 
-async fn linearizable_cluster() -> Cluster {
+pub(crate) async fn linearizable_cluster() -> Cluster {
     let cluster = three_nodes().await;
     let created = cluster.set(0, "b", &json!({"mode": "linearizable"})).await;
     assert_eq!(created.status, 201, "{}", created.json());

@@ -24,6 +24,7 @@ mod openapi;
 mod overload;
 mod raw_http;
 #[cfg(feature = "client")]
+mod transactions;
 mod watch;
 #[cfg(feature = "client")]
 mod workers;

@@ -115,11 +115,14 @@ fn openapi_ids_are_unique_and_references_resolve() {
 }
 
 /// Operations that may fail on a healthy cluster, with their expected error codes.
-const REFUSED: [(&str, &str); 14] = [
+const REFUSED: [(&str, &str); 17] = [
     // The example bucket has no change feed.
     ("getChanges", "bad_parameter"),
     ("getChangesHead", "bad_parameter"),
     // The example bucket keeps siblings.
+    ("listCachedKeys", "bad_parameter"),
+    ("listCachedKeysHead", "bad_parameter"),
+    ("transaction", "precondition_needs_cas"),
     ("patchObject", "precondition_needs_cas"),
     ("patchObjectByKeyB64", "precondition_needs_cas"),
     ("skipMembers", "layout_refused"),

@@ -38,6 +38,7 @@ mod status;
 mod token;
 mod tombstones;
 mod top;
+mod transaction;
 mod watch;
 mod workers;
 
@@ -80,6 +81,7 @@ use staleness::STALENESS;
 use token::{TOKEN, TokenArgs};
 use tombstones::TOMBSTONES;
 use top::{TOP, TopArgs};
+use transaction::{TRANSACTION, TransactionArgs};
 use watch::{WATCH, WatchArgs};
 use workers::{WORKERS, WorkersArgs};
 
@@ -131,6 +133,9 @@ enum Command {
     /// Add to a counter, and print the sum.
     #[command(after_help = INCR)]
     Incr(IncrArgs),
+    /// Change several keys of a linearizable bucket at once.
+    #[command(after_help = TRANSACTION)]
+    Transaction(TransactionArgs),
     /// Run a command while holding a lock.
     #[command(after_help = LOCK)]
     Lock(LockArgs),
@@ -251,6 +256,7 @@ impl Cli {
             Command::Delete(args) => Box::pin(objects::delete(args)).await,
             Command::Patch(args) => Box::pin(patch::patch(args)).await,
             Command::Incr(args) => Box::pin(atomic::incr(args)).await,
+            Command::Transaction(args) => Box::pin(transaction::transaction(args)).await,
             Command::Lock(args) => Box::pin(lock::lock(args)).await,
             Command::Siblings(args) => Box::pin(siblings::siblings(args)).await,
             Command::Resolve(args) => Box::pin(siblings::resolve(args)).await,

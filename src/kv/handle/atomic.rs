@@ -14,7 +14,8 @@ use crate::pacing::Backoff;
 use crate::quorum::Level;
 
 /// Delay before an update that lost to another writer tries again.
-const CONFLICT_BACKOFF: Backoff = Backoff { base: Duration::from_millis(1), cap: Duration::from_millis(100) };
+pub(super) const CONFLICT_BACKOFF: Backoff =
+    Backoff { base: Duration::from_millis(1), cap: Duration::from_millis(100) };
 
 impl BucketHandle {
     /// Stores a value and returns its version, or fails with [`HandleError::ConditionFailed`] if the key has a value.

@@ -7,6 +7,7 @@ mod failures;
 mod lock;
 mod mergeable;
 mod options;
+mod transaction;
 mod watch;
 
 use std::fmt;
@@ -23,6 +24,7 @@ pub use error::{BoxError, HandleError};
 use failures::LoadFailures;
 pub use lock::LockGuard;
 use options::{DefaultsCache, Overrides};
+pub use transaction::Transaction;
 
 use super::cache::{DEFAULT_MAX_WAIT, LoadError, Waiting, get_or_load_with, is_outage};
 use super::near_cache::{NearCache, is_single_replica};

@@ -70,16 +70,20 @@ impl MockKv {
     }
 
     fn operation(&self, state: &State, request: &WriteRequest) -> Result<Operation, Error> {
-        request.to_operation(&BucketRules {
+        request.to_operation(&self.bucket_rules(state, &request.id.bucket))
+    }
+
+    pub(super) fn bucket_rules(&self, state: &State, bucket: &Bucket) -> BucketRules {
+        BucketRules {
             max_value: self.rules.max_value as u64,
-            ttl: state.buckets.ttl(&request.id.bucket),
+            ttl: state.buckets.ttl(bucket),
             blind_writes: if self.rules.reject_blind { BlindWrites::Reject } else { BlindWrites::Overwrite },
             ..BucketRules::BUILT_IN
-        })
+        }
     }
 }
 
-fn execute(register: &mut Register, operation: &Operation, now: Wall) -> Applied {
+pub(super) fn execute(register: &mut Register, operation: &Operation, now: Wall) -> Applied {
     let moment =
         Moment { now, gc_epoch: 0, version_floor: 0, idempotency_window: MergeRules::default().idempotency_window };
     register.execute_all([(operation, 0)], moment).swap_remove(0)

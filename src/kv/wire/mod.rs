@@ -24,6 +24,8 @@ pub mod cache;
 #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the server streams"))]
 pub(crate) mod changes;
 pub mod date;
+#[cfg(any(feature = "http", feature = "client"))]
+pub(crate) mod transaction;
 
 /// `Quorate-Context`: the versions a response returned, or that a write supersedes.
 pub const CONTEXT: &str = "quorate-context";
@@ -424,12 +426,14 @@ pub(crate) struct ProblemBody {
     #[serde(flatten)]
     document: ProblemDocument,
     reason: Option<String>,
+    condition: Option<usize>,
 }
 
 #[cfg(any(test, feature = "client"))]
 impl ProblemBody {
     pub(crate) fn error(self) -> Error {
-        self.reason.as_deref().and_then(ErrorReason::parse).into_iter().fold(self.document.error(), Error::with_reason)
+        let error = self.document.error().with_failed_condition(self.condition);
+        self.reason.as_deref().and_then(ErrorReason::parse).into_iter().fold(error, Error::with_reason)
     }
 }
 

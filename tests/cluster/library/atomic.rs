@@ -44,6 +44,9 @@ async fn contract(open: impl Fn(&str) -> Result<BucketHandle, HandleError>) {
         counters_are_exact(&open(name)).await;
     }
     locks_exclude(&open("exact")).await;
+    transactions_are_isolated(&open("exact")).await;
+    let refused = open("cache").transaction(|tx| async move { tx.put("k", "v") }).await.unwrap_err();
+    assert_eq!(reason(refused), Some(ErrorReason::NotLinearizable));
     assert_eq!(reason(open("cache").lock("k", LONG_TTL).await.unwrap_err()), Some(ErrorReason::NotLinearizable));
     assert_eq!(reason(open("plain").increment("k", 1).await.unwrap_err()), Some(ErrorReason::NotLinearizable));
     assert_eq!(reason(open("plain").put_if_absent("k", "v").await.unwrap_err()), Some(ErrorReason::NotLinearizable));
@@ -77,6 +80,25 @@ async fn counters_are_exact(bucket: &BucketHandle) {
     let mut left: Vec<_> = sales.into_iter().filter_map(Result::unwrap).collect();
     left.sort_unstable();
     assert_eq!(left, [0, 1, 2, 3, 4, 5, 6, 7]);
+}
+
+async fn transactions_are_isolated(bucket: &BucketHandle) {
+    let shelves = bucket.json::<u32>();
+    shelves.put("full", &5).await.unwrap();
+    let take = |shelves: BucketHandle<quorate::Json<u32>>| async move {
+        let moved = shelves.transaction(|tx| async move {
+            tx.put("empty", &(tx.get("empty").await?.unwrap_or(0) + 1))?;
+            let left = tx.get("full").await?.ok_or("sold out")? - 1;
+            if left == 0 { tx.delete("full") } else { tx.put("full", &left) }?;
+            Ok::<_, quorate::kv::BoxError>(tx.get("empty").await?)
+        });
+        moved.await.map_err(|error| error.to_string())
+    };
+    let takers = (0..6).map(|_| tokio::spawn(take(shelves.clone())));
+    let mut results: Vec<_> = join_all(takers).await.into_iter().map(Result::unwrap).collect();
+    results.sort();
+    assert_eq!(results, Vec::from_iter((1..=5).map(|count| Ok(Some(count))).chain([Err("sold out".to_owned())])));
+    assert_eq!((shelves.get("full").await.unwrap(), shelves.get("empty").await.unwrap()), (None, Some(5)));
 }
 
 async fn locks_exclude(bucket: &BucketHandle) {

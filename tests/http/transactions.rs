@@ -1,0 +1,65 @@
+//! Transactions over HTTP, on three real nodes.
+
+use serde_json::{Value, json};
+
+use crate::buckets::Cluster;
+use crate::linearizable::linearizable_cluster;
+use crate::raw_http::Response;
+
+async fn send(cluster: &Cluster, node: usize, headers: &[(&str, &str)], body: &Value) -> Response {
+    cluster.send(node, "POST", "/v1/buckets/b/transaction?timeout=20s", headers, body.to_string().as_bytes()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_operations_apply_or_none_and_a_retry_returns_the_first_result() {
+    let cluster = linearizable_cluster().await;
+    let ops = json!([
+        {"op": "put", "key": "name", "value": "Ada", "ttl": "1h"},
+        {"op": "increment", "key": "count", "amount": 2},
+        {"op": "get", "key": "name"},
+        {"op": "delete", "key_b64": "_w"},
+    ]);
+    let (sign_up, key) =
+        (json!({"conditions": [{"key": "name", "exists": false}], "ops": ops}), [("Idempotency-Key", "one")]);
+    let first = send(&cluster, 0, &key, &sign_up).await.json();
+    let values: Vec<_> = (0..4).map(|index| first["results"][index]["value"].as_str()).collect();
+    assert_eq!((values, &first["replayed"]), (vec![None, Some("2"), Some("Ada"), None], &json!(false)), "{first}");
+    let stored = cluster.send(1, "GET", "/v1/kv/b/name?timeout=20s", &[], b"").await;
+    assert_eq!(stored.header("quorate-version"), first["results"][0]["etag"].as_str());
+    assert_eq!(send(&cluster, 2, &key, &sign_up).await.json(), json!({"results": first["results"], "replayed": true}));
+    assert_eq!(send(&cluster, 1, &key, &json!({"ops": ops})).await.problem(), "idempotency_key_reused");
+
+    let conditions = json!([{"key": "name", "etag": stored.header("etag")}, {"key": "other", "exists": true}]);
+    let refused = send(&cluster, 1, &[], &json!({"conditions": conditions, "ops": ops})).await;
+    assert_eq!((refused.status, &refused.json()["condition"]), (412, &json!(1)));
+    assert!(refused.json()["detail"].as_str().unwrap().contains("b/other"));
+    let text = json!({"ops": [{"op": "increment", "key": "count"}, {"op": "increment", "key": "name"}]});
+    assert_eq!(send(&cluster, 0, &[], &text).await.json()["reason"], "not_an_integer");
+    assert_eq!(&cluster.send(2, "GET", "/v1/kv/b/count?timeout=20s", &[], b"").await.body[..], b"2");
+
+    let listed = cluster.send(0, "GET", "/v1/buckets/b/keys?timeout=20s", &[], b"").await.json();
+    assert_eq!(listed["keys"].as_array().unwrap().len(), 2, "{listed}");
+    assert_eq!(cluster.send(0, "GET", "/v1/buckets/b~/keys", &[], b"").await.problem(), "bad_bucket");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalid_transaction_names_its_cause() {
+    let cluster = linearizable_cluster().await;
+    let large: Vec<_> =
+        (0..5).map(|key| json!({"op": "put", "key": key.to_string(), "value": "x".repeat(1 << 20)})).collect();
+    for (body, status, cause) in [
+        (json!({"ops": [{"op": "get"}]}), 400, "ops[0]: set either key"),
+        (json!({"ops": [{"op": "delete", "key": "k", "ttl": 5}]}), 400, "ttl does not apply"),
+        (json!({"ops": [{"op": "swap", "key": "k"}]}), 400, "swap"),
+        (json!({"operations": []}), 400, "operations"),
+        (json!({"conditions": [{"key": "k"}]}), 400, "conditions[0]: set either etag or exists"),
+        (json!({"ops": vec![json!({"op": "get", "key": "k"}); 1025]}), 413, "at most 1024"),
+        (json!({"ops": large}), 413, "at most 4 MiB"),
+    ] {
+        let refused = send(&cluster, 0, &[], &body).await;
+        let detail = refused.json()["detail"].to_string();
+        assert!(refused.status == status && detail.contains(cause), "{cause}: {} {detail}", refused.status);
+    }
+    let ordinary = cluster.send(0, "POST", "/v1/buckets/other/transaction", &[], b"{}").await;
+    assert!(ordinary.json()["detail"].as_str().unwrap().contains("mode=linearizable"));
+}
