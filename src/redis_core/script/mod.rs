@@ -1,9 +1,11 @@
-//! Lua scripts on one key.
+//! Lua scripts.
 //!
 //! Each script runs in a new Lua state, so that it cannot affect another. `sandbox.lua` builds its environment,
 //! `meter` limits its work and memory, and `pattern` replaces Lua's pattern matching, which cannot be interrupted.
 
+mod bytecode;
 mod convert;
+mod libraries;
 mod lua_error;
 mod meter;
 mod pattern;
@@ -13,7 +15,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaString, StdLib, Table, Value};
 
 use self::lua_error::{MAX_MESSAGE_BYTES, message_of};
@@ -39,11 +40,15 @@ pub(crate) fn sha1_hex(source: &[u8]) -> String {
 
 /// Compiles a script without running it, for `SCRIPT LOAD`.
 pub(crate) fn check_script(source: &[u8]) -> Result<(), Reply> {
-    let lua = meter::new_state(StdLib::NONE).map_err(|error| Reply::Error(format!("ERR {}", message_of(&error))))?;
-    compile(&lua, source).map(drop)
+    compile(source).map(drop)
 }
 
-fn compile(lua: &Lua, source: &[u8]) -> Result<Function, Reply> {
+fn compile(source: &[u8]) -> Result<Bytes, Reply> {
+    let failure = |error| Reply::Error(format!("ERR Error compiling script (new function): {}", message_of(&error)));
+    bytecode::compile(CHUNK_NAME, source, || check_size(source), failure)
+}
+
+fn check_size(source: &[u8]) -> Result<(), Reply> {
     if source.len() > MAX_SOURCE_BYTES {
         return Err(Reply::Error(format!("ERR the script is longer than {} KiB", MAX_SOURCE_BYTES >> 10)));
     }
@@ -55,8 +60,7 @@ fn compile(lua: &Lua, source: &[u8]) -> Result<Function, Reply> {
             "ERR a script can have at most {MAX_BRANCHES} branches, counted as {counted}"
         )));
     }
-    let compiled = lua.load(source).set_name(CHUNK_NAME).set_mode(ChunkMode::Text).into_function();
-    compiled.map_err(|error| Reply::Error(format!("ERR Error compiling script (new function): {}", message_of(&error))))
+    Ok(())
 }
 
 /// Runs an `EVAL` or `EVAL_RO`. A script that fails keeps its earlier writes, unless it exceeded a limit.
@@ -80,7 +84,6 @@ pub(super) fn run(slot: &mut Slot<'_>, command: &Command, args: &[Bytes]) -> Out
 
 struct Script<'a> {
     source: &'a [u8],
-    /// No key, or one that may be repeated.
     keys: &'a [Bytes],
     arguments: &'a [Bytes],
     access: Access,
@@ -89,8 +92,8 @@ struct Script<'a> {
 impl Script<'_> {
     fn run(&self, slot: &mut Slot<'_>, meter: &Rc<Meter>) -> mlua::Result<Reply> {
         let lua = meter::new_state(StdLib::TABLE | StdLib::STRING | StdLib::MATH)?;
-        let main = match compile(&lua, self.source) {
-            Ok(main) => main,
+        let main = match compile(self.source) {
+            Ok(main) => bytecode::load(&lua, &main)?,
             Err(reply) => return Ok(reply),
         };
         let (max_output, failed_line) = (slot.max_output(), Rc::new(Cell::new(None)));
@@ -104,7 +107,8 @@ impl Script<'_> {
                 convert::load(lua, &reply, meter)
             };
             host.raw_set("call", scope.create_function_mut(call)?)?;
-            let launch: Function = lua.load(include_str!("sandbox.lua")).set_name("=sandbox").call(&host)?;
+            let sandbox = bytecode::compile("=sandbox", include_bytes!("sandbox.lua"), || Ok(()), |error| error)?;
+            let launch: Function = bytecode::load(&lua, &sandbox)?.call(&host)?;
             meter.start(&lua)?;
             let [keys, arguments] = [self.keys, self.arguments].map(|items| Reply::bulks(items.iter().cloned()));
             launch.call((main, convert::load(&lua, &keys, meter)?, convert::load(&lua, &arguments, meter)?))
@@ -137,7 +141,6 @@ impl Script<'_> {
             _ if command.access > self.access => {
                 return Err(CommandError::Invalid("Write commands are not allowed from read-only scripts."));
             }
-            _ if command.keys(args)?.any(|key| Some(key) != self.keys.first()) => return Err(CommandError::ScriptKeys),
             _ => command.execute(slot, args)?,
         };
         slot.check_output(reply.approximate_len())?;
@@ -167,6 +170,9 @@ fn host_functions(
         metered.spend(STEPS_PER_CALL + text.as_bytes().len()).map(|()| sha1_hex(&text.as_bytes()))
     };
     host.raw_set("sha1", lua.create_function(sha1)?)?;
+    let metered = Rc::clone(meter);
+    let library = move |lua: &Lua, name: LuaString| libraries::create(lua, &name.as_bytes(), &metered);
+    host.raw_set("library", lua.create_function(library)?)?;
     let generator = Rc::new(Cell::new(Rand48::new(slot.random.next() as u32)));
     let seeded = Rc::clone(&generator);
     let seed = move |_: &Lua, seed: f64| {

@@ -271,6 +271,8 @@ function redis.log() end
 
 setmetatable(G, {
   __index = function(_, name)
+    local library = type(name) == "string" and host.library(name)
+    if library then return rawget(rawset(G, name, library), name) end
     error("Script attempted to access nonexistent global variable '" .. raw_tostring(name) .. "'", 2)
   end,
   __newindex = function() error("Attempt to modify a readonly table", 2) end,
