@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::across_keys;
 use super::failure::Failure;
 use super::held_replies::{HeldReplies, Repeatable};
+use super::pipeline::only_key;
 use super::server::Server;
 use super::session::{Call, Session};
-use super::transaction::WatchedKey;
+use super::watched::{WatchedKey, WatchedKeys};
 use crate::atomic::{Action, Change, Entry, Operation, Rejection, Version};
 use crate::env::compute::compute;
 use crate::kv::admin::{BucketAdmin, Precondition};
@@ -18,7 +20,7 @@ use crate::kv::keyspace::KeyspaceKind;
 use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
 use crate::listener::limits::RequestLimits;
 use crate::quorum::Level;
-use crate::redis_core::{Program, Protocol, Reply, Scope, split_replies, to_redis_type};
+use crate::redis_core::{Program, Protocol, Reply, Scope, needs_other_keys, split_replies, to_redis_type};
 use crate::types::{Bucket, Key, ObjectId};
 
 /// Time limit for creating or purging a bucket, and for one page of keys.
@@ -40,7 +42,7 @@ pub(super) struct Database<'a> {
     pub(super) protocol: Protocol,
     pub(super) held: Arc<HeldReplies<'a>>,
     levels: Levels,
-    watched: Option<Arc<WatchedKey>>,
+    pub(super) watched: Option<Arc<WatchedKeys>>,
 }
 
 /// A key's value at one moment. Only an exact read has the version.
@@ -113,6 +115,15 @@ impl<'a> Session<'a> {
 }
 
 impl Database<'_> {
+    pub(super) fn has_transactions(&self) -> bool {
+        self.server.node.has_transactions(self.bucket)
+    }
+
+    /// Returns the time to live of a new key. A cache applies its own, which `TTL` does not report.
+    pub(super) fn default_ttl(&self) -> Option<Duration> {
+        self.server.node.bucket_admin().filter(|_| !self.kind.is_cache())?.bucket_values(self.bucket).ttl
+    }
+
     pub(super) fn id(&self, key: &Bytes) -> Result<ObjectId, Failure> {
         Ok(ObjectId::new(self.bucket.clone(), Key::new(key.clone())?))
     }
@@ -128,16 +139,32 @@ impl Database<'_> {
         Err(Failure::NotAtomic(call.command.name, self.bucket.clone()))
     }
 
-    /// Runs a script that names no key.
+    /// Runs a script that declares no key. It needs a database only if it uses one.
     pub(super) async fn run_without_key(session: &Session<'_>, call: Call) -> Result<Reply, Failure> {
         let Server { env, limits, .. } = session.server;
-        let program = Program::single(call.args, session.protocol, env.entropy.u64());
+        let program = Program::single(call.args.clone(), session.protocol, env.entropy.u64());
         let program = &program;
         let run = |_| async move {
             let output = compute(true, || program.read(None, Version::default(), env.clock.wall())).await;
             output.map_err(|_| Failure::invalid("a script without a key cannot write"))
         };
-        session.held.run(Repeatable::Always, limits.get().timeout, run).await.map(Reply::Encoded)
+        let output = session.held.run(Repeatable::Always, limits.get().timeout, run).await?;
+        if !needs_other_keys(&output) {
+            return Ok(Reply::Encoded(output));
+        }
+        session.database().await?.run(call).await
+    }
+
+    /// Runs a command on any number of keys.
+    pub(super) async fn run(&self, call: Call) -> Result<Reply, Failure> {
+        if call.only_key().is_some() {
+            return self.run_one(call).await;
+        }
+        self.check_supports(&call)?;
+        match call.command.scope {
+            Scope::Keys { .. } => Box::pin(self.run_on_keys(call)).await,
+            _ => Box::pin(self.run_atomically(vec![call], None)).await?.pop().ok_or(Failure::SYNTAX),
+        }
     }
 
     /// Runs a command that names one key.
@@ -153,33 +180,51 @@ impl Database<'_> {
         if !self.kind.is_atomic() {
             return self.write_plain(&key, call).await;
         }
-        self.run_atomically(&key, vec![call], None).await?.pop().ok_or(Failure::SYNTAX)
+        self.run_atomically(vec![call], None).await?.pop().ok_or(Failure::SYNTAX)
     }
 
-    /// Runs commands on `key` as one step, and returns a reply for each.
+    /// Runs commands as one step, and returns a reply for each. Those on one key need no transaction.
     pub(super) async fn run_atomically(
         &self,
-        key: &Bytes,
         calls: Vec<Call>,
-        watched: Option<&WatchedKey>,
+        watched: Option<&WatchedKeys>,
     ) -> Result<Vec<Reply>, Failure> {
+        let is_all_watched = |key: &&Bytes| watched.is_none_or(|watched| watched.iter().all(|(own, _)| own == *key));
+        let lone_watch = || watched?.iter().next().map(|(key, _)| key).filter(|_| calls.is_empty());
+        let key = only_key(&calls).or_else(lone_watch).filter(is_all_watched).cloned();
         let mut program = self.program(calls);
-        if program.is_read_only() {
-            return self.evaluate(key, &program, true, watched).await;
-        }
-        program.watched = watched.map(WatchedKey::version);
-        match self.write(key, &program).await {
-            Err(Failure::WatchedKeyChanged) if watched.is_some_and(WatchedKey::was_deleted) => {
-                self.write(key, &Program { watched: Some(Version::default()), ..program }).await
-            }
-            result => result,
-        }
+        let Some(key) = &key else { return Box::pin(across_keys::run(self, &program, watched)).await };
+        let own = watched.and_then(|watched| watched.get(key));
+        program.watched = own.map(|own| own.version).filter(|_| !program.is_read_only());
+        let output = match program.is_read_only() {
+            true => self.evaluate(key, &program, true, own).await,
+            false => match self.write(key, &program).await {
+                Err(Failure::WatchedKeyChanged) if own.is_some_and(WatchedKey::was_deleted) => {
+                    self.write(key, &Program { watched: Some(Version::default()), ..program.clone() }).await
+                }
+                result => result,
+            },
+        };
+        self.replies(output?, &program, watched).await
     }
 
     /// Runs commands that cannot write on one state of `key`, which is decoded once.
     pub(super) async fn read_together(&self, key: &Bytes, calls: Vec<Call>) -> Result<Vec<Reply>, Failure> {
-        let exact = calls.iter().any(needs_exact_read);
-        self.evaluate(key, &self.program(calls), exact, None).await
+        let (exact, program) = (calls.iter().any(needs_exact_read), self.program(calls));
+        self.replies(self.evaluate(key, &program, exact, None).await?, &program, None).await
+    }
+
+    /// Splits the output of a run on one key. If a script needed another, it runs again as a transaction.
+    async fn replies(
+        &self,
+        output: Bytes,
+        program: &Program,
+        watched: Option<&WatchedKeys>,
+    ) -> Result<Vec<Reply>, Failure> {
+        if needs_other_keys(&output) {
+            return Box::pin(across_keys::run(self, program, watched)).await;
+        }
+        Ok(split_replies(output).map(Reply::Encoded).collect())
     }
 
     fn program(&self, calls: Vec<Call>) -> Program {
@@ -187,20 +232,15 @@ impl Database<'_> {
         Program { commands, protocol: self.protocol, watched: None, seed, room: None }
     }
 
-    async fn write(&self, key: &Bytes, program: &Program) -> Result<Vec<Reply>, Failure> {
-        let node = &self.server.node;
-        // A cache applies its own time to live, which `TTL` does not report.
-        let admin = node.bucket_admin().filter(|_| !self.kind.is_cache());
-        let (default_ttl, max_value) =
-            (admin.and_then(|admin| admin.bucket_values(self.bucket).ttl), self.limits.max_value as u64);
+    async fn write(&self, key: &Bytes, program: &Program) -> Result<Bytes, Failure> {
+        let (node, default_ttl, max_value) = (&self.server.node, self.default_ttl(), self.limits.max_value as u64);
         let run = |room: usize| async move {
             let action = Action::Redis(Program { room: Some(room as u64), ..program.clone() });
             let operation = Operation { max_value, default_ttl, ..Operation::new(action) };
             let applied = node.apply(self.id(key)?, operation, self.limits.timeout).await.map_err(Failure::of_write)?;
             applied.output.map_err(|rejection| self.failure_of(rejection))
         };
-        let output = self.held.run(Repeatable::WithoutRoom, self.limits.timeout, run).await?;
-        Ok(split_replies(output).map(Reply::Encoded).collect())
+        self.held.run(Repeatable::WithoutRoom, self.limits.timeout, run).await
     }
 
     async fn evaluate(
@@ -209,18 +249,17 @@ impl Database<'_> {
         program: &Program,
         exact: bool,
         watched: Option<&WatchedKey>,
-    ) -> Result<Vec<Reply>, Failure> {
+    ) -> Result<Bytes, Failure> {
         let run = |_| async move {
             let snapshot = self.read(key, exact).await?;
-            if watched.is_some_and(|watched| watched.has_changed_in(&snapshot)) {
+            if watched.is_some_and(|watched| watched.has_changed_to(snapshot.version)) {
                 return Err(Failure::WatchedKeyChanged);
             }
             let (entry, now) = (snapshot.entry.as_ref(), self.server.env.clock.wall());
             let output = compute(program.is_heavy(entry), || program.read(entry, snapshot.version, now)).await;
             output.map_err(|rejection| self.failure_of(rejection))
         };
-        let output = self.held.run(Repeatable::Always, self.limits.timeout, run).await?;
-        Ok(split_replies(output).map(Reply::Encoded).collect())
+        self.held.run(Repeatable::Always, self.limits.timeout, run).await
     }
 
     pub(super) fn failure_of(&self, rejection: Rejection) -> Failure {
@@ -234,7 +273,7 @@ impl Database<'_> {
     /// Reads a key without proposing. In a cache, only an `exact` read has the version and the key's own expiry; any
     /// other can be answered by this node. A watched key is always read exactly, since the local copy can be older.
     pub(super) async fn read(&self, key: &Bytes, exact: bool) -> Result<Snapshot, Failure> {
-        let watched = self.watched.as_deref().filter(|watched| watched.key == key);
+        let watched = self.watched.as_deref().filter(|watched| watched.get(key).is_some());
         let (id, exact) = (&self.id(key)?, exact || watched.is_some());
         // The reservation only delays large values while memory is short. `HeldReplies` counts the reply, and a
         // connection that holds some must not wait for its own memory.
@@ -244,7 +283,7 @@ impl Database<'_> {
         let loaded = self.server.responses.load(0, self.limits.timeout, |time| self.fetch(id, exact, time), size).await;
         let (snapshot, _reservation) = loaded.map_err(Failure::of_read)?;
         if let Some(watched) = watched {
-            watched.record_read(&snapshot);
+            watched.record_read(key, snapshot.version);
         }
         Ok(snapshot)
     }

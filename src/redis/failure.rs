@@ -25,6 +25,12 @@ pub(super) enum Failure {
     /// A command that the node refused for a lasting reason.
     #[error("ERR {0}")]
     Refused(String),
+    /// Commands that changed nothing because they cannot run as one transaction. They may still run in parts.
+    #[error("ERR {0}")]
+    NoTransaction(String),
+    /// A transaction for whose commit there is no space. Deletes can still run one by one.
+    #[error("ERR {0}")]
+    DiskFull(String),
     #[error("ERR Protocol error: {0}")]
     Protocol(ProtocolError),
     #[error(transparent)]
@@ -83,7 +89,7 @@ pub(super) enum Failure {
     )]
     ForeignData(usize, Bucket),
     /// Becomes the null reply of `EXEC`.
-    #[error("ERR the watched key has changed")]
+    #[error("ERR a watched key has changed")]
     WatchedKeyChanged,
 }
 

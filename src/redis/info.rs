@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::failure::Failure;
 use super::session::{Session, keyword};
 use crate::kv::keyspace::KeyspaceKind;
-use crate::redis_core::{Access, Command, Reply, Scope, all_commands, find, glob_matches};
+use crate::redis_core::{Access, Command, KeyPositions, Reply, Scope, all_commands, find, glob_matches};
 use crate::types::Wall;
 
 /// The version whose commands and replies Quorate follows. Clients choose features by it.
@@ -90,10 +90,13 @@ fn describe(command: &Command) -> Reply {
         Access::Read => Some("readonly"),
         Access::Write | Access::Manage => Some("write"),
     };
-    let flags = flag.into_iter().chain((command.scope == Scope::Script).then_some("movablekeys"));
+    let flags = flag.into_iter().chain(
+        matches!(command.scope, Scope::Script | Scope::Across(KeyPositions::Counted(_))).then_some("movablekeys"),
+    );
     let (first, last, step) = match command.scope {
-        Scope::Key => (1, 1, 1),
-        Scope::Keys { step } => (1, -1, step),
+        Scope::Key | Scope::Across(KeyPositions::Counted(1)) => (1, 1, 1),
+        Scope::Across(KeyPositions::FirstTwo) => (1, 2, 1),
+        Scope::Keys { step } | Scope::Across(KeyPositions::Every(step)) => (1, -1, step),
         _ => (0, 0, 0),
     };
     let mut fields = vec![Reply::bulk(command.name), Reply::Integer(command.arity.into())];

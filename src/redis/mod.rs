@@ -5,6 +5,7 @@
 //! other files hold the commands that concern several keys, the connection or the node.
 
 mod access;
+mod across_keys;
 mod connection;
 mod database;
 mod decoder;
@@ -26,6 +27,7 @@ mod scripts;
 mod server;
 mod session;
 mod transaction;
+mod watched;
 
 pub use options::RedisOptions;
 pub(crate) use port::Port;

@@ -1,4 +1,4 @@
-//! Commands that name several keys. Each key is a separate operation.
+//! `MGET`, `MSET`, `DEL` and `EXISTS`. They also work without a transaction, in parts.
 
 use std::collections::BTreeSet;
 
@@ -7,20 +7,49 @@ use futures_util::future::{join_all, try_join_all};
 
 use super::database::Database;
 use super::failure::Failure;
-use super::pipeline::MAX_IN_FLIGHT;
+use super::pipeline::{MAX_IN_FLIGHT, Parts};
 use super::session::Call;
 use crate::redis_core::{Reply, ValueType};
 
 impl Database<'_> {
-    pub(super) async fn run_on_each_key(&self, call: &Call) -> Result<Reply, Failure> {
-        self.check_supports(call)?;
-        let args = &call.args[1..];
+    pub(super) async fn run_on_keys(&self, call: Call) -> Result<Reply, Failure> {
+        let (args, is_refused) = (&call.args[1..], self.server.refuse_cross_key && call.is_write());
+        let mut is_too_large = false;
+        if self.has_transactions() {
+            match self.run_atomically(vec![call.clone()], None).await {
+                Err(Failure::NoTransaction(_)) if !is_refused => is_too_large = true,
+                Err(Failure::DiskFull(_)) if call.command.name != "mset" => {}
+                result => return result?.pop().ok_or(Failure::SYNTAX),
+            }
+        }
         match call.command.name {
             "mget" => self.mget(args).await,
+            "mset" if is_refused => {
+                Err(Failure::invalid("this MSET would not be atomic, and node.redis.refuse_cross_key is set"))
+            }
             "mset" => self.mset(args).await,
+            "del" | "unlink" if is_too_large => {
+                let deletes = args.iter().map(|key| Call::new(vec!["del".into(), key.clone()]));
+                let replies = self.write_in_parts(&deletes.collect::<Result<Vec<_>, _>>()?).await?;
+                Ok(Reply::count(replies.iter().filter(|reply| is_one(reply)).count()))
+            }
             "del" | "unlink" => self.delete_all(args).await.map(Reply::count),
             _ => self.count_existing(args).await,
         }
+    }
+
+    /// Runs writes of one key each in order, and stops at the first failure.
+    async fn write_in_parts(&self, calls: &[Call]) -> Result<Vec<Reply>, Failure> {
+        let (mut parts, mut replies) = (Parts::new(self), Vec::with_capacity(calls.len()));
+        while replies.len() < calls.len() {
+            for result in parts.run_next(&calls[replies.len()..]).await {
+                replies.push(result.map_err(|failure| match replies.len() {
+                    0 => failure,
+                    done => failure.after_changes(format_args!("the first {done} keys were written")),
+                })?);
+            }
+        }
+        Ok(replies)
     }
 
     /// Returns the type of each key that has a value.
@@ -51,23 +80,13 @@ impl Database<'_> {
         Ok(Reply::count(count))
     }
 
-    /// Writes the keys in order, and stops at the first failure.
     async fn mset(&self, pairs: &[Bytes]) -> Result<Reply, Failure> {
-        if self.server.refuse_cross_key {
-            return Err(Failure::invalid("MSET of several keys is not atomic, and node.redis.refuse_cross_key is set"));
-        }
         let (pairs, _) = pairs.as_chunks();
         if pairs.iter().any(|[_, value]| value.len() > self.limits.max_value) {
             return Err(Failure::ValueTooLarge(self.limits.max_value));
         }
-        for (written, [key, value]) in pairs.iter().enumerate() {
-            match self.run_one(Call::new(vec!["set".into(), key.clone(), value.clone()])?).await {
-                Ok(_) => {}
-                Err(failure) if written == 0 => return Err(failure),
-                Err(failure) => return Err(failure.after_changes(format_args!("the first {written} keys were set"))),
-            }
-        }
-        Ok(Reply::OK)
+        let sets = pairs.iter().map(|[key, value]| Call::new(vec!["set".into(), key.clone(), value.clone()]));
+        self.write_in_parts(&sets.collect::<Result<Vec<_>, _>>()?).await.map(|_| Reply::OK)
     }
 
     /// Deletes keys, and returns how many had a value.
@@ -91,7 +110,10 @@ impl Database<'_> {
     }
 
     async fn delete(&self, key: &Bytes) -> Result<bool, Failure> {
-        let reply = self.run_one(Call::new(vec!["del".into(), key.clone()])?).await?;
-        Ok(reply == Reply::flag(true) || reply == Reply::Encoded(":1\r\n".into()))
+        Ok(is_one(&self.run_one(Call::new(vec!["del".into(), key.clone()])?).await?))
     }
+}
+
+fn is_one(reply: &Reply) -> bool {
+    *reply == Reply::flag(true) || *reply == Reply::Encoded(":1\r\n".into())
 }

@@ -14,8 +14,10 @@ pub struct RedisOptions {
     pub listen: Option<String>,
     /// Databases whose bucket is not `redisN`, each as `N=BUCKET` (`node.redis.databases`).
     pub databases: Vec<String>,
-    /// Whether to refuse `MSET` and transactions that span keys, which are not atomic (`node.redis.refuse_cross_key`).
+    /// Whether to refuse a write across keys that would not be atomic (`node.redis.refuse_cross_key`).
     pub refuse_cross_key: bool,
+    /// Whether a pipeline's commands on different keys may take effect in any order (`node.redis.unordered_pipelines`).
+    pub unordered_pipelines: bool,
 }
 
 /// Error for an entry of [`RedisOptions::databases`].

@@ -1,8 +1,8 @@
 //! Consecutive commands that each name one key.
 //!
-//! Replies keep the order of the commands, and so do the commands on one key. Different keys are in flight together, so
-//! that their writes share flushes. Adjacent reads of a key share one read and one decoding, and adjacent
-//! writes share one proposal.
+//! In a bucket with atomic operations, they take effect in order. As many as possible form one part, which is a transaction
+//! and so shares its flushes. Otherwise only the commands on one key keep their order, and different keys are in flight
+//! together.
 
 use std::collections::BTreeMap;
 
@@ -21,26 +21,19 @@ pub(super) const MAX_IN_FLIGHT: usize = 64;
 type Results = Vec<Result<Reply, Failure>>;
 
 #[derive(Default)]
-pub(super) struct Pipeline {
-    /// The commands on each key, and their positions among all commands.
-    by_key: BTreeMap<Bytes, (Vec<usize>, Vec<Call>)>,
-    len: usize,
-}
+pub(super) struct Pipeline(Vec<Call>);
 
 impl Pipeline {
     pub(super) const fn is_empty(&self) -> bool {
-        self.len == 0
+        self.0.is_empty()
     }
 
     pub(super) const fn is_full(&self) -> bool {
-        self.len >= MAX_IN_FLIGHT
+        self.0.len() >= MAX_IN_FLIGHT
     }
 
     pub(super) fn push(&mut self, call: Call) {
-        let (positions, calls) = self.by_key.entry(call.only_key().cloned().unwrap_or_default()).or_default();
-        positions.push(self.len);
-        calls.push(call);
-        self.len += 1;
+        self.0.push(call);
     }
 
     /// Runs the commands and queues their replies, which empties the pipeline.
@@ -48,61 +41,109 @@ impl Pipeline {
         if self.is_empty() {
             return;
         }
-        let Self { by_key, len } = std::mem::take(self);
-        let mut results: Vec<_> = match &session.database().await {
-            Ok(database) => {
-                let keys = by_key.into_iter().map(|(key, (positions, calls))| async move {
-                    positions.into_iter().zip(database.run_in_order(&key, &calls).await)
-                });
-                join_all(keys).await.into_iter().flatten().collect()
+        let calls = std::mem::take(&mut self.0);
+        let results = match &session.database().await {
+            Ok(database) if database.kind.is_atomic() && !session.server.unordered_pipelines => {
+                run_in_order(database, &calls).await
             }
-            Err(failure) => (0..len).map(|position| (position, Err(failure.clone()))).collect(),
+            Ok(database) => run_by_key(database, calls).await,
+            Err(failure) => vec![Err(failure.clone()); calls.len()],
         };
-        results.sort_unstable_by_key(|(position, _)| *position);
         session.held.clear();
-        for (_, result) in results {
+        for result in results {
             output.push(&session.server.reply(result), session.protocol);
         }
     }
 }
 
-impl Database<'_> {
-    async fn run_in_order(&self, key: &Bytes, calls: &[Call]) -> Results {
-        let is_shareable = |call: &Call| {
-            call.command.scope != Scope::Script
-                && (self.kind.is_atomic() || (!call.is_write() && self.check_supports(call).is_ok()))
-        };
-        let can_share = |first: &Call, second: &Call| {
-            is_shareable(first) && is_shareable(second) && first.is_write() == second.is_write()
-        };
-        let groups: Vec<_> = calls.chunk_by(can_share).collect();
-        let mut results = Vec::with_capacity(calls.len());
-        for group in groups {
-            match self.run_together(key, group).await {
-                Some(shared) => results.extend(shared),
-                None => {
-                    for call in group {
-                        results.push(self.run_one(call.clone()).await);
-                    }
-                }
-            }
-        }
-        results
+async fn run_in_order(database: &Database<'_>, calls: &[Call]) -> Results {
+    let (mut parts, mut results) = (Parts::new(database), Vec::with_capacity(calls.len()));
+    while results.len() < calls.len() {
+        results.extend(parts.run_next(&calls[results.len()..]).await);
+    }
+    results
+}
+
+async fn run_by_key(database: &Database<'_>, calls: Vec<Call>) -> Results {
+    let mut by_key = BTreeMap::<Bytes, (Vec<usize>, Vec<Call>)>::new();
+    for (position, call) in calls.into_iter().enumerate() {
+        let (positions, calls) = by_key.entry(call.only_key().cloned().unwrap_or_default()).or_default();
+        positions.push(position);
+        calls.push(call);
+    }
+    let keys = by_key
+        .into_values()
+        .map(|(positions, calls)| async move { positions.into_iter().zip(run_in_order(database, &calls).await) });
+    let mut results: Vec<_> = join_all(keys).await.into_iter().flatten().collect();
+    results.sort_unstable_by_key(|(position, _)| *position);
+    results.into_iter().map(|(_, result)| result).collect()
+}
+
+/// Divides commands into consecutive parts, each of which runs as one step.
+pub(super) struct Parts<'a, 'b> {
+    database: &'a Database<'b>,
+    /// Halved whenever a part exceeds a limit.
+    max_commands: usize,
+}
+
+impl<'a, 'b> Parts<'a, 'b> {
+    pub(super) const MAX_COMMANDS: usize = 512;
+
+    pub(super) const fn new(database: &'a Database<'b>) -> Self {
+        Self { database, max_commands: Self::MAX_COMMANDS }
     }
 
-    /// Returns `None` if the commands changed nothing and must run one by one, because only some may exceed a limit.
-    async fn run_together(&self, key: &Bytes, calls: &[Call]) -> Option<Results> {
-        let replies = match calls {
-            [_] => return None,
-            [first, ..] if !first.is_write() => self.read_together(key, calls.to_vec()).await,
-            _ if calls.iter().map(Call::size).sum::<usize>() > self.limits.max_value => return None,
-            _ => self.run_atomically(key, calls.to_vec(), None).await,
+    /// Runs at least the first of `calls`, and returns a result for each that ran.
+    pub(super) async fn run_next(&mut self, calls: &[Call]) -> Results {
+        let mut part = &calls[..self.len_of_part(calls)];
+        while part.len() > 1 {
+            match self.run_together(part).await {
+                Some(results) => return results,
+                None => self.max_commands = part.len() / 2,
+            }
+            part = &part[..self.max_commands];
+        }
+        vec![self.database.run(calls[0].clone()).await]
+    }
+
+    fn len_of_part(&self, calls: &[Call]) -> usize {
+        let (database, first) = (self.database, &calls[0]);
+        // Each script has its own limits.
+        let is_shareable = |call: &Call| {
+            call.command.scope != Scope::Script
+                && (database.kind.is_atomic() || (!call.is_write() && database.check_supports(call).is_ok()))
+        };
+        let calls = &calls[..calls.iter().take(self.max_commands).take_while(|call| is_shareable(call)).count()];
+        let has_same_key = |call: &&Call| call.only_key().is_some() && call.only_key() == first.only_key();
+        let on_one_key = calls.iter().take_while(has_same_key).count();
+        // A cache's copies ignore locks, so a client could see a transaction's later write first.
+        if on_one_key < calls.len() && !database.kind.is_cache() && database.has_transactions() {
+            return calls.len();
+        }
+        calls[..on_one_key].iter().take_while(|call| call.is_write() == first.is_write()).count()
+    }
+
+    /// Returns `None` if the commands changed nothing and must be divided, because only some may exceed a limit.
+    async fn run_together(&self, calls: &[Call]) -> Option<Results> {
+        let database = self.database;
+        let replies = match only_key(calls) {
+            Some(key) if !calls.iter().any(Call::is_write) => database.read_together(key, calls.to_vec()).await,
+            Some(_) if calls.iter().map(Call::size).sum::<usize>() > database.limits.max_value => return None,
+            _ => database.run_atomically(calls.to_vec(), None).await,
         };
         match replies {
             Ok(replies) if replies.iter().all(Reply::is_error) => None,
             Ok(replies) => Some(replies.into_iter().map(Ok).collect()),
-            Err(Failure::ValueTooLarge(_) | Failure::ReplyTooLarge) => None,
+            Err(
+                Failure::ValueTooLarge(_) | Failure::ReplyTooLarge | Failure::NoTransaction(_) | Failure::DiskFull(_),
+            ) => None,
             Err(failure) => Some(vec![Err(failure); calls.len()]),
         }
     }
+}
+
+/// Returns the key, if the commands name one and no other.
+pub(super) fn only_key(calls: &[Call]) -> Option<&Bytes> {
+    let mut keys = calls.iter().flat_map(Call::keys);
+    keys.next().filter(|first| keys.all(|key| key == *first))
 }

@@ -1,4 +1,4 @@
-//! The node's script cache. A script travels to its key's proposer as source, so only this node needs it.
+//! The node's script cache. A script on one key travels to that key's proposer as source, so only this node needs it.
 
 use bytes::Bytes;
 use quick_cache::Weighter;

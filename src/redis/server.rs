@@ -44,6 +44,7 @@ pub(crate) struct Server {
     /// The bucket of each database.
     pub(super) buckets: Vec<Bucket>,
     pub(super) refuse_cross_key: bool,
+    pub(super) unordered_pipelines: bool,
     pub(super) scripts: ScriptCache,
     pub(super) cursors: Cursors,
     pub(super) health: HealthChecks,
@@ -68,6 +69,7 @@ impl Server {
             access: AccessControl::new(view, Arc::clone(&security), Arc::clone(&metrics), Arc::clone(&env.clock)),
             buckets: options.buckets().expect("the node checks its options before it starts"),
             refuse_cross_key: options.refuse_cross_key,
+            unordered_pipelines: options.unordered_pipelines,
             scripts: ScriptCache::default(),
             cursors: Cursors::default(),
             health: HealthChecks::default(),

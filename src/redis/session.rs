@@ -93,7 +93,7 @@ impl<'a> Session<'a> {
 
     /// Answers `GET` from this node's cache without allocating. `may_read` remembers that the right was checked.
     pub(super) fn get_locally(&self, key: &[u8], may_read: &mut bool) -> Option<Reply> {
-        let is_watched = self.transaction.watched_in(self.selected).is_some_and(|watched| watched.key == key);
+        let is_watched = self.transaction.watched_in(self.selected).is_some_and(|watched| watched.get(key).is_some());
         if self.transaction.is_open() || is_watched {
             return None;
         }
@@ -159,9 +159,9 @@ impl<'a> Session<'a> {
     async fn admit(&self, args: Vec<Bytes>) -> Result<Call, Failure> {
         let call = Call::new(args)?;
         self.authorize(&call)?;
-        // As in Redis, a wrong number of keys fails only when the script runs. One with several keys must not run in part.
+        // As in Redis, a wrong number of keys fails only when the script runs.
         let keys = match call.command.keys(&call.args) {
-            Err(error) if error == CommandError::ScriptKeys || !self.transaction.is_open() => return Err(error.into()),
+            Err(error) if !self.transaction.is_open() => return Err(error.into()),
             keys => keys.into_iter().flatten(),
         };
         keys.cloned().try_for_each(|key| Key::new(key).map(drop))?;
@@ -174,8 +174,8 @@ impl<'a> Session<'a> {
         let args = &call.args[1..];
         match (call.command.scope, call.command.name) {
             _ if call.only_key().is_some() => self.database().await?.run_one(call).await,
-            (Scope::Script, _) => Database::run_without_key(self, call).await,
-            (Scope::Keys { .. }, _) => self.database().await?.run_on_each_key(&call).await,
+            (Scope::Script, _) if call.keys().next().is_none() => Database::run_without_key(self, call).await,
+            (Scope::Script | Scope::Keys { .. } | Scope::Across(_), _) => self.database().await?.run(call).await,
             (_, "dbsize") => self.database().await?.dbsize().await,
             (_, "keys") => self.database().await?.keys(&args[0]).await,
             (_, "scan") => self.database().await?.scan(args).await,

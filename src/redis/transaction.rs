@@ -1,24 +1,28 @@
 //! `MULTI`, `EXEC` and `WATCH`.
 //!
-//! The commands of a transaction on one key run as one program. Any other transaction runs in order without isolation,
-//! and cannot be combined with `WATCH`.
+//! The commands that use keys run as one program. If the bucket or a limit rules that out, they run in order in parts,
+//! which cannot be combined with `WATCH`.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 
-use super::database::Snapshot;
+use super::database::Database;
 use super::decoder::Limits;
 use super::failure::Failure;
+use super::pipeline::{MAX_IN_FLIGHT, Parts};
 use super::session::{Call, Session};
-use crate::atomic::Version;
+use super::watched::{WatchedKey, WatchedKeys};
 use crate::redis_core::{Reply, Scope};
+use crate::transaction::MAX_KEYS;
 
 /// Maximum number of queued commands. Their arguments together have the limits of one command.
 const MAX_QUEUED: usize = 10_000;
 /// Maximum number of scripts in a transaction. Each has its own limit on work, and they run without interruption.
 const MAX_QUEUED_SCRIPTS: usize = 16;
+const ONE_DATABASE: &str = "the watched keys and the transaction must be in one database";
 
 #[derive(Default)]
 pub(super) struct Transaction {
@@ -39,40 +43,9 @@ struct Queue {
 enum Watch {
     #[default]
     None,
-    Key(Arc<WatchedKey>),
+    Keys(Arc<WatchedKeys>),
     /// `WATCH` failed. A client that pipelines has not seen that, so its transaction must not run.
     Failed,
-}
-
-/// The key of a `WATCH`, and its version at that time.
-pub(super) struct WatchedKey {
-    database: usize,
-    pub(super) key: Bytes,
-    version: Version,
-    existed: bool,
-    was_read_at_other_version: AtomicBool,
-}
-
-impl WatchedKey {
-    /// Makes `EXEC` fail if the client has read another version. In a cache, the watched version can be current again
-    /// by then: the change may have been undone, or a lagging owner may have answered the read.
-    pub(super) fn record_read(&self, snapshot: &Snapshot) {
-        self.was_read_at_other_version.fetch_or(self.has_changed_in(snapshot), Ordering::Relaxed);
-    }
-
-    pub(super) const fn version(&self) -> Version {
-        self.version
-    }
-
-    /// Returns whether the key had only a tombstone. GC or a purge can remove that, which resets the version but is no
-    /// change.
-    pub(super) fn was_deleted(&self) -> bool {
-        !self.existed && self.version != Version::default()
-    }
-
-    pub(super) fn has_changed_in(&self, snapshot: &Snapshot) -> bool {
-        snapshot.version != self.version && !(self.was_deleted() && snapshot.version == Version::default())
-    }
 }
 
 impl Transaction {
@@ -80,9 +53,9 @@ impl Transaction {
         self.queue.is_some()
     }
 
-    pub(super) fn watched_in(&self, database: usize) -> Option<&Arc<WatchedKey>> {
+    pub(super) fn watched_in(&self, database: usize) -> Option<&Arc<WatchedKeys>> {
         match &self.watch {
-            Watch::Key(watched) if watched.database == database => Some(watched),
+            Watch::Keys(watched) if watched.database == database => Some(watched),
             _ => None,
         }
     }
@@ -152,29 +125,26 @@ impl Session<'_> {
         if self.transaction.is_open() {
             return Err(Failure::invalid("WATCH inside MULTI is not allowed"));
         }
-        let (keys, earlier) = (&call.args[1..], std::mem::replace(&mut self.transaction.watch, Watch::Failed));
-        let key = keys[0].clone();
-        let is_cross_key = Failure::invalid("WATCH of several keys is unsupported: transactions are atomic on one key");
-        self.transaction.watch = match earlier {
-            _ if keys.iter().any(|other| *other != key) => return Err(is_cross_key),
-            Watch::Key(ref watched) if watched.database == self.selected && watched.key == key => earlier,
-            Watch::Key(_) => return Err(is_cross_key),
+        let earlier = match std::mem::replace(&mut self.transaction.watch, Watch::Failed) {
             // A change since the failed `WATCH` would go unnoticed.
-            Watch::Failed => Watch::Failed,
-            Watch::None => {
-                let database = self.database().await?;
-                database.check_supports(call)?;
-                let Snapshot { entry, version } = database.read(&key, true).await?;
-                let (existed, was_read_at_other_version) = (entry.is_some(), AtomicBool::new(false));
-                Watch::Key(Arc::new(WatchedKey {
-                    database: self.selected,
-                    key,
-                    version,
-                    existed,
-                    was_read_at_other_version,
-                }))
-            }
+            Watch::Failed => return Ok(Reply::OK),
+            Watch::Keys(keys) if keys.database != self.selected => return Err(Failure::invalid(ONE_DATABASE)),
+            Watch::Keys(keys) => Some(keys),
+            Watch::None => None,
         };
+        let is_new = |key: &&Bytes| earlier.as_ref().is_none_or(|earlier| earlier.get(key).is_none());
+        let keys = Vec::from_iter(call.args[1..].iter().filter(is_new).collect::<BTreeSet<_>>());
+        if keys.len() + earlier.as_ref().map_or(0, |earlier| earlier.iter().len()) > MAX_KEYS {
+            return Err(Failure::Refused(format!("a connection can watch at most {MAX_KEYS} keys")));
+        }
+        let (database, mut new) = (&self.database().await?, Vec::with_capacity(keys.len()));
+        database.check_supports(call)?;
+        for keys in keys.chunks(MAX_IN_FLIGHT) {
+            let watch =
+                |key: Bytes| async move { database.read(&key, true).await.map(|read| (key, WatchedKey::of(&read))) };
+            new.extend(try_join_all(keys.iter().map(|key| (*key).clone()).map(watch).collect::<Vec<_>>()).await?);
+        }
+        self.transaction.watch = Watch::Keys(Arc::new(WatchedKeys::new(self.selected, earlier.as_deref(), new)));
         Ok(Reply::OK)
     }
 
@@ -186,53 +156,51 @@ impl Session<'_> {
         }
         // The token's rights may have changed since the commands were queued.
         calls.iter().try_for_each(|call| self.authorize(call))?;
-        let first_key = calls.iter().flat_map(Call::keys).next().cloned();
-        let stays_on = |key: Option<&Bytes>| {
-            calls.iter().all(|call| call.command.scope != Scope::Keyspace && call.keys().all(|own| Some(own) == key))
+        let uses_all_keys = calls.iter().any(|call| call.command.scope == Scope::Keyspace);
+        let watched = match watch {
+            Watch::Failed => return Err(Failure::Aborted("WATCH had failed")),
+            Watch::Keys(keys) if keys.database != self.selected => return Err(Failure::Aborted(ONE_DATABASE)),
+            Watch::Keys(_) if uses_all_keys => {
+                return Err(Failure::Aborted("a command on all keys cannot follow WATCH"));
+            }
+            Watch::Keys(keys) if keys.has_read_other_version() => return Ok(Reply::NullArray),
+            Watch::Keys(keys) => Some(keys),
+            Watch::None => None,
         };
-        match (watch, first_key) {
-            (Watch::Failed, _) => Err(Failure::Aborted("WATCH had failed")),
-            (Watch::Key(watched), _) if watched.database == self.selected && stays_on(Some(&watched.key)) => {
-                if watched.was_read_at_other_version.load(Ordering::Relaxed) {
-                    return Ok(Reply::NullArray);
-                }
-                self.exec_on_key(&watched.key, calls, Some(&watched)).await
-            }
-            (Watch::Key(_), _) => Err(Failure::Aborted("WATCH is unsupported across keys; use only the watched key")),
-            (Watch::None, None) if stays_on(None) => self.exec_in_order(calls).await,
-            (Watch::None, key) => {
-                let database = self.database().await?;
-                calls.iter().try_for_each(|call| database.check_supports(call))?;
-                match key.filter(|key| database.kind.is_atomic() && stays_on(Some(key))) {
-                    Some(key) => self.exec_on_key(&key, calls, None).await,
-                    None if self.server.refuse_cross_key => {
-                        Err(Failure::Aborted("it would not be atomic, and node.redis.refuse_cross_key is set"))
-                    }
-                    None => self.exec_in_order(calls).await,
-                }
-            }
+        let needs_database =
+            uses_all_keys || watched.is_some() || calls.iter().any(|call| call.keys().next().is_some());
+        let database = match needs_database {
+            true => Some(self.database().await?),
+            // A script may use keys that it does not declare.
+            false => self.existing_database(self.selected).ok().flatten().filter(|own| own.kind.is_atomic()),
+        };
+        if let Some(database) = &database {
+            calls.iter().try_for_each(|call| database.check_supports(call))?;
         }
-    }
-
-    /// Runs the commands that name the key atomically, and then those that name none.
-    async fn exec_on_key(
-        &mut self,
-        key: &Bytes,
-        calls: Vec<Call>,
-        watched: Option<&WatchedKey>,
-    ) -> Result<Reply, Failure> {
+        let is_atomic = database.as_ref().is_some_and(|database| database.kind.is_atomic()) && !uses_all_keys;
+        if needs_database && !is_atomic && self.server.refuse_cross_key {
+            return Err(Failure::Aborted("it would not be atomic, and node.redis.refuse_cross_key is set"));
+        }
         let mut steps = Vec::with_capacity(calls.len());
         for call in calls {
             steps.push(self.prepare(call).await);
         }
-        let on_key = steps.iter().filter_map(Step::call).filter(|call| call.only_key().is_some()).cloned().collect();
-        let mut atomic = match self.database().await?.run_atomically(key, on_key, watched).await {
+        let on_keys: Vec<_> = steps.iter().filter_map(Step::on_keys).cloned().collect();
+        let Some(database) = database.filter(|_| is_atomic && (watched.is_some() || !on_keys.is_empty())) else {
+            return self.exec_in_order(None, steps).await;
+        };
+        let mut atomic = match database.run_atomically(on_keys, watched.as_deref()).await {
             Err(Failure::WatchedKeyChanged) => return Ok(Reply::NullArray),
+            Err(Failure::NoTransaction(_) | Failure::DiskFull(_))
+                if watched.is_none() && !self.server.refuse_cross_key =>
+            {
+                return self.exec_in_order(Some(&database), steps).await;
+            }
             result => result?.into_iter(),
         };
         let mut replies = Vec::with_capacity(steps.len());
         for step in steps {
-            replies.push(match step.call().and_then(Call::only_key).and_then(|_| atomic.next()) {
+            replies.push(match step.on_keys().and_then(|_| atomic.next()) {
                 Some(reply) => reply,
                 None => self.server.reply(self.finish(step).await),
             });
@@ -240,22 +208,39 @@ impl Session<'_> {
         Ok(Reply::Array(replies))
     }
 
-    /// Runs the commands one by one. As in Redis, an error does not stop the others, but a failure of the cluster does.
-    async fn exec_in_order(&mut self, calls: Vec<Call>) -> Result<Reply, Failure> {
-        let (mut replies, mut has_written) = (Vec::with_capacity(calls.len()), false);
-        for (ran, call) in calls.into_iter().enumerate() {
-            let (is_write, step) = (call.is_write(), self.prepare(call).await);
-            match self.finish(step).await {
-                Err(failure @ (Failure::Unknown(_) | Failure::TryAgain(_) | Failure::ReplyTooLarge)) => {
-                    return Err(if has_written {
-                        failure.after_changes(format_args!("the first {ran} commands ran"))
-                    } else {
-                        failure
-                    });
+    /// Runs the commands in parts. As in Redis, an error does not stop the others, but a failure of the cluster does.
+    async fn exec_in_order(&mut self, database: Option<&Database<'_>>, steps: Vec<Step>) -> Result<Reply, Failure> {
+        let (mut replies, mut has_written) = (Vec::with_capacity(steps.len()), false);
+        let (mut parts, mut steps) = (database.map(Parts::new), VecDeque::from(steps));
+        while let Some(first) = steps.front() {
+            let calls: Vec<_> = steps.iter().map_while(Step::on_keys).take(Parts::MAX_COMMANDS).cloned().collect();
+            let writes = matches!(first, Step::Run(call) if call.is_write());
+            let (results, writes) = match parts.as_mut().filter(|_| !calls.is_empty()) {
+                Some(parts) => {
+                    let results = parts.run_next(&calls).await;
+                    steps.drain(..results.len());
+                    let writes = calls[..results.len()].iter().any(Call::is_write);
+                    (results, writes)
                 }
-                result => replies.push(self.server.reply(result)),
+                None => {
+                    let Some(step) = steps.pop_front() else { break };
+                    (vec![self.finish(step).await], writes)
+                }
+            };
+            for result in results {
+                match result {
+                    Err(failure @ (Failure::Unknown(_) | Failure::TryAgain(_) | Failure::ReplyTooLarge))
+                        if has_written =>
+                    {
+                        return Err(failure.after_changes(format_args!("the first {} commands ran", replies.len())));
+                    }
+                    Err(failure @ (Failure::Unknown(_) | Failure::TryAgain(_) | Failure::ReplyTooLarge)) => {
+                        return Err(failure);
+                    }
+                    result => replies.push(self.server.reply(result)),
+                }
             }
-            has_written |= is_write;
+            has_written |= writes;
         }
         Ok(Reply::Array(replies))
     }
@@ -292,7 +277,11 @@ enum Step {
 }
 
 impl Step {
-    const fn call(&self) -> Option<&Call> {
-        if let Self::Run(call) = self { Some(call) } else { None }
+    /// Returns the command if it can be part of a program.
+    fn on_keys(&self) -> Option<&Call> {
+        match self {
+            Self::Run(call) if !matches!(call.command.scope, Scope::Connection | Scope::Keyspace) => Some(call),
+            _ => None,
+        }
     }
 }

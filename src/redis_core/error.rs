@@ -42,8 +42,11 @@ pub(crate) enum CommandError {
     Malformed(ValueType),
     #[error("ERR string exceeds maximum allowed size (the bucket's max_value)")]
     StringTooLong,
-    #[error("ERR a script can use only one key, which it must be given in KEYS")]
-    ScriptKeys,
+    /// A program that runs on one key has used another, and must run again as a transaction.
+    #[error("ERR the request uses another key, so nothing was changed")]
+    OtherKey,
+    #[error("ERR at least 1 input key is needed for '{0}' command")]
+    NoInputKey(&'static str),
     #[error("ERR the reply would exceed {} MiB, so nothing was changed; request less", MAX_OUTPUT_BYTES >> 20)]
     ReplyTooLarge,
     #[error("ERR the request exceeded its limit of {MAX_STEPS} steps, so nothing was changed")]
@@ -68,7 +71,10 @@ impl CommandError {
 
     /// Returns whether the error cancels the whole program, including its earlier commands.
     pub(super) const fn aborts_program(&self) -> bool {
-        matches!(self, Self::ReplyTooLarge | Self::TooManySteps | Self::ScriptMemory | Self::ScriptTime)
+        matches!(
+            self,
+            Self::OtherKey | Self::ReplyTooLarge | Self::TooManySteps | Self::ScriptMemory | Self::ScriptTime
+        )
     }
 }
 

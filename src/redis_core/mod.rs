@@ -1,13 +1,13 @@
-//! Redis commands as pure functions of one key's value and expiry.
+//! Redis commands as pure functions of their keys' values and expiry.
 //!
 //! [`lookup`] finds a request's [`Command`] in the table. The listener runs the commands that concern a connection or
-//! many keys, and wraps the others in a [`Program`], which runs atomically at the key's proposer.
+//! all keys, and wraps the others in a [`Program`]. That runs at its key's proposer, or across keys as a transaction.
 //!
 //! Imports go in one direction, down this list:
 //!
 //! 1. `program` runs a sequence of commands, and `script` runs Lua.
 //! 2. `commands` has the table and the implementations.
-//! 3. `slot` is the key's working copy.
+//! 3. `slot` has the keys' working copies.
 //! 4. The other files define errors, replies, limits and values. `stored` defines how values are stored.
 
 // Without the listener, a node only runs the programs that its peers forward.
@@ -31,11 +31,13 @@ mod stored;
 mod tests;
 
 pub use commands::reference_tables;
-pub(crate) use commands::{Access, Command, Merging, Scope, all_commands, find, lookup, sum_reply, to_redis_type};
+pub(crate) use commands::{
+    Access, Command, KeyPositions, Merging, Scope, all_commands, find, lookup, sum_reply, to_redis_type,
+};
 pub(crate) use error::CommandError;
 pub(crate) use glob::glob_matches;
 pub(crate) use number::parse_integer;
-pub(crate) use program::{Program, needed_room};
+pub(crate) use program::{Program, exceeded_limit, needed_room, needs_other_keys};
 pub(crate) use reply::{Protocol, Reply, split_replies};
 #[cfg(feature = "redis")]
 pub(crate) use script::{check_script, sha1_hex};

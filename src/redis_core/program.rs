@@ -1,4 +1,4 @@
-//! A sequence of commands that runs atomically on one key.
+//! A sequence of commands that runs atomically.
 
 use std::time::Duration;
 
@@ -7,24 +7,24 @@ use bytes::Bytes;
 use super::commands::{Access, Command, Scope, find, lookup};
 use super::error::{CommandError, Outcome};
 use super::reply::{Protocol, Reply};
-use super::slot::Slot;
+use super::slot::{Keys, Slot, Source};
 use crate::types::Wall;
 use crate::types::entry::{Change, Entry, Rejection};
 use crate::types::version::Version;
 
-/// Commands on one key: a single command, or the commands between `MULTI` and `EXEC`.
+/// A single command, or the commands between `MULTI` and `EXEC`.
 ///
 /// The output has one encoded reply for each command. As in Redis, a command that fails does not undo the others. A
 /// program changes nothing if
 ///
 /// - the key's version is not the watched one ([`Rejection::ConditionFailed`]),
 /// - the final value has grown beyond `max_value` ([`Rejection::ValueTooLarge`]),
+/// - it runs on one key and uses another, for which see [`needs_other_keys`],
 /// - its output exceeds `room`, for which see [`needed_room`], or
 /// - it exceeds a limit on work, memory or output, which every reply then reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Program {
-    /// Each command's name and arguments. A script is an `EVAL` or `EVAL_RO` with its source. The caller must ensure
-    /// that all commands name the same key.
+    /// Each command's name and arguments. A script is an `EVAL` or `EVAL_RO` with its source.
     pub(crate) commands: Vec<Vec<Bytes>>,
     pub(crate) protocol: Protocol,
     /// The version that a read returned at `WATCH`, whether or not the key had a value.
@@ -43,6 +43,23 @@ const NO_ROOM: &str = "?";
 /// Returns the room that a program needs, if its output says that it had too little.
 pub(crate) fn needed_room(output: &[u8]) -> Option<usize> {
     std::str::from_utf8(output.strip_prefix(NO_ROOM.as_bytes())?).ok()?.parse().ok()
+}
+
+/// The output of a program on one key that has used another.
+const OTHER_KEYS: &[u8] = b"?keys";
+
+/// Returns whether a program must run again with [`Program::run_across`].
+pub(crate) fn needs_other_keys(output: &[u8]) -> bool {
+    output == OTHER_KEYS
+}
+
+/// Returns the limit that a program's commands exceed together, if its output reports one.
+pub(crate) fn exceeded_limit(output: &[u8]) -> Option<CommandError> {
+    let first_error = output.strip_prefix(b"-")?;
+    let mut limits = [CommandError::ReplyTooLarge, CommandError::TooManySteps].into_iter();
+    let limit = limits.find(|limit| first_error.starts_with(limit.to_string().as_bytes()))?;
+    // A script can return the same text, so a program that reports it in every reply never changes a key.
+    output.chunks(limit.to_string().len() + 3).all(|reply| output.starts_with(reply)).then_some(limit)
 }
 
 impl Program {
@@ -74,7 +91,7 @@ impl Program {
         self.run(current, version, now, u64::MAX, None).map(|(_, output)| output)
     }
 
-    /// Computes the change and the output. `current` is the key's unexpired value.
+    /// Computes the change and the output. `current` is the unexpired value of the first key that a command declares.
     pub(crate) fn run(
         &self,
         current: Option<&Entry>,
@@ -86,19 +103,44 @@ impl Program {
         if self.watched.is_some_and(|watched| watched != version) {
             return Err(Rejection::ConditionFailed);
         }
-        let mut slot = Slot::new(current, now, max_value, default_ttl, self.seed);
+        let key = self.commands.iter().find_map(|args| lookup(args).ok()?.keys(args).ok()?.next());
+        let mut slot = Slot::new(Keys::One(key, current), now, max_value, default_ttl, self.seed);
+        match self.execute(&mut slot) {
+            Ok(output) => Ok((slot.into_change()?, output)),
+            Err(output) => Ok((Change::Keep, output)),
+        }
+    }
+
+    /// Computes the changes and the output on any keys, and ignores `watched`. `read` is called once for each key.
+    pub(crate) fn run_across(
+        &self,
+        read: Source<'_>,
+        now: Wall,
+        max_value: u64,
+        default_ttl: Option<Duration>,
+    ) -> Result<(Vec<(Bytes, Change)>, Bytes), Rejection> {
+        let mut slot = Slot::new(Keys::Any(read), now, max_value, default_ttl, self.seed);
+        match self.execute(&mut slot) {
+            Ok(output) if exceeded_limit(&output).is_none() => Ok((slot.into_changes()?, output)),
+            Ok(output) | Err(output) => Ok((Vec::new(), output)),
+        }
+    }
+
+    /// Returns the output, as an error if the program must change nothing.
+    fn execute(&self, slot: &mut Slot<'_>) -> Result<Bytes, Bytes> {
         let mut output = Vec::new();
         for args in &self.commands {
-            match self.reply_to(args, &mut slot, output.len()) {
+            match self.reply_to(args, slot, output.len()) {
                 Ok(reply) => reply.encode(self.protocol, &mut output),
-                Err(error) if error.aborts_program() => return Ok((Change::Keep, self.fail_all(error))),
+                Err(CommandError::OtherKey) => return Err(OTHER_KEYS.into()),
+                Err(error) if error.aborts_program() => return Err(self.fail_all(error)),
                 Err(error) => Reply::from(error).encode(self.protocol, &mut output),
             }
         }
         if self.room.is_some_and(|room| output.len() as u64 > room) {
-            return Ok((Change::Keep, format!("{NO_ROOM}{}", output.len()).into()));
+            return Err(format!("{NO_ROOM}{}", output.len()).into());
         }
-        Ok((slot.into_change()?, output.into()))
+        Ok(output.into())
     }
 
     fn reply_to(&self, args: &[Bytes], slot: &mut Slot<'_>, output_len: usize) -> Outcome {

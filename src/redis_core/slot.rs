@@ -1,5 +1,7 @@
-//! The state of a key while a program runs.
+//! The state of the keys while a program runs. Commands work on the selected one.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,9 +16,25 @@ use crate::types::entry::{Change, Entry, Rejection};
 /// The longest time to live of any value. `quorate import` would refuse a later expiry.
 const LONGEST_TTL: Duration = Duration::from_secs(3650 * 86_400);
 
+/// Number of steps that selecting another key takes.
+const STEPS_PER_KEY: usize = 20;
+/// Maximum size of the values that a program's output may hold beyond its usual limit.
+const MAX_VALUE_OUTPUT: usize = 64 << 20;
+
+/// Returns a key's value.
+pub(super) type Source<'a> = &'a mut dyn FnMut(&Bytes) -> Option<Entry>;
+
+/// The keys that a program may use.
+pub(super) enum Keys<'a> {
+    /// At most one, with its value.
+    One(Option<&'a Bytes>, Option<&'a Entry>),
+    Any(Source<'a>),
+}
+
 /// A key's working copy. A collection is decoded on first use, and encoded once when the program ends.
-pub(super) struct Slot<'a> {
-    original: Option<&'a Entry>,
+#[derive(Default)]
+struct KeyCopy<'a> {
+    original: Option<Cow<'a, Entry>>,
     /// The key's entry. Its value is outdated while `collection` is present.
     entry: Option<Entry>,
     collection: Option<Collection>,
@@ -24,6 +42,14 @@ pub(super) struct Slot<'a> {
     is_edited: bool,
     /// Whether a command stored a string, which is a change even if the string is the same.
     is_overwritten: bool,
+}
+
+pub(super) struct Slot<'a> {
+    selected: Option<Cow<'a, Bytes>>,
+    copy: KeyCopy<'a>,
+    others: BTreeMap<Bytes, KeyCopy<'a>>,
+    source: Option<Source<'a>>,
+    original_bytes: usize,
     max_value: u64,
     default_ttl: Option<Duration>,
     pub(super) now: Wall,
@@ -32,19 +58,17 @@ pub(super) struct Slot<'a> {
 }
 
 impl<'a> Slot<'a> {
-    pub(super) fn new(
-        original: Option<&'a Entry>,
-        now: Wall,
-        max_value: u64,
-        default_ttl: Option<Duration>,
-        seed: u64,
-    ) -> Self {
+    pub(super) fn new(keys: Keys<'a>, now: Wall, max_value: u64, default_ttl: Option<Duration>, seed: u64) -> Self {
+        let (key, original, source) = match keys {
+            Keys::One(key, entry) => (key, entry, None),
+            Keys::Any(source) => (None, None, Some(source)),
+        };
         Self {
-            original,
-            entry: original.cloned(),
-            collection: None,
-            is_edited: false,
-            is_overwritten: false,
+            selected: key.map(Cow::Borrowed),
+            copy: KeyCopy { original: original.map(Cow::Borrowed), entry: original.cloned(), ..KeyCopy::default() },
+            others: BTreeMap::new(),
+            source,
+            original_bytes: original.map_or(0, |entry| entry.value.len()),
             max_value,
             default_ttl,
             now,
@@ -53,36 +77,76 @@ impl<'a> Slot<'a> {
         }
     }
 
+    /// Makes the other methods work on `key`.
+    pub(super) fn select(&mut self, key: &Bytes) -> Outcome<&mut Self> {
+        self.create_or_remove_collection();
+        if self.selected.as_deref() == Some(key) {
+            return Ok(self);
+        }
+        let source = self.source.as_mut().ok_or(CommandError::OtherKey)?;
+        let copy = self.others.remove(key).unwrap_or_else(|| {
+            let entry = source(key);
+            self.original_bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
+            KeyCopy { original: entry.clone().map(Cow::Owned), entry, ..KeyCopy::default() }
+        });
+        let (key, copy) = (self.selected.replace(Cow::Owned(key.clone())), std::mem::replace(&mut self.copy, copy));
+        self.others.extend(key.map(|key| (key.into_owned(), copy)));
+        self.spend(STEPS_PER_KEY)?;
+        Ok(self)
+    }
+
+    /// Returns the value with its attributes, for another key to take over.
+    pub(super) fn export(&mut self) -> Outcome<Option<Entry>> {
+        let Some(mut entry) = self.copy.entry.clone() else { return Ok(None) };
+        if let Some(collection) = self.copy.collection.as_ref().filter(|_| self.copy.is_edited) {
+            entry.value = collection.encode();
+        }
+        // A collection will have to be decoded again.
+        self.spend(entry.value.len() / if entry.content_type.is_some() { 8 } else { BYTES_PER_STEP })?;
+        Ok(Some(entry))
+    }
+
+    pub(super) fn import(&mut self, entry: Entry) {
+        (self.copy.entry, self.copy.collection, self.copy.is_overwritten) = (Some(entry), None, true);
+    }
+
+    /// Replaces a value of any type, with its attributes and expiry, by a collection.
+    pub(super) fn store<T: Variant>(&mut self, content: T) -> Outcome<()> {
+        self.delete();
+        *self.edit()? = content;
+        Ok(())
+    }
+
     pub(super) const fn exists(&self) -> bool {
-        self.entry.is_some()
+        self.copy.entry.is_some()
     }
 
     pub(super) fn value_type(&self) -> Option<ValueType> {
-        self.entry.as_ref().map(|entry| ValueType::of(entry.content_type.as_deref()))
+        self.copy.entry.as_ref().map(|entry| ValueType::of(entry.content_type.as_deref()))
     }
 
     /// Removes the value, and returns whether there was one.
     pub(super) fn delete(&mut self) -> bool {
-        self.collection = None;
-        self.entry.take().is_some()
+        self.copy.collection = None;
+        self.copy.entry.take().is_some()
     }
 
     pub(super) fn expires_at(&self) -> Option<Wall> {
-        self.entry.as_ref()?.expires_at
+        self.copy.entry.as_ref()?.expires_at
     }
 
     /// Sets or removes the expiry of the value. A time that has passed deletes it, and one too far ahead is capped.
     pub(super) fn set_expiry(&mut self, expires_at: Option<Wall>) {
         if expires_at.is_some_and(|at| at <= self.now) {
             self.delete();
-        } else if let Some(entry) = &mut self.entry {
+        } else if let Some(entry) = &mut self.copy.entry {
             entry.expires_at = expires_at.map(|at| at.min(self.now + LONGEST_TTL));
         }
     }
 
     pub(super) fn string(&self) -> Outcome<Option<Bytes>> {
         match self.value_type() {
-            None | Some(ValueType::String) => Ok(self.entry.as_ref().map(|entry| entry.value.clone())),
+            None | Some(ValueType::String) => Ok(self.copy.entry.as_ref().map(|entry| entry.value.clone())),
             Some(_) => Err(CommandError::WrongType),
         }
     }
@@ -95,8 +159,8 @@ impl<'a> Slot<'a> {
 
     /// Changes a string and keeps its attributes. A new key gets `content_type`.
     pub(super) fn update_string(&mut self, value: Bytes, content_type: Option<&str>) {
-        let entry = self.entry.take().unwrap_or_else(|| self.new_entry(content_type));
-        (self.entry, self.is_overwritten) = (Some(Entry { value, ..entry }), true);
+        let entry = self.copy.entry.take().unwrap_or_else(|| self.new_entry(content_type));
+        (self.copy.entry, self.copy.is_overwritten) = (Some(Entry { value, ..entry }), true);
     }
 
     /// Checks the length of a string that grows, before it is allocated.
@@ -113,13 +177,13 @@ impl<'a> Slot<'a> {
     /// Returns the collection to change. The key exists afterwards if the collection is not empty.
     pub(super) fn edit<T: Variant>(&mut self) -> Outcome<&mut T> {
         self.load::<T>()?;
-        self.is_edited = true;
+        self.copy.is_edited = true;
         self.load()
     }
 
     fn load<T: Variant>(&mut self) -> Outcome<&mut T> {
-        if self.collection.is_none() {
-            self.collection = Some(match &self.entry {
+        if self.copy.collection.is_none() {
+            self.copy.collection = Some(match &self.copy.entry {
                 None => T::default().wrap(),
                 Some(_) if self.value_type() != Some(T::TYPE) => return Err(CommandError::WrongType),
                 Some(entry) => {
@@ -132,7 +196,7 @@ impl<'a> Slot<'a> {
                 }
             });
         }
-        self.collection.as_mut().and_then(T::within).ok_or(CommandError::WrongType)
+        self.copy.collection.as_mut().and_then(T::within).ok_or(CommandError::WrongType)
     }
 
     fn new_entry(&self, content_type: Option<&str>) -> Entry {
@@ -140,15 +204,20 @@ impl<'a> Slot<'a> {
         Entry { content_type: content_type.map(str::to_owned), expires_at, ..Entry::default() }
     }
 
-    /// Creates the key of a new collection or removes that of an empty one, and counts the command's steps.
-    pub(super) fn finish_command(&mut self, is_linear: bool) -> Outcome<()> {
-        let len = self.collection.as_ref().map(Collection::len);
-        match &self.collection {
-            Some(_) if len == Some(0) => drop(self.delete()),
-            Some(new) if !self.exists() => self.entry = Some(self.new_entry(new.value_type().content_type())),
+    /// Creates the key of a new collection, or removes that of an empty one.
+    fn create_or_remove_collection(&mut self) {
+        match &self.copy.collection {
+            Some(empty) if empty.len() == 0 => drop(self.delete()),
+            Some(new) if !self.exists() => self.copy.entry = Some(self.new_entry(new.value_type().content_type())),
             _ => {}
         }
-        let size = len.or(self.entry.as_ref().map(|entry| entry.value.len() / BYTES_PER_STEP));
+    }
+
+    /// Ends a command, and counts its steps.
+    pub(super) fn finish_command(&mut self, is_linear: bool) -> Outcome<()> {
+        let len = self.copy.collection.as_ref().map(Collection::len);
+        self.create_or_remove_collection();
+        let size = len.or(self.copy.entry.as_ref().map(|entry| entry.value.len() / BYTES_PER_STEP));
         self.spend(size.filter(|_| is_linear).unwrap_or(1))
     }
 
@@ -160,33 +229,47 @@ impl<'a> Slot<'a> {
 
     /// Returns the limit on the program's output. It allows any value to be read whole.
     pub(super) fn max_output(&self) -> usize {
-        MAX_OUTPUT_BYTES + self.original.map_or(0, |entry| entry.value.len())
+        MAX_OUTPUT_BYTES + self.original_bytes.min(MAX_VALUE_OUTPUT)
     }
 
     pub(super) fn check_output(&self, len: usize) -> Outcome<()> {
         if len > self.max_output() { Err(CommandError::ReplyTooLarge) } else { Ok(()) }
     }
 
-    /// Returns the program's effect on the key.
+    /// Returns the program's effect on its only key.
     pub(super) fn into_change(self) -> Result<Change, Rejection> {
+        self.copy.into_change(self.now, self.max_value)
+    }
+
+    /// Returns the keys that the program has changed.
+    pub(super) fn into_changes(self) -> Result<Vec<(Bytes, Change)>, Rejection> {
+        let copies = self.others.into_iter().chain(self.selected.map(|key| (key.into_owned(), self.copy)));
+        let changes = copies.map(|(key, copy)| Ok((key, copy.into_change(self.now, self.max_value)?)));
+        changes.filter(|change| !matches!(change, Ok((_, Change::Keep)))).collect()
+    }
+}
+
+impl KeyCopy<'_> {
+    fn into_change(self, now: Wall, max_value: u64) -> Result<Change, Rejection> {
+        let original = self.original.as_deref();
         let Some(mut entry) = self.entry else {
-            return Ok(if self.original.is_some() { Change::Delete } else { Change::Keep });
+            return Ok(if original.is_some() { Change::Delete } else { Change::Keep });
         };
         if let Some(collection) = self.collection.filter(|_| self.is_edited) {
             entry.value = collection.encode();
         }
-        if !self.is_overwritten && self.original == Some(&entry) {
+        if !self.is_overwritten && original == Some(&entry) {
             return Ok(Change::Keep);
         }
         let len = entry.value.len();
-        if len as u64 > self.max_value && self.original.is_none_or(|original| has_grown(original, len)) {
+        if len as u64 > max_value && original.is_none_or(|original| has_grown(original, len)) {
             return Err(Rejection::ValueTooLarge);
         }
         if self.is_overwritten {
             // An argument can be a slice of a large request buffer, which a stored value must not keep alive.
             entry.value = Bytes::copy_from_slice(&entry.value);
         }
-        Ok(Change::Put(Entry { written_at: self.now, ..entry }))
+        Ok(Change::Put(Entry { written_at: now, ..entry }))
     }
 }
 

@@ -321,8 +321,6 @@ mod scripts {
             ("\x1bLuaQ\0\x01\x04\x08\x04\x08\0", "binary chunk"),
             (&" ".repeat(300_000), "longer than 256 KiB"),
             (&format!("return {}1", "a or ".repeat(50_000)), "at most 5000 branches"),
-            ("return redis.call('GET', 'other')", "only one key"),
-            ("return redis.call('MGET', 'k', 'other')", "only one key"),
             ("return redis.call('EVAL', 'return 1', 0)", "not allowed from script"),
             ("return unpack({}, 0, 2147483647)", "too many results"),
             ("local t = {} t[1] = t return t", "nested more than"),
@@ -333,7 +331,6 @@ mod scripts {
             let reply = eval(source);
             assert!(reply.starts_with("-ERR") && reply.contains(cause), "{cause}: {reply}");
         }
-        assert!(Key::new().run("EVAL return 2 k other").contains("only one key"));
     }
 
     #[test]

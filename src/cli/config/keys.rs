@@ -82,6 +82,9 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     ("node.access.allowed_origins", Reload, |s, v| set(&mut s.options_mut().access.allowed_origins, v.list())),
     ("node.redis.databases", Restart, |s, v| set(&mut s.options_mut().redis.databases, v.list())),
     ("node.redis.refuse_cross_key", Restart, |s, v| set(&mut s.options_mut().redis.refuse_cross_key, v.boolean())),
+    ("node.redis.unordered_pipelines", Restart, |s, v| {
+        set(&mut s.options_mut().redis.unordered_pipelines, v.boolean())
+    }),
     ("node.limits.max_value", Reload, |s, v| set(&mut s.config.node.max_value, v.size())),
     ("node.limits.max_siblings", Reload, |s, v| set(&mut s.config.node.max_siblings, v.number())),
     ("node.limits.max_object", Reload, |s, v| set(&mut s.config.node.max_object, v.size())),

@@ -73,3 +73,13 @@ pub(super) fn index_range(start: i64, stop: i64, len: usize) -> Range<usize> {
     let (start, stop) = (from_start(start, len).max(0), from_start(stop, len).min(len as i64 - 1));
     if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
 }
+
+/// Parses an integer above zero, with `message` as the error for anything else.
+pub(super) fn positive(arg: &[u8], message: &'static str) -> Outcome<usize> {
+    Some(non_negative(arg, message)?).filter(|number| *number > 0).ok_or(CommandError::Invalid(message))
+}
+
+/// Parses the number of keys that follow.
+pub(super) fn key_count(arg: &[u8]) -> Outcome<usize> {
+    positive(arg, "numkeys should be greater than 0")
+}

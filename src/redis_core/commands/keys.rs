@@ -1,4 +1,4 @@
-//! Commands for a key of any type. Where a command takes several keys, all are the program's key.
+//! Commands for a key of any type.
 
 use bytes::Bytes;
 
@@ -7,12 +7,12 @@ use crate::redis_core::reply::Reply;
 use crate::redis_core::slot::Slot;
 use crate::redis_core::stored::ValueType;
 
-pub(super) fn del(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
-    Ok(Reply::flag(slot.delete()))
+pub(super) fn del(slot: &mut Slot<'_>, keys: &[Bytes]) -> Outcome {
+    keys.iter().try_fold(0, |count, key| Ok(count + usize::from(slot.select(key)?.delete()))).map(Reply::count)
 }
 
-pub(super) fn exists(slot: &mut Slot<'_>, repeated_keys: &[Bytes]) -> Outcome {
-    Ok(Reply::count(if slot.exists() { repeated_keys.len() + 1 } else { 0 }))
+pub(super) fn exists(slot: &mut Slot<'_>, keys: &[Bytes]) -> Outcome {
+    keys.iter().try_fold(0, |count, key| Ok(count + usize::from(slot.select(key)?.exists()))).map(Reply::count)
 }
 
 pub(super) fn type_of(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {

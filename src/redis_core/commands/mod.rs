@@ -1,5 +1,6 @@
 //! The commands: one file for each type, and the `table` that has one row for each command.
 
+mod algebra;
 mod args;
 mod decimal;
 mod expiry;
@@ -7,6 +8,7 @@ mod hash;
 mod keys;
 mod list;
 mod mergeable;
+mod moves;
 mod reference;
 mod sample;
 mod set;
@@ -17,4 +19,4 @@ mod table;
 pub(crate) use mergeable::{Merging, sum_reply, to_redis_type};
 pub use reference::reference_tables;
 pub(super) use table::script_keys;
-pub(crate) use table::{Access, Command, Scope, all_commands, find, lookup};
+pub(crate) use table::{Access, Command, KeyPositions, Scope, all_commands, find, lookup};

@@ -16,8 +16,9 @@ pub(super) fn get(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
     slot.string().map(Reply::bulk_or_null)
 }
 
-pub(super) fn mget(slot: &mut Slot<'_>, repeated_keys: &[Bytes]) -> Outcome {
-    Ok(Reply::Array(vec![Reply::bulk_or_null(slot.string().ok().flatten()); repeated_keys.len() + 1]))
+pub(super) fn mget(slot: &mut Slot<'_>, keys: &[Bytes]) -> Outcome {
+    let values = keys.iter().map(|key| Ok(Reply::bulk_or_null(slot.select(key)?.string().ok().flatten())));
+    values.collect::<Outcome<_>>().map(Reply::Array)
 }
 
 pub(super) fn strlen(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
@@ -124,9 +125,20 @@ pub(super) fn setnx(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::flag(is_new))
 }
 
-pub(super) fn mset(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    slot.replace(args[args.len() - 1].clone());
+pub(super) fn mset(slot: &mut Slot<'_>, pairs: &[Bytes]) -> Outcome {
+    for [key, value] in pairs.as_chunks().0 {
+        slot.select(key)?.replace(value.clone());
+    }
     Ok(Reply::OK)
+}
+
+pub(super) fn msetnx(slot: &mut Slot<'_>, pairs: &[Bytes]) -> Outcome {
+    for key in pairs.iter().step_by(2) {
+        if slot.select(key)?.exists() {
+            return Ok(Reply::flag(false));
+        }
+    }
+    mset(slot, pairs).map(|_| Reply::flag(true))
 }
 
 pub(super) fn getdel(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {

@@ -5,9 +5,10 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
+use self::KeyPositions::{Counted, Every, FirstTwo};
 use super::args::{Keyword, integer};
 use super::mergeable::Merging::{self, Always, Delete, Edit, Expiry, Increment, Never, Read};
-use super::{expiry, hash, keys, list, mergeable, set, sorted_set, string};
+use super::{algebra, expiry, hash, keys, list, mergeable, moves, set, sorted_set, string};
 use crate::causality::mergeable::DataType::{Counter, Map, Set};
 use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::slot::Slot;
@@ -26,9 +27,11 @@ pub(crate) enum Access {
 pub(crate) enum Scope {
     /// The key in the first argument. It runs in a program.
     Key,
-    /// A key in every `step` arguments. The listener splits it by key; with one key it also runs in a program.
+    /// A key in every `step` arguments. It runs in a program, or the listener splits it by key.
     Keys { step: usize },
-    /// At most one key, after a script and the number of keys. It runs in a program once it has its source.
+    /// Several keys, which only a program can serve.
+    Across(KeyPositions),
+    /// Any keys, of which it declares some after the script and their number. It runs in a program once it has its source.
     Script,
     /// All keys of a database. The listener runs it.
     Keyspace,
@@ -38,7 +41,17 @@ pub(crate) enum Scope {
     Unsupported(&'static str),
 }
 
-/// The implementation of a command. It receives the arguments that follow the key, in a number that fits the arity.
+/// The arguments of a command that are keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum KeyPositions {
+    FirstTwo,
+    Every(usize),
+    /// The keys follow their number, which follows this many other keys.
+    Counted(usize),
+}
+
+/// The implementation of a command. It receives the arguments in a number that fits the arity: for [`Scope::Key`] those
+/// after the key, which is selected, and otherwise those after the name.
 type Handler = fn(&mut Slot<'_>, &[Bytes]) -> Outcome;
 
 /// One row of the table.
@@ -82,24 +95,34 @@ pub(crate) fn lookup(args: &[Bytes]) -> Result<&'static Command, CommandError> {
         _ if args.len() < required || (command.arity > 0 && args.len() > required) => {
             Err(CommandError::Arity(command.name))
         }
-        Scope::Keys { step } if !(args.len() - 1).is_multiple_of(step) => Err(CommandError::Arity(command.name)),
+        Scope::Keys { step } | Scope::Across(Every(step)) if !(args.len() - 1).is_multiple_of(step) => {
+            Err(CommandError::Arity(command.name))
+        }
         _ => Ok(command),
     }
 }
 
 impl Command {
-    /// Returns the keys in a request that [`lookup`] accepted. It fails only for a script, whose keys must be equal.
+    /// Returns the keys in a request that [`lookup`] accepted. It fails only for a script with a wrong number of keys.
     pub(crate) fn keys<'a>(
         &self,
         args: &'a [Bytes],
-    ) -> Result<impl ExactSizeIterator<Item = &'a Bytes> + Clone + use<'a>, CommandError> {
+    ) -> Result<impl Iterator<Item = &'a Bytes> + Clone + use<'a>, CommandError> {
+        let mut leading = &args[..0];
         let (keys, step) = match self.scope {
             Scope::Key => (&args[1..2], 1),
-            Scope::Keys { step } => (&args[1..], step),
+            Scope::Keys { step } | Scope::Across(Every(step)) => (&args[1..], step),
+            Scope::Across(FirstTwo) => (&args[1..3], 1),
+            Scope::Across(Counted(skipped)) => {
+                leading = &args[1..=skipped];
+                // The command reports a wrong number.
+                let count = integer(&args[skipped + 1]).ok().and_then(|count| usize::try_from(count).ok());
+                (count.and_then(|count| args[skipped + 2..].get(..count)).unwrap_or_default(), 1)
+            }
             Scope::Script => (script_keys(args)?, 1),
             Scope::Keyspace | Scope::Connection | Scope::Unsupported(_) => (&args[..0], 1),
         };
-        Ok(keys.iter().step_by(step))
+        Ok(leading.iter().chain(keys.iter().step_by(step)))
     }
 
     /// Returns whether an `lww` bucket, or a cache with a source, can serve the request.
@@ -123,9 +146,12 @@ impl Command {
 
     /// Runs a request that [`lookup`] accepted.
     pub(in crate::redis_core) fn execute(&self, slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-        let reason = "it does not work on a single key";
+        let reason = "it does not work on keys";
         let handler = self.handler.ok_or(CommandError::Unsupported { name: self.name, reason })?;
-        let outcome = handler(slot, &args[2..]);
+        let outcome = match self.scope {
+            Scope::Key => handler(slot.select(&args[1])?, &args[2..]),
+            _ => handler(slot, &args[1..]),
+        };
         slot.finish_command(self.is_linear)?;
         outcome
     }
@@ -160,6 +186,10 @@ impl Command {
         Self { scope: Scope::Keys { step }, ..self }
     }
 
+    const fn across(self, positions: KeyPositions) -> Self {
+        Self { scope: Scope::Across(positions), ..self }
+    }
+
     const fn differs(self, difference: &'static str) -> Self {
         Self { difference, ..self }
     }
@@ -170,8 +200,7 @@ pub(in crate::redis_core) fn script_keys(args: &[Bytes]) -> Outcome<&[Bytes]> {
     let count =
         usize::try_from(integer(&args[2])?).or(Err(CommandError::Invalid("Number of keys can't be negative")))?;
     let too_many = CommandError::Invalid("Number of keys can't be greater than number of args");
-    let keys = args[3..].get(..count).ok_or(too_many)?;
-    if keys.iter().any(|key| *key != keys[0]) { Err(CommandError::ScriptKeys) } else { Ok(keys) }
+    args[3..].get(..count).ok_or(too_many)
 }
 
 const fn read(name: &'static str, arity: i16, handler: Handler) -> Command {
@@ -191,11 +220,11 @@ const fn connection(name: &'static str, arity: i16) -> Command {
 }
 
 const fn script(name: &'static str, access: Access) -> Command {
-    Command::new(name, -3, access, Scope::Script).differs("One key; see [scripts](#scripts)")
+    Command::new(name, -3, access, Scope::Script).differs("See [scripts](#scripts)")
 }
 
-const PER_KEY: &str = "Atomic for each key, not across keys";
-const WATCHED_KEY: &str = "One key, the only one that `EXEC` may use. A cache compares contents, and can miss a change";
+const PER_KEY: &str = "[Not atomic](../guides/redis.md#transactions) beyond 1,024 keys";
+const WATCHED_KEY: &str = "Up to 1,024 keys of one database. A cache compares contents, and can miss a change";
 const DECIMAL_SUM: &str = "Adds in decimal with 17 places, so the last digits can differ";
 const BYTE_ORDER: &str = "Fields are in byte order, not in order of insertion";
 const ONE_PAGE: &str = "Returns all matches at once, with cursor 0";
@@ -228,6 +257,7 @@ const STRINGS: &[Command] = &[
     write("incrbyfloat", 3, string::incrbyfloat).differs(DECIMAL_SUM),
     read("mget", -2, string::mget).merges(Read(Counter)).key_every(1).plain().differs(PER_KEY),
     write("mset", -3, string::mset).key_every(2).plain().differs(PER_KEY),
+    write("msetnx", -3, string::msetnx).across(Every(2)),
     write("psetex", 4, string::psetex).plain(),
     write("set", -3, string::set).plain().differs("Not plain with `NX`, `XX`, `GET` or `KEEPTTL`"),
     write("setex", 4, string::setex).plain(),
@@ -238,12 +268,15 @@ const STRINGS: &[Command] = &[
 ];
 
 const KEYS: &[Command] = &[
+    write("copy", -3, moves::copy).across(FirstTwo).differs("No `DB` option"),
     keyspace("dbsize", 1, Access::Read).differs("Counts by listing the keys"),
     write("del", -2, keys::del).merges(Delete).key_every(1).plain().differs(PER_KEY),
     read("exists", -2, keys::exists).merges(Always).key_every(1).plain().differs(PER_KEY),
     keyspace("flushall", -1, Access::Manage),
     keyspace("flushdb", -1, Access::Manage),
     keyspace("keys", 2, Access::Read).differs("Not a snapshot"),
+    write("rename", 3, moves::rename).across(FirstTwo),
+    write("renamenx", 3, moves::renamenx).across(FirstTwo),
     keyspace("scan", -2, Access::Read),
     read("touch", -2, keys::exists).merges(Always).key_every(1).plain().differs("The same as `EXISTS`"),
     read("type", 2, keys::type_of).merges(Always).plain(),
@@ -285,6 +318,8 @@ const LISTS: &[Command] = &[
     read("lindex", 3, list::lindex),
     write("linsert", 5, list::linsert).linear(),
     read("llen", 2, list::llen),
+    write("lmove", 5, moves::lmove).across(FirstTwo),
+    write("lmpop", -4, moves::lmpop).across(Counted(0)),
     write("lpop", -2, list::lpop),
     read("lpos", -3, list::lpos).linear(),
     write("lpush", -3, list::lpush),
@@ -294,6 +329,7 @@ const LISTS: &[Command] = &[
     write("lset", 4, list::lset),
     write("ltrim", 4, list::ltrim),
     write("rpop", -2, list::rpop),
+    write("rpoplpush", 3, moves::rpoplpush).across(FirstTwo),
     write("rpush", -3, list::rpush),
     write("rpushx", -3, list::rpushx),
 ];
@@ -301,21 +337,35 @@ const LISTS: &[Command] = &[
 const SETS: &[Command] = &[
     write("sadd", -3, set::sadd).merges(Edit(Set, mergeable::sadd)),
     read("scard", 2, set::scard).merges(Read(Set)),
+    read("sdiff", -2, algebra::sdiff).across(Every(1)),
+    write("sdiffstore", -3, algebra::sdiffstore).across(Every(1)),
+    read("sinter", -2, algebra::sinter).across(Every(1)),
+    read("sintercard", -3, algebra::sintercard).across(Counted(0)),
+    write("sinterstore", -3, algebra::sinterstore).across(Every(1)),
     read("sismember", 3, set::sismember).merges(Read(Set)),
     read("smembers", 2, set::smembers).merges(Read(Set)).differs("Members are in byte order, even if all are integers"),
     read("smismember", -3, set::smismember).merges(Read(Set)),
+    write("smove", 4, moves::smove).across(FirstTwo),
     write("spop", -2, set::spop).linear(),
     read("srandmember", -2, set::srandmember).merges(Read(Set)).linear().differs(SAMPLE_LIMIT),
     write("srem", -3, set::srem).merges(Edit(Set, mergeable::remove)),
     read("sscan", -3, set::sscan).merges(Read(Set)).linear().differs(ONE_PAGE),
+    read("sunion", -2, algebra::sunion).across(Every(1)),
+    write("sunionstore", -3, algebra::sunionstore).across(Every(1)),
 ];
 
 const SORTED_SETS: &[Command] = &[
     write("zadd", -4, sorted_set::zadd),
     read("zcard", 2, sorted_set::zcard),
     read("zcount", 4, sorted_set::zcount).linear(),
+    read("zdiff", -3, algebra::zdiff).across(Counted(0)),
+    write("zdiffstore", -4, algebra::zdiffstore).across(Counted(1)),
     write("zincrby", 4, sorted_set::zincrby),
+    read("zinter", -3, algebra::zinter).across(Counted(0)),
+    read("zintercard", -3, algebra::zintercard).across(Counted(0)),
+    write("zinterstore", -4, algebra::zinterstore).across(Counted(1)),
     read("zlexcount", 4, sorted_set::zlexcount).linear(),
+    write("zmpop", -4, moves::zmpop).across(Counted(0)),
     read("zmscore", -3, sorted_set::zmscore),
     write("zpopmax", -2, sorted_set::zpopmax),
     write("zpopmin", -2, sorted_set::zpopmin),
@@ -323,6 +373,7 @@ const SORTED_SETS: &[Command] = &[
     read("zrange", -4, sorted_set::zrange).linear(),
     read("zrangebylex", -4, sorted_set::zrangebylex).linear(),
     read("zrangebyscore", -4, sorted_set::zrangebyscore).linear(),
+    write("zrangestore", -5, sorted_set::zrangestore).across(FirstTwo),
     read("zrank", 3, sorted_set::zrank).linear(),
     write("zrem", -3, sorted_set::zrem),
     write("zremrangebylex", 4, sorted_set::zremrangebylex).linear(),
@@ -334,6 +385,8 @@ const SORTED_SETS: &[Command] = &[
     read("zrevrank", 3, sorted_set::zrevrank).linear(),
     read("zscan", -3, sorted_set::zscan).linear().differs(ONE_PAGE),
     read("zscore", 3, sorted_set::zscore),
+    read("zunion", -3, algebra::zunion).across(Counted(0)),
+    write("zunionstore", -4, algebra::zunionstore).across(Counted(1)),
 ];
 
 const TRANSACTIONS: &[Command] = &[
@@ -342,7 +395,7 @@ const TRANSACTIONS: &[Command] = &[
     script("eval_ro", Access::Read),
     script("evalsha", Access::Write),
     script("evalsha_ro", Access::Read),
-    connection("exec", 1).differs("Atomic on one key. Across keys, commands run in order without isolation"),
+    connection("exec", 1).differs(PER_KEY),
     connection("multi", 1),
     connection("script", -2).differs("`LOAD`, `EXISTS` and `FLUSH`. Each node has its own script cache"),
     connection("unwatch", 1),
@@ -367,12 +420,7 @@ const CONNECTION: &[Command] = &[
 
 /// The commands of Redis that Quorate refuses, by reason.
 pub(super) static UNSUPPORTED: &[(&str, &str)] = &[
-    (
-        "commands are atomic on one key only",
-        "copy lcs lmove lmpop move msetnx rename renamenx rpoplpush sdiff sdiffstore sinter sintercard sinterstore \
-         smove sunion sunionstore swapdb zdiff zdiffstore zinter zintercard zinterstore zmpop zrangestore zunion \
-         zunionstore",
-    ),
+    ("commands are atomic within one database only", "move swapdb"),
     ("commands cannot block; poll instead", "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin"),
     (
         "Quorate has no publish and subscribe",
@@ -390,7 +438,7 @@ pub(super) static UNSUPPORTED: &[(&str, &str)] = &[
          geosearchstore",
     ),
     ("Quorate has no functions or modules; use EVAL", "fcall fcall_ro function module"),
-    ("sort or choose in the client", "randomkey sort sort_ro"),
+    ("compare, sort or choose in the client", "lcs randomkey sort sort_ro"),
     ("Quorate does not use Redis's storage formats", "dump memory migrate object restore restore-asking"),
     (
         "any node accepts any key, and the bucket decides replication; connect as to a standalone server",

@@ -23,14 +23,14 @@ struct History {
     grants: AtomicUsize,
 }
 
-enum Outcome {
+pub(super) enum Outcome {
     Replied(String),
     NotApplied,
     Unknown,
 }
 
 /// A client that moves to the next node after a failure.
-struct Client {
+pub(super) struct Client {
     addresses: Vec<String>,
     home: usize,
     failures: usize,
@@ -38,14 +38,19 @@ struct Client {
 }
 
 impl Client {
-    async fn call(&mut self, command: &str) -> Outcome {
+    pub(super) fn new(addresses: &[String], home: usize) -> Self {
+        Self { addresses: addresses.to_vec(), home, failures: 0, connection: None }
+    }
+
+    /// Sends one command per line, and returns the outcome of the last.
+    pub(super) async fn call(&mut self, command: &str) -> Outcome {
         let address = &self.addresses[(self.home + self.failures) % self.addresses.len()];
         if self.connection.is_none() {
             self.connection = Connection::open(address).await.ok();
         }
         let outcome = match &mut self.connection {
             None => Outcome::NotApplied,
-            Some(connection) => match connection.try_call(command).await {
+            Some(connection) => match last_reply(connection, command).await {
                 Ok(reply) if reply.starts_with("-TRYAGAIN ") => Outcome::NotApplied,
                 Ok(reply) if reply.starts_with("-UNKNOWN ") => Outcome::Unknown,
                 Ok(reply) if reply.starts_with('-') => panic!("{command}: {reply}"),
@@ -58,7 +63,7 @@ impl Client {
         outcome
     }
 
-    async fn repeat_until_replied(&mut self, command: &str) -> String {
+    pub(super) async fn repeat_until_replied(&mut self, command: &str) -> String {
         loop {
             if let Outcome::Replied(reply) = self.call(command).await {
                 return reply;
@@ -67,11 +72,30 @@ impl Client {
     }
 
     /// Returns to the client's own node, so that each node gets requests from the moment it is back.
-    fn go_home(&mut self) {
+    pub(super) fn go_home(&mut self) {
         if self.failures > 0 {
             (self.connection, self.failures) = (None, 0);
         }
     }
+}
+
+async fn last_reply(connection: &mut Connection, commands: &str) -> std::io::Result<String> {
+    let mut reply = connection.try_call(commands).await?;
+    for _ in 1..commands.lines().count() {
+        reply = connection.reply().await?;
+    }
+    Ok(reply)
+}
+
+/// Starts three processes, and returns them with their Redis addresses.
+pub(super) async fn start_three(root: &std::path::Path) -> (Vec<Server>, Vec<String>) {
+    let (mut servers, addresses) = (Server::cluster(3, root), free_addresses(3));
+    for (server, address) in servers.iter_mut().zip(&addresses) {
+        server.set("node.redis_listen", address);
+        server.set("cluster.partitions", "16");
+    }
+    start_all(&mut servers).await;
+    (servers, addresses)
 }
 
 async fn count(mut client: Client, history: Arc<History>) {
@@ -113,14 +137,9 @@ async fn lock(mut client: Client, history: Arc<History>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn kills_and_pauses_lose_no_increment_and_grant_no_lock_twice() {
     let _cpu = cpu::exclusive().await;
-    let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(3));
-    let mut servers = Server::cluster(3, dir.path());
-    for (server, address) in servers.iter_mut().zip(&addresses) {
-        server.set("node.redis_listen", address);
-        server.set("cluster.partitions", "16");
-    }
-    start_all(&mut servers).await;
-    let client = |home| Client { addresses: addresses.clone(), home, failures: 0, connection: None };
+    let dir = tempfile::tempdir().unwrap();
+    let (mut servers, addresses) = start_three(dir.path()).await;
+    let client = |home| Client::new(&addresses, home);
     client(0).repeat_until_replied("SET counter 0").await;
     let (history, mut clients) = (Arc::new(History::default()), tokio::task::JoinSet::new());
     for home in 0..3 {

@@ -83,10 +83,11 @@ async fn replies_of_transactions_and_scripts_wait_for_the_budget_and_change_noth
             ("EVAL \"redis.call('SET', KEYS[1], 1) return ('x'):rep(2e6)\" 1 small", "-TRYAGAIN"),
             ("GETDEL big", "-TRYAGAIN"),
             (&format!("MGET small{}", " medium".repeat(40)), "-TRYAGAIN"),
-            ("EXISTS big small", "1"),
+            ("EXISTS small", "0"),
         ])
         .await;
     drop(slow);
+    while other.call("EXISTS big").await != "1" {}
     while other.call("GETDEL big").await.starts_with("-TRYAGAIN") {}
     other.expect(&[("EXISTS big", "0")]).await;
 }

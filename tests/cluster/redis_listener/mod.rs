@@ -1,5 +1,6 @@
 //! The Redis listener on real nodes: connections, databases, pipelines, transactions and faults.
 
+mod across_keys;
 mod connections;
 mod databases;
 mod differential;
@@ -12,6 +13,8 @@ mod faults;
 mod limits;
 mod mergeable;
 mod transactions;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod transfers;
 
 use quorate::options::NodeOptions;
 use quorate::{Bucket, Kv, Node};

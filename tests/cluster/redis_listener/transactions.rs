@@ -105,10 +105,9 @@ async fn transaction_that_cannot_keep_its_promise_runs_nothing() {
     let nodes = cluster(1, |_| {}).await;
     let mut client = connect(&nodes[0]).await;
     let (set, aborted, unchanged) = (("SET b 1", "QUEUED"), ("EXEC", "-EXECABORT"), ("EXISTS a b", "0"));
-    client.expect(&[("WATCH a b", "-ERR"), MULTI, set, aborted, unchanged]).await;
-    client.expect(&[("WATCH a", "OK"), ("WATCH b", "-ERR"), MULTI, set, aborted, unchanged]).await;
-    client.expect(&[("WATCH a", "OK"), MULTI, set, aborted, unchanged]).await;
-    client.expect(&[("WATCH a b", "-ERR"), ("WATCH b", "OK"), MULTI, set, aborted, unchanged]).await;
+    let too_many: String = (0..1025).map(|index| format!(" k{index}")).collect();
+    client.expect(&[(&format!("WATCH{too_many}"), "-ERR"), ("WATCH b", "OK"), MULTI, set, aborted, unchanged]).await;
+    client.expect(&[("WATCH a", "OK"), MULTI, set, ("DBSIZE", "QUEUED"), aborted, unchanged]).await;
     client.expect(&[(&format!("WATCH {}", "k".repeat(2000)), "-ERR"), MULTI, set, aborted, unchanged]).await;
     client.expect(&[("WATCH b", "OK"), ("SELECT 1", "OK"), MULTI, set, aborted, unchanged]).await;
     client.expect(&[MULTI, set, ("GET", "-ERR wrong number"), aborted, unchanged]).await;
@@ -123,9 +122,13 @@ async fn setting_refuses_what_is_not_atomic() {
     let _cpu = cpu::shared().await;
     let nodes = cluster(1, |options| options.redis.refuse_cross_key = true).await;
     let mut client = connect(&nodes[0]).await;
-    client.expect(&[("MSET a 1 b 2", "-ERR"), ("MSET a 0 a 1", "OK")]).await;
-    client.expect(&[MULTI, ("INCR a", "QUEUED"), ("INCR b", "QUEUED"), ("EXEC", "-EXECABORT")]).await;
-    client.expect(&[MULTI, ("INCR a", "QUEUED"), ("EXEC", "[2]"), ("MGET a b", "[2, nil]")]).await;
+    let too_many: String = (0..1025).map(|index| format!(" k{index} k{index}")).collect();
+    client.expect(&[(&format!("MSET{too_many}"), "-ERR a transaction can use"), ("MSET a 1 b 2", "OK")]).await;
+    client.expect(&[(&format!("DEL a{too_many}"), "-ERR a transaction can use")]).await;
+    client.expect(&[MULTI, ("INCR a", "QUEUED"), ("DBSIZE", "QUEUED"), ("EXEC", "-EXECABORT")]).await;
+    client.expect(&[MULTI, ("INCR a", "QUEUED"), ("INCR b", "QUEUED"), ("EXEC", "[2, 3]")]).await;
+    configure(&nodes, "redis1", serde_json::json!({"mode": "lww"})).await;
+    client.expect(&[("SELECT 1", "OK"), ("MSET a 1 b 2", "-ERR"), ("DEL a b", "0")]).await;
     stop(nodes).await;
 }
 
@@ -139,6 +142,6 @@ async fn each_node_has_its_own_script_cache() {
     let (by_hash, by_text) = (format!("EVALSHA {sha} 1 k 2"), format!("EVAL {script} 1 k 2"));
     a.expect(&[(&by_hash, "2"), (&format!("SCRIPT EXISTS {sha} 0"), "[1, 0]"), ("EVAL 'return 7' 0", "7")]).await;
     b.expect(&[(&by_hash, "-NOSCRIPT"), (&by_text, "4"), (&by_hash, "6")]).await;
-    b.expect(&[("EVAL 'return 1' 2 a b", "-ERR"), ("SCRIPT FLUSH", "OK"), (&by_hash, "-NOSCRIPT")]).await;
+    b.expect(&[("EVAL 'return 1' 2 a b", "1"), ("SCRIPT FLUSH", "OK"), (&by_hash, "-NOSCRIPT")]).await;
     stop(nodes).await;
 }

@@ -4,10 +4,9 @@ mod range;
 
 use bytes::Bytes;
 
-use self::range::members_reply;
 pub(super) use self::range::{
-    zcount, zlexcount, zrange, zrangebylex, zrangebyscore, zremrangebylex, zremrangebyrank, zremrangebyscore,
-    zrevrange, zrevrangebylex, zrevrangebyscore,
+    members_reply, zcount, zlexcount, zrange, zrangebylex, zrangebyscore, zrangestore, zremrangebylex, zremrangebyrank,
+    zremrangebyscore, zrevrange, zrevrangebylex, zrevrangebyscore,
 };
 use super::args::{Keyword, double, pop_count};
 use super::sample::{count_and_option, scan};

@@ -145,14 +145,33 @@ pub(in crate::redis_core::commands) fn zrevrangebylex(slot: &mut Slot<'_>, args:
     list(slot, args, Some(By::Member), Some(true))
 }
 
-/// Lists a range. Options can choose `by` and `is_reversed` unless the command's name has fixed them.
-fn list(slot: &mut Slot<'_>, args: &[Bytes], mut by: Option<By>, mut is_reversed: Option<bool>) -> Outcome {
+pub(in crate::redis_core::commands) fn zrangestore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    let (members, _) = select(slot.select(&args[1])?, &args[2..], (None, None), false)?;
+    let set: SortedSet = members.into_iter().map(|(member, score)| (member.clone(), score)).collect();
+    let count = Reply::count(set.len());
+    slot.finish_command(true)?;
+    slot.select(&args[0])?.store(set).map(|()| count)
+}
+
+fn list(slot: &mut Slot<'_>, args: &[Bytes], by: Option<By>, is_reversed: Option<bool>) -> Outcome {
+    let (members, with_scores) = select(slot, args, (by, is_reversed), true)?;
+    Ok(members_reply(members.into_iter(), with_scores))
+}
+
+/// Returns a range, and whether its scores are wanted. Options can choose `by` and `is_reversed` unless the command's name
+/// has fixed them.
+fn select<'a>(
+    slot: &'a mut Slot<'_>,
+    args: &[Bytes],
+    (mut by, mut is_reversed): (Option<By>, Option<bool>),
+    allows_scores: bool,
+) -> Outcome<(Vec<(&'a Bytes, f64)>, bool)> {
     let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
     let mut options = &args[2..];
     while let [option, rest @ ..] = options {
         options = rest;
         match (&*Keyword::of(option), rest) {
-            (b"withscores", _) => with_scores = true,
+            (b"withscores", _) if allows_scores => with_scores = true,
             (b"limit", [first, count, rest @ ..]) => {
                 (offset, limit, options) = (integer(first)?, integer(count)?, rest)
             }
@@ -186,11 +205,14 @@ fn list(slot: &mut Slot<'_>, args: &[Bytes], mut by: Option<By>, mut is_reversed
     }
     // A negative offset selects nothing, and a negative count everything.
     let [offset, limit] = [offset, limit].map(|number| usize::try_from(number).unwrap_or(usize::MAX));
-    Ok(members_reply(members.into_iter().skip(offset).take(limit), with_scores))
+    Ok((members.into_iter().skip(offset).take(limit).collect(), with_scores))
 }
 
 /// Returns members, each with its score if `with_scores` is set.
-pub(super) fn members_reply<'a>(members: impl Iterator<Item = (&'a Bytes, f64)>, with_scores: bool) -> Reply {
+pub(in crate::redis_core::commands) fn members_reply<'a>(
+    members: impl Iterator<Item = (&'a Bytes, f64)>,
+    with_scores: bool,
+) -> Reply {
     let pairs = members.map(|(member, score)| (Reply::Bulk(member.clone()), Reply::Double(score)));
     if with_scores { Reply::Pairs(pairs.collect()) } else { Reply::Array(pairs.map(|pair| pair.0).collect()) }
 }

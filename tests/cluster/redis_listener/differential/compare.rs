@@ -6,12 +6,12 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::UNIX_EPOCH;
 
-use super::generate::{Generator, MULTI_KEY, is_one_of, later_seconds, sets_relative_expiry};
+use super::generate::{Generator, MULTI_KEY, OTHER_KEYS, is_one_of, later_seconds, sets_relative_expiry};
 use super::wire::{Connection, Frame, Text};
 
 const RANDOM: &str = "SPOP SRANDMEMBER HRANDFIELD ZRANDMEMBER";
 const SCANS: &str = "HSCAN SSCAN ZSCAN";
-const UNORDERED: &str = "HKEYS HVALS HGETALL SMEMBERS";
+const UNORDERED: &str = "HKEYS HVALS HGETALL SMEMBERS SDIFF SINTER SUNION";
 const INEXACT: &str = "TTL PTTL INCRBYFLOAT HINCRBYFLOAT";
 const EXPIRING: &str = "SET SETEX PSETEX GETEX EXPIRE PEXPIRE EXPIREAT PEXPIREAT";
 /// Largest accepted difference between the times at which the two servers run a command.
@@ -53,6 +53,18 @@ const SCRIPTS: &[&str] = &[
      tostring(setmetatable({}, {__tostring = function() return 'x' end})), math.random(3, 3), math.floor(-1.5)}",
     "local t = {} for seed = -3, 400 do math.randomseed(seed) t[#t + 1] = {math.random(100), math.random(-5, 1e9), \
      tostring(math.random())} end math.randomseed(2 ^ 40 + 7.9) return {t, math.random(1e6)}",
+    r#"return {cjson.encode({1, 2.5, 'a/"\n\1', {}, {a = true}, cjson.null, 1e20, -0.1}), cjson.encode({[1] = 1, [4] = 2}),
+       cjson.encode({[0] = 1}), (pcall(cjson.encode, {[99] = 1})), (pcall(cjson.encode, 1 / 0)), (pcall(cjson.encode, type))}"#,
+    r#"local t = cjson.decode(' {"a": [1, -2e2, null, "\\u00e9\\ud83d\\ude00\\n"], "b": {}} ')
+       local bad = {} for i, text in ipairs {'', '[1,]', '{"a"}', '"a', '1 2', '"\\x"'} do bad[i] = not pcall(cjson.decode, text) end
+       return {t.a[1], t.a[2], t.a[3] == cjson.null, t.a[4], #t.b, bad}"#,
+    "local packed = cmsgpack.pack({0, -1, -33, 127, 128, 70000, 2 ^ 40, -2 ^ 40, -200, 1.5, 0.1, true, ('x'):rep(40), {}, \
+     {k = 'v'}}, 'next') return {packed, cjson.encode({cmsgpack.unpack(packed)}), {cmsgpack.unpack_one(packed)}, \
+     {cmsgpack.unpack_limit(packed, 2)}, (pcall(cmsgpack.unpack, packed:sub(1, 9)))}",
+    "return {bit.tobit(2 ^ 32 + 5), bit.bnot(0), bit.band(0xff, 0x0f, 7), bit.bor(1, 2), bit.bxor(5, 1), bit.lshift(1, 31), \
+     bit.rshift(-1, 28), bit.arshift(-256, 4), bit.rol(1, 33), bit.ror(1, 1), bit.bswap(1), bit.tohex(255), bit.tohex(-1, -4)}",
+    "local packed = struct.pack('>bHi3<lds c2Bc0', -2, 515, -5, 2 ^ 40, 1.5, 'ab', 'xyz', 3, 'def') return {packed, \
+     cjson.encode({struct.unpack('>bHi3<lds c2Bc0', packed)}), struct.size('!4bix'), (pcall(struct.unpack, 'i', 'a'))}",
     "return {(pcall(math.random, 0)), (pcall(math.random, 2, 1)), (pcall(math.random, 1, 2, 3))}",
 ];
 
@@ -128,6 +140,10 @@ pub(super) fn run(quorate: &str, redis: &str, protocol: u8, seed: u64, count: us
         if generator.below(4) == 0 {
             pair.compare_state(key);
         }
+    }
+    pair.both(&words(&format!("DEL {OTHER_KEYS}")));
+    for _ in 0..count {
+        pair.across_keys(&mut generator);
     }
     for script in SCRIPTS {
         pair.same(&["EVAL", script, "1", "string", "argument"].map(Text::from));
@@ -301,6 +317,30 @@ impl Pair {
         if generator.below(2) == 0 {
             self.same(&on_key("WATCH", &key.into(), &[]));
         }
+        self.exec(&commands);
+    }
+
+    /// Sends commands on several keys by themselves, in a transaction or from a script that declares none of them.
+    fn across_keys(&mut self, generator: &mut Generator) {
+        let args = generator.across_keys();
+        match generator.below(8) {
+            0 => {
+                self.same(&words(&format!("WATCH {OTHER_KEYS}")));
+                self.exec(&[args, generator.across_keys(), generator.across_keys()]);
+            }
+            1 if !is_one_of(&args, UNORDERED) => {
+                self.same(
+                    &[["EVAL", "return {redis.pcall(unpack(ARGV))}", "0"].map(Text::from).to_vec(), args].concat(),
+                );
+            }
+            _ => self.command(&args),
+        }
+        if generator.below(2) == 0 {
+            self.compare_value(OTHER_KEYS.split(' ').nth(generator.below(6)).unwrap());
+        }
+    }
+
+    fn exec(&mut self, commands: &[Vec<Text>]) {
         self.same(&words("MULTI"));
         commands.iter().for_each(|args| drop(self.same(args)));
         let replies = self.both(&words("EXEC"));
@@ -323,8 +363,15 @@ impl Pair {
         }
     }
 
-    /// Compares the type, the whole value and the expiry. A key that has another type than its name is then deleted.
+    /// Compares a key's state. A key that has another type than its name is then deleted.
     fn compare_state(&mut self, key: &str) {
+        if !self.compare_value(key).is(key) && key != "lex" {
+            self.same(&words(&format!("DEL {key}")));
+        }
+    }
+
+    /// Compares the type, the whole value and the expiry, and returns the type.
+    fn compare_value(&mut self, key: &str) -> Text {
         let value_type = self.same(&words(&format!("TYPE {key}"))).leaves().remove(0);
         self.same(&words(&match &value_type.0[..] {
             b"hash" => format!("HGETALL {key}"),
@@ -334,8 +381,6 @@ impl Pair {
             _ => format!("GET {key}"),
         }));
         self.same(&words(&format!("PEXPIRETIME {key}")));
-        if key != "lex" && !value_type.is(key) {
-            self.same(&words(&format!("DEL {key}")));
-        }
+        value_type
     }
 }

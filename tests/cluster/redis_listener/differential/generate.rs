@@ -65,10 +65,35 @@ const TEMPLATES: &[(&str, &str)] = &[
     ),
 ];
 
+/// Commands on several keys, and those that fill the keys.
+const ACROSS_KEYS: &str = "RPUSH a_list member+; SADD a_set member+; ZADD a_zset positive member positive member; \
+    PEXPIREAT other LATER000; MSET other member other member; MSETNX other member other member; MGET other+; DEL other+; \
+    EXISTS other+; RENAME other other; RENAMENX other other; COPY other other copy_option?; \
+    LMOVE a_list a_list end end; RPOPLPUSH a_list a_list; LMPOP two a_list a_list end count?; SMOVE a_set a_set member; \
+    SDIFF a_set+; SINTER a_set+; SUNION a_set+; SDIFFSTORE other a_set+; SINTERSTORE other a_set+; \
+    SUNIONSTORE a_set a_set+; SINTERCARD two a_set a_set limit*; ZMPOP two a_zset a_zset extreme count?; \
+    ZDIFF two a_zset a_zset algebra?; ZINTER two a_zset a_zset algebra*; ZUNION two a_zset a_zset algebra*; \
+    ZDIFFSTORE other two a_zset a_zset; ZINTERSTORE other two a_zset a_zset algebra?; \
+    ZUNIONSTORE a_zset two a_zset a_zset algebra?; ZINTERCARD two a_zset a_zset limit?; \
+    ZRANGESTORE a_zset a_zset small small range_option?; ZRANGESTORE other a_zset bound bound BYSCORE range_option?";
+pub(super) const OTHER_KEYS: &str = "l1 l2 s1 s2 z1 z2";
+
 /// Each pool's alternatives, which are templates themselves. `_` is the empty string and `~` a space; `BINARY` and
 /// `LONG` stand for such values, and `LATER` for [`later_seconds`].
 const POOLS: &[(&str, &str)] = &[
     ("key", "string|hash|list|set|zset"),
+    ("other", "l1|l2|s1|s2|z1|z2"),
+    ("a_list", "l1|l2|l1|l2|l1|l2|other"),
+    ("a_set", "s1|s2|s1|s2|s1|s2|other"),
+    ("a_zset", "z1|z2|z1|z2|z1|z2|s1|other"),
+    ("two", "2|2|2|2|2|2|2|1|0|-1|9|x"),
+    ("positive", "1|2|0.5|7|inf"),
+    ("copy_option", "REPLACE|REPLACE|x"),
+    ("end", "LEFT|RIGHT|LEFT|RIGHT|MIN"),
+    ("extreme", "MIN|MAX|MIN|MAX|LEFT"),
+    ("count", "COUNT small|COUNT 2|COUNT"),
+    ("limit", "LIMIT small|LIMIT"),
+    ("algebra", "WITHSCORES|WITHSCORES|WEIGHTS positive positive|WEIGHTS 1 x|AGGREGATE extreme|AGGREGATE SUM"),
     ("small", "0|1|2|3|5|-1|-2|-3|-1|0"),
     ("int", "small|small|small|small|small|small|10|-10|100|odd_int"),
     (
@@ -120,7 +145,16 @@ impl Generator {
 
     /// Returns the names of all commands that are generated.
     pub(super) fn names() -> impl Iterator<Item = &'static str> {
-        TEMPLATES.iter().flat_map(|(_, templates)| templates.split("; ")).map(|one| one.split(' ').next().unwrap())
+        let groups = TEMPLATES.iter().map(|(_, templates)| *templates).chain([ACROSS_KEYS]);
+        groups.flat_map(|templates| templates.split("; ")).map(|one| one.split(' ').next().unwrap())
+    }
+
+    /// Returns a command on some of [`OTHER_KEYS`].
+    pub(super) fn across_keys(&mut self) -> Vec<Text> {
+        let choices = if self.below(3) == 0 { 3 } else { usize::MAX };
+        let (template, mut args) = (self.pick(ACROSS_KEYS.split("; ").take(choices)), Vec::new());
+        self.expand(template, &mut args);
+        args
     }
 
     pub(super) fn key(&mut self) -> &'static str {

@@ -1,0 +1,110 @@
+//! Runs a program as a transaction, if it uses more than one key.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::database::Database;
+use super::failure::Failure;
+use super::held_replies::Repeatable;
+use super::watched::WatchedKeys;
+use crate::atomic::{Change, Rejection};
+use crate::kv::atomic::{Body, Output};
+use crate::kv::{Error, ErrorCode, ErrorReason};
+use crate::redis_core::{Program, Reply, exceeded_limit, split_replies};
+use crate::transaction::View;
+use crate::types::{Bucket, InvalidKey, Key, ObjectId};
+
+struct ProgramBody<'a> {
+    program: Program,
+    bucket: &'a Bucket,
+    /// The keys that must be unchanged.
+    watched: Option<&'a WatchedKeys>,
+    /// The keys that a later `EXEC` will check.
+    watched_for_later: Option<&'a WatchedKeys>,
+    max_value: u64,
+    default_ttl: Option<Duration>,
+}
+
+impl ProgramBody<'_> {
+    fn id(&self, key: &Bytes) -> Result<ObjectId, InvalidKey> {
+        Ok(ObjectId::new(self.bucket.clone(), Key::new(key.clone())?))
+    }
+}
+
+impl Body for ProgramBody<'_> {
+    fn run(&self, view: &mut View) -> Output {
+        let mut has_changed = false;
+        for (key, watched) in self.watched.into_iter().flat_map(WatchedKeys::iter) {
+            has_changed |= self.id(key).is_ok_and(|id| watched.has_changed_to(view.version(&id)));
+        }
+        if has_changed {
+            return Err(Rejection::ConditionFailed);
+        }
+        let now = view.now();
+        // A script can name a key that cannot exist.
+        let mut read = |key: &Bytes| {
+            let id = self.id(key).ok()?;
+            if let Some((watched, version)) = self.watched_for_later.zip(view.known_version(&id)) {
+                watched.record_read(key, version);
+            }
+            view.get(&id).cloned()
+        };
+        let (changes, output) = self.program.run_across(&mut read, now, self.max_value, self.default_ttl)?;
+        for (key, change) in changes {
+            match (self.id(&key), change) {
+                (_, Change::Keep) => {}
+                (Ok(id), Change::Put(entry)) => view.set(id, Some(entry)),
+                (Ok(id), Change::Delete) => view.set(id, None),
+                (Err(invalid), _) => {
+                    view.discard_writes();
+                    let mut reply = Vec::new();
+                    Reply::Error(format!("ERR {invalid}, so nothing was changed"))
+                        .encode(self.program.protocol, &mut reply);
+                    return Ok(reply.repeat(self.program.commands.len()).into());
+                }
+            }
+        }
+        Ok(output)
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.program.is_read_only()
+    }
+
+    fn is_heavy(&self) -> bool {
+        self.program.is_heavy(None)
+    }
+}
+
+/// Runs the program atomically, and returns a reply for each command.
+pub(super) async fn run(
+    database: &Database<'_>,
+    program: &Program,
+    watched: Option<&WatchedKeys>,
+) -> Result<Vec<Reply>, Failure> {
+    let (bucket, timeout) = (database.bucket, database.limits.timeout);
+    let (max_value, default_ttl) = (database.limits.max_value as u64, database.default_ttl());
+    let run = |room: usize| async move {
+        let program = Program { room: Some(room as u64), ..program.clone() };
+        let watched_for_later = database.watched.as_deref();
+        let body = ProgramBody { program, bucket, watched, watched_for_later, max_value, default_ttl };
+        let output = database.server.node.run_transaction(bucket, &body, timeout).await.map_err(failure_of)?;
+        output.map_err(|rejection| database.failure_of(rejection))
+    };
+    let output = database.held.run(Repeatable::WithoutRoom, timeout, run).await?;
+    match exceeded_limit(&output).filter(|_| program.commands.len() > 1) {
+        Some(limit) => Err(Failure::NoTransaction(limit.to_string().trim_start_matches("ERR ").to_owned())),
+        None => Ok(split_replies(output).map(Reply::Encoded).collect()),
+    }
+}
+
+fn failure_of(error: Error) -> Failure {
+    match error.reason() {
+        Some(ErrorReason::TransactionTooLarge | ErrorReason::TransactionsUnavailable) => {
+            Failure::NoTransaction(error.detail)
+        }
+        _ if error.code == ErrorCode::DiskFull => Failure::DiskFull(error.detail),
+        _ => Failure::of_write(error),
+    }
+}

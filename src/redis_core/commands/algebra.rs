@@ -1,0 +1,229 @@
+//! Unions, intersections and differences of sets and sorted sets.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::args::{Keyword, double, integer, key_count, non_negative};
+use super::sorted_set::members_reply;
+use crate::redis_core::error::{CommandError, Outcome};
+use crate::redis_core::reply::Reply;
+use crate::redis_core::slot::Slot;
+use crate::redis_core::sorted_set::SortedSet;
+use crate::redis_core::stored::{Set, ValueType};
+
+/// Number of steps that copying and looking up a member takes.
+const STEPS_PER_MEMBER: usize = 4;
+const NEGATIVE_LIMIT: &str = "LIMIT can't be negative";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Operator {
+    Difference,
+    Intersection,
+    Union,
+}
+
+/// The use that a command makes of its result.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form<'a> {
+    List,
+    Count,
+    Store(&'a Bytes),
+}
+
+type Scores = BTreeMap<Bytes, f64>;
+type Aggregate = fn(f64, f64) -> f64;
+
+pub(super) fn sdiff(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    combine_sets(slot, args, Operator::Difference).map(set_reply)
+}
+
+pub(super) fn sdiffstore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    store_set(slot, args, Operator::Difference)
+}
+
+pub(super) fn sinter(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    combine_sets(slot, args, Operator::Intersection).map(set_reply)
+}
+
+pub(super) fn sinterstore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    store_set(slot, args, Operator::Intersection)
+}
+
+pub(super) fn sunion(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    combine_sets(slot, args, Operator::Union).map(set_reply)
+}
+
+pub(super) fn sunionstore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    store_set(slot, args, Operator::Union)
+}
+
+pub(super) fn zdiff(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    combine_sorted(slot, args, Operator::Difference, Form::List, "zdiff")
+}
+
+pub(super) fn zdiffstore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    combine_sorted(slot, &args[1..], Operator::Difference, Form::Store(&args[0]), "zdiffstore")
+}
+
+pub(super) fn zinter(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    combine_sorted(slot, args, Operator::Intersection, Form::List, "zinter")
+}
+
+pub(super) fn zinterstore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    combine_sorted(slot, &args[1..], Operator::Intersection, Form::Store(&args[0]), "zinterstore")
+}
+
+pub(super) fn zunion(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    combine_sorted(slot, args, Operator::Union, Form::List, "zunion")
+}
+
+pub(super) fn zunionstore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    combine_sorted(slot, &args[1..], Operator::Union, Form::Store(&args[0]), "zunionstore")
+}
+
+pub(super) fn zintercard(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    combine_sorted(slot, args, Operator::Intersection, Form::Count, "zintercard")
+}
+
+pub(super) fn sintercard(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    let too_many = CommandError::Invalid("Number of keys can't be greater than number of args");
+    let (keys, options) = args[1..].split_at_checked(key_count(&args[0])?).ok_or(too_many)?;
+    let mut limit = 0;
+    for option in options.chunks(2) {
+        match option {
+            [name, value] if &*Keyword::of(name) == b"limit" => limit = non_negative(value, NEGATIVE_LIMIT)?,
+            _ => return Err(CommandError::Syntax),
+        }
+    }
+    Ok(limited_count(combine_sets(slot, keys, Operator::Intersection)?.len(), limit))
+}
+
+fn limited_count(count: usize, limit: usize) -> Reply {
+    Reply::count(if limit == 0 { count } else { count.min(limit) })
+}
+
+fn set_reply(set: Set) -> Reply {
+    Reply::Set(set.into_iter().map(Reply::Bulk).collect())
+}
+
+fn store_set(slot: &mut Slot<'_>, keys: &[Bytes], operator: Operator) -> Outcome {
+    let set = combine_sets(slot, &keys[1..], operator)?;
+    let count = Reply::count(set.len());
+    slot.select(&keys[0])?.store(set).map(|()| count)
+}
+
+fn combine_sets(slot: &mut Slot<'_>, keys: &[Bytes], operator: Operator) -> Outcome<Set> {
+    let mut result = Set::new();
+    for (position, key) in keys.iter().enumerate() {
+        let set = slot.select(key)?.read::<Set>()?;
+        let visited = result.len() + set.len();
+        match operator {
+            Operator::Difference if position > 0 => result.retain(|member| !set.contains(member)),
+            Operator::Intersection if position > 0 => result.retain(|member| set.contains(member)),
+            _ => result.extend(set.iter().cloned()),
+        }
+        slot.spend(visited * STEPS_PER_MEMBER)?;
+    }
+    Ok(result)
+}
+
+/// Returns the members of a sorted set, or those of a set with the score 1.
+fn scores_of(slot: &mut Slot<'_>, key: &Bytes) -> Outcome<Scores> {
+    let scores: Scores = match slot.select(key)?.value_type() {
+        Some(ValueType::Set) => slot.read::<Set>()?.iter().map(|member| (member.clone(), 1.0)).collect(),
+        _ => slot.read::<SortedSet>()?.iter().map(|(member, score)| (member.clone(), score)).collect(),
+    };
+    slot.spend(scores.len() * 2 * STEPS_PER_MEMBER).map(|()| scores)
+}
+
+const fn zero_if_nan(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score }
+}
+
+struct Options {
+    weights: Vec<f64>,
+    aggregate: Aggregate,
+    with_scores: bool,
+    limit: usize,
+}
+
+impl Options {
+    fn parse(mut args: &[Bytes], inputs: usize, operator: Operator, form: Form<'_>) -> Outcome<Self> {
+        let sum: Aggregate = |a, b| zero_if_nan(a + b);
+        let mut options = Self { weights: vec![1.0; inputs], aggregate: sum, with_scores: false, limit: 0 };
+        let combines_scores = operator != Operator::Difference && form != Form::Count;
+        while let [name, rest @ ..] = args {
+            let used = match (&*Keyword::of(name), rest) {
+                (b"weights", _) if combines_scores && rest.len() >= inputs => {
+                    let weights = rest[..inputs].iter().map(|weight| double(weight)).collect::<Outcome<_>>();
+                    options.weights = weights.or(Err(CommandError::Invalid("weight value is not a float")))?;
+                    inputs
+                }
+                (b"aggregate", [function, ..]) if combines_scores => {
+                    options.aggregate = match &*Keyword::of(function) {
+                        b"sum" => sum,
+                        b"min" => f64::min,
+                        b"max" => f64::max,
+                        _ => return Err(CommandError::Syntax),
+                    };
+                    1
+                }
+                (b"withscores", _) if form == Form::List => {
+                    options.with_scores = true;
+                    0
+                }
+                (b"limit", [limit, ..]) if form == Form::Count => {
+                    options.limit = non_negative(limit, NEGATIVE_LIMIT)?;
+                    1
+                }
+                _ => return Err(CommandError::Syntax),
+            };
+            args = &rest[used..];
+        }
+        Ok(options)
+    }
+}
+
+/// `args` starts with the number of input keys.
+fn combine_sorted(
+    slot: &mut Slot<'_>,
+    args: &[Bytes],
+    operator: Operator,
+    form: Form<'_>,
+    name: &'static str,
+) -> Outcome {
+    let count =
+        usize::try_from(integer(&args[0])?).ok().filter(|count| *count > 0).ok_or(CommandError::NoInputKey(name))?;
+    let (keys, options) = args[1..].split_at_checked(count).ok_or(CommandError::Syntax)?;
+    let inputs = keys.iter().map(|key| scores_of(slot, key)).collect::<Outcome<Vec<_>>>()?;
+    let Options { weights, aggregate, with_scores, limit } = Options::parse(options, count, operator, form)?;
+    let mut inputs: Vec<_> = inputs.into_iter().zip(weights).collect();
+    if operator != Operator::Difference {
+        // Redis adds in this order, which affects the rounding.
+        inputs.sort_by_key(|(scores, _)| scores.len());
+    }
+    let mut result = Scores::new();
+    for (position, (scores, weight)) in inputs.into_iter().enumerate() {
+        match operator {
+            Operator::Difference if position > 0 => scores.keys().for_each(|member| drop(result.remove_entry(member))),
+            Operator::Intersection if position > 0 => {
+                result.retain(|member, own| {
+                    scores.get(member).map(|score| *own = aggregate(*own, score * weight)).is_some()
+                });
+            }
+            _ => {
+                for (member, score) in scores {
+                    let score = zero_if_nan(score * weight);
+                    result.entry(member).and_modify(|own| *own = aggregate(*own, score)).or_insert(score);
+                }
+            }
+        }
+    }
+    let (count, set) = (limited_count(result.len(), limit), SortedSet::from_iter(result));
+    match form {
+        Form::List => Ok(members_reply(set.iter(), with_scores)),
+        Form::Count => Ok(count),
+        Form::Store(key) => slot.select(key)?.store(set).map(|()| count),
+    }
+}

@@ -1,0 +1,117 @@
+//! Commands, transactions, scripts and pipelines that span keys.
+
+use std::cell::Cell;
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::{Connection, cluster, configure, connect};
+use crate::support::cpu;
+use crate::support::embedded::stop;
+
+const MULTI: (&str, &str) = ("MULTI", "OK");
+
+fn sum(reply: &str) -> i64 {
+    reply.trim_matches(['[', ']']).split(", ").map(|number| number.parse::<i64>().expect(reply)).sum()
+}
+
+/// Moves 1 from one key to another, in the way that `style` selects.
+async fn transfer(client: &mut Connection, style: usize, from: &str, to: &str) {
+    let script = format!("\"redis.call('DECR', '{from}') redis.call('INCR', '{to}') return 1\"");
+    match style % 4 {
+        0 => client.expect(&[(&format!("EVAL {script} 0"), "1")]).await,
+        1 => client.expect(&[(&format!("EVAL {script} 1 {from}"), "1")]).await,
+        2 => {
+            client.expect(&[MULTI, (&format!("DECR {from}"), "QUEUED"), (&format!("INCR {to}"), "QUEUED")]).await;
+            sum(&client.call("EXEC").await);
+        }
+        _ => loop {
+            client.expect(&[(&format!("WATCH {from} {to}"), "OK")]).await;
+            let (left, right) =
+                (sum(&client.call(&format!("GET {from}")).await), sum(&client.call(&format!("GET {to}")).await));
+            client.expect(&[MULTI, (&format!("MSET {from} {} {to} {}", left - 1, right + 1), "QUEUED")]).await;
+            match client.call("EXEC").await.as_str() {
+                "[OK]" => break,
+                other => assert_eq!(other, "nil"),
+            }
+        },
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfers_are_atomic_in_stores_and_caches() {
+    let _cpu = cpu::exclusive().await;
+    let nodes = cluster(3, |_| {}).await;
+    configure(&nodes, "redis1", json!({"role": "cache"})).await;
+    for select in ["SELECT 0", "SELECT 1"] {
+        connect(&nodes[0]).await.expect(&[(select, "OK"), ("MSET a 100 b 100 c 100 d 100", "OK")]).await;
+        let clients = nodes.iter().enumerate().map(async |(index, node)| {
+            let (mut client, keys) = (connect(node).await, ["a", "b", "c", "d"]);
+            client.expect(&[(select, "OK")]).await;
+            for round in 0..24 {
+                transfer(&mut client, round, keys[(index + round / 4) % 4], keys[(index + round / 4 + 1) % 4]).await;
+                assert_eq!(sum(&client.call("MGET a b c d").await), 400, "{select}");
+            }
+        });
+        join_all(clients).await;
+    }
+    stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_client_sees_a_later_command_of_a_pipeline_first() {
+    let _cpu = cpu::exclusive().await;
+    let nodes = cluster(3, |_| {}).await;
+    configure(&nodes, "redis1", json!({"role": "cache"})).await;
+    for select in ["SELECT 0", "SELECT 1"] {
+        let (mut producer, mut consumer) = (connect(&nodes[0]).await, connect(&nodes[1]).await);
+        producer.expect(&[(select, "OK"), ("LLEN queue", "0")]).await;
+        consumer.expect(&[(select, "OK")]).await;
+        let (jobs, popped) = (150, Cell::new(0));
+        let produce = async {
+            for job in 0..jobs {
+                producer.send(&format!("HSET job{job} f v\r\nRPUSH queue job{job}\r\n")).await.unwrap();
+                assert_eq!(producer.reply().await.unwrap(), "1");
+                sum(&producer.reply().await.unwrap());
+            }
+        };
+        let consume = async {
+            while popped.get() < jobs {
+                let job = consumer.call("LPOP queue").await;
+                if job != "nil" {
+                    consumer.expect(&[(&format!("HGET {job} f"), "v")]).await;
+                    popped.set(popped.get() + 1);
+                }
+            }
+        };
+        tokio::join!(produce, consume);
+    }
+    stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_beyond_the_limits_of_a_transaction_run_in_parts() {
+    let _cpu = cpu::exclusive().await;
+    let nodes = cluster(1, |_| {}).await;
+    let mut client = connect(&nodes[0]).await;
+    let keys: Vec<_> = (0..1100).map(|index| format!("k{index}")).collect();
+    let (names, pairs) = (keys.join(" "), keys.join(" 1 "));
+    client.expect(&[(&format!("MSET {pairs} 1"), "OK"), (&format!("EXISTS {names}"), "1100"), MULTI]).await;
+    let increments: Vec<_> = keys.iter().map(|key| format!("INCR {key}")).collect();
+    client.expect(&increments.iter().map(|command| (command.as_str(), "QUEUED")).collect::<Vec<_>>()).await;
+    assert_eq!(sum(&client.call("EXEC").await), 2200);
+    assert_eq!(sum(&client.call(&format!("MGET {names}")).await), 2200);
+    let script = "\"for i = 0, 1099 do redis.call('DEL', 'k' .. i) end\"";
+    client
+        .expect(&[(&format!("EVAL {script} 0"), "-ERR a transaction can use"), (&format!("DEL {names}"), "1100")])
+        .await;
+
+    client.expect(&[MULTI]).await;
+    for key in &keys[..6] {
+        assert_eq!(client.set_long(key, 1 << 20).await, "QUEUED");
+    }
+    client.expect(&[("EXEC", "[OK, OK, OK, OK, OK, OK]"), ("DBSIZE", "6")]).await;
+    let empty_key = "\"redis.call('SET', 'a', 1) redis.call('SET', '', 1)\"";
+    client.expect(&[(&format!("EVAL {empty_key} 0"), "-ERR a key must be"), ("EXISTS a", "0")]).await;
+    stop(nodes).await;
+}
