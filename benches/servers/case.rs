@@ -25,6 +25,8 @@ pub(crate) enum Request {
     Get,
     CompareAndSet,
     Increment,
+    /// A transaction that puts two keys.
+    PutPair,
     /// A put with a new idempotency key.
     IdempotentPut,
     /// An increment with a new idempotency key.
@@ -83,6 +85,7 @@ impl Case {
     async fn send(&self, client: &mut Client, target: &str, version: &Cell<Version>) -> Result<(), RequestError> {
         match self.request {
             Request::Put => client.send("PUT", target, VALUE).await,
+            Request::PutPair => client.put_pair(target, VALUE).await,
             Request::Get => client.send("GET", target, &[]).await,
             Request::Increment => client.send("PATCH", target, INCREMENT).await,
             Request::IdempotentPut => client.send_with("PUT", target, &idempotency_header(), VALUE).await,

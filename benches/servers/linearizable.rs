@@ -50,6 +50,11 @@ fn cases(count: usize, own_keys: &[String]) -> Vec<Case> {
         Case { protocol: Protocol::EtcdGrpc, ..etcd },
         Case::new("Compare-and-set", Request::CompareAndSet, STRICT, &conditional, Some(5)),
         Case::new("Increment of one key", Request::Increment, STRICT, &["counter".to_owned()], Some(0)),
+        Case {
+            protocol: Protocol::EtcdGrpc,
+            ..Case::new("etcd transaction of two puts", Request::PutPair, STRICT, &plain, None)
+        },
+        Case::new("Transaction of two puts", Request::PutPair, STRICT, &plain, Some(8)),
     ]
 }
 

@@ -1,4 +1,5 @@
 // Command porcupine checks a history from tests/cluster/linearizable/histories.rs with the Porcupine checker.
+// A history named transfers.jsonl has calls across keys; see transfers.go.
 //
 // Usage: porcupine accept|reject HISTORY
 //
@@ -13,6 +14,7 @@ import (
 	"maps"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -122,6 +124,10 @@ func main() {
 		log.Fatal("usage: porcupine accept|reject HISTORY")
 	}
 	mustAccept, path := os.Args[1] == "accept", os.Args[2]
+	model, load := model, load
+	if filepath.Base(path) == "transfers.jsonl" {
+		model, load = transferModel, loadTransfers
+	}
 	keys, counts := load(path)
 	fmt.Printf("%s: %d keys, calls %v\n", path, len(keys), counts)
 	if len(keys) == 0 {

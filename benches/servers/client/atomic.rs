@@ -1,6 +1,6 @@
-//! Requests to a named Quorate bucket, and compare-and-set on Quorate and etcd.
+//! Requests to a named Quorate bucket, and compare-and-set and transactions on Quorate and etcd.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::socket::{RequestError, Socket};
 use super::{Client, etcd, http};
@@ -47,6 +47,18 @@ impl Client {
         let text = String::from_utf8_lossy(&head);
         let version = text.lines().find_map(|line| line.strip_prefix("quorate-version: "));
         version.and_then(|hex| Version::from_str_radix(hex, 16).ok()).ok_or_else(|| RequestError::unexpected(&text))
+    }
+
+    /// Writes two keys, whose names derive from `target`, in one transaction.
+    pub(crate) async fn put_pair(&mut self, target: &str, value: &[u8]) -> Result<(), RequestError> {
+        let keys = ["a", "b"].map(|side| format!("{side}/{target}"));
+        if let Self::EtcdGrpc(channel) = self {
+            return etcd::put_all(channel, &keys, value).await;
+        }
+        let body =
+            json!({"ops": keys.map(|key| json!({"op": "put", "key": key, "value": String::from_utf8_lossy(value)}))});
+        let path = format!("/v1/buckets/{STRICT}/transaction?timeout=20s");
+        http::call(self.quorate()?, "POST", &path, body.to_string().as_bytes()).await.map(drop)
     }
 
     pub(crate) async fn create_bucket(&mut self, name: &str, mode: &str) -> Result<(), RequestError> {

@@ -39,8 +39,8 @@ struct KeyValue {
 struct TxnRequest {
     #[prost(message, optional, tag = "1")]
     compare: Option<Compare>,
-    #[prost(message, optional, tag = "2")]
-    success: Option<RequestOp>,
+    #[prost(message, repeated, tag = "2")]
+    success: Vec<RequestOp>,
 }
 
 /// A test for equality, which is the default comparison.
@@ -86,13 +86,23 @@ pub(super) async fn compare_and_set(
 ) -> Result<i64, RequestError> {
     let request = TxnRequest {
         compare: Some(Compare { target: MOD_REVISION, key: key.into(), mod_revision: Some(revision) }),
-        success: Some(RequestOp { put: Some(PutRequest { key: key.into(), value: value.into() }) }),
+        success: vec![put_operation(key, value)],
     };
     let response = channel.call("/etcdserverpb.KV/Txn", &request.encode_to_vec()).await?;
     match TxnResponse::decode(response).map_err(RequestError::unexpected)? {
         TxnResponse { header: Some(header), succeeded: true } => Ok(header.revision),
         _ => Err(RequestError::Unexpected(format!("{key} does not have revision {revision}"))),
     }
+}
+
+fn put_operation(key: &str, value: &[u8]) -> RequestOp {
+    RequestOp { put: Some(PutRequest { key: key.into(), value: value.into() }) }
+}
+
+/// Writes several keys in one transaction.
+pub(super) async fn put_all(channel: &mut Channel, keys: &[String], value: &[u8]) -> Result<(), RequestError> {
+    let request = TxnRequest { compare: None, success: keys.iter().map(|key| put_operation(key, value)).collect() };
+    channel.call("/etcdserverpb.KV/Txn", &request.encode_to_vec()).await.map(drop)
 }
 
 pub(super) async fn put(channel: &mut Channel, key: &str, value: &[u8]) -> Result<(), RequestError> {
