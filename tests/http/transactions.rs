@@ -27,7 +27,7 @@ async fn all_operations_apply_or_none_and_a_retry_returns_the_first_result() {
     let stored = cluster.send(1, "GET", "/v1/kv/b/name?timeout=20s", &[], b"").await;
     assert_eq!(stored.header("quorate-version"), first["results"][0]["etag"].as_str());
     assert_eq!(send(&cluster, 2, &key, &sign_up).await.json(), json!({"results": first["results"], "replayed": true}));
-    assert_eq!(send(&cluster, 1, &key, &json!({"ops": ops})).await.problem(), "idempotency_key_reused");
+    assert_eq!(send(&cluster, 1, &key, &json!({"ops": ops})).await.problem(), "idempotency_reused");
 
     let conditions = json!([{"key": "name", "etag": stored.header("etag")}, {"key": "other", "exists": true}]);
     let refused = send(&cluster, 1, &[], &json!({"conditions": conditions, "ops": ops})).await;

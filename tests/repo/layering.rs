@@ -109,6 +109,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "types",
             "causality",
             "atomic",
+            "transaction",
             "pacing",
             "quorum",
             "ring",
@@ -611,7 +612,9 @@ fn layer_tables_match_the_top_level_modules() {
     let tokens = tokens(lib);
     let mods = tokens.windows(2).filter(|w| w[0].ident() == Some("mod")).filter_map(|w| w[1].ident());
     // These modules only re-export items.
-    let mods = mods.filter(|name| !["changes", "compat", "collect", "errors", "listing", "options"].contains(name));
+    let mods = mods.filter(|name| {
+        !["changes", "compat", "collect", "errors", "listing", "options", "transactions"].contains(name)
+    });
     assert_eq!(mods.collect::<BTreeSet<_>>(), layers());
 }
 
