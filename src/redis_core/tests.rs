@@ -219,7 +219,8 @@ fn every_command_accepts_any_number_of_arguments_and_reads_change_nothing() {
     assert_eq!(all_commands().map(|command| command.name).collect::<BTreeSet<_>>().len(), all_commands().count());
     assert!(Key::new().apply(Program::single(Vec::new(), Protocol::Resp2, 0)).unwrap().starts_with("-ERR unknown"));
     for command in all_commands() {
-        assert_eq!(command.has_handler(), matches!(command.scope, Scope::Key | Scope::Keys { .. }), "{}", command.name);
+        let is_on_keys = matches!(command.scope, Scope::Key | Scope::Keys { .. } | Scope::Across(_));
+        assert_eq!(command.has_handler(), is_on_keys, "{}", command.name);
         for setup in ["DEL k", "SET k 1", "HSET k 1 1", "RPUSH k 1", "SADD k 1", "ZADD k 1 1"] {
             for count in 0..6 {
                 let (mut key, request) = (Key::new(), program(&format!("{}{}", command.name, " 1".repeat(count))));

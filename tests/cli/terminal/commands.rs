@@ -17,9 +17,10 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const KEY: &str = "tea";
 
 /// Commands without a success snapshot, and the reason.
-const NO_SUCCESS_CASE: [(&str, &str); 26] = [
+const NO_SUCCESS_CASE: [(&str, &str); 27] = [
     ("patch", "needs a bucket of counters, sets or maps; see tests/cli/mergeable.rs"),
     ("incr", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
+    ("transaction", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
     ("lock", "prints only the output of its command; see tests/cli/linearizable.rs"),
     ("ping", "prints times that vary; see tests/cli/everyday.rs"),
     ("version", "changes with each release; see tests/cli/everyday.rs"),
@@ -76,6 +77,7 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(2, "put greet/ings world hello"),
     expect_exit(2, "patch users ada --set city"),
     expect_exit(2, "incr stats visits 1.5"),
+    expect_exit(2, "transaction bank transfer"),
     expect_exit(1, "lock locks leader --endpoint NOWHERE -- true"),
     expect_exit(2, "bench --reads 101"),
     expect_exit(0, "lab predict --preset disk -r 1,2 -w 1 --trials 1000"),
