@@ -11,9 +11,12 @@ use super::watched::WatchedKeys;
 use crate::atomic::{Change, Rejection};
 use crate::kv::atomic::{Body, Output};
 use crate::kv::{Error, ErrorCode, ErrorReason};
-use crate::redis_core::{Program, Reply, exceeded_limit, split_replies};
-use crate::transaction::View;
+use crate::redis_core::{Program, Reply, exceeded_limit, lookup, split_replies};
+use crate::transaction::{MAX_KEYS, View};
 use crate::types::{Bucket, InvalidKey, Key, ObjectId};
+
+/// Number of keys for which a transaction gets the request timeout once more. A Redis client cannot ask for a longer one.
+const KEYS_PER_TIMEOUT: usize = 32;
 
 struct ProgramBody<'a> {
     program: Program,
@@ -84,12 +87,15 @@ pub(super) async fn run(
     watched: Option<&WatchedKeys>,
 ) -> Result<Vec<Reply>, Failure> {
     let (bucket, timeout) = (database.bucket, database.limits.timeout);
+    let declared = program.commands.iter().filter_map(|args| lookup(args).ok()?.keys(args).ok()).flatten().count();
+    let keys = (declared + watched.map_or(0, |watched| watched.iter().len())).min(MAX_KEYS);
+    let time_for_keys = timeout * (1 + keys / KEYS_PER_TIMEOUT) as u32;
     let (max_value, default_ttl) = (database.limits.max_value as u64, database.default_ttl());
     let run = |room: usize| async move {
         let program = Program { room: Some(room as u64), ..program.clone() };
         let watched_for_later = database.watched.as_deref();
         let body = ProgramBody { program, bucket, watched, watched_for_later, max_value, default_ttl };
-        let output = database.server.node.run_transaction(bucket, &body, timeout).await.map_err(failure_of)?;
+        let output = database.server.node.run_transaction(bucket, &body, time_for_keys).await.map_err(failure_of)?;
         output.map_err(|rejection| database.failure_of(rejection))
     };
     let output = database.held.run(Repeatable::WithoutRoom, timeout, run).await?;

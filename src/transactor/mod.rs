@@ -101,7 +101,9 @@ pub(crate) async fn run(registers: &Registers, host: &dyn TransactionHost, body:
                 continue;
             }
             Err(Ended::Aborted(cause)) => {
-                let detail = format!("the transaction timed out and changed nothing; retry (cause: {})", cause.detail);
+                let detail =
+                    "the transaction timed out and changed nothing; retry, with a longer timeout if it has many keys"
+                        .to_owned();
                 Error { code: ErrorCode::WriteTimeout, outcome: Outcome::NotApplied, detail, ..cause }
             }
             Err(Ended::Failed(error)) => error,
