@@ -18,7 +18,7 @@ impl Database<'_> {
         if self.has_transactions() {
             match self.run_atomically(vec![call.clone()], None).await {
                 Err(Failure::NoTransaction(_)) if !is_refused => is_too_large = true,
-                Err(Failure::DiskFull(_)) if call.command.name != "mset" => {}
+                Err(Failure::DiskFull(_)) if !is_refused && call.command.name != "mset" => {}
                 result => return result?.pop().ok_or(Failure::SYNTAX),
             }
         }

@@ -189,8 +189,11 @@ impl Session<'_> {
         let Some(database) = database.filter(|_| is_atomic && (watched.is_some() || !on_keys.is_empty())) else {
             return self.exec_in_order(None, steps).await;
         };
+        // On a full disk the deletes would run without the other writes.
+        let only_deletes = on_keys.iter().all(|call| !call.is_write() || matches!(call.command.name, "del" | "unlink"));
         let mut atomic = match database.run_atomically(on_keys, watched.as_deref()).await {
             Err(Failure::WatchedKeyChanged) => return Ok(Reply::NullArray),
+            Err(Failure::DiskFull(detail)) if !only_deletes => return Err(Failure::DiskFull(detail)),
             Err(Failure::NoTransaction(_) | Failure::DiskFull(_))
                 if watched.is_none() && !self.server.refuse_cross_key =>
             {
