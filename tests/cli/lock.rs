@@ -145,3 +145,12 @@ fn ignored_signals_stay_ignored_and_the_others_reach_the_command() {
     assert_eq!(holder.process.0.wait().unwrap().signal(), Some(2));
     expect_exit(3, "get b k");
 }
+
+#[test]
+fn process_that_reads_the_output_is_not_killed() {
+    expect_exit(0, "bucket set b mode=linearizable");
+    let mut shell = Command::new("bash");
+    shell.args(["-c", "exec \"$0\" lock b k --timeout=20s -- seq 3 > >(cat; sleep 1; echo done)"]);
+    shell.arg(quorate(["version"]).get_program()).env("QUORATE_ENDPOINTS", format!("127.0.0.1:{}", dev_port()));
+    assert_eq!(stdout(&shell.output().unwrap()), "1\n2\n3\ndone\n");
+}

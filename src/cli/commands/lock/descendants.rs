@@ -17,15 +17,26 @@ pub(super) fn adopt_orphans() {
     let _ = rustix::process::set_child_subreaper(Some(getpid()));
 }
 
-/// Sends a signal to every descendant, parents first.
+/// Returns the descendants, parents first, without the `spared` ones and theirs.
+pub(super) fn list(spared: &[Pid]) -> Vec<Pid> {
+    let (mut others, mut found, mut next) = (processes_with_parents(), vec![getpid()], 0);
+    while let Some(&parent) = found.get(next) {
+        let children = others.extract_if(.., |(_, own_parent)| *own_parent == parent).map(|(child, _)| child);
+        found.extend(children.filter(|child| !spared.contains(child)));
+        next += 1;
+    }
+    found.split_off(1)
+}
+
+/// Sends a signal to every descendant.
 pub(super) fn signal_all(signal: Signal) {
-    let (mut others, mut found) = (processes_with_parents(), vec![getpid()]);
-    while let Some(parent) = found.pop() {
-        for (child, _) in others.extract_if(.., |(_, own_parent)| *own_parent == parent) {
-            // It may have ended meanwhile.
-            let _ = kill_process(child, signal);
-            found.push(child);
-        }
+    signal_each(&list(&[]), signal);
+}
+
+fn signal_each(processes: &[Pid], signal: Signal) {
+    for process in processes {
+        // It may have ended meanwhile.
+        let _ = kill_process(*process, signal);
     }
 }
 
@@ -40,10 +51,14 @@ pub(super) fn reap(mut on_exit: impl FnMut(Pid, WaitStatus)) -> bool {
     }
 }
 
-/// Kills descendants until none is left. One pass is not enough, because a process can fork during it.
-pub(super) async fn kill_all(env: &Env) {
+/// Kills descendants until only the `spared` ones are left. One pass is not enough, because a process can fork during it.
+pub(super) async fn kill_all(env: &Env, spared: &[Pid]) {
     while reap(|_, _| {}) {
-        signal_all(Signal::KILL);
+        let left = list(spared);
+        if left.is_empty() && !spared.is_empty() {
+            return;
+        }
+        signal_each(&left, Signal::KILL);
         env.clock.sleep(POLL_INTERVAL).await;
     }
 }

@@ -21,6 +21,8 @@ pub(super) struct Job {
     orders: PipeWriter,
     /// The controlling terminal. With one, the command shares this process's group, so that job control treats both alike.
     terminal: Option<File>,
+    /// The descendants that are not the command's, such as a shell's process substitution.
+    inherited: Vec<rustix::process::Pid>,
 }
 
 impl Job {
@@ -35,9 +37,10 @@ impl Job {
         // An upgrade may have replaced the file while this process waited for the lock.
         let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
         descendants::adopt_orphans();
+        let inherited = descendants::list(&[]);
         let mut command = Command::new(program);
         command.arg0(SUPERVISOR).arg(plan).args(words).env(TOKEN_VARIABLE, token.to_string()).process_group(0);
-        Ok(Self { supervisor: command.spawn()?, orders, terminal })
+        Ok(Self { supervisor: command.spawn()?, orders, terminal, inherited })
     }
 
     /// Lets the command run for this long from now.
@@ -61,7 +64,15 @@ impl Job {
     /// Waits until every descendant has ended. Returns the command's exit code, or `None` if the supervisor was killed.
     pub(super) async fn wait(&mut self, env: &Env) -> Option<i32> {
         let code = self.supervisor.wait().await.ok().and_then(|status| status.code());
-        descendants::kill_all(env).await;
+        // A supervisor that exits by itself has ended them all.
+        if code.is_none() {
+            self.kill(env).await;
+        }
         code
+    }
+
+    /// Kills the supervisor and the command's processes.
+    pub(super) async fn kill(&self, env: &Env) {
+        descendants::kill_all(env, &self.inherited).await;
     }
 }

@@ -140,9 +140,7 @@ async fn run(args: &LockArgs, guard: &LockGuard, id: &ObjectId, env: &Env) -> Re
         return Err(lost(id, "before the command started"));
     }
     job.run_for(Duration::ZERO);
-    if env.timeout(margin / 4 * 3, job.wait(env)).await.is_err()
-        && env.timeout(margin, descendants::kill_all(env)).await.is_err()
-    {
+    if env.timeout(margin / 4 * 3, job.wait(env)).await.is_err() && env.timeout(margin, job.kill(env)).await.is_err() {
         return Err(lost(id, "while the command ran, and some of its processes cannot be killed"));
     }
     Err(lost(id, "while the command ran, so the command was stopped"))

@@ -88,7 +88,7 @@ async fn run(plan: &Plan, command: &mut Command) -> Result<u8, Failure> {
             () = env.clock.sleep(idle) => {}
         }
     }
-    descendants::kill_all(&env).await;
+    descendants::kill_all(&env, &[]).await;
     Ok(job.code.unwrap_or(Exit::LockLost as u8))
 }
 
