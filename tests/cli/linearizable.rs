@@ -91,6 +91,11 @@ fn import_creates_a_bucket_that_can_hold_the_export() {
         assert!(stderr(&expect_exit(0, &import)).contains("note: created"));
         assert!(stdout(&expect_exit(0, &format!("export {bucket}-copy -r all"))) == exported, "{bucket}");
     }
+    expect_exit(0, "put used other value");
+    for flags in ["", " --dry-run"] {
+        let refused = stderr(&expect_exit(2, &format!("import used {}{flags}", file.display())));
+        assert!(refused.contains("mode=lww, but used has data"), "{refused}");
+    }
 }
 
 #[test]

@@ -8,8 +8,8 @@ use crate::causality::mergeable::DataType;
 use crate::cli::support::export_format::ExportedSettings;
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::client::Client;
-use crate::kv::ErrorCode;
 use crate::kv::admin::{BucketView, Precondition};
+use crate::kv::{ErrorCode, Kv, ListOptions};
 use crate::types::Bucket;
 
 pub(super) struct Target<'a> {
@@ -59,6 +59,16 @@ impl<'a> Target<'a> {
             return Ok(());
         };
         let document = serde_json::json!(settings);
+        // A new mode would change or hide the keys that the bucket already has.
+        if let Some(mode) = document["mode"].as_str().filter(|mode| *mode != "siblings")
+            && has_keys(client, bucket, timeout).await?
+        {
+            let text = format!("the export is of a bucket with mode={mode}, but {bucket} has data in another mode");
+            let next = format!(
+                "import into a new bucket, or as plain values after `quorate bucket set {bucket} mode=siblings`"
+            );
+            return Err(Failure::new(Exit::Usage, text, next));
+        }
         if self.args.dry_run {
             note(&format!("note: the import would create {bucket} with {document}"));
             settings.apply_to(view);
@@ -76,5 +86,24 @@ impl<'a> Target<'a> {
             Failure::new(failure.exit, text, format!("create it first with `quorate bucket set {bucket} mode=MODE`"))
         })?;
         Ok(())
+    }
+}
+
+async fn has_keys(client: &Client, bucket: &Bucket, timeout: Duration) -> Result<bool, Failure> {
+    let mut options = ListOptions { limit: 1, timeout, ..ListOptions::default() };
+    loop {
+        let page =
+            client.list(bucket.clone(), options.clone()).await.map_err(|error| Failure::from_read_error(&error))?;
+        if page.keys.is_empty() && !page.gaps.is_empty() {
+            return Err(Failure::new(
+                Exit::Failed,
+                format!("cannot check that {bucket} is empty"),
+                "retry when more nodes are up",
+            ));
+        }
+        if !page.keys.is_empty() || page.cursor.is_none() {
+            return Ok(!page.keys.is_empty());
+        }
+        options.cursor = page.cursor;
     }
 }
