@@ -8,7 +8,7 @@ use super::entity_tags::EntityTags;
 use super::problem::Problem;
 use super::{codes, headers};
 use crate::kv::atomic::not_atomic_error;
-use crate::kv::{Condition, ETag, Error, FloorToken, ReadOptions, WriteRequest, wire};
+use crate::kv::{Condition, Error, FloorToken, ReadOptions, WriteRequest, wire};
 use crate::security::tokens::Right;
 use crate::types::{Bucket, ObjectId};
 
@@ -46,6 +46,10 @@ pub(super) async fn condition(
             return Ok(Some(Condition::of(tags.first().copied())));
         }
         _ if !is_atomic() => return Err(not_atomic_error(id).into()),
+        // Ignoring the item would turn a create into an overwrite.
+        _ if !EntityTags::is_well_formed(headers, &header::IF_NONE_MATCH) => {
+            return Err(Problem::bad_parameter("If-None-Match must be * or a list of quoted ETags"));
+        }
         _ => caller.require(Right::Read, &id.bucket)?,
     }
     let (timeout, floor) = (api.limits_of(&id.bucket).timeout, (!is_cache()).then(FloorToken::latest));
@@ -55,7 +59,7 @@ pub(super) async fn condition(
         _ if excluded.is_some_and(|tags| tags.matches(current)) => Some(Condition::NEVER),
         // A retry after the write has been applied must choose the same tag.
         Some(EntityTags::Listed(tags)) => {
-            let past = tags.into_iter().filter(|tag| Some(tag.version()) <= current.map(ETag::version));
+            let past = tags.into_iter().filter(|tag| current.is_none_or(|current| tag.version() <= current.version()));
             Some(Condition::of(past.max_by_key(|tag| tag.version())))
         }
         // A cache's excluded tag can return, but a version cannot.

@@ -28,6 +28,15 @@ impl EntityTags {
         Some(Self::Listed(listed))
     }
 
+    /// Returns whether every item of the header is `*` or a tag. `"*"` counts as a mistyped `*`.
+    pub(super) fn is_well_formed(headers: &HeaderMap, name: &HeaderName) -> bool {
+        let is_tag = |item: &[u8]| match std::str::from_utf8(item).unwrap_or_default().trim().trim_start_matches("W/") {
+            "\"*\"" => false,
+            tag => tag == "*" || wire::parse_etag(tag).is_some() || (tag.starts_with('"') && tag[1..].ends_with('"')),
+        };
+        headers.get_all(name).iter().flat_map(|field| field.as_bytes().split(|byte| *byte == b',')).all(is_tag)
+    }
+
     /// `current` is the tag of the key's value, if it has one.
     pub(super) fn matches(&self, current: Option<ETag>) -> bool {
         match self {

@@ -69,6 +69,8 @@ async fn conditional_headers_follow_rfc_9110() {
         (&[("If-Unmodified-Since", DATE)], 400),
         (&[("If-Range", "OLD")], 204),
         (&[("If-None-Match", "OLD, W/NOW")], 412),
+        (&[("If-None-Match", "Cargo.toml")], 400),
+        (&[("If-None-Match", "\"*\"")], 400),
         (&[("If-None-Match", "OLD")], 204),
         (&[("If-Match", "*"), ("If-None-Match", "OLD")], 204),
         (&[("If-Match", "NOW"), IF_ABSENT], 412),
