@@ -68,7 +68,10 @@ impl Waiters {
             if poll.recent.is_empty() && poll.offset > head.position.offset {
                 waiter.wake = None;
             }
-            poll.recent.iter().for_each(|(from, growth)| waiter.pass(head.store, *from, Some(growth)));
+            // A request without a run would be woken again and again by entries that it has read.
+            let unread =
+                poll.recent.iter().filter(|(_, growth)| head.run != 0 || growth.end.offset > head.position.offset);
+            unread.for_each(|(from, growth)| waiter.pass(head.store, *from, Some(growth)));
         }
         self.last_number += 1;
         self.waiting.insert(self.last_number, waiter);
