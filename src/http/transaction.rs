@@ -25,13 +25,13 @@ pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
         trace: begun.trace(&parts.headers),
         ..TransactionDocument::parse(bucket, &bytes)?
     };
-    let written: std::collections::BTreeSet<_> = request.written().map(|id| id.key).collect();
-    let gets = request.operations.iter().any(|(_, operation)| *operation == KeyOperation::Get);
-    if !written.is_empty() {
+    let has = |wanted: fn(&KeyOperation) -> bool| request.operations.iter().any(|(_, operation)| wanted(operation));
+    let (gets, writes) = (has(|own| *own == KeyOperation::Get), has(|own| *own != KeyOperation::Get));
+    if writes {
         caller.require(Right::Write, &request.bucket)?;
     }
-    // As in a single write, a condition on a written key needs no further right.
-    if gets || written.is_empty() || request.conditions.iter().any(|(key, _)| !written.contains(key)) {
+    // The response to a condition or an increment depends on the stored value.
+    if gets || !writes || !request.conditions.is_empty() || has(|own| matches!(own, KeyOperation::Increment(..))) {
         caller.require(Right::Read, &request.bucket)?;
     }
     for (_, operation) in &request.operations {

@@ -58,7 +58,7 @@ async fn conditional_headers_follow_rfc_9110() {
     const DATE: &str = "Sat, 01 Jan 2000 00:00:00 GMT";
     let cluster = linearizable_cluster().await;
     let old = format!("\"{}\"", version(&cluster.send(0, "PUT", KEY, &[], b"").await));
-    let cases: [(&[(&str, &str)], u16); 13] = [
+    let cases: [(&[(&str, &str)], u16); 15] = [
         (&[("If-Match", "W/NOW")], 412),
         (&[("If-Match", "\"foreign\"")], 412),
         (&[("If-Match", "OLD, \"foreign\", W/NOW")], 412),

@@ -37,6 +37,7 @@ fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
     let allowed = match (token, path) {
         ("root", _) | (_, "/livez" | "/readyz" | "/v1/identity") => true,
         ("none" | "wrong", _) => return Some(401),
+        (_, "/v1/buckets/{bucket}/transaction") => true,
         (_, "/v1/batch" | "/v1/buckets" | "/v1/routing" | "/v1/openapi.json") => true,
         ("reader", _) => reads && path.starts_with("/v1"),
         ("writer", "/v1/buckets/{bucket}") => reads,
@@ -124,6 +125,20 @@ async fn conditions_and_increments_need_the_read_right() {
     site.create_token("both", "--read carts --write carts");
     reload(&site.nodes[0]);
     assert_eq!(send(&site, "root", "PUT /v1/buckets/carts", r#"{"mode": "linearizable"}"#).await.0, 201);
+    for (body, expected) in [
+        (r#"{"ops": [{"op": "put", "key": "t", "value": "1"}]}"#, [403, 403, 200, 200]),
+        (r#"{"ops": [{"op": "get", "key": "t"}]}"#, [403, 200, 403, 200]),
+        (r#"{"ops": [{"op": "increment", "key": "t"}]}"#, [403, 403, 403, 200]),
+        (
+            r#"{"conditions": [{"key": "t", "exists": true}], "ops": [{"op": "delete", "key": "t"}]}"#,
+            [403, 403, 403, 200],
+        ),
+    ] {
+        for (token, expected) in ["other", "reader", "writer", "both"].into_iter().zip(expected) {
+            let (status, answer) = send(&site, token, "POST /v1/buckets/carts/transaction?timeout=20s", body).await;
+            assert_eq!(status, expected, "{token}: {body}: {answer}");
+        }
+    }
     let batch = json!({"ops": [
         {"op": "put", "bucket": "carts", "key": "a", "value": "x"},
         {"op": "put", "bucket": "carts", "key": "b", "value": "x", "if_none_match": "*"},
