@@ -39,8 +39,10 @@ fn create_snapshot(server: &Server, name: &str) -> Output {
 
 /// Returns the table files with values, oldest first.
 fn value_tables(store: &Path) -> Vec<PathBuf> {
-    // The end of the table property `rocksdb.column.family.name`, followed by its value.
-    let has_values = |path: &PathBuf| fs::read(path).unwrap().windows(11).any(|window| window == b"nameobjects");
+    // The end of the table property `rocksdb.column.family.name`, followed by its value. A compaction of another keyspace
+    // can remove a listed file.
+    let has_values =
+        |path: &PathBuf| fs::read(path).is_ok_and(|bytes| bytes.windows(11).any(|at| at == b"nameobjects"));
     let mut tables: Vec<_> =
         files(store).filter(|path| path.extension() == Some("sst".as_ref())).filter(has_values).collect();
     tables.sort();
