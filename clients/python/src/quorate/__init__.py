@@ -1,0 +1,60 @@
+"""A client for the Quorate key-value database."""
+
+from ._async import AsyncBucket, AsyncClient, AsyncLock, AsyncTransaction
+from ._codecs import BYTES, JSON, TEXT, Codec
+from ._errors import (
+    ConditionFailedError,
+    CursorExpiredError,
+    ErrorCode,
+    ErrorReason,
+    IncompleteListingError,
+    LockLostError,
+    NotAppliedError,
+    QuorateError,
+    RequestError,
+    SiblingsError,
+    UnknownOutcomeError,
+)
+from ._operations import Delete, Duration, Get, Increment, Key, Level, Operation, Patch, Put
+from ._results import ChangePage, Entry, ReadResult, Sibling, WriteResult
+from ._sync import Bucket, Client, Lock, Transaction
+
+__all__ = [
+    "BYTES",
+    "JSON",
+    "TEXT",
+    "AsyncBucket",
+    "AsyncClient",
+    "AsyncLock",
+    "AsyncTransaction",
+    "Bucket",
+    "ChangePage",
+    "Client",
+    "Codec",
+    "ConditionFailedError",
+    "CursorExpiredError",
+    "Delete",
+    "Duration",
+    "Entry",
+    "ErrorCode",
+    "ErrorReason",
+    "Get",
+    "IncompleteListingError",
+    "Increment",
+    "Key",
+    "Level",
+    "Lock",
+    "LockLostError",
+    "NotAppliedError",
+    "Operation",
+    "Patch",
+    "Put",
+    "QuorateError",
+    "ReadResult",
+    "RequestError",
+    "Sibling",
+    "SiblingsError",
+    "Transaction",
+    "UnknownOutcomeError",
+    "WriteResult",
+]

@@ -1,0 +1,126 @@
+"""Plans for batches."""
+
+import time
+import uuid
+from collections.abc import Iterable, Iterator
+from typing import TypeVar
+
+import httpx
+
+from . import _wire as wire
+from ._bucket import BucketCore
+from ._codecs import encode_json
+from ._errors import Failure, RequestError, UnknownOutcomeError
+from ._operations import Operation
+from ._plan import Plan, Sleep, backoff
+from ._results import ReadResult, WriteResult
+from ._wire import Document
+
+T = TypeVar("T")
+BatchResult = ReadResult[T] | WriteResult | RequestError
+_Reply = ReadResult[T] | WriteResult | Failure
+
+_MAX_OPERATIONS = 100
+# A node accepts 4 MiB. The rest is left for floor tokens.
+_MAX_BYTES = 3 << 20
+
+
+def batch(bucket: BucketCore[T], operations: Iterable[Operation[T]]) -> Plan[list[BatchResult[T]]]:
+    documents = []
+    for operation in operations:
+        if "timeout" in operation.options:
+            raise TypeError("an operation in a batch has no timeout of its own; set it on the bucket handle")
+        documents.append(bucket.encode(operation))
+
+    reads = {}
+    for index, document in enumerate(documents):
+        if read := (yield from bucket.context_read(document)):
+            reads[index] = read
+    results: dict[int, BatchResult[T]] = {}
+    for index, found in (yield from _send_all(bucket, reads)).items():
+        if isinstance(found, ReadResult):
+            documents[index]["context"] = found.context
+        elif not bucket.may_skip_context(documents[index]):
+            results[index] = found
+    remaining = {index: document for index, document in enumerate(documents) if index not in results}
+    results |= yield from _send_all(bucket, remaining)
+    return [results[index] for index in range(len(documents))]
+
+
+def _split(documents: dict[int, Document]) -> Iterator[dict[int, Document]]:
+    part: dict[int, Document] = {}
+    total = 0
+    for index, document in documents.items():
+        size = len(encode_json(document))
+        if part and (len(part) == _MAX_OPERATIONS or total + size > _MAX_BYTES):
+            yield part
+            part, total = {}, 0
+        part[index] = document
+        total += size
+    if part:
+        yield part
+
+
+def _send_all(bucket: BucketCore[T], documents: dict[int, Document]) -> Plan[dict[int, BatchResult[T]]]:
+    for document in documents.values():
+        document.pop("timeout", None)
+        document["bucket"] = bucket.name
+        if document["op"] != "get":
+            document.setdefault("idempotency_key", uuid.uuid4().hex)
+    results: dict[int, BatchResult[T]] = {}
+    for part in _split(documents):
+        results |= yield from _send_with_retries(bucket, part)
+    return results
+
+
+def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> Plan[dict[int, BatchResult[T]]]:
+    """Sends one request's operations, and again those that fail with a transient error."""
+    deadline = time.monotonic() + wire.seconds("timeout", bucket.defaults.get("timeout", bucket.nodes.timeout))
+    results: dict[int, BatchResult[T]] = {}
+    for attempt in range(1, bucket.nodes.max_attempts + 1):
+        documents, is_last = list(pending.values()), attempt == bucket.nodes.max_attempts
+        try:
+            replies, in_doubt = yield from _send(bucket, documents, max(deadline - time.monotonic(), 0.001))
+        except RequestError as error:
+            replies, in_doubt, is_last = [error.args[0]] * len(documents), isinstance(error, UnknownOutcomeError), True
+        delays = {}
+        for (index, document), reply in zip(pending.items(), replies, strict=True):
+            if not isinstance(reply, Failure):
+                results[index] = reply
+                continue
+            may_apply = in_doubt or reply.may_apply or isinstance(results.get(index), UnknownOutcomeError)
+            results[index] = reply.error(
+                may_apply=may_apply and document["op"] != "get",
+                idempotency_key=document.get("idempotency_key"),
+                context=document.get("context"),
+            )
+            if reply.is_transient:
+                delays[index] = reply.retry_after
+        delay = max(delays.values(), default=0) + backoff(attempt)
+        if is_last or not delays or time.monotonic() + delay >= deadline:
+            break
+        pending = {index: pending[index] for index in delays}
+        yield Sleep(delay)
+    return results
+
+
+def _send(bucket: BucketCore[T], documents: list[Document], timeout: float) -> Plan[tuple[list[_Reply[T]], bool]]:
+    def decode(response: httpx.Response) -> list[_Reply[T]]:
+        replies: list[_Reply[T]] = []
+        for document, sent, result in zip(documents, held, response.json()["results"], strict=True):
+            if bucket.floors and result.get("floor"):
+                bucket.floors.record(document["key_b64"], sent, result["floor"])
+            if result.get("error"):
+                replies.append(wire.decode_problem(result["error"]))
+            elif document["op"] in ("get", "patch"):
+                replies.append(wire.decode_read(document["key_b64"], result, bucket.codec))
+            else:
+                replies.append(wire.decode_write(result))
+        return replies
+
+    held: list[list[str]] = []
+    for document in documents:
+        held.append((yield from bucket.session_floor(document)))
+    writes = any(document["op"] != "get" for document in documents)
+    request = wire.Request("POST", "/v1/batch", body=encode_json({"ops": documents}), writes=writes)
+    return (yield from bucket.nodes.call_with_doubt(request, decode, timeout))

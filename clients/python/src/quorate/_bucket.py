@@ -1,0 +1,166 @@
+"""Plans for the operations on single keys."""
+
+import re
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Any, Generic, Self, TypeVar
+
+import httpx
+
+from . import _wire as wire
+from ._codecs import Codec
+from ._errors import ConditionFailedError, NotAppliedError
+from ._failover import Nodes
+from ._operations import Duration, Get, Increment, Key, Operation, Put, UpdateOptions, checked
+from ._plan import Plan, Sleep, backoff
+from ._results import ReadResult, WriteResult
+from ._session import Floors
+from ._wire import Document
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+_SETTINGS_LIFETIME = 10
+# The most floor tokens that a node accepts in one request.
+_MAX_FLOORS = 8
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The settings of a bucket that change what the client sends."""
+
+    w: str
+    needs_context: bool
+    """Whether a write without a context would become a sibling or be rejected."""
+    max_clock_drift: float | None
+    """Set only in a linearizable bucket."""
+    fetched_at: float
+
+    @classmethod
+    def decode(cls, response: httpx.Response) -> Self:
+        body = response.json()
+        policy, drift = body["blind_writes"], body.get("max_clock_drift")
+        needs_context = policy == "reject" or (policy == "sibling" and body["mode"] == "siblings")
+        drift = wire.parse_duration(drift) if body["mode"] == "linearizable" else None
+        return cls(body["w"], needs_context and body["role"] != "cache", drift, time.monotonic())
+
+
+@dataclass(frozen=True)
+class BucketCore(Generic[T]):
+    """The state behind a bucket handle."""
+
+    nodes: Nodes
+    settings_by_bucket: dict[str, Settings]
+    name: str
+    codec: Codec[T]
+    defaults: dict[str, Any]
+    floors: Floors | None = None
+
+    def __post_init__(self) -> None:
+        if not re.fullmatch(r"[A-Za-z0-9._-]{1,128}", self.name) or self.name in (".", ".."):
+            raise ValueError(f"invalid bucket name {self.name!r}; use 1 to 128 characters of A-Z a-z 0-9 . _ -")
+        if not isinstance(self.codec, Codec):
+            raise TypeError(f"expected a codec such as quorate.JSON, got {self.codec!r}")
+
+    def session(self) -> Self:
+        return replace(self, floors=Floors())
+
+    def encode(self, operation: Operation[T]) -> Document:
+        return wire.encode_operation(operation, self.codec, self.defaults)
+
+    def settings(self, timeout: Duration | None = None, *, refresh: bool = False) -> Plan[Settings]:
+        settings = self.settings_by_bucket.get(self.name)
+        if refresh or settings is None or time.monotonic() - settings.fetched_at > _SETTINGS_LIFETIME:
+            request = wire.Request("GET", f"/v1/buckets/{self.name}")
+            settings = yield from self.nodes.call(request, Settings.decode, timeout or self.defaults.get("timeout"))
+            self.settings_by_bucket[self.name] = settings
+        return settings
+
+    def session_floor(self, document: Document) -> Plan[list[str]]:
+        """Adds the session's floor to a document, and returns the tokens that the response will supersede."""
+        tokens = held = self.floors.get(document["key_b64"]) if self.floors else []
+        while len(tokens) > _MAX_FLOORS:
+            # The floor of a read stands for all the tokens that it sent.
+            read = {"op": "get", "key_b64": document["key_b64"], "r": "one", "floor": ",".join(tokens[:_MAX_FLOORS])}
+            request = wire.object_request(self.name, read)
+            result = yield from self.nodes.call(request, wire.result_document, document.get("timeout"))
+            tokens = [result["floor"], *tokens[_MAX_FLOORS:]]
+        if tokens:
+            document["floor"] = ",".join(tokens)
+        return held
+
+    def send(self, document: Document, decode: Callable[[Document], R], wait: float = 0) -> Plan[R]:
+        held = yield from self.session_floor(document)
+
+        def decode_response(response: httpx.Response) -> R:
+            result = wire.result_document(response)
+            if self.floors:
+                self.floors.record(document["key_b64"], held, result["floor"])
+            return decode(result)
+
+        request = replace(wire.object_request(self.name, document), wait=wait)
+        return (yield from self.nodes.call(request, decode_response, document.get("timeout")))
+
+    def context_read(self, write: Document) -> Plan[Document | None]:
+        """Returns the read whose context a write needs in order to replace the current values, if it needs one."""
+        replaces = write["op"] in ("put", "delete") or write.keys() & {"remove", "set", "clear"}
+        if write.pop("blind", False) or not replaces or write.keys() & {"context", "if_match", "if_none_match"}:
+            return None
+        settings = yield from self.settings(write.get("timeout"))
+        if not settings.needs_context:
+            return None
+        if "idempotency_key" in write:
+            # A repeat would read another context, and the node would take it for a different request.
+            raise ValueError(f"in bucket {self.name}, a write with an idempotency_key needs a context or blind=True")
+        # Reading at the write's level needs no more replicas than the write itself.
+        level = write.get("w", settings.w)
+        read: Document = {name: write[name] for name in ("key_b64", "sloppy", "timeout") if name in write}
+        return {**read, "op": "get", "r": "one" if level == "any" else level}
+
+    def may_skip_context(self, write: Document) -> bool:
+        """Returns whether a write goes ahead if its read fails. A put at `any` must succeed with every owner down."""
+        return bool(write["op"] == "put" and write.get("w", self.settings_by_bucket[self.name].w) == "any")
+
+    def _run(self, operation: Operation[T], decode: Callable[[Document], R]) -> Plan[R]:
+        document = self.encode(operation)
+        if read := (yield from self.context_read(document)):
+            try:
+                document["context"] = yield from self.send(read, lambda result: result["context"])
+            except NotAppliedError:
+                if not self.may_skip_context(document):
+                    raise
+        return (yield from self.send(document, decode))
+
+    def read(self, operation: Operation[T]) -> Plan[ReadResult[T]]:
+        """Runs a get or a patch."""
+        return self._run(operation, lambda result: wire.decode_read(result["key_b64"], result, self.codec))
+
+    def write(self, operation: Operation[T]) -> Plan[WriteResult]:
+        """Runs a put or a delete."""
+        return self._run(operation, wire.decode_write)
+
+    def increment(self, operation: Increment) -> Plan[int]:
+        return self._run(operation, lambda result: int(result["siblings"][0]["value"]))
+
+    def versioned_get(self, key: Key, options: dict[str, Any]) -> Plan[Get]:
+        """Returns a get whose result has an ETag and a usable context. In a linearizable bucket that takes a quorum."""
+        operation = Get(key, **options)
+        if (yield from self.settings(options.get("timeout"))).max_clock_drift is not None:
+            operation.options["r"] = "quorum"
+        return operation
+
+    def update(self, key: Key, function: Callable[[list[T]], T], options: UpdateOptions) -> Plan[T]:
+        given = checked(options, UpdateOptions)
+        get = yield from self.versioned_get(key, {name: given.get(name) for name in Get.allowed.__annotations__})
+        given.pop("r", None)
+        conflicts = 0
+        while True:
+            current = yield from self.read(get)
+            value = function(current.values)
+            try:
+                yield from self.write(Put(key, value, context=current.context, **given))
+                return value
+            except ConditionFailedError:
+                yield Sleep(backoff(conflicts, cap=0.25))
+                conflicts += 1

@@ -1,0 +1,180 @@
+"""Errors. The class of a failed request's error shows whether the request may have been applied."""
+
+from dataclasses import dataclass
+from enum import StrEnum, auto
+from typing import Any
+
+
+class ErrorCode(StrEnum):
+    """The kind of failure, as in the HTTP reference."""
+
+    BAD_BODY = auto()
+    BAD_BUCKET = auto()
+    BAD_CONTEXT = auto()
+    BAD_FLOOR = auto()
+    BAD_KEY = auto()
+    BAD_PARAMETER = auto()
+    BODY_TIMEOUT = auto()
+    CLOCK_DRIFT = auto()
+    CONTEXT_REQUIRED = auto()
+    CONTEXT_TOO_LARGE = auto()
+    CURSOR_EXPIRED = auto()
+    DISK_FULL = auto()
+    FORBIDDEN = auto()
+    HEADERS_TOO_LARGE = auto()
+    HINTS_FULL = auto()
+    IDEMPOTENCY_IN_FLIGHT = auto()
+    IDEMPOTENCY_REUSED = auto()
+    INTERNAL = auto()
+    METHOD_NOT_ALLOWED = auto()
+    NO_SUCH_ROUTE = auto()
+    NOT_KNOWN = auto()
+    NOT_SERVING = auto()
+    NOT_YET = auto()
+    OBJECT_TOO_LARGE = auto()
+    ORIGIN_FAILED = auto()
+    OVERLOADED = auto()
+    PRECONDITION_FAILED = auto()
+    PRECONDITION_NEEDS_CAS = auto()
+    QUORUM_UNAVAILABLE = auto()
+    READ_ONLY = auto()
+    READ_TIMEOUT = auto()
+    REPLICAS_FAILED = auto()
+    SESSION_UNMET = auto()
+    TLS_REQUIRED = auto()
+    TOO_MANY_SIBLINGS = auto()
+    UNAUTHORIZED = auto()
+    UNSUPPORTED_ENCODING = auto()
+    VALUE_TOO_LARGE = auto()
+    WRITE_TIMEOUT = auto()
+    UNREACHABLE = auto()
+    """No response arrived."""
+    UNEXPECTED = auto()
+    """The response is malformed, or has a code from a newer release."""
+
+
+class ErrorReason(StrEnum):
+    """The specific cause, for errors that share a code."""
+
+    CHANGES_DISABLED = auto()
+    CONTEXT_OUTDATED = auto()
+    DECOMMISSIONED = auto()
+    DISK_STALLED = auto()
+    NEEDS_PATCH = auto()
+    NOT_AN_INTEGER = auto()
+    NOT_LINEARIZABLE = auto()
+    NOT_MERGEABLE = auto()
+    ORIGIN_FAILED = auto()
+    OVERFLOW = auto()
+    TRANSACTION_TOO_LARGE = auto()
+    TRANSACTIONS_UNAVAILABLE = auto()
+
+
+_TRANSIENT = {
+    ErrorCode.BODY_TIMEOUT,
+    ErrorCode.CLOCK_DRIFT,
+    ErrorCode.DISK_FULL,
+    ErrorCode.HINTS_FULL,
+    ErrorCode.IDEMPOTENCY_IN_FLIGHT,
+    ErrorCode.INTERNAL,
+    ErrorCode.NOT_SERVING,
+    ErrorCode.OVERLOADED,
+    ErrorCode.QUORUM_UNAVAILABLE,
+    ErrorCode.READ_ONLY,
+    ErrorCode.READ_TIMEOUT,
+    ErrorCode.REPLICAS_FAILED,
+    ErrorCode.SESSION_UNMET,
+    ErrorCode.UNREACHABLE,
+    ErrorCode.WRITE_TIMEOUT,
+}
+
+
+@dataclass(frozen=True)
+class Failure:
+    """The failure of one attempt."""
+
+    code: ErrorCode
+    detail: str
+    may_apply: bool
+    reason: ErrorReason | None = None
+    request_id: str | None = None
+    retry_after: float = 0
+    condition: int | None = None
+
+    def error(self, *, may_apply: bool, idempotency_key: str | None, context: str | None) -> "RequestError":
+        """Returns the error of a call that ended with this failure. `may_apply` covers all its attempts."""
+        if may_apply:
+            return UnknownOutcomeError(self, idempotency_key, context)
+        if self.code is ErrorCode.PRECONDITION_FAILED:
+            return ConditionFailedError(self)
+        if self.code is ErrorCode.CURSOR_EXPIRED:
+            return CursorExpiredError(self)
+        return NotAppliedError(self)
+
+    @property
+    def is_transient(self) -> bool:
+        return self.code in _TRANSIENT
+
+
+class QuorateError(Exception):
+    """The base of this package's errors. Invalid arguments raise `TypeError` or `ValueError` instead."""
+
+
+class RequestError(QuorateError):
+    """A failed request: either a `NotAppliedError` or an `UnknownOutcomeError`."""
+
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(failure)
+        self.code = failure.code
+        self.reason = failure.reason
+        self.detail = failure.detail
+        self.request_id = failure.request_id
+        self.retry_after = failure.retry_after
+        """Seconds that the node asked clients to wait."""
+        self.is_transient = failure.is_transient
+        """Whether the same request could succeed later."""
+
+    def __str__(self) -> str:
+        return f"{self.code}: {self.detail}"
+
+
+class NotAppliedError(RequestError):
+    """A request that changed nothing and never will."""
+
+
+class UnknownOutcomeError(RequestError):
+    """A write that may have been applied, or may be later."""
+
+    def __init__(self, failure: Failure, idempotency_key: str | None = None, context: str | None = None) -> None:
+        super().__init__(failure)
+        options = {"idempotency_key": idempotency_key, "context": context}
+        self.retry_options: dict[str, Any] = {name: value for name, value in options.items() if value}
+        """The options with which the same write can be repeated without applying twice."""
+
+    def __str__(self) -> str:
+        return f"{super().__str__()} (the write may have been applied)"
+
+
+class ConditionFailedError(NotAppliedError):
+    """A write whose condition did not hold."""
+
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(failure)
+        self.condition = failure.condition
+        """In a transaction, the position of the first condition that did not hold."""
+
+
+class CursorExpiredError(NotAppliedError):
+    """A feed that has lost changes after its cursor. Discard the copy, and start without a cursor."""
+
+
+class SiblingsError(QuorateError):
+    """An attempt to get the one value of a key that has several."""
+
+
+class IncompleteListingError(QuorateError):
+    """A listing that would omit keys, because some partitions have too few reachable replicas."""
+
+
+class LockLostError(QuorateError):
+    """A lock that may have passed to another client."""

@@ -1,0 +1,140 @@
+"""Retries and failover.
+
+Every write has an idempotency key, so any transient failure is retried. Attempts never overlap, because two nodes that
+coordinate one write at once could each create a version. While other nodes are untried, an attempt gets half of the
+remaining time, which leaves the rest for them if its node is frozen.
+"""
+
+import os
+import re
+import ssl
+import time
+import uuid
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from typing import Any, TypedDict, TypeVar
+
+import httpx
+
+from ._errors import ErrorCode, Failure
+from ._operations import Duration, checked
+from ._plan import Plan, Reply, Send, Sleep, backoff
+from ._wire import Request, decode_failure, format_duration, seconds
+
+R = TypeVar("R")
+
+_MAX_NODE_TIMEOUT = 30
+# Extra time to wait for a response beyond the timeout sent to the node.
+_GRACE = 0.25
+
+
+class ClientOptions(TypedDict, total=False):
+    token: str
+    ca_file: str | os.PathLike[str]
+    timeout: Duration
+    max_attempts: int
+
+
+def _parse_endpoint(text: str) -> str:
+    try:
+        url = httpx.URL(text.strip())
+    except httpx.InvalidURL as error:
+        raise ValueError(f"invalid endpoint {text!r}: {error}") from None
+    if url.userinfo:
+        raise ValueError("an endpoint cannot contain credentials; use the token option")
+    if url.scheme not in ("http", "https") or not url.host or url.query or url.fragment:
+        raise ValueError(f"invalid endpoint {text!r}; expected a URL such as http://127.0.0.1:7400")
+    return str(url).rstrip("/")
+
+
+class Nodes:
+    """A client's endpoints and retry policy."""
+
+    def __init__(self, endpoints: str | Iterable[str], options: ClientOptions) -> None:
+        given = checked(options, ClientOptions)
+        texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+        self._endpoints = list(dict.fromkeys(map(_parse_endpoint, texts)))
+        if not self._endpoints:
+            raise ValueError("a client needs at least one endpoint")
+        self._preferred = 0
+        self.timeout = seconds("timeout", given.get("timeout", 5))
+        self.max_attempts = given.get("max_attempts", max(8, len(self._endpoints)))
+        if self.max_attempts < 1:
+            raise ValueError(f"max_attempts must be at least 1, got {self.max_attempts}")
+        self._ca_file = given.get("ca_file")
+        self._headers = {"accept": "application/vnd.quorate.object+json, application/json"}
+        if "token" in given:
+            if not re.fullmatch(r"[!-~]+", given["token"].strip()):
+                raise ValueError("the token must be printable ASCII without spaces")
+            self._headers["authorization"] = f"Bearer {given['token'].strip()}"
+
+    def httpx_options(self) -> dict[str, Any]:
+        # Without a limit on connections, waiting reads cannot starve other requests.
+        limits = httpx.Limits(max_connections=None, max_keepalive_connections=64)
+        return {"verify": ssl.create_default_context(cafile=self._ca_file), "limits": limits, "trust_env": False}
+
+    def call(self, request: Request, decode: Callable[[httpx.Response], R], timeout: Duration | None) -> Plan[R]:
+        """Sends a request until it succeeds, fails permanently or runs out of time or attempts."""
+        return (yield from self.call_with_doubt(request, decode, timeout))[0]
+
+    def call_with_doubt(
+        self, request: Request, decode: Callable[[httpx.Response], R], timeout: Duration | None
+    ) -> Plan[tuple[R, bool]]:
+        """Like `call`, but also returns whether an earlier attempt may have been applied."""
+        if request.writes and request.idempotency_key is None:
+            request = replace(request, idempotency_key=uuid.uuid4().hex)
+        deadline = time.monotonic() + (self.timeout if timeout is None else seconds("timeout", timeout))
+        count, node = len(self._endpoints), self._preferred
+        ready_at = {(node + offset) % count: 0.0 for offset in range(count)}
+        attempts, may_apply = 0, False
+        while True:
+            attempts += 1
+            started = time.monotonic()
+            limit = max(deadline - started, 0.001) / (2 if attempts < min(count, self.max_attempts) else 1)
+            reply = yield Send(self._build(node, request, min(limit, _MAX_NODE_TIMEOUT)))
+            if isinstance(reply, httpx.Response) and (reply.is_success or (request.wait and reply.status_code == 304)):
+                try:
+                    return decode(reply), may_apply
+                except (ValueError, LookupError, TypeError, AttributeError) as error:
+                    detail = f"{self._endpoints[node]} sent a malformed response ({error!r}); is it a Quorate node?"
+                    failure = Failure(ErrorCode.UNEXPECTED, detail, may_apply=True)
+            else:
+                failure = self._failure(node, reply)
+            # The receipt of a transaction's failed condition also keeps an earlier attempt from applying.
+            may_apply = request.writes and failure.condition is None and (may_apply or failure.may_apply)
+
+            now = time.monotonic()
+            if failure.is_transient and self._preferred == node:
+                self._preferred = (node + 1) % count
+            deadline += min(request.wait, now - started)
+            ready_at[node] = now + failure.retry_after + backoff(attempts // count)
+            if isinstance(reply, httpx.TimeoutException) and count > 1:
+                ready_at[node] = (now + deadline) / 2  # The node may be frozen, so retry the others first.
+            node = min(ready_at, key=ready_at.__getitem__)
+            if not failure.is_transient or attempts >= self.max_attempts or max(now, ready_at[node]) >= deadline:
+                context = request.headers.get("quorate-context")
+                raise failure.error(may_apply=may_apply, idempotency_key=request.idempotency_key, context=context)
+            if ready_at[node] > now:
+                yield Sleep(ready_at[node] - now)
+
+    def _build(self, node: int, request: Request, limit: float) -> httpx.Request:
+        query, headers = {**request.query, "timeout": format_duration(limit)}, self._headers | request.headers
+        if request.wait:
+            query["wait"] = format_duration(request.wait)
+        if request.idempotency_key is not None:
+            headers["idempotency-key"] = request.idempotency_key
+        timeout = httpx.Timeout(limit, read=request.wait + limit + min(_GRACE, limit / 4))
+        return httpx.Request(
+            request.method,
+            self._endpoints[node] + request.path,
+            params=query,
+            headers=[(name.encode(), value.encode()) for name, value in headers.items()],
+            content=request.body,
+            extensions={"timeout": timeout.as_dict()},
+        )
+
+    def _failure(self, node: int, reply: Reply) -> Failure:
+        if isinstance(reply, httpx.Response):
+            return decode_failure(reply)
+        was_sent = not isinstance(reply, httpx.ConnectError | httpx.ConnectTimeout)
+        return Failure(ErrorCode.UNREACHABLE, f"no response from {self._endpoints[node]}: {reply!r}", was_sent)

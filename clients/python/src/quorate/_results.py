@@ -1,0 +1,83 @@
+"""Results of successful requests."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Generic, TypeVar
+
+from ._codecs import Codec
+from ._errors import SiblingsError
+from ._operations import Key
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Sibling(Generic[T]):
+    """One live value of a key."""
+
+    data: bytes
+    content_type: str | None
+    meta: Mapping[str, str]
+    expires_at: datetime | None
+    codec: Codec[T] = field(repr=False)
+
+    @property
+    def value(self) -> T:
+        """Decodes `data`. That is done on demand, so that one malformed value cannot stop a listing or feed."""
+        return self.codec.decode(self.data)
+
+
+@dataclass(frozen=True)
+class Entry(Generic[T]):
+    """The state of a key."""
+
+    key: Key
+    """A `str` if the key is valid UTF-8."""
+    siblings: list[Sibling[T]]
+    """The live values, newest first. Concurrent writes leave several."""
+    etag: str | None
+    """`None` if the key has no value. In a linearizable bucket this is its version."""
+
+    @property
+    def exists(self) -> bool:
+        return bool(self.siblings)
+
+    @property
+    def values(self) -> list[T]:
+        return [sibling.value for sibling in self.siblings]
+
+    @property
+    def value(self) -> T | None:
+        """Returns the only value, or `None` if there is none. Raises `SiblingsError` if the siblings differ."""
+        if len({sibling.data for sibling in self.siblings}) > 1:
+            raise SiblingsError(f"{self.key!r} has {len(self.siblings)} siblings; read .values, or merge with update()")
+        return self.siblings[0].value if self.siblings else None
+
+
+@dataclass(frozen=True)
+class ReadResult(Entry[T]):
+    """The state of a key, with the context that makes a write replace exactly these siblings."""
+
+    context: str
+
+
+@dataclass(frozen=True)
+class WriteResult:
+    """An acknowledged put or delete."""
+
+    etag: str | None
+    context: str | None
+    """The context for a further write, or `None` if this one left siblings."""
+    replayed: bool
+    """Whether an earlier request with the same idempotency key had applied the write."""
+
+
+@dataclass(frozen=True)
+class ChangePage(Generic[T]):
+    """A page of a change feed. Apply the changes in order, then store the cursor, even if there were none."""
+
+    changes: list[Entry[T]]
+    cursor: str
+    more: bool
+    """False once the consumer has caught up."""

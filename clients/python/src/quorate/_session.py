@@ -1,0 +1,28 @@
+"""The floor tokens of a session."""
+
+import threading
+from collections import OrderedDict
+
+_CAPACITY = 10_000
+
+
+class Floors:
+    """The newest tokens of the most recently used keys.
+
+    A response's token supersedes those that its request sent. Concurrent requests therefore leave several for one key.
+    """
+
+    def __init__(self) -> None:
+        self._tokens: OrderedDict[str, list[str]] = OrderedDict()
+        self._mutex = threading.Lock()
+
+    def get(self, key_b64: str) -> list[str]:
+        with self._mutex:
+            return self._tokens.get(key_b64, [])
+
+    def record(self, key_b64: str, sent: list[str], received: str) -> None:
+        with self._mutex:
+            others = [token for token in self._tokens.pop(key_b64, []) if token not in sent and token != received]
+            self._tokens[key_b64] = [*others, received]
+            if len(self._tokens) > _CAPACITY:
+                self._tokens.popitem(last=False)

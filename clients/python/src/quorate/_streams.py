@@ -1,0 +1,141 @@
+"""Plans for listings, watches and feeds."""
+
+import time
+from abc import ABC, abstractmethod
+from typing import Any, Generic, TypedDict, TypeVar
+
+import httpx
+
+from . import _wire as wire
+from ._bucket import BucketCore
+from ._codecs import Codec
+from ._errors import IncompleteListingError, RequestError
+from ._operations import Duration, Key, Level, ReadOptions, checked
+from ._plan import Plan, Sleep, backoff
+from ._results import ChangePage, Entry, ReadResult
+from ._wire import Document
+
+T = TypeVar("T")
+Item = TypeVar("Item")
+
+# Seconds for which a node holds a waiting request. A frozen node goes unnoticed for as long.
+_WAIT = 5
+# Seconds for which a stream that has started retries before it raises an error.
+_MAX_OUTAGE = 30
+
+
+class _PageOptions(TypedDict, total=False):
+    page_size: int
+    timeout: Duration
+
+
+class ListOptions(_PageOptions, total=False):
+    r: Level
+    allow_gaps: bool
+
+
+class FeedOptions(_PageOptions, total=False):
+    cursor: str | None
+    follow: bool
+
+
+class Stream(ABC, Generic[Item]):
+    """A source of items that can repeat a failed request."""
+
+    is_done = False
+    _has_started = False
+
+    @abstractmethod
+    def _request(self) -> Plan[list[Item]]: ...
+
+    def next_items(self) -> Plan[list[Item]]:
+        failures, deadline = 0, None
+        while True:
+            try:
+                items = yield from self._request()
+            except RequestError as error:
+                deadline = deadline or time.monotonic() + _MAX_OUTAGE
+                if not (self._has_started and error.is_transient and time.monotonic() < deadline):
+                    raise
+                failures += 1
+                yield Sleep(error.retry_after + backoff(failures))
+            else:
+                self._has_started = True
+                return items
+
+
+def _page_query(prefix: Key, options: dict[str, Any], *, values: bool) -> dict[str, Any]:
+    query = {"prefix_b64": wire.encode_key(prefix, is_prefix=True) or None, "values": values}
+    query |= {"limit": options.get("page_size"), "cursor": options.get("cursor"), "r": options.get("r")}
+    return {name: value for name, value in query.items() if value is not None}
+
+
+def _decode_entries(items: list[Document], codec: Codec[T]) -> list[Entry[T]]:
+    return [wire.decode_entry(item["key_b64"], item.get("values") or [], item["etag"], codec) for item in items]
+
+
+class Listing(Stream[Entry[T]]):
+    def __init__(self, bucket: BucketCore[T], prefix: Key, options: ListOptions, *, values: bool) -> None:
+        self._bucket, self._options = bucket, bucket.defaults | checked(options, ListOptions)
+        self._query = _page_query(prefix, self._options, values=values)
+
+    def _request(self) -> Plan[list[Entry[T]]]:
+        def decode(response: httpx.Response) -> tuple[list[Entry[T]], str | None, list[int]]:
+            page = response.json()
+            missing = [partition for gap in page["gaps"] for partition in gap["partitions"]]
+            return _decode_entries(page["keys"], self._bucket.codec), page["cursor"], missing
+
+        request = wire.Request("GET", f"/v1/buckets/{self._bucket.name}/keys", self._query)
+        entries, cursor, missing = yield from self._bucket.nodes.call(request, decode, self._options.get("timeout"))
+        if missing and not self._options.get("allow_gaps"):
+            raise IncompleteListingError(
+                f"{len(missing)} partitions have too few reachable replicas; list again later, or pass allow_gaps=True"
+            )
+        self._query["cursor"], self.is_done = cursor, cursor is None
+        return entries
+
+
+class Feed(Stream[ChangePage[T]]):
+    def __init__(self, bucket: BucketCore[T], prefix: Key, options: FeedOptions) -> None:
+        self._bucket, self._options = (
+            bucket,
+            {"timeout": bucket.defaults.get("timeout")} | checked(options, FeedOptions),
+        )
+        self._query = _page_query(prefix, self._options, values=True)
+        # The first page does not wait, so that the consumer gets a cursor at once.
+        self._wait = 0
+
+    def _request(self) -> Plan[list[ChangePage[T]]]:
+        def decode(response: httpx.Response) -> ChangePage[T]:
+            page = response.json()
+            return ChangePage(_decode_entries(page["changes"], self._bucket.codec), page["cursor"], page["more"])
+
+        request = wire.Request("GET", f"/v1/buckets/{self._bucket.name}/changes", self._query, wait=self._wait)
+        page = yield from self._bucket.nodes.call(request, decode, self._options["timeout"])
+        self._query["cursor"], self._wait = page.cursor, 0 if page.more else _WAIT
+        self.is_done = not (page.more or self._options.get("follow", True))
+        return [page]
+
+
+class Watch(Stream[ReadResult[T]]):
+    def __init__(self, bucket: BucketCore[T], key: Key, options: ReadOptions) -> None:
+        # The session keeps a lagging replica's older state from counting as a change.
+        self._bucket = bucket if bucket.floors else bucket.session()
+        self._key, self._key_b64, self._options = key, wire.encode_key(key), checked(options, ReadOptions)
+        self._last: ReadResult[T] | None = None
+
+    def _request(self) -> Plan[list[ReadResult[T]]]:
+        def decode(result: Document) -> ReadResult[T] | None:
+            is_modified = "siblings" in result
+            return wire.decode_read(self._key_b64, result, self._bucket.codec) if is_modified else None
+
+        last = self._last
+        document = self._bucket.encode((yield from self._bucket.versioned_get(self._key, self._options)))
+        # Without an ETag, the node waits until the key has a value.
+        if last and last.etag:
+            document["if_none_match"] = f'"{last.etag}"'
+        state = yield from self._bucket.send(document, decode, _WAIT if last else 0)
+        if state is None or (last and not last.exists and not state.exists):
+            return []
+        self._last = state
+        return [state]

@@ -1,0 +1,231 @@
+"""The blocking client."""
+
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Generic, Self, TypeVar, Unpack, overload
+
+import httpx
+
+from ._batch import BatchResult, batch
+from ._bucket import BucketCore, Settings
+from ._codecs import BYTES, Codec
+from ._failover import ClientOptions, Nodes
+from ._lock import POLL_INTERVAL, BaseLock
+from ._operations import (
+    BucketOptions,
+    Delete,
+    DeleteOptions,
+    Duration,
+    Get,
+    Increment,
+    IncrementOptions,
+    Key,
+    Operation,
+    Patch,
+    PatchOptions,
+    Put,
+    PutOptions,
+    ReadOptions,
+    UpdateOptions,
+    checked,
+)
+from ._plan import Plan, Reply, Sleep
+from ._results import ChangePage, Entry, ReadResult, WriteResult
+from ._streams import Feed, FeedOptions, Listing, ListOptions, Stream, Watch
+from ._transaction import BaseTransaction, Conditions, TransactOptions, transact
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+class Client:
+    """A pool of connections to a cluster. Threads can share it and its bucket handles."""
+
+    def __init__(self, endpoints: str | Iterable[str], **options: Unpack[ClientOptions]) -> None:
+        """Takes the nodes' URLs, as a list or separated by commas. It connects at the first request."""
+        self._nodes = Nodes(endpoints, options)
+        self._settings: dict[str, Settings] = {}
+        self._http = httpx.Client(**self._nodes.httpx_options())
+
+    @overload
+    def bucket(self, name: str, **options: Unpack[BucketOptions]) -> "Bucket[bytes]": ...
+    @overload
+    def bucket(self, name: str, codec: Codec[T], **options: Unpack[BucketOptions]) -> "Bucket[T]": ...
+    def bucket(self, name: str, codec: Codec[Any] = BYTES, **options: Unpack[BucketOptions]) -> "Bucket[Any]":
+        """Returns a handle whose values have the codec's type, and whose requests default to these options."""
+        return Bucket(self, BucketCore(self._nodes, self._settings, name, codec, checked(options, BucketOptions)))
+
+    def close(self) -> None:
+        self._http.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _run(self, plan: Plan[R]) -> R:
+        reply: Reply = None
+        while True:
+            try:
+                step = plan.send(reply)
+            except StopIteration as end:
+                result: R = end.value
+                return result
+            if isinstance(step, Sleep):
+                time.sleep(step.seconds)
+                reply = None
+                continue
+            try:
+                reply = self._http.send(step.request)
+            except httpx.RequestError as error:
+                reply = error
+
+
+class Bucket(Generic[T]):
+    """A handle to a bucket, from `Client.bucket`."""
+
+    def __init__(self, client: Client, core: BucketCore[T]) -> None:
+        self._client, self._core = client, core
+
+    def session(self) -> "Bucket[T]":
+        """Returns a handle that, at any level, reads its own writes and never sees a key go back in time."""
+        return Bucket(self._client, self._core.session())
+
+    def get(self, key: Key, **options: Unpack[ReadOptions]) -> ReadResult[T]:
+        """Reads all siblings of a key. A key without a value is no error."""
+        return self._client._run(self._core.read(Get(key, **options)))
+
+    def put(self, key: Key, value: T, **options: Unpack[PutOptions]) -> WriteResult:
+        """Replaces the values that `context` covers or, without one, the current values."""
+        return self._client._run(self._core.write(Put(key, value, **options)))
+
+    def delete(self, key: Key, **options: Unpack[DeleteOptions]) -> WriteResult:
+        """Removes the values that `context` covers or, without one, the current values."""
+        return self._client._run(self._core.write(Delete(key, **options)))
+
+    def update(self, key: Key, function: Callable[[list[T]], T], **options: Unpack[UpdateOptions]) -> T:
+        """Replaces the key's siblings with `function(siblings)`, and returns that value.
+
+        A concurrent write survives as a sibling. In a linearizable bucket, it makes the function run again instead.
+        """
+        return self._client._run(self._core.update(key, function, options))
+
+    def increment(self, key: Key, amount: int = 1, **options: Unpack[IncrementOptions]) -> int:
+        """Adds to a number in a counter, linearizable or cache bucket, and returns the sum."""
+        return self._client._run(self._core.increment(Increment(key, amount, **options)))
+
+    def patch(self, key: Key, **options: Unpack[PatchOptions]) -> ReadResult[T]:
+        """Changes a counter, set or map with `add`, `remove`, `set`, `increment` and `clear`."""
+        return self._client._run(self._core.read(Patch(key, **options)))
+
+    def batch(self, operations: Iterable[Operation[T]]) -> list[BatchResult[T]]:
+        """Runs independent operations, and returns the result or error of each, in order. It is not atomic."""
+        return self._client._run(batch(self._core, operations))
+
+    def transact(
+        self,
+        operations: Iterable[Operation[T]],
+        conditions: Conditions | None = None,
+        **options: Unpack[TransactOptions],
+    ) -> list[Entry[T]]:
+        """Applies all operations if all conditions hold, and returns the key's state after each."""
+        return self._client._run(transact(self._core, operations, conditions or {}, options))
+
+    def transaction(self, function: Callable[["Transaction[T]"], R]) -> R:
+        """Runs `function`, and applies its writes at one instant at which its reads were current.
+
+        It runs again after a conflict, so it should have no other effects. If it raises, nothing is written.
+        """
+        conflicts = 0
+        while True:
+            transaction = Transaction(self._client, self._core)
+            try:
+                result = function(transaction)
+            except Exception:
+                # An error too may be the result of reads that do not belong together.
+                if self._client._run(transaction._commit(conflicts, discard_writes=True)):
+                    raise
+            else:
+                if self._client._run(transaction._commit(conflicts)):
+                    return result
+            conflicts += 1
+
+    def lock(self, key: Key, ttl: Duration) -> "Lock":
+        """Returns a lock that is not yet acquired, and that expires `ttl` after its last renewal."""
+        return Lock(self._client, self._core, key, ttl)
+
+    def keys(self, prefix: Key = "", **options: Unpack[ListOptions]) -> Iterator[Key]:
+        """Lists keys in byte order."""
+        return (entry.key for entry in self._iterate(Listing(self._core, prefix, options, values=False)))
+
+    def entries(self, prefix: Key = "", **options: Unpack[ListOptions]) -> Iterator[Entry[T]]:
+        """Lists keys in byte order, with their values."""
+        return self._iterate(Listing(self._core, prefix, options, values=True))
+
+    def watch(self, key: Key, **options: Unpack[ReadOptions]) -> Iterator[ReadResult[T]]:
+        """Yields the key's state now and after each change. It may skip states."""
+        return self._iterate(Watch(self._core, key, options))
+
+    def changes(self, prefix: Key = "", **options: Unpack[FeedOptions]) -> Iterator[ChangePage[T]]:
+        """Yields the pages of the change feed after `cursor`. With `follow=False`, it ends once it has caught up."""
+        return self._iterate(Feed(self._core, prefix, options))
+
+    def _iterate(self, stream: Stream[R]) -> Iterator[R]:
+        while not stream.is_done:
+            yield from self._client._run(stream.next_items())
+
+
+class Transaction(BaseTransaction[T]):
+    """The argument of the function of `Bucket.transaction`."""
+
+    def __init__(self, client: Client, bucket: BucketCore[T]) -> None:
+        super().__init__(bucket)
+        self._client = client
+
+    def get(self, key: Key) -> T | None:
+        """Returns the key's value, or the one that this transaction has written."""
+        return self._client._run(self._get(key))
+
+
+class Lock(BaseLock):
+    """A lock that a background thread renews. `with` acquires and releases it."""
+
+    def __init__(self, client: Client, bucket: BucketCore[Any], key: Key, ttl: Duration) -> None:
+        super().__init__(bucket, key, ttl)
+        self._client = client
+        self._stop = threading.Event()
+        self._renewer: threading.Thread | None = None
+
+    def acquire(self, wait: Duration | None = None) -> bool:
+        """Takes the lock. Returns `False` if it is still taken after `wait`, which by default has no limit."""
+        if not self._client._run(self._acquire(wait)):
+            return False
+        self._stop.clear()
+        self._renewer = threading.Thread(target=self._renew, name="quorate-lock", daemon=True)
+        self._renewer.start()
+        return True
+
+    def wait_until_lost(self) -> None:
+        """Blocks until the lock is lost or released."""
+        while remaining := self.remaining:
+            time.sleep(min(remaining, POLL_INTERVAL))
+
+    def release(self) -> None:
+        """Releases the lock. Raises `LockLostError` if it was lost. After any other error, it expires by itself."""
+        self._stop.set()
+        if self._renewer:
+            self._renewer.join()
+        self._client._run(self._release())
+
+    def __enter__(self) -> Self:
+        self.acquire()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def _renew(self) -> None:
+        while not self.lost and not self._stop.wait(self._client._run(self._renew_if_due())):
+            pass

@@ -1,0 +1,111 @@
+"""Plans for transactions."""
+
+from collections.abc import Iterable, Mapping
+from typing import Generic, TypedDict, TypeVar, Unpack
+
+import httpx
+
+from . import _wire as wire
+from ._bucket import BucketCore
+from ._codecs import encode_json
+from ._errors import ConditionFailedError
+from ._operations import Delete, Duration, Get, Key, Operation, Put, PutOptions, checked
+from ._plan import Plan, Sleep, backoff
+from ._results import Entry
+from ._wire import Document
+
+T = TypeVar("T")
+
+Conditions = Mapping[Key, str | bool]
+"""For each key, the ETag that it must have, or whether it must have a value."""
+
+_FIELDS = ("op", "key_b64", "value_b64", "content_type", "meta", "ttl", "increment")
+
+
+class TransactOptions(TypedDict, total=False):
+    timeout: Duration
+    idempotency_key: str
+
+
+def _encode(bucket: BucketCore[T], operation: Operation[T]) -> Document:
+    for name in operation.options.keys() - _FIELDS:
+        raise TypeError(f"an operation in a transaction cannot have the option {name!r}")
+    document = {name: value for name, value in bucket.encode(operation).items() if name in _FIELDS}
+    if "increment" in document:
+        document |= {"op": "increment", "amount": document.pop("increment")}
+    return document
+
+
+def _encode_condition(key: Key, expected: str | bool) -> Document:
+    if not isinstance(expected, str | bool):
+        raise TypeError(f"the condition on {key!r} must be an ETag, True or False, got {expected!r}")
+    return {"key_b64": wire.encode_key(key), "exists" if isinstance(expected, bool) else "etag": expected}
+
+
+def transact(
+    bucket: BucketCore[T], operations: Iterable[Operation[T]], conditions: Conditions, options: TransactOptions
+) -> Plan[list[Entry[T]]]:
+    return _send(bucket, [_encode(bucket, operation) for operation in operations], conditions, options)
+
+
+def _send(
+    bucket: BucketCore[T], documents: list[Document], conditions: Conditions, options: TransactOptions
+) -> Plan[list[Entry[T]]]:
+    def decode(response: httpx.Response) -> list[Entry[T]]:
+        entries = []
+        for document, result in zip(documents, response.json()["results"], strict=True):
+            # The result of a put does not repeat its value.
+            state = document | {name: value for name, value in result.items() if value is not None}
+            if "value" in state:
+                state["value_b64"] = wire.to_base64(state["value"].encode())
+            siblings = [state] if result["etag"] else []
+            entries.append(wire.decode_entry(document["key_b64"], siblings, result["etag"], bucket.codec))
+        return entries
+
+    given = bucket.defaults | checked(options, TransactOptions)
+    body = {"conditions": [_encode_condition(*condition) for condition in conditions.items()], "ops": documents}
+    request = wire.Request("POST", f"/v1/buckets/{bucket.name}/transaction", body=encode_json(body))
+    request.writes = any(document["op"] != "get" for document in documents)
+    if "durable" in given:
+        request.query["durable"] = given["durable"]
+    if "idempotency_key" in given:
+        wire.check_header("idempotency_key", given["idempotency_key"])
+        request.idempotency_key = given["idempotency_key"]
+    return bucket.nodes.call(request, decode, given.get("timeout"))
+
+
+class BaseTransaction(Generic[T]):
+    """One run of a transaction's function. Its reads become the conditions of its writes."""
+
+    def __init__(self, bucket: BucketCore[T]) -> None:
+        self._bucket = bucket
+        self._reads: dict[str, Entry[T]] = {}
+        self._writes: dict[str, Document] = {}
+
+    def put(self, key: Key, value: T, **options: Unpack[PutOptions]) -> None:
+        """Stores a value at the commit. The options are `ttl`, `meta` and `content_type`."""
+        self._writes[wire.encode_key(key)] = _encode(self._bucket, Put(key, value, **options))
+
+    def delete(self, key: Key) -> None:
+        """Removes a value at the commit."""
+        self._writes[wire.encode_key(key)] = _encode(self._bucket, Delete(key))
+
+    def _get(self, key: Key) -> Plan[T | None]:
+        key_b64 = wire.encode_key(key)
+        if write := self._writes.get(key_b64):
+            return self._bucket.codec.decode(wire.from_base64(write["value_b64"])) if write["op"] == "put" else None
+        if key_b64 not in self._reads:
+            self._reads.setdefault(key_b64, (yield from self._bucket.read(Get(key, r="quorum"))))
+        return self._reads[key_b64].value
+
+    def _commit(self, conflicts: int, *, discard_writes: bool = False) -> Plan[bool]:
+        """Returns `False`, after a delay, if a read is no longer current."""
+        conditions: Conditions = {entry.key: entry.etag or False for entry in self._reads.values()}
+        writes = [] if discard_writes else list(self._writes.values())
+        try:
+            if conditions or writes:
+                yield from _send(self._bucket, writes, conditions, {})
+        except ConditionFailedError:
+            yield Sleep(backoff(conflicts, cap=0.25))
+            return False
+        return True

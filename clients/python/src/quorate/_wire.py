@@ -1,0 +1,197 @@
+"""Conversions to and from the HTTP API.
+
+An operation is first encoded as a `Document`, its JSON form in a batch. Other requests derive from that.
+"""
+
+import base64
+import math
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Any, TypeVar
+
+import httpx
+
+from ._codecs import Codec, encode_json
+from ._errors import ErrorCode, ErrorReason, Failure
+from ._operations import Duration, Key, Operation
+from ._results import Entry, ReadResult, Sibling, WriteResult
+
+T = TypeVar("T")
+Document = dict[str, Any]
+
+_MAX_KEY_BYTES = 1024
+_PARAMETERS = ("key_b64", "r", "w", "sloppy", "durable", "ttl")
+_PATCH_PARTS = ("add", "remove", "set", "increment", "clear")
+_HEADERS = {
+    "context": "quorate-context",
+    "floor": "quorate-floor",
+    "content_type": "content-type",
+    "if_none_match": "if-none-match",
+}
+
+
+@dataclass
+class Request:
+    """A request that can be sent more than once."""
+
+    method: str
+    path: str
+    query: dict[str, Any] = field(default_factory=dict)
+    headers: dict[str, str] = field(default_factory=dict)
+    body: bytes | None = None
+    writes: bool = False
+    idempotency_key: str | None = None
+    wait: float = 0
+    """Seconds for which the node may hold the request, in addition to its timeout."""
+
+
+def seconds(name: str, duration: Duration) -> float:
+    number = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if not isinstance(number, int | float) or not 0 < number < math.inf:
+        raise ValueError(f"{name} must be a positive number of seconds or a timedelta, got {duration!r}")
+    return number
+
+
+def format_duration(duration: float) -> str:
+    return f"{max(1, round(duration * 1000))}ms"
+
+
+def parse_duration(text: str) -> float:
+    units = {"ns": 1e-9, "us": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86400}
+    return sum(float(number) * units[unit] for number, unit in re.findall(r"([\d.]+)([a-z]+)", text))
+
+
+def to_base64(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+
+def from_base64(text: str) -> bytes:
+    return base64.urlsafe_b64decode(text + "==")
+
+
+def encode_key(key: Key, *, is_prefix: bool = False) -> str:
+    if not isinstance(key, str | bytes):
+        raise TypeError(f"a key must be str or bytes, got {type(key).__name__}")
+    data = key.encode() if isinstance(key, str) else key
+    if len(data) > _MAX_KEY_BYTES or not (data or is_prefix):
+        raise ValueError(f"a key must have 1 to {_MAX_KEY_BYTES} bytes, got {len(data)}")
+    return to_base64(data)
+
+
+def decode_key(text: str) -> Key:
+    data = from_base64(text)
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data
+
+
+def check_header(name: str, value: str) -> None:
+    if not isinstance(value, str) or value != value.strip(" ") or re.search(r"[\x00-\x1f\x7f]", value):
+        raise ValueError(f"{name} must be a str without control characters or surrounding spaces")
+
+
+def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping[str, Any]) -> Document:
+    """Returns the document, with the client's own options `timeout` and `blind` still in it."""
+    document = {name: value for name, value in defaults.items() if name in operation.allowed.__annotations__}
+    document |= {**operation.options, "op": operation.kind, "key_b64": encode_key(operation.key)}
+    if operation.kind == "put":
+        document["value_b64"] = to_base64(codec.encode(operation.value))
+        document.setdefault("content_type", codec.content_type)
+    if document.get("ttl", "never") != "never":
+        document["ttl"] = format_duration(seconds("ttl", document["ttl"]))
+    if document.pop("if_absent", False):
+        document["if_none_match"] = "*"
+    for name in document.keys() & {"add", "remove"}:
+        if isinstance(document[name], str):
+            raise TypeError(f"{name} must be a collection of strings, not one string")
+        document[name] = list(document[name])
+    for name, value in document.items():
+        if isinstance(value, Mapping):
+            document[name] = dict(value)
+        elif name in ("context", "content_type", "if_match", "idempotency_key"):
+            check_header(name, value)
+    for name, value in document.get("meta", {}).items():
+        if not re.fullmatch(r"[a-z0-9!#$%&'*+.^_`|~-]+", name):
+            raise ValueError(f"a metadata name must be a lower-case HTTP header name, got {name!r}")
+        check_header(f"metadata {name!r}", value)
+    return document
+
+
+def object_request(bucket: str, document: Document) -> Request:
+    # A key in the path would be subject to URL normalisation, such as the removal of `..`.
+    request = Request(document["op"].upper(), f"/v1/kv/{bucket}", writes=document["op"] != "get")
+    request.idempotency_key = document.get("idempotency_key")
+    request.query = {name: document[name] for name in _PARAMETERS if name in document}
+    request.headers = {header: document[name] for name, header in _HEADERS.items() if name in document}
+    request.headers |= {f"quorate-meta-{name}": value for name, value in document.get("meta", {}).items()}
+    if etag := document.get("if_match"):
+        request.headers["if-match"] = etag if etag == "*" else f'"{etag}"'
+    if document["op"] == "put":
+        request.body = from_base64(document["value_b64"])
+    elif document["op"] == "patch":
+        request.body = encode_json({name: document[name] for name in _PATCH_PARTS if name in document})
+    return request
+
+
+def decode_entry(key_b64: str, siblings: list[Document], etag: str | None, codec: Codec[T]) -> Entry[T]:
+    live = [
+        Sibling(
+            from_base64(sibling["value_b64"]),
+            sibling.get("content_type"),
+            sibling.get("meta", {}),
+            datetime.fromisoformat(sibling["expires_at"]) if sibling.get("expires_at") else None,
+            codec,
+        )
+        for sibling in siblings
+        if not sibling.get("deleted")
+    ]
+    return Entry(decode_key(key_b64), live, etag if live else None)
+
+
+def decode_read(key_b64: str, body: Document, codec: Codec[T]) -> ReadResult[T]:
+    entry = decode_entry(key_b64, body["siblings"], body.get("etag"), codec)
+    return ReadResult(entry.key, entry.siblings, entry.etag, body["context"])
+
+
+def decode_write(body: Document) -> WriteResult:
+    return WriteResult(body.get("etag"), body.get("context"), body.get("replayed", False))
+
+
+def result_document(response: httpx.Response) -> Document:
+    """Returns the response to a single operation in the form of a result in a batch."""
+    headers = response.headers
+    floor = headers["quorate-floor"]
+    if response.content:
+        return {**response.json(), "floor": floor}
+    etag = headers.get("etag", "").strip('"') or None
+    context, replayed = headers.get("quorate-context"), "quorate-replayed" in headers
+    return {"floor": floor, "etag": etag, "context": context, "replayed": replayed}
+
+
+def decode_problem(problem: Document, retry_after: float = 0) -> Failure:
+    return Failure(
+        ErrorCode.__members__.get(problem["code"].upper(), ErrorCode.UNEXPECTED),
+        problem["detail"],
+        may_apply=problem["outcome"] != "not_applied",
+        reason=ErrorReason.__members__.get(problem.get("reason", "").upper()),
+        request_id=problem.get("request_id") or None,
+        retry_after=(problem.get("retry_after_ms") or 0) / 1000 or retry_after,
+        condition=problem.get("condition"),
+    )
+
+
+def decode_failure(response: httpx.Response) -> Failure:
+    header = response.headers.get("retry-after", "")
+    retry_after = int(header) if header.isdecimal() else 0
+    try:
+        return decode_problem(response.json(), retry_after)
+    except (ValueError, LookupError, TypeError, AttributeError):
+        # A proxy may have forwarded the request before it failed.
+        status = response.status_code
+        may_apply = status >= 500 or status == 408
+        code = ErrorCode.UNREACHABLE if may_apply else ErrorCode.OVERLOADED if status == 429 else ErrorCode.UNEXPECTED
+        detail = f"got status {status} without a Quorate error body; check that the endpoint is a node's client port"
+        return Failure(code, detail, may_apply, retry_after=retry_after)

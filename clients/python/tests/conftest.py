@@ -1,0 +1,57 @@
+import uuid
+
+import httpx
+import pytest
+from cluster import Cluster, quorate, until
+
+from quorate import Client, RequestError
+
+BUCKETS = {
+    "atomic": ["mode=linearizable"],
+    "counters": ["mode=counter"],
+    "sets": ["mode=set", "blind_writes=reject"],
+    "maps": ["mode=map"],
+    "feed": ["changes=true"],
+}
+
+
+class HealableCluster(Cluster):
+    def wait_until_healthy(self):
+        """Waits until every node can write to all replicas."""
+
+        def is_healthy(endpoint):
+            self.check_running()
+            try:
+                with Client(endpoint, max_attempts=1) as client:
+                    return client.bucket("probe").put(uuid.uuid4().hex, b"", w=3, blind=True)
+            except RequestError:
+                return False
+
+        for endpoint in self.endpoints:
+            until(lambda endpoint=endpoint: is_healthy(endpoint))
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory):
+    with HealableCluster(tmp_path_factory.mktemp("cluster")) as cluster, httpx.Client(trust_env=False) as http:
+        cluster.wait_until_healthy()
+        for name, settings in BUCKETS.items():
+            quorate("bucket", "set", name, *settings, "--endpoint", cluster.endpoints[0], "--timeout=30s", "--wait=30s")
+
+        def knows_buckets(endpoint):
+            views = [http.get(f"{endpoint}/v1/buckets/{name}", timeout=30).json() for name in BUCKETS]
+            return all(view["configured"] and not view["waits_for"] for view in views)
+
+        until(lambda: all(map(knows_buckets, cluster.endpoints)))
+        yield cluster
+
+
+@pytest.fixture(scope="session")
+def client(cluster):
+    with Client(cluster.endpoints, timeout=30, max_attempts=100) as client:
+        yield client
+
+
+@pytest.fixture
+def key():
+    return uuid.uuid4().hex

@@ -1,0 +1,140 @@
+"""Retries, failover and the outcomes of errors."""
+
+import json
+import socket
+import time
+
+import httpx
+import pytest
+from proxy import problem, proxy
+
+from quorate import (
+    JSON,
+    Client,
+    ConditionFailedError,
+    ErrorCode,
+    Get,
+    Increment,
+    NotAppliedError,
+    Put,
+    UnknownOutcomeError,
+)
+
+
+def losing_responses(cluster):
+    """Returns a proxy that passes requests on, and drops the responses to writes."""
+
+    def respond(request):
+        response = request.forward(cluster.endpoints[0])
+        return response if request.method == "GET" else None
+
+    return proxy(respond)
+
+
+@pytest.mark.parametrize(
+    "increment",
+    [
+        lambda bucket, key: bucket.increment(key),
+        lambda bucket, key: bucket.batch([Increment(key)])[0].value,
+        lambda bucket, key: bucket.transact([Increment(key)])[0].value,
+    ],
+)
+def test_a_write_whose_response_is_lost_applies_once(cluster, key, increment):
+    with losing_responses(cluster) as (url, requests), Client([url, cluster.endpoints[1]], timeout=60) as client:
+        bucket = client.bucket("atomic", JSON)
+        assert increment(bucket, key) == 1
+        assert bucket.get(key).value == 1
+        assert requests
+
+
+@pytest.mark.parametrize("name", ["plain", "atomic"])
+def test_an_unknown_outcome_is_resolved_with_its_retry_options(cluster, client, key, name):
+    with losing_responses(cluster) as (url, requests), Client(url, timeout=60, max_attempts=3) as lossy:
+        with pytest.raises(UnknownOutcomeError) as unknown:
+            lossy.bucket(name).put(key, b"v")
+        options = unknown.value.retry_options
+        assert [request.headers["idempotency-key"] for request in requests[-3:]] == [options["idempotency_key"]] * 3
+    assert client.bucket(name).put(key, b"v", **options).replayed
+
+
+def test_a_batch_repeats_only_the_operations_with_transient_errors():
+    timeout, refusal = problem(504, "write_timeout", "unknown"), problem(400, "bad_context", "not_applied")
+    script = iter([[{"etag": "1"}, {"error": timeout.json()}], [{"error": refusal.json()}]])
+
+    def respond(_):
+        return httpx.Response(200, json={"results": next(script)})
+
+    with proxy(respond) as (url, requests), Client(url, timeout=60) as client:
+        written, failed = client.bucket("b").batch(Put(key, b"", blind=True) for key in "ab")
+    assert (written.etag, type(failed)) == ("1", UnknownOutcomeError)
+    first, second = (json.loads(request.body)["ops"] for request in requests)
+    assert second == first[1:]
+
+
+@pytest.mark.parametrize(
+    ("responses", "error", "code"),
+    [
+        ([problem(503, "overloaded", "not_applied")] * 2, NotAppliedError, ErrorCode.OVERLOADED),
+        ([problem(400, "bad_context", "not_applied")], NotAppliedError, ErrorCode.BAD_CONTEXT),
+        ([problem(412, "precondition_failed", "not_applied")], ConditionFailedError, ErrorCode.PRECONDITION_FAILED),
+        ([problem(400, "from_a_newer_release", "not_applied")], NotAppliedError, ErrorCode.UNEXPECTED),
+        ([problem(504, "write_timeout", "unknown")] * 2, UnknownOutcomeError, ErrorCode.WRITE_TIMEOUT),
+        ([None, problem(503, "overloaded", "not_applied")], UnknownOutcomeError, ErrorCode.OVERLOADED),
+        (
+            [None, problem(412, "precondition_failed", "not_applied")],
+            UnknownOutcomeError,
+            ErrorCode.PRECONDITION_FAILED,
+        ),
+        ([httpx.Response(502, text="Bad Gateway")] * 2, UnknownOutcomeError, ErrorCode.UNREACHABLE),
+        ([httpx.Response(404, text="Not Found")], NotAppliedError, ErrorCode.UNEXPECTED),
+        ([httpx.Response(200, text="<html>")], UnknownOutcomeError, ErrorCode.UNEXPECTED),
+    ],
+)
+def test_the_error_of_a_write_covers_all_its_attempts(responses, error, code):
+    script = iter(responses)
+    with proxy(lambda _: next(script)) as (url, requests), Client(url, timeout=60, max_attempts=2) as client:
+        with pytest.raises(error) as raised:
+            client.bucket("b").put("k", b"", blind=True)
+        assert (raised.value.code, len(requests)) == (code, len(responses))
+
+
+def test_reads_and_unsent_writes_are_not_applied(cluster):
+    with proxy(lambda _: None) as (url, _), Client(url, timeout=60, max_attempts=2) as client:
+        with pytest.raises(NotAppliedError):
+            client.bucket("b").get("k")
+        read, write = client.bucket("b").batch([Get("k"), Put("k", b"", blind=True)])
+        assert (type(read), type(write)) == (NotAppliedError, UnknownOutcomeError)
+    with Client(cluster.unused_endpoint, max_attempts=2) as client, pytest.raises(NotAppliedError, match="no response"):
+        client.bucket("b").put("k", b"", blind=True)
+
+
+def test_retry_after_is_honoured(cluster, key):
+    reopens_at = []
+
+    def respond(request):
+        reopens_at.append(time.monotonic() + 1)
+        if time.monotonic() < reopens_at[0]:
+            return problem(503, "overloaded", "not_applied", {"retry-after": "1"})
+        return request.forward(cluster.endpoints[0])
+
+    with proxy(respond) as (url, _), Client(url, timeout=30, max_attempts=2) as client:
+        assert not client.bucket("plain").get(key).exists
+
+
+def test_a_retry_after_beyond_the_timeout_ends_the_call():
+    busy = problem(503, "overloaded", "not_applied", {"retry-after": "3600"})
+    with proxy(lambda _: busy) as (url, requests), Client(url, timeout=60) as client:
+        with pytest.raises(NotAppliedError) as raised:
+            client.bucket("b").get("k")
+        assert (raised.value.retry_after, len(requests)) == (3600, 1)
+
+
+def test_the_client_leaves_a_frozen_endpoint_and_stays_away(cluster):
+    absent = httpx.Response(200, headers={"quorate-floor": "f"}, json={"key_b64": "aw", "context": "c", "siblings": []})
+    with socket.create_server(("127.0.0.1", 0)) as frozen, proxy(lambda _: absent) as (url, _):
+        with Client([f"http://127.0.0.1:{frozen.getsockname()[1]}", cluster.unused_endpoint, url]) as client:
+            assert [client.bucket("b").get("k").context for _ in range(3)] == ["c"] * 3
+        frozen.setblocking(False)
+        frozen.accept()[0].close()
+        with pytest.raises(BlockingIOError):
+            frozen.accept()

@@ -1,0 +1,78 @@
+"""Listings, watches and feeds."""
+
+import httpx
+import pytest
+from proxy import problem, proxy
+
+from quorate import JSON, TEXT, Client, CursorExpiredError, ErrorReason, IncompleteListingError, NotAppliedError, Put
+
+
+def test_a_listing_follows_its_cursor(client, key):
+    bucket = client.bucket(key, JSON, r="quorum")
+    bucket.batch([Put("other", 0), *(Put(f"a+ /{number}", number) for number in range(5))])
+    assert list(bucket.keys("a+ /", page_size=2)) == [f"a+ /{number}" for number in range(5)]
+    assert [entry.value for entry in bucket.entries(page_size=4)] == [0, 1, 2, 3, 4, 0]
+
+
+def test_a_listing_with_gaps_fails_unless_they_are_allowed():
+    page = {"keys": [{"key_b64": "aw", "etag": "1"}], "cursor": None, "gaps": [{"partitions": [3, 17]}]}
+    with proxy(lambda _: httpx.Response(200, json=page)) as (url, _), Client(url, timeout=60) as client:
+        with pytest.raises(IncompleteListingError, match="2 partitions"):
+            list(client.bucket("b").keys())
+        assert list(client.bucket("b").keys(allow_gaps=True)) == ["k"]
+
+
+@pytest.mark.parametrize("name", ["plain", "atomic"])
+def test_a_watch_yields_each_new_state(client, key, name):
+    bucket = client.bucket(name, TEXT, r="one")
+    states = bucket.watch(key)
+    assert not next(states).exists
+    for value in ["light", "dark"]:
+        bucket.put(key, value)
+        assert next(states).value == value
+    bucket.delete(key)
+    assert not next(states).exists
+    bucket.put(key, "again")
+    assert next(states).value == "again"
+
+
+def test_a_watch_outlasts_an_outage_and_waits_that_end_without_a_change(cluster, client, key):
+    bucket, script = client.bucket("plain", TEXT), ["expire", "fail", "fail", "expire"]
+    bucket.put(key, "first")
+
+    def respond(request):
+        if "wait=" in request.path and not script:
+            bucket.put(key, "second")
+        elif "wait=" in request.path:
+            if script.pop() == "fail":
+                return None
+            request.path = request.path.replace("wait=5000ms", "wait=1ms")
+        return request.forward(cluster.endpoints[0])
+
+    with proxy(respond) as (url, _), Client(url, timeout=30, max_attempts=1) as watcher:
+        states = watcher.bucket("plain", TEXT).watch(key)
+        assert [next(states).value, next(states).value] == ["first", "second"]
+
+
+def test_a_feed_resumes_from_its_cursor(client, key):
+    bucket, copy = client.bucket("feed", TEXT), {}
+    for name in "abc":
+        bucket.put(f"{key}/{name}", name)
+    for page in bucket.changes(key, page_size=2, follow=False):
+        copy |= {change.key[-1]: change.value for change in page.changes}
+    assert copy == {"a": "a", "b": "b", "c": "c"}
+
+    pages = bucket.changes(key, cursor=page.cursor)
+    next(pages)
+    bucket.delete(f"{key}/b")
+    deleted = next(change for page in pages for change in page.changes if not change.exists)
+    assert deleted.key == f"{key}/b"
+
+
+def test_feed_errors_are_typed(client):
+    with pytest.raises(NotAppliedError) as disabled:
+        next(client.bucket("plain").changes())
+    assert disabled.value.reason is ErrorReason.CHANGES_DISABLED
+    gone = problem(410, "cursor_expired", "not_applied")
+    with proxy(lambda _: gone) as (url, _), Client(url, timeout=60) as stale, pytest.raises(CursorExpiredError):
+        next(stale.bucket("feed").changes(cursor="old"))
