@@ -1,0 +1,141 @@
+import { batch, type BatchResult } from './batch.js';
+import { BUCKET, CALL, checked, DESCRIPTION, pick, READ } from './checks.js';
+import { text } from './codecs.js';
+import type { Core } from './core.js';
+import { decodeEntry, required } from './decode.js';
+import { ConditionFailedError } from './errors.js';
+import { type Lock, lock, tryLock } from './lock.js';
+import type {
+  CallOptions,
+  DeleteOptions,
+  FeedOptions,
+  Key,
+  ListOptions,
+  LockOptions,
+  Operation,
+  Patch,
+  PatchOptions,
+  PutOptions,
+  ReadOptions,
+  TransactionOperation,
+  TransactOptions,
+  UpdateOptions,
+} from './options.js';
+import type { ChangePage, Entry, ReadResult, WriteResult } from './results.js';
+import { Floors } from './session.js';
+import { changes, list, watch } from './streams.js';
+import { backoff, sleep } from './time.js';
+import { transact, type Transaction, transaction } from './transaction.js';
+
+/** A handle to a bucket, from `Client.bucket`. */
+export class Bucket<T> {
+  readonly #core: Core<T>;
+
+  /** @internal */
+  constructor(core: Core<T>) {
+    this.#core = core;
+  }
+
+  /** Returns a handle that, at any level, reads its own writes and never sees a key go back in time. */
+  session(): Bucket<T> {
+    return new Bucket(this.#core.derive(this.#core.codec, this.#core.defaults, new Floors()));
+  }
+
+  /** Reads all siblings of a key. A key without a value is no error. */
+  get(key: Key, options?: ReadOptions): Promise<ReadResult<T>> {
+    return this.#core.read({ ...options, op: 'get', key });
+  }
+
+  /** Replaces the values that `context` covers or, without one, the current values. */
+  put(key: Key, value: T, options?: PutOptions): Promise<WriteResult> {
+    return this.#core.write({ ...options, op: 'put', key, value });
+  }
+
+  /** Removes the values that `context` covers or, without one, the current values. */
+  delete(key: Key, options?: DeleteOptions): Promise<WriteResult> {
+    return this.#core.write({ ...options, op: 'delete', key });
+  }
+
+  /**
+   * Replaces the key's siblings with `change(siblings)`, and returns that value.
+   *
+   * A concurrent write survives as a sibling. In a linearizable bucket, it makes the function run again instead.
+   */
+  async update(key: Key, change: (siblings: T[]) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {
+    const write = checked(options, [...BUCKET, ...DESCRIPTION]);
+    delete write.r;
+    const read = { ...pick(options, [...CALL, ...READ]), r: await this.#core.versionedLevel(options) };
+    for (let conflicts = 0; ; conflicts++) {
+      const { values, context } = await this.get(key, read);
+      const value = await change(values);
+      try {
+        await this.put(key, value, { ...write, context });
+        return value;
+      } catch (error) {
+        if (!(error instanceof ConditionFailedError)) throw error;
+      }
+      await sleep(backoff(conflicts, 250), this.#core.callOptions(options).signal);
+    }
+  }
+
+  /** Adds to a number in a counter, linearizable or cache bucket, and returns the sum. */
+  increment(key: Key, amount: number | bigint = 1, options?: PatchOptions): Promise<bigint> {
+    return this.#core.run({ ...options, op: 'increment', key, amount }, (result, keyB64) =>
+      BigInt(required('the sum', decodeEntry(keyB64, result, text).value)),
+    );
+  }
+
+  /** Changes a counter, set or map, and returns its new state. */
+  patch(key: Key, patch: Patch, options?: PatchOptions): Promise<ReadResult<T>> {
+    return this.#core.read({ ...options, ...patch, op: 'patch', key });
+  }
+
+  /** Runs independent operations, and returns the result or error of each, in order. It is not atomic. */
+  async batch(operations: Iterable<Operation<T>>, options: CallOptions = {}): Promise<BatchResult<T>[]> {
+    return batch(this.#core, [...operations], this.#core.callOptions(checked(options, CALL)));
+  }
+
+  /** Applies all operations if all conditions hold, and returns the key's state after each. */
+  transact(operations: Iterable<TransactionOperation<T>>, options: TransactOptions = {}): Promise<Entry<T>[]> {
+    return transact(this.#core, [...operations], options);
+  }
+
+  /**
+   * Runs `body`, and applies its writes at one instant at which its reads were current.
+   *
+   * It runs again after a conflict, so it should have no other effects. If it throws, nothing is written.
+   */
+  transaction<R>(body: (transaction: Transaction<T>) => R | Promise<R>, options: CallOptions = {}): Promise<R> {
+    return transaction(this.#core, body, options);
+  }
+
+  /** Waits until the key has no value, and takes it as a lock. `signal` ends the wait. */
+  lock(key: Key, options: LockOptions): Promise<Lock> {
+    return lock(this.#core, key, options);
+  }
+
+  /** Like `lock`, but returns `undefined` if the lock is taken. */
+  tryLock(key: Key, options: LockOptions): Promise<Lock | undefined> {
+    return tryLock(this.#core, key, options);
+  }
+
+  /** Lists keys in byte order. */
+  async *keys(options: ListOptions = {}): AsyncGenerator<Key, void> {
+    for await (const { key } of list(this.#core, options, false)) yield key;
+  }
+
+  /** Lists keys in byte order, with their values. */
+  entries(options: ListOptions = {}): AsyncGenerator<Entry<T>, void> {
+    return list(this.#core, options, true);
+  }
+
+  /** Yields the key's state now and after each change. It may skip states. */
+  watch(key: Key, options: ReadOptions = {}): AsyncGenerator<ReadResult<T>, void> {
+    return watch(this.#core, key, options);
+  }
+
+  /** Yields the pages of the change feed after `cursor`. */
+  changes(options: FeedOptions = {}): AsyncGenerator<ChangePage<T>, void> {
+    return changes(this.#core, options);
+  }
+}

@@ -1,0 +1,41 @@
+// Run-time checks of options, so that a typo in untyped code cannot weaken a request.
+
+export const CALL = ['timeoutMs', 'signal'];
+export const READ = ['r', 'sloppy'];
+export const LEVELS = ['w', 'durable', 'sloppy'];
+export const DESCRIPTION = ['meta', 'contentType'];
+export const BUCKET = [...CALL, 'r', ...LEVELS, 'ttlMs'];
+export const PATCH_PARTS = ['add', 'remove', 'set', 'increment', 'clear'];
+const WRITE = [...LEVELS, 'context', 'blind', 'ifMatch', 'ifAbsent', 'idempotencyKey'];
+
+/** The fields that each kind of operation can have, besides `op` and `key`. */
+export const FIELDS = {
+  get: READ,
+  put: [...WRITE, 'ttlMs', 'value', ...DESCRIPTION],
+  delete: WRITE,
+  increment: [...WRITE, 'ttlMs', 'amount'],
+  patch: [...WRITE, 'ttlMs', ...PATCH_PARTS],
+};
+
+/** Rejects other options than `allowed`, and returns those that are set. */
+export function checked<O extends object>(options: O, allowed: string[]): O {
+  for (const [name, value] of Object.entries(options)) {
+    if (!allowed.includes(name)) throw new TypeError(`unknown option ${name}; expected one of ${allowed.join(', ')}`);
+    if ((name === 'context' || name === 'ifMatch') && !value) {
+      throw new TypeError(`${name} is empty; omit it, or use ifAbsent for a key without a value`);
+    }
+  }
+  return pick(options, allowed);
+}
+
+/** Returns those of the named options that are set. */
+export function pick<O extends object>(options: O, names: string[]): O {
+  const entries = Object.entries(options).filter(([name, value]) => names.includes(name) && value !== undefined);
+  return Object.fromEntries(entries) as O;
+}
+
+export function checkHeader(name: string, value: string | undefined): string | undefined {
+  // eslint-disable-next-line no-control-regex
+  if (value === undefined || (typeof value === 'string' && !/^ | $|[\x00-\x1f\x7f]/.test(value))) return value;
+  throw new TypeError(`${name} must be a string without control characters or surrounding spaces`);
+}

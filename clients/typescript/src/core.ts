@@ -1,0 +1,145 @@
+// The state behind a bucket handle, and its operations on single keys.
+
+import { CALL, pick } from './checks.js';
+import type { Codec } from './codecs.js';
+import { decodeRead, decodeWrite, type Reply, required, toResult, type WireResult } from './decode.js';
+import { type Document, encodeOperation, objectRequest, type Request } from './encode.js';
+import { NotAppliedError } from './errors.js';
+import type { Nodes } from './failover.js';
+import type { BucketOptions, CallOptions, Level, Operation } from './options.js';
+import type { ReadResult, WriteResult } from './results.js';
+import type { Floors } from './session.js';
+import { parseDuration } from './time.js';
+
+const SETTINGS_LIFETIME_MS = 10_000;
+/** The most floor tokens that a node accepts in one request. */
+const MAX_FLOORS = 8;
+
+/** The settings of a bucket that change what the client sends. */
+export interface Settings {
+  w: Level;
+  /** Whether a write without a context would become a sibling or be rejected. */
+  needsContext: boolean;
+  /** Set only in a linearizable bucket. */
+  maxClockDriftMs: number | undefined;
+  fetchedAt: number;
+}
+
+function decodeSettings({ body }: Reply): Settings {
+  const { w, mode, role, blind_writes: policy, max_clock_drift: drift } = JSON.parse(body) as Record<string, string>;
+  return {
+    w: required('w', w) as Level,
+    needsContext: role !== 'cache' && (policy === 'reject' || (policy === 'sibling' && mode === 'siblings')),
+    maxClockDriftMs: mode === 'linearizable' ? parseDuration(required('max_clock_drift', drift)) : undefined,
+    fetchedAt: performance.now(),
+  };
+}
+
+export class Core<T> {
+  constructor(
+    readonly nodes: Nodes,
+    readonly settingsByBucket: Map<string, Settings>,
+    readonly name: string,
+    readonly codec: Codec<T>,
+    readonly defaults: BucketOptions,
+    readonly floors?: Floors,
+  ) {}
+
+  /** Returns a core for the same bucket. */
+  derive<U>(codec: Codec<U>, defaults: BucketOptions, floors?: Floors): Core<U> {
+    return new Core(this.nodes, this.settingsByBucket, this.name, codec, defaults, floors);
+  }
+
+  callOptions(options: CallOptions): CallOptions {
+    return { ...pick(this.defaults, CALL), ...pick(options, CALL) };
+  }
+
+  call<R>(request: Request, decode: (reply: Reply) => R, options: CallOptions): Promise<R> {
+    return this.nodes.call(request, decode, this.callOptions(options));
+  }
+
+  encode(operation: Operation<T>): Document {
+    return encodeOperation(operation, this.codec, this.defaults);
+  }
+
+  async settings(options: CallOptions, { refresh = false } = {}): Promise<Settings> {
+    let settings = this.settingsByBucket.get(this.name);
+    if (refresh || !settings || performance.now() - settings.fetchedAt > SETTINGS_LIFETIME_MS) {
+      settings = await this.call({ method: 'GET', path: `/v1/buckets/${this.name}` }, decodeSettings, options);
+      this.settingsByBucket.set(this.name, settings);
+    }
+    return settings;
+  }
+
+  /** Returns the level at which a read has an ETag and a usable context. In a linearizable bucket that is a quorum. */
+  async versionedLevel(options: BucketOptions): Promise<Level | undefined> {
+    return (await this.settings(options)).maxClockDriftMs === undefined ? options.r : 'quorum';
+  }
+
+  /** Adds the session's floor to a document, and returns the tokens that the response will supersede. */
+  async addFloor(document: Document, options: CallOptions): Promise<string[]> {
+    const held = this.floors?.get(document.key_b64) ?? [];
+    const tokens = [...held];
+    while (tokens.length > MAX_FLOORS) {
+      // The floor of a read stands for all the tokens that it sent.
+      const floor = tokens.splice(0, MAX_FLOORS).join(',');
+      const request = objectRequest(this.name, { op: 'get', key_b64: document.key_b64, r: 'one', floor });
+      tokens.push((await this.call(request, toResult, options)).floor);
+    }
+    if (tokens.length > 0) document.floor = tokens.join(',');
+    return held;
+  }
+
+  async send<R>(document: Document, decode: (result: WireResult) => R, options: CallOptions, waitMs = 0): Promise<R> {
+    const held = await this.addFloor(document, options);
+    const decodeReply = (reply: Reply) => {
+      const result = toResult(reply);
+      this.floors?.record(document.key_b64, held, result.floor);
+      return decode(result);
+    };
+    return this.call({ ...objectRequest(this.name, document), waitMs }, decodeReply, options);
+  }
+
+  /** Returns the read whose context a write needs in order to replace the current values, if it needs one. */
+  async contextRead(operation: Operation<T>, write: Document, options: CallOptions): Promise<Document | undefined> {
+    const replaces = write.op === 'put' || write.op === 'delete' || write.remove || write.set || write.clear;
+    const isBlind = 'blind' in operation && operation.blind;
+    if (isBlind || !replaces || write.context || write.if_match || write.if_none_match) return undefined;
+    const settings = await this.settings(options);
+    if (!settings.needsContext) return undefined;
+    if (write.idempotency_key !== undefined) {
+      // A repeat would read another context, and the node would take it for a different request.
+      throw new TypeError(`in bucket ${this.name}, a write with an idempotencyKey needs a context or blind: true`);
+    }
+    // Reading at the write's level needs no more replicas than the write itself.
+    const level = write.w ?? settings.w;
+    return { op: 'get', key_b64: write.key_b64, sloppy: write.sloppy, r: level === 'any' ? 'one' : level };
+  }
+
+  /** Returns whether a write goes ahead if its read fails. A put at `any` must succeed with every owner down. */
+  maySkipContext(write: Document): boolean {
+    return write.op === 'put' && (write.w ?? this.settingsByBucket.get(this.name)?.w) === 'any';
+  }
+
+  async run<R>(step: Operation<T> & CallOptions, decode: (result: WireResult, keyB64: string) => R): Promise<R> {
+    const { timeoutMs, signal, ...operation } = step;
+    const [document, options] = [this.encode(operation), { timeoutMs, signal }];
+    const read = await this.contextRead(operation, document, options);
+    try {
+      if (read) document.context = await this.send(read, (result) => required('context', result.context), options);
+    } catch (error) {
+      if (!(error instanceof NotAppliedError && this.maySkipContext(document))) throw error;
+    }
+    return this.send(document, (result) => decode(result, document.key_b64), options);
+  }
+
+  /** Runs a get or a patch. */
+  read(step: Operation<T> & CallOptions): Promise<ReadResult<T>> {
+    return this.run(step, (result, keyB64) => decodeRead(keyB64, result, this.codec));
+  }
+
+  /** Runs a put or a delete. */
+  write(step: Operation<T> & CallOptions): Promise<WriteResult> {
+    return this.run(step, decodeWrite);
+  }
+}

@@ -1,0 +1,113 @@
+// Responses.
+
+import { type Codec, text } from './codecs.js';
+import { fromBase64 } from './encode.js';
+import { ERROR_CODES, ERROR_REASONS, type Failure } from './errors.js';
+import type { Key } from './options.js';
+import { Entry, ReadResult, WriteResult } from './results.js';
+
+/** A response that has been read to its end. */
+export interface Reply {
+  status: number;
+  headers: Headers;
+  body: string;
+}
+
+export interface WireSibling {
+  value_b64?: string | null;
+  content_type?: string | null;
+  meta?: Record<string, string>;
+  expires_at?: string | null;
+  deleted?: boolean;
+}
+
+interface Problem {
+  code: string;
+  detail: string;
+  outcome: string;
+  reason?: string;
+  request_id?: string;
+  retry_after_ms?: number | null;
+  condition?: number;
+}
+
+/** The result of one operation, as in a batch. */
+export interface WireResult {
+  siblings?: WireSibling[];
+  etag?: string | null;
+  context?: string | null;
+  floor?: string | null;
+  replayed?: boolean;
+  error?: Problem | null;
+}
+
+/** Returns a field that the response must have. */
+export function required<V>(name: string, value: V | null | undefined): V {
+  if (value === null || value === undefined) throw new TypeError(`${name} is missing`);
+  return value;
+}
+
+function decodeKey(encoded: string): Key {
+  const data = fromBase64(encoded);
+  try {
+    return text.decode(data);
+  } catch {
+    return data;
+  }
+}
+
+export function decodeEntry<T>(keyB64: string, { siblings, etag }: WireResult, codec: Codec<T>): Entry<T> {
+  const live = required('siblings', siblings)
+    .filter((sibling) => !sibling.deleted)
+    .map((sibling) => ({
+      data: fromBase64(required('value_b64', sibling.value_b64)),
+      get value() {
+        return codec.decode(this.data);
+      },
+      contentType: sibling.content_type ?? undefined,
+      meta: sibling.meta ?? {},
+      expiresAt: sibling.expires_at ? new Date(sibling.expires_at) : undefined,
+    }));
+  return new Entry(decodeKey(keyB64), live, live.length > 0 ? (etag ?? undefined) : undefined);
+}
+
+export function decodeRead<T>(keyB64: string, result: WireResult, codec: Codec<T>): ReadResult<T> {
+  return new ReadResult(decodeEntry(keyB64, result, codec), required('context', result.context));
+}
+
+export function decodeWrite({ etag, context, replayed }: WireResult): WriteResult {
+  return new WriteResult(etag ?? undefined, context ?? undefined, replayed ?? false);
+}
+
+/** Returns the response to a single operation in the form of a result in a batch. */
+export function toResult({ headers, body }: Reply): WireResult & { floor: string } {
+  const floor = required('Quorate-Floor', headers.get('quorate-floor'));
+  if (body) return { ...(JSON.parse(body) as WireResult), floor };
+  const etag = headers.get('etag')?.replaceAll('"', '');
+  return { floor, etag, context: headers.get('quorate-context'), replayed: headers.has('quorate-replayed') };
+}
+
+export function decodeProblem(problem: Problem, retryAfterMs?: number): Failure {
+  return {
+    code: ERROR_CODES.find((code) => code === problem.code) ?? 'unexpected',
+    detail: problem.detail,
+    mayApply: required('outcome', problem.outcome) !== 'not_applied',
+    reason: ERROR_REASONS.find((reason) => reason === problem.reason),
+    requestId: problem.request_id || undefined,
+    retryAfterMs: problem.retry_after_ms ?? retryAfterMs,
+    condition: problem.condition,
+  };
+}
+
+export function decodeFailure({ status, headers, body }: Reply): Failure {
+  const retryAfterMs = Number(headers.get('retry-after')) * 1000 || 0;
+  try {
+    return decodeProblem(JSON.parse(body) as Problem, retryAfterMs);
+  } catch {
+    // A proxy may have forwarded the request before it failed.
+    const mayApply = status >= 500 || status === 408;
+    const detail = `got status ${status} without a Quorate error body; check that the endpoint is a node's client port`;
+    const code = mayApply ? 'unreachable' : status === 429 ? 'overloaded' : 'unexpected';
+    return { code, detail, mayApply, retryAfterMs };
+  }
+}

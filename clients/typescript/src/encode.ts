@@ -1,0 +1,128 @@
+// Requests. An operation is first encoded as a `Document`, its JSON form in a batch. Other requests derive from that.
+
+import { checked, checkHeader, FIELDS, PATCH_PARTS, pick } from './checks.js';
+import { type Codec, text } from './codecs.js';
+import { formatJson } from './json.js';
+import type { BucketOptions, Key, Level, Operation, Patch, PutOptions } from './options.js';
+import { checkDuration, formatDuration } from './time.js';
+
+const MAX_KEY_BYTES = 1024;
+
+export interface Document extends Patch {
+  op: 'get' | 'put' | 'delete' | 'patch';
+  key_b64: string;
+  value_b64?: string;
+  content_type?: string;
+  meta?: Record<string, string>;
+  r?: Level;
+  w?: Level;
+  sloppy?: boolean;
+  durable?: number;
+  ttl?: string;
+  context?: string;
+  floor?: string;
+  if_match?: string;
+  if_none_match?: string;
+  idempotency_key?: string;
+}
+
+/** A request that can be sent more than once. */
+export interface Request {
+  method: string;
+  path: string;
+  query?: Record<string, string | number | boolean | undefined>;
+  headers?: Record<string, string | undefined>;
+  body?: Uint8Array | string;
+  writes?: boolean;
+  idempotencyKey?: string;
+  /** The time for which the node may hold the request, in addition to its timeout. */
+  waitMs?: number;
+}
+
+/** Returns a string with one character for each byte, which is the form that `btoa` and `Headers` take. */
+export function toByteString(data: Uint8Array): string {
+  let result = '';
+  for (let at = 0; at < data.length; at += 8192) result += String.fromCharCode(...data.subarray(at, at + 8192));
+  return result;
+}
+
+export function toBase64(data: Uint8Array): string {
+  return btoa(toByteString(data)).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
+}
+
+export function fromBase64(encoded: string): Uint8Array {
+  const characters = atob(encoded.replaceAll('-', '+').replaceAll('_', '/'));
+  return new Uint8Array(characters.length).map((_, index) => characters.charCodeAt(index));
+}
+
+export function encodeKey(key: Key): string {
+  const data = typeof key === 'string' ? text.encode(key) : key;
+  if (!(data instanceof Uint8Array)) throw new TypeError(`a key must be a string or Uint8Array, got ${typeof key}`);
+  if (data.length === 0 || data.length > MAX_KEY_BYTES) {
+    throw new RangeError(`a key must have 1 to ${MAX_KEY_BYTES} bytes, got ${data.length}`);
+  }
+  return toBase64(data);
+}
+
+function encodeMembers(name: string, members: Iterable<string> | undefined): string[] | undefined {
+  if (typeof members === 'string') throw new TypeError(`${name} must be a collection of strings, not one string`);
+  return members && [...members];
+}
+
+export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, defaults: BucketOptions): Document {
+  const { op, key, ...fields } = operation;
+  if (!Object.hasOwn(FIELDS, op)) throw new TypeError(`op must be one of ${Object.keys(FIELDS).join(', ')}, got ${op}`);
+  const given: BucketOptions & PutOptions & Patch = { ...pick(defaults, FIELDS[op]), ...checked(fields, FIELDS[op]) };
+  const { r, w, sloppy, durable, ttlMs, meta, set, clear } = given;
+  const increment = op === 'increment' ? (operation.amount ?? 1) : given.increment;
+  for (const amount of typeof increment === 'object' ? Object.values(increment) : [increment ?? 0]) {
+    if (typeof amount !== 'bigint' && !Number.isSafeInteger(amount)) {
+      throw new RangeError(`an increment must be a safe integer or a bigint, got ${amount}`);
+    }
+  }
+  for (const [name, value] of Object.entries(meta ?? {})) {
+    if (!/^[a-z0-9!#$%&'*+.^_`|~-]+$/.test(name)) {
+      throw new TypeError(`a metadata name must be a lower-case HTTP header name, got ${name}`);
+    }
+    checkHeader(`metadata ${name}`, value);
+  }
+  return {
+    op: op === 'increment' ? 'patch' : op,
+    key_b64: encodeKey(key),
+    ...{ r, w, sloppy, durable, meta, set, clear, increment },
+    ...(ttlMs !== undefined && { ttl: ttlMs === Infinity ? 'never' : formatDuration(checkDuration('ttlMs', ttlMs)) }),
+    ...(op === 'put' && {
+      value_b64: toBase64(codec.encode(operation.value)),
+      content_type: checkHeader('contentType', given.contentType ?? codec.contentType),
+    }),
+    add: encodeMembers('add', given.add),
+    remove: encodeMembers('remove', given.remove),
+    context: checkHeader('context', given.context),
+    if_match: checkHeader('ifMatch', given.ifMatch),
+    if_none_match: given.ifAbsent ? '*' : undefined,
+    idempotency_key: checkHeader('idempotencyKey', given.idempotencyKey),
+  };
+}
+
+export function objectRequest(bucket: string, document: Document): Request {
+  const { op, key_b64, r, w, sloppy, durable, ttl, if_match, value_b64 } = document;
+  const headers: Request['headers'] = {
+    'quorate-context': document.context,
+    'quorate-floor': document.floor,
+    'content-type': document.content_type,
+    'if-match': if_match && (if_match === '*' ? '*' : `"${if_match}"`),
+    'if-none-match': document.if_none_match,
+  };
+  for (const [name, value] of Object.entries(document.meta ?? {})) headers[`quorate-meta-${name}`] = value;
+  const value = value_b64 === undefined ? undefined : fromBase64(value_b64);
+  return {
+    method: op.toUpperCase(),
+    // A key in the path would be subject to URL normalisation, such as the removal of `..`.
+    path: `/v1/kv/${bucket}`,
+    query: { key_b64, r, w, sloppy, durable, ttl },
+    headers,
+    body: op === 'patch' ? formatJson(pick(document, PATCH_PARTS)) : value,
+    writes: op !== 'get',
+    idempotencyKey: document.idempotency_key,
+  };
+}

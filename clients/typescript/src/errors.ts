@@ -1,0 +1,120 @@
+// Errors. The class of a failed request's error shows whether the request may have been applied.
+
+export const ERROR_CODES = [
+  'bad_body', 'bad_bucket', 'bad_context', 'bad_floor', 'bad_key', 'bad_parameter', 'body_timeout', 'clock_drift',
+  'context_required', 'context_too_large', 'cursor_expired', 'disk_full', 'forbidden', 'headers_too_large',
+  'hints_full', 'idempotency_in_flight', 'idempotency_reused', 'internal', 'method_not_allowed', 'no_such_route',
+  'not_known', 'not_serving', 'not_yet', 'object_too_large', 'origin_failed', 'overloaded', 'precondition_failed',
+  'precondition_needs_cas', 'quorum_unavailable', 'read_only', 'read_timeout', 'replicas_failed', 'session_unmet',
+  'tls_required', 'too_many_siblings', 'unauthorized', 'unsupported_encoding', 'value_too_large', 'write_timeout',
+  // No response arrived.
+  'unreachable',
+  // The response is malformed, or has a code from a newer release.
+  'unexpected',
+] as const;
+
+export const ERROR_REASONS = [
+  'changes_disabled', 'context_outdated', 'decommissioned', 'disk_stalled', 'needs_patch', 'not_an_integer',
+  'not_linearizable', 'not_mergeable', 'origin_failed', 'overflow', 'transaction_too_large', 'transactions_unavailable',
+] as const;
+
+/** The kind of failure, as in the HTTP reference. */
+export type ErrorCode = (typeof ERROR_CODES)[number];
+/** The specific cause, for errors that share a code. */
+export type ErrorReason = (typeof ERROR_REASONS)[number];
+
+const TRANSIENT = new Set<ErrorCode>([
+  'body_timeout', 'clock_drift', 'disk_full', 'hints_full', 'idempotency_in_flight', 'internal', 'not_serving',
+  'overloaded', 'quorum_unavailable', 'read_only', 'read_timeout', 'replicas_failed', 'session_unmet', 'unreachable',
+  'write_timeout',
+]);
+
+/** The failure of one attempt. */
+export interface Failure {
+  code: ErrorCode;
+  detail: string;
+  mayApply: boolean;
+  reason?: ErrorReason;
+  requestId?: string;
+  retryAfterMs?: number;
+  condition?: number;
+}
+
+export const isTransient = (failure: Failure): boolean => TRANSIENT.has(failure.code);
+
+/** Returns the error of a call that ended with this failure. Its `mayApply` must cover all the call's attempts. */
+export function toError(failure: Failure, idempotencyKey?: string, context?: string): RequestError {
+  if (failure.mayApply) return new UnknownOutcomeError(failure, { idempotencyKey, ...(context && { context }) });
+  if (failure.code === 'precondition_failed') return new ConditionFailedError(failure);
+  if (failure.code === 'cursor_expired') return new CursorExpiredError(failure);
+  return new NotAppliedError(failure);
+}
+
+/** The base of this package's errors. Invalid arguments throw `TypeError` or `RangeError` instead. */
+export class QuorateError extends Error {
+  override name = this.constructor.name;
+}
+
+/** A failed request: either a `NotAppliedError` or an `UnknownOutcomeError`. */
+export abstract class RequestError extends QuorateError {
+  abstract readonly outcome: 'not_applied' | 'unknown';
+  readonly code: ErrorCode;
+  readonly reason: ErrorReason | undefined;
+  readonly detail: string;
+  readonly requestId: string | undefined;
+  /** The time that the node asked clients to wait. */
+  readonly retryAfterMs: number;
+  /** Whether the same request could succeed later. */
+  readonly isTransient: boolean;
+
+  constructor(failure: Failure) {
+    super(`${failure.code}: ${failure.detail}${failure.mayApply ? ' (the write may have been applied)' : ''}`);
+    this.code = failure.code;
+    this.reason = failure.reason;
+    this.detail = failure.detail;
+    this.requestId = failure.requestId;
+    this.retryAfterMs = failure.retryAfterMs ?? 0;
+    this.isTransient = isTransient(failure);
+  }
+}
+
+/** A request that changed nothing and never will. */
+export class NotAppliedError extends RequestError {
+  readonly outcome = 'not_applied';
+}
+
+/** A write that may have been applied, or may be later. */
+export class UnknownOutcomeError extends RequestError {
+  readonly outcome = 'unknown';
+
+  constructor(
+    failure: Failure,
+    /** The options with which the same write can be repeated without applying twice. */
+    readonly retryOptions: { idempotencyKey?: string; context?: string },
+  ) {
+    super(failure);
+  }
+}
+
+/** A write whose condition did not hold. */
+export class ConditionFailedError extends NotAppliedError {
+  /** In a transaction, the position of the first condition that did not hold. */
+  readonly condition: number | undefined;
+
+  constructor(failure: Failure) {
+    super(failure);
+    this.condition = failure.condition;
+  }
+}
+
+/** A feed that has lost changes after its cursor. Discard the copy, and start without a cursor. */
+export class CursorExpiredError extends NotAppliedError {}
+
+/** An attempt to get the one value of a key that has several. */
+export class SiblingsError extends QuorateError {}
+
+/** A listing that would omit keys, because some partitions have too few reachable replicas. */
+export class IncompleteListingError extends QuorateError {}
+
+/** A lock that may have passed to another client. */
+export class LockLostError extends QuorateError {}

@@ -1,0 +1,160 @@
+// Retries and failover.
+//
+// Every write has an idempotency key, so any transient failure is retried. Attempts never overlap, because two nodes
+// that coordinate one write at once could each create a version. While other nodes are untried, an attempt gets half of
+// the remaining time, which leaves the rest for them if its node is frozen.
+
+import { checked } from './checks.js';
+import { text } from './codecs.js';
+import { decodeFailure, type Reply } from './decode.js';
+import { type Request, toByteString } from './encode.js';
+import { type Failure, isTransient, toError } from './errors.js';
+import type { CallOptions } from './options.js';
+import { randomId } from './random.js';
+import { backoff, checkDuration, formatDuration, sleep } from './time.js';
+
+const MAX_NODE_TIMEOUT_MS = 30_000;
+/** Extra time to wait for a response beyond the timeout sent to the node. */
+const GRACE_MS = 250;
+/** The codes with which Node.js reports that it could not connect, or did not accept the node's certificate. */
+const NOT_SENT = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|UNABLE_TO_VERIFY_LEAF_SIGNATURE)$|CERT/;
+
+export interface ClientOptions {
+  token?: string;
+  /** The time for all attempts of a request. The default is 5,000. */
+  timeoutMs?: number;
+  /** The default is 8, or the number of endpoints if that is higher. */
+  maxAttempts?: number;
+  /** Replaces the global `fetch`, for example to trust another CA. */
+  fetch?: (url: string, init: RequestInit) => Promise<Response>;
+}
+
+type Attempt<R> = { value: R } | { failure: Failure; timedOut?: boolean };
+
+/** The end of a call. `inDoubt` is whether an attempt before the successful one may have been applied. */
+export type Ending<R> = { value: R; inDoubt: boolean } | { failure: Failure };
+
+function parseEndpoint(endpoint: string): string {
+  const url = URL.canParse(endpoint) ? new URL(endpoint) : undefined;
+  if (url?.username || url?.password) throw new TypeError('an endpoint cannot contain credentials; use a token');
+  if (!url || !/^https?:$/.test(url.protocol) || url.search || url.hash) {
+    throw new TypeError(`invalid endpoint ${endpoint}; expected a URL such as http://127.0.0.1:7400`);
+  }
+  return url.href.replace(/\/+$/, '');
+}
+
+/** A client's endpoints and retry policy. */
+export class Nodes {
+  readonly timeoutMs: number;
+  readonly maxAttempts: number;
+  private readonly endpoints: string[];
+  private readonly authorization: string | undefined;
+  private readonly fetch: ClientOptions['fetch'];
+  private preferred = 0;
+
+  constructor(endpoints: string | readonly string[], options: ClientOptions) {
+    const { token, timeoutMs, maxAttempts, fetch } = checked(options, ['token', 'timeoutMs', 'maxAttempts', 'fetch']);
+    const urls = typeof endpoints === 'string' ? endpoints.split(',') : endpoints;
+    this.endpoints = [...new Set(urls.map(parseEndpoint))];
+    if (this.endpoints.length === 0) throw new RangeError('a client needs at least one endpoint');
+    this.timeoutMs = checkDuration('timeoutMs', timeoutMs ?? 5000);
+    this.maxAttempts = maxAttempts ?? Math.max(8, this.endpoints.length);
+    if (!(this.maxAttempts >= 1)) throw new RangeError(`maxAttempts must be at least 1, got ${maxAttempts}`);
+    if (token !== undefined && !/^[!-~]+$/.test(token.trim())) {
+      throw new TypeError('the token must be printable ASCII without spaces');
+    }
+    this.authorization = token && `Bearer ${token.trim()}`;
+    this.fetch = fetch;
+  }
+
+  /** Sends a request until it succeeds, fails permanently or runs out of time or attempts. */
+  async call<R>(request: Request, decode: (reply: Reply) => R, options: CallOptions): Promise<R> {
+    const idempotencyKey = request.idempotencyKey ?? (request.writes ? randomId() : undefined);
+    const ending = await this.tryCall({ ...request, idempotencyKey }, decode, options);
+    if ('value' in ending) return ending.value;
+    throw toError(ending.failure, idempotencyKey, request.headers?.['quorate-context']);
+  }
+
+  /** Like `call`, but returns a failure. The request must already be idempotent. */
+  async tryCall<R>(request: Request, decode: (reply: Reply) => R, options: CallOptions): Promise<Ending<R>> {
+    const count = this.endpoints.length;
+    const queue = this.endpoints.map((_, offset) => ({ index: (this.preferred + offset) % count, readyAt: 0 }));
+    let deadline = performance.now() + checkDuration('timeoutMs', options.timeoutMs ?? this.timeoutMs);
+    let mayApply = false;
+    for (let attempts = 1; ; attempts++) {
+      const [node, started] = [queue[0]!, performance.now()];
+      const share = Math.max(deadline - started, 1) / (attempts < Math.min(count, this.maxAttempts) ? 2 : 1);
+      const limit = Math.min(share, MAX_NODE_TIMEOUT_MS);
+      const attempt = await this.attempt(this.endpoints[node.index]!, request, decode, limit, options.signal);
+      if ('value' in attempt) return { value: attempt.value, inDoubt: mayApply };
+      const { failure, timedOut } = attempt;
+      // The receipt of a transaction's failed condition also keeps an earlier attempt from applying.
+      mayApply = !!request.writes && failure.condition === undefined && (mayApply || failure.mayApply);
+
+      const now = performance.now();
+      if (isTransient(failure) && this.preferred === node.index) this.preferred = (node.index + 1) % count;
+      deadline += Math.min(request.waitMs ?? 0, now - started);
+      node.readyAt = now + (failure.retryAfterMs ?? 0) + backoff(Math.floor(attempts / count));
+      // The node may be frozen, so retry the others first.
+      if (timedOut && count > 1) node.readyAt = (now + deadline) / 2;
+      const { readyAt } = queue.sort((a, b) => a.readyAt - b.readyAt)[0]!;
+      if (!isTransient(failure) || attempts >= this.maxAttempts || Math.max(now, readyAt) >= deadline) {
+        return { failure: { ...failure, mayApply } };
+      }
+      // A timer can fire slightly early.
+      while (performance.now() < readyAt) await sleep(readyAt - performance.now(), options.signal);
+    }
+  }
+
+  private async attempt<R>(
+    endpoint: string,
+    request: Request,
+    decode: (reply: Reply) => R,
+    limit: number,
+    signal: AbortSignal | undefined,
+  ): Promise<Attempt<R>> {
+    const [url, init] = this.build(endpoint, request, limit);
+    signal?.throwIfAborted();
+    const controller = new AbortController();
+    const abort = () => controller.abort();
+    const timer = setTimeout(abort, (request.waitMs ?? 0) + limit + Math.min(GRACE_MS, limit / 4));
+    signal?.addEventListener('abort', abort);
+    let reply: Reply;
+    try {
+      const response = await (this.fetch ?? fetch)(url, { ...init, signal: controller.signal });
+      reply = { status: response.status, headers: response.headers, body: await response.text() };
+    } catch (error) {
+      signal?.throwIfAborted();
+      const cause = ((error as Error).cause ?? error) as { code?: unknown; message?: string };
+      const timedOut = controller.signal.aborted;
+      const detail = `no response from ${endpoint}: ${timedOut ? 'timed out' : cause.message || String(cause.code)}`;
+      return { failure: { code: 'unreachable', detail, mayApply: !NOT_SENT.test(String(cause.code)) }, timedOut };
+    } finally {
+      clearTimeout(timer);
+      signal?.removeEventListener('abort', abort);
+    }
+    const succeeded = (reply.status >= 200 && reply.status < 300) || (reply.status === 304 && request.waitMs);
+    if (!succeeded) return { failure: decodeFailure(reply) };
+    try {
+      return { value: decode(reply) };
+    } catch (error) {
+      const detail = `${endpoint} sent a malformed response (${String(error)}); is it a Quorate node?`;
+      return { failure: { code: 'unexpected', detail, mayApply: true } };
+    }
+  }
+
+  private build(endpoint: string, request: Request, limit: number): [string, RequestInit] {
+    const query = new URLSearchParams({ timeout: formatDuration(limit) });
+    if (request.waitMs) query.set('wait', formatDuration(request.waitMs));
+    for (const [name, value] of Object.entries(request.query ?? {})) {
+      if (value !== undefined) query.set(name, String(value));
+    }
+    const headers = new Headers({ accept: 'application/vnd.quorate.object+json, application/json' });
+    const given = { ...request.headers, authorization: this.authorization, 'idempotency-key': request.idempotencyKey };
+    for (const [name, value] of Object.entries(given)) {
+      if (value !== undefined) headers.set(name, toByteString(text.encode(value)));
+    }
+    const body = request.body as BodyInit | undefined;
+    return [`${endpoint}${request.path}?${query}`, { method: request.method, headers, body, redirect: 'manual' }];
+  }
+}

@@ -1,0 +1,23 @@
+export type { BatchResult } from './batch.js';
+export type { Bucket } from './bucket.js';
+export { Client } from './client.js';
+export { bytes, type Codec, json, text } from './codecs.js';
+export {
+  ConditionFailedError,
+  CursorExpiredError,
+  ERROR_CODES,
+  type ErrorCode,
+  type ErrorReason,
+  IncompleteListingError,
+  LockLostError,
+  NotAppliedError,
+  QuorateError,
+  RequestError,
+  SiblingsError,
+  UnknownOutcomeError,
+} from './errors.js';
+export type { ClientOptions } from './failover.js';
+export type { Lock } from './lock.js';
+export type * from './options.js';
+export { type ChangePage, Entry, ReadResult, type Sibling, WriteResult } from './results.js';
+export type { Transaction } from './transaction.js';

@@ -1,0 +1,105 @@
+// The arguments of operations.
+
+/** 1 to 1,024 bytes. A string is sent as UTF-8. */
+export type Key = string | Uint8Array;
+export type Level =
+  number | 'one' | 'two' | 'three' | 'quorum' | 'all' | 'local_one' | 'local_quorum' | 'each_quorum' | 'any';
+
+export interface CallOptions {
+  /** The time for all attempts of each request. */
+  timeoutMs?: number;
+  /** Rejects the call with the signal's reason. A write may still be applied. */
+  signal?: AbortSignal;
+}
+
+export interface ReadOptions extends CallOptions {
+  r?: Level;
+  sloppy?: boolean;
+}
+
+interface WriteLevels extends CallOptions {
+  w?: Level;
+  durable?: number;
+  sloppy?: boolean;
+}
+
+interface Expiry {
+  /** `Infinity` overrides a default. */
+  ttlMs?: number;
+}
+
+interface Description {
+  meta?: Record<string, string>;
+  contentType?: string;
+}
+
+/** Defaults for the requests of a bucket handle. Without them, the bucket's own settings apply. */
+export interface BucketOptions extends ReadOptions, WriteLevels, Expiry {}
+export interface UpdateOptions extends BucketOptions, Description {}
+
+export interface DeleteOptions extends WriteLevels {
+  context?: string;
+  /** Sends no context, instead of reading one first. */
+  blind?: boolean;
+  /** An ETag, or `*` for any value. */
+  ifMatch?: string;
+  ifAbsent?: boolean;
+  idempotencyKey?: string;
+}
+
+export interface PatchOptions extends DeleteOptions, Expiry {}
+export interface PutOptions extends PatchOptions, Description {}
+
+/** A change to a counter, set or map. */
+export interface Patch {
+  add?: Iterable<string>;
+  remove?: Iterable<string>;
+  set?: Record<string, unknown>;
+  increment?: number | bigint | Record<string, number | bigint>;
+  clear?: boolean;
+}
+
+export interface ListOptions extends CallOptions {
+  prefix?: Key;
+  pageSize?: number;
+  r?: Level;
+  allowGaps?: boolean;
+}
+
+export interface FeedOptions extends CallOptions {
+  prefix?: Key;
+  pageSize?: number;
+  /** The cursor of a page, or `now` to skip the existing keys. */
+  cursor?: string;
+  /** `false` ends the feed once it has caught up. */
+  follow?: boolean;
+}
+
+export interface LockOptions extends CallOptions {
+  /** The time after its last renewal at which the lock expires. */
+  ttlMs: number;
+}
+
+export type Condition = { key: Key; etag: string } | { key: Key; exists: boolean };
+
+export interface TransactOptions extends CallOptions {
+  conditions?: Condition[];
+  idempotencyKey?: string;
+}
+
+type Step<Kind, Options> = { op: Kind; key: Key } & Omit<Options, keyof CallOptions>;
+
+/** A step of a batch. It has the arguments of the bucket method with the same name. */
+export type Operation<T> =
+  | Step<'get', ReadOptions>
+  | Step<'put', PutOptions & { value: T }>
+  | Step<'delete', DeleteOptions>
+  | Step<'increment', PatchOptions & { amount?: number | bigint }>
+  | Step<'patch', PatchOptions & Patch>;
+
+export type TransactionPutOptions = Expiry & Description;
+
+export type TransactionOperation<T> =
+  | Step<'get' | 'delete', object>
+  | Step<'put', TransactionPutOptions & { value: T }>
+  | Step<'increment', Expiry & { amount?: number | bigint }>;

@@ -1,0 +1,75 @@
+// Results of successful requests.
+
+import { SiblingsError } from './errors.js';
+import type { Key } from './options.js';
+
+/** One live value of a key. */
+export interface Sibling<T> {
+  /** Decodes `data`. That is done on demand, so that one malformed value cannot stop a listing or feed. */
+  readonly value: T;
+  readonly data: Uint8Array;
+  readonly contentType: string | undefined;
+  readonly meta: Record<string, string>;
+  readonly expiresAt: Date | undefined;
+}
+
+const equal = (a: Uint8Array, b: Uint8Array) => a.length === b.length && a.every((byte, index) => byte === b[index]);
+
+/** The state of a key. */
+export class Entry<T> {
+  constructor(
+    /** A string if the key is valid UTF-8. */
+    readonly key: Key,
+    /** The live values, newest first. Concurrent writes leave several. */
+    readonly siblings: Sibling<T>[],
+    /** `undefined` if the key has no value. In a linearizable bucket this is its version. */
+    readonly etag: string | undefined,
+  ) {}
+
+  get exists(): boolean {
+    return this.siblings.length > 0;
+  }
+
+  get values(): T[] {
+    return this.siblings.map((sibling) => sibling.value);
+  }
+
+  /** Returns the only value, or `undefined` if there is none. Throws `SiblingsError` if the siblings differ. */
+  get value(): T | undefined {
+    const [first, ...others] = this.siblings;
+    if (first && others.some((other) => !equal(first.data, other.data))) {
+      const count = this.siblings.length;
+      throw new SiblingsError(`${String(this.key)} has ${count} siblings; read .values, or merge with update()`);
+    }
+    return first?.value;
+  }
+}
+
+/** The state of a key, with the context that makes a write replace exactly these siblings. */
+export class ReadResult<T> extends Entry<T> {
+  constructor(
+    entry: Entry<T>,
+    readonly context: string,
+  ) {
+    super(entry.key, entry.siblings, entry.etag);
+  }
+}
+
+/** An acknowledged put or delete. */
+export class WriteResult {
+  constructor(
+    readonly etag: string | undefined,
+    /** The context for a further write, or `undefined` if this one left siblings. */
+    readonly context: string | undefined,
+    /** Whether an earlier request with the same idempotency key had applied the write. */
+    readonly replayed: boolean,
+  ) {}
+}
+
+/** A page of a change feed. Apply the changes in order, then store the cursor, even if there were none. */
+export interface ChangePage<T> {
+  changes: Entry<T>[];
+  cursor: string;
+  /** False once the consumer has caught up. */
+  more: boolean;
+}

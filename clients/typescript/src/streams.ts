@@ -1,0 +1,107 @@
+// Listings, watches and feeds.
+
+import { CALL, checked, READ } from './checks.js';
+import type { Codec } from './codecs.js';
+import type { Core } from './core.js';
+import { decodeEntry, decodeRead, type Reply, required, type WireResult, type WireSibling } from './decode.js';
+import { encodeKey } from './encode.js';
+import { IncompleteListingError, RequestError } from './errors.js';
+import type { CallOptions, FeedOptions, Key, ListOptions, ReadOptions } from './options.js';
+import type { ChangePage, Entry, ReadResult } from './results.js';
+import { Floors } from './session.js';
+import { backoff, sleep } from './time.js';
+
+/** The time for which a node holds a waiting request. A frozen node goes unnoticed for as long. */
+const WAIT_MS = 5000;
+/** The time for which a stream that has started retries before it throws. */
+const MAX_OUTAGE_MS = 30_000;
+
+interface WireEntry {
+  key_b64: string;
+  etag: string | null;
+  values?: WireSibling[] | null;
+}
+
+const decodeEntries = <T>(items: WireEntry[], codec: Codec<T>) =>
+  items.map(({ key_b64, etag, values }) => decodeEntry(key_b64, { siblings: values ?? [], etag }, codec));
+
+const encodePrefix = (prefix: Key | undefined) =>
+  prefix === undefined || prefix.length === 0 ? undefined : encodeKey(prefix);
+
+/** Returns a function that makes a stream's requests. After the first, it repeats them during an outage. */
+function outlastingOutages({ signal }: CallOptions) {
+  let hasStarted = false;
+  return async <R>(request: () => Promise<R>): Promise<R> => {
+    for (let failures = 1, deadline: number | undefined; ; failures++) {
+      try {
+        const result = await request();
+        hasStarted = true;
+        return result;
+      } catch (error) {
+        deadline ??= performance.now() + MAX_OUTAGE_MS;
+        if (!(hasStarted && error instanceof RequestError && error.isTransient) || performance.now() >= deadline) {
+          throw error;
+        }
+        await sleep(error.retryAfterMs + backoff(failures), signal);
+      }
+    }
+  };
+}
+
+export async function* list<T>(core: Core<T>, options: ListOptions, values: boolean): AsyncGenerator<Entry<T>, void> {
+  const { prefix, pageSize, r, allowGaps } = checked(options, [...CALL, 'prefix', 'pageSize', 'r', 'allowGaps']);
+  const query = { prefix_b64: encodePrefix(prefix), limit: pageSize, r: r ?? core.defaults.r, values };
+  const decode = ({ body }: Reply) => {
+    const page = JSON.parse(body) as { keys: WireEntry[]; cursor: string | null; gaps: { partitions: number[] }[] };
+    const missing = page.gaps.flatMap((gap) => gap.partitions).length;
+    return { entries: decodeEntries(page.keys, core.codec), cursor: page.cursor ?? undefined, missing };
+  };
+  const persist = outlastingOutages(core.callOptions(options));
+  let cursor: string | undefined;
+  do {
+    const request = { method: 'GET', path: `/v1/buckets/${core.name}/keys`, query: { ...query, cursor } };
+    const page = await persist(() => core.call(request, decode, options));
+    if (page.missing > 0 && !allowGaps) {
+      throw new IncompleteListingError(
+        `${page.missing} partitions have too few reachable replicas; list again later, or pass allowGaps`,
+      );
+    }
+    yield* page.entries;
+    cursor = page.cursor;
+  } while (cursor !== undefined);
+}
+
+export async function* changes<T>(core: Core<T>, options: FeedOptions): AsyncGenerator<ChangePage<T>, void> {
+  const { prefix, pageSize, follow = true } = checked(options, [...CALL, 'prefix', 'pageSize', 'cursor', 'follow']);
+  const query = { prefix_b64: encodePrefix(prefix), limit: pageSize, values: true, cursor: options.cursor };
+  const decode = ({ body }: Reply): ChangePage<T> => {
+    const { changes, cursor, more } = JSON.parse(body) as { changes: WireEntry[]; cursor?: string; more: boolean };
+    return { changes: decodeEntries(changes, core.codec), cursor: required('cursor', cursor), more };
+  };
+  const persist = outlastingOutages(core.callOptions(options));
+  // The first page does not wait, so that the consumer gets a cursor at once.
+  const request = { method: 'GET', path: `/v1/buckets/${core.name}/changes`, query, waitMs: 0 };
+  while (follow || request.waitMs === 0) {
+    const page = await persist(() => core.call(request, decode, options));
+    query.cursor = page.cursor;
+    request.waitMs = page.more ? 0 : WAIT_MS;
+    yield page;
+  }
+}
+
+export async function* watch<T>(bucket: Core<T>, key: Key, options: ReadOptions): AsyncGenerator<ReadResult<T>, void> {
+  const { sloppy } = checked(options, [...CALL, ...READ]);
+  // The session keeps a lagging replica's older state from counting as a change.
+  const core = bucket.floors ? bucket : bucket.derive(bucket.codec, bucket.defaults, new Floors());
+  const keyB64 = encodeKey(key);
+  const read = core.encode({ op: 'get', key, sloppy, r: await core.versionedLevel(options) });
+  const decode = (result: WireResult) => result.siblings && decodeRead(keyB64, result, core.codec);
+  const persist = outlastingOutages(core.callOptions(options));
+  let last: ReadResult<T> | undefined;
+  for (;;) {
+    // Without an ETag, the node waits until the key has a value.
+    const document = { ...read, if_none_match: last?.etag && `"${last.etag}"` };
+    const state = await persist(() => core.send(document, decode, options, last ? WAIT_MS : 0));
+    if (state && (!last || last.exists || state.exists)) yield (last = state);
+  }
+}

@@ -1,0 +1,16 @@
+// Runs all tests in one process, so that they share a cluster. The faults come last.
+
+import './objects.test.js';
+import './retries.test.js';
+import './streams.test.js';
+import './transactions.test.js';
+import './security.test.js';
+import './examples.test.js';
+import './faults.test.js';
+
+// An orderly exit kills the nodes.
+for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
+setTimeout(() => {
+  console.error('a test hangs');
+  process.exit(1);
+}, 1_200_000).unref();

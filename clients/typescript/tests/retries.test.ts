@@ -1,0 +1,125 @@
+// Retries, failover and the outcomes of errors.
+
+import assert from 'node:assert/strict';
+import { randomUUID } from 'node:crypto';
+import { once } from 'node:events';
+import { createServer } from 'node:http';
+import type { AddressInfo } from 'node:net';
+import { test } from 'node:test';
+
+import {
+  Client,
+  ConditionFailedError,
+  type ErrorCode,
+  json,
+  NotAppliedError,
+  ReadResult,
+  RequestError,
+  text,
+  UnknownOutcomeError,
+  WriteResult,
+} from 'quorate';
+
+import { client, cluster, failure, intercept, problem } from './fixtures.js';
+
+const blindPut = (through: Client) => through.bucket('b', text).put('k', '', { blind: true });
+
+test('a write whose response is lost applies once', async () => {
+  const { client, requests } = intercept(async ({ forward }) => {
+    const response = await forward();
+    return requests.length % 2 === 0 ? response : undefined;
+  });
+  const [key, bucket] = [randomUUID(), client.bucket('atomic', json<number>())];
+  assert.equal(await bucket.increment(key), 1n);
+  assert.equal(((await bucket.batch([{ op: 'increment', key }]))[0] as ReadResult<number>).value, 2);
+  assert.equal((await bucket.transact([{ op: 'increment', key }]))[0]?.value, 3);
+  assert.equal((await bucket.get(key)).value, 3);
+  assert.equal(new Set(requests.map(({ url }) => url.port)).size, 3);
+});
+
+test('an unknown outcome is resolved with its retry options', async () => {
+  for (const name of ['plain', 'atomic']) {
+    const lossy = intercept(({ forward, method }) => forward().then((sent) => (method === 'GET' ? sent : undefined)));
+    const key = randomUUID();
+    const { retryOptions } = await failure(lossy.client.bucket(name, text).put(key, 'v'), UnknownOutcomeError);
+    const sent = lossy.requests.filter(({ method }) => method === 'PUT');
+    const keys = sent.map(({ headers }) => headers.get('idempotency-key'));
+    assert.deepEqual(keys, Array(8).fill(retryOptions.idempotencyKey));
+    assert.equal((await client.bucket(name, text).put(key, 'v', retryOptions)).replayed, true);
+  }
+});
+
+test('the error of a write covers all its attempts', async () => {
+  const overloaded = () => problem(503, 'overloaded', 'not_applied');
+  const conflict = () => problem(412, 'precondition_failed', 'not_applied');
+  const page = (status: number) => new Response('<html>', { status });
+  const cases: [(Response | undefined)[], unknown, ErrorCode][] = [
+    [[overloaded(), overloaded()], NotAppliedError, 'overloaded'],
+    [[problem(400, 'bad_context', 'not_applied')], NotAppliedError, 'bad_context'],
+    [[conflict()], ConditionFailedError, 'precondition_failed'],
+    [[problem(400, 'from_a_newer_release', 'not_applied')], NotAppliedError, 'unexpected'],
+    [[problem(504, 'write_timeout', 'unknown'), overloaded()], UnknownOutcomeError, 'overloaded'],
+    [[undefined, overloaded()], UnknownOutcomeError, 'overloaded'],
+    [[undefined, conflict()], UnknownOutcomeError, 'precondition_failed'],
+    [[page(502), page(502)], UnknownOutcomeError, 'unreachable'],
+    [[page(404)], NotAppliedError, 'unexpected'],
+    [[page(200)], UnknownOutcomeError, 'unexpected'],
+  ];
+  for (const [responses, kind, code] of cases) {
+    const { client, requests } = intercept(() => responses[requests.length - 1], { maxAttempts: 2 });
+    const error = await failure(blindPut(client), RequestError);
+    assert.deepEqual([error.constructor, error.code, requests.length], [kind, code, responses.length]);
+  }
+});
+
+test('reads and unsent writes are not applied', async () => {
+  const bucket = intercept(() => undefined, { maxAttempts: 2 }).client.bucket('b', text);
+  await failure(bucket.get('k'), NotAppliedError);
+  const results = await bucket.batch([
+    { op: 'get', key: 'k' },
+    { op: 'put', key: 'k', value: '', blind: true },
+  ]);
+  assert.deepEqual(results.map((result) => result.constructor), [NotAppliedError, UnknownOutcomeError]);
+  const refused = new Client(cluster.unusedEndpoint, { timeoutMs: 30_000, maxAttempts: 2 });
+  assert.match((await failure(blindPut(refused), NotAppliedError)).message, /ECONNREFUSED/);
+});
+
+test('a batch repeats only the operations with transient errors', async () => {
+  const error = (code: string, outcome: string) => ({ error: { code, outcome, detail: 'from a test' } });
+  const script = [[{ etag: '1' }, error('write_timeout', 'unknown')], [error('bad_context', 'not_applied')]];
+  const { client, requests } = intercept(() => Response.json({ results: script.shift() }));
+  const bucket = client.bucket('b', text);
+  const results = await bucket.batch(['a', 'b'].map((key) => ({ op: 'put', key, value: '', blind: true })));
+  assert.deepEqual(results.map((result) => result.constructor), [WriteResult, UnknownOutcomeError]);
+  const [first, second] = requests.map(({ body }) => (JSON.parse(body as string) as { ops: unknown[] }).ops);
+  assert.deepEqual(second, first?.slice(1));
+});
+
+test('Retry-After is honoured', async () => {
+  let reopensAt: number | undefined;
+  const busy = (seconds: number) => problem(503, 'overloaded', 'not_applied', { 'retry-after': `${seconds}` });
+  const patient = intercept(
+    ({ forward }) => (performance.now() < (reopensAt ??= performance.now() + 1000) ? busy(1) : forward()),
+    { maxAttempts: 4 },
+  );
+  assert.equal((await patient.client.bucket('plain').get(randomUUID())).exists, false);
+
+  const { client, requests } = intercept(() => busy(3600));
+  const { retryAfterMs } = await failure(blindPut(client), NotAppliedError);
+  assert.deepEqual([retryAfterMs, requests.length], [3_600_000, cluster.endpoints.length]);
+});
+
+test('the client leaves a frozen endpoint and stays away', async (t) => {
+  const paths: string[] = [];
+  const server = createServer(({ url }, response) => {
+    paths.push(url!.split('/')[1]!);
+    if (url!.startsWith('/live')) response.writeHead(204, { 'quorate-floor': 'f' }).end();
+  });
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  t.after(() => server.close().closeAllConnections());
+  const origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const client = new Client([`${origin}/frozen`, cluster.unusedEndpoint, `${origin}/live`]);
+  await blindPut(client);
+  await blindPut(client);
+  assert.deepEqual(paths, ['frozen', 'live', 'live']);
+});

@@ -1,0 +1,41 @@
+// Tokens and TLS.
+
+import assert from 'node:assert/strict';
+import { join } from 'node:path';
+import { test } from 'node:test';
+
+import { Cluster, run, until } from './cluster.js';
+
+// Node.js reads NODE_EXTRA_CA_CERTS only when it starts, so each request needs a process.
+const PUT = `
+  import { Client, text } from '${import.meta.resolve('quorate')}';
+  const [endpoint, bucket, token] = process.argv.slice(1);
+  const client = new Client(endpoint, { token, timeoutMs: 30_000, maxAttempts: 1 });
+  console.log(await client.bucket(bucket, text).put('ada', 'tea').then(() => 'stored', String));
+`;
+
+test('a client needs the CA and a token with the right', async () => {
+  const cluster = await Cluster.create(1);
+  await cluster.quorate('cert', 'ca');
+  await cluster.quorate('cert', 'node', 'n1');
+  const token = await cluster.quorate('token', 'create', 'shop', '--file=tokens', '--read=carts', '--write=carts');
+  cluster.settings = [
+    'node.tls.ca_file=certs/ca.crt',
+    'node.tls.cert_file=certs/n1.crt',
+    'node.tls.key_file=certs/n1.key',
+    'node.access.tokens_file=tokens',
+  ];
+  cluster.start(0);
+
+  const trusting = { NODE_EXTRA_CA_CERTS: join(cluster.directory, 'certs/ca.crt') };
+  const put = async (env: NodeJS.ProcessEnv, ...words: string[]) => {
+    cluster.checkRunning();
+    const command = ['--input-type=module', '--eval', PUT, `https://127.0.0.1:${cluster.ports[0]}`, ...words];
+    return (await run(process.execPath, command, { env })).stdout;
+  };
+  await until(async () => (await put(trusting, 'carts', token)) === 'stored\n');
+  assert.match(await put({}, 'carts', token), /^NotAppliedError: unreachable: .*certificate/);
+  assert.match(await put(trusting, 'carts'), /^NotAppliedError: unauthorized/);
+  assert.match(await put(trusting, 'orders', token), /^NotAppliedError: forbidden/);
+  await cluster.kill(0);
+});
