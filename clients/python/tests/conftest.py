@@ -1,3 +1,4 @@
+import signal
 import uuid
 
 import httpx
@@ -12,6 +13,9 @@ BUCKETS = {
     "sets": ["mode=set", "blind_writes=reject"],
     "maps": ["mode=map"],
     "feed": ["changes=true"],
+    # The guide's buckets.
+    "app": ["mode=linearizable", "changes=true"],
+    "tags": ["mode=set"],
 }
 
 
@@ -50,6 +54,14 @@ def cluster(tmp_path_factory):
 def client(cluster):
     with Client(cluster.endpoints, timeout=30, max_attempts=100) as client:
         yield client
+
+
+@pytest.fixture(autouse=True)
+def fail_instead_of_hanging():
+    signal.signal(signal.SIGALRM, lambda *_: pytest.fail("the test hangs"))
+    signal.alarm(1200)
+    yield
+    signal.alarm(0)
 
 
 @pytest.fixture
