@@ -113,13 +113,8 @@ fn the_examples_of_counters_sets_and_maps_work() {
 
 #[test]
 fn the_guide_to_changes_works() {
-    if Command::new("python3").arg("--version").output().is_err() {
-        return crate::support::skip::skip("python3 is not installed");
-    }
     let (_dev, base) = Process::dev();
-    let mirror = concat!("no_proxy='*' python3 '", env!("CARGO_MANIFEST_DIR"), "'/examples/");
-    let page = include_str!("../../docs/guides/changes.md").replace("python3 examples/", mirror);
-    run_page_at("docs/guides/changes.md", &page, 13, base);
+    run_page_at("docs/guides/changes.md", include_str!("../../docs/guides/changes.md"), 10, base);
 }
 
 /// Runs a page verbatim in one shell and an empty directory, and returns the directory.

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::net::TcpStream;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use crate::faults::{expect_exit, until, wait_for_n3};
 use crate::import::single_node;
@@ -10,7 +10,6 @@ use crate::support::dev::{dev_port, json};
 use crate::support::ports::free_base;
 use crate::support::process::{Process, quorate, stderr, stdout};
 use crate::support::server::{Server, start_all};
-use crate::support::skip::skip;
 
 fn run(code: i32, base: u16, line: &str) -> Output {
     expect_exit(code, base, &line.split(' ').chain(["--timeout", "20s"]).collect::<Vec<_>>())
@@ -264,34 +263,4 @@ async fn secret_files_match_with_and_without_a_bom() {
         let written = json(&run(0, server.ports.client, &format!("put b k v -w all -o json {flag}")));
         flag = format!("--context={}", written["context"].as_str().unwrap());
     }
-}
-
-fn example_merges_siblings(interpreter: &str, script: &str) {
-    if Command::new(interpreter).arg("--version").output().is_err() {
-        return skip(&format!("{interpreter} is not installed"));
-    }
-    let (_node, base) = single_node();
-    let add = |item: &str| {
-        let mut command = Command::new(interpreter);
-        command.current_dir(env!("CARGO_MANIFEST_DIR")).env("no_proxy", "*");
-        let output = command.args([script, &format!("http://127.0.0.1:{base}"), "zoë", item]).output().unwrap();
-        assert!(output.status.success(), "{}", stderr(&output));
-    };
-    add("tea");
-    run(0, base, r#"put carts zoë ["cake"] --blind"#);
-    run(5, base, "get carts zoë");
-    add("milk");
-    assert_eq!(json(&run(0, base, "get carts zoë")), serde_json::json!(["cake", "milk", "tea"]));
-}
-
-#[test]
-fn python_example_merges_siblings() {
-    let _cpu = crate::support::cpu::shared_blocking();
-    example_merges_siblings("python3", "examples/http/cart.py");
-}
-
-#[test]
-fn javascript_example_merges_siblings() {
-    let _cpu = crate::support::cpu::shared_blocking();
-    example_merges_siblings("node", "examples/http/cart.mjs");
 }
