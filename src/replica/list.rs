@@ -2,13 +2,15 @@
 //!
 //! A bucket's keys form one ordered range per partition, and a listing merges these ranges. Each is read in chunks of
 //! about its expected share. No iterator stays open between chunks, and a job yields the storage thread after
-//! [`SCANNED`] entries or [`BYTES`] of records. A listing costs at least one seek per partition.
+//! [`SCANNED`] entries or [`BYTES`] of records. A listing costs one seek per partition, except those
+//! that `next_keys` knows to have no key in it.
 //!
 //! The index is enough for most keys ([`ListVisibility`]). Objects that must be read are not added to the record cache.
 //!
 //! **A listing never silently omits keys.** It reports each partition that is unsynced or has an unreadable key.
 
 mod deferred;
+mod next_keys;
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -16,6 +18,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
 
+pub(super) use self::next_keys::NextKeys;
 use super::class::{bucket_prefix, prefix_end};
 use super::index::{ListVisibility, index_visibility};
 use super::place::Place;
@@ -112,18 +115,20 @@ impl Replica {
         for &partition in partitions {
             match self.cannot_list(partition, wanted) {
                 Some(fault) => listing.unable.push((partition, fault)),
-                None => {
-                    merge.open(wanted.after.clone());
-                    streams.push(partition);
-                }
+                None => streams.push(partition),
             }
         }
+        let end = self.inner.next_keys.narrow(&mut streams, wanted);
+        streams.iter().for_each(|_| _ = merge.open(wanted.after.clone()));
         let likely = wanted.keys.div_ceil(streams.len().max(1));
         let piece = (likely + 2 * likely.isqrt() + 1).min(wanted.keys.max(1));
         let (mut keys, mut bytes, mut loaded_bytes) = (Vec::new(), 0, 0);
         loop {
             match merge.advance() {
-                MergeStep::Done => break,
+                MergeStep::Done => {
+                    listing.whole = end;
+                    break;
+                }
                 MergeStep::Key(key, entries) => {
                     for (at, listed) in entries {
                         bytes += key.len() + listed.record_bytes();
@@ -145,7 +150,7 @@ impl Replica {
                     let requested = wants.into_iter().map(chunk_request).collect();
                     let records = wanted.records && loaded_bytes < wanted.bytes;
                     let query = LocalListQuery { records, ..wanted.clone() };
-                    for (at, read) in self.read_list_chunks(requested, &query, piece).await? {
+                    for (at, read) in self.read_list_chunks(requested, &query, (piece, end.as_ref())).await? {
                         match read {
                             Ok((keys, whole)) => {
                                 loaded_bytes += keys.iter().map(|(_, listed)| listed.record_bytes()).sum::<usize>();
@@ -199,7 +204,7 @@ impl Replica {
         &self,
         requested: Vec<(usize, PartitionId, Bytes)>,
         wanted: &LocalListQuery,
-        max: usize,
+        (max, end): (usize, Option<&Bytes>),
     ) -> Result<ListChunks, ReplicaError> {
         let threads = self.inner.queues.len();
         let mut by_thread: BTreeMap<usize, Vec<(usize, PartitionId, Bytes)>> = BTreeMap::new();
@@ -209,8 +214,9 @@ impl Replica {
         let mut answers = Vec::with_capacity(by_thread.len());
         for group in by_thread.into_values() {
             let (answer, answered) = oneshot::channel();
-            let (partition, wanted) = (group[0].1, wanted.clone());
-            let job = move |shard: &Shard| drop(answer.send(shard.read_list_chunks(group, &wanted, max)));
+            let (partition, wanted, end) = (group[0].1, wanted.clone(), end.cloned());
+            let job =
+                move |shard: &Shard| drop(answer.send(shard.read_list_chunks(group, &wanted, (max, end.as_ref()))));
             self.send(partition, Op::Run(Box::new(job)))?;
             answers.push(answered);
         }
@@ -249,12 +255,12 @@ impl Shard {
         &self,
         requested: Vec<(usize, PartitionId, Bytes)>,
         wanted: &LocalListQuery,
-        max: usize,
+        limits: (usize, Option<&Bytes>),
     ) -> ListChunks {
         let mut budget = JobBudget { entries: SCANNED, bytes: BYTES };
         let mut pieces = Vec::with_capacity(requested.len());
         for (at, partition, after) in requested {
-            pieces.push((at, self.read_list_chunk(partition, &after, wanted, max, &mut budget)));
+            pieces.push((at, self.read_list_chunk(partition, &after, wanted, limits, &mut budget)));
             if budget.is_spent() {
                 break;
             }
@@ -262,13 +268,13 @@ impl Shard {
         pieces
     }
 
-    /// Reads up to `max` keys of a partition, starting after `behind`.
+    /// Reads up to `max` keys of a partition, starting after `behind`. The partition counts as ending at `last_key`.
     fn read_list_chunk(
         &self,
         partition: PartitionId,
         behind: &Bytes,
         wanted: &LocalListQuery,
-        max: usize,
+        (max, last_key): (usize, Option<&Bytes>),
         budget: &mut JobBudget,
     ) -> Result<ListChunk, ReplicaError> {
         let prefix = query_prefix(partition, wanted);
@@ -277,20 +283,30 @@ impl Shard {
         let from = if *behind < wanted.prefix { Included(&prefix[..]) } else { Excluded(&last[..]) };
         let end = prefix_end(&prefix);
         let to = end.as_deref().map_or(Unbounded, Excluded);
-        let mut keys = Vec::with_capacity(max.min(SCANNED));
+        let (mut keys, mut passed) = (Vec::with_capacity(max.min(SCANNED)), Vec::new());
+        let remember = |passed: &[Bytes], is_complete| {
+            self.next_keys.record((partition, prefix.clone()), (wanted, behind), passed, is_complete);
+        };
         // Charge for the seek.
         budget.entries = budget.entries.saturating_sub(8);
         for (scanned, entry) in (1..).zip(self.storage.scan(Keyspace::Index, from, to)) {
             let (stored, entry) = entry.map_err(ReplicaError::from)?;
             let key = stored.slice(head..);
+            passed.push(key.clone());
+            if last_key.is_some_and(|last_key| key > last_key) {
+                remember(&passed, false);
+                return Ok((keys, None));
+            }
             budget.entries = budget.entries.saturating_sub(1);
             if let Some(listed) = self.list_entry(partition, &stored, &entry, wanted, budget)? {
                 keys.push((key.clone(), listed));
             }
             if keys.len() >= max || scanned >= keys.len() + MAX_SKIPPED || budget.is_spent() {
+                remember(&passed, false);
                 return Ok((keys, Some(key)));
             }
         }
+        remember(&passed, true);
         Ok((keys, None))
     }
 

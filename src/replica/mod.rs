@@ -130,6 +130,7 @@ struct Inner {
     snapshotting: Arc<snapshot::Snapshotting>,
     observers: observer::Observers,
     change_logs: Arc<change_log::ChangeLogs>,
+    next_keys: Arc<list::NextKeys>,
     metrics: Arc<Metrics>,
     queues: Vec<mpsc::Sender<Op>>,
     /// The timing of each shard, in the order of `queues`.
@@ -196,6 +197,7 @@ impl Replica {
         let books = Arc::new(gc::GcStates::open(&*storage, options.partitions)?);
         let snapshotting = Arc::<snapshot::Snapshotting>::default();
         let observers = observer::Observers::default();
+        let next_keys = Arc::new(list::NextKeys::new(options.partitions));
         let change_logs = Arc::new(change_log::ChangeLogs::open(&*storage, env.clock.wall(), options.max_clock_drift)?);
         let (mut queues, mut shard_activity) = (Vec::new(), Vec::new());
         let mut threads = Vec::new();
@@ -217,6 +219,7 @@ impl Replica {
             shard.snapshotting = Arc::clone(&snapshotting);
             shard.observers = observers.clone();
             shard.change_logs = Arc::clone(&change_logs);
+            shard.next_keys = Arc::clone(&next_keys);
             let activity = Activity::new(&env.clock);
             shard_activity.push(Arc::clone(&activity));
             match env.blocking {
@@ -246,6 +249,7 @@ impl Replica {
                 snapshotting,
                 observers,
                 change_logs,
+                next_keys,
                 metrics: Arc::clone(metrics),
                 queues,
                 shard_activity,

@@ -172,6 +172,7 @@ impl Shard {
             match self.verify_record(&place, entry, record) {
                 Ok((digest, hour, rewritten)) => {
                     if let Some(rewritten) = rewritten {
+                        self.next_keys.forget(place.partition, &place.stored);
                         batch.put(Keyspace::Index, place.stored.clone(), rewritten);
                         if let Entry::Valid(_, found) = entry {
                             done.disagreed += 1;

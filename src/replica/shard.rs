@@ -217,6 +217,7 @@ pub(super) struct Shard {
     pub(super) replies: ReplySender,
     pub(super) observers: Observers,
     pub(super) change_logs: Arc<ChangeLogs>,
+    pub(super) next_keys: Arc<super::list::NextKeys>,
     recent: Mutex<RecentWrites>,
     clock: NodeClock,
     era: u64,
@@ -252,6 +253,7 @@ impl Shard {
             replies: ReplySender::default(),
             observers: Observers::default(),
             change_logs: Arc::default(),
+            next_keys: Arc::default(),
             recent,
             clock,
             era: u64::MAX,
@@ -784,6 +786,7 @@ impl Shard {
                     if needs_tombstone_gc(&entry.object) || needs_pruning(&entry.object) {
                         self.gc_states.flag_candidates(partition);
                     }
+                    self.next_keys.forget(partition, &stored);
                     batch.put(Keyspace::Index, stored.clone(), index_entry(&digest, &entry.object));
                     self.metrics.replica.bytes_written.inc_by(record.len() as u64);
                     batch.put(Keyspace::Objects, stored, record);

@@ -128,3 +128,30 @@ async fn listing_skips_long_tombstone_runs_and_stops_at_deadline() {
         "the listing reports that it made no progress"
     );
 }
+
+#[tokio::test]
+async fn small_pages_skip_partitions_and_miss_no_write_between_pages() {
+    let (node, mut ahead) = (start_replica(&disk()), BTreeSet::new());
+    for key in (0..100).map(|number| format!("k{number:02}")) {
+        node.put(&key, "v").await;
+        ahead.insert(key);
+    }
+    let (mut query, mut skipped) = (list_query("", "", 2), 0);
+    for page in 0.. {
+        let mut read = all();
+        node.replica.inner.next_keys.narrow(&mut read, &query);
+        skipped += all().len() - read.len();
+        let listing = node.run_list(&query).await;
+        names(&listing).into_iter().for_each(|name| assert_eq!(ahead.pop_first().as_deref(), Some(name)));
+        let Some(whole) = listing.whole else { break };
+        if page % 3 == 0 {
+            let next = format!("{}+", std::str::from_utf8(&whole).unwrap());
+            node.put(&next, "v").await;
+            ahead.insert(next);
+        } else if let Some(deleted) = (page % 3 == 1).then(|| ahead.pop_first()).flatten() {
+            node.remove(&deleted).await;
+        }
+        query.after = whole;
+    }
+    assert!(ahead.is_empty() && skipped > 100, "{ahead:?} are missing, and {skipped} partitions were skipped");
+}
