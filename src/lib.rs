@@ -82,10 +82,10 @@ pub mod transactions {
     pub use crate::kv::{KeyOperation, KeyResult, Transaction, TransactionAnswer, TransactionRequest};
 }
 
-/// Key listing.
+/// Listing keys, and the elements of a Redis collection.
 pub mod listing {
     #[doc(inline)]
-    pub use crate::kv::{KeyPage, ListOptions, Pages};
+    pub use crate::kv::{ElementPage, KeyPage, ListOptions, Pages};
 }
 
 // The other modules are internal, and public only for tests and compatibility. `docs/architecture.md` describes them.
@@ -115,6 +115,7 @@ pub mod ring;
 #[doc(hidden)]
 pub mod snapshot;
 mod transaction;
+mod tree;
 #[doc(hidden)]
 pub mod types;
 
@@ -136,6 +137,7 @@ pub mod transport;
 mod cache;
 #[doc(hidden)]
 pub mod cluster;
+mod collections;
 #[doc(hidden)]
 pub mod coordinator;
 mod feed;

@@ -28,6 +28,7 @@ pub use text::to_prometheus_text;
 mod atomic;
 mod cache;
 mod changes;
+mod collections;
 mod compat;
 mod degradation;
 mod groups;
@@ -94,6 +95,7 @@ pub struct Metrics {
     pub(crate) upkeep: upkeep::UpkeepMetrics,
     pub(crate) relay: relay::RelayMetrics,
     pub(crate) staleness: staleness::StalenessMetrics,
+    pub(crate) collections: collections::CollectionMetrics,
     pub(crate) transactions: transactions::TransactionMetrics,
     pub(crate) watch: watch::WatchMetrics,
 }
@@ -135,6 +137,7 @@ impl Metrics {
             degradation: degradation::DegradationMetrics::new(at),
             redis: redis::RedisMetrics::new(at),
             transactions: transactions::TransactionMetrics::new(at),
+            collections: collections::CollectionMetrics::new(at),
             watch: watch::WatchMetrics::new(at),
             security: security::SecurityMetrics::new(&mut registry),
             registry,

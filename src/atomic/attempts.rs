@@ -5,6 +5,7 @@
 
 use super::history::AttemptRecord;
 use super::{Applied, Moment, Operation, Register, Version};
+use crate::tree::Pages;
 
 /// A proposal that executed the batch and changed the key or its lock.
 struct Attempt {
@@ -44,6 +45,7 @@ impl Attempts {
         operations: impl IntoIterator<Item = (&'a Operation, u16)>,
         id: u64,
         moment: Moment,
+        pages: &Pages,
     ) -> Option<(Register, Vec<Applied>)> {
         let latest = adopted.history.latest_attempt_of(self.proposer);
         if let Some(earlier) = self.made.iter().find(|attempt| Some(attempt.id) == latest) {
@@ -56,7 +58,7 @@ impl Attempts {
             return None;
         }
         let before = (adopted.version, adopted.lock);
-        let results = adopted.execute_all(operations, moment);
+        let results = adopted.execute_all(operations, moment, pages);
         let version = adopted.version;
         if (version, adopted.lock) != before {
             adopted.history.add_attempt(AttemptRecord { proposer: self.proposer, attempt: id, version });

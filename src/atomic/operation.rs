@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Step;
-use crate::redis_core::Program;
+use crate::redis_core::{Context, Program};
+use crate::tree::Pages;
 use crate::types::Wall;
 use crate::types::entry::{Change, Entry, Rejection};
 use crate::types::lock::Lock;
@@ -85,13 +86,15 @@ pub(crate) struct Applied {
     pub(crate) lock: Option<Box<Lock>>,
     /// The partition's GC epoch at the moment of the operation, for [`Step::Peek`].
     pub(crate) gc_epoch: u64,
+    /// After Redis commands, the bytes of a collection that the caller should flush.
+    pub(crate) backlog: usize,
 }
 
 impl Applied {
     /// Creates the result of an operation that left the key with `entry`. It does not include that.
     pub(crate) fn new(output: Result<Bytes, Rejection>, version: Version, entry: Option<&Entry>) -> Self {
         let (exists, expires_at) = (entry.is_some(), entry.and_then(|entry| entry.expires_at));
-        Self { output, version, exists, expires_at, entry: None, replayed: false, lock: None, gc_epoch: 0 }
+        Self { output, version, exists, expires_at, entry: None, replayed: false, lock: None, gc_epoch: 0, backlog: 0 }
     }
 
     /// Returns the lock that kept the operation from being applied.
@@ -133,11 +136,12 @@ impl Operation {
         [version, next]: [Version; 2],
         lock: &mut Option<Lock>,
         now: Wall,
+        pages: &Pages,
     ) -> Result<(Change, Bytes), Rejection> {
         match self.step() {
             Some(step) => step.apply(current, [version, next], lock, now).map(|change| (change, Bytes::new())),
             None if lock.is_some() => Err(Rejection::Locked),
-            None => self.apply(current, version, now),
+            None => self.apply(current, version, now, pages),
         }
     }
 
@@ -152,6 +156,7 @@ impl Operation {
         current: Option<&Entry>,
         version: Version,
         now: Wall,
+        pages: &Pages,
     ) -> Result<(Change, Bytes), Rejection> {
         let holds = match self.condition {
             None => true,
@@ -176,12 +181,40 @@ impl Operation {
                 (written(Entry { value: sum.clone(), ..current.cloned().unwrap_or_else(counter) }, *expiry), sum)
             }
             // A program checks the size itself, because it may shrink a value that is already too large.
-            Action::Redis(program) => return program.run(current, version, now, self.max_value, self.default_ttl),
+            Action::Redis(program) => return program.run(current, version, self.context(now, pages)),
         };
         match &change {
             Change::Put(entry) if entry.value.len() as u64 > self.max_value => Err(Rejection::ValueTooLarge),
             _ => Ok((change, output)),
         }
+    }
+
+    const fn context<'a>(&self, now: Wall, pages: &'a Pages) -> Context<'a> {
+        Context { now, max_value: self.max_value, default_ttl: self.default_ttl, pages }
+    }
+
+    /// Returns the program, if its result depends on nothing but the key's value.
+    fn unconditional_program(&self) -> Option<&Program> {
+        let Action::Redis(program) = &self.action else { return None };
+        (program.watched.is_none() && self.condition.is_none() && self.idempotency.is_none()).then_some(program)
+    }
+
+    /// Returns whether the two operations can be [applied together](Operation::apply_together).
+    pub(crate) fn can_share_run(&self, other: &Self) -> bool {
+        self.unconditional_program().and(other.unconditional_program()).is_some()
+            && (self.max_value, self.default_ttl) == (other.max_value, other.default_ttl)
+    }
+
+    /// Computes one change and each operation's output; see [`Program::run_together`].
+    pub(crate) fn apply_together(
+        operations: &[&Self],
+        current: Option<&Entry>,
+        now: Wall,
+        pages: &Pages,
+    ) -> Option<(Change, Vec<Bytes>)> {
+        let programs: Vec<_> =
+            operations.iter().map(|operation| operation.unconditional_program()).collect::<Option<_>>()?;
+        Program::run_together(&programs, current, operations.first()?.context(now, pages))
     }
 
     fn expires_at(&self, expiry: Expiry, current: Option<&Entry>, now: Wall) -> Option<Wall> {

@@ -6,8 +6,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::history::{History, RequestRecord, UnreadableHistory};
-use super::{Applied, Change, Entry, Operation, Rejection, Version};
-use crate::causality::{LOCK_META, Object, Payload};
+use super::{Action, Applied, Change, Entry, Operation, Rejection, Version};
+use crate::causality::{LOCK_META, Object, Payload, ROOT_META};
+use crate::redis_core::paged::backlog_of;
+use crate::tree::{LARGE_BACKLOG, Pages};
 use crate::types::lock::Lock;
 use crate::types::{Stamp, Wall};
 
@@ -48,10 +50,12 @@ impl Register {
     /// Like [`Register::of`], but skips the history, which only writes need.
     pub(crate) fn to_read(object: &Object) -> Self {
         let Some(payload) = proposed_payload(object) else { return Self::default() };
+        let mut meta = payload.client_meta();
+        meta.extend(payload.meta.get_key_value(ROOT_META).map(|(name, root)| (name.clone(), root.clone())));
         let entry = payload.value.clone().map(|value| Entry {
             value,
             content_type: payload.content_type.clone(),
-            meta: payload.client_meta(),
+            meta,
             written_at: payload.written_at,
             expires_at: payload.expires_at,
         });
@@ -80,19 +84,59 @@ impl Register {
         &mut self,
         operations: impl IntoIterator<Item = (&'a Operation, u16)>,
         moment: Moment,
+        pages: &Pages,
     ) -> Vec<Applied> {
         self.history.trim(moment.now, moment.idempotency_window);
-        let results = operations.into_iter().map(|(operation, route)| self.execute(operation, route, moment)).collect();
+        let (operations, mut results): (Vec<_>, Vec<Applied>) = (operations.into_iter().collect(), Vec::new());
+        for group in operations.chunk_by(|first, second| first.0.can_share_run(second.0)) {
+            let shared = (group.len() > 1).then(|| self.execute_together(group, moment, pages)).flatten();
+            match shared {
+                Some(shared) => results.extend(shared),
+                None => results
+                    .extend(group.iter().map(|(operation, route)| self.execute(operation, *route, moment, pages))),
+            }
+        }
+        // One caller is enough to flush a small backlog.
+        let (backlog, mut is_last) = (self.entry.as_ref().map_or(0, backlog_of), true);
+        for (_, applied) in
+            operations.iter().zip(&mut results).rev().filter(|((own, _), _)| matches!(own.action, Action::Redis(_)))
+        {
+            if std::mem::take(&mut is_last) || backlog >= LARGE_BACKLOG || applied.output.is_err() {
+                applied.backlog = backlog;
+            }
+        }
         self.history.trim(moment.now, moment.idempotency_window);
         results
     }
 
-    fn execute(&mut self, operation: &Operation, route: u16, moment: Moment) -> Applied {
-        // Expiry is committed as a delete, so that a node with a slower clock cannot see the value again. A
-        // transaction relies on the value of a key that it has locked.
+    /// Expiry is committed as a delete, so that a node with a slower clock cannot see the value again. A transaction relies
+    /// on the value of a key that it has locked.
+    fn expire(&mut self, moment: Moment) {
         if self.lock.is_none() && self.entry.as_ref().is_some_and(|entry| entry.is_expired(moment.now)) {
-            (self.entry, self.version) = (None, self.next_version(moment));
+            self.change(Change::Delete, self.next_version(moment));
         }
+    }
+
+    fn change(&mut self, change: Change, next: Version) {
+        match change {
+            Change::Keep => {}
+            Change::Put(entry) => (self.entry, self.version) = (Some(entry), next),
+            Change::Delete => (self.entry, self.version) = (None, next),
+        }
+    }
+
+    /// Executes Redis programs as one change. Returns `None` if each has to run alone.
+    fn execute_together(&mut self, group: &[(&Operation, u16)], moment: Moment, pages: &Pages) -> Option<Vec<Applied>> {
+        self.expire(moment);
+        let operations: Vec<_> =
+            self.lock.is_none().then(|| group.iter().map(|(operation, _)| *operation).collect())?;
+        let (change, outputs) = Operation::apply_together(&operations, self.entry.as_ref(), moment.now, pages)?;
+        self.change(change, self.next_version(moment));
+        Some(outputs.into_iter().map(|output| self.result(Ok(output))).collect())
+    }
+
+    fn execute(&mut self, operation: &Operation, route: u16, moment: Moment, pages: &Pages) -> Applied {
+        self.expire(moment);
         if let Some(request) = operation.idempotency
             && let Some(earlier) = self.history.request(request.id)
         {
@@ -102,13 +146,9 @@ impl Register {
             };
         }
         let (current, next) = (self.entry.as_ref(), self.next_version(moment));
-        let output = operation.apply_with_lock(current, [self.version, next], &mut self.lock, moment.now);
+        let output = operation.apply_with_lock(current, [self.version, next], &mut self.lock, moment.now, pages);
         let output = output.map(|(change, output)| {
-            match change {
-                Change::Keep => {}
-                Change::Put(entry) => (self.entry, self.version) = (Some(entry), next),
-                Change::Delete => (self.entry, self.version) = (None, next),
-            }
+            self.change(change, next);
             output
         });
         let applied = self.result(output);

@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::history::{History, MAX_PROPOSERS, MAX_REQUESTS, MAX_REQUESTS_PER_ROUTE};
 use super::*;
 use crate::causality::{MergeRules, Object, Payload, Supersedes, VersionVector, Write, write};
+use crate::tree::Pages;
 use crate::types::{ActorId, Stamp, Wall};
 
 const START: Moment =
@@ -23,11 +24,11 @@ fn keyed(id: u64, operation: Operation) -> Operation {
 }
 
 fn run(register: &mut Register, operation: &Operation, moment: Moment) -> Applied {
-    register.execute_all([(operation, 0)], moment).remove(0)
+    register.execute_all([(operation, 0)], moment, &Pages::default()).remove(0)
 }
 
 fn propose(attempts: &mut Attempts, adopted: &Register, id: u64, moment: Moment) -> Option<(Register, Applied)> {
-    let (state, mut results) = attempts.next(adopted.clone(), [(&increment(1), 0)], id, moment)?;
+    let (state, mut results) = attempts.next(adopted.clone(), [(&increment(1), 0)], id, moment, &Pages::default())?;
     Some((state, results.remove(0)))
 }
 
@@ -87,7 +88,7 @@ fn retry_gets_the_first_result_until_its_own_route_evicts_it() {
     let mut ids = 1..;
     let mut traffic = |register: &mut Register, route, count| {
         let operations: Vec<_> = ids.by_ref().take(count).map(|id| keyed(id, increment(1))).collect();
-        register.execute_all(operations.iter().map(|operation| (operation, route)), START);
+        register.execute_all(operations.iter().map(|operation| (operation, route)), START, &Pages::default());
     };
     traffic(&mut register, 1, 2 * MAX_REQUESTS);
     traffic(&mut register, 0, MAX_REQUESTS_PER_ROUTE - 1);
@@ -127,7 +128,7 @@ fn preempted_batch_applies_once_or_ends_unknown() {
 fn stored_form_is_stable() {
     let mut attempts = Attempts::new(1);
     let operation = keyed(2, Operation::new(Action::Increment(5, Expiry::At(Wall(9_000)))));
-    let (state, _) = attempts.next(Register::default(), [(&operation, 3)], 4, START).unwrap();
+    let (state, _) = attempts.next(Register::default(), [(&operation, 3)], 4, START, &Pages::default()).unwrap();
     let hex: String = state.history.encode().iter().map(|byte| format!("{byte:02x}")).collect();
     let version = "00000000000000010000000000000001";
     let attempt = format!("01 0000000000000001 0000000000000004 {version}");
@@ -208,8 +209,8 @@ fn locked_key_neither_changes_nor_expires_until_its_own_release() {
 #[test]
 fn proposer_recognises_its_own_lock_after_a_rival_has_adopted_it() {
     let (mut attempts, lock) = (Attempts::new(1), step(Step::Lock { lock: lock_of(7), known: None }));
-    let (proposed, results) = attempts.next(Register::default(), [(&lock, 0)], 1, START).unwrap();
-    assert_eq!(attempts.next(proposed.clone(), [(&lock, 0)], 2, START), Some((proposed, results)));
+    let (proposed, results) = attempts.next(Register::default(), [(&lock, 0)], 1, START, &Pages::default()).unwrap();
+    assert_eq!(attempts.next(proposed.clone(), [(&lock, 0)], 2, START, &Pages::default()), Some((proposed, results)));
 }
 
 #[test]

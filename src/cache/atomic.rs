@@ -12,17 +12,21 @@ use super::catalog::{CacheBucket, Source, Target};
 use super::entry::record_of;
 use super::invalidate::{Delivery, Required, owner_wait};
 use super::revalidate::REVALIDATION_WAIT;
+use super::shared_runs::SharedRuns;
 use super::state::Cache;
 use super::table::MAX_REQUESTS;
 use super::write::NO_REQUEST;
-use crate::atomic::{Action, Applied, Change, Entry, Operation, Step, Version};
+use crate::atomic::{Action, Applied, Change, Entry, Operation, Rejection, Step, Version};
 use crate::env::compute::compute;
 use crate::kv::atomic::not_atomic_error;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, Value};
 use crate::peers::{Caller, ExtensionError, Rank};
 use crate::quorum::Level;
+use crate::redis_core::ValueType;
 use crate::transport::messages::atomic::OperationReply;
 use crate::transport::messages::cache::{ApplyOperation, CacheRecord, RelayOperation, RelayReply, store_to_wire};
+use crate::tree::Pages;
+use crate::types::lock::Lock;
 use crate::types::{Key, Mono, ObjectId, StoreId, Wall};
 
 impl Cache {
@@ -147,19 +151,32 @@ impl Cache {
         }
         let stored = || self.table.peek(target).and_then(|entry| entry_of(&entry.record));
         let is_heavy = matches!(operation.action, Action::Redis(_)) && operation.is_heavy(stored().as_ref());
-        let (applied, delivery) = compute(is_heavy, || self.execute(target, operation, deadline.since(now))).await?;
+        let is_hot = operation.can_share_run(operation)
+            && self.table.peek(target).is_some_and(|entry| is_collection(&entry.record));
+        if is_hot
+            && let Some(result) =
+                Box::pin(SharedRuns::apply(self, (id_of(target), target), operation, (level, deadline))).await
+        {
+            return result;
+        }
+        let apply = |current: Option<&Entry>, version, lock: &mut _, wall| {
+            operation.apply_with_lock(current, [version, Version::default()], lock, wall, &Pages::default())
+        };
+        let (applied, delivery) =
+            compute(is_heavy, || self.execute(target, operation, deadline.since(now), apply)).await?;
         if let Some(mut delivery) = delivery {
             self.confirm(target, &mut delivery, &required, (now + owner_wait(deadline.since(now)), deadline)).await?;
         }
         Ok(applied)
     }
 
-    /// Applies the operation to the local entry, and starts delivering the change, if there is one.
-    fn execute(
+    /// Has `apply` compute the operation's effect on the local entry, and starts delivering the change, if there is one.
+    pub(super) fn execute(
         self: &Arc<Self>,
         target: &Target,
         operation: &Operation,
         timeout: Duration,
+        apply: impl FnOnce(Option<&Entry>, Version, &mut Option<Lock>, Wall) -> Result<(Change, Bytes), Rejection>,
     ) -> Result<(Applied, Option<Delivery>), Error> {
         let stripe = &self.operation_locks[target.token.0 as usize % self.operation_locks.len()];
         let _one_at_a_time = stripe.lock().unwrap_or_else(PoisonError::into_inner);
@@ -187,7 +204,7 @@ impl Cache {
         let (id, version) = (id_of(target), unchanged(Ok(Bytes::new())).version);
         let before = self.transactions.lock_of(&id);
         let mut lock = before;
-        let changed = operation.apply_with_lock(current.as_ref(), [version, Version::default()], &mut lock, wall);
+        let changed = apply(current.as_ref(), version, &mut lock, wall);
         if lock != before {
             self.transactions.set_lock(id, lock);
         }
@@ -210,6 +227,13 @@ impl Cache {
         let delivery = self.deliver(target, &change, target.bucket.all_owners(target.partition), timeout);
         Ok((result_of(Ok(output), &change, entry.as_ref()), Some(delivery)))
     }
+}
+
+/// Returns whether the record has a collection whose encoding costs more than sharing it.
+fn is_collection(record: &CacheRecord) -> bool {
+    const MIN_BYTES: usize = 2 << 10;
+    record.value.as_ref().is_some_and(|value| value.len() >= MIN_BYTES)
+        && ValueType::of(record.content_type.as_deref()) != ValueType::String
 }
 
 fn id_of(target: &Target) -> ObjectId {
@@ -247,7 +271,7 @@ fn record_for(bucket: &CacheBucket, entry: Entry, now: Wall) -> CacheRecord {
 }
 
 /// Builds a result. The version is the content hash that reads return as the ETag.
-fn result_of(output: Result<Bytes, crate::atomic::Rejection>, record: &CacheRecord, entry: Option<&Entry>) -> Applied {
+fn result_of(output: Result<Bytes, Rejection>, record: &CacheRecord, entry: Option<&Entry>) -> Applied {
     let digest = record.digest[..].try_into().ok().filter(|_| entry.is_some());
     Applied::new(output, Version(digest.map_or(0, u128::from_be_bytes)), entry)
 }

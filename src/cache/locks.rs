@@ -40,6 +40,10 @@ impl TransactionState {
         // The time keeps a slot's version from repeating after its owner has changed.
         let moment = Moment { now, gc_epoch: 0, version_floor: now.0, idempotency_window: Duration::ZERO };
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        slots.entry(id).or_default().execute_all([(operation, 0)], moment).swap_remove(0)
+        slots
+            .entry(id)
+            .or_default()
+            .execute_all([(operation, 0)], moment, &crate::tree::Pages::default())
+            .swap_remove(0)
     }
 }

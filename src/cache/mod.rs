@@ -25,6 +25,7 @@ mod read;
 mod revalidate;
 mod service;
 mod settings;
+mod shared_runs;
 mod state;
 mod status;
 mod table;

@@ -46,6 +46,7 @@ pub(crate) struct Cache {
     pub(super) forwarded_reads: Semaphore,
     /// Orders the atomic operations on the keys of one stripe.
     pub(super) operation_locks: [Mutex<()>; 256],
+    pub(super) shared_runs: super::shared_runs::SharedRuns,
     pub(super) transactions: super::locks::TransactionState,
     pub(super) host: OnceLock<Box<dyn CacheHost>>,
     layouts: LayoutManager,
@@ -79,6 +80,7 @@ impl Cache {
             revalidations: Semaphore::new(MAX_REVALIDATIONS),
             missed_writes: Mutex::default(),
             forwarded_reads: Semaphore::new(MAX_FORWARDED_READS),
+            shared_runs: super::shared_runs::SharedRuns::default(),
             operation_locks: std::array::from_fn(|_| Mutex::default()),
             transactions: super::locks::TransactionState::default(),
             host: OnceLock::new(),

@@ -13,6 +13,8 @@ pub(crate) const RESERVED_META: char = '\0';
 const BALLOT: &str = "\0ballot";
 /// Metadata entry of a proposal that holds a transaction's lock.
 pub(crate) const LOCK_META: &str = "\0lock";
+/// Metadata entry of a proposal that holds the root of a collection's pages.
+pub(crate) const ROOT_META: &str = "\0root";
 
 /// The order of promises and proposals: by ballot, and within one ballot by the sibling's own timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

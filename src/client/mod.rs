@@ -35,6 +35,7 @@ use crate::kv::{
     BucketDefaults, ChangeOptions, ChangePage, Condition, Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome,
     ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
 };
+use crate::kv::{ElementPage, Value};
 use crate::types::{Bucket, ObjectId, Wall, parse};
 
 mod attempt;
@@ -45,6 +46,7 @@ mod cache;
 mod compat;
 #[cfg(feature = "cli")]
 mod degraded;
+mod elements;
 mod failover;
 mod handle;
 mod health;
@@ -536,6 +538,25 @@ impl Kv for Client {
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
         Box::pin(self.fetch_changes(bucket, options))
+    }
+
+    fn elements(
+        &self,
+        id: ObjectId,
+        cursor: Option<String>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ElementPage, Error>> {
+        Box::pin(elements::read(self, id, cursor, timeout))
+    }
+
+    fn append_elements(
+        &self,
+        id: ObjectId,
+        value: Value,
+        offset: u64,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(elements::append(self, id, value, offset, timeout))
     }
 
     fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {

@@ -44,7 +44,7 @@ mod staleness;
 mod state;
 mod withdrawal;
 
-pub(crate) use atomic::{AtomicPlan, AtomicResult};
+pub(crate) use atomic::{AtomicPlan, AtomicResult, PageLoader};
 pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};
 pub use operation::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 pub use service::DataService;

@@ -72,6 +72,7 @@ pub(super) struct Inner {
     pub(super) requests: Mutex<BTreeSet<RequestId>>,
     pub(super) key_queues: KeyQueues,
     pub(super) seen_locks: super::atomic::SeenLocks,
+    pub(super) pages: super::atomic::PageMemory,
     pub(super) relay_buffer: Mutex<RelayBuffer>,
     pub(super) hedges: Mutex<Budget>,
     pub(super) metrics: Arc<Metrics>,
@@ -126,6 +127,7 @@ impl Coordinator {
             requests: Mutex::default(),
             key_queues: KeyQueues::default(),
             seen_locks: super::atomic::SeenLocks::default(),
+            pages: super::atomic::PageMemory::default(),
             relay_buffer: Mutex::default(),
             hedges: Mutex::new(if env.buggify.at(rare_paths::NO_HEDGE_BUDGET) {
                 Budget::new(50, 0)
@@ -143,9 +145,11 @@ impl Coordinator {
         self.inner.in_flight.load(Ordering::Relaxed)
     }
 
-    /// Limits the memory of the local records that running reads hold. Call once, before the first read.
+    /// Limits the memory of the local records that running reads hold, and of cached pages to half of that.
+    /// Call once, before the first read.
     pub(crate) fn limit_read_memory(&self, bytes: usize) {
         self.inner.read_memory.limit_to(bytes);
+        self.inner.pages.cache.get_or_init(|| crate::tree::PageCache::new(bytes / 2));
     }
 
     /// Sets the maximum number of in-flight operations.

@@ -37,3 +37,10 @@ pub const UNKNOWN_COMMIT_MEANS_ABORTED: &str = "unknown commit means aborted";
 pub const IGNORE_RECEIPT: &str = "ignore receipt";
 /// Transactions continue while the members take their checkpoints.
 pub const COMMIT_DURING_SNAPSHOT: &str = "commit during snapshot";
+
+// Collections
+
+/// A node uses a page although its stamp is not the one that the root names.
+pub const ACCEPT_ANY_PAGE: &str = "accept any page";
+/// A sweeper deletes a tree because an outdated head named another key.
+pub const SWEEP_WITHOUT_CHECK: &str = "sweep without check";

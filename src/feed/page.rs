@@ -216,7 +216,10 @@ impl PageBuilder<'_> {
             let (operation, trace) = (Operation::new(Action::Read), trace.map(|trace| trace.id));
             let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace };
             // A locked key is reported with its current value. The release logs the key again.
-            let read = self.feeds.coordinator.apply(&id, plan).await?;
+            let mut read = self.feeds.coordinator.apply(&id, plan).await?;
+            if self.options.values {
+                read.applied = self.host.assemble(&id, read.applied, self.time_left()).await?;
+            }
             let version = Some(read.applied.version).filter(|version| *version != Version::default());
             (read.applied.into_read_answer(read.counted, None), version.map(ETag::from))
         } else {

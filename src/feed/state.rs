@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
 use super::logs::MemberLogs;
+use crate::atomic::Applied;
 use crate::cluster::LayoutManager;
 use crate::coordinator::Coordinator;
 use crate::env::{BoxFuture, Env};
@@ -25,6 +26,14 @@ pub(crate) trait FeedHost: Sync {
 
     /// Reads a key of a bucket that is not linearizable, without counting it as a client's read.
     fn read_key<'a>(&'a self, id: &'a ObjectId, options: &'a ReadOptions) -> BoxFuture<'a, Result<ReadAnswer, Error>>;
+
+    /// Converts the result of a linearizable read to what a client sees.
+    fn assemble<'a>(
+        &'a self,
+        id: &'a ObjectId,
+        read: Applied,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Applied, Error>>;
 }
 
 /// The change feeds of one node.

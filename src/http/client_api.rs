@@ -10,11 +10,12 @@ use super::route_table::{
     typed_response,
 };
 use super::uri::object_id;
-use super::{batch, buckets, changes, discovery, lists, transaction, watch};
+use super::{batch, buckets, changes, discovery, elements, lists, transaction, watch};
 use crate::kv::ErrorCode;
 use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Owners, RoutingTable, WithDegraded};
 use crate::kv::wire::batch::{BatchDocument, Results};
 use crate::kv::wire::changes::{ChangeDocument, ChangePageDocument, CursorLine, InvalidationsDocument};
+use crate::kv::wire::elements::{AppendDocument, ElementsDocument};
 use crate::kv::wire::transaction::{TransactionDocument, TransactionResults};
 use crate::kv::wire::{ENVELOPE_TYPE, Envelope, KeyDocument, LINES_TYPE, PageDocument, TrailerLine};
 use crate::listener::access::Requirement;
@@ -60,6 +61,13 @@ const CHANGE: &[Code] = &[
     of(ErrorCode::QuorumUnavailable),
     of(ErrorCode::ReadOnly),
     of(ErrorCode::Undecided),
+];
+const ELEMENTS: &[Code] = &[
+    codes::BAD_KEY,
+    codes::PRECONDITION_NEEDS_CAS,
+    of(ErrorCode::PreconditionFailed),
+    of(ErrorCode::WriteTimeout),
+    of(ErrorCode::NotYet),
 ];
 const PRECONDITION_ERRORS: &[Code] = &[of(ErrorCode::PreconditionFailed), of(ErrorCode::PreconditionRequired)];
 
@@ -229,6 +237,30 @@ pub(super) const TABLE: &[Endpoint] = &[
         answers: &[Success { description: "the result of each operation", ..ok(&[json_of::<TransactionResults>()]) }],
         problems: &[BUCKET, QUORUM, WRITES, CHANGE],
         serve: Some(|call| Box::pin(transaction::transaction(call))),
+        ..POST
+    },
+    Endpoint {
+        path: "/v1/buckets/{bucket}/elements",
+        id: "listElements",
+        requires: Requirement::Bucket(Right::Read),
+        description: "Read a page of the Redis collection under the key in `key_b64`, in a linearizable bucket",
+        parameters: &["key_b64", "cursor", "timeout"],
+        answers: &[ok(&[json_of::<ElementsDocument>()])],
+        problems: &[BUCKET, QUORUM, ELEMENTS],
+        serve: Some(|call| Box::pin(elements::read(call))),
+        ..GET
+    },
+    Endpoint {
+        path: "/v1/buckets/{bucket}/elements",
+        id: "appendElements",
+        requires: Requirement::Bucket(Right::Write),
+        description: "Add elements to the Redis collection under the key in `key_b64`. A retry adds them once",
+        parameters: &["key_b64", "timeout"],
+        body: Some(json_of::<AppendDocument>()),
+        example: r#"{"content_type":"application/vnd.quorate.list+json","elements":["c","d"],"offset":2}"#,
+        answers: &[Success { status: 204, description: "the collection has the elements", ..ok(&[]) }],
+        problems: &[BUCKET, QUORUM, ELEMENTS, CHANGE, &[of(ErrorCode::DiskFull)]],
+        serve: Some(|call| Box::pin(elements::append(call))),
         ..POST
     },
     Endpoint {

@@ -22,6 +22,7 @@ mod client_api;
 mod codes;
 mod console;
 mod discovery;
+mod elements;
 mod entity_tags;
 mod explain;
 mod fields;

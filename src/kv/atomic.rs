@@ -13,10 +13,11 @@ use super::{
     Value, WriteAnswer, WriteRequest, check_write, request_of, requested_lifetime,
 };
 use crate::atomic::{Action, Applied, Condition, Entry, Expiry, Idempotency, Operation, Rejection, Version};
-use crate::causality::{BlindWrites, Dot};
+use crate::causality::{BlindWrites, Dot, ROOT_META};
 use crate::env::BoxFuture;
 use crate::quorum::Explain;
 use crate::transaction::{TooLarge, View};
+use crate::tree::{PAGE_BYTES, Pages};
 use crate::types::{ActorId, Bucket, Digest, ObjectId, Stamp, Wall};
 
 /// The context of a key without a value.
@@ -43,6 +44,47 @@ pub(crate) trait AtomicKv: Send + Sync {
         body: &'a dyn Body,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Output, Error>>;
+
+    /// Calls `evaluate` until it lacks no page. Returns `false` if one cannot be had, in which case a transaction must do it.
+    fn with_pages<'a>(
+        &'a self,
+        request: (&'a Bucket, Duration),
+        is_heavy: bool,
+        evaluate: &'a mut (dyn FnMut(&Pages) + Send),
+    ) -> BoxFuture<'a, bool>;
+
+    /// Moves a collection's backlog into pages if that is due, and returns whether this may have made room for a write.
+    fn flush_collection<'a>(&'a self, id: &'a ObjectId, backlog: Backlog, timeout: Duration) -> BoxFuture<'a, bool>;
+}
+
+/// The part of a collection that a write has found outside its pages.
+#[derive(Clone, Copy)]
+pub(crate) struct Backlog {
+    pub(crate) bytes: usize,
+    pub(crate) max_value: u64,
+    /// Whether the write was refused for lack of room.
+    pub(crate) is_full: bool,
+}
+
+impl Backlog {
+    /// Number of times that a refused write is repeated after a flush.
+    pub(crate) const RETRIES: u32 = 3;
+    /// A bucket with a small `max_value` has this many pages per value.
+    const PAGES_PER_VALUE: u64 = 32;
+    const MIN_PAGE_BYTES: u64 = 64;
+
+    pub(crate) fn page_bytes(&self) -> usize {
+        (self.max_value / Self::PAGES_PER_VALUE).clamp(Self::MIN_PAGE_BYTES, PAGE_BYTES as u64) as usize
+    }
+
+    /// Returns the size from which the backlog is flushed.
+    pub(crate) fn threshold(&self) -> usize {
+        if self.is_full { 1 } else { self.page_bytes() }
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.bytes >= self.threshold()
+    }
 }
 
 pub(crate) type Output = Result<Bytes, Rejection>;
@@ -212,6 +254,12 @@ impl WriteRequest {
     }
 }
 
+/// Returns what a client may see of an entry.
+pub(crate) fn value_of(Entry { value, content_type, mut meta, .. }: Entry) -> Value {
+    meta.remove(ROOT_META);
+    Value { bytes: value, content_type, meta }
+}
+
 fn counter(bytes: Bytes) -> Value {
     Value { bytes, content_type: Some("text/plain".to_owned()), ..Value::default() }
 }
@@ -225,8 +273,8 @@ impl Applied {
     /// Builds the response to a read.
     pub(crate) fn into_read_answer(self, counted: Counted, explain: Option<Explain>) -> ReadAnswer {
         let (context, version) = (context_of(&self), self.version);
-        let view = |Entry { value, content_type, meta, written_at, expires_at }| {
-            sibling_view(Value { bytes: value, content_type, meta }, version, written_at, expires_at)
+        let view = |entry @ Entry { written_at, expires_at, .. }| {
+            sibling_view(value_of(entry), version, written_at, expires_at)
         };
         ReadAnswer {
             etag: self.exists.then(|| version.into()),

@@ -71,7 +71,11 @@ pub fn payload_of(value: Option<Value>, written_at: Wall) -> Payload {
 
 /// Validates a write's value size, metadata, idempotency key and TTL.
 pub fn check_write(value: Option<&Value>, options: &WriteOptions, max_value_bytes: u64) -> Result<(), Error> {
-    if let Some(Value { bytes, meta, .. }) = value {
+    if let Some(Value { bytes, meta, content_type }) = value {
+        if crate::redis_core::is_summary(content_type.as_deref()) {
+            let detail = "the value only describes a large collection; copy its elements, as `quorate export` does";
+            return Err(Error::refused(ErrorCode::BadParameter, detail));
+        }
         if bytes.len() as u64 > max_value_bytes {
             let detail = format!("the value must be at most {max_value_bytes} bytes, got {}", bytes.len());
             return Err(Error::refused(ErrorCode::ValueTooLarge, detail));

@@ -29,6 +29,7 @@ mod changes;
 mod compat;
 mod convert;
 pub(crate) mod defaults;
+mod elements;
 mod error;
 mod handle;
 #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only the Redis listener calls it"))]
@@ -54,6 +55,7 @@ pub use compat::*;
 pub(crate) use convert::{check_expiry, requested_lifetime};
 pub use convert::{check_write, etag_of, expired, open_context, open_floor, payload_of, request_of, views};
 pub use defaults::BucketDefaults;
+pub use elements::ElementPage;
 pub use error::{Error, ErrorCode, ReplicaReport};
 pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set, Transaction};
 pub use lifetime::{LONGEST_TTL, Lifetime, LifetimeError};
@@ -348,6 +350,32 @@ pub trait Kv: Send + Sync {
         Box::pin(async { Err(Error::refused(ErrorCode::NotYet, detail)) })
     }
 
+    /// Reads a page of the Redis collection under a key of a linearizable bucket, starting at the cursor of an earlier page.
+    /// The pages have every element that is present throughout. If the key has no collection, it fails with
+    /// [`ErrorCode::PreconditionFailed`]. The default implementation rejects the request.
+    fn elements(
+        &self,
+        id: ObjectId,
+        cursor: Option<String>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ElementPage, Error>> {
+        let _ = (cursor, timeout);
+        Box::pin(async move { Err(elements::unsupported(&id)) })
+    }
+
+    /// Adds the elements of an [`ElementPage`] to an existing collection of their type. A list must have `offset` elements,
+    /// so that a retry adds them once. The default implementation rejects the request.
+    fn append_elements(
+        &self,
+        id: ObjectId,
+        value: Value,
+        offset: u64,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        let _ = (value, offset, timeout);
+        Box::pin(async move { Err(elements::unsupported(&id)) })
+    }
+
     /// Returns a bucket's request defaults. The default implementation reports quorum reads and writes.
     fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
         let _ = (bucket, timeout);
@@ -399,6 +427,25 @@ impl<K: Kv + ?Sized> Kv for std::sync::Arc<K> {
 
     fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
         (**self).transact(request)
+    }
+
+    fn elements(
+        &self,
+        id: ObjectId,
+        cursor: Option<String>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ElementPage, Error>> {
+        (**self).elements(id, cursor, timeout)
+    }
+
+    fn append_elements(
+        &self,
+        id: ObjectId,
+        value: Value,
+        offset: u64,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        (**self).append_elements(id, value, offset, timeout)
     }
 
     fn as_cache(&self) -> Option<&dyn cache::CacheKv> {

@@ -9,7 +9,7 @@ use futures_util::TryFutureExt as _;
 
 use super::readiness::MISSES_LAYOUT;
 use super::slow_log::RequestInfo;
-use super::{Node, transactions};
+use super::{Node, elements, transactions};
 use crate::atomic::{Applied, Operation};
 use crate::causality::{Object, Payload, Supersedes, TokenKeys};
 use crate::cluster::JoinState;
@@ -17,19 +17,20 @@ use crate::coordinator::{AtomicPlan, CoordinatedRead, CoordinatedWrite, SessionF
 use crate::env::BoxFuture;
 use crate::feed::FeedHost;
 use crate::kv::admin::{BucketAdmin, BucketRules};
-use crate::kv::atomic::{AtomicKv, Body, Output};
+use crate::kv::atomic::{AtomicKv, Backlog, Body, Output};
 use crate::kv::cache::{CacheKv, OnMiss};
 use crate::kv::mergeable::{not_mergeable_error, tokens_of};
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::{
-    BucketDefaults, ChangeOptions, ChangePage, ContextToken, ETag, Error, ErrorCode, FloorToken, KeyPage, Kv,
-    ListOptions, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions, WriteRequest, check_write,
+    BucketDefaults, ChangeOptions, ChangePage, ContextToken, ETag, ElementPage, Error, ErrorCode, FloorToken, KeyPage,
+    Kv, ListOptions, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions, WriteRequest, check_write,
     expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views, writes_through_submit,
 };
 use crate::metrics::{OperationMetrics, OutcomeLabel};
 use crate::peers::trace::{RequestSpan, is_on};
 use crate::quorum::{Explain, Level};
 use crate::ring::BucketKind;
+use crate::tree::Pages;
 use crate::types::{Bucket, Key, Mono, ObjectId, Trace, Wall};
 
 impl Kv for Node {
@@ -74,6 +75,25 @@ impl Kv for Node {
             None => Box::pin(self.read_changes(bucket, options)),
             Some(traced) => Box::pin(traced.run(self.read_changes(bucket, options))),
         }
+    }
+
+    fn elements(
+        &self,
+        id: ObjectId,
+        cursor: Option<String>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ElementPage, Error>> {
+        Box::pin(elements::read(self, id, cursor, timeout))
+    }
+
+    fn append_elements(
+        &self,
+        id: ObjectId,
+        value: Value,
+        offset: u64,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(elements::append(self, id, value, offset, timeout))
     }
 
     fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
@@ -122,6 +142,23 @@ impl AtomicKv for Node {
     ) -> BoxFuture<'a, Result<Output, Error>> {
         Box::pin(timed_transaction(self, bucket, body, (timeout, 0, None)))
     }
+
+    fn with_pages<'a>(
+        &'a self,
+        request: (&'a Bucket, Duration),
+        is_heavy: bool,
+        evaluate: &'a mut (dyn FnMut(&Pages) + Send),
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(self.inner.collections.with_pages(request, is_heavy, evaluate))
+    }
+
+    fn flush_collection<'a>(&'a self, id: &'a ObjectId, backlog: Backlog, timeout: Duration) -> BoxFuture<'a, bool> {
+        let may_have_pages = backlog.is_due() && self.is_linearizable(&id.bucket) && self.has_transactions(&id.bucket);
+        match may_have_pages {
+            true => Box::pin(self.inner.collections.flush(self, id, backlog, timeout)),
+            false => Box::pin(async { false }),
+        }
+    }
 }
 
 /// Runs a transaction, and counts it as one read or write.
@@ -148,6 +185,15 @@ impl FeedHost for Node {
 
     fn read_key<'a>(&'a self, id: &'a ObjectId, options: &'a ReadOptions) -> BoxFuture<'a, Result<ReadAnswer, Error>> {
         Box::pin(self.read(id, options))
+    }
+
+    fn assemble<'a>(
+        &'a self,
+        id: &'a ObjectId,
+        read: Applied,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Applied, Error>> {
+        Box::pin(elements::assemble(self, id, read, timeout))
     }
 }
 

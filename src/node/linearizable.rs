@@ -1,7 +1,7 @@
 //! Atomic requests, and the defaults of linearizable buckets.
 
-use super::Node;
 use super::kv::with_trace_id;
+use super::{Node, elements};
 use crate::atomic::{Action, Operation, Register};
 use crate::coordinator::{AtomicPlan, AtomicResult};
 use crate::kv::admin::BucketValues;
@@ -35,7 +35,8 @@ impl Node {
             let found = self.inner.coordinator.get(id, options, None).await?;
             let mut state = found.object.as_deref().map(Register::to_read).unwrap_or_default();
             state.entry.take_if(|entry| entry.is_expired(self.inner.peers.corrected_wall_time()));
-            let answer = state.into_read().into_read_answer(found.counted, with_trace_id(options.trace, found.explain));
+            let read = elements::assemble(self, id, state.into_read(), options.timeout).await?;
+            let answer = read.into_read_answer(found.counted, with_trace_id(options.trace, found.explain));
             return Ok(answer.without_version());
         }
         let plan = AtomicPlan {
@@ -47,6 +48,7 @@ impl Node {
             trace: options.trace.map(|trace| trace.id),
         };
         let AtomicResult { applied, counted, explain, .. } = self.apply_atomically(id, plan).await?;
+        let applied = elements::assemble(self, id, applied, options.timeout).await?;
         Ok(applied.into_read_answer(counted, with_trace_id(options.trace, explain)))
     }
 

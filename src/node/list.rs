@@ -1,12 +1,16 @@
 //! Key listing: validates the options and converts the coordinator's page into a client response.
 
-use super::Node;
+use std::time::Duration;
+
+use super::{Node, elements};
+use crate::atomic::Register;
 use crate::coordinator::{ListPlan, PlannedGap, PlannedPage};
 use crate::kv::{
     ETag, Error, ErrorCode, KeyGap, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, Outcome, ReplicaReport,
     views,
 };
-use crate::types::{Bucket, Key, Wall};
+use crate::redis_core::paged;
+use crate::types::{Bucket, Key, ObjectId, Wall};
 
 impl Node {
     pub(super) async fn list_with_metrics(&self, bucket: Bucket, options: ListOptions) -> Result<KeyPage, Error> {
@@ -44,7 +48,8 @@ impl Node {
             trace: trace.map(|trace| trace.id),
             now,
         };
-        let PlannedPage { keys, upto, gaps, layout } = self.inner.coordinator.list(&plan).await?;
+        let PlannedPage { keys, mut upto, gaps, layout } = self.inner.coordinator.list(&plan).await?;
+        let roots: Vec<_> = keys.iter().map(|(_, found)| root_state(found.object.as_ref())).collect();
         let view = |(key, found): (bytes::Bytes, crate::coordinator::FoundKey)| {
             let key = Key::new(key).map_err(|_| {
                 Error::new(
@@ -69,11 +74,49 @@ impl Node {
             partitions: partitions.iter().map(|partition| partition.0).collect(),
             replicas: silent.into_iter().map(|(node, state)| ReplicaReport { node, state: state.to_owned() }).collect(),
         };
+        let mut keys = keys.into_iter().map(view).collect::<Result<_, Error>>()?;
+        if roots.iter().any(Option::is_some) {
+            upto = Box::pin(assemble_values(self, bucket, &mut keys, roots, timeout)).await?.or(upto);
+        }
         Ok(KeyPage {
-            keys: keys.into_iter().map(view).collect::<Result<_, Error>>()?,
+            keys,
             cursor: upto.map(|key| ListCursor::after(bucket, &prefix, &key)),
             gaps: gaps.into_iter().map(gap).collect(),
             layout,
         })
     }
+}
+
+/// Returns the state of a listed key, if it holds a collection that has pages.
+fn root_state(object: Option<&crate::causality::Object>) -> Option<Register> {
+    let state = Register::to_read(object.filter(|object| object.is_register())?);
+    state.entry.as_ref().and_then(paged::tree_of).map(|_| state)
+}
+
+/// Replaces the summaries of collections by their JSON. Returns the last key if the page has to end earlier.
+async fn assemble_values(
+    node: &Node,
+    bucket: &Bucket,
+    keys: &mut Vec<KeyView>,
+    roots: Vec<Option<Register>>,
+    timeout: Duration,
+) -> Result<Option<bytes::Bytes>, Error> {
+    let (clock, mut bytes) = (&node.inner.env.clock, 0);
+    let began = clock.now();
+    for (mut listed, root) in std::mem::take(keys).into_iter().zip(roots) {
+        let id = ObjectId::new(bucket.clone(), listed.key.clone());
+        if let Some(state) = root {
+            let version = state.version;
+            let read = elements::assemble(node, &id, state.into_read(), timeout).await?;
+            listed.etag = if read.version == version { listed.etag } else { read.version.into() };
+            listed.values = Some(read.into_read_answer(Default::default(), None).siblings);
+        }
+        let values = listed.values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
+        bytes += values.map(|value| value.bytes.len()).sum::<usize>();
+        keys.extend(Some(listed).filter(|listed| listed.values.as_ref().is_none_or(|values| !values.is_empty())));
+        if bytes >= LIST_BYTES || clock.now().since(began) > timeout / 2 {
+            return Ok(Some(id.key.as_bytes().clone()));
+        }
+    }
+    Ok(None)
 }

@@ -12,6 +12,7 @@ mod cache_admin;
 mod compat;
 mod config;
 mod drain;
+mod elements;
 mod faults;
 mod handle;
 mod health;
@@ -44,6 +45,9 @@ mod special_modes;
 mod staleness;
 mod tombstones;
 mod transactions;
+#[cfg(all(feature = "unstable", feature = "redis"))]
+#[doc(hidden)]
+pub mod unstable;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 pub(crate) mod verify_snapshot;
 mod view;
@@ -78,6 +82,7 @@ use crate::cluster::{
     AutoLayout, BootstrapOptions, BucketSettingsManager, ClusterService, GossipSnapshot, Gossiper, JoinState,
     LayoutManager, stored_chain,
 };
+use crate::collections::Collections;
 use crate::coordinator::{Coordinator, CoordinatorLimits, DataService};
 use crate::env::Env;
 use crate::feed::Feeds;
@@ -160,6 +165,7 @@ struct Inner {
     watches: Arc<Watches>,
     feeds: Feeds,
     transactor: Arc<Transactor>,
+    collections: Arc<Collections>,
     /// Serializes the layout changes that let buckets hold locks.
     marking_bucket: tokio::sync::Mutex<()>,
     inspector: Inspector,
@@ -306,6 +312,8 @@ impl Node {
         bucket_names::serve(&peers, &env, &replica, &layout_manager);
         let feeds = Feeds::start(&env, &replica, &peers, &layout_manager, &coordinator, &metrics, drift);
         let transactor = Transactor::start(&env, &replica, &peers, &layout_manager, &coordinator, &cache, &metrics);
+        let placement = (replica.identity().store(), &layout_manager);
+        let collections = Collections::start(&env, placement, &coordinator, &transactor, &metrics);
         let inspector = Inspector::new(&env, &replica, &peers, &layout_manager, &gossiper, &cache, &node.region);
         peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
         let (keys, draining, busy) = (Mutex::new(None), AtomicBool::new(false), AtomicBool::new(false));
@@ -327,6 +335,7 @@ impl Node {
             watches,
             feeds,
             transactor,
+            collections,
             marking_bucket: tokio::sync::Mutex::default(),
             inspector,
             workers: OnceLock::new(),

@@ -1,82 +1,54 @@
 //! Runs a program as a transaction, if it uses more than one key.
 
-use std::time::Duration;
-
-use bytes::Bytes;
+use std::sync::{Mutex, PoisonError};
 
 use super::database::Database;
 use super::failure::Failure;
 use super::held_replies::Repeatable;
 use super::watched::WatchedKeys;
-use crate::atomic::{Change, Rejection};
+use crate::atomic::Rejection;
 use crate::kv::atomic::{Body, Output};
 use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::redis_core::{Program, Reply, exceeded_limit, lookup, split_replies};
-use crate::transaction::{MAX_KEYS, View};
-use crate::types::{Bucket, InvalidKey, Key, ObjectId};
+use crate::transaction::{Backlogs, BoundProgram, MAX_KEYS, View};
+use crate::types::{Key, ObjectId};
 
 /// Number of keys for which a transaction gets the request timeout once more. A Redis client cannot ask for a longer one.
 const KEYS_PER_TIMEOUT: usize = 32;
 
 struct ProgramBody<'a> {
-    program: Program,
-    bucket: &'a Bucket,
+    bound: BoundProgram<'a>,
     /// The keys that must be unchanged.
     watched: Option<&'a WatchedKeys>,
     /// The keys that a later `EXEC` will check.
     watched_for_later: Option<&'a WatchedKeys>,
-    max_value: u64,
-    default_ttl: Option<Duration>,
-}
-
-impl ProgramBody<'_> {
-    fn id(&self, key: &Bytes) -> Result<ObjectId, InvalidKey> {
-        Ok(ObjectId::new(self.bucket.clone(), Key::new(key.clone())?))
-    }
+    /// The backlogs that the last run found.
+    backlogs: Mutex<Backlogs>,
 }
 
 impl Body for ProgramBody<'_> {
     fn run(&self, view: &mut View) -> Output {
         let mut has_changed = false;
         for (key, watched) in self.watched.into_iter().flat_map(WatchedKeys::iter) {
-            has_changed |= self.id(key).is_ok_and(|id| watched.has_changed_to(view.version(&id)));
+            let id = Key::new(key.clone()).map(|key| ObjectId::new(self.bound.bucket.clone(), key));
+            has_changed |= id.is_ok_and(|id| watched.has_changed_to(view.version(&id)));
         }
         if has_changed {
             return Err(Rejection::ConditionFailed);
         }
-        let now = view.now();
-        // A script can name a key that cannot exist.
-        let mut read = |key: &Bytes| {
-            let id = self.id(key).ok()?;
-            if let Some((watched, version)) = self.watched_for_later.zip(view.known_version(&id)) {
-                watched.record_read(key, version);
+        self.bound.run(view, &mut self.backlogs.lock().unwrap_or_else(PoisonError::into_inner), |view, id| {
+            if let Some((watched, version)) = self.watched_for_later.zip(view.known_version(id)) {
+                watched.record_read(id.key.as_bytes(), version);
             }
-            view.get(&id).cloned()
-        };
-        let (changes, output) = self.program.run_across(&mut read, now, self.max_value, self.default_ttl)?;
-        for (key, change) in changes {
-            match (self.id(&key), change) {
-                (_, Change::Keep) => {}
-                (Ok(id), Change::Put(entry)) => view.set(id, Some(entry)),
-                (Ok(id), Change::Delete) => view.set(id, None),
-                (Err(invalid), _) => {
-                    view.discard_writes();
-                    let mut reply = Vec::new();
-                    Reply::Error(format!("ERR {invalid}, so nothing was changed"))
-                        .encode(self.program.protocol, &mut reply);
-                    return Ok(reply.repeat(self.program.commands.len()).into());
-                }
-            }
-        }
-        Ok(output)
+        })
     }
 
     fn is_read_only(&self) -> bool {
-        self.program.is_read_only()
+        self.bound.program.is_read_only()
     }
 
     fn is_heavy(&self) -> bool {
-        self.program.is_heavy(None)
+        self.bound.program.is_heavy(None)
     }
 }
 
@@ -92,11 +64,24 @@ pub(super) async fn run(
     let time_for_keys = timeout * (1 + keys / KEYS_PER_TIMEOUT) as u32;
     let (max_value, default_ttl) = (database.limits.max_value as u64, database.default_ttl());
     let run = |room: usize| async move {
-        let program = Program { room: Some(room as u64), ..program.clone() };
-        let watched_for_later = database.watched.as_deref();
-        let body = ProgramBody { program, bucket, watched, watched_for_later, max_value, default_ttl };
-        let output = database.server.node.run_transaction(bucket, &body, time_for_keys).await.map_err(failure_of)?;
-        output.map_err(|rejection| database.failure_of(rejection))
+        let mut retries = 0;
+        loop {
+            let bound = BoundProgram {
+                program: Program { room: Some(room as u64), ..program.clone() },
+                bucket,
+                max_value,
+                default_ttl,
+            };
+            let watched_for_later = database.watched.as_deref();
+            let body = ProgramBody { bound, watched, watched_for_later, backlogs: Mutex::default() };
+            let output =
+                database.server.node.run_transaction(bucket, &body, time_for_keys).await.map_err(failure_of)?;
+            let backlogs = body.backlogs.into_inner().unwrap_or_else(PoisonError::into_inner);
+            if !database.flush_backlogs(backlogs, program, &output, retries).await {
+                return output.map_err(|rejection| database.failure_of(rejection));
+            }
+            retries += 1;
+        }
     };
     let output = database.held.run(Repeatable::WithoutRoom, timeout, run).await?;
     match exceeded_limit(&output).filter(|_| program.commands.len() > 1) {

@@ -15,12 +15,17 @@ use super::watched::{WatchedKey, WatchedKeys};
 use crate::atomic::{Action, Change, Entry, Operation, Rejection, Version};
 use crate::env::compute::compute;
 use crate::kv::admin::{BucketAdmin, Precondition};
+use crate::kv::atomic::{Backlog, Output};
 use crate::kv::defaults::parse_spec;
 use crate::kv::keyspace::KeyspaceKind;
 use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
 use crate::listener::limits::RequestLimits;
 use crate::quorum::Level;
-use crate::redis_core::{Program, Protocol, Reply, Scope, needs_other_keys, split_replies, to_redis_type};
+use crate::redis_core::{
+    Context, Program, Protocol, Reply, Scope, needs_other_keys, paged, split_replies, to_redis_type,
+};
+use crate::transaction::Backlogs;
+use crate::tree::Pages;
 use crate::types::{Bucket, Key, ObjectId};
 
 /// Time limit for creating or purging a bucket, and for one page of keys.
@@ -145,7 +150,8 @@ impl Database<'_> {
         let program = Program::single(call.args.clone(), session.protocol, env.entropy.u64());
         let program = &program;
         let run = |_| async move {
-            let output = compute(true, || program.read(None, Version::default(), env.clock.wall())).await;
+            let output =
+                compute(true, || program.read(None, Version::default(), env.clock.wall(), &Pages::default())).await;
             output.map_err(|_| Failure::invalid("a script without a key cannot write"))
         };
         let output = session.held.run(Repeatable::Always, limits.get().timeout, run).await?;
@@ -235,12 +241,43 @@ impl Database<'_> {
     async fn write(&self, key: &Bytes, program: &Program) -> Result<Bytes, Failure> {
         let (node, default_ttl, max_value) = (&self.server.node, self.default_ttl(), self.limits.max_value as u64);
         let run = |room: usize| async move {
-            let action = Action::Redis(Program { room: Some(room as u64), ..program.clone() });
-            let operation = Operation { max_value, default_ttl, ..Operation::new(action) };
-            let applied = node.apply(self.id(key)?, operation, self.limits.timeout).await.map_err(Failure::of_write)?;
-            applied.output.map_err(|rejection| self.failure_of(rejection))
+            let id = self.id(key)?;
+            let mut retries = 0;
+            loop {
+                let action = Action::Redis(Program { room: Some(room as u64), ..program.clone() });
+                let operation = Operation { max_value, default_ttl, ..Operation::new(action) };
+                let applied =
+                    node.apply(id.clone(), operation, self.limits.timeout).await.map_err(Failure::of_write)?;
+                if applied.backlog == 0
+                    || !self
+                        .flush_backlogs(vec![(id.clone(), applied.backlog)], program, &applied.output, retries)
+                        .await
+                {
+                    return applied.output.map_err(|rejection| self.failure_of(rejection));
+                }
+                retries += 1;
+            }
         };
         self.held.run(Repeatable::WithoutRoom, self.limits.timeout, run).await
+    }
+
+    /// Flushes the collections that a program has left with a backlog. Returns whether it lacked room, and should run again.
+    pub(super) async fn flush_backlogs(
+        &self,
+        backlogs: Backlogs,
+        program: &Program,
+        output: &Output,
+        retries: u32,
+    ) -> bool {
+        let (max_value, timeout) = (self.limits.max_value as u64, self.limits.timeout);
+        let may_fit = || program.commands.iter().flatten().all(|argument| argument.len() as u64 <= max_value);
+        let (is_full, mut has_room) =
+            (*output == Err(Rejection::ValueTooLarge) && retries < Backlog::RETRIES && may_fit(), false);
+        for (id, bytes) in backlogs {
+            has_room |=
+                self.server.node.flush_collection(&id, Backlog { bytes, max_value, is_full }, timeout / 2).await;
+        }
+        is_full && has_room
     }
 
     async fn evaluate(
@@ -256,7 +293,15 @@ impl Database<'_> {
                 return Err(Failure::WatchedKeyChanged);
             }
             let (entry, now) = (snapshot.entry.as_ref(), self.server.env.clock.wall());
-            let output = compute(program.is_heavy(entry), || program.read(entry, snapshot.version, now)).await;
+            let (mut output, is_heavy) = (Ok(Bytes::new()), program.is_heavy(entry));
+            let mut evaluate = |pages: &Pages| output = program.read(entry, snapshot.version, now, pages);
+            match entry.and_then(paged::tree_of) {
+                // If a page is still missing, the output asks for a transaction.
+                Some(_) => {
+                    _ = self.server.node.with_pages((self.bucket, self.limits.timeout), is_heavy, &mut evaluate).await
+                }
+                None => compute(is_heavy, || evaluate(&Pages::default())).await,
+            }
             output.map_err(|rejection| self.failure_of(rejection))
         };
         self.held.run(Repeatable::Always, self.limits.timeout, run).await
@@ -321,9 +366,7 @@ impl Database<'_> {
         let ran = Program::single(call.args, self.protocol, 0).run(
             Some(&Entry::default()),
             Version::default(),
-            now,
-            self.limits.max_value as u64,
-            None,
+            Context { max_value: self.limits.max_value as u64, ..Context::unlimited(now, &Pages::default()) },
         );
         let (change, output) = ran.map_err(|rejection| self.failure_of(rejection))?;
         let request = match change {

@@ -10,7 +10,8 @@ use crate::causality::mergeable::DataType;
 use crate::env::compute::compute;
 use crate::kv::{ErrorReason, Lifetime, Outcome, ReadOptions, Update, WriteAnswer, WriteOptions, WriteRequest};
 use crate::quorum::Level;
-use crate::redis_core::{CommandError, Merging, Program, Reply, sum_reply, to_redis_type};
+use crate::redis_core::{CommandError, Context, Merging, Program, Reply, sum_reply, to_redis_type};
+use crate::tree::Pages;
 use crate::types::{ObjectId, Wall};
 
 impl Database<'_> {
@@ -70,7 +71,7 @@ impl Database<'_> {
         let seen = self.server.node.get(id, read).await.map_err(Failure::of_read)?;
         let entry = newest_entry(&seen).and_then(|entry| to_redis_type(data_type, entry));
         let (program, now) = (Program::single(call.args, self.protocol, 0), self.server.env.clock.wall());
-        let run = || program.run(entry.as_ref(), Version::default(), now, u64::MAX, None);
+        let run = || program.run(entry.as_ref(), Version::default(), Context::unlimited(now, &Pages::default()));
         let ran = compute(program.is_heavy(entry.as_ref()), run).await;
         let (change, reply) = ran.map_err(|rejection| self.failure_of(rejection))?;
         // A write that changes nothing here must still replace concurrent states, such as a shorter expiry.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::limits::{MAX_OUTPUT_BYTES, MAX_SCRIPT_TIME, MAX_STEPS};
 use super::reply::Reply;
-use super::stored::ValueType;
+use super::value_type::ValueType;
 
 pub(super) type Outcome<T = Reply> = Result<T, CommandError>;
 
@@ -49,6 +49,8 @@ pub(crate) enum CommandError {
     NoInputKey(&'static str),
     #[error("ERR the reply would exceed {} MiB, so nothing was changed; request less", MAX_OUTPUT_BYTES >> 20)]
     ReplyTooLarge,
+    #[error("ERR COPY can copy a collection of at most the bucket's max_value; copy it in parts")]
+    CopyTooLarge,
     #[error("ERR the request exceeded its limit of {MAX_STEPS} steps, so nothing was changed")]
     TooManySteps,
     #[error("ERR the script exceeded its memory limit, so nothing was changed")]

@@ -2,6 +2,8 @@
 
 /// Maximum size of a program's replies, in addition to the size of the key's value.
 pub(super) const MAX_OUTPUT_BYTES: usize = 8 << 20;
+/// Further size of the replies for each collection that has pages.
+pub(super) const PAGED_OUTPUT_BYTES: usize = 8 << 20;
 /// Maximum work of a program. A step is one Lua instruction, or one element that a command visits.
 pub(super) const MAX_STEPS: u64 = 10_000_000;
 /// Number of bytes that take about one step to copy or compare.

@@ -8,11 +8,13 @@
 //! 1. `program` runs a sequence of commands, and `script` runs Lua.
 //! 2. `commands` has the table and the implementations.
 //! 3. `slot` has the keys' working copies.
-//! 4. The other files define errors, replies, limits and values. `stored` defines how values are stored.
+//! 4. `collection` has the types of collections and their stored forms.
+//! 5. The other files define errors, replies and limits.
 
 // Without the listener, a node only runs the programs that its peers forward.
 #![cfg_attr(not(feature = "redis"), allow(dead_code, unused_imports))]
 
+mod collection;
 mod commands;
 mod error;
 mod glob;
@@ -24,12 +26,12 @@ mod reply;
 #[cfg(feature = "redis")]
 mod script;
 mod slot;
-mod sorted_set;
-mod stored;
+mod value_type;
 
 #[cfg(test)]
 mod tests;
 
+pub(crate) use collection::{paged, parts};
 pub use commands::reference_tables;
 pub(crate) use commands::{
     Access, Command, KeyPositions, Merging, Scope, all_commands, find, lookup, sum_reply, to_redis_type,
@@ -37,8 +39,8 @@ pub(crate) use commands::{
 pub(crate) use error::CommandError;
 pub(crate) use glob::glob_matches;
 pub(crate) use number::parse_integer;
-pub(crate) use program::{Program, exceeded_limit, needed_room, needs_other_keys};
+pub(crate) use program::{Context, Program, exceeded_limit, needed_room, needs_other_keys};
 pub(crate) use reply::{Protocol, Reply, split_replies};
 #[cfg(feature = "redis")]
 pub(crate) use script::{check_script, sha1_hex};
-pub(crate) use stored::ValueType;
+pub(crate) use value_type::{ValueType, is_summary};

@@ -1,13 +1,14 @@
 //! A sequence of commands that runs atomically.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
+use super::collection::paged::tree_of;
 use super::commands::{Access, Command, Scope, find, lookup};
 use super::error::{CommandError, Outcome};
 use super::reply::{Protocol, Reply};
+pub(crate) use super::slot::Context;
 use super::slot::{Keys, Slot, Source};
+use crate::tree::Pages;
 use crate::types::Wall;
 use crate::types::entry::{Change, Entry, Rejection};
 use crate::types::version::Version;
@@ -19,7 +20,7 @@ use crate::types::version::Version;
 ///
 /// - the key's version is not the watched one ([`Rejection::ConditionFailed`]),
 /// - the final value has grown beyond `max_value` ([`Rejection::ValueTooLarge`]),
-/// - it runs on one key and uses another, for which see [`needs_other_keys`],
+/// - it runs on one key and uses another or lacks a page, for which see [`needs_other_keys`],
 /// - its output exceeds `room`, for which see [`needed_room`], or
 /// - it exceeds a limit on work, memory or output, which every reply then reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,7 +46,7 @@ pub(crate) fn needed_room(output: &[u8]) -> Option<usize> {
     std::str::from_utf8(output.strip_prefix(NO_ROOM.as_bytes())?).ok()?.parse().ok()
 }
 
-/// The output of a program on one key that has used another.
+/// The output of a program on one key that has used another, or has lacked a page.
 const OTHER_KEYS: &[u8] = b"?keys";
 
 /// Returns whether a program must run again with [`Program::run_across`].
@@ -81,14 +82,26 @@ impl Program {
         let may_loop = |command: &Command| {
             command.scope == Scope::Script || command.name.ends_with("scan") || command.name.contains("rand")
         };
+        let is_paged = current.is_some_and(|entry| tree_of(entry).is_some());
+        let may_loop = |command: &Command| may_loop(command) || (is_paged && command.is_linear);
         current.is_some_and(is_large)
             || self.commands.iter().flatten().map(|arg| arg.len() + size_of::<Bytes>()).sum::<usize>() > 4 * HEAVY_BYTES
             || self.commands.iter().filter_map(|args| find(args.first()?)).any(may_loop)
     }
 
     /// Runs a read-only program on the entry and version that a read returned, and returns its output.
-    pub(crate) fn read(&self, current: Option<&Entry>, version: Version, now: Wall) -> Result<Bytes, Rejection> {
-        self.run(current, version, now, u64::MAX, None).map(|(_, output)| output)
+    pub(crate) fn read(
+        &self,
+        current: Option<&Entry>,
+        version: Version,
+        now: Wall,
+        pages: &Pages,
+    ) -> Result<Bytes, Rejection> {
+        self.run(current, version, Context::unlimited(now, pages)).map(|(_, output)| output)
+    }
+
+    fn first_key(&self) -> Option<&Bytes> {
+        self.commands.iter().find_map(|args| lookup(args).ok()?.keys(args).ok()?.next())
     }
 
     /// Computes the change and the output. `current` is the unexpired value of the first key that a command declares.
@@ -96,30 +109,41 @@ impl Program {
         &self,
         current: Option<&Entry>,
         version: Version,
-        now: Wall,
-        max_value: u64,
-        default_ttl: Option<Duration>,
+        context: Context<'_>,
     ) -> Result<(Change, Bytes), Rejection> {
         if self.watched.is_some_and(|watched| watched != version) {
             return Err(Rejection::ConditionFailed);
         }
-        let key = self.commands.iter().find_map(|args| lookup(args).ok()?.keys(args).ok()?.next());
-        let mut slot = Slot::new(Keys::One(key, current), now, max_value, default_ttl, self.seed);
+        let mut slot = Slot::new(Keys::One(self.first_key(), current), context);
         match self.execute(&mut slot) {
             Ok(output) => Ok((slot.into_change()?, output)),
             Err(output) => Ok((Change::Keep, output)),
         }
     }
 
+    /// Runs programs on one key in turn, so that its value is decoded and encoded once, and ignores `watched`. Returns `None`
+    /// if one of them must change nothing, in which case each has to run alone.
+    pub(crate) fn run_together(
+        programs: &[&Self],
+        current: Option<&Entry>,
+        context: Context<'_>,
+    ) -> Option<(Change, Vec<Bytes>)> {
+        let mut slot = Slot::new(Keys::One(Some(programs.first()?.first_key()?), current), context);
+        let outputs: Vec<_> = programs.iter().map(|program| program.execute(&mut slot)).collect();
+        if slot.lacks_pages() {
+            return Some((Change::Keep, vec![OTHER_KEYS.into(); programs.len()]));
+        }
+        let outputs = outputs.into_iter().collect::<Result<_, _>>().ok()?;
+        Some((slot.into_change().ok()?, outputs))
+    }
+
     /// Computes the changes and the output on any keys, and ignores `watched`. `read` is called once for each key.
     pub(crate) fn run_across(
         &self,
         read: Source<'_>,
-        now: Wall,
-        max_value: u64,
-        default_ttl: Option<Duration>,
+        context: Context<'_>,
     ) -> Result<(Vec<(Bytes, Change)>, Bytes), Rejection> {
-        let mut slot = Slot::new(Keys::Any(read), now, max_value, default_ttl, self.seed);
+        let mut slot = Slot::new(Keys::Any(read), context);
         match self.execute(&mut slot) {
             Ok(output) if exceeded_limit(&output).is_none() => Ok((slot.into_changes()?, output)),
             Ok(output) | Err(output) => Ok((Vec::new(), output)),
@@ -128,6 +152,12 @@ impl Program {
 
     /// Returns the output, as an error if the program must change nothing.
     fn execute(&self, slot: &mut Slot<'_>) -> Result<Bytes, Bytes> {
+        slot.begin(self.seed);
+        let output = self.execute_commands(slot);
+        if slot.lacks_pages() { Err(OTHER_KEYS.into()) } else { output }
+    }
+
+    fn execute_commands(&self, slot: &mut Slot<'_>) -> Result<Bytes, Bytes> {
         let mut output = Vec::new();
         for args in &self.commands {
             match self.reply_to(args, slot, output.len()) {

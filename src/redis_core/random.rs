@@ -1,5 +1,7 @@
 //! The random choices of commands and scripts, which depend only on a program's seed.
 
+use std::collections::BTreeMap;
+
 use super::error::{CommandError, Outcome};
 
 /// Maximum size of a sample with repetitions.
@@ -30,27 +32,23 @@ impl Random {
         ((u128::from(self.next()) * bound as u128) >> 64) as usize
     }
 
-    pub(super) fn choose<T>(&mut self, mut items: impl ExactSizeIterator<Item = T>) -> Option<T> {
-        items.nth(self.below(items.len()))
-    }
-
-    /// Chooses up to `count` distinct items or, if `count` is negative, exactly `-count` items that may repeat.
-    pub(super) fn sample<T: Copy>(&mut self, items: impl Iterator<Item = T>, count: i64) -> Outcome<Vec<T>> {
-        let mut items: Vec<T> = items.collect();
+    /// Chooses up to `count` distinct positions below `len` or, if `count` is negative, exactly `-count` that may repeat.
+    pub(super) fn sample(&mut self, len: usize, count: i64) -> Outcome<Vec<usize>> {
         match usize::try_from(count) {
-            Ok(count) if count < items.len() => {
-                for index in 0..count {
-                    let other = index + self.below(items.len() - index);
-                    items.swap(index, other);
-                }
-                items.truncate(count);
-                Ok(items)
+            Ok(count) if count < len => {
+                // The start of a shuffle, which stores only the positions that it has swapped.
+                let mut swapped = BTreeMap::new();
+                let choose = |index: usize| {
+                    let (other, own) = (index + self.below(len - index), swapped.get(&index).copied().unwrap_or(index));
+                    swapped.insert(other, own).unwrap_or(other)
+                };
+                Ok((0..count).map(choose).collect())
             }
-            Err(_) if !items.is_empty() => match count.unsigned_abs() {
-                count @ ..=MAX_REPEATED => Ok((0..count).map(|_| items[self.below(items.len())]).collect()),
+            Err(_) if len > 0 => match count.unsigned_abs() {
+                count @ ..=MAX_REPEATED => Ok((0..count).map(|_| self.below(len)).collect()),
                 _ => Err(CommandError::Invalid("value is out of range, a negative count must be at least -100000")),
             },
-            _ => Ok(items),
+            _ => Ok((0..len).collect()),
         }
     }
 }

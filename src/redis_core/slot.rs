@@ -2,14 +2,18 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::collection::paged::{Opened, set_json, tree_of};
+use super::collection::{Collection, Variant};
 use super::error::{CommandError, Outcome};
-use super::limits::{BYTES_PER_STEP, MAX_OUTPUT_BYTES, MAX_STEPS};
+use super::limits::{BYTES_PER_STEP, MAX_OUTPUT_BYTES, MAX_STEPS, PAGED_OUTPUT_BYTES};
 use super::random::Random;
-use super::stored::{Collection, ValueType, Variant};
+use super::value_type::ValueType;
+use crate::tree::{Items, Pages, Sequence};
 use crate::types::Wall;
 use crate::types::entry::{Change, Entry, Rejection};
 
@@ -20,6 +24,50 @@ const LONGEST_TTL: Duration = Duration::from_secs(3650 * 86_400);
 const STEPS_PER_KEY: usize = 20;
 /// Maximum size of the values that a program's output may hold beyond its usual limit.
 const MAX_VALUE_OUTPUT: usize = 64 << 20;
+
+/// Number of a sequence's pieces that take one step to pass.
+const PIECES_PER_STEP: usize = 128;
+/// Number of steps for which a program goes on to find more missing pages. It runs on made-up elements by then.
+const STEPS_WITHOUT_PAGES: u64 = 200_000;
+/// Size that an element adds to a reply, beyond its own.
+const ELEMENT_FRAMING: usize = 8;
+
+/// The surroundings of a program.
+#[derive(Clone, Copy)]
+pub(crate) struct Context<'a> {
+    pub(crate) now: Wall,
+    pub(crate) max_value: u64,
+    pub(crate) default_ttl: Option<Duration>,
+    pub(crate) pages: &'a Pages,
+}
+
+impl<'a> Context<'a> {
+    /// Creates a context without the limits of a bucket.
+    pub(crate) const fn unlimited(now: Wall, pages: &'a Pages) -> Self {
+        Self { now, max_value: u64::MAX, default_ttl: None, pages }
+    }
+}
+
+/// The size up to which a command may collect elements.
+#[derive(Clone, Copy)]
+pub(super) struct Limit(usize);
+
+impl Limit {
+    /// Returns the items in `range`. Fails without reading them if they are known to be too large.
+    pub(super) fn items(self, sequence: &Sequence, range: Range<usize>) -> Outcome<Items<'_>> {
+        let is_large = range.len() > 1 && range.len() * ELEMENT_FRAMING + sequence.min_bytes(range.clone()) > self.0;
+        if is_large { Err(CommandError::ReplyTooLarge) } else { Ok(sequence.range(range)) }
+    }
+
+    pub(super) fn all(self, sequence: &Sequence) -> Outcome<Items<'_>> {
+        self.items(sequence, 0..sequence.len())
+    }
+
+    /// Checks the number of elements, whose size is not known yet.
+    pub(super) fn check_count(self, count: usize) -> Outcome<()> {
+        if count.saturating_mul(2 * ELEMENT_FRAMING) > self.0 { Err(CommandError::ReplyTooLarge) } else { Ok(()) }
+    }
+}
 
 /// Returns a key's value.
 pub(super) type Source<'a> = &'a mut dyn FnMut(&Bytes) -> Option<Entry>;
@@ -37,7 +85,7 @@ struct KeyCopy<'a> {
     original: Option<Cow<'a, Entry>>,
     /// The key's entry. Its value is outdated while `collection` is present.
     entry: Option<Entry>,
-    collection: Option<Collection>,
+    collection: Option<Opened>,
     /// Whether a command had write access to the collection.
     is_edited: bool,
     /// Whether a command stored a string, which is a change even if the string is the same.
@@ -52,13 +100,14 @@ pub(super) struct Slot<'a> {
     original_bytes: usize,
     max_value: u64,
     default_ttl: Option<Duration>,
+    pages: &'a Pages,
     pub(super) now: Wall,
     pub(super) random: Random,
     pub(super) steps_left: u64,
 }
 
 impl<'a> Slot<'a> {
-    pub(super) fn new(keys: Keys<'a>, now: Wall, max_value: u64, default_ttl: Option<Duration>, seed: u64) -> Self {
+    pub(super) fn new(keys: Keys<'a>, Context { now, max_value, default_ttl, pages }: Context<'a>) -> Self {
         let (key, original, source) = match keys {
             Keys::One(key, entry) => (key, entry, None),
             Keys::Any(source) => (None, None, Some(source)),
@@ -68,13 +117,24 @@ impl<'a> Slot<'a> {
             copy: KeyCopy { original: original.map(Cow::Borrowed), entry: original.cloned(), ..KeyCopy::default() },
             others: BTreeMap::new(),
             source,
-            original_bytes: original.map_or(0, |entry| entry.value.len()),
+            original_bytes: original.map_or(0, readable_bytes),
             max_value,
             default_ttl,
+            pages,
             now,
-            random: Random::new(seed),
-            steps_left: MAX_STEPS,
+            random: Random::new(0),
+            steps_left: 0,
         }
+    }
+
+    /// Starts a program, which continues on the working copies of any earlier one.
+    pub(super) const fn begin(&mut self, seed: u64) {
+        (self.random, self.steps_left) = (Random::new(seed), MAX_STEPS);
+    }
+
+    /// Returns whether a page was missing, so that the results mean nothing.
+    pub(super) fn lacks_pages(&self) -> bool {
+        self.pages.is_incomplete()
     }
 
     /// Makes the other methods work on `key`.
@@ -86,7 +146,7 @@ impl<'a> Slot<'a> {
         let source = self.source.as_mut().ok_or(CommandError::OtherKey)?;
         let copy = self.others.remove(key).unwrap_or_else(|| {
             let entry = source(key);
-            self.original_bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
+            self.original_bytes += entry.as_ref().map_or(0, readable_bytes);
             KeyCopy { original: entry.clone().map(Cow::Owned), entry, ..KeyCopy::default() }
         });
         let (key, copy) = (self.selected.replace(Cow::Owned(key.clone())), std::mem::replace(&mut self.copy, copy));
@@ -99,11 +159,23 @@ impl<'a> Slot<'a> {
     pub(super) fn export(&mut self) -> Outcome<Option<Entry>> {
         let Some(mut entry) = self.copy.entry.clone() else { return Ok(None) };
         if let Some(collection) = self.copy.collection.as_ref().filter(|_| self.copy.is_edited) {
-            entry.value = collection.encode();
+            let too_large = "this request has added more than the bucket's max_value to the collection";
+            collection.store(&mut entry, self.max_value).map_err(|_| CommandError::Invalid(too_large))?;
         }
         // A collection will have to be decoded again.
         self.spend(entry.value.len() / if entry.content_type.is_some() { 8 } else { BYTES_PER_STEP })?;
         Ok(Some(entry))
+    }
+
+    /// Like [`Slot::export`], for a key that keeps its value, and so its pages.
+    pub(super) fn export_copy(&mut self) -> Outcome<Option<Entry>> {
+        let mut entry = self.export()?;
+        if let Some(entry) = entry.as_mut().filter(|entry| tree_of(entry).is_some()) {
+            let json = Opened::of(entry, self.pages).and_then(|opened| opened.to_json(self.max_value));
+            set_json(entry, ValueType::of(entry.content_type.as_deref()), json.ok_or(CommandError::CopyTooLarge)?);
+            self.spend(entry.value.len() / 8)?;
+        }
+        Ok(entry)
     }
 
     pub(super) fn import(&mut self, entry: Entry) {
@@ -184,11 +256,11 @@ impl<'a> Slot<'a> {
     fn load<T: Variant>(&mut self) -> Outcome<&mut T> {
         if self.copy.collection.is_none() {
             self.copy.collection = Some(match &self.copy.entry {
-                None => T::default().wrap(),
+                None => T::default().wrap().into(),
                 Some(_) if self.value_type() != Some(T::TYPE) => return Err(CommandError::WrongType),
                 Some(entry) => {
                     let len = entry.value.len();
-                    let decoded = Collection::decode(T::TYPE, &entry.value);
+                    let decoded = Opened::of(entry, self.pages);
                     if decoded.is_none() {
                         self.spend(len)?;
                     }
@@ -196,7 +268,11 @@ impl<'a> Slot<'a> {
                 }
             });
         }
-        self.copy.collection.as_mut().and_then(T::within).ok_or(CommandError::WrongType)
+        self.copy
+            .collection
+            .as_mut()
+            .and_then(|opened| T::within(&mut opened.collection))
+            .ok_or(CommandError::WrongType)
     }
 
     fn new_entry(&self, content_type: Option<&str>) -> Entry {
@@ -206,7 +282,7 @@ impl<'a> Slot<'a> {
 
     /// Creates the key of a new collection, or removes that of an empty one.
     fn create_or_remove_collection(&mut self) {
-        match &self.copy.collection {
+        match self.copy.collection.as_ref().map(|opened| &opened.collection) {
             Some(empty) if empty.len() == 0 => drop(self.delete()),
             Some(new) if !self.exists() => self.copy.entry = Some(self.new_entry(new.value_type().content_type())),
             _ => {}
@@ -215,10 +291,14 @@ impl<'a> Slot<'a> {
 
     /// Ends a command, and counts its steps.
     pub(super) fn finish_command(&mut self, is_linear: bool) -> Outcome<()> {
-        let len = self.copy.collection.as_ref().map(Collection::len);
+        let pieces = self.copy.collection.as_ref().map(|opened| opened.collection.elements().piece_count());
         self.create_or_remove_collection();
-        let size = len.or(self.copy.entry.as_ref().map(|entry| entry.value.len() / BYTES_PER_STEP));
-        self.spend(size.filter(|_| is_linear).unwrap_or(1))
+        if pieces.is_some() && self.lacks_pages() {
+            self.steps_left = self.steps_left.min(STEPS_WITHOUT_PAGES);
+        }
+        let string =
+            self.copy.entry.as_ref().filter(|_| is_linear).map_or(0, |entry| entry.value.len() / BYTES_PER_STEP);
+        self.spend(pieces.map_or(string, |pieces| pieces / PIECES_PER_STEP).max(1))
     }
 
     /// Counts work towards the program's limit.
@@ -230,6 +310,10 @@ impl<'a> Slot<'a> {
     /// Returns the limit on the program's output. It allows any value to be read whole.
     pub(super) fn max_output(&self) -> usize {
         MAX_OUTPUT_BYTES + self.original_bytes.min(MAX_VALUE_OUTPUT)
+    }
+
+    pub(super) fn limit(&self) -> Limit {
+        Limit(self.max_output())
     }
 
     pub(super) fn check_output(&self, len: usize) -> Outcome<()> {
@@ -256,13 +340,16 @@ impl KeyCopy<'_> {
             return Ok(if original.is_some() { Change::Delete } else { Change::Keep });
         };
         if let Some(collection) = self.collection.filter(|_| self.is_edited) {
-            entry.value = collection.encode();
+            collection.store(&mut entry, max_value)?;
         }
         if !self.is_overwritten && original == Some(&entry) {
             return Ok(Change::Keep);
         }
         let len = entry.value.len();
-        if len as u64 > max_value && original.is_none_or(|original| has_grown(original, len)) {
+        if len as u64 > max_value
+            && tree_of(&entry).is_none()
+            && original.is_none_or(|original| has_grown(original, len))
+        {
             return Err(Rejection::ValueTooLarge);
         }
         if self.is_overwritten {
@@ -271,6 +358,10 @@ impl KeyCopy<'_> {
         }
         Ok(Change::Put(Entry { written_at: now, ..entry }))
     }
+}
+
+fn readable_bytes(entry: &Entry) -> usize {
+    tree_of(entry).map_or(entry.value.len(), |_| PAGED_OUTPUT_BYTES)
 }
 
 /// Returns whether `len` exceeds the size of the original value, also when that is encoded as a command would.

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Program, Protocol, Reply, Scope, ValueType, all_commands, lookup, needed_room, split_replies};
+use super::{Context, Program, Protocol, Reply, Scope, ValueType, all_commands, lookup, needed_room, split_replies};
 use crate::atomic::{Action, Change, Entry, Operation, Rejection, Version};
+use crate::tree::Pages;
 use crate::types::Wall;
 
 const NOW: Wall = Wall(1_000_000);
@@ -48,7 +49,7 @@ impl Key {
     fn apply(&mut self, program: Program) -> Result<String, Rejection> {
         let (max_value, default_ttl) = (self.max_value, self.default_ttl);
         let operation = Operation { max_value, default_ttl, ..Operation::new(Action::Redis(program)) };
-        let (change, output) = operation.apply(self.entry.as_ref(), self.version, NOW)?;
+        let (change, output) = operation.apply(self.entry.as_ref(), self.version, NOW, &Pages::default())?;
         match change {
             Change::Keep => {}
             Change::Put(entry) => (self.entry, self.version) = (Some(entry), self.version.next(0)),
@@ -129,7 +130,8 @@ fn collection_stays_usable_after_an_edit_as_json() {
 fn program_without_room_for_its_replies_changes_nothing_and_reports_their_size() {
     let mut key = Key::holding(ValueType::String, "0123456789");
     let within = |room| Program { room: Some(room), ..program("GETDEL k") };
-    let (change, output) = within(16).run(key.entry.as_ref(), key.version, NOW, 100, None).unwrap();
+    let (change, output) =
+        within(16).run(key.entry.as_ref(), key.version, Context::unlimited(NOW, &Pages::default())).unwrap();
     assert!(matches!((change, needed_room(&output)), (Change::Keep, Some(17))));
     assert_eq!(key.apply(within(17)).as_deref(), Ok("$10 0123456789"));
     assert_eq!(key.entry, None);
@@ -351,4 +353,41 @@ mod scripts {
         let append = "return redis.call('SET', 'k', redis.call('GET', 'k') .. 'y')";
         assert_eq!(key.apply(script(append)).as_deref(), Ok("+OK"));
     }
+}
+
+#[test]
+fn programs_that_run_together_reply_as_if_alone() {
+    let (commands, pages) = (["RPUSH k a b", "HSET k a b", "LPOP k 2", "SADD k c", "SCARD k"], Pages::default());
+    let (programs, context) = (commands.map(program), Context::unlimited(NOW, &pages));
+    let (change, outputs) = Program::run_together(&Vec::from_iter(&programs), None, context).unwrap();
+    let mut alone = Key::new();
+    for (command, output) in commands.iter().zip(outputs) {
+        assert_eq!(String::from_utf8_lossy(&output).replace("\r\n", " ").trim_end(), alone.run(command));
+    }
+    assert_eq!(change, Change::to(alone.entry));
+    let greedy = Program { room: Some(1), ..program("RPUSH k c") };
+    assert_eq!(Program::run_together(&[&programs[0], &greedy], None, context), None);
+}
+
+#[test]
+fn oversized_reply_is_refused_before_its_pages_are_read() {
+    use crate::tree::{PAGE_BYTES, TreeId, tests::Disk};
+
+    let (mut disk, mut entry) = (Disk::default(), None::<Entry>);
+    let run = |disk: &Disk, entry: Option<&Entry>, command: &str| {
+        disk.read(|pages| program(command).run(entry, Version::default(), Context::unlimited(NOW, pages)).unwrap())
+    };
+    for _ in 0..17 {
+        let ((Change::Put(pushed), _), _) = run(&disk, entry.as_ref(), &format!("RPUSH k {}", "x".repeat(1 << 20)))
+        else {
+            panic!("the push changed nothing")
+        };
+        let flush = disk.next_flush(PAGE_BYTES);
+        let (flushed, _) = disk.read(|pages| super::paged::flush(&pushed, pages, TreeId(1), flush).unwrap());
+        disk.write(flushed.pages);
+        entry = Some(flushed.entry);
+    }
+    let ((_, output), pages_read) = run(&disk, entry.as_ref(), "LRANGE k 0 -1");
+    assert!(output.starts_with(b"-ERR the reply would exceed") && pages_read == 0);
+    assert_eq!(run(&disk, entry.as_ref(), "LRANGE k 3 4").1, 3);
 }

@@ -4,11 +4,15 @@
 //! commits by storing a [`CommitRecord`] in its slot. `transactor` performs the I/O, and
 //! `docs/internals/transactions.md` describes the protocol.
 
+#[cfg(feature = "redis")]
+mod program;
 mod record;
 mod view;
 
 #[cfg(test)]
 mod tests;
 
+#[cfg(feature = "redis")]
+pub(crate) use program::{Backlogs, BoundProgram};
 pub(crate) use record::{CommitRecord, Writes};
 pub(crate) use view::{Isolation, KeyState, MAX_KEYS, MAX_WRITTEN_BYTES, Need, TooLarge, View};

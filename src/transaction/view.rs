@@ -2,7 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use super::Writes;
+use crate::redis_core::paged;
+use crate::tree::{MAX_READ_BYTES, Pages};
 use crate::types::entry::Entry;
 use crate::types::version::Version;
 use crate::types::{ObjectId, Wall};
@@ -11,6 +15,8 @@ use crate::types::{ObjectId, Wall};
 pub(crate) const MAX_KEYS: usize = 1024;
 /// Maximum size of the keys, values and metadata that an attempt writes.
 pub(crate) const MAX_WRITTEN_BYTES: usize = 4 << 20;
+/// The same for an attempt that writes pages. Its commit record must fit into a peer message.
+const MAX_FLUSHED_BYTES: usize = 15 << 20;
 /// Maximum size of the values that an attempt loads.
 const MAX_LOADED_BYTES: usize = 32 << 20;
 
@@ -25,6 +31,8 @@ pub(crate) enum TooLarge {
     Loads,
     #[error("a transaction can return at most {} MiB", MAX_WRITTEN_BYTES >> 20)]
     Results,
+    #[error("a request can read at most {} MiB of large collections", MAX_READ_BYTES >> 20)]
+    Pages,
 }
 
 /// The way in which an attempt protects the keys that it only reads.
@@ -54,6 +62,8 @@ pub(crate) enum Need {
     Load(Vec<ObjectId>),
     Lock(Vec<ObjectId>),
     Validate(Vec<ObjectId>),
+    /// Load the missing pages, and call [`View::loaded_pages`].
+    Pages,
     /// The last run stands if the attempt commits, which one without locks need not.
     Commit,
 }
@@ -71,6 +81,9 @@ pub(crate) struct View {
     /// The keys that the last run used, and its writes.
     used: BTreeSet<ObjectId>,
     writes: Writes,
+    /// The keys that the last run wrote without reading them.
+    overwritten: BTreeSet<ObjectId>,
+    pages: Pages,
     /// Whether the last run asked for the new version of a key that was not locked.
     lacks_version: bool,
     needs_run: bool,
@@ -90,10 +103,20 @@ impl View {
             contended,
             used,
             writes,
+            overwritten: BTreeSet::new(),
+            pages: Pages::default(),
             lacks_version,
             needs_run,
             needs_validation,
         }
+    }
+
+    pub(crate) fn with_pages(self, pages: Pages) -> Self {
+        Self { pages, ..self }
+    }
+
+    pub(crate) const fn pages(&self) -> &Pages {
+        &self.pages
     }
 
     /// Returns the attempt's time. Only a key's proposer expires its value.
@@ -123,6 +146,14 @@ impl View {
         self.writes.insert(id, entry);
     }
 
+    /// Stores or deletes a page or a head. Its old value does not make the body run again.
+    pub(crate) fn overwrite(&mut self, id: ObjectId, value: Option<Bytes>) {
+        if !self.used.contains(&id) {
+            self.overwritten.insert(id.clone());
+        }
+        self.set(id, value.map(|value| Entry { value, written_at: self.now, ..Entry::default() }));
+    }
+
     /// Drops this run's writes. The keys still count as read.
     pub(crate) fn discard_writes(&mut self) {
         self.writes.clear();
@@ -150,7 +181,8 @@ impl View {
     }
 
     pub(crate) fn begin_run(&mut self) {
-        (self.used, self.writes) = Default::default();
+        (self.used, self.writes, self.overwritten) = Default::default();
+        self.pages.take_missing();
         (self.lacks_version, self.needs_run, self.needs_validation) = (false, false, true);
     }
 
@@ -159,12 +191,17 @@ impl View {
         if self.needs_run {
             return Ok(Need::Run);
         }
+        if self.pages.is_incomplete() {
+            self.writes.clear();
+            self.used.retain(|id| !self.overwritten.contains(id));
+        }
         let unknown: Vec<_> = self.used.iter().filter(|id| !self.known.contains_key(id)).collect();
         if self.known.keys().chain(unknown.iter().copied()).filter(|id| id.bucket.parent().is_none()).count() > MAX_KEYS
         {
             return Err(TooLarge::Keys);
         }
-        if self.writes.iter().map(|(id, entry)| size_of_write(id, entry.as_ref())).sum::<usize>() > MAX_WRITTEN_BYTES {
+        let max_written = if self.overwritten.len() > 1 { MAX_FLUSHED_BYTES } else { MAX_WRITTEN_BYTES };
+        if self.writes.iter().map(|(id, entry)| size_of_write(id, entry.as_ref())).sum::<usize>() > max_written {
             return Err(TooLarge::Writes);
         }
         let needs_lock = |id: &ObjectId| {
@@ -180,6 +217,9 @@ impl View {
         if !to_lock.is_empty() {
             return Ok(Need::Lock(to_lock));
         }
+        if self.pages.is_incomplete() {
+            return Ok(Need::Pages);
+        }
         let needs_validation = std::mem::take(&mut self.needs_validation);
         Ok(if needs_validation && !only_read.is_empty() { Need::Validate(only_read) } else { Need::Commit })
     }
@@ -191,11 +231,26 @@ impl View {
             return Ok(());
         }
         // The body has seen an unknown key as one that was never written.
-        self.needs_run |= known.unwrap_or_default() != state.version;
+        self.needs_run |= known.unwrap_or_default() != state.version && !self.overwritten.contains(&id);
         let size = |state: &KeyState| state.entry.as_ref().map_or(0, |entry| entry.value.len());
         self.loaded_bytes += size(&state);
         self.loaded_bytes -= self.known.insert(id, state).as_ref().map_or(0, size);
         if self.loaded_bytes > MAX_LOADED_BYTES { Err(TooLarge::Loads) } else { Ok(()) }
+    }
+
+    pub(crate) const fn loaded_pages(&mut self) {
+        self.needs_run = true;
+    }
+
+    /// Has the roots of collections locked, so that their pages stop changing. Returns `false` if all are locked already.
+    pub(crate) fn lock_roots(&mut self) -> bool {
+        let is_root =
+            |id: &&ObjectId| self.known.get(id).and_then(|state| paged::tree_of(state.entry.as_ref()?)).is_some();
+        let roots: Vec<_> =
+            self.used.iter().filter(|id| !self.locked.contains_key(id)).filter(is_root).cloned().collect();
+        let has_more = !roots.is_empty();
+        self.contended.extend(roots);
+        has_more
     }
 
     /// Records a lock. `next` is the version that a write to the key will have.

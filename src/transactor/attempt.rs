@@ -9,7 +9,8 @@ use tokio::sync::SemaphorePermit;
 use super::TransactionHost;
 use super::registers::{Registers, concurrently, is_transient};
 use super::slots::Slot;
-use crate::atomic::{Applied, Change, Step, Version};
+use crate::atomic::{Action, Applied, Change, Step, Version};
+use crate::coordinator::PageLoader;
 use crate::env::compute::compute;
 use crate::env::unstable;
 use crate::kv::atomic::{Body, Output};
@@ -77,7 +78,8 @@ impl<'a> Attempt<'a> {
     pub(super) async fn run(mut self, host: &dyn TransactionHost, body: &dyn Body) -> Result<Output, Ended> {
         let registers = self.registers;
         let (env, mut has_locked, mut output) = (&registers.transactor.env, false, Ok(Default::default()));
-        let mut view = View::new(env.clock.wall(), registers.isolation());
+        let mut loader = PageLoader::new(&registers.transactor.coordinator);
+        let mut view = View::new(env.clock.wall(), registers.isolation()).with_pages(loader.pages.clone());
         loop {
             match view.next()? {
                 Need::Run if has_locked && env.buggify.breaks(unstable::NO_RERUN_AFTER_LOCK) => break,
@@ -104,6 +106,7 @@ impl<'a> Attempt<'a> {
                     };
                     self.peek(&mut view, keys, validate).await?;
                 }
+                Need::Pages => self.load_pages(&mut view, &mut loader).await?,
                 Need::Commit => break,
             }
         }
@@ -123,6 +126,27 @@ impl<'a> Attempt<'a> {
             }
             self.peek(view, group.to_vec(), |view, id, read| view.loaded(id, state_of(read))).await?;
             count = (LARGE_BYTES * group.len() / (view.loaded_bytes() - before).max(1)).max(FIRST_LOADS);
+        }
+        Ok(())
+    }
+
+    async fn load_pages(&self, view: &mut View, loader: &mut PageLoader<'_>) -> Result<(), Ended> {
+        let registers = self.registers;
+        let outdated = loader.load(&registers.bucket, registers.deadline).await?;
+        view.loaded_pages();
+        if outdated.is_empty() || view.lock_roots() {
+            return Ok(());
+        }
+        // The node of a committed flush may have failed before it released the page.
+        for wanted in outdated {
+            let read = registers
+                .apply(&wanted.tree.page(&registers.bucket, wanted.number), registers.plan(Action::Read)?)
+                .await?;
+            if !loader.accept(wanted, read.applied.entry.as_ref()) {
+                return Err(
+                    Error::refused(ErrorCode::WriteTimeout, "a page of a collection does not match its root").into()
+                );
+            }
         }
         Ok(())
     }

@@ -6,11 +6,12 @@ use std::time::Duration;
 use futures_util::stream::{self, Stream, StreamExt};
 
 use super::{BACKOFF, Transactor};
-use crate::atomic::{Applied, Change, Operation, Step};
+use crate::atomic::{Action, Applied, Change, Operation, Step};
 use crate::coordinator::{AtomicPlan, AtomicResult};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::quorum::Level;
 use crate::transaction::Isolation;
+use crate::tree::TreeId;
 use crate::types::lock::{AttemptId, SlotId};
 use crate::types::{Bucket, Mono, ObjectId, TraceId};
 
@@ -73,8 +74,8 @@ impl Registers {
         Box::pin(applied).await.map(|(applied, counted)| AtomicResult::new(applied, counted, None))
     }
 
-    pub(super) fn plan(&self, step: Step) -> Result<AtomicPlan, Error> {
-        let (operation, timeout) = (Operation::new(step.into()), self.time_left());
+    pub(super) fn plan(&self, action: impl Into<Action>) -> Result<AtomicPlan, Error> {
+        let (operation, timeout) = (Operation::new(action.into()), self.time_left());
         if timeout.is_zero() {
             return Err(Error::refused(ErrorCode::WriteTimeout, "the request timed out"));
         }
@@ -83,7 +84,7 @@ impl Registers {
     }
 
     /// Performs a step that never waits for a lock.
-    pub(super) async fn step(&self, id: &ObjectId, step: Step) -> Result<Applied, Error> {
+    pub(crate) async fn step(&self, id: &ObjectId, step: Step) -> Result<Applied, Error> {
         Ok(self.send(id, self.plan(step)?).await?.applied)
     }
 
@@ -100,7 +101,8 @@ impl Registers {
 
     /// Releases an attempt's locks. Receipts come last, so a retry that finds one knows that the writes are in place.
     pub(super) async fn release(&self, attempt: AttemptId, keys: Vec<(ObjectId, Change)>) -> Result<(), Error> {
-        let (receipts, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(id, _)| id.bucket != self.bucket);
+        let is_receipt = |id: &ObjectId| id.bucket != self.bucket && !TreeId::is_part(&id.key);
+        let (receipts, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(id, _)| is_receipt(id));
         for group in [keys, receipts] {
             let release = |(id, change): (ObjectId, Change)| async move {
                 self.insist(&id, Step::Release { attempt, change }).await.err()

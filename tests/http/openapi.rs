@@ -115,7 +115,7 @@ fn openapi_ids_are_unique_and_references_resolve() {
 }
 
 /// Operations that may fail on a healthy cluster, with their expected error codes.
-const REFUSED: [(&str, &str); 17] = [
+const REFUSED: [(&str, &str); 20] = [
     // The example bucket has no change feed.
     ("getChanges", "bad_parameter"),
     ("getChangesHead", "bad_parameter"),
@@ -123,6 +123,9 @@ const REFUSED: [(&str, &str); 17] = [
     ("listCachedKeys", "bad_parameter"),
     ("listCachedKeysHead", "bad_parameter"),
     ("transaction", "precondition_needs_cas"),
+    ("listElements", "precondition_needs_cas"),
+    ("listElementsHead", "precondition_needs_cas"),
+    ("appendElements", "precondition_needs_cas"),
     ("patchObject", "precondition_needs_cas"),
     ("patchObjectByKeyB64", "precondition_needs_cas"),
     ("skipMembers", "layout_refused"),

@@ -14,6 +14,7 @@ use std::path::Path;
 const PURE: &[&str] = &[
     "types",
     "causality",
+    "tree",
     "redis_core",
     "atomic",
     "transaction",
@@ -35,6 +36,7 @@ const SHELL: &[&str] = &[
     "coordinator",
     "cache",
     "transactor",
+    "collections",
     "watch",
     "feed",
     "inspect",
@@ -44,6 +46,7 @@ const SHELL: &[&str] = &[
 const BELOW_SHELL: &[&str] = &[
     "types",
     "causality",
+    "tree",
     "redis_core",
     "atomic",
     "transaction",
@@ -67,10 +70,11 @@ const BELOW_SHELL: &[&str] = &[
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("causality", &["types"]),
-    ("redis_core", &["types", "causality"]),
+    ("tree", &["types"]),
+    ("redis_core", &["types", "causality", "tree"]),
     // An atomic operation can be a Redis program.
-    ("atomic", &["types", "causality", "redis_core"]),
-    ("transaction", &["types"]),
+    ("atomic", &["types", "causality", "tree", "redis_core"]),
+    ("transaction", &["types", "tree", "redis_core"]),
     ("pacing", &["types"]),
     ("quorum", &["types", "causality"]),
     ("ring", &["types", "causality"]),
@@ -108,6 +112,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "types",
             "causality",
+            "tree",
+            "redis_core",
             "atomic",
             "transaction",
             "pacing",
@@ -634,7 +640,12 @@ fn layers_are_acyclic_and_pure_modules_import_only_base_types() {
         assert!(SHELL[index..].iter().all(|above| !allowed(layer).contains(above)), "{layer}");
     }
     for layer in PURE {
-        let is_base = |below| matches!((*layer, below), (_, "types" | "causality") | ("atomic", "redis_core"));
+        let is_base = |below| {
+            matches!(
+                (*layer, below),
+                (_, "types" | "causality") | ("redis_core", "tree") | ("atomic" | "transaction", "tree" | "redis_core")
+            )
+        };
         assert!(allowed(layer).into_iter().all(is_base), "{layer}");
     }
 }

@@ -12,6 +12,8 @@ mod anti_entropy;
 mod buckets;
 mod cache;
 mod changes;
+#[cfg(all(feature = "unstable", feature = "redis"))]
+mod collections;
 mod context_pruning;
 #[cfg(feature = "unstable")]
 mod degraded;
@@ -37,6 +39,9 @@ mod operators;
 mod options;
 mod random_faults;
 mod readiness;
+#[allow(dead_code, reason = "simulations open no socket")]
+#[path = "../support/redis.rs"]
+mod redis;
 mod regions;
 mod relay;
 mod reply_rewriting;

@@ -2,16 +2,18 @@
 
 use std::io;
 
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpStream, ToSocketAddrs};
 
-pub(crate) struct Connection(BufReader<TcpStream>);
+pub(crate) struct Connection<Io = TcpStream>(pub(crate) BufReader<Io>);
 
 impl Connection {
     pub(crate) async fn open(address: impl ToSocketAddrs) -> io::Result<Self> {
         Ok(Self(BufReader::new(TcpStream::connect(address).await?)))
     }
+}
 
+impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
     pub(crate) async fn send(&mut self, text: &str) -> io::Result<()> {
         self.0.write_all(text.as_bytes()).await
     }

@@ -1,5 +1,7 @@
 //! `quorate export`: writes a bucket to stdout as JSON Lines, one page at a time.
 
+use std::time::Duration;
+
 use clap::Args;
 
 use super::bucket::parse_bucket;
@@ -9,13 +11,15 @@ use crate::cli::support::connect::client;
 use crate::cli::support::export_format::{ExportedKey, ExportedSettings, INCOMPLETE_MARKER};
 use crate::cli::support::output::{Exit, Failure, note, print, print_if_open};
 use crate::client::Client;
-use crate::kv::{Error, KeyView, Kv, ListOptions, Pages, ReadOptions, SiblingView};
+use crate::kv::{Error, ErrorCode, KeyView, Kv, ListOptions, Pages, ReadOptions, SiblingView, Value};
 use crate::quorum::Level;
+use crate::redis_core::is_summary;
 use crate::types::{Bucket, ObjectId};
 
 pub(super) const EXPORT: &str = "\
 Prints one JSON object per key, in byte order, with its siblings, content types, metadata and expiry times, and the
-bucket's mode. `quorate import` restores it. If too few replicas respond for any partition, the export stops with exit code 4.
+bucket's mode. A Redis collection above max_value takes several lines. `quorate import` restores it. If too few replicas
+respond for any partition, the export stops with exit code 4.
 
 Examples:
   quorate export towns >towns.jsonl
@@ -64,11 +68,17 @@ async fn write_keys(client: &Client, bucket: &Bucket, args: ExportArgs) -> Resul
         for listed in page.keys {
             let key = listed.key.clone();
             let siblings = all_siblings(client, bucket, listed, &read).await.map_err(failed)?;
-            if !siblings.is_empty() {
-                serde_json::to_writer(&mut lines, &ExportedKey::new(&key, siblings, settings.clone()))
-                    .expect("strings serialize to a Vec");
-                lines.push(b'\n');
-                count += 1;
+            count += u64::from(!siblings.is_empty());
+            match &siblings[..] {
+                [] => {}
+                [only] if only.value.as_ref().is_some_and(|value| is_summary(value.content_type.as_deref())) => {
+                    let collection =
+                        Collection { id: ObjectId::new(bucket.clone(), key), summary: only, settings: &settings };
+                    if !print_if_open(&std::mem::take(&mut lines))? || !collection.write(client, timeout).await? {
+                        return Ok(());
+                    }
+                }
+                _ => push_line(&mut lines, &ExportedKey::new(&key, siblings, settings.clone())),
             }
         }
         if !print_if_open(&lines)? {
@@ -77,6 +87,64 @@ async fn write_keys(client: &Client, bucket: &Bucket, args: ExportArgs) -> Resul
     }
     note(&format!("{bucket}: {count} exported"));
     Ok(())
+}
+
+fn push_line(lines: &mut Vec<u8>, line: &ExportedKey) {
+    serde_json::to_writer(&mut *lines, line).expect("strings serialize to a Vec");
+    lines.push(b'\n');
+}
+
+/// A Redis collection that is too large for one value.
+struct Collection<'a> {
+    id: ObjectId,
+    summary: &'a SiblingView,
+    settings: &'a ExportedSettings,
+}
+
+impl Collection<'_> {
+    /// Writes the value that has replaced the collection, if there is one.
+    async fn write_successor(&self, client: &Client, timeout: Duration) -> Result<bool, Failure> {
+        let read =
+            client.get(self.id.clone(), ReadOptions { r: Level::Quorum, timeout, ..ReadOptions::default() }).await;
+        let (siblings, mut line) = (read.map_err(|error| Failure::from_read_error(&error))?.siblings, Vec::new());
+        if siblings.iter().flat_map(|sibling| &sibling.value).any(|value| is_summary(value.content_type.as_deref())) {
+            return Box::pin(self.write(client, timeout)).await;
+        }
+        if !siblings.is_empty() {
+            push_line(&mut line, &ExportedKey::new(&self.id.key, siblings, self.settings.clone()));
+        }
+        print_if_open(&line)
+    }
+
+    /// Writes one line for each part. Returns whether stdout is still open.
+    async fn write(&self, client: &Client, timeout: Duration) -> Result<bool, Failure> {
+        let (mut cursor, mut offset) = (None, 0);
+        let meta = self.summary.value.as_ref().map(|value| value.meta.clone()).unwrap_or_default();
+        loop {
+            let page = match client.elements(self.id.clone(), cursor, timeout).await {
+                Ok(page) => page,
+                // The key was deleted or overwritten after it was listed.
+                Err(error) if error.code == ErrorCode::PreconditionFailed && offset == 0 => {
+                    return self.write_successor(client, timeout).await;
+                }
+                Err(error) if error.code == ErrorCode::PreconditionFailed => {
+                    let text = format!("{} was deleted or replaced while it was exported", self.id);
+                    return Err(Failure::new(Exit::Failed, text, "export again"));
+                }
+                Err(error) => return Err(Failure::from_read_error(&error)),
+            };
+            let part = SiblingView { value: Some(Value { meta: meta.clone(), ..page.value }), ..self.summary.clone() };
+            let (mut exported, mut line) =
+                (ExportedKey::new(&self.id.key, vec![part], self.settings.clone()), Vec::new());
+            exported.offset = Some(offset);
+            push_line(&mut line, &exported);
+            let is_open = print_if_open(&line)?;
+            if !is_open || page.cursor.is_none() {
+                return Ok(is_open);
+            }
+            (cursor, offset) = (page.cursor, offset + page.count);
+        }
+    }
 }
 
 /// Returns a key's siblings. A listing omits concurrent deletes, so a key that has one is read separately.

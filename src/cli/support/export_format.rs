@@ -1,4 +1,4 @@
-//! The file format of `quorate export`: one JSON object per key. It has no causal history, which is meaningful only in
+//! The file format of `quorate export`: one JSON object per key, or per part of a large collection. It has no causal history, which is meaningful only in
 //! the cluster that created it.
 
 use std::collections::BTreeMap;
@@ -27,7 +27,10 @@ pub(crate) struct ExportedKey {
     key_b64: Option<String>,
     /// Newest first.
     pub(crate) siblings: Vec<ExportedSibling>,
-    /// Every line has them, so that any part of an export can be imported.
+    /// If the value is one part of a large collection, the number of elements in the parts before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) offset: Option<u64>,
+    /// Every line has them, so that any of an export's keys can be imported alone.
     #[serde(default, skip_serializing_if = "ExportedSettings::is_empty")]
     pub(crate) bucket: ExportedSettings,
 }
@@ -105,7 +108,7 @@ pub(crate) enum FieldError {
 impl ExportedKey {
     pub(crate) fn new(key: &Key, siblings: Vec<SiblingView>, bucket: ExportedSettings) -> Self {
         let (key, key_b64) = encode(key.as_bytes());
-        Self { key, key_b64, siblings: siblings.into_iter().map(ExportedSibling::new).collect(), bucket }
+        Self { key, key_b64, siblings: siblings.into_iter().map(ExportedSibling::new).collect(), offset: None, bucket }
     }
 
     pub(crate) fn key(&self) -> Result<Key, FieldError> {

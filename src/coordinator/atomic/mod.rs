@@ -8,6 +8,7 @@
 
 mod acceptor;
 mod lock_waits;
+mod pages;
 mod proposer;
 mod queue;
 mod read;
@@ -17,6 +18,8 @@ mod votes;
 
 use std::time::Duration;
 
+pub(crate) use self::pages::PageLoader;
+pub(super) use self::pages::PageMemory;
 pub(super) use self::queue::KeyQueues;
 pub(crate) use self::seen_locks::SeenLocks;
 use super::object_route::ObjectRoute;

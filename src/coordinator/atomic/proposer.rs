@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::queue::{Progress, Queued};
 use super::votes::{Candidate, VoteCollector, VoteError};
-use super::{AtomicResult, lock_waits};
+use super::{AtomicResult, PageLoader, lock_waits};
 use crate::atomic::{Applied, Attempts, Moment, Register, Version};
 use crate::causality::{self, Dot, Object, Payload, Supersedes, VersionVector, decode_object};
 use crate::coordinator::object_route::ObjectRoute;
@@ -22,6 +22,9 @@ use crate::types::{Mono, ObjectId, Stamp};
 
 /// Random delay between rounds, which lets one of two rival proposers finish.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(2), cap: Duration::from_millis(100) };
+
+/// Time for which a batch loads pages. The commands that still lack one then run as transactions.
+const PAGE_LOAD_TIME: Duration = Duration::from_millis(250);
 
 /// The reason that a round ended without a result.
 enum RoundError {
@@ -201,8 +204,6 @@ impl<'a> Batch<'a> {
                 let _ = late.reply.send(Progress::Done(Err(self.coordinator.client_error(&ReplicaError::TooLate))));
             }
         }
-        let state =
-            Register::of(&adopted.object).map_err(|why| Error::refused(ErrorCode::Internal, why.to_string()))?;
         let moment = Moment {
             now: inner.env.clock.wall(),
             gc_epoch: if inner.env.buggify.breaks(bugs::VERSION_OMITS_EPOCH) { 0 } else { gc_epoch.0 },
@@ -218,8 +219,22 @@ impl<'a> Batch<'a> {
             self.attempts = Attempts::new(inner.me.bits() as u64);
         }
         let operations = self.operations.iter().map(|queued| (&queued.plan.operation, queued.route_hash));
-        let is_heavy = operations.clone().any(|(operation, _)| operation.is_heavy(state.entry.as_ref()));
-        match compute(is_heavy, || self.attempts.next(state, operations, attempt, moment)).await {
+        let (mut loader, now) = (PageLoader::new(self.coordinator), inner.env.clock.now());
+        let load_until = now + PAGE_LOAD_TIME.min(time_left(self.deadline, now) / 2);
+        let executed = loop {
+            let state =
+                Register::of(&adopted.object).map_err(|why| Error::refused(ErrorCode::Internal, why.to_string()))?;
+            let is_heavy = operations.clone().any(|(operation, _)| operation.is_heavy(state.entry.as_ref()));
+            let executed =
+                compute(is_heavy, || self.attempts.next(state, operations.clone(), attempt, moment, &loader.pages))
+                    .await;
+            let may_load = loader.pages.is_incomplete() && inner.env.clock.now() < load_until;
+            if !may_load || !loader.load(&self.id.bucket, load_until).await.is_ok_and(|outdated| outdated.is_empty()) {
+                break executed;
+            }
+            self.attempts.withdraw(attempt);
+        };
+        match executed {
             Some((state, results)) => Ok((state.into_proposal(adopted.ballot), results)),
             None => {
                 let detail = "the key's history no longer shows whether other proposers adopted the write";

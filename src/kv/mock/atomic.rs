@@ -86,7 +86,7 @@ impl MockKv {
 pub(super) fn execute(register: &mut Register, operation: &Operation, now: Wall) -> Applied {
     let moment =
         Moment { now, gc_epoch: 0, version_floor: 0, idempotency_window: MergeRules::default().idempotency_window };
-    register.execute_all([(operation, 0)], moment).swap_remove(0)
+    register.execute_all([(operation, 0)], moment, &crate::tree::Pages::default()).swap_remove(0)
 }
 
 fn reject_weak(is_weak: bool, bucket: &Bucket) -> Result<(), Error> {

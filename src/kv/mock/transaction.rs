@@ -40,7 +40,8 @@ pub(super) fn run(mock: &MockKv, request: &TransactionRequest) -> Result<Transac
                     state.registers.entry(id).and_modify(|stored| *stored = register);
                 }
             }
-            Need::Commit => break,
+            // The mock stores every collection as one value.
+            Need::Pages | Need::Commit => break,
         }
     }
     for (id, entry) in view.into_writes() {

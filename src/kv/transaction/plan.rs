@@ -9,8 +9,9 @@ use super::receipt::{Receipt, StoredResult, fingerprint, receipt_id};
 use super::{KeyOperation, KeyResult, TransactionAnswer, TransactionRequest};
 use crate::atomic::{Action, Applied, Change, Entry, Operation, Rejection};
 use crate::kv::admin::BucketRules;
-use crate::kv::atomic::{Body, Output, rejection_error};
-use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, Value, WriteOptions, WriteRequest};
+use crate::kv::atomic::{Body, Output, rejection_error, value_of};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, WriteOptions, WriteRequest};
+use crate::redis_core::paged;
 use crate::transaction::{MAX_KEYS, MAX_WRITTEN_BYTES, TooLarge, View};
 use crate::types::{Bucket, ObjectId, Wall};
 
@@ -23,6 +24,7 @@ pub(crate) struct TransactionPlan {
     fingerprint: Vec<u8>,
     /// Time for which the receipt is kept.
     idempotency_window: Duration,
+    max_value: u64,
 }
 
 impl TransactionPlan {
@@ -55,6 +57,7 @@ impl TransactionPlan {
             receipt: receipt_id(request),
             fingerprint: fingerprint(request),
             idempotency_window: window,
+            max_value: rules.max_value,
         })
     }
 
@@ -65,23 +68,24 @@ impl TransactionPlan {
     fn evaluate(&self, view: &mut View) -> Receipt {
         let mut receipt = Receipt { fingerprint: self.fingerprint.clone(), ..Receipt::default() };
         let conditions = self.conditions.iter().zip(0..).map(|step| (step, false));
-        let mut size = 0;
+        let (mut size, pages) = (0, view.pages().clone());
         for (((id, operation), position), has_result) in
             conditions.chain(self.operations.iter().zip(0..).map(|step| (step, true)))
         {
             let (version, now) = (view.version(id), view.now());
-            match operation.apply(view.get(id), version, now) {
+            match operation.apply(view.get(id), version, now, &pages) {
                 Ok((Change::Keep, _)) => {}
                 Ok((Change::Put(entry), _)) => view.set(id.clone(), Some(entry)),
                 Ok((Change::Delete, _)) => view.set(id.clone(), None),
                 Err(rejection) => {
-                    let results = vec![result_of(view, id, false)];
+                    let results = vec![result_of(view, id, None)];
                     view.discard_writes();
                     return Receipt { results, rejection: rejection.code().into(), position, ..receipt };
                 }
             }
             if has_result {
-                let result = result_of(view, id, matches!(operation.action, Action::Read | Action::Increment(..)));
+                let has_value = matches!(operation.action, Action::Read | Action::Increment(..));
+                let result = result_of(view, id, has_value.then_some(self.max_value));
                 size += result.encoded_len();
                 receipt.results.push(result);
             }
@@ -142,22 +146,19 @@ impl Body for TransactionPlan {
     }
 }
 
-fn result_of(view: &mut View, id: &ObjectId, with_value: bool) -> StoredResult {
-    let (version, entry) = (view.version(id), view.get(id));
+/// The result has the value if `max_value` is given.
+fn result_of(view: &mut View, id: &ObjectId, max_value: Option<u64>) -> StoredResult {
+    let (pages, version, entry) = (view.pages().clone(), view.version(id), view.get(id));
     StoredResult {
         version: entry.map(|_| version.into()),
-        entry: entry.filter(|_| with_value).cloned().map(Into::into),
+        entry: entry.zip(max_value).map(|(entry, max_value)| paged::assemble(entry, &pages, max_value).into()),
         expires_at_ms: entry.and_then(|entry| entry.expires_at).map(|at| at.0),
     }
 }
 
 impl From<StoredResult> for KeyResult {
     fn from(StoredResult { version, entry, expires_at_ms }: StoredResult) -> Self {
-        let value = entry.map(Entry::from).map(|Entry { value, content_type, meta, .. }| Value {
-            bytes: value,
-            content_type,
-            meta,
-        });
+        let value = entry.map(Entry::from).map(value_of);
         Self { version: version.map(Into::into), value, expires_at: expires_at_ms.map(Wall) }
     }
 }

@@ -25,6 +25,8 @@ pub mod cache;
 pub(crate) mod changes;
 pub mod date;
 #[cfg(any(feature = "http", feature = "client"))]
+pub(crate) mod elements;
+#[cfg(any(feature = "http", feature = "client"))]
 pub(crate) mod transaction;
 
 /// `Quorate-Context`: the versions a response returned, or that a write supersedes.

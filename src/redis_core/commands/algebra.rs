@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::args::{Keyword, double, integer, key_count, non_negative};
 use super::sorted_set::members_reply;
+use crate::redis_core::collection::{Set, SortedSet};
 use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::reply::Reply;
-use crate::redis_core::slot::Slot;
-use crate::redis_core::sorted_set::SortedSet;
-use crate::redis_core::stored::{Set, ValueType};
+use crate::redis_core::slot::{Limit, Slot};
+use crate::redis_core::value_type::ValueType;
 
 /// Number of steps that copying and looking up a member takes.
 const STEPS_PER_MEMBER: usize = 4;
@@ -103,38 +103,97 @@ fn limited_count(count: usize, limit: usize) -> Reply {
     Reply::count(if limit == 0 { count } else { count.min(limit) })
 }
 
-fn set_reply(set: Set) -> Reply {
-    Reply::Set(set.into_iter().map(Reply::Bulk).collect())
+fn set_reply(members: Scores) -> Reply {
+    Reply::Set(members.into_keys().map(Reply::Bulk).collect())
 }
 
 fn store_set(slot: &mut Slot<'_>, keys: &[Bytes], operator: Operator) -> Outcome {
-    let set = combine_sets(slot, &keys[1..], operator)?;
+    let set: Set = combine_sets(slot, &keys[1..], operator)?.into_keys().collect();
     let count = Reply::count(set.len());
     slot.select(&keys[0])?.store(set).map(|()| count)
 }
 
-fn combine_sets(slot: &mut Slot<'_>, keys: &[Bytes], operator: Operator) -> Outcome<Set> {
-    let mut result = Set::new();
-    for (position, key) in keys.iter().enumerate() {
-        let set = slot.select(key)?.read::<Set>()?;
-        let visited = result.len() + set.len();
-        match operator {
-            Operator::Difference if position > 0 => result.retain(|member| !set.contains(member)),
-            Operator::Intersection if position > 0 => result.retain(|member| set.contains(member)),
-            _ => result.extend(set.iter().cloned()),
-        }
-        slot.spend(visited * STEPS_PER_MEMBER)?;
-    }
-    Ok(result)
+fn combine_sets(slot: &mut Slot<'_>, keys: &[Bytes], operator: Operator) -> Outcome<Scores> {
+    let input = |key| Ok(Input { key, len: slot.select(key)?.read::<Set>()?.len(), weight: 1.0 });
+    let inputs = keys.iter().map(input).collect::<Outcome<_>>()?;
+    combine(slot, inputs, operator, f64::min)
 }
 
-/// Returns the members of a sorted set, or those of a set with the score 1.
-fn scores_of(slot: &mut Slot<'_>, key: &Bytes) -> Outcome<Scores> {
-    let scores: Scores = match slot.select(key)?.value_type() {
-        Some(ValueType::Set) => slot.read::<Set>()?.iter().map(|member| (member.clone(), 1.0)).collect(),
-        _ => slot.read::<SortedSet>()?.iter().map(|(member, score)| (member.clone(), score)).collect(),
-    };
-    slot.spend(scores.len() * 2 * STEPS_PER_MEMBER).map(|()| scores)
+struct Input<'a> {
+    key: &'a Bytes,
+    len: usize,
+    weight: f64,
+}
+
+/// A sorted set, or a set whose members count as having the score 1.
+enum Operand<'a> {
+    Set(&'a Set),
+    Sorted(&'a SortedSet),
+}
+
+impl<'a> Operand<'a> {
+    fn at(slot: &'a mut Slot<'_>, key: &Bytes) -> Outcome<Self> {
+        match slot.select(key)?.value_type() {
+            Some(ValueType::Set) => slot.read().map(Self::Set),
+            _ => slot.read().map(Self::Sorted),
+        }
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Self::Set(set) => set.len(),
+            Self::Sorted(set) => set.len(),
+        }
+    }
+
+    fn score(&self, member: &[u8]) -> Option<f64> {
+        match self {
+            Self::Set(set) => set.contains(member).then_some(1.0),
+            Self::Sorted(set) => set.score(member),
+        }
+    }
+
+    fn pairs(&self, limit: Limit) -> Outcome<Vec<(Bytes, f64)>> {
+        Ok(match self {
+            Self::Set(set) => limit.all(set)?.map(|item| (item.key, 1.0)).collect(),
+            Self::Sorted(set) => limit.all(set.by_member())?.map(SortedSet::pair_by_member).collect(),
+        })
+    }
+}
+
+/// Only a union visits all members of every input.
+fn combine(
+    slot: &mut Slot<'_>,
+    mut inputs: Vec<Input<'_>>,
+    operator: Operator,
+    aggregate: Aggregate,
+) -> Outcome<Scores> {
+    if operator != Operator::Difference {
+        // Redis adds in this order, which affects the rounding.
+        inputs.sort_by_key(|input| input.len);
+    }
+    let (mut result, limit) = (Scores::new(), slot.limit());
+    for (position, Input { key, len, weight }) in inputs.into_iter().enumerate() {
+        let filters = position > 0 && operator != Operator::Union;
+        slot.spend(STEPS_PER_MEMBER * if filters { result.len() } else { len })?;
+        let operand = Operand::at(slot, key)?;
+        match operator {
+            Operator::Difference if filters => result.retain(|member, _| operand.score(member).is_none()),
+            _ if filters => {
+                result.retain(|member, own| {
+                    operand.score(member).map(|score| *own = aggregate(*own, score * weight)).is_some()
+                });
+            }
+            _ => {
+                for (member, score) in operand.pairs(limit)? {
+                    let score = zero_if_nan(score * weight);
+                    result.entry(member).and_modify(|own| *own = aggregate(*own, score)).or_insert(score);
+                }
+                limit.check_count(result.len())?;
+            }
+        }
+    }
+    Ok(result)
 }
 
 const fn zero_if_nan(score: f64) -> f64 {
@@ -196,33 +255,13 @@ fn combine_sorted(
     let count =
         usize::try_from(integer(&args[0])?).ok().filter(|count| *count > 0).ok_or(CommandError::NoInputKey(name))?;
     let (keys, options) = args[1..].split_at_checked(count).ok_or(CommandError::Syntax)?;
-    let inputs = keys.iter().map(|key| scores_of(slot, key)).collect::<Outcome<Vec<_>>>()?;
+    let lens = keys.iter().map(|key| Ok(Operand::at(slot, key)?.len())).collect::<Outcome<Vec<_>>>()?;
     let Options { weights, aggregate, with_scores, limit } = Options::parse(options, count, operator, form)?;
-    let mut inputs: Vec<_> = inputs.into_iter().zip(weights).collect();
-    if operator != Operator::Difference {
-        // Redis adds in this order, which affects the rounding.
-        inputs.sort_by_key(|(scores, _)| scores.len());
-    }
-    let mut result = Scores::new();
-    for (position, (scores, weight)) in inputs.into_iter().enumerate() {
-        match operator {
-            Operator::Difference if position > 0 => scores.keys().for_each(|member| drop(result.remove_entry(member))),
-            Operator::Intersection if position > 0 => {
-                result.retain(|member, own| {
-                    scores.get(member).map(|score| *own = aggregate(*own, score * weight)).is_some()
-                });
-            }
-            _ => {
-                for (member, score) in scores {
-                    let score = zero_if_nan(score * weight);
-                    result.entry(member).and_modify(|own| *own = aggregate(*own, score)).or_insert(score);
-                }
-            }
-        }
-    }
+    let inputs = keys.iter().zip(lens).zip(weights).map(|((key, len), weight)| Input { key, len, weight });
+    let result = combine(slot, inputs.collect(), operator, aggregate)?;
     let (count, set) = (limited_count(result.len(), limit), SortedSet::from_iter(result));
     match form {
-        Form::List => Ok(members_reply(set.iter(), with_scores)),
+        Form::List => Ok(members_reply(set.iter().map(SortedSet::pair), with_scores)),
         Form::Count => Ok(count),
         Form::Store(key) => slot.select(key)?.store(set).map(|()| count),
     }

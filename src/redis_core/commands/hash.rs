@@ -4,12 +4,13 @@ use bytes::Bytes;
 
 use super::args::{double, integer};
 use super::decimal::add_decimals;
-use super::sample::{count_and_option, scan};
+use super::sample::{count_and_option, sample, scan};
+use crate::redis_core::collection::Hash;
 use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::number::{parse_double, parse_integer};
 use crate::redis_core::reply::Reply;
 use crate::redis_core::slot::Slot;
-use crate::redis_core::stored::Hash;
+use crate::tree::Item;
 
 pub(super) fn hset(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     insert_pairs(slot, args, "hset").map(Reply::count)
@@ -23,25 +24,25 @@ pub(super) fn hmset(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
 fn insert_pairs(slot: &mut Slot<'_>, args: &[Bytes], command: &'static str) -> Outcome<usize> {
     let (pairs, []) = args.as_chunks() else { return Err(CommandError::Arity(command)) };
     let hash = slot.edit::<Hash>()?;
-    Ok(pairs.iter().filter(|[field, value]| hash.insert(field.clone(), value.clone()).is_none()).count())
+    Ok(pairs.iter().filter(|[field, value]| hash.set(field, value)).count())
 }
 
 pub(super) fn hsetnx(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    if slot.read::<Hash>()?.contains_key(&args[0]) { Ok(Reply::Integer(0)) } else { hset(slot, args) }
+    if slot.read::<Hash>()?.search(&args[0]).is_ok() { Ok(Reply::Integer(0)) } else { hset(slot, args) }
 }
 
 pub(super) fn hdel(slot: &mut Slot<'_>, fields: &[Bytes]) -> Outcome {
     let hash = slot.edit::<Hash>()?;
-    Ok(Reply::count(fields.iter().filter_map(|field| hash.remove(field)).count()))
+    Ok(Reply::count(fields.iter().filter(|field| hash.delete(field)).count()))
 }
 
 pub(super) fn hincrby(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let amount = integer(&args[1])?;
     let hash = slot.edit::<Hash>()?;
-    let old = hash.get(&args[0]).map_or(Some(0), |value| parse_integer(value));
+    let old = hash.value(&args[0]).map_or(Some(0), |value| parse_integer(&value));
     let old = old.ok_or(CommandError::HashNotAnInteger)?;
     let sum = old.checked_add(amount).ok_or(CommandError::Overflow)?;
-    hash.insert(args[0].clone(), sum.to_string().into());
+    hash.set(&args[0], sum.to_string().as_bytes());
     Ok(Reply::Integer(sum))
 }
 
@@ -50,28 +51,28 @@ pub(super) fn hincrbyfloat(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
         return Err(CommandError::Invalid("value is NaN or Infinity"));
     }
     let hash = slot.edit::<Hash>()?;
-    let old = hash.get(&args[0]).map_or(&b"0"[..], |value| value);
+    let old = &hash.value(&args[0]).unwrap_or_else(|| "0".into());
     parse_double(old).ok_or(CommandError::Invalid("hash value is not a float"))?;
     let sum = Bytes::from(add_decimals(old, &args[1])?);
-    hash.insert(args[0].clone(), sum.clone());
+    hash.set(&args[0], &sum);
     Ok(Reply::Bulk(sum))
 }
 
 pub(super) fn hget(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    Ok(Reply::bulk_or_null(slot.read::<Hash>()?.get(&args[0]).cloned()))
+    Ok(Reply::bulk_or_null(slot.read::<Hash>()?.value(&args[0])))
 }
 
 pub(super) fn hmget(slot: &mut Slot<'_>, fields: &[Bytes]) -> Outcome {
     let hash = slot.read::<Hash>()?;
-    Ok(Reply::Array(fields.iter().map(|field| Reply::bulk_or_null(hash.get(field).cloned())).collect()))
+    Ok(Reply::Array(fields.iter().map(|field| Reply::bulk_or_null(hash.value(field))).collect()))
 }
 
 pub(super) fn hexists(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    Ok(Reply::flag(slot.read::<Hash>()?.contains_key(&args[0])))
+    Ok(Reply::flag(slot.read::<Hash>()?.search(&args[0]).is_ok()))
 }
 
 pub(super) fn hstrlen(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    Ok(Reply::count(slot.read::<Hash>()?.get(&args[0]).map_or(0, Bytes::len)))
+    Ok(Reply::count(slot.read::<Hash>()?.value(&args[0]).map_or(0, |value| value.len())))
 }
 
 pub(super) fn hlen(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
@@ -79,33 +80,30 @@ pub(super) fn hlen(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn hkeys(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
-    Ok(Reply::bulks(slot.read::<Hash>()?.keys().cloned()))
+    Ok(Reply::bulks(slot.limit().all(slot.read::<Hash>()?)?.map(|item| item.key)))
 }
 
 pub(super) fn hvals(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
-    Ok(Reply::bulks(slot.read::<Hash>()?.values().cloned()))
+    Ok(Reply::bulks(slot.limit().all(slot.read::<Hash>()?)?.map(|item| item.value)))
 }
 
 pub(super) fn hgetall(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
-    Ok(Reply::Map(slot.read::<Hash>()?.iter().map(pair).collect()))
+    Ok(Reply::Map(slot.limit().all(slot.read::<Hash>()?)?.map(pair).collect()))
 }
 
-fn pair((field, value): (&Bytes, &Bytes)) -> (Reply, Reply) {
-    (Reply::Bulk(field.clone()), Reply::Bulk(value.clone()))
+fn pair(Item { key, value }: Item) -> (Reply, Reply) {
+    (Reply::Bulk(key), Reply::Bulk(value))
 }
 
 pub(super) fn hrandfield(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let mut random = slot.random.fork();
     if args.is_empty() {
-        return Ok(Reply::bulk_or_null(random.choose(slot.read::<Hash>()?.keys()).cloned()));
+        return Ok(Reply::bulk_or_null(sample::<Hash>(slot, 1)?.pop().map(|(_, item)| item.key)));
     }
     let (count, with_values) = count_and_option(args, b"withvalues")?;
-    let sample = random.sample(slot.read::<Hash>()?.iter(), count)?.into_iter().map(pair);
+    let sample = sample::<Hash>(slot, count)?.into_iter().map(|(_, item)| pair(item));
     Ok(if with_values { Reply::Pairs(sample.collect()) } else { Reply::Array(sample.map(|pair| pair.0).collect()) })
 }
 
 pub(super) fn hscan(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    scan(slot, args, |slot| {
-        Ok(slot.read::<Hash>()?.iter().map(|(field, value)| (field.clone(), Some(value.clone()))).collect())
-    })
+    scan(slot, args, |hash: &Hash, page| page.of(hash, |Item { key, value }| (key, Some(value))))
 }

@@ -5,21 +5,21 @@ use bytes::Bytes;
 use super::args::{
     Keyword, from_start, index_range, integer, non_negative, option_value, pop_count, symmetric_integer,
 };
+use crate::redis_core::collection::{End, List};
 use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::limits::BYTES_PER_STEP;
 use crate::redis_core::reply::Reply;
 use crate::redis_core::slot::Slot;
-use crate::redis_core::stored::List;
 
 pub(super) fn lpush(slot: &mut Slot<'_>, elements: &[Bytes]) -> Outcome {
     let list = slot.edit::<List>()?;
-    elements.iter().for_each(|element| list.push_front(element.clone()));
+    elements.iter().for_each(|element| list.push(End::First, element));
     Ok(Reply::count(list.len()))
 }
 
 pub(super) fn rpush(slot: &mut Slot<'_>, elements: &[Bytes]) -> Outcome {
     let list = slot.edit::<List>()?;
-    list.extend(elements.iter().cloned());
+    elements.iter().for_each(|element| list.push(End::Last, element));
     Ok(Reply::count(list.len()))
 }
 
@@ -32,21 +32,30 @@ pub(super) fn rpushx(slot: &mut Slot<'_>, elements: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn lpop(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    pop(slot, args, List::pop_front, "lpop")
+    pop(slot, args, End::First, "lpop")
 }
 
 pub(super) fn rpop(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    pop(slot, args, List::pop_back, "rpop")
+    pop(slot, args, End::Last, "rpop")
 }
 
-fn pop(slot: &mut Slot<'_>, args: &[Bytes], take: fn(&mut List) -> Option<Bytes>, command: &'static str) -> Outcome {
+fn pop(slot: &mut Slot<'_>, args: &[Bytes], end: End, command: &'static str) -> Outcome {
     let count = match args {
-        [] => return Ok(Reply::bulk_or_null(take(slot.edit()?))),
+        [] => return Ok(Reply::bulk_or_null(take(slot, end, 1)?.pop())),
         [count] => pop_count(count)?,
         _ => return Err(CommandError::Arity(command)),
     };
-    let list = slot.edit::<List>()?;
-    Ok(if list.is_empty() { Reply::NullArray } else { Reply::bulks(std::iter::from_fn(|| take(list)).take(count)) })
+    Ok(if slot.read::<List>()?.is_empty() { Reply::NullArray } else { Reply::bulks(take(slot, end, count)?) })
+}
+
+/// Removes up to `count` elements at one end, and returns them outermost first.
+pub(super) fn take(slot: &mut Slot<'_>, end: End, count: usize) -> Outcome<Vec<Bytes>> {
+    let (limit, list) = (slot.limit(), slot.edit::<List>()?);
+    let range = end.range(count, list.len());
+    let elements = limit.items(list, range.clone())?.map(|item| item.value);
+    let elements = if end == End::First { elements.collect() } else { elements.rev().collect() };
+    list.remove(range);
+    Ok(elements)
 }
 
 pub(super) fn llen(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
@@ -58,7 +67,7 @@ pub(super) fn lindex(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     if list.is_empty() {
         return Ok(Reply::Null);
     }
-    Ok(Reply::bulk_or_null(position(list, &args[0])?.map(|index| list[index].clone())))
+    Ok(Reply::bulk_or_null(position(list, &args[0])?.and_then(|index| list.at(index)).map(|item| item.value)))
 }
 
 pub(super) fn lset(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
@@ -67,7 +76,7 @@ pub(super) fn lset(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
         return Err(CommandError::Invalid("no such key"));
     }
     let index = position(list, &args[0])?.ok_or(CommandError::Invalid("index out of range"))?;
-    list[index] = args[1].clone();
+    list.set(index, &args[1]);
     Ok(Reply::OK)
 }
 
@@ -78,23 +87,37 @@ fn position(list: &List, arg: &[u8]) -> Outcome<Option<usize>> {
 
 pub(super) fn lrange(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let (start, stop) = (integer(&args[0])?, integer(&args[1])?);
-    let list = slot.read::<List>()?;
-    Ok(Reply::bulks(list.range(index_range(start, stop, list.len())).cloned()))
+    let (limit, list) = (slot.limit(), slot.read::<List>()?);
+    Ok(Reply::bulks(limit.items(list, index_range(start, stop, list.len()))?.map(|item| item.value)))
 }
 
 pub(super) fn ltrim(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let (start, stop) = (integer(&args[0])?, integer(&args[1])?);
     let list = slot.edit::<List>()?;
     let kept = index_range(start, stop, list.len());
-    list.truncate(kept.end);
-    list.drain(..kept.start);
+    list.remove(kept.end..list.len());
+    list.remove(0..kept.start);
     Ok(Reply::OK)
 }
 
-/// Counts the steps of comparing every element with `wanted`.
-fn spend_on_search(slot: &mut Slot<'_>, wanted: &[u8]) -> Outcome<()> {
-    let same_len = slot.read::<List>()?.iter().filter(|element| element.len() == wanted.len()).count();
-    slot.spend(same_len * wanted.len() / BYTES_PER_STEP)
+/// Returns the first `count` positions of `wanted` among the `max_len` elements at one end.
+fn search(slot: &mut Slot<'_>, wanted: &Bytes, (end, max_len): (End, usize), count: usize) -> Outcome<Vec<usize>> {
+    let (mut steps, budget) = (0, slot.steps_left);
+    let list = slot.read::<List>()?;
+    let range = end.range(max_len, list.len());
+    let (mut elements, mut found) = (range.clone().zip(list.range(range)), Vec::new());
+    while found.len() < count && steps as u64 <= budget {
+        let Some((position, item)) = (if end == End::First { elements.next() } else { elements.next_back() }) else {
+            break;
+        };
+        steps += 1 + if item.value.len() == wanted.len() { wanted.len() / BYTES_PER_STEP } else { 0 };
+        found.extend((item.value == wanted).then_some(position));
+    }
+    slot.spend(steps).map(|()| found)
+}
+
+const fn or_unlimited(limit: usize) -> usize {
+    if limit == 0 { usize::MAX } else { limit }
 }
 
 pub(super) fn linsert(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
@@ -103,24 +126,22 @@ pub(super) fn linsert(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
         b"after" => 1,
         _ => return Err(CommandError::Syntax),
     };
-    spend_on_search(slot, &args[1])?;
+    let pivot = search(slot, &args[1], (End::First, usize::MAX), 1)?.pop();
     let list = slot.edit::<List>()?;
-    let Some(pivot) = list.iter().position(|element| *element == args[1]) else {
+    let Some(pivot) = pivot else {
         return Ok(Reply::Integer(if list.is_empty() { 0 } else { -1 }));
     };
-    list.insert(pivot + offset, args[2].clone());
+    list.insert(pivot + offset, &args[2]);
     Ok(Reply::count(list.len()))
 }
 
 pub(super) fn lrem(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let count = integer(&args[0])?;
-    spend_on_search(slot, &args[1])?;
-    let list = slot.edit::<List>()?;
-    let matches = list.iter().filter(|element| **element == args[1]).count();
-    let removed = if count == 0 { matches } else { count.unsigned_abs().min(matches as u64) as usize };
-    let doomed = if count < 0 { matches - removed..matches } else { 0..removed };
-    let mut ordinals = 0..;
-    list.retain(|element| *element != args[1] || ordinals.next().is_some_and(|ordinal| !doomed.contains(&ordinal)));
+    let end = if count < 0 { End::Last } else { End::First };
+    let mut positions = search(slot, &args[1], (end, usize::MAX), or_unlimited(count.unsigned_abs() as usize))?;
+    positions.sort_unstable();
+    let removed = positions.len();
+    slot.edit::<List>()?.remove_each(positions);
     Ok(Reply::count(removed))
 }
 
@@ -139,16 +160,9 @@ pub(super) fn lpos(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
             _ => return Err(CommandError::Syntax),
         }
     }
-    spend_on_search(slot, &args[0])?;
-    let list = slot.read::<List>()?;
-    let or_unlimited = |limit| if limit == 0 { usize::MAX } else { limit };
-    let mut matches = (0..list.len().min(or_unlimited(max_len)))
-        .map(|visited| if rank < 0 { list.len() - 1 - visited } else { visited })
-        .filter(|index| list[*index] == args[0])
-        .skip(usize::try_from(rank.abs() - 1).unwrap_or(usize::MAX))
-        .map(Reply::count);
-    Ok(match count {
-        Some(count) => Reply::Array(matches.take(or_unlimited(count)).collect()),
-        None => matches.next().unwrap_or(Reply::Null),
-    })
+    let (end, skipped) = (if rank < 0 { End::Last } else { End::First }, rank.unsigned_abs() as usize - 1);
+    let wanted = count.map_or(1, or_unlimited).saturating_add(skipped);
+    let found = search(slot, &args[0], (end, or_unlimited(max_len)), wanted)?;
+    let mut matches = found.into_iter().skip(skipped).map(Reply::count);
+    Ok(if count.is_some() { Reply::Array(matches.collect()) } else { matches.next().unwrap_or(Reply::Null) })
 }

@@ -10,10 +10,11 @@ use serde_json::value::RawValue;
 use super::args::integer;
 use super::string::decrement;
 use crate::causality::mergeable::{DataType, Update};
+use crate::redis_core::collection::{Collection, Hash};
 use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::number::parse_integer;
 use crate::redis_core::reply::Reply;
-use crate::redis_core::stored::{Collection, Hash, ValueType};
+use crate::redis_core::value_type::ValueType;
 use crate::types::entry::Entry;
 
 /// A function from the arguments that follow the key to the update that they stand for.

@@ -3,11 +3,12 @@
 use bytes::Bytes;
 
 use super::args::{Keyword, key_count, positive};
+use super::{list, sorted_set};
+use crate::redis_core::collection::{End, List, Set};
 use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::reply::Reply;
 use crate::redis_core::slot::Slot;
-use crate::redis_core::sorted_set::SortedSet;
-use crate::redis_core::stored::{List, Set, Variant};
+use crate::types::entry::Entry;
 
 pub(super) fn rename(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     move_value(slot, args, true).map(|_| Reply::OK)
@@ -21,7 +22,7 @@ fn move_value(slot: &mut Slot<'_>, keys: &[Bytes], replaces: bool) -> Outcome<bo
     if !slot.select(&keys[0])?.exists() {
         return Err(CommandError::Invalid("no such key"));
     }
-    Ok(keys[0] != keys[1] && copy_value(slot, keys, replaces)? && slot.select(&keys[0])?.delete())
+    Ok(keys[0] != keys[1] && copy_value(slot, keys, replaces, Slot::export)? && slot.select(&keys[0])?.delete())
 }
 
 pub(super) fn copy(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
@@ -35,23 +36,21 @@ pub(super) fn copy(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     if args[0] == args[1] {
         return Err(CommandError::Invalid("source and destination objects are the same"));
     }
-    copy_value(slot, args, args.len() > 2).map(Reply::flag)
+    copy_value(slot, args, args.len() > 2, Slot::export_copy).map(Reply::flag)
 }
 
-fn copy_value(slot: &mut Slot<'_>, keys: &[Bytes], replaces: bool) -> Outcome<bool> {
-    let Some(entry) = slot.select(&keys[0])?.export()? else { return Ok(false) };
+fn copy_value<'a>(
+    slot: &mut Slot<'a>,
+    keys: &[Bytes],
+    replaces: bool,
+    export: fn(&mut Slot<'a>) -> Outcome<Option<Entry>>,
+) -> Outcome<bool> {
+    let Some(entry) = export(slot.select(&keys[0])?)? else { return Ok(false) };
     let may_write = !slot.select(&keys[1])?.exists() || replaces;
     if may_write {
         slot.import(entry);
     }
     Ok(may_write)
-}
-
-/// The first or last end of a list or sorted set.
-#[derive(Clone, Copy)]
-enum End {
-    First,
-    Last,
 }
 
 impl End {
@@ -60,13 +59,6 @@ impl End {
             name if name == first.as_bytes() => Ok(Self::First),
             name if name == last.as_bytes() => Ok(Self::Last),
             _ => Err(CommandError::Syntax),
-        }
-    }
-
-    fn pop(self, list: &mut List) -> Option<Bytes> {
-        match self {
-            Self::First => list.pop_front(),
-            Self::Last => list.pop_back(),
         }
     }
 }
@@ -83,15 +75,12 @@ pub(super) fn rpoplpush(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
 
 fn move_element(slot: &mut Slot<'_>, keys: &[Bytes], from: End, to: End) -> Outcome {
     let source = slot.select(&keys[0])?.read::<List>()?;
-    let element = if matches!(from, End::First) { source.front() } else { source.back() };
-    let Some(element) = element.cloned() else { return Ok(Reply::Null) };
+    let Some(element) = source.at(from.range(1, source.len()).start).map(|item| item.value) else {
+        return Ok(Reply::Null);
+    };
     // Pushing first checks the destination's type, and keeps the expiry of a list that is rotated.
-    let destination = slot.select(&keys[1])?.edit::<List>()?;
-    match to {
-        End::First => destination.push_front(element.clone()),
-        End::Last => destination.push_back(element.clone()),
-    }
-    from.pop(slot.select(&keys[0])?.edit()?);
+    slot.select(&keys[1])?.edit::<List>()?.push(to, &element);
+    list::take(slot.select(&keys[0])?, from, 1)?;
     Ok(Reply::Bulk(element))
 }
 
@@ -102,28 +91,28 @@ pub(super) fn smove(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let is_member = slot.read::<Set>()?.contains(&args[2]);
     slot.select(&args[1])?.read::<Set>()?;
     if is_member && args[0] != args[1] {
-        slot.edit::<Set>()?.insert(args[2].clone());
-        slot.select(&args[0])?.edit::<Set>()?.remove(&args[2]);
+        slot.edit::<Set>()?.add(&args[2]);
+        slot.select(&args[0])?.edit::<Set>()?.delete(&args[2]);
     }
     Ok(Reply::flag(is_member))
 }
 
 pub(super) fn lmpop(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    pop_from_first(slot, args, SIDES, |list, end| end.pop(list).map(Reply::Bulk))
+    pop_from_first(slot, args, SIDES, |slot, end, count| list::take(slot, end, count).map(Reply::bulks))
 }
 
 pub(super) fn zmpop(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    pop_from_first(slot, args, ["min", "max"], |set: &mut SortedSet, end| {
-        let (member, score) = if matches!(end, End::First) { set.pop_first() } else { set.pop_last() }?;
-        Some(Reply::Array(vec![Reply::Bulk(member), Reply::Double(score)]))
+    pop_from_first(slot, args, ["min", "max"], |slot, end, count| {
+        let pairs = sorted_set::take(slot, end, count)?.into_iter();
+        Ok(Reply::Array(pairs.map(|(member, score)| Reply::Array(vec![member, score])).collect()))
     })
 }
 
-fn pop_from_first<T: Variant>(
+fn pop_from_first(
     slot: &mut Slot<'_>,
     args: &[Bytes],
     ends: [&str; 2],
-    pop: fn(&mut T, End) -> Option<Reply>,
+    pop: fn(&mut Slot<'_>, End, usize) -> Outcome,
 ) -> Outcome {
     let Some((keys, [end, options @ ..])) = args[1..].split_at_checked(key_count(&args[0])?) else {
         return Err(CommandError::Syntax);
@@ -140,9 +129,7 @@ fn pop_from_first<T: Variant>(
     }
     for key in keys {
         if slot.select(key)?.exists() {
-            let collection = slot.edit::<T>()?;
-            let popped = std::iter::from_fn(|| pop(collection, end)).take(count).collect();
-            return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Array(popped)]));
+            return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), pop(slot, end, count)?]));
         }
     }
     Ok(Reply::NullArray)

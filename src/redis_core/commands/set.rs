@@ -3,20 +3,20 @@
 use bytes::Bytes;
 
 use super::args::{pop_count, symmetric_integer};
-use super::sample::scan;
+use super::sample::{sample, scan};
+use crate::redis_core::collection::Set;
 use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::reply::Reply;
 use crate::redis_core::slot::Slot;
-use crate::redis_core::stored::Set;
 
 pub(super) fn sadd(slot: &mut Slot<'_>, members: &[Bytes]) -> Outcome {
     let set = slot.edit::<Set>()?;
-    Ok(Reply::count(members.iter().filter(|&member| set.insert(member.clone())).count()))
+    Ok(Reply::count(members.iter().filter(|&member| set.add(member)).count()))
 }
 
 pub(super) fn srem(slot: &mut Slot<'_>, members: &[Bytes]) -> Outcome {
     let set = slot.edit::<Set>()?;
-    Ok(Reply::count(members.iter().filter(|&member| set.remove(member)).count()))
+    Ok(Reply::count(members.iter().filter(|&member| set.delete(member)).count()))
 }
 
 pub(super) fn scard(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
@@ -33,7 +33,7 @@ pub(super) fn smismember(slot: &mut Slot<'_>, members: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn smembers(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
-    Ok(Reply::Set(slot.read::<Set>()?.iter().cloned().map(Reply::Bulk).collect()))
+    Ok(Reply::Set(slot.limit().all(slot.read::<Set>()?)?.map(|item| Reply::Bulk(item.key)).collect()))
 }
 
 pub(super) fn spop(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
@@ -42,25 +42,23 @@ pub(super) fn spop(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
         [count] => Some(pop_count(count)?),
         _ => return Err(CommandError::Syntax),
     };
-    let mut random = slot.random.fork();
-    let set = slot.edit::<Set>()?;
-    let chosen: Vec<Bytes> = random.sample(set.iter(), count.unwrap_or(1) as i64)?.into_iter().cloned().collect();
-    let mut popped = chosen.iter().filter_map(|member| set.take(member)).map(Reply::Bulk);
+    let (mut positions, items): (Vec<_>, Vec<_>) = sample::<Set>(slot, count.unwrap_or(1) as i64)?.into_iter().unzip();
+    positions.sort_unstable();
+    slot.edit::<Set>()?.remove_each(positions);
+    let mut popped = items.into_iter().map(|item| Reply::Bulk(item.key));
     Ok(if count.is_some() { Reply::Set(popped.collect()) } else { popped.next().unwrap_or(Reply::Null) })
 }
 
 pub(super) fn srandmember(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let mut random = slot.random.fork();
     match args {
-        [] => Ok(Reply::bulk_or_null(random.choose(slot.read::<Set>()?.iter()).cloned())),
+        [] => Ok(Reply::bulk_or_null(sample::<Set>(slot, 1)?.pop().map(|(_, item)| item.key))),
         [count] => {
-            let count = symmetric_integer(count)?;
-            Ok(Reply::bulks(random.sample(slot.read::<Set>()?.iter(), count)?.into_iter().cloned()))
+            Ok(Reply::bulks(sample::<Set>(slot, symmetric_integer(count)?)?.into_iter().map(|(_, item)| item.key)))
         }
         _ => Err(CommandError::Syntax),
     }
 }
 
 pub(super) fn sscan(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    scan(slot, args, |slot| Ok(slot.read::<Set>()?.iter().map(|member| (member.clone(), None)).collect()))
+    scan(slot, args, |set: &Set, page| page.of(set, |item| (item.key, None)))
 }

@@ -70,8 +70,8 @@ pub(crate) struct Command {
     /// The difference from Redis, in Markdown, or an empty string.
     pub(crate) difference: &'static str,
     handler: Option<Handler>,
-    /// Whether its time grows with the value, whatever the size of its arguments and its reply.
-    is_linear: bool,
+    /// Whether its time can grow with the value, whatever the size of its arguments.
+    pub(in crate::redis_core) is_linear: bool,
 }
 
 /// Returns all commands, including the unsupported ones.
@@ -227,7 +227,7 @@ const PER_KEY: &str = "[Not atomic](../guides/redis.md#transactions) beyond 1,02
 const WATCHED_KEY: &str = "Up to 1,024 keys of one database. A cache compares contents, and can miss a change";
 const DECIMAL_SUM: &str = "Adds in decimal with 17 places, so the last digits can differ";
 const BYTE_ORDER: &str = "Fields are in byte order, not in order of insertion";
-const ONE_PAGE: &str = "Returns all matches at once, with cursor 0";
+const SCAN_PAGES: &str = "`COUNT` is 100 to 10,000. A collection without pages is returned at once";
 const SAMPLE_LIMIT: &str = "A negative count is at least -100,000";
 
 /// The supported commands, under the headings of the reference.
@@ -268,7 +268,7 @@ const STRINGS: &[Command] = &[
 ];
 
 const KEYS: &[Command] = &[
-    write("copy", -3, moves::copy).across(FirstTwo).differs("No `DB` option"),
+    write("copy", -3, moves::copy).across(FirstTwo).differs("No `DB` option. Copies at most `max_value`"),
     keyspace("dbsize", 1, Access::Read).differs("Counts by listing the keys"),
     write("del", -2, keys::del).merges(Delete).key_every(1).plain().differs(PER_KEY),
     read("exists", -2, keys::exists).merges(Always).key_every(1).plain().differs(PER_KEY),
@@ -299,19 +299,19 @@ const HASHES: &[Command] = &[
     write("hdel", -3, hash::hdel).merges(Edit(Map, mergeable::remove)),
     read("hexists", 3, hash::hexists).merges(Read(Map)),
     read("hget", 3, hash::hget).merges(Read(Map)),
-    read("hgetall", 2, hash::hgetall).merges(Read(Map)).differs(BYTE_ORDER),
+    read("hgetall", 2, hash::hgetall).linear().merges(Read(Map)).differs(BYTE_ORDER),
     write("hincrby", 4, hash::hincrby).merges(Increment(Map, mergeable::hincrby)),
     write("hincrbyfloat", 4, hash::hincrbyfloat).differs(DECIMAL_SUM),
-    read("hkeys", 2, hash::hkeys).merges(Read(Map)).differs(BYTE_ORDER),
+    read("hkeys", 2, hash::hkeys).linear().merges(Read(Map)).differs(BYTE_ORDER),
     read("hlen", 2, hash::hlen).merges(Read(Map)),
     read("hmget", -3, hash::hmget).merges(Read(Map)),
     write("hmset", -4, hash::hmset).merges(Edit(Map, mergeable::hmset)),
     read("hrandfield", -2, hash::hrandfield).merges(Read(Map)).linear().differs(SAMPLE_LIMIT),
-    read("hscan", -3, hash::hscan).merges(Read(Map)).linear().differs(ONE_PAGE),
+    read("hscan", -3, hash::hscan).merges(Read(Map)).linear().differs(SCAN_PAGES),
     write("hset", -4, hash::hset).merges(Edit(Map, mergeable::hset)),
     write("hsetnx", 4, hash::hsetnx),
     read("hstrlen", 3, hash::hstrlen).merges(Read(Map)),
-    read("hvals", 2, hash::hvals).merges(Read(Map)).differs(BYTE_ORDER),
+    read("hvals", 2, hash::hvals).linear().merges(Read(Map)).differs(BYTE_ORDER),
 ];
 
 const LISTS: &[Command] = &[
@@ -324,7 +324,7 @@ const LISTS: &[Command] = &[
     read("lpos", -3, list::lpos).linear(),
     write("lpush", -3, list::lpush),
     write("lpushx", -3, list::lpushx),
-    read("lrange", 4, list::lrange),
+    read("lrange", 4, list::lrange).linear(),
     write("lrem", 4, list::lrem).linear(),
     write("lset", 4, list::lset),
     write("ltrim", 4, list::ltrim),
@@ -343,13 +343,16 @@ const SETS: &[Command] = &[
     read("sintercard", -3, algebra::sintercard).across(Counted(0)),
     write("sinterstore", -3, algebra::sinterstore).across(Every(1)),
     read("sismember", 3, set::sismember).merges(Read(Set)),
-    read("smembers", 2, set::smembers).merges(Read(Set)).differs("Members are in byte order, even if all are integers"),
+    read("smembers", 2, set::smembers)
+        .linear()
+        .merges(Read(Set))
+        .differs("Members are in byte order, even if all are integers"),
     read("smismember", -3, set::smismember).merges(Read(Set)),
     write("smove", 4, moves::smove).across(FirstTwo),
     write("spop", -2, set::spop).linear(),
     read("srandmember", -2, set::srandmember).merges(Read(Set)).linear().differs(SAMPLE_LIMIT),
     write("srem", -3, set::srem).merges(Edit(Set, mergeable::remove)),
-    read("sscan", -3, set::sscan).merges(Read(Set)).linear().differs(ONE_PAGE),
+    read("sscan", -3, set::sscan).merges(Read(Set)).linear().differs(SCAN_PAGES),
     read("sunion", -2, algebra::sunion).across(Every(1)),
     write("sunionstore", -3, algebra::sunionstore).across(Every(1)),
 ];
@@ -357,7 +360,7 @@ const SETS: &[Command] = &[
 const SORTED_SETS: &[Command] = &[
     write("zadd", -4, sorted_set::zadd),
     read("zcard", 2, sorted_set::zcard),
-    read("zcount", 4, sorted_set::zcount).linear(),
+    read("zcount", 4, sorted_set::zcount),
     read("zdiff", -3, algebra::zdiff).across(Counted(0)),
     write("zdiffstore", -4, algebra::zdiffstore).across(Counted(1)),
     write("zincrby", 4, sorted_set::zincrby),
@@ -374,7 +377,7 @@ const SORTED_SETS: &[Command] = &[
     read("zrangebylex", -4, sorted_set::zrangebylex).linear(),
     read("zrangebyscore", -4, sorted_set::zrangebyscore).linear(),
     write("zrangestore", -5, sorted_set::zrangestore).across(FirstTwo),
-    read("zrank", 3, sorted_set::zrank).linear(),
+    read("zrank", 3, sorted_set::zrank),
     write("zrem", -3, sorted_set::zrem),
     write("zremrangebylex", 4, sorted_set::zremrangebylex).linear(),
     write("zremrangebyrank", 4, sorted_set::zremrangebyrank).linear(),
@@ -382,8 +385,8 @@ const SORTED_SETS: &[Command] = &[
     read("zrevrange", -4, sorted_set::zrevrange).linear(),
     read("zrevrangebylex", -4, sorted_set::zrevrangebylex).linear(),
     read("zrevrangebyscore", -4, sorted_set::zrevrangebyscore).linear(),
-    read("zrevrank", 3, sorted_set::zrevrank).linear(),
-    read("zscan", -3, sorted_set::zscan).linear().differs(ONE_PAGE),
+    read("zrevrank", 3, sorted_set::zrevrank),
+    read("zscan", -3, sorted_set::zscan).linear().differs(SCAN_PAGES),
     read("zscore", 3, sorted_set::zscore),
     read("zunion", -3, algebra::zunion).across(Counted(0)),
     write("zunionstore", -4, algebra::zunionstore).across(Counted(1)),

@@ -215,6 +215,8 @@ pub(crate) struct WireApplied {
     lock: Option<Vec<u8>>,
     #[prost(uint64, tag = "9")]
     gc_epoch: u64,
+    #[prost(uint32, tag = "10")]
+    backlog: u32,
 }
 
 fn millis(time: Duration) -> u64 {
@@ -297,7 +299,9 @@ impl WireOperation {
 }
 
 impl From<Applied> for WireApplied {
-    fn from(Applied { output, version, exists, expires_at, entry, replayed, lock, gc_epoch }: Applied) -> Self {
+    fn from(
+        Applied { output, version, exists, expires_at, entry, replayed, lock, gc_epoch, backlog }: Applied,
+    ) -> Self {
         Self {
             rejection: output.as_ref().err().map_or(0, |rejection| rejection.code().into()),
             output: output.unwrap_or_default(),
@@ -308,6 +312,7 @@ impl From<Applied> for WireApplied {
             replayed,
             lock: lock.map(|lock| lock.encode()),
             gc_epoch,
+            backlog: backlog.try_into().unwrap_or(u32::MAX),
         }
     }
 }
@@ -328,6 +333,7 @@ impl WireApplied {
             replayed: self.replayed,
             lock: self.lock.map_or(Some(None), |lock| Lock::decode(&lock).map(|lock| Some(Box::new(lock))))?,
             gc_epoch: self.gc_epoch,
+            backlog: self.backlog as usize,
         })
     }
 }

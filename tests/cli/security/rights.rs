@@ -41,6 +41,7 @@ fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
         (_, "/v1/batch" | "/v1/buckets" | "/v1/routing" | "/v1/openapi.json") => true,
         ("reader", _) => reads && path.starts_with("/v1"),
         ("writer", "/v1/buckets/{bucket}") => reads,
+        ("writer", "/v1/buckets/{bucket}/elements") => !reads,
         ("writer", _) => !reads && method != "PATCH" && path.starts_with("/v1/kv"),
         ("monitor", _) => reads && !path.starts_with("/v1"),
         ("manager", _) => matches!(path, "/v1/buckets/{bucket}" | "/v1/buckets/{bucket}/purge"),

@@ -1,6 +1,7 @@
 //! The Redis listener on real nodes: connections, databases, pipelines, transactions and faults.
 
 mod across_keys;
+mod collections;
 mod connections;
 mod databases;
 mod differential;

@@ -88,6 +88,10 @@ pub(super) enum RowError {
     EmptyKeyPart,
     #[error(transparent)]
     Key(#[from] InvalidKey),
+    #[error("the row is a part of a large collection, which only a bucket with mode=linearizable can hold")]
+    PartNeedsLinearizable,
+    #[error("the row continues a large collection, but the row before it is not a part of that")]
+    StrayPart,
     #[error("duplicate key {key:?}; keeping the row on line {first}")]
     Duplicate { key: String, first: u64 },
     #[error("the value is {size} bytes, but the bucket's max_value is {max}")]

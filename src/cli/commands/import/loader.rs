@@ -20,7 +20,7 @@ use crate::client::{Client, is_transient};
 use crate::env::Env;
 use crate::kv::batch::{BatchItem, BatchResult, Operation, run_items};
 use crate::kv::{
-    ContextToken, Error, ErrorCode, Outcome, Patch, ReadAnswer, ReadOptions, Update, WriteOptions, WriteRequest,
+    ContextToken, Error, ErrorCode, Kv, Outcome, Patch, ReadAnswer, ReadOptions, Update, WriteOptions, WriteRequest,
 };
 use crate::pacing::Backoff;
 use crate::types::{Bucket, ObjectId};
@@ -78,6 +78,26 @@ impl Loader<'_> {
                 // A node that is too slow for the whole batch would time out on every retry.
                 window = window.div_ceil(4);
             }
+        }
+        Ok(())
+    }
+
+    /// Adds the batch's only row to the collection that the rows before it have built.
+    pub(super) async fn append(&self, mut batch: Batch, offset: u64) -> Result<(), Error> {
+        let Some((line, row)) = batch.pop() else { return Ok(()) };
+        let (id, clock) = (ObjectId::new(self.bucket.clone(), row.key.clone()), &self.env.clock);
+        let (value, began, mut failures) = (row.values().next().cloned().unwrap_or_default(), clock.now(), 0);
+        while let Err(error) = self.client.append_elements(id.clone(), value.clone(), offset, self.write.timeout).await
+        {
+            if row.versions.iter().any(|version| matches!(version.expiry, Expiry::At(at) if at <= clock.wall())) {
+                break;
+            }
+            if !is_transient(error.code) || clock.now().since(began) >= self.retry_for {
+                return Err(Error { detail: format!("line {line}: {}", error.detail), ..error });
+            }
+            self.progress.add_retries(1);
+            clock.sleep(error.retry_after.unwrap_or_default() + BACKOFF.delay(failures, self.env.entropy.u64())).await;
+            failures += 1;
         }
         Ok(())
     }

@@ -114,16 +114,23 @@ async fn load_file<'a>(
         let _ = report_limits.send(target.limits());
     }
     let loader = &loader_for(target.limits());
-    let stored = stream::poll_fn(|context| batches.poll_recv(context)).map(Ok).try_for_each_concurrent(
-        usize::from(args.concurrency),
-        |batch| async move {
-            if args.dry_run {
-                loader.progress.add_imported(batch.len());
-                return Ok(());
-            }
-            loader.store(batch).await
-        },
-    );
+    // The parts of a collection are stored in order, and other rows concurrently.
+    let store_part = |batch: source::Batch| async move {
+        match batch.first().and_then(|(_, row)| row.offset) {
+            Some(0) if !args.dry_run => loader.store(batch).await.map(|()| None),
+            Some(offset @ 1..) if !args.dry_run => loader.append(batch, offset).await.map(|()| None),
+            Some(1..) => Ok(None),
+            _ => Ok(Some(batch)),
+        }
+    };
+    let rows = stream::poll_fn(|context| batches.poll_recv(context)).map(Ok).try_filter_map(store_part);
+    let stored = rows.try_for_each_concurrent(usize::from(args.concurrency), |batch| async move {
+        if args.dry_run {
+            loader.progress.add_imported(batch.len());
+            return Ok(());
+        }
+        loader.store(batch).await
+    });
     stored.await.map_err(|error| {
         // The outcome of the last write says nothing about the import as a whole.
         let failure = Failure::from_read_error(&error);

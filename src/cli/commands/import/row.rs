@@ -12,6 +12,8 @@ pub(super) struct Row {
     pub(super) versions: Vec<Version>,
     /// For a counter, set or map, the update that gives an absent key the row's value.
     pub(super) contents: Option<Update>,
+    /// For a part of a large collection, the number of elements in the parts before it.
+    pub(super) offset: Option<u64>,
     /// The settings of the bucket that the row was exported from.
     pub(super) settings: ExportedSettings,
 }
@@ -44,12 +46,19 @@ impl Row {
             key: Key::new(key.to_owned())?,
             versions: vec![version],
             contents: None,
+            offset: None,
             settings: ExportedSettings::default(),
         })
     }
 
     pub(super) fn from_export(exported: ExportedKey) -> Result<Self, FieldError> {
-        let mut row = Self { key: exported.key()?, versions: Vec::new(), contents: None, settings: exported.bucket };
+        let mut row = Self {
+            key: exported.key()?,
+            versions: Vec::new(),
+            contents: None,
+            offset: exported.offset,
+            settings: exported.bucket,
+        };
         for sibling in exported.siblings.into_iter().rev() {
             let expiry = sibling.expires_at()?.map_or(Expiry::After(Lifetime::Forever), Expiry::At);
             row.versions.push(Version { expiry, value: sibling.into_value()? });

@@ -16,6 +16,7 @@ use crate::kv::admin::{BucketView, LARGEST_OBJECT};
 use crate::kv::batch::MAX_BATCH_OPS;
 use crate::node::Config;
 use crate::ring::BucketKind;
+use crate::types::Key;
 use crate::types::parse::excerpt;
 
 /// Maximum size of the values in a batch. A larger row gets a batch of its own.
@@ -68,6 +69,7 @@ impl Limits {
     fn check(&self, row: Row) -> Result<Row, RowError> {
         let size = row.values().map(|value| value.bytes.len() as u64).max().unwrap_or(0);
         match row.versions.len() {
+            _ if row.offset.is_some() && !self.is_linearizable => Err(RowError::PartNeedsLinearizable),
             _ if size > self.max_value => Err(RowError::TooLarge { size, max: self.max_value }),
             count if count > self.max_siblings => Err(RowError::TooManySiblings { count, max: self.max_siblings }),
             _ if row.size() as u64 > self.max_object => {
@@ -105,7 +107,8 @@ pub(super) fn read(
     };
     let settings = first.as_ref().map(|(_, row)| row.settings.clone()).unwrap_or_default();
     let Some(limits) = &limits_for(settings) else { return Ok(()) };
-    let mut source = Source { first, reader, seen: SeenKeys::default(), env: Env::real(), args, limits, progress };
+    let mut source =
+        Source { first, reader, seen: SeenKeys::default(), continued: None, env: Env::real(), args, limits, progress };
     let (mut batch, mut bytes) = (Batch::new(), 0);
     loop {
         let next = source.next_valid();
@@ -114,8 +117,10 @@ pub(super) fn read(
             Err(error @ FileError::DamagedStream(_)) => return Err(error),
             _ => {}
         }
+        // A part of a collection gets a batch of its own.
+        let size_of = |row: &Row| if row.offset.is_some() { BATCH_BYTES + 1 } else { row.size() };
         let fits =
-            matches!(&next, Ok(Some((_, row))) if batch.len() < MAX_BATCH_OPS && bytes + row.size() <= BATCH_BYTES);
+            matches!(&next, Ok(Some((_, row))) if batch.len() < MAX_BATCH_OPS && bytes + size_of(row) <= BATCH_BYTES);
         if !fits && !batch.is_empty() {
             bytes = 0;
             if batches.blocking_send(std::mem::take(&mut batch)).is_err() {
@@ -123,7 +128,7 @@ pub(super) fn read(
             }
         }
         let Some((line, row)) = next? else { return Ok(()) };
-        bytes += row.size();
+        bytes += size_of(&row);
         batch.push((line, row));
     }
 }
@@ -132,6 +137,8 @@ struct Source<'a> {
     first: Option<(u64, Row)>,
     reader: Box<dyn RowReader>,
     seen: SeenKeys,
+    /// The key of the last row, if that was a part of a collection.
+    continued: Option<Key>,
     env: Env,
     args: &'a FileArgs,
     limits: &'a Limits,
@@ -146,19 +153,30 @@ impl Source<'_> {
     /// Returns the next row to store, and reports the rows that it skips.
     fn next_valid(&mut self) -> Result<Option<(u64, Row)>, FileError> {
         while let Some((line, parsed)) = self.next_row()? {
-            let checked = parsed.and_then(|row| self.limits.check(row));
+            let continued = self.continued.take();
+            let checked = parsed.and_then(|row| self.limits.check(row)).and_then(|row| match row.offset {
+                Some(1..) if continued.as_ref() != Some(&row.key) => Err(RowError::StrayPart),
+                _ => Ok(row),
+            });
             let Ok(mut row) = checked.inspect_err(|error| self.progress.reject(line, error)) else { continue };
             if let Some(ttl) = self.args.ttl {
                 row.versions.iter_mut().for_each(|version| version.expiry = Expiry::After(ttl));
             }
             if let Err(error) = row.check_attributes(self.env.clock.wall()) {
                 self.progress.reject(line, &error.detail);
+            } else if row.offset.is_some_and(|offset| offset > 0) {
+                self.continued = continued;
+                if row.retain_live(self.env.clock.wall()) {
+                    return Ok(Some((line, row)));
+                }
             } else if let Some(first) = self.seen.insert(row.key.as_bytes(), line).map_err(FileError::Scratch)? {
                 let key = excerpt(&String::from_utf8_lossy(row.key.as_bytes()));
                 self.progress.reject(line, &RowError::Duplicate { key, first });
-            } else if row.retain_live(self.env.clock.wall()) {
-                return Ok(Some((line, row)));
             } else {
+                self.continued = row.offset.map(|_| row.key.clone());
+                if row.retain_live(self.env.clock.wall()) {
+                    return Ok(Some((line, row)));
+                }
                 self.progress.add_expired();
             }
         }

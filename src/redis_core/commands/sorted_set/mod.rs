@@ -9,12 +9,12 @@ pub(super) use self::range::{
     zremrangebyscore, zrevrange, zrevrangebylex, zrevrangebyscore,
 };
 use super::args::{Keyword, double, pop_count};
-use super::sample::{count_and_option, scan};
+use super::sample::{count_and_option, sample, scan};
+use crate::redis_core::collection::{End, SortedSet};
 use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::number::format_double;
 use crate::redis_core::reply::Reply;
 use crate::redis_core::slot::Slot;
-use crate::redis_core::sorted_set::SortedSet;
 
 /// The options of `ZADD`.
 #[derive(Default)]
@@ -80,7 +80,9 @@ fn add(slot: &mut Slot<'_>, args: &[Bytes], mut options: AddOptions) -> Outcome 
         if old.is_some_and(|old| (options.gt && new <= old) || (options.lt && new >= old)) {
             continue;
         }
-        set.insert(member.clone(), new);
+        if old != Some(new) {
+            set.add(member, new);
+        }
         counted += usize::from(old.is_none_or(|old| options.counts_changes && old != new));
         last_score = Some(new);
     }
@@ -93,7 +95,7 @@ fn score_or_null(score: Option<f64>) -> Reply {
 
 pub(super) fn zrem(slot: &mut Slot<'_>, members: &[Bytes]) -> Outcome {
     let set = slot.edit::<SortedSet>()?;
-    Ok(Reply::count(members.iter().filter(|member| set.remove(member)).count()))
+    Ok(Reply::count(members.iter().filter(|member| set.discard(member)).count()))
 }
 
 pub(super) fn zcard(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
@@ -110,43 +112,54 @@ pub(super) fn zmscore(slot: &mut Slot<'_>, members: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn zrank(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    Ok(slot.read::<SortedSet>()?.rank(&args[0]).map_or(Reply::Null, Reply::count))
+    Ok(slot.read::<SortedSet>()?.rank_of(&args[0]).map_or(Reply::Null, Reply::count))
 }
 
 pub(super) fn zrevrank(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    Ok(slot.read::<SortedSet>()?.reverse_rank(&args[0]).map_or(Reply::Null, Reply::count))
+    let set = slot.read::<SortedSet>()?;
+    Ok(set.rank_of(&args[0]).map_or(Reply::Null, |rank| Reply::count(set.len() - 1 - rank)))
 }
 
 pub(super) fn zpopmin(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    pop(slot, args, SortedSet::pop_first)
+    pop(slot, args, End::First)
 }
 
 pub(super) fn zpopmax(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    pop(slot, args, SortedSet::pop_last)
+    pop(slot, args, End::Last)
 }
 
-fn pop(slot: &mut Slot<'_>, args: &[Bytes], take: fn(&mut SortedSet) -> Option<(Bytes, f64)>) -> Outcome {
+fn pop(slot: &mut Slot<'_>, args: &[Bytes], end: End) -> Outcome {
     let count = match args {
         [] => None,
         [count] => Some(pop_count(count)?),
         _ => return Err(CommandError::Syntax),
     };
-    let set = slot.edit::<SortedSet>()?;
-    let popped = std::iter::from_fn(|| take(set)).take(count.unwrap_or(1));
-    let popped = popped.map(|(member, score)| (Reply::Bulk(member), Reply::Double(score)));
+    let popped = take(slot, end, count.unwrap_or(1))?;
     Ok(match count {
-        Some(_) => Reply::Pairs(popped.collect()),
-        None => Reply::Array(popped.flat_map(<[Reply; 2]>::from).collect()),
+        Some(_) => Reply::Pairs(popped),
+        None => Reply::Array(popped.into_iter().flat_map(<[Reply; 2]>::from).collect()),
     })
 }
 
+/// Removes up to `count` members at one end, and returns them with their scores, outermost first.
+pub(super) fn take(slot: &mut Slot<'_>, end: End, count: usize) -> Outcome<Vec<(Reply, Reply)>> {
+    let (limit, set) = (slot.limit(), slot.edit::<SortedSet>()?);
+    let ranks = end.range(count, set.len());
+    let pairs = limit.items(set, ranks.clone())?.map(SortedSet::pair);
+    let pairs = pairs.map(|(member, score)| (Reply::Bulk(member), Reply::Double(score)));
+    let pairs = if end == End::First { pairs.collect() } else { pairs.rev().collect() };
+    set.remove(ranks);
+    Ok(pairs)
+}
+
 pub(super) fn zrandmember(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    let mut random = slot.random.fork();
-    if args.is_empty() {
-        return Ok(Reply::bulk_or_null(random.choose(slot.read::<SortedSet>()?.members()).cloned()));
-    }
-    let (count, with_scores) = count_and_option(args, b"withscores")?;
-    Ok(members_reply(random.sample(slot.read::<SortedSet>()?.iter(), count)?.into_iter(), with_scores))
+    let (count, with_scores) = if args.is_empty() { (1, false) } else { count_and_option(args, b"withscores")? };
+    let mut pairs = sample::<SortedSet>(slot, count)?.into_iter().map(|(_, item)| SortedSet::pair(item));
+    Ok(if args.is_empty() {
+        Reply::bulk_or_null(pairs.next().map(|pair| pair.0))
+    } else {
+        members_reply(pairs, with_scores)
+    })
 }
 
 /// Prints a score for `ZSCAN`, which unlike other commands gives large integers no exponent.
@@ -159,12 +172,11 @@ fn scanned_score(score: f64) -> String {
 }
 
 pub(super) fn zscan(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
-    /// Number of steps that printing a score takes.
-    const STEPS_PER_SCORE: usize = 16;
-    scan(slot, args, |slot| {
-        let len = slot.read::<SortedSet>()?.len();
-        slot.spend(len * STEPS_PER_SCORE)?;
-        let members = slot.read::<SortedSet>()?.iter();
-        Ok(members.map(|(member, score)| (member.clone(), Some(scanned_score(score).into()))).collect())
+    fn printed((member, score): (Bytes, f64)) -> (Bytes, Option<Bytes>) {
+        (member, Some(scanned_score(score).into()))
+    }
+    scan(slot, args, |set: &SortedSet, page| match page.is_whole(set.by_member()) {
+        true => (set.iter().map(SortedSet::pair).map(printed).collect(), 0),
+        false => page.of(set.by_member(), |item| printed(SortedSet::pair_by_member(item))),
     })
 }

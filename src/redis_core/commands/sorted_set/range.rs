@@ -4,12 +4,15 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::redis_core::collection::{SortedSet, score_key};
 use crate::redis_core::commands::args::{Keyword, index_range, integer};
 use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::number::parse_rounded;
 use crate::redis_core::reply::Reply;
 use crate::redis_core::slot::Slot;
-use crate::redis_core::sorted_set::SortedSet;
+
+/// Number of steps that finding or copying a member takes.
+const STEPS_PER_MEMBER: usize = 4;
 
 /// The property that a range selects by.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,21 +31,41 @@ enum Cut<T> {
     End,
 }
 
-impl<T: PartialOrd> Cut<T> {
+impl<T> Cut<T> {
     /// Returns the cut at the lower or upper end of a range.
     fn at(value: T, is_upper: bool, is_inclusive: bool) -> Self {
         if is_upper == is_inclusive { Self::After(value) } else { Self::Before(value) }
     }
+}
 
-    /// Returns the number of leading values that precede the cut.
-    fn rank(&self, values: impl Iterator<Item = T>) -> usize {
-        let precedes = |value: &T| match self {
-            Self::Start => false,
-            Self::Before(cut) => value < cut,
-            Self::After(cut) => value <= cut,
-            Self::End => true,
+impl Cut<f64> {
+    /// Returns the number of members that precede the cut.
+    fn rank(self, set: &SortedSet) -> usize {
+        match self {
+            Self::Start => 0,
+            Self::Before(score) => set.rank(&score_key(score).to_be_bytes()),
+            Self::After(score) => set.rank(&(score_key(score) + 1).to_be_bytes()),
+            Self::End => set.len(),
+        }
+    }
+}
+
+impl Cut<&[u8]> {
+    /// Returns the number of leading members that precede the cut. As in Redis, that is useful only if all scores are equal.
+    fn rank(self, set: &SortedSet, steps: &mut usize) -> usize {
+        let (member, suffix): (_, &[u8]) = match self {
+            Self::Start => return 0,
+            Self::Before(member) => (member, b""),
+            Self::After(member) => (member, b"\0"),
+            Self::End => return set.len(),
         };
-        values.take_while(precedes).count()
+        let (bound, mut pairs) = ([member, suffix].concat(), set.iter().map(SortedSet::pair));
+        match (pairs.next(), pairs.next_back()) {
+            (Some((_, first)), Some((_, last))) if first == last => {
+                set.rank(&[&score_key(first).to_be_bytes(), &bound[..]].concat())
+            }
+            _ => set.iter().take_while(|item| SortedSet::pair(item.clone()).0 < bound).inspect(|_| *steps += 1).count(),
+        }
     }
 }
 
@@ -61,15 +84,15 @@ impl<'a> Selection<'a> {
         })
     }
 
-    /// Returns the selected ranks. As in Redis, a selection by member assumes that all scores are equal.
-    fn ranks(&self, set: &SortedSet) -> Range<usize> {
-        let (scores, members) = (set.iter().map(|pair| pair.1), set.iter().map(|pair| &pair.0[..]));
+    /// Returns the selected ranks.
+    fn ranks(&self, slot: &mut Slot<'_>) -> Outcome<Range<usize>> {
+        let (set, mut steps) = (slot.read::<SortedSet>()?, 0);
         let (start, end) = match self {
-            Self::Ranks(start, stop) => return index_range(*start, *stop, set.len()),
-            Self::Scores(min, max) => (min.rank(scores.clone()), max.rank(scores)),
-            Self::Members(min, max) => (min.rank(members.clone()), max.rank(members)),
+            Self::Ranks(start, stop) => return Ok(index_range(*start, *stop, set.len())),
+            Self::Scores(min, max) => (min.rank(set), max.rank(set)),
+            Self::Members(min, max) => (min.rank(set, &mut steps), max.rank(set, &mut steps)),
         };
-        start..end.max(start)
+        slot.spend(steps).map(|()| start..end.max(start))
     }
 }
 
@@ -98,7 +121,7 @@ pub(in crate::redis_core::commands) fn zlexcount(slot: &mut Slot<'_>, args: &[By
 }
 
 fn count(slot: &mut Slot<'_>, args: &[Bytes], by: By) -> Outcome {
-    Ok(Reply::count(Selection::parse(by, &args[0], &args[1])?.ranks(slot.read()?).len()))
+    Ok(Reply::count(Selection::parse(by, &args[0], &args[1])?.ranks(slot)?.len()))
 }
 
 pub(in crate::redis_core::commands) fn zremrangebyrank(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
@@ -114,11 +137,9 @@ pub(in crate::redis_core::commands) fn zremrangebylex(slot: &mut Slot<'_>, args:
 }
 
 fn remove(slot: &mut Slot<'_>, args: &[Bytes], by: By) -> Outcome {
-    let selection = Selection::parse(by, &args[0], &args[1])?;
-    let set = slot.edit::<SortedSet>()?;
-    let ranks = selection.ranks(set);
-    let members: Vec<Bytes> = set.iter().take(ranks.end).skip(ranks.start).map(|pair| pair.0.clone()).collect();
-    Ok(Reply::count(members.iter().filter(|member| set.remove(member)).count()))
+    let ranks = Selection::parse(by, &args[0], &args[1])?.ranks(slot)?;
+    let visited = slot.edit::<SortedSet>()?.remove(ranks.clone());
+    slot.spend(visited * STEPS_PER_MEMBER).map(|()| Reply::count(ranks.len()))
 }
 
 pub(in crate::redis_core::commands) fn zrange(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
@@ -147,9 +168,9 @@ pub(in crate::redis_core::commands) fn zrevrangebylex(slot: &mut Slot<'_>, args:
 
 pub(in crate::redis_core::commands) fn zrangestore(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let (members, _) = select(slot.select(&args[1])?, &args[2..], (None, None), false)?;
-    let set: SortedSet = members.into_iter().map(|(member, score)| (member.clone(), score)).collect();
+    let set: SortedSet = members.into_iter().collect();
     let count = Reply::count(set.len());
-    slot.finish_command(true)?;
+    slot.spend(set.len() * STEPS_PER_MEMBER)?;
     slot.select(&args[0])?.store(set).map(|()| count)
 }
 
@@ -160,12 +181,12 @@ fn list(slot: &mut Slot<'_>, args: &[Bytes], by: Option<By>, is_reversed: Option
 
 /// Returns a range, and whether its scores are wanted. Options can choose `by` and `is_reversed` unless the command's name
 /// has fixed them.
-fn select<'a>(
-    slot: &'a mut Slot<'_>,
+fn select(
+    slot: &mut Slot<'_>,
     args: &[Bytes],
     (mut by, mut is_reversed): (Option<By>, Option<bool>),
     allows_scores: bool,
-) -> Outcome<(Vec<(&'a Bytes, f64)>, bool)> {
+) -> Outcome<(Vec<(Bytes, f64)>, bool)> {
     let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
     let mut options = &args[2..];
     while let [option, rest @ ..] = options {
@@ -190,29 +211,27 @@ fn select<'a>(
         return Err(CommandError::Invalid("syntax error, WITHSCORES not supported in combination with BYLEX"));
     }
     let (min, max) = if is_reversed && by != By::Rank { (&args[1], &args[0]) } else { (&args[0], &args[1]) };
-    let selection = Selection::parse(by, min, max)?;
-    let set = slot.read::<SortedSet>()?;
-    let mut ranks = selection.ranks(set);
+    let mut ranks = Selection::parse(by, min, max)?.ranks(slot)?;
+    let (max_reply, set) = (slot.limit(), slot.read::<SortedSet>()?);
     if by == By::Rank {
         offset = 0;
         if is_reversed {
             ranks = set.len() - ranks.end..set.len() - ranks.start;
         }
     }
-    let mut members: Vec<_> = set.iter().take(ranks.end).skip(ranks.start).collect();
-    if is_reversed {
-        members.reverse();
-    }
     // A negative offset selects nothing, and a negative count everything.
-    let [offset, limit] = [offset, limit].map(|number| usize::try_from(number).unwrap_or(usize::MAX));
-    Ok((members.into_iter().skip(offset).take(limit).collect(), with_scores))
+    let [offset, limit] = [offset, limit].map(|number| usize::try_from(number).unwrap_or(usize::MAX).min(ranks.len()));
+    let len = limit.min(ranks.len() - offset);
+    let start = if is_reversed { ranks.end - offset - len } else { ranks.start + offset };
+    let members = max_reply.items(set, start..start + len)?.map(SortedSet::pair);
+    Ok((if is_reversed { members.rev().collect() } else { members.collect() }, with_scores))
 }
 
 /// Returns members, each with its score if `with_scores` is set.
-pub(in crate::redis_core::commands) fn members_reply<'a>(
-    members: impl Iterator<Item = (&'a Bytes, f64)>,
+pub(in crate::redis_core::commands) fn members_reply(
+    members: impl Iterator<Item = (Bytes, f64)>,
     with_scores: bool,
 ) -> Reply {
-    let pairs = members.map(|(member, score)| (Reply::Bulk(member.clone()), Reply::Double(score)));
+    let pairs = members.map(|(member, score)| (Reply::Bulk(member), Reply::Double(score)));
     if with_scores { Reply::Pairs(pairs.collect()) } else { Reply::Array(pairs.map(|pair| pair.0).collect()) }
 }

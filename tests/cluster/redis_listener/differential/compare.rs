@@ -120,13 +120,19 @@ fn on_key(name: &str, key: &Text, rest: &[Text]) -> Vec<Text> {
 }
 
 /// Runs `count` random requests and the fixed scripts. Returns the names of the commands that succeeded.
-pub(super) fn run(quorate: &str, redis: &str, protocol: u8, seed: u64, count: usize) -> BTreeSet<Text> {
+pub(super) fn run(
+    quorate: &str,
+    redis: &str,
+    protocol: u8,
+    (seed, is_wide): (u64, bool),
+    count: usize,
+) -> BTreeSet<Text> {
     let [quorate, redis] = [quorate, redis].map(|address| Connection::open(address).unwrap());
     let label = format!("QUORATE_SEED={seed}, RESP{protocol}");
     let mut pair = Pair { quorate, redis, label, recent: VecDeque::new(), succeeded: BTreeSet::new() };
     assert!(!pair.both(&words(&format!("HELLO {protocol}"))).0.is_error());
     pair.both(&words("DEL string hash list set zset lex"));
-    let mut generator = Generator::new(seed);
+    let mut generator = Generator::new(seed, is_wide);
     for _ in 0..count {
         let key = generator.key();
         match generator.below(20) {

@@ -128,11 +128,12 @@ const PATTERN_PARTS: &str =
 const SUBJECT_PARTS: &str = "a a b c 1 ( ) ] - ^ ~ %";
 const REPLACEMENT_PARTS: &str = "x %0 %1 %2 %% %x";
 
-pub(super) struct Generator(StdRng);
+/// A random generator, and whether it makes collections that are large enough to need several small pages.
+pub(super) struct Generator(StdRng, bool);
 
 impl Generator {
-    pub(super) fn new(seed: u64) -> Self {
-        Self(StdRng::seed_from_u64(seed))
+    pub(super) fn new(seed: u64, is_wide: bool) -> Self {
+        Self(StdRng::seed_from_u64(seed), is_wide)
     }
 
     pub(super) fn below(&mut self, bound: usize) -> usize {
@@ -191,6 +192,9 @@ impl Generator {
             let Some((_, pool)) = POOLS.iter().find(|(name, _)| *name == word.trim_end_matches(['?', '*', '+'])) else {
                 args.push(match word {
                     "BINARY" => Text(b"\xff\xc3\x01".to_vec()),
+                    "a" | "b" | "c" if self.1 && self.below(4) > 0 => {
+                        Text(format!("{word}-member-{}", self.below(25)).into())
+                    }
                     "LONG" => Text(vec![b'z'; 60]),
                     _ if word.starts_with("LATER") => Text(format!("{}{}", later_seconds(), &word[5..]).into()),
                     _ => word.replace('_', "").replace('~', " ").as_str().into(),
@@ -200,6 +204,7 @@ impl Generator {
             let count = match word.chars().last() {
                 Some('?') => self.below(2),
                 Some('*') => self.below(4),
+                Some('+') if self.1 && (word.contains("member") || word.contains("field")) => 1 + self.below(24),
                 Some('+') => 1 + self.below(4),
                 _ => 1,
             };

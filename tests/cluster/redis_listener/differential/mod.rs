@@ -54,9 +54,10 @@ impl Drop for Redis {
 
 /// Compares Redis with three nodes whose database 0 has these settings. Each seed uses another node, so that some keys
 /// are forwarded.
-async fn replies_agree(settings: serde_json::Value, default_first_seed: u64) {
+async fn replies_agree(settings: serde_json::Value, default_first_seed: u64) -> Vec<quorate::Node> {
     let _cpu = cpu::shared().await;
-    let Some(redis) = Redis::start() else { return };
+    let Some(redis) = Redis::start() else { return Vec::new() };
+    let is_wide = settings.get("max_value").is_some();
     let nodes = cluster(3, |_| {}).await;
     configure(&nodes, "redis0", settings).await;
     let variable = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
@@ -66,18 +67,28 @@ async fn replies_agree(settings: serde_json::Value, default_first_seed: u64) {
     let mut succeeded = BTreeSet::new();
     for seed in first..first + seeds {
         let (ours, theirs) = (nodes[seed as usize % 3].redis_addr().unwrap().to_string(), redis.address.clone());
-        let run = move || compare::run(&ours, &theirs, 2 + (seed % 2) as u8, seed, requests);
+        let run = move || compare::run(&ours, &theirs, 2 + (seed % 2) as u8, (seed, is_wide), requests);
         succeeded.extend(tokio::task::spawn_blocking(run).await.unwrap());
     }
     if seeds > 1 {
         let missing: Vec<_> = Generator::names().filter(|name| !succeeded.contains(&Text::from(*name))).collect();
         assert!(missing.is_empty(), "these commands never succeeded: {missing:?}");
     }
+    nodes
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn linearizable_bucket_replies_as_redis_does() {
     replies_agree(serde_json::json!({"mode": "linearizable"}), 0).await;
+}
+
+/// With this `max_value`, a page has 128 bytes.
+#[tokio::test(flavor = "multi_thread")]
+async fn collections_in_small_pages_reply_as_redis_does() {
+    let nodes = replies_agree(serde_json::json!({"mode": "linearizable", "max_value": "4KiB"}), 2000).await;
+    let total = |name| nodes.iter().map(|node| super::collections::counter(node, name)).sum::<u64>();
+    let (created, deleted) = (total("collection_pages_created"), total("collection_pages_deleted"));
+    assert!(nodes.is_empty() || (created > 500 && deleted > 20), "{created} pages were created and {deleted} deleted");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,4 @@
-//! The stored form of each type.
-//!
-//! A string is the plain value, whatever its content type. A collection is JSON with a content type of its own:
+//! The stored form of a collection without pages, which is also the form that HTTP shows.
 //!
 //! | Type | Content type | Value |
 //! |---|---|---|
@@ -12,7 +10,7 @@
 //! An element that is not UTF-8 is `{"base64":"/w=="}`. Removing an element always shortens the encoding.
 //! HTTP can store any other JSON value as an element, which reads as its JSON text.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use base64::Engine;
@@ -23,112 +21,20 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
-use super::number::parse_double;
-use super::sorted_set::SortedSet;
-
-pub(super) type Hash = BTreeMap<Bytes, Bytes>;
-pub(super) type List = VecDeque<Bytes>;
-pub(super) type Set = BTreeSet<Bytes>;
-
-/// The Redis type of a value.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ValueType {
-    String,
-    Hash,
-    List,
-    Set,
-    SortedSet,
-}
-
-impl ValueType {
-    /// Returns the type of a value with this content type.
-    pub(crate) fn of(content_type: Option<&str>) -> Self {
-        let essence = content_type.and_then(|text| text.split(';').next()).unwrap_or_default().trim();
-        let is_named = |kind: &Self| kind.content_type().is_some_and(|known| known.eq_ignore_ascii_case(essence));
-        [Self::Hash, Self::List, Self::Set, Self::SortedSet].into_iter().find(is_named).unwrap_or(Self::String)
-    }
-
-    /// Returns the name that `TYPE` reports.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::String => "string",
-            Self::Hash => "hash",
-            Self::List => "list",
-            Self::Set => "set",
-            Self::SortedSet => "zset",
-        }
-    }
-
-    pub(super) const fn content_type(self) -> Option<&'static str> {
-        match self {
-            Self::String => None,
-            Self::Hash => Some("application/vnd.quorate.hash+json"),
-            Self::List => Some("application/vnd.quorate.list+json"),
-            Self::Set => Some("application/vnd.quorate.set+json"),
-            Self::SortedSet => Some("application/vnd.quorate.zset+json"),
-        }
-    }
-}
-
-/// A decoded collection.
-pub(super) enum Collection {
-    Hash(Hash),
-    List(List),
-    Set(Set),
-    SortedSet(SortedSet),
-}
-
-/// The content of one variant of [`Collection`].
-pub(super) trait Variant: Default {
-    const TYPE: ValueType;
-
-    fn wrap(self) -> Collection;
-
-    fn within(collection: &mut Collection) -> Option<&mut Self>;
-}
-
-macro_rules! variants {
-    ($($name:ident),*) => {$(
-        impl Variant for $name {
-            const TYPE: ValueType = ValueType::$name;
-
-            fn wrap(self) -> Collection {
-                Collection::$name(self)
-            }
-
-            fn within(collection: &mut Collection) -> Option<&mut Self> {
-                if let Collection::$name(content) = collection { Some(content) } else { None }
-            }
-        }
-    )*};
-}
-
-variants!(Hash, List, Set, SortedSet);
+use super::{Collection, SortedSet, recent};
+use crate::redis_core::number::parse_double;
+use crate::redis_core::value_type::ValueType;
+use crate::tree::Item;
 
 impl Collection {
-    pub(super) const fn value_type(&self) -> ValueType {
-        match self {
-            Self::Hash(_) => ValueType::Hash,
-            Self::List(_) => ValueType::List,
-            Self::Set(_) => ValueType::Set,
-            Self::SortedSet(_) => ValueType::SortedSet,
-        }
-    }
-
-    pub(super) fn len(&self) -> usize {
-        match self {
-            Self::Hash(hash) => hash.len(),
-            Self::List(list) => list.len(),
-            Self::Set(set) => set.len(),
-            Self::SortedSet(set) => set.len(),
-        }
-    }
-
     /// Decodes a value, or returns `None` if it is not a collection of this type.
-    pub(super) fn decode(value_type: ValueType, json: &[u8]) -> Option<Self> {
-        // The second form scans each element twice.
-        Self::decode_as::<Element<Bytes>>(value_type, json)
-            .or_else(|| Self::decode_as::<AnyElement<'_>>(value_type, json))
+    pub(in crate::redis_core) fn decode(value_type: ValueType, json: &[u8]) -> Option<Self> {
+        recent::find(value_type, json).or_else(|| {
+            // The second form scans each element twice.
+            let decoded = Self::decode_as::<Element<Bytes>>(value_type, json)
+                .or_else(|| Self::decode_as::<AnyElement<'_>>(value_type, json));
+            decoded.inspect(|collection| recent::keep(json, collection))
+        })
     }
 
     fn decode_as<'a, E: Deserialize<'a> + Into<Bytes>>(value_type: ValueType, json: &'a [u8]) -> Option<Self> {
@@ -153,20 +59,39 @@ impl Collection {
         })
     }
 
-    pub(super) fn encode(&self) -> Bytes {
+    /// Encodes a collection without pages that is about to be stored.
+    pub(super) fn encode_for_reuse(&self) -> Bytes {
+        let json = self.encode();
+        recent::keep(&json, self);
+        json
+    }
+
+    pub(in crate::redis_core) fn encode(&self) -> Bytes {
+        // Borrowing the items saves counting references.
+        let elements = self.elements();
+        match elements.is_paged() {
+            true => self.encode_items(elements.iter().collect::<Vec<_>>().iter()),
+            false => self.encode_items(elements.buffered()),
+        }
+    }
+
+    fn encode_items<'a>(&self, items: impl Iterator<Item = &'a Item> + Clone) -> Bytes {
         let mut json = Vec::new();
         let out = &mut serde_json::Serializer::new(&mut json);
         let written = match self {
-            Self::Hash(hash) => {
-                let pairs = hash.iter().map(|(field, value)| (Element(field), Element(value)));
-                match hash.keys().all(|field| std::str::from_utf8(field).is_ok()) {
+            Self::Hash(_) => {
+                let pairs = items.clone().map(|item| (Element(&item.key[..]), Element(&item.value[..])));
+                match items.map(|item| &item.key).all(|field| field.is_ascii() || std::str::from_utf8(field).is_ok()) {
                     true => out.collect_map(pairs),
                     false => out.collect_seq(pairs),
                 }
             }
-            Self::List(list) => out.collect_seq(list.iter().map(Element)),
-            Self::Set(set) => out.collect_seq(set.iter().map(Element)),
-            Self::SortedSet(set) => out.collect_seq(set.iter().map(|(member, score)| (Element(member), Score(score)))),
+            Self::List(_) => out.collect_seq(items.map(|item| Element(&item.value[..]))),
+            Self::Set(_) => out.collect_seq(items.map(|item| Element(&item.key[..]))),
+            Self::SortedSet(_) => {
+                let pairs = items.map(|item| SortedSet::split(&item.key));
+                out.collect_seq(pairs.map(|(member, score)| (Element(member), Score(score))))
+            }
         };
         debug_assert!(written.is_ok(), "every key of a JSON object is a string");
         json.into()
@@ -181,7 +106,7 @@ fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Option<T> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Element<B>(B);
 
-impl Serialize for Element<&Bytes> {
+impl Serialize for Element<&[u8]> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if let Ok(text) = std::str::from_utf8(self.0) {
             return serializer.serialize_str(text);

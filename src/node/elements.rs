@@ -1,0 +1,76 @@
+//! Validates requests for the elements of a collection, and converts their results.
+
+use std::time::Duration;
+
+use super::{Node, transactions};
+use crate::atomic::{Action, Applied, Entry, Operation, Rejection};
+use crate::kv::atomic::{AtomicKv, value_of};
+use crate::kv::transaction::not_linearizable_error;
+use crate::kv::wire::{from_base64, to_base64};
+use crate::kv::{ElementPage, Error, ErrorCode, Value};
+use crate::redis_core::{ValueType, is_summary, parts};
+use crate::ring::BucketKind;
+use crate::tree::Pages;
+use crate::types::ObjectId;
+
+/// Converts the result of a linearizable read to what a client sees.
+pub(super) async fn assemble(node: &Node, id: &ObjectId, read: Applied, timeout: Duration) -> Result<Applied, Error> {
+    node.inner.collections.assemble(node, (id, timeout), read, || node.rules_of(&id.bucket).max_value).await
+}
+
+fn check_bucket(node: &Node, id: &ObjectId) -> Result<u64, Error> {
+    node.ensure_serving()?;
+    if node.kind_of(&id.bucket) != Some(BucketKind::Linearizable) {
+        let detail = format!("bucket {} is not linearizable, so its collections are single values", id.bucket);
+        return Err(Error { detail, ..not_linearizable_error(&id.bucket) });
+    }
+    Ok(node.rules_of(&id.bucket).max_value)
+}
+
+pub(super) async fn read(
+    node: &Node,
+    id: ObjectId,
+    cursor: Option<String>,
+    timeout: Duration,
+) -> Result<ElementPage, Error> {
+    let max_value = check_bucket(node, &id)?;
+    let invalid = || Error::refused(ErrorCode::BadParameter, "the cursor is not one that a page of elements returned");
+    let position = cursor.map(|cursor| from_base64(&cursor).ok_or_else(invalid)).transpose()?;
+    let gone = || {
+        let detail = format!("{id} has no hash, list, set or sorted set, or no longer the list of the cursor");
+        Error::refused(ErrorCode::PreconditionFailed, detail)
+    };
+    let found = node.apply(id.clone(), Operation::new(Action::Read), timeout).await?;
+    let read_part = |entry: &Entry, pages: &Pages| parts::read(entry, position.as_deref(), pages, max_value);
+    let found = (found.entry.as_ref().ok_or_else(gone)?, found.version);
+    let part =
+        node.inner.collections.read(node, (&id, timeout), found, read_part).await?.0.flatten().ok_or_else(gone)?;
+    let value = Value { meta: Default::default(), ..value_of(part.entry) };
+    Ok(ElementPage { value, count: part.count as u64, cursor: part.next.map(|next| to_base64(&next)) })
+}
+
+pub(super) async fn append(
+    node: &Node,
+    id: ObjectId,
+    value: Value,
+    offset: u64,
+    timeout: Duration,
+) -> Result<(), Error> {
+    let (max_value, content_type) = (check_bucket(node, &id)?, value.content_type.as_deref());
+    transactions::check_available(node, &id.bucket)?;
+    let value_type = ValueType::of(content_type);
+    if is_summary(content_type) || !parts::is_valid(value_type, &value.bytes) {
+        let detail = "the elements must be a hash, list, set or sorted set in JSON, with the content type of that type";
+        return Err(Error::refused(ErrorCode::BadParameter, detail));
+    }
+    let part = ((value_type, &value.bytes[..]), usize::try_from(offset).unwrap_or(usize::MAX));
+    node.inner.collections.append(node, &id, part, (max_value, timeout)).await?.map_err(|rejection| match rejection {
+        Rejection::ValueTooLarge => {
+            Error::refused(ErrorCode::ValueTooLarge, format!("one request can add at most {max_value} bytes to {id}"))
+        }
+        _ => {
+            let length = if value_type == ValueType::List { format!(" with {offset} elements") } else { String::new() };
+            Error::refused(ErrorCode::PreconditionFailed, format!("{id} is not a {}{length}", value_type.name()))
+        }
+    })
+}

@@ -1,0 +1,73 @@
+//! Runs Redis commands on a view.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::View;
+use crate::redis_core::{Context, Program, Reply, paged};
+use crate::tree::Head;
+use crate::types::entry::{Change, Rejection};
+use crate::types::{Bucket, Key, ObjectId};
+
+/// A program with its bucket's limits.
+pub(crate) struct BoundProgram<'a> {
+    pub(crate) program: Program,
+    pub(crate) bucket: &'a Bucket,
+    pub(crate) max_value: u64,
+    pub(crate) default_ttl: Option<Duration>,
+}
+
+/// The keys that hold collections, with their backlogs.
+pub(crate) type Backlogs = Vec<(ObjectId, usize)>;
+
+impl BoundProgram<'_> {
+    /// Returns the output. `backlogs` gets the keys that the run wrote, or those that it read if a value became too large.
+    pub(crate) fn run(
+        &self,
+        view: &mut View,
+        backlogs: &mut Backlogs,
+        mut on_read: impl FnMut(&View, &ObjectId),
+    ) -> Result<Bytes, Rejection> {
+        let (now, pages) = (view.now(), &view.pages().clone());
+        let id_of = |key: &Bytes| Key::new(key.clone()).map(|key| ObjectId::new(self.bucket.clone(), key));
+        backlogs.clear();
+        // A script can name a key that cannot exist.
+        let mut read = |key: &Bytes| {
+            let id = id_of(key).ok()?;
+            on_read(view, &id);
+            let entry = view.get(&id).cloned()?;
+            backlogs.extend(Some((id, paged::backlog_of(&entry))).filter(|(_, backlog)| *backlog > 0));
+            Some(entry)
+        };
+        let context = Context { now, max_value: self.max_value, default_ttl: self.default_ttl, pages };
+        let (changes, output) = self.program.run_across(&mut read, context)?;
+        backlogs.clear();
+        for (key, change) in changes {
+            match (id_of(&key), change) {
+                (_, Change::Keep) => {}
+                (Ok(id), Change::Put(entry)) => {
+                    // `RENAME` moves a root, and the sweeper looks for it at the key that the head names.
+                    let has_moved = paged::tree_of(&entry) != view.get(&id).and_then(paged::tree_of);
+                    if let Some(root) = has_moved.then(|| paged::root_of(&entry)).flatten() {
+                        view.overwrite(
+                            root.tree.head(self.bucket),
+                            Some(Head::new(Some(id.key.clone()), &root).encode()),
+                        );
+                    }
+                    backlogs.extend(Some((id.clone(), paged::backlog_of(&entry))).filter(|(_, backlog)| *backlog > 0));
+                    view.set(id, Some(entry));
+                }
+                (Ok(id), Change::Delete) => view.set(id, None),
+                (Err(invalid), _) => {
+                    view.discard_writes();
+                    let mut reply = Vec::new();
+                    Reply::Error(format!("ERR {invalid}, so nothing was changed"))
+                        .encode(self.program.protocol, &mut reply);
+                    return Ok(reply.repeat(self.program.commands.len()).into());
+                }
+            }
+        }
+        Ok(output)
+    }
+}

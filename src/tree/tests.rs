@@ -1,0 +1,235 @@
+//! Compares sequences with plain collections, while their pages split and merge.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::page::{Content, Page};
+use super::{Flush, Head, Item, PageCache, Pages, Root, Sequence, TreeId};
+
+/// The stored pages of one tree.
+#[derive(Default)]
+pub(crate) struct Disk {
+    pub(crate) pages: BTreeMap<usize, Bytes>,
+    stamp: u64,
+}
+
+impl Disk {
+    /// Runs `work` until it lacks no page. Also returns the number of pages that it read.
+    pub(crate) fn read<T>(&self, mut work: impl FnMut(&Pages) -> T) -> (T, usize) {
+        let (pages, mut count) = (Pages::default(), 0);
+        loop {
+            let result = work(&pages);
+            if !pages.is_incomplete() {
+                return (result, count);
+            }
+            for wanted in pages.take_missing() {
+                assert!(pages.insert(wanted, &self.pages[&wanted.number]), "{wanted:?} is outdated");
+                count += 1;
+            }
+        }
+    }
+
+    pub(crate) fn write(&mut self, writes: Vec<(usize, Option<Bytes>)>) {
+        for (number, page) in writes {
+            match page {
+                Some(page) => drop(self.pages.insert(number, page)),
+                None => assert!(self.pages.remove(&number).is_some(), "page {number} is deleted twice"),
+            }
+        }
+    }
+
+    pub(crate) const fn next_flush(&mut self, page_bytes: usize) -> Flush {
+        self.stamp += 1;
+        Flush { stamp: self.stamp, page_bytes }
+    }
+
+    /// Returns the number of pages written or deleted.
+    fn flush(&mut self, root: &mut Root, page_bytes: usize) -> usize {
+        let flush = self.next_flush(page_bytes);
+        let ((flushed, writes), _) = self.read(|pages| {
+            let mut root = root.clone();
+            let writes = root.flush(pages, flush);
+            (root, writes)
+        });
+        let count = writes.len();
+        self.write(writes);
+        *root = flushed;
+        count
+    }
+
+    /// Changes the sequence, and stores its root.
+    fn change<T>(&self, root: &mut Root, change: impl Fn(&mut Sequence) -> T) -> T {
+        let ((encoded, result), _) = self.read(|pages| {
+            let mut root = root.clone();
+            let mut sequence = root.open(pages).pop().unwrap_or_default();
+            let result = change(&mut sequence);
+            root.close(&[&sequence]);
+            (root.encode(), result)
+        });
+        *root = Root::decode(encoded.into()).unwrap();
+        result
+    }
+
+    /// Checks that the sequence has `expected`, and that every page is part of the tree.
+    fn check(&self, root: &mut Root, expected: &[Item]) {
+        assert_eq!(self.change(root, |sequence| sequence.iter().collect::<Vec<_>>()), expected);
+        let below = |page: &Bytes| match Page::decode(page).unwrap().content {
+            Content::Branch(children) => children.iter().map(|child| child.number).collect(),
+            Content::Leaf(_) => Vec::new(),
+        };
+        let children: BTreeSet<_> = self.pages.values().flat_map(below).collect();
+        assert!(children.iter().all(|number| self.pages.contains_key(number)));
+        assert_eq!(self.pages.len(), children.len() + usize::from(root.has_pages()));
+    }
+
+    /// Deletes the tree as a sweeper does.
+    fn sweep(&mut self, root: &Root, page_bytes: usize) {
+        let mut head = Head::new(None, root);
+        while !self.pages.is_empty() {
+            let mut root = Head::decode(head.encode()).unwrap().into_emptied();
+            assert!(self.flush(&mut root, page_bytes) > 0, "{} pages are leaked", self.pages.len());
+            head = Head::new(None, &root);
+        }
+    }
+}
+
+fn element(value: impl Into<Bytes>) -> Item {
+    Item { key: Bytes::new(), value: value.into() }
+}
+
+fn member(number: usize) -> Item {
+    Item { key: format!("{number:08}").into(), value: Bytes::new() }
+}
+
+fn seeds() -> impl Iterator<Item = (StdRng, usize)> {
+    (0..12).map(|seed| (StdRng::seed_from_u64(seed), [32, 100, 400][seed as usize % 3]))
+}
+
+#[test]
+fn sequence_behaves_like_a_vector() {
+    for (mut random, page_bytes) in seeds() {
+        let (mut disk, mut root, mut plain) = (Disk::default(), Root::new(TreeId(1)), Vec::new());
+        for step in 0..400 {
+            let start = [0, plain.len(), random.random_range(0..=plain.len())][random.random_range(0..3)];
+            let range = start..plain.len().min(start + [1, 5, 300][random.random_range(0..9) / 4]);
+            match random.random_range(0..8) {
+                0..3 => {
+                    let new = |n| element(format!("{step}/{n}").repeat(if n == 7 { 40 } else { 1 }));
+                    let items: Vec<_> = (0..[1, 1, 10, 100][random.random_range(0..4)]).map(new).collect();
+                    disk.change(&mut root, |own| items.iter().rev().for_each(|item| own.insert(start, item.clone())));
+                    plain.splice(start..start, items);
+                }
+                3 => {
+                    disk.change(&mut root, |sequence| sequence.remove(range.clone()));
+                    plain.drain(range);
+                }
+                4 => {
+                    disk.change(&mut root, |sequence| sequence.remove_each(range.clone().step_by(3)));
+                    range.step_by(3).rev().for_each(|position| drop(plain.remove(position)));
+                }
+                5 => {
+                    let read =
+                        |own: &mut Sequence| (own.range(range.clone()).rev().collect(), own.min_bytes(range.clone()));
+                    let (items, bytes): (Vec<_>, _) = disk.change(&mut root, read);
+                    assert!(items.iter().rev().eq(&plain[range]) && bytes <= items.iter().map(Item::size).sum());
+                }
+                _ => {
+                    disk.flush(&mut root, page_bytes);
+                    disk.check(&mut root, &plain);
+                }
+            }
+        }
+        disk.check(&mut root, &plain);
+        disk.sweep(&root, page_bytes);
+    }
+}
+
+#[test]
+fn sequence_behaves_like_a_sorted_map() {
+    for (mut random, page_bytes) in seeds() {
+        let (mut disk, mut root, mut plain) = (Disk::default(), Root::new(TreeId(1)), BTreeMap::new());
+        for step in 0..1200 {
+            // A branch holds only the start of the long keys.
+            let number = random.random_range(0..500);
+            let key = Bytes::from(format!("{}{number}", "1".repeat(if number % 3 == 0 { 127 } else { 0 })));
+            let rank = plain.range(..key.clone()).count();
+            let expected = if plain.contains_key(&key) { Ok(rank) } else { Err(rank) };
+            assert_eq!(disk.change(&mut root, |sequence| sequence.search(&key)), expected);
+            if random.random_bool(if step < 700 { 0.8 } else { 0.1 }) {
+                let item = Item { key: key.clone(), value: step.to_string().into() };
+                assert_eq!(disk.change(&mut root, |own| own.put(item.clone())), plain.insert(key, item).is_none());
+            } else {
+                assert_eq!(disk.change(&mut root, |sequence| sequence.delete(&key)), plain.remove(&key).is_some());
+            }
+            if random.random_bool(0.03) {
+                disk.flush(&mut root, page_bytes);
+                disk.check(&mut root, &plain.values().cloned().collect::<Vec<_>>());
+            }
+        }
+        disk.sweep(&root, page_bytes);
+    }
+}
+
+/// Returns a tree of the even members below `2 * count`, with an empty buffer.
+fn filled(count: usize, page_bytes: usize) -> (Disk, Root) {
+    let (mut disk, mut root) = (Disk::default(), Root::new(TreeId(1)));
+    root.close(&[&(0..count).map(|number| member(2 * number)).collect()]);
+    while root.backlog() > 0 {
+        assert!(disk.flush(&mut root, page_bytes) < 100);
+    }
+    (disk, root)
+}
+
+#[test]
+fn commands_touch_one_path_and_trimming_frees_the_pages() {
+    let (mut disk, mut root) = filled(100_000, super::PAGE_BYTES);
+    let (found, pages_read) = disk.read(|pages| root.clone().open(pages)[0].search(&member(77_770).key));
+    assert_eq!((found, pages_read), (Ok(38_885), 2));
+    disk.change(&mut root, |sequence| sequence.put(member(5)));
+    assert!(disk.flush(&mut root, super::PAGE_BYTES) <= 3);
+    let (bytes, pages_read) = disk.read(|pages| root.clone().open(pages)[0].min_bytes(1..100_000));
+    assert!((780_000..800_000).contains(&bytes) && pages_read == 1, "{bytes} bytes in {pages_read} pages");
+    disk.change(&mut root, |sequence| sequence.remove(10..sequence.len() - 10));
+    while root.backlog() > 0 {
+        assert!(disk.flush(&mut root, super::PAGE_BYTES) < 100);
+    }
+    assert_eq!(disk.pages.len(), 1);
+}
+
+#[test]
+fn scan_continues_on_any_node_and_never_skips_a_key() {
+    let (disk, mut root) = filled(20_000, super::PAGE_BYTES);
+    let remembering = Pages::new(&PageCache::new(1 << 20));
+    let on_first_node = |root: &Root, read: &dyn Fn(&Sequence) -> u64| loop {
+        let result = read(&root.clone().open(&remembering)[0]);
+        let missing = remembering.take_missing();
+        if missing.is_empty() {
+            return result;
+        }
+        missing.into_iter().for_each(|wanted| assert!(remembering.insert(wanted, &disk.pages[&wanted.number])));
+    };
+    let cursor = on_first_node(&root, &|sequence| sequence.cursor_at(10_000));
+    assert!((1..1 << 53).contains(&cursor));
+    disk.change(&mut root, |sequence| sequence.remove(0..3000));
+    assert_eq!(disk.change(&mut root, |sequence| sequence.position_of_cursor(cursor)), 7000);
+    disk.change(&mut root, |sequence| sequence.remove(6999..7001));
+    assert_eq!(on_first_node(&root, &|sequence| sequence.position_of_cursor(cursor) as u64), 6999);
+    assert_eq!(disk.change(&mut root, |sequence| sequence.position_of_cursor(cursor)), 0, "another node starts again");
+}
+
+#[test]
+fn stored_forms_are_stable_and_truncated_ones_are_rejected() {
+    let (mut disk, mut root) = (Disk::default(), Root::new(TreeId(7)));
+    disk.change(&mut root, |sequence| sequence.put(Item { key: "k".into(), value: "v".into() }));
+    disk.flush(&mut root, 100);
+    disk.change(&mut root, |sequence| sequence.put(Item { key: "l".into(), value: "w".into() }));
+    let (stamp, page, encoded) = (1_u64.to_be_bytes(), &disk.pages[&0], root.encode());
+    assert_eq!(page[..], [&[1][..], &stamp, b"\0\x01\x01k\x01v"].concat());
+    let (start, top) = ([&[1][..], &7_u128.to_be_bytes(), &[1], &[0; 8]].concat(), [&[1, 0][..], &stamp].concat());
+    assert_eq!(encoded, [&start[..], &[1], &top, b"\0\x01\x02\x01k", b"\x01\x01\0\x01\x01l\x01w"].concat());
+    assert!((0..page.len()).all(|len| Page::decode(&page[..len]).is_none()));
+    assert!((0..encoded.len()).all(|len| Root::decode(encoded[..len].to_vec().into()).is_none()));
+}
