@@ -45,7 +45,7 @@ async fn configure(cluster: &Cluster) {
     cluster.time().sleep(2 * SECOND).await;
 }
 
-/// What clients know about an element. One that is not listed has a command of unknown outcome.
+/// The state of an element after its last acknowledged command. An element is not checked after an unknown outcome.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Known {
     Present,
