@@ -348,6 +348,70 @@ start_redis_cluster() {
   for port in "${REDIS_PORTS[@]}"; do wait_for_ok "$port" -n 1 FLUSHDB; done
 }
 
+# Starts one redis-server, without persistence unless the options enable it, and adds it to SERVER_PIDS. Its data goes
+# in SERVER_DIR. $1: port. Then: options.
+start_redis_server() {
+  mkdir -p "$SERVER_DIR/$1"
+  redis-server --bind 127.0.0.1 --save '' --dir "$SERVER_DIR/$1" --port "$@" >>"$SERVER_DIR/$1.log" &
+  SERVER_PIDS+=($!)
+  wait_for_ok "$1" SET ready 1
+}
+
+# Installs conda-forge's Apache Kvrocks, unless there is a kvrocks on PATH. Fails if it is unavailable.
+need_kvrocks() {
+  local conda prefix=$TOOLS/kvrocks-2.14.0
+  PATH=$PATH:$prefix/bin
+  if have kvrocks; then return; fi
+  for conda in micromamba mamba conda; do
+    have "$conda" || continue
+    say "installing Apache Kvrocks from conda-forge with $conda"
+    "$conda" create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge kvrocks==2.14.0 >&2 && return
+  done
+  return 1
+}
+
+# -- Benchmarks of the Redis listener --
+
+# Runs redis-benchmark with 100-byte values and prints its rate. It fails at the first error reply. $1: port.
+redis_rate() {
+  redis-benchmark -h 127.0.0.1 -d 100 --csv -p "$@" | awk -F '"' 'NR == 2 { print $4; found = 1 } END { exit !found }'
+}
+
+# Prints the clock ticks that the processes have used.
+cpu_ticks() {
+  local pid
+  for pid in "$@"; do cat "/proc/$pid/stat"; done | sed 's/.*) //' | awk '{ sum += $12 + $13 } END { print sum }'
+}
+
+# Prints the server's CPU microseconds per command. $1: server processes, separated by spaces. $2: port. $3: number of
+# commands. Then: arguments of redis-benchmark.
+cpu_per_command() {
+  local pids before
+  read -ra pids <<<"$1"
+  before=$(cpu_ticks "${pids[@]}")
+  redis_rate "$2" -n "${@:3}" >/dev/null || return
+  awk "BEGIN { print ($(cpu_ticks "${pids[@]}") - $before) * 1e6 / $(getconf CLK_TCK) / $3 }"
+}
+
+# Prints the head of a table of median_row rows. $1: subject. $2 and $3: the two things compared.
+ratio_table() { printf '\n| %s | %s | %s | Ratio | Range |\n|---|---|---|---|---|\n' "$@"; }
+
+# Reads pairs of figures, and prints the one with the median ratio as a table row. $1: name. $2: format of a figure.
+median_row() {
+  awk '{ print ($2 > 0 ? $1 / $2 : 0), $1, $2 }' | sort -g |
+    awk -v name="$1" -v figure="$2" '{ rounds[NR] = $0 } END {
+      if (!NR) exit 1
+      split(rounds[1], low); split(rounds[int((NR + 1) / 2)], median); split(rounds[NR], high)
+      ratio = median[1] < 0.1 ? "%.3f" : "%.2f"
+      printf "| %s | " figure " | " figure " | " ratio " | " ratio " to " ratio " |\n",
+        name, median[2], median[3], median[1], low[1], high[1]
+    }'
+}
+
+# Prints SET commands for redis-cli --pipe, with 100-byte values and keys numbered as redis-benchmark numbers them.
+# $1: key prefix. $2: number of keys.
+set_commands() { awk -v prefix="$1" -v keys="$2" 'BEGIN { for (n = 0; n < keys; n++) printf "SET %s:%012d %0100d\r\n", prefix, n, 0 }'; }
+
 # -- Read-only checks shared by scripts/test and scripts/check --
 
 check_scripts() {
