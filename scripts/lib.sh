@@ -357,6 +357,60 @@ start_redis_server() {
   wait_for_ok "$1" SET ready 1
 }
 
+# Starts one redis-server in the place of start_redis_cluster's three nodes, and sets the same variables. $1: port.
+# Then: options.
+start_redis_alone() {
+  SERVER_DIR=$(mktemp -d) SERVER_PIDS=() REDIS_PORTS=("$1" "$1" "$1")
+  trap 'kill "${SERVER_PIDS[@]}" 2>/dev/null || true; wait; rm -rf "$SERVER_DIR"' EXIT
+  start_redis_server "$@"
+}
+
+# Copies a directory of tests/redis_clients to where its dependencies are kept, and prints that path. $1: its name.
+copy_redis_client() {
+  mkdir -p "$TOOLS/redis-clients"
+  cp -R "$ROOT/tests/redis_clients/$1" "$TOOLS/redis-clients"
+  (cd "$TOOLS/redis-clients/$1" && pwd)
+}
+
+# Installs tests/redis_clients/python_libraries in the directory PYTHON_LIBRARIES, with a virtual environment in venv.
+need_python_libraries() {
+  have python3 || die "the Python libraries need Python 3.11 or later"
+  PYTHON_LIBRARIES=$(copy_redis_client python_libraries)
+  local requirements=$PYTHON_LIBRARIES/requirements.txt venv=$PYTHON_LIBRARIES/venv
+  if cmp -s "$requirements" "$venv/installed.txt"; then return; fi
+  python3 -c 'import ensurepip, venv' 2>/dev/null || apt_get install "for the Python libraries" python3-venv
+  say "installing the Python libraries"
+  python3 -m venv --clear "$venv"
+  "$venv/bin/pip" install --quiet --disable-pip-version-check --requirement "$requirements" >&2
+  cp "$requirements" "$venv/installed.txt"
+}
+
+# Installs tests/redis_clients/node_libraries in the directory NODE_LIBRARIES.
+need_node_libraries() {
+  have npm || die "the Node.js libraries need Node.js 20 or later and npm"
+  NODE_LIBRARIES=$(copy_redis_client node_libraries)
+  local lock=$NODE_LIBRARIES/package-lock.json installed=$NODE_LIBRARIES/node_modules/installed-lock.json
+  if cmp -s "$lock" "$installed"; then return; fi
+  say "installing the Node.js libraries"
+  (cd "$NODE_LIBRARIES" && npm ci --silent --ignore-scripts --no-audit --no-fund >&2)
+  cp "$lock" "$installed"
+}
+
+# Extracts HAProxy from Debian's package, whose installation would start a system service, and installs its libraries.
+need_haproxy() (
+  if have haproxy; then return; fi
+  download=$(mktemp -d)
+  trap 'rm -rf "$download"' EXIT
+  cd "$download" || exit
+  apt_get download "as a load balancer" haproxy
+  dpkg-deb --extract ./*.deb files
+  if ! files/usr/sbin/haproxy -v >/dev/null 2>&1; then
+    mapfile -t libraries < <(dpkg-deb --field ./*.deb Depends | tr , '\n' | awk '$1 ~ /^lib/ { print $1 }')
+    apt_get install "for HAProxy" --no-upgrade "${libraries[@]}"
+  fi
+  cd "$ROOT" && mkdir -p "$TOOLS" && mv "$download/files/usr/sbin/haproxy" "$TOOLS/"
+)
+
 # Installs conda-forge's Apache Kvrocks, unless there is a kvrocks on PATH. Fails if it is unavailable.
 need_kvrocks() {
   local conda prefix=$TOOLS/kvrocks-2.14.0
@@ -410,7 +464,9 @@ median_row() {
 
 # Prints SET commands for redis-cli --pipe, with 100-byte values and keys numbered as redis-benchmark numbers them.
 # $1: key prefix. $2: number of keys.
-set_commands() { awk -v prefix="$1" -v keys="$2" 'BEGIN { for (n = 0; n < keys; n++) printf "SET %s:%012d %0100d\r\n", prefix, n, 0 }'; }
+set_commands() {
+  awk -v prefix="$1" -v keys="$2" 'BEGIN { for (n = 0; n < keys; n++) printf "SET %s:%012d %0100d\r\n", prefix, n, 0 }'
+}
 
 # -- Read-only checks shared by scripts/test and scripts/check --
 

@@ -18,4 +18,4 @@ expect cli:user -p "$2" --scan --pattern 'cli:u*'
 expect "errors: 0, replies: 500" -p "$3" --pipe < <(seq 500 | sed 's/.*/SET cli:bulk:& &\r/')
 expect 500 -p "$1" GET cli:bulk:500
 expect 7 -p "$2" <<<$'MULTI\nINCRBY cli:count 3\nINCRBY cli:count 4\nEXEC'
-expect unsupported -p "$3" PUBLISH news hello
+expect '(integer) 0' -p "$3" --no-raw PUBLISH news hello
