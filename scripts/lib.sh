@@ -332,7 +332,7 @@ wait_for_ok() {
 }
 
 # Starts three servers, whose Redis database 0 is linearizable and 1 is a cache. Sets REDIS_PORTS, and SERVER_PIDS and
-# SERVER_DIR, which are removed at exit. $1: binary. $2: first port.
+# SERVER_DIR, which are removed at exit. $1: binary. $2: first port. Then: further arguments of the servers.
 start_redis_cluster() {
   local port seeds="127.0.0.1:$(($2 + 2)),127.0.0.1:$(($2 + 12)),127.0.0.1:$(($2 + 22))"
   SERVER_DIR=$(mktemp -d) SERVER_PIDS=() REDIS_PORTS=()
@@ -340,7 +340,7 @@ start_redis_cluster() {
   for port in "$2" $(($2 + 10)) $(($2 + 20)); do
     "$1" server --data-dir "$SERVER_DIR/$port" --client-listen "127.0.0.1:$port" --admin-listen "127.0.0.1:$((port + 1))" \
       --peer-listen "127.0.0.1:$((port + 2))" --redis-listen "127.0.0.1:$((port + 3))" --set "node.seeds=$seeds" \
-      --set node.disk_reserve=64MiB --set node.log.filter=error >/dev/null &
+      --set node.disk_reserve=64MiB --set node.log.filter=error "${@:3}" >/dev/null &
     SERVER_PIDS+=($!) REDIS_PORTS+=($((port + 3)))
   done
   for port in "${REDIS_PORTS[@]}"; do wait_for_ok "$port" SET ready 1; done

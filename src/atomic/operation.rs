@@ -126,7 +126,7 @@ impl Operation {
     /// Returns whether the operation should settle `lock` at once. An older transaction does not wait for a younger one,
     /// so no deadlock forms.
     pub(crate) fn outranks(&self, lock: &Lock) -> bool {
-        matches!(self.step(), Some(Step::Lock { lock: own, .. }) if own.age <= lock.age)
+        matches!(self.step(), Some(Step::Lock { lock: own, yields: false, .. }) if own.age <= lock.age)
     }
 
     /// Like [`Operation::apply`], for a key that may be locked. `next` is the version that a change would get now.

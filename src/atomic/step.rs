@@ -11,8 +11,8 @@ use crate::types::lock::{AttemptId, Lock};
 pub(crate) enum Step {
     /// Reads a key and its lock, without waiting for that.
     Peek { known: Option<Version> },
-    /// Locks a key, and reads it.
-    Lock { lock: Lock, known: Option<Version> },
+    /// Locks a key, and reads it. If it `yields`, it also waits for a younger transaction.
+    Lock { lock: Lock, known: Option<Version>, yields: bool },
     /// Applies the change and unlocks the key, if the attempt has its lock.
     Release { attempt: AttemptId, change: Change },
     /// Raises a slot's version if that is `from`, or in any case if `from` is `None`. Keeps and reads its record.

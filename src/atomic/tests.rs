@@ -191,10 +191,12 @@ fn locked_key_neither_changes_nor_expires_until_its_own_release() {
     let (mut register, lock) = (Register::default(), lock_of(7));
     let brief = Action::Put(Entry::default(), Expiry::After(Duration::from_millis(1)));
     let before = run(&mut register, &Operation::new(brief), START).version;
-    let next = run(&mut register, &step(Step::Lock { lock, known: None }), START).lock.unwrap().next;
+    let next = run(&mut register, &step(Step::Lock { lock, known: None, yields: false }), START).lock.unwrap().next;
     let later = Moment { now: START.now + Duration::from_secs(1), gc_epoch: START.gc_epoch + 1, ..START };
     let release = |attempt| step(Step::Release { attempt, change: Change::Put(Entry::default()) });
-    for blocked in [increment(1), Operation::new(Action::Read), step(Step::Lock { lock: lock_of(8), known: None })] {
+    for blocked in
+        [increment(1), Operation::new(Action::Read), step(Step::Lock { lock: lock_of(8), known: None, yields: false })]
+    {
         assert_eq!(run(&mut register, &blocked, later).output, Err(Rejection::Locked));
     }
     run(&mut register, &release(lock_of(8).attempt), later);
@@ -203,12 +205,12 @@ fn locked_key_neither_changes_nor_expires_until_its_own_release() {
         run(&mut register, &release(lock.attempt), later);
         assert_eq!((register.version, register.lock), (next, None));
     }
-    assert!(!Step::Lock { lock, known: None }.is_repeatable());
+    assert!(!Step::Lock { lock, known: None, yields: false }.is_repeatable());
 }
 
 #[test]
 fn proposer_recognises_its_own_lock_after_a_rival_has_adopted_it() {
-    let (mut attempts, lock) = (Attempts::new(1), step(Step::Lock { lock: lock_of(7), known: None }));
+    let (mut attempts, lock) = (Attempts::new(1), step(Step::Lock { lock: lock_of(7), known: None, yields: false }));
     let (proposed, results) = attempts.next(Register::default(), [(&lock, 0)], 1, START, &Pages::default()).unwrap();
     assert_eq!(attempts.next(proposed.clone(), [(&lock, 0)], 2, START, &Pages::default()), Some((proposed, results)));
 }

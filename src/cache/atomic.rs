@@ -143,8 +143,15 @@ impl Cache {
             return Ok(self.transactions.apply_to_slot(id_of(target), operation, self.env.clock.wall()));
         }
         let required = Required::new(target, &self.region, level)?;
-        // This leaves time for the delivery, and for the way back over a slow link.
-        self.revalidate(target, deadline, REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 8)).await;
+        // A blind write needs only a higher version than the other owners' copies of a key that is missing here.
+        let skips_owners = matches!(&operation.action, Action::Redis(program) if program.only_overwrites())
+            && self.table.peek(target).is_none()
+            && self.local_owners(target).all(|owner| owner == self.me || self.contacts.follows_clock_of(owner));
+        if !skips_owners {
+            // This leaves time for the delivery, and for the way back over a slow link.
+            let max_wait = REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 8);
+            Box::pin(self.revalidate(target, None, deadline, max_wait)).await;
+        }
         let now = self.env.clock.now();
         if now >= deadline {
             return Err(Error::refused(ErrorCode::WriteTimeout, "timed out comparing the key with its other owners"));

@@ -173,6 +173,11 @@ impl Contacts {
         self.lock().get(&store).is_some_and(|peer| peer.contact_until.is_none() || peer.failures >= MAX_TIMEOUTS)
     }
 
+    /// Returns whether this node's clock follows a peer's, so that a new version exceeds those that the peer has assigned.
+    pub(super) fn follows_clock_of(&self, store: StoreId) -> bool {
+        self.lock().get(&store).is_some_and(|peer| peer.boot.is_some() && peer.contact_until.is_some())
+    }
+
     /// Counts an invalidation that a peer may have missed.
     pub(super) fn count_miss(&self, store: StoreId) {
         if let Some(peer) = self.lock().get_mut(&store) {

@@ -12,7 +12,6 @@ use futures_util::future::join_all;
 
 use super::catalog::CacheBucket;
 use super::state::Cache;
-use super::status::is_refused;
 use crate::kv::keyspace::{KeyRange, Keys};
 use crate::kv::{Error, ErrorCode, MAX_PAGE_KEYS};
 use crate::peers::Caller;
@@ -40,7 +39,7 @@ impl Cache {
             }
             match self.peers.send(member.store, request, timeout).await {
                 Ok(reply) => Ok(reply),
-                Err(error) if is_refused(&error) => Ok(ListCachedReply::default()),
+                Err(error) if error.is_refused() => Ok(ListCachedReply::default()),
                 Err(error) => {
                     let detail = format!("{} did not list its cached keys: {error}", member.name);
                     Err(Error::refused(ErrorCode::ReplicasFailed, detail))

@@ -16,20 +16,22 @@ use crate::env::bugs;
 use crate::kv::cache::{LEASE_TIME, Lease, LeaseUpdate};
 use crate::kv::{Error, ErrorCode};
 use crate::transport::messages::cache::{CacheRecord, LookupOutcome, UpdateLease};
-use crate::types::{Key, Mono};
+use crate::types::{Key, Mono, StoreId};
 
 impl Cache {
     /// Looks up a key on this node, waiting for its load until `deadline`. A caller with a loader passes a `lease` ID.
+    /// The node `lacking` has just reported that it has no entry.
     pub(super) async fn lookup_here(
         self: &Arc<Self>,
         target: &Target,
         lease: Option<u64>,
+        lacking: Option<StoreId>,
         deadline: Mono,
     ) -> Result<Found, Error> {
         if target.bucket.backing().is_some() {
             return self.lookup_backed(target, deadline).await;
         }
-        self.lookup_or_load(target, lease, deadline).await
+        self.lookup_or_load(target, lease, lacking, deadline).await
     }
 
     /// Reloads a suspect entry. A node that is cut off from the store keeps serving it.
@@ -38,7 +40,8 @@ impl Cache {
         let suspect = self.table.peek(target).filter(|entry| entry.is_suspect(&self.contacts, now));
         if let Some(entry) = suspect.filter(|entry| entry.is_usable_on_error(now)) {
             self.metrics.cache.revalidations.inc();
-            let result = self.lookup_or_load(target, None, now + REVALIDATION_WAIT.min(deadline.since(now) / 2)).await;
+            let result =
+                self.lookup_or_load(target, None, None, now + REVALIDATION_WAIT.min(deadline.since(now) / 2)).await;
             if result.as_ref().is_ok_and(|found| found.outcome != LookupOutcome::Pending) {
                 return result;
             }
@@ -46,19 +49,20 @@ impl Cache {
                 entry.mark_provisional(started, self.env.clock.now());
             }
         }
-        self.lookup_or_load(target, None, deadline).await
+        self.lookup_or_load(target, None, None, deadline).await
     }
 
     async fn lookup_or_load(
         self: &Arc<Self>,
         target: &Target,
         lease: Option<u64>,
+        mut lacking: Option<StoreId>,
         deadline: Mono,
     ) -> Result<Found, Error> {
         let has_source = target.bucket.source != Source::Callers;
         loop {
             if target.bucket.backing().is_none() {
-                self.revalidate(target, deadline, REVALIDATION_WAIT).await;
+                self.revalidate(target, lacking.take(), deadline, REVALIDATION_WAIT).await;
                 // Contact may have changed again, and a suspect entry must not be mistaken for a miss.
                 let now = self.env.clock.now();
                 if now < deadline && self.table.peek(target).is_some() && self.table.needs_peers(target, now) {

@@ -85,7 +85,7 @@ impl Cache {
         let deadline = self.env.clock.now() + if lease.is_some() { timeout / 3 } else { timeout };
         if target.bucket.backing().is_none() && self.table.peek(target).is_some() {
             // This node may be the only owner that kept a put.
-            self.revalidate(target, deadline, REVALIDATION_WAIT).await;
+            self.revalidate(target, None, deadline, REVALIDATION_WAIT).await;
             let entry = self.table.get(&target.bucket, target.key.as_bytes(), self.env.clock.now());
             if let Some(entry) = entry.filter(|entry| entry.is_fresh(self.env.clock.now())) {
                 return (self.me, Ok(Found::new(LookupOutcome::Hit, entry)));
@@ -122,7 +122,7 @@ impl Cache {
             }
             self.metrics.cache.owner_fallbacks.inc();
         }
-        or_provisional((self.me, self.lookup_here(target, lease, deadline).await), provisional)
+        or_provisional((self.me, self.lookup_here(target, lease, None, deadline).await), provisional)
     }
 
     /// Queries `owner` and keeps a copy of its entry. Returns `None` if it cannot serve the key.
@@ -135,8 +135,9 @@ impl Cache {
     ) -> Option<Result<Found, Error>> {
         let (invalidations, requested) = (self.table.invalidations(target), self.contacts.tick());
         let (wait, status) = (deadline.since(self.env.clock.now()), Some(self.status_for(owner)));
-        let message = Lookup { key: target.to_wire(), lease, wait_ms: millis(wait), status };
         let own = self.table.peek(target);
+        let message =
+            Lookup { key: target.to_wire(), lease, wait_ms: millis(wait), status, lacks_entry: own.is_none() };
         let reply = self.peers.send(owner, &message, wait.saturating_add(PEER_TIMEOUT)).await.ok()?;
         if self.is_contradicted(target, &reply).await {
             return None;

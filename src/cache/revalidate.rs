@@ -80,8 +80,15 @@ impl Cache {
     }
 
     /// Fetches a missing entry from the other owners, or checks a suspect one. Unreachable nodes are ignored, because the
-    /// entry becomes suspect again when they return. Each of the two steps waits for at most `max_wait`.
-    pub(super) async fn revalidate(&self, target: &Target, deadline: Mono, max_wait: Duration) {
+    /// entry becomes suspect again when they return. Each of the two steps waits for at most `max_wait`. The owner `lacking` has
+    /// just reported that it has no entry.
+    pub(super) async fn revalidate(
+        &self,
+        target: &Target,
+        lacking: Option<StoreId>,
+        deadline: Mono,
+        max_wait: Duration,
+    ) {
         if !self.table.needs_peers(target, self.env.clock.now()) {
             return;
         }
@@ -92,7 +99,8 @@ impl Cache {
         }
         if self.table.peek(target).is_none() && !self.env.buggify.breaks(bugs::CACHE_MISS_SKIPS_OWNERS) {
             let wait = max_wait.min(deadline.since(self.env.clock.now()) / 2);
-            let owners: Vec<_> = self.local_owners(target).filter(|owner| self.is_awaited(*owner)).collect();
+            let owners: Vec<_> =
+                self.local_owners(target).filter(|owner| self.is_awaited(*owner) && Some(*owner) != lacking).collect();
             let mut probed = self.probe(target, owners, 0, wait).await;
             // It is still suspect, because its holder may have missed a write.
             probed.records.pop().and_then(|(_, record)| self.table.adopt(target, record));

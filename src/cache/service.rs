@@ -78,8 +78,9 @@ impl Cache {
         self.contacts.on_message(caller.hello.store, message.status.as_ref());
         let Some(target) = self.shared_target(&message.key) else { return LookupReply::default() };
         let deadline = self.env.clock.now() + Duration::from_millis(message.wait_ms);
+        let lacking = message.lacks_entry.then_some(caller.hello.store);
         let mut out_of_contact: Vec<_> = self.out_of_contact(&target).collect();
-        let result = self.or_stale(&target, self.lookup_here(&target, message.lease, deadline).await);
+        let result = self.or_stale(&target, self.lookup_here(&target, message.lease, lacking, deadline).await);
         out_of_contact.extend(self.out_of_contact(&target));
         out_of_contact.sort();
         out_of_contact.dedup();

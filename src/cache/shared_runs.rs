@@ -33,6 +33,17 @@ struct Waiting {
 #[derive(Default)]
 pub(super) struct SharedRuns(Mutex<BTreeMap<ObjectId, VecDeque<Waiting>>>);
 
+/// Makes a key idle if its task panics, so that later operations start a new one.
+struct ReleaseOnPanic<'a>(&'a SharedRuns, &'a ObjectId);
+
+impl Drop for ReleaseOnPanic<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.queues().remove(self.1);
+        }
+    }
+}
+
 impl SharedRuns {
     fn queues(&self) -> MutexGuard<'_, BTreeMap<ObjectId, VecDeque<Waiting>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -56,6 +67,7 @@ impl SharedRuns {
         if is_idle {
             let cache = Arc::clone(cache);
             cache.env.tasks.clone().spawn(async move {
+                let _release = ReleaseOnPanic(&cache.shared_runs, &id);
                 while let Some(batch) = cache.shared_runs.next_batch(&id, cache.env.clock.now()) {
                     run_batch(&cache, batch).await;
                 }

@@ -8,7 +8,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::state::Cache;
 use crate::peers::ExtensionError;
-use crate::transport::CallError::Busy;
 use crate::transport::messages::cache::Status;
 use crate::types::StoreId;
 
@@ -53,7 +52,7 @@ impl Cache {
         match &reply {
             Ok(status) => self.contacts.on_message(store, Some(status)),
             Err(ExtensionError::Unsupported) => self.contacts.on_message(store, None),
-            Err(error) => self.contacts.on_failure(store, is_refused(error)),
+            Err(error) => self.contacts.on_failure(store, error.is_refused()),
         }
     }
 
@@ -65,9 +64,4 @@ impl Cache {
             missed: self.contacts.missed_by(store),
         }
     }
-}
-
-/// Returns whether no process accepted the call. A full local queue is no evidence about the peer.
-pub(super) fn is_refused(error: &ExtensionError) -> bool {
-    matches!(error, ExtensionError::Call(error) if error.is_definitely_undelivered() && !matches!(error, Busy(_)))
 }

@@ -44,3 +44,20 @@ pub const COMMIT_DURING_SNAPSHOT: &str = "commit during snapshot";
 pub const ACCEPT_ANY_PAGE: &str = "accept any page";
 /// A sweeper deletes a tree because an outdated head named another key.
 pub const SWEEP_WITHOUT_CHECK: &str = "sweep without check";
+
+// Blocking commands, and publish and subscribe
+
+/// A waiter forgets the changes that were reported while it read the key.
+pub const WAITER_IGNORES_CHANGE_DURING_PROBE: &str = "waiter ignores change during probe";
+/// A waiter whose turn begins reads the key only after the next change.
+pub const WAITER_SKIPS_FIRST_PROBE: &str = "waiter skips first probe";
+/// A waiter whose read has failed reads again only after the next change.
+pub const WAITER_SLEEPS_AFTER_FAILURE: &str = "waiter sleeps after failure";
+/// A node does not report that it has given up on messages for another.
+pub const PUBLISHER_HIDES_LOSS: &str = "publisher hides loss";
+/// A node acknowledges a message before the other nodes have it.
+pub const PUBLISHER_DOES_NOT_WAIT: &str = "publisher does not wait";
+/// A node delivers a batch that is late or repeated.
+pub const SUBSCRIBER_GETS_OLD_BATCH: &str = "subscriber gets old batch";
+/// A node keeps its subscribers although a member may have ended with messages for them.
+pub const SUBSCRIBER_OUTLIVES_PUBLISHER: &str = "subscriber outlives publisher";

@@ -55,6 +55,14 @@ pub(crate) struct Keys {
     pub(crate) resume_after: Option<Bytes>,
 }
 
+/// The size of a bucket.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct KeyCount {
+    pub(crate) keys: usize,
+    /// The keys that will expire. In a cache, all do.
+    pub(crate) expiring: usize,
+}
+
 /// Operations that treat buckets of all kinds alike.
 pub(crate) trait Keyspace: Send + Sync {
     /// Returns the bucket's kind, or an error if the node is not serving it. Does not block.
@@ -71,4 +79,7 @@ pub(crate) trait Keyspace: Send + Sync {
         range: &'a KeyRange,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Keys, Error>>;
+
+    /// Counts the keys by listing them. `timeout` applies to each page.
+    fn count<'a>(&'a self, bucket: &'a Bucket, timeout: Duration) -> BoxFuture<'a, Result<KeyCount, Error>>;
 }

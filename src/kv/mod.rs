@@ -39,6 +39,8 @@ mod list;
 pub(crate) mod mergeable;
 pub mod mock;
 mod near_cache;
+#[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only the Redis listener calls it"))]
+pub(crate) mod notifications;
 mod reason;
 mod request;
 mod session;

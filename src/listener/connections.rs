@@ -169,6 +169,12 @@ impl Connection {
         RequestGuard(Arc::clone(self))
     }
 
+    /// Has the connection close after its current request.
+    #[cfg(feature = "redis")]
+    pub(crate) fn finish(&self) {
+        self.state.send_signal(CloseSignal::Finish);
+    }
+
     pub(crate) fn is_busy(&self) -> bool {
         self.state.eviction_rank.load(Ordering::Relaxed) == BUSY
     }

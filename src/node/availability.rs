@@ -7,11 +7,19 @@ use crate::kv::availability::Availability;
 use crate::quorum::{Level, OwnersIn, RegionOwners, requirement};
 use crate::ring::Layout;
 use crate::ring::live::replicas_of;
-use crate::types::{Bucket, PartitionId};
+use crate::types::{Bucket, PartitionId, StoreId};
 
 impl Availability for Node {
     fn is_draining(&self) -> bool {
         self.inner.draining.load(Ordering::Acquire)
+    }
+
+    fn store(&self) -> StoreId {
+        self.inner.replica.identity().store()
+    }
+
+    fn is_up(&self, store: StoreId) -> bool {
+        self.inner.peers.up().is_up(store)
     }
 
     fn can_meet_level(&self, bucket: &Bucket, level: Level, sloppy: bool) -> bool {

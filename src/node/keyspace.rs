@@ -7,12 +7,13 @@ use bytes::Bytes;
 
 use super::Node;
 use crate::cache::Source;
+use crate::coordinator::ListPlan;
 use crate::env::BoxFuture;
-use crate::kv::keyspace::{KeyRange, Keys, Keyspace, KeyspaceKind};
-use crate::kv::{Error, ErrorCode, ListCursor, ListOptions};
+use crate::kv::keyspace::{KeyCount, KeyRange, Keys, Keyspace, KeyspaceKind};
+use crate::kv::{Error, ErrorCode, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS};
 use crate::quorum::Level;
 use crate::ring::BucketKind;
-use crate::types::Bucket;
+use crate::types::{Bucket, Wall};
 
 impl Keyspace for Node {
     fn kind(&self, bucket: &Bucket) -> Result<KeyspaceKind, Error> {
@@ -60,6 +61,52 @@ impl Keyspace for Node {
             self.inner.cache.list(&cache, range, timeout).await
         })
     }
+
+    fn count<'a>(&'a self, bucket: &'a Bucket, timeout: Duration) -> BoxFuture<'a, Result<KeyCount, Error>> {
+        Box::pin(async move {
+            let mut range = KeyRange { prefix: Bytes::new(), after: Bytes::new(), limit: MAX_PAGE_KEYS };
+            let mut keys = 0;
+            loop {
+                let page = self.keys(bucket, &range, timeout).await?;
+                keys += page.keys.len();
+                let Some(after) = page.resume_after else { break };
+                range.after = after;
+            }
+            let is_store = keys > 0 && self.inner.cache.bucket(bucket).is_none();
+            let lasting = if is_store { count_lasting(self, bucket, timeout).await? } else { 0 };
+            Ok(KeyCount { keys, expiring: keys.saturating_sub(lasting) })
+        })
+    }
+}
+
+/// Counts the keys without an expiry, which a listing at the end of time still shows.
+async fn count_lasting(node: &Node, bucket: &Bucket, timeout: Duration) -> Result<usize, Error> {
+    let (mut count, mut next) = (0, Some(Bytes::new()));
+    while let Some(after) = next {
+        let plan = ListPlan {
+            bucket: bucket.clone(),
+            prefix: Bytes::new(),
+            after,
+            keys: MAX_PAGE_KEYS,
+            bytes: LIST_BYTES,
+            values: false,
+            r: Level::Quorum,
+            timeout,
+            trace: None,
+            now: Wall(u64::MAX / 2),
+        };
+        let page = node.inner.coordinator.list(&plan).await?;
+        if !page.gaps.is_empty() {
+            return Err(incomplete_error(bucket));
+        }
+        (count, next) = (count + page.keys.len(), page.upto);
+    }
+    Ok(count)
+}
+
+fn incomplete_error(bucket: &Bucket) -> Error {
+    let detail = format!("too few replicas of {bucket} responded to list all its keys; retry");
+    Error::refused(ErrorCode::QuorumUnavailable, detail)
 }
 
 impl Node {
@@ -69,8 +116,7 @@ impl Node {
         let options = ListOptions { prefix, limit, cursor, r: Level::Quorum, timeout, ..ListOptions::default() };
         let page = self.list_with_metrics(bucket.clone(), options).await?;
         if !page.gaps.is_empty() {
-            let detail = format!("too few replicas of {bucket} responded to list all its keys; retry");
-            return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
+            return Err(incomplete_error(bucket));
         }
         Ok(Keys {
             keys: page.keys.into_iter().map(|view| view.key.as_bytes().clone()).collect(),

@@ -107,8 +107,8 @@ impl BoundListeners {
         #[cfg(feature = "redis")]
         if let (Some(socket), Some(address)) = (self.redis, listeners.redis_addr) {
             let (options, requests) = (&node.options().redis, listeners.requests.clone());
-            let server = RedisServer::new(
-                Arc::new(node.clone()),
+            let server = RedisServer::start(
+                redis_services(node),
                 options,
                 requests,
                 (Arc::clone(&api.bodies), Arc::clone(&listeners.responses)),
@@ -116,7 +116,7 @@ impl BoundListeners {
                 env.clone(),
             );
             let port = RedisPort {
-                server: Arc::new(server),
+                server,
                 address,
                 connections: clients.sharing_limit(),
                 limits: listeners.clients.clone(),
@@ -126,6 +126,11 @@ impl BoundListeners {
         }
         listeners.tasks.close();
     }
+}
+
+#[cfg(feature = "redis")]
+pub(super) fn redis_services(node: &Node) -> crate::redis::Services {
+    (Arc::new(node.clone()), Arc::clone(&node.inner.watches) as _, Arc::clone(&node.inner.broker) as _)
 }
 
 /// The running listeners, with the limits that a reload can change.

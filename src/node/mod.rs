@@ -92,6 +92,7 @@ use crate::metrics::Metrics;
 use crate::pacing::LogLimiter;
 use crate::pacing::Sampler;
 use crate::peers::{PeerFlags, Peers, Services};
+use crate::pubsub::Broker;
 use crate::repair::{
     self, AntiEntropy, HintOptions, Hints, Reaper, ReaperOptions, RecoveryState, Repaired, Scope, Scrub, ScrubOptions,
     Snapshots, Transfers, WorkerRegistry,
@@ -163,6 +164,8 @@ struct Inner {
     coordinator: Coordinator,
     cache: Arc<Cache>,
     watches: Arc<Watches>,
+    #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "without a listener, it only answers its peers"))]
+    broker: Arc<Broker>,
     feeds: Feeds,
     transactor: Arc<Transactor>,
     collections: Arc<Collections>,
@@ -305,6 +308,7 @@ impl Node {
             Gossiper::new(&env, replica.clone(), peers.clone(), manager.0, manager.1, Arc::clone(&metrics), seeds);
         let cache = Cache::new(&env, &peers, &layout_manager, &buckets, &metrics, &node_options.cache);
         let watches = Watches::start(&env, &peers, &layout_manager, &replica, &cache, &metrics);
+        let broker = Broker::start(&env, &peers, &metrics);
         let gossip = Arc::new(gossiper.clone());
         coordinator.serve_relayed_writes();
         coordinator.serve_expiring_writes();
@@ -333,6 +337,7 @@ impl Node {
             coordinator,
             cache,
             watches,
+            broker,
             feeds,
             transactor,
             collections,

@@ -7,27 +7,46 @@ use tokio::io::DuplexStream;
 
 use super::Node;
 use crate::coordinator::ListPlan;
+use crate::env::Tasks;
 use crate::kv::{Error, ErrorCode, LIST_BYTES};
 use crate::listener::accept::{Protocol, ServeLimits};
 use crate::listener::connections::Connections;
 use crate::listener::limits::RequestLimits;
 use crate::listener::response_budget::{DEFAULT_LIMIT, ResponseBudget};
 use crate::quorum::Level;
-use crate::redis::Server;
+use crate::redis::{RedisOptions, Server};
 use crate::tree::TreeId;
 use crate::types::{Bucket, Key};
 
-/// Returns a connection to the node's Redis commands that needs no socket, and so works in a simulation.
+/// A Redis listener that needs no socket, and so works in a simulation.
+pub struct RedisPort(Arc<Server>, Tasks);
+
+impl RedisPort {
+    /// Returns a new connection.
+    #[must_use]
+    pub fn connect(&self) -> DuplexStream {
+        let (client, served) = tokio::io::duplex(64 << 10);
+        let connection = Connections::new().open(1).expect("there is no other connection");
+        self.1.spawn(self.0.serve(served, Arc::new(connection), ServeLimits::default()));
+        client
+    }
+}
+
+/// Creates a listener. Its connections share waiters and scripts.
 #[must_use]
-pub fn connect_redis(node: &Node) -> DuplexStream {
-    let (env, metrics, (client, served)) = (node.env(), node.metrics(), tokio::io::duplex(64 << 10));
+pub fn redis_port(node: &Node, options: &RedisOptions) -> RedisPort {
+    let (env, metrics) = (node.env(), node.metrics());
     let budgets = (Arc::default(), ResponseBudget::new(DEFAULT_LIMIT, env.clone(), Arc::clone(metrics)));
-    let (options, limits) = (&node.options().redis, RequestLimits::default().into());
-    let server =
-        Arc::new(Server::new(Arc::new(node.clone()), options, limits, budgets, Arc::clone(metrics), env.clone()));
-    let connection = Connections::new().open(1).expect("there is no other connection");
-    env.tasks.spawn(server.serve(served, Arc::new(connection), ServeLimits::default()));
-    client
+    let limits = RequestLimits::default().into();
+    let server = Server::start(
+        super::listeners::redis_services(node),
+        options,
+        limits,
+        budgets,
+        Arc::clone(metrics),
+        env.clone(),
+    );
+    RedisPort(server, env.tasks.clone())
 }
 
 /// Counts the pages and heads of a bucket's collections, at quorum.

@@ -38,6 +38,13 @@ pub(crate) enum ExtensionError {
     Call(#[from] CallError),
 }
 
+impl ExtensionError {
+    /// Returns whether no process accepted the call. A full local queue is no evidence about the peer.
+    pub(crate) fn is_refused(&self) -> bool {
+        matches!(self, Self::Call(error) if error.is_definitely_undelivered() && !matches!(error, CallError::Busy(_)))
+    }
+}
+
 /// The registered handlers, by message name.
 pub(super) type Registry = BTreeMap<&'static str, Registration>;
 

@@ -410,6 +410,11 @@ impl Peers {
         beating.get(&store).is_some_and(|candidate| candidate == address)
     }
 
+    /// Returns the members of the live layouts, also before heartbeats have started.
+    pub(crate) fn members(&self) -> Vec<StoreId> {
+        self.inner.chain.load().iter().flat_map(|chain| members_of(chain)).map(|member| member.store).collect()
+    }
+
     /// Returns the newest known layout version, or 0 if there is none.
     fn newest_layout_version(&self) -> u64 {
         self.inner.chain.load().as_ref().map_or(0, |chain| chain.newest().version())

@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 
+use super::clients::Client;
 use super::failure::Failure;
+use super::pubsub::channel_right;
+use super::server::Server;
 use super::session::{Call, Session};
 use crate::listener::access::{self, Denial, Request, Requirement};
 use crate::redis_core::{Access, Reply};
@@ -46,6 +49,17 @@ impl Request for RedisRequest<'_> {
     }
 }
 
+/// Checks that a client's script may publish.
+pub(super) fn authorize_script_message(server: &Server, client: &Client) -> Result<(), Refusal> {
+    let (request, secret) =
+        (RedisRequest { command: "publish", bucket: &server.channels }, client.details().secret.clone());
+    server
+        .access
+        .anonymous(request, client.connection.remote)
+        .identify(secret.as_deref(), None)?
+        .require(Right::Write, &server.channels)
+}
+
 impl<'a> Session<'a> {
     fn identify(
         &self,
@@ -53,7 +67,10 @@ impl<'a> Session<'a> {
         bucket: &'a Bucket,
         secret: Option<&[u8]>,
     ) -> Result<Caller<'a>, Refusal> {
-        self.server.access.anonymous(RedisRequest { command, bucket }, self.remote).identify(secret, None)
+        self.server
+            .access
+            .anonymous(RedisRequest { command, bucket }, self.client.connection.remote)
+            .identify(secret, None)
     }
 
     /// Checks the connection's token again, so that a revocation takes effect.
@@ -61,7 +78,7 @@ impl<'a> Session<'a> {
         self.identify(command, bucket, self.secret.as_deref())
     }
 
-    fn needs_token(&self) -> bool {
+    pub(super) fn needs_token(&self) -> bool {
         self.server.security.policy().tokens.is_some()
     }
 
@@ -74,6 +91,9 @@ impl<'a> Session<'a> {
     pub(super) fn authorize(&self, Call { command, args }: &Call) -> Result<(), Refusal> {
         if matches!(command.name, "auth" | "hello" | "quit" | "reset") {
             return Ok(());
+        }
+        if let Some(right) = channel_right(command.name) {
+            return self.caller(command.name, &self.server.channels)?.require(right, &self.server.channels);
         }
         let bucket = self.bucket();
         let caller = self.caller(command.name, bucket)?;
@@ -121,6 +141,7 @@ impl<'a> Session<'a> {
         self.identify("auth", self.bucket(), Some(secret))
             .map_err(|_| Refusal("WRONGPASS invalid username-password pair: the token is wrong or revoked".into()))?;
         self.secret = Some(Bytes::copy_from_slice(secret));
+        self.client.details().secret.clone_from(&self.secret);
         Ok(Reply::OK)
     }
 
@@ -128,6 +149,6 @@ impl<'a> Session<'a> {
     pub(super) fn deny_http(&self) {
         let request = RedisRequest { command: "http", bucket: self.bucket() };
         let reason = Refusal("an HTTP request was sent to the Redis port".into());
-        self.server.access.anonymous(request, self.remote).deny(reason);
+        self.server.access.anonymous(request, self.client.connection.remote).deny(reason);
     }
 }

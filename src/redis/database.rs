@@ -1,11 +1,12 @@
 //! A database, which is a bucket, and the reads and writes of one key on each kind of bucket.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::across_keys;
+use super::clients::Client;
 use super::failure::Failure;
 use super::held_replies::{HeldReplies, Repeatable};
 use super::pipeline::only_key;
@@ -22,11 +23,12 @@ use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, 
 use crate::listener::limits::RequestLimits;
 use crate::quorum::Level;
 use crate::redis_core::{
-    Context, Program, Protocol, Reply, Scope, needs_other_keys, paged, split_replies, to_redis_type,
+    Access, Context, Probe, Program, Protocol, Reply, Scope, lookup, needs_other_keys, paged, split_replies,
+    to_redis_type,
 };
 use crate::transaction::Backlogs;
 use crate::tree::Pages;
-use crate::types::{Bucket, Key, ObjectId};
+use crate::types::{Bucket, Key, ObjectId, Wall};
 
 /// Time limit for creating or purging a bucket, and for one page of keys.
 pub(super) const BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,7 +43,10 @@ pub(super) struct Levels {
 /// A bucket with its current settings, as one connection uses it.
 pub(super) struct Database<'a> {
     pub(super) server: &'a Server,
+    pub(super) client: &'a Client,
     pub(super) bucket: &'a Bucket,
+    /// The database's number, if the connection tracks keys.
+    tracked_as: Option<usize>,
     pub(super) kind: KeyspaceKind,
     pub(super) limits: RequestLimits,
     pub(super) protocol: Protocol,
@@ -49,6 +54,9 @@ pub(super) struct Database<'a> {
     levels: Levels,
     pub(super) watched: Option<Arc<WatchedKeys>>,
 }
+
+/// The expiry of a key that has a value.
+type Found = Option<Option<Wall>>;
 
 /// A key's value at one moment. Only an exact read has the version.
 #[derive(Default)]
@@ -106,6 +114,8 @@ impl<'a> Session<'a> {
                 let watched = self.transaction.watched_in(number).cloned();
                 Ok(Some(Database {
                     server,
+                    client: self.client,
+                    tracked_as: self.tracking.is_some().then_some(number),
                     bucket,
                     kind,
                     limits,
@@ -199,11 +209,14 @@ impl Database<'_> {
         let lone_watch = || watched?.iter().next().map(|(key, _)| key).filter(|_| calls.is_empty());
         let key = only_key(&calls).or_else(lone_watch).filter(is_all_watched).cloned();
         let mut program = self.program(calls);
-        let Some(key) = &key else { return Box::pin(across_keys::run(self, &program, watched)).await };
+        let Some(key) = &key else { return Box::pin(across_keys::run(self, &program, watched, None)).await };
         let own = watched.and_then(|watched| watched.get(key));
         program.watched = own.map(|own| own.version).filter(|_| !program.is_read_only());
         let output = match program.is_read_only() {
-            true => self.evaluate(key, &program, true, own).await,
+            true => self
+                .evaluate(key, &program, true, own)
+                .await
+                .map(|(output, found)| self.observed(output, &program, found)),
             false => match self.write(key, &program).await {
                 Err(Failure::WatchedKeyChanged) if own.is_some_and(WatchedKey::was_deleted) => {
                     self.write(key, &Program { watched: Some(Version::default()), ..program.clone() }).await
@@ -217,7 +230,36 @@ impl Database<'_> {
     /// Runs commands that cannot write on one state of `key`, which is decoded once.
     pub(super) async fn read_together(&self, key: &Bytes, calls: Vec<Call>) -> Result<Vec<Reply>, Failure> {
         let (exact, program) = (calls.iter().any(needs_exact_read), self.program(calls));
-        self.replies(self.evaluate(key, &program, exact, None).await?, &program, None).await
+        let (output, found) = self.evaluate(key, &program, exact, None).await?;
+        self.replies(self.observed(output, &program, found), &program, None).await
+    }
+
+    /// Returns the output of a waiter's probe.
+    pub(super) async fn probe(&self, Probe { key, command, .. }: &Probe) -> Result<Bytes, Failure> {
+        Ok(self.evaluate(key, &Program::single(command.clone(), self.protocol, 0), true, None).await?.0)
+    }
+
+    /// Counts the hits and misses of a program's reads, and has the keys that a client tracks invalidated when they expire.
+    pub(super) fn observe(&self, program: &Program, find: impl Fn(&Bytes) -> Found) {
+        for (command, args) in program.commands.iter().filter_map(|args| Some((lookup(args).ok()?, args))) {
+            let is_script = command.scope == Scope::Script;
+            let keys = (is_script || command.access == Access::Read).then(|| command.keys(args).ok()).flatten();
+            for key in keys.into_iter().flatten() {
+                let (found, metrics) = (find(key), &self.server.metrics.redis);
+                if found.is_some() { &metrics.hits } else { &metrics.misses }.inc_by((!is_script).into());
+                if let Some((database, at)) = self.tracked_as.zip(found.flatten()) {
+                    self.server.tracker.expire_at(database, key, at);
+                }
+            }
+        }
+    }
+
+    /// Observes a run on one key, unless a transaction has to repeat it, and returns its output.
+    fn observed(&self, output: Bytes, program: &Program, found: Found) -> Bytes {
+        if !needs_other_keys(&output) {
+            self.observe(program, |_| found);
+        }
+        output
     }
 
     /// Splits the output of a run on one key. If a script needed another, it runs again as a transaction.
@@ -228,7 +270,7 @@ impl Database<'_> {
         watched: Option<&WatchedKeys>,
     ) -> Result<Vec<Reply>, Failure> {
         if needs_other_keys(&output) {
-            return Box::pin(across_keys::run(self, program, watched)).await;
+            return Box::pin(across_keys::run(self, program, watched, None)).await;
         }
         Ok(split_replies(output).map(Reply::Encoded).collect())
     }
@@ -253,7 +295,8 @@ impl Database<'_> {
                         .flush_backlogs(vec![(id.clone(), applied.backlog)], program, &applied.output, retries)
                         .await
                 {
-                    return applied.output.map_err(|rejection| self.failure_of(rejection));
+                    let output = applied.output.map_err(|rejection| self.failure_of(rejection))?;
+                    return Ok(self.observed(output, program, applied.exists.then_some(applied.expires_at)));
                 }
                 retries += 1;
             }
@@ -286,13 +329,15 @@ impl Database<'_> {
         program: &Program,
         exact: bool,
         watched: Option<&WatchedKey>,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<(Bytes, Found), Failure> {
+        let found = &Mutex::new(None);
         let run = |_| async move {
             let snapshot = self.read(key, exact).await?;
             if watched.is_some_and(|watched| watched.has_changed_to(snapshot.version)) {
                 return Err(Failure::WatchedKeyChanged);
             }
             let (entry, now) = (snapshot.entry.as_ref(), self.server.env.clock.wall());
+            *found.lock().unwrap_or_else(PoisonError::into_inner) = entry.map(|entry| entry.expires_at);
             let (mut output, is_heavy) = (Ok(Bytes::new()), program.is_heavy(entry));
             let mut evaluate = |pages: &Pages| output = program.read(entry, snapshot.version, now, pages);
             match entry.and_then(paged::tree_of) {
@@ -304,7 +349,8 @@ impl Database<'_> {
             }
             output.map_err(|rejection| self.failure_of(rejection))
         };
-        self.held.run(Repeatable::Always, self.limits.timeout, run).await
+        let output = self.held.run(Repeatable::Always, self.limits.timeout, run).await?;
+        Ok((output, *found.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 
     pub(super) fn failure_of(&self, rejection: Rejection) -> Failure {

@@ -72,8 +72,10 @@ pub(super) enum Failure {
         needed.name()
     )]
     WrongMode { command: &'static str, bucket: Bucket, data_type: DataType, needed: DataType },
-    #[error("ERR unsupported subcommand of '{0}', or wrong number of arguments; Quorate has {1}")]
-    Subcommand(&'static str, &'static str),
+    #[error(
+        "ERR Can't execute '{0}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+    )]
+    Subscribed(&'static str),
     #[error("NOPROTO unsupported protocol version")]
     ProtocolVersion,
     #[error("NOSCRIPT No matching script. Please use EVAL.")]
@@ -106,6 +108,10 @@ impl Failure {
 
     pub(super) const fn invalid(text: &'static str) -> Self {
         Self::Command(CommandError::Invalid(text))
+    }
+
+    pub(super) const fn subcommand(command: &'static str, supported: &'static str) -> Self {
+        Self::Command(CommandError::Subcommand(command, supported))
     }
 
     pub(super) fn of_write(error: Error) -> Self {

@@ -2,22 +2,14 @@
 
 use bytes::Bytes;
 
+use super::clients::Details;
 use super::failure::Failure;
 use super::info::REDIS_VERSION;
 use super::session::{Session, keyword};
 use crate::quorum::{Level, LevelError};
 use crate::redis_core::{CommandError, Protocol, Reply, parse_integer};
 
-const MAX_NAME_BYTES: usize = 1024;
-
 impl Session<'_> {
-    const fn protocol_version(&self) -> i64 {
-        match self.protocol {
-            Protocol::Resp2 => 2,
-            Protocol::Resp3 => 3,
-        }
-    }
-
     /// Runs `HELLO [version [AUTH username password] [SETNAME name]]`.
     pub(super) fn hello(&mut self, args: &[Bytes]) -> Result<Reply, Failure> {
         let protocol = match args.first().map(|version| parse_integer(version)) {
@@ -41,49 +33,23 @@ impl Session<'_> {
         self.caller("hello", self.bucket())?;
         name.map(|name| self.set_name(name)).transpose()?;
         self.protocol = protocol;
-        let fields = [
+        Ok(Reply::fields([
             ("server", Reply::bulk("redis")),
             ("version", Reply::bulk(REDIS_VERSION)),
-            ("proto", Reply::Integer(self.protocol_version())),
-            ("id", Reply::Integer(self.id)),
+            ("proto", Reply::Integer(protocol.version())),
+            ("id", Reply::Integer(self.client.id)),
             ("mode", Reply::bulk("standalone")),
             ("role", Reply::bulk("master")),
             ("modules", Reply::Array(Vec::new())),
-        ];
-        Ok(Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into()))
+        ]))
     }
 
-    fn set_name(&mut self, name: &Bytes) -> Result<Reply, Failure> {
-        if !name.iter().all(u8::is_ascii_graphic) {
-            return Err(Failure::invalid("Client names cannot contain spaces, newlines or special characters."));
-        }
-        if name.len() > MAX_NAME_BYTES {
-            return Err(Failure::Refused(format!("a client name can have at most {MAX_NAME_BYTES} bytes")));
-        }
-        self.name = Some(name.clone()).filter(|name| !name.is_empty());
-        Ok(Reply::OK)
-    }
-
-    pub(super) fn client(&mut self, args: &[Bytes]) -> Result<Reply, Failure> {
-        match (keyword(&args[0]).as_str(), &args[1..]) {
-            ("id", []) => Ok(Reply::Integer(self.id)),
-            ("getname", []) => Ok(Reply::bulk_or_null(self.name.clone())),
-            ("setname", [name]) => self.set_name(name),
-            ("setinfo", [_, _]) => Ok(Reply::OK),
-            ("info", []) => {
-                let (id, db, resp) = (self.id, self.selected, self.protocol_version());
-                let address = self.remote.map(|address| address.to_string()).unwrap_or_default();
-                let name = String::from_utf8_lossy(self.name.as_deref().unwrap_or_default());
-                Ok(Reply::Verbatim(format!("id={id} addr={address} name={name} db={db} resp={resp}\n").into()))
-            }
-            _ => Err(Failure::Subcommand("client", "ID, GETNAME, SETNAME, SETINFO and INFO")),
-        }
-    }
-
-    pub(super) fn select(&mut self, number: &[u8]) -> Result<Reply, Failure> {
+    pub(super) async fn select(&mut self, number: &[u8]) -> Result<Reply, Failure> {
         let number = usize::try_from(parse_integer(number).ok_or(CommandError::NotAnInteger)?).ok();
         let number = number.filter(|number| *number < self.server.buckets.len());
-        self.selected = number.ok_or(Failure::invalid("DB index is out of range"))?;
+        let number = number.ok_or(Failure::invalid("DB index is out of range"))?;
+        self.track_database(number).await?;
+        self.selected = number;
         Ok(Reply::OK)
     }
 
@@ -93,7 +59,7 @@ impl Session<'_> {
         if args.is_empty() {
             let text = |level: Option<Level>| level.map_or_else(|| "default".to_owned(), |level| level.to_string());
             let fields = [("read", levels.read), ("write", levels.write)];
-            return Ok(Reply::Map(fields.map(|(name, level)| (Reply::bulk(name), Reply::bulk(text(level)))).into()));
+            return Ok(Reply::fields(fields.map(|(name, level)| (name, Reply::bulk(text(level))))));
         }
         let invalid = |error: LevelError| Failure::Refused(error.to_string());
         for option in args.chunks(2) {
@@ -111,7 +77,9 @@ impl Session<'_> {
     }
 
     pub(super) fn reset(&mut self) -> Reply {
-        *self = Self { id: self.id, ..Self::new(self.server, self.remote) };
+        *self = Self::new(self.server, self.client);
+        *self.client.details() = Details::default();
+        self.client.mailbox.clear();
         Reply::status("RESET")
     }
 

@@ -73,10 +73,12 @@ impl Database<'_> {
     }
 
     async fn count_existing(&self, keys: &[Bytes]) -> Result<Reply, Failure> {
-        let mut count = 0;
+        let (mut count, metrics) = (0, &self.server.metrics.redis);
         for keys in keys.chunks(MAX_IN_FLIGHT) {
             count += self.types_of(keys).await?.iter().flatten().count();
         }
+        metrics.hits.inc_by(count as u64);
+        metrics.misses.inc_by((keys.len() - count) as u64);
         Ok(Reply::count(count))
     }
 

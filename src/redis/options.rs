@@ -18,6 +18,9 @@ pub struct RedisOptions {
     pub refuse_cross_key: bool,
     /// Whether a pipeline's commands on different keys may take effect in any order (`node.redis.unordered_pipelines`).
     pub unordered_pipelines: bool,
+    /// Whether the element of a `BLPOP` or `BRPOP` returns to its list if the connection ends before its next command
+    /// (`node.redis.redeliver_pops`).
+    pub redeliver_pops: bool,
 }
 
 /// Error for an entry of [`RedisOptions::databases`].

@@ -37,10 +37,36 @@ impl<'a> Output<'a> {
         reply.encode(protocol, &mut self.buffer);
         self.needs_flush = true;
         if self.buffer.len() > SMALL_RESPONSE_BYTES {
-            self.chunk_bytes += self.buffer.len();
-            self.chunks.push_back(self.budget.track(std::mem::take(&mut self.buffer).into_boxed_slice().into()));
-            self.is_over_budget |= self.budget.check_not_full().is_err();
+            self.end_chunk();
         }
+    }
+
+    fn end_chunk(&mut self) {
+        self.chunk_bytes += self.buffer.len();
+        self.chunks.push_back(self.budget.track(std::mem::take(&mut self.buffer).into_boxed_slice().into()));
+        self.is_over_budget |= self.budget.check_not_full().is_err();
+    }
+
+    /// Queues a push. If it ends with a large string, that is not copied, because all subscribers share it.
+    pub(super) fn push_shared(&mut self, mut reply: Reply, protocol: Protocol) {
+        let shared = match &mut reply {
+            Reply::Push(items) => match items.last_mut() {
+                Some(Reply::Bulk(payload)) if payload.len() > SMALL_RESPONSE_BYTES => std::mem::take(payload),
+                _ => Bytes::new(),
+            },
+            _ => Bytes::new(),
+        };
+        if shared.is_empty() {
+            return self.push(&reply, protocol);
+        }
+        reply.encode(protocol, &mut self.buffer);
+        self.buffer.truncate(self.buffer.len() - "$0\r\n\r\n".len());
+        self.buffer.extend(format!("${}\r\n", shared.len()).as_bytes());
+        self.end_chunk();
+        self.chunk_bytes += shared.len();
+        self.chunks.push_back(shared);
+        self.buffer.extend(b"\r\n");
+        self.needs_flush = true;
     }
 
     /// Returns whether the connection may run more commands before the client reads.

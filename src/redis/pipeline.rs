@@ -1,4 +1,4 @@
-//! Consecutive commands that each name one key.
+//! Consecutive commands on keys.
 //!
 //! In a bucket with atomic operations, they take effect in order. As many as possible form one part, which is a transaction
 //! and so shares its flushes. Otherwise only the commands on one key keep their order, and different keys are in flight
@@ -13,7 +13,8 @@ use super::database::Database;
 use super::failure::Failure;
 use super::output::Output;
 use super::session::{Call, Session};
-use crate::redis_core::{Reply, Scope};
+use super::transaction::MAX_QUEUED_SCRIPTS;
+use crate::redis_core::{Reply, Scope, is_cancelled};
 
 /// Maximum number of commands that a connection has in flight.
 pub(super) const MAX_IN_FLIGHT: usize = 64;
@@ -46,6 +47,8 @@ impl Pipeline {
             Ok(database) if database.kind.is_atomic() && !session.server.unordered_pipelines => {
                 run_in_order(database, &calls).await
             }
+            // The bucket has changed its kind since the commands arrived.
+            Ok(database) if calls.iter().any(|call| call.only_key().is_none()) => run_in_order(database, &calls).await,
             Ok(database) => run_by_key(database, calls).await,
             Err(failure) => vec![Err(failure.clone()); calls.len()],
         };
@@ -108,38 +111,58 @@ impl<'a, 'b> Parts<'a, 'b> {
 
     fn len_of_part(&self, calls: &[Call]) -> usize {
         let (database, first) = (self.database, &calls[0]);
-        // Each script has its own limits.
-        let is_shareable = |call: &Call| {
-            call.command.scope != Scope::Script
+        let mut scripts = 0;
+        let is_shareable = |call: &&Call| {
+            scripts += usize::from(is_script(call));
+            scripts <= MAX_QUEUED_SCRIPTS
                 && (database.kind.is_atomic() || (!call.is_write() && database.check_supports(call).is_ok()))
         };
-        let calls = &calls[..calls.iter().take(self.max_commands).take_while(|call| is_shareable(call)).count()];
-        let has_same_key = |call: &&Call| call.only_key().is_some() && call.only_key() == first.only_key();
-        let on_one_key = calls.iter().take_while(has_same_key).count();
+        let calls = &calls[..calls.iter().take(self.max_commands).take_while(is_shareable).count()];
         // A cache's copies ignore locks, so a client could see a transaction's later write first.
-        if on_one_key < calls.len() && !database.kind.is_cache() && database.has_transactions() {
+        if only_key(calls).is_none() && !database.kind.is_cache() && database.has_transactions() {
             return calls.len();
         }
-        calls[..on_one_key].iter().take_while(|call| call.is_write() == first.is_write()).count()
+        let has_same_key = |call: &Call| call.only_key().is_some() && call.only_key() == first.only_key();
+        calls
+            .iter()
+            .take_while(|call| has_same_key(call) && !is_script(call) && call.is_write() == first.is_write())
+            .count()
     }
 
     /// Returns `None` if the commands changed nothing and must be divided, because only some may exceed a limit.
     async fn run_together(&self, calls: &[Call]) -> Option<Results> {
         let database = self.database;
+        let has_script = calls.iter().any(is_script);
         let replies = match only_key(calls) {
+            // Only a transaction tells for certain that scripts have changed nothing.
+            Some(_) if has_script => return None,
             Some(key) if !calls.iter().any(Call::is_write) => database.read_together(key, calls.to_vec()).await,
             Some(_) if calls.iter().map(Call::size).sum::<usize>() > database.limits.max_value => return None,
             _ => database.run_atomically(calls.to_vec(), None).await,
         };
         match replies {
-            Ok(replies) if replies.iter().all(Reply::is_error) => None,
+            Ok(replies) if !has_script && replies.iter().all(Reply::is_error) => None,
+            Ok(replies)
+                if replies.iter().all(|reply| *reply == replies[0])
+                    && matches!(&replies[0], Reply::Encoded(first) if is_cancelled(first)) =>
+            {
+                None
+            }
             Ok(replies) => Some(replies.into_iter().map(Ok).collect()),
             Err(
-                Failure::ValueTooLarge(_) | Failure::ReplyTooLarge | Failure::NoTransaction(_) | Failure::DiskFull(_),
+                Failure::ValueTooLarge(_)
+                | Failure::ReplyTooLarge
+                | Failure::NoTransaction(_)
+                | Failure::DiskFull(_)
+                | Failure::Access(_),
             ) => None,
             Err(failure) => Some(vec![Err(failure); calls.len()]),
         }
     }
+}
+
+fn is_script(call: &Call) -> bool {
+    call.command.scope == Scope::Script
 }
 
 /// Returns the key, if the commands name one and no other.

@@ -1,4 +1,4 @@
-//! `SCAN`, `KEYS` and `DBSIZE`, which list keys in byte order.
+//! `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`, which list keys in byte order.
 //!
 //! A position is a key, but a cursor must be an integer, so it is a hash of that key. The node that issued a cursor
 //! remembers the key. Any other node finds it by listing from the start. If the key is gone, the scan starts again,
@@ -22,6 +22,8 @@ const MIN_CACHE_PAGE: usize = 1000;
 /// Maximum length of a pattern. Matching takes time proportional to it, for each byte of each key.
 const MAX_PATTERN_BYTES: usize = 2 * MAX_PREFIX_BYTES;
 const MAX_CURSORS: usize = 4096;
+/// Number of keys among which `RANDOMKEY` chooses.
+const RANDOM_PAGE: usize = 1000;
 
 /// The positions of the cursors that this node issued most recently.
 pub(super) struct Cursors(quick_cache::sync::Cache<u64, Bytes>);
@@ -80,6 +82,11 @@ impl Database<'_> {
     }
 
     pub(super) async fn keys(&self, pattern: &Bytes) -> Result<Reply, Failure> {
+        self.keys_matching(pattern, usize::MAX).await.map(Reply::bulks)
+    }
+
+    /// Returns the keys that match a pattern. It stops listing once it has `enough`.
+    pub(super) async fn keys_matching(&self, pattern: &Bytes, enough: usize) -> Result<Vec<Bytes>, Failure> {
         let (mut keys, mut range) = (Vec::new(), range_of(pattern)?);
         loop {
             let page = self.page(&range).await?;
@@ -88,10 +95,30 @@ impl Database<'_> {
                 .reserve(matching.iter().map(|key| key.len() + size_of::<Reply>()).sum(), self.limits.timeout)
                 .await?;
             // A listed key may keep its whole record in memory.
-            keys.extend(matching.iter().map(|key| Reply::Bulk(Bytes::copy_from_slice(key))));
-            let Some(after) = page.resume_after else { return Ok(Reply::Array(keys)) };
+            keys.extend(matching.iter().map(|key| Bytes::copy_from_slice(key)));
+            let Some(after) = page.resume_after.filter(|_| keys.len() < enough) else { return Ok(keys) };
             range.after = after;
         }
+    }
+
+    /// Chooses a key from the first page. If there are more, it lists again from a random variation of that key.
+    pub(super) async fn random_key(&self) -> Result<Reply, Failure> {
+        let below = |bound: usize| self.server.env.entropy.below(bound.max(1) as u64) as usize;
+        let mut range = KeyRange { limit: RANDOM_PAGE, ..range_of(&Bytes::new())? };
+        let first = loop {
+            match self.page(&range).await? {
+                Keys { keys, resume_after: Some(after) } if keys.is_empty() => range.after = after,
+                page => break page,
+            }
+        };
+        let Some(key) = first.keys.get(below(first.keys.len())) else { return Ok(Reply::Null) };
+        if first.resume_after.is_none() {
+            return Ok(Reply::Bulk(key.clone()));
+        }
+        let (kept, byte) = key.split_at(below(key.len()));
+        range.after = [kept, &[byte[0].saturating_add(below(16) as u8)]].concat().into();
+        let later = self.page(&range).await?.keys;
+        Ok(Reply::Bulk(later.get(below(later.len())).unwrap_or(key).clone()))
     }
 
     pub(super) async fn scan(&self, args: &[Bytes]) -> Result<Reply, Failure> {

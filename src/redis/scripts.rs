@@ -78,7 +78,7 @@ impl ScriptCache {
                 self.0.clear();
                 Ok(Reply::OK)
             }
-            _ => Err(Failure::Subcommand("script", "LOAD, EXISTS and FLUSH")),
+            _ => Err(Failure::subcommand("script", "LOAD, EXISTS and FLUSH")),
         }
     }
 }

@@ -13,6 +13,7 @@ use super::database::Database;
 use super::decoder::Limits;
 use super::failure::Failure;
 use super::pipeline::{MAX_IN_FLIGHT, Parts};
+use super::pubsub::subscription_change;
 use super::session::{Call, Session};
 use super::watched::{WatchedKey, WatchedKeys};
 use crate::redis_core::{Reply, Scope};
@@ -20,8 +21,8 @@ use crate::transaction::MAX_KEYS;
 
 /// Maximum number of queued commands. Their arguments together have the limits of one command.
 const MAX_QUEUED: usize = 10_000;
-/// Maximum number of scripts in a transaction. Each has its own limit on work, and they run without interruption.
-const MAX_QUEUED_SCRIPTS: usize = 16;
+/// Maximum number of scripts in a transaction. They share the limits on work, and run without interruption.
+pub(super) const MAX_QUEUED_SCRIPTS: usize = 16;
 const ONE_DATABASE: &str = "the watched keys and the transaction must be in one database";
 
 #[derive(Default)]
@@ -60,6 +61,10 @@ impl Transaction {
         }
     }
 
+    pub(super) fn queued_commands(&self) -> Option<usize> {
+        self.queue.as_ref().map(|queue| queue.calls.len())
+    }
+
     pub(super) fn queued_bytes(&self) -> usize {
         self.queue.as_ref().map_or(0, |queue| queue.bytes + queue.arguments * size_of::<Bytes>())
     }
@@ -82,7 +87,9 @@ impl Transaction {
         let is_script = |call: &Call| call.command.scope == Scope::Script;
         queue.arguments += call.args.len();
         queue.bytes += call.size();
-        let failure = if matches!(call.command.name, "select" | "auth" | "hello") {
+        let failure = if matches!(call.command.name, "select" | "auth" | "hello")
+            || subscription_change(call.command.name).is_some()
+        {
             Failure::invalid("Command not allowed inside a transaction")
         } else if queue.calls.len() == MAX_QUEUED || queue.arguments > arguments || queue.bytes > bytes {
             let limits = format!("{MAX_QUEUED} commands, {arguments} arguments and {bytes} bytes");
@@ -156,6 +163,7 @@ impl Session<'_> {
         }
         // The token's rights may have changed since the commands were queued.
         calls.iter().try_for_each(|call| self.authorize(call))?;
+        self.track(&calls);
         let uses_all_keys = calls.iter().any(|call| call.command.scope == Scope::Keyspace);
         let watched = match watch {
             Watch::Failed => return Err(Failure::Aborted("WATCH had failed")),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::limits::{MAX_OUTPUT_BYTES, MAX_SCRIPT_TIME, MAX_STEPS};
+use super::limits::{MAX_CHANNEL_BYTES, MAX_MESSAGE_BYTES, MAX_OUTPUT_BYTES, MAX_SCRIPT_TIME, MAX_STEPS};
 use super::reply::Reply;
 use super::value_type::ValueType;
 
@@ -35,6 +35,18 @@ pub(crate) enum CommandError {
     InvalidExpiry(&'static str),
     #[error("ERR Unsupported option {0}")]
     UnknownOption(String),
+    #[error("ERR Unrecognized XCLAIM option '{0}'")]
+    UnknownClaimOption(String),
+    #[error("ERR unsupported subcommand of '{0}', or wrong number of arguments; Quorate has {1}")]
+    Subcommand(&'static str, &'static str),
+    #[error("NOGROUP No such consumer group '{group}' for key name '{key}'")]
+    NoGroup { key: String, group: String },
+    #[error("NOGROUP No such key '{key}' or consumer group '{group}'{context}")]
+    NoKeyOrGroup { key: String, group: String, context: &'static str },
+    #[error("BUSYGROUP Consumer Group name already exists")]
+    BusyGroup,
+    #[error("ERR a channel or pattern can have at most {MAX_CHANNEL_BYTES} bytes, and a message {} MiB", MAX_MESSAGE_BYTES >> 20)]
+    MessageTooLarge,
     /// Any other invalid argument, with its description.
     #[error("ERR {0}")]
     Invalid(&'static str),
@@ -69,6 +81,15 @@ impl CommandError {
             arguments += &format!("'{}' ", excerpt(arg, room));
         }
         Self::Unknown { name: args.first().map_or_else(String::new, |name| excerpt(name, QUOTED)), arguments }
+    }
+
+    /// Checks the size of a channel or pattern, and of a message to it.
+    pub(crate) const fn check_message(channel: &[u8], message: &[u8]) -> Result<(), Self> {
+        if channel.len() > MAX_CHANNEL_BYTES || message.len() > MAX_MESSAGE_BYTES {
+            Err(Self::MessageTooLarge)
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns whether the error cancels the whole program, including its earlier commands.

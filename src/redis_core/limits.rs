@@ -8,5 +8,7 @@ pub(super) const PAGED_OUTPUT_BYTES: usize = 8 << 20;
 pub(super) const MAX_STEPS: u64 = 10_000_000;
 /// Number of bytes that take about one step to copy or compare.
 pub(super) const BYTES_PER_STEP: usize = 64;
-/// Maximum CPU time of a script. Only work that steps do not count reaches it, such as collisions in Lua's hash tables.
+/// Maximum CPU time of a program's scripts. Only work that steps do not count reaches it, such as comparing long strings.
 pub(super) const MAX_SCRIPT_TIME: std::time::Duration = std::time::Duration::from_secs(1);
+pub(super) const MAX_CHANNEL_BYTES: usize = 1024;
+pub(super) const MAX_MESSAGE_BYTES: usize = 4 << 20;

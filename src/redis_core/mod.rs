@@ -20,6 +20,7 @@ mod error;
 mod glob;
 mod limits;
 mod number;
+mod outside;
 mod program;
 mod random;
 mod reply;
@@ -34,12 +35,14 @@ mod tests;
 pub(crate) use collection::{paged, parts};
 pub use commands::reference_tables;
 pub(crate) use commands::{
-    Access, Command, KeyPositions, Merging, Scope, all_commands, find, lookup, sum_reply, to_redis_type,
+    Access, Command, Demand, KeyPositions, Merging, Probe, Scope, Wait, all_commands, find, lookup, sum_reply,
+    to_redis_type,
 };
 pub(crate) use error::CommandError;
 pub(crate) use glob::glob_matches;
 pub(crate) use number::parse_integer;
-pub(crate) use program::{Context, Program, exceeded_limit, needed_room, needs_other_keys};
+pub(crate) use outside::{Listings, Requests};
+pub(crate) use program::{Context, Program, exceeded_limit, is_cancelled, needed_room, needs_other_keys};
 pub(crate) use reply::{Protocol, Reply, split_replies};
 #[cfg(feature = "redis")]
 pub(crate) use script::{check_script, sha1_hex};

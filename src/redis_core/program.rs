@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::collection::paged::tree_of;
 use super::commands::{Access, Command, Scope, find, lookup};
 use super::error::{CommandError, Outcome};
+use super::outside::{Listings, Requests};
 use super::reply::{Protocol, Reply};
 pub(crate) use super::slot::Context;
 use super::slot::{Keys, Slot, Source};
@@ -58,9 +59,18 @@ pub(crate) fn needs_other_keys(output: &[u8]) -> bool {
 pub(crate) fn exceeded_limit(output: &[u8]) -> Option<CommandError> {
     let first_error = output.strip_prefix(b"-")?;
     let mut limits = [CommandError::ReplyTooLarge, CommandError::TooManySteps].into_iter();
-    let limit = limits.find(|limit| first_error.starts_with(limit.to_string().as_bytes()))?;
-    // A script can return the same text, so a program that reports it in every reply never changes a key.
-    output.chunks(limit.to_string().len() + 3).all(|reply| output.starts_with(reply)).then_some(limit)
+    limits.find(|limit| first_error.starts_with(limit.to_string().as_bytes())).filter(|_| is_cancelled(output))
+}
+
+/// Returns whether every reply is the same error, which says that nothing was changed. A script can return such a text, so
+/// [`Program::run_across`] makes it true.
+pub(crate) fn is_cancelled(output: &[u8]) -> bool {
+    const CANCELLED: &[u8] = b", so nothing was changed";
+    let first = output.strip_prefix(b"-ERR ").and_then(|_| output.split_inclusive(|byte| *byte == b'\n').next());
+    first.is_some_and(|first| {
+        first.windows(CANCELLED.len()).any(|text| text == CANCELLED)
+            && output.chunks(first.len()).all(|reply| reply == first)
+    })
 }
 
 impl Program {
@@ -98,6 +108,18 @@ impl Program {
         pages: &Pages,
     ) -> Result<Bytes, Rejection> {
         self.run(current, version, Context::unlimited(now, pages)).map(|(_, output)| output)
+    }
+
+    /// Returns the keys that the scripts declare.
+    pub(crate) fn script_keys(&self) -> impl Iterator<Item = &Bytes> {
+        let keys = |args| lookup(args).ok().filter(|command| command.scope == Scope::Script)?.keys(args).ok();
+        self.commands.iter().map(Vec::as_slice).filter_map(keys).flatten()
+    }
+
+    /// Returns whether the program only stores a string, whatever the key holds.
+    pub(crate) fn only_overwrites(&self) -> bool {
+        let ([args], None) = (&self.commands[..], self.watched) else { return false };
+        lookup(args).is_ok_and(|command| matches!(command.name, "set" | "setex" | "psetex") && command.is_plain(args))
     }
 
     fn first_key(&self) -> Option<&Bytes> {
@@ -141,11 +163,19 @@ impl Program {
     pub(crate) fn run_across(
         &self,
         read: Source<'_>,
+        (listings, requests): (&Listings, &mut Requests),
         context: Context<'_>,
     ) -> Result<(Vec<(Bytes, Change)>, Bytes), Rejection> {
-        let mut slot = Slot::new(Keys::Any(read), context);
-        match self.execute(&mut slot) {
-            Ok(output) if exceeded_limit(&output).is_none() => Ok((slot.into_changes()?, output)),
+        let mut slot = Slot::new(Keys::Any(read, listings), context);
+        let output = self.execute(&mut slot);
+        let Requests { messages, patterns } = std::mem::take(&mut slot.requests);
+        *requests = Requests { messages: Vec::new(), patterns };
+        match output {
+            Ok(output) if requests.patterns.is_empty() && !is_cancelled(&output) => {
+                let changes = slot.into_changes()?;
+                requests.messages = messages;
+                Ok((changes, output))
+            }
             Ok(output) | Err(output) => Ok((Vec::new(), output)),
         }
     }

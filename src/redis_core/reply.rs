@@ -14,6 +14,15 @@ pub(crate) enum Protocol {
     Resp3,
 }
 
+impl Protocol {
+    pub(crate) const fn version(self) -> i64 {
+        match self {
+            Self::Resp2 => 2,
+            Self::Resp3 => 3,
+        }
+    }
+}
+
 /// A reply in the data model of RESP3. RESP2 encodes the types that it lacks as Redis does.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Reply {
@@ -33,6 +42,10 @@ pub(crate) enum Reply {
     Map(Vec<(Reply, Reply)>),
     /// An array of pairs, which RESP2 flattens.
     Pairs(Vec<(Reply, Reply)>),
+    /// A map, which RESP2 shows as an array of pairs.
+    NestedMap(Vec<(Reply, Reply)>),
+    /// A message that no command has asked for, which RESP2 shows as an array.
+    Push(Vec<Reply>),
     /// One reply that is already encoded in the connection's protocol.
     Encoded(Bytes),
 }
@@ -71,6 +84,15 @@ impl Reply {
         Self::Array(items.into_iter().map(Self::Bulk).collect())
     }
 
+    /// Creates a map with fixed names.
+    pub(crate) fn fields(fields: impl IntoIterator<Item = (&'static str, Self)>) -> Self {
+        Self::Map(fields.into_iter().map(|(name, value)| (Self::bulk(name), value)).collect())
+    }
+
+    pub(crate) fn is_encoded_null(encoded: &[u8]) -> bool {
+        matches!(encoded, b"$-1\r\n" | b"*-1\r\n" | b"_\r\n")
+    }
+
     pub(crate) fn is_error(&self) -> bool {
         matches!(self, Self::Error(_)) || matches!(self, Self::Encoded(bytes) if bytes.starts_with(b"-"))
     }
@@ -89,16 +111,21 @@ impl Reply {
             (Self::Null, Resp2) => out.put_slice(b"$-1\r\n"),
             (Self::NullArray, Resp2) => out.put_slice(b"*-1\r\n"),
             (Self::Null | Self::NullArray, Resp3) => out.put_slice(b"_\r\n"),
-            (Self::Array(items) | Self::Set(items), _) => {
-                let is_set = matches!((self, protocol), (Self::Set(_), Resp3));
-                put_length(if is_set { b'~' } else { b'*' }, items.len(), out);
+            (Self::Array(items) | Self::Set(items) | Self::Push(items), _) => {
+                let marker = match (self, protocol) {
+                    (Self::Set(_), Resp3) => b'~',
+                    (Self::Push(_), Resp3) => b'>',
+                    _ => b'*',
+                };
+                put_length(marker, items.len(), out);
                 items.iter().for_each(|item| item.encode(protocol, out));
             }
-            (Self::Map(pairs) | Self::Pairs(pairs), _) => {
-                let is_nested = matches!((self, protocol), (Self::Pairs(_), Resp3));
+            (Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs), _) => {
+                let is_nested = matches!((self, protocol), (Self::Pairs(_), Resp3) | (Self::NestedMap(_), Resp2));
                 match protocol {
+                    _ if is_nested => put_length(b'*', pairs.len(), out),
                     Resp2 => put_length(b'*', pairs.len() * 2, out),
-                    Resp3 => put_length(if is_nested { b'*' } else { b'%' }, pairs.len(), out),
+                    Resp3 => put_length(b'%', pairs.len(), out),
                 }
                 for (first, second) in pairs {
                     if is_nested {
@@ -121,8 +148,10 @@ impl Reply {
                 Self::Error(text) => text.len(),
                 Self::Bulk(bytes) | Self::Verbatim(bytes) | Self::Encoded(bytes) => bytes.len(),
                 Self::Integer(_) | Self::Double(_) | Self::Null | Self::NullArray => 0,
-                Self::Array(items) | Self::Set(items) => items.iter().map(Self::approximate_len).sum(),
-                Self::Map(pairs) | Self::Pairs(pairs) => {
+                Self::Array(items) | Self::Set(items) | Self::Push(items) => {
+                    items.iter().map(Self::approximate_len).sum()
+                }
+                Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
                     pairs.iter().map(|(first, second)| first.approximate_len() + second.approximate_len()).sum()
                 }
             }

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use super::collection::paged::{Opened, set_json, tree_of};
 use super::collection::{Collection, Variant};
 use super::error::{CommandError, Outcome};
+use super::glob::glob_matches;
 use super::limits::{BYTES_PER_STEP, MAX_OUTPUT_BYTES, MAX_STEPS, PAGED_OUTPUT_BYTES};
+use super::outside::{Listings, Requests};
 use super::random::Random;
 use super::value_type::ValueType;
 use crate::tree::{Items, Pages, Sequence};
@@ -76,7 +78,7 @@ pub(super) type Source<'a> = &'a mut dyn FnMut(&Bytes) -> Option<Entry>;
 pub(super) enum Keys<'a> {
     /// At most one, with its value.
     One(Option<&'a Bytes>, Option<&'a Entry>),
-    Any(Source<'a>),
+    Any(Source<'a>, &'a Listings),
 }
 
 /// A key's working copy. A collection is decoded on first use, and encoded once when the program ends.
@@ -96,7 +98,8 @@ pub(super) struct Slot<'a> {
     selected: Option<Cow<'a, Bytes>>,
     copy: KeyCopy<'a>,
     others: BTreeMap<Bytes, KeyCopy<'a>>,
-    source: Option<Source<'a>>,
+    source: Option<(Source<'a>, &'a Listings)>,
+    pub(super) requests: Requests,
     original_bytes: usize,
     max_value: u64,
     default_ttl: Option<Duration>,
@@ -104,19 +107,22 @@ pub(super) struct Slot<'a> {
     pub(super) now: Wall,
     pub(super) random: Random,
     pub(super) steps_left: u64,
+    /// The CPU time that the program's scripts have used.
+    pub(super) script_time: Duration,
 }
 
 impl<'a> Slot<'a> {
     pub(super) fn new(keys: Keys<'a>, Context { now, max_value, default_ttl, pages }: Context<'a>) -> Self {
         let (key, original, source) = match keys {
             Keys::One(key, entry) => (key, entry, None),
-            Keys::Any(source) => (None, None, Some(source)),
+            Keys::Any(source, listings) => (None, None, Some((source, listings))),
         };
         Self {
             selected: key.map(Cow::Borrowed),
             copy: KeyCopy { original: original.map(Cow::Borrowed), entry: original.cloned(), ..KeyCopy::default() },
             others: BTreeMap::new(),
             source,
+            requests: Requests::default(),
             original_bytes: original.map_or(0, readable_bytes),
             max_value,
             default_ttl,
@@ -124,12 +130,13 @@ impl<'a> Slot<'a> {
             now,
             random: Random::new(0),
             steps_left: 0,
+            script_time: Duration::ZERO,
         }
     }
 
     /// Starts a program, which continues on the working copies of any earlier one.
     pub(super) const fn begin(&mut self, seed: u64) {
-        (self.random, self.steps_left) = (Random::new(seed), MAX_STEPS);
+        (self.random, self.steps_left, self.script_time) = (Random::new(seed), MAX_STEPS, Duration::ZERO);
     }
 
     /// Returns whether a page was missing, so that the results mean nothing.
@@ -143,7 +150,7 @@ impl<'a> Slot<'a> {
         if self.selected.as_deref() == Some(key) {
             return Ok(self);
         }
-        let source = self.source.as_mut().ok_or(CommandError::OtherKey)?;
+        let (source, _) = self.source.as_mut().ok_or(CommandError::OtherKey)?;
         let copy = self.others.remove(key).unwrap_or_else(|| {
             let entry = source(key);
             self.original_bytes += entry.as_ref().map_or(0, readable_bytes);
@@ -153,6 +160,29 @@ impl<'a> Slot<'a> {
         self.others.extend(key.map(|key| (key.into_owned(), copy)));
         self.spend(STEPS_PER_KEY)?;
         Ok(self)
+    }
+
+    /// Has a message published once the program has taken effect. Only the listener's own node can do that.
+    pub(super) fn publish(&mut self, command: &[Bytes]) -> Outcome<()> {
+        CommandError::check_message(&command[1], &command[2])?;
+        self.source.as_ref().ok_or(CommandError::OtherKey)?;
+        self.requests.messages.push(command.to_vec());
+        Ok(())
+    }
+
+    /// Returns the keys that the listener has found for a pattern, corrected by those that the program has used.
+    pub(super) fn keys_matching(&mut self, pattern: &Bytes) -> Outcome<Vec<Bytes>> {
+        let listings: &Listings = self.source.as_ref().ok_or(CommandError::OtherKey)?.1;
+        let Some(listed) = listings.get(pattern) else {
+            self.requests.patterns.insert(pattern.clone());
+            return Ok(Vec::new());
+        };
+        self.spend(listed.len() + (1 + self.others.len()) * pattern.len())?;
+        let used = self.others.iter().chain(self.selected.as_deref().map(|key| (key, &self.copy)));
+        let mut exists: BTreeMap<_, _> = listed.iter().map(|key| (key, true)).collect();
+        exists
+            .extend(used.filter(|(key, _)| glob_matches(pattern, key)).map(|(key, copy)| (key, copy.entry.is_some())));
+        Ok(exists.into_iter().filter(|(_, exists)| *exists).map(|(key, _)| key.clone()).collect())
     }
 
     /// Returns the value with its attributes, for another key to take over.

@@ -280,7 +280,7 @@ mod scripts {
             ("pcall(string.find, ('a'):rep(40), ('a*'):rep(20) .. 'b')", "steps"),
             ("pcall(table.insert, {}, -2e9, 1)", "steps"),
             // Few instructions, each of which compares long strings.
-            ("local a = ('x'):rep(1e5) local b = a .. 'y' for i = 1, 1e5 do local less = a < b end", "steps"),
+            ("local a = ('x'):rep(1e6) local b = a .. 'y' for i = 1, 1e6 do local less = a < b end", "CPU time"),
             (
                 "local s = ('x'):rep(1e6) s = s..s..s..s pcall(function() return s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s end)",
                 "memory",
@@ -342,6 +342,15 @@ mod scripts {
         assert_eq!(eval(source), eval(source));
         assert!(eval(source).ends_with("$5 table $8 function *2 $4 1000 $1 0"));
         assert_ne!(Key::new().apply(Program { seed: 2, ..script(source) }).unwrap(), eval(source));
+    }
+
+    /// Dramatiq does this when it starts.
+    #[test]
+    fn script_can_probe_the_limit_of_unpack() {
+        let probe = "local size = 999 \
+                     local function fits(n) local items = {} for i = 1, n do items[i] = 0 end unpack(items) end \
+                     while pcall(fits, 2 * size) do size = 2 * size end return size";
+        assert_eq!(eval(probe), ":7992");
     }
 
     #[test]

@@ -8,9 +8,11 @@ pub(crate) enum ValueType {
     List,
     Set,
     SortedSet,
+    Stream,
 }
 
-const COLLECTIONS: [ValueType; 4] = [ValueType::Hash, ValueType::List, ValueType::Set, ValueType::SortedSet];
+const COLLECTIONS: [ValueType; 5] =
+    [ValueType::Hash, ValueType::List, ValueType::Set, ValueType::SortedSet, ValueType::Stream];
 
 fn has_essence(content_type: Option<&str>, known: Option<&str>) -> bool {
     let essence = content_type.and_then(|text| text.split(';').next());
@@ -39,6 +41,7 @@ impl ValueType {
             Self::List => "list",
             Self::Set => "set",
             Self::SortedSet => "zset",
+            Self::Stream => "stream",
         }
     }
 
@@ -49,6 +52,7 @@ impl ValueType {
             Self::List => Some("application/vnd.quorate.list+json"),
             Self::Set => Some("application/vnd.quorate.set+json"),
             Self::SortedSet => Some("application/vnd.quorate.zset+json"),
+            Self::Stream => Some("application/vnd.quorate.stream+json"),
         }
     }
 
@@ -59,6 +63,7 @@ impl ValueType {
             Self::List => Some("application/vnd.quorate.list-summary+json"),
             Self::Set => Some("application/vnd.quorate.set-summary+json"),
             Self::SortedSet => Some("application/vnd.quorate.zset-summary+json"),
+            Self::Stream => Some("application/vnd.quorate.stream-summary+json"),
         }
     }
 }

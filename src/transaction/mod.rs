@@ -13,6 +13,6 @@ mod view;
 mod tests;
 
 #[cfg(feature = "redis")]
-pub(crate) use program::{Backlogs, BoundProgram};
+pub(crate) use program::{Backlogs, BoundProgram, Findings};
 pub(crate) use record::{CommitRecord, Writes};
 pub(crate) use view::{Isolation, KeyState, MAX_KEYS, MAX_WRITTEN_BYTES, Need, TooLarge, View};

@@ -176,6 +176,10 @@ impl View {
         self.known.get(id).map(|state| state.version)
     }
 
+    pub(crate) fn has_loaded(&self) -> bool {
+        !self.known.is_empty()
+    }
+
     pub(crate) const fn loaded_bytes(&self) -> usize {
         self.loaded_bytes
     }

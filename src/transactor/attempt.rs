@@ -15,12 +15,14 @@ use crate::env::compute::compute;
 use crate::env::unstable;
 use crate::kv::atomic::{Body, Output};
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::transaction::{CommitRecord, KeyState, Need, TooLarge, View, Writes};
+use crate::transaction::{CommitRecord, Isolation, KeyState, Need, TooLarge, View, Writes};
 use crate::types::lock::{Age, AttemptId, Lock};
 use crate::types::{ObjectId, Wall};
 
 /// The patience of a transaction's first attempt. It doubles with each further one.
 const PATIENCE: Duration = Duration::from_millis(200);
+/// The patience at a gate, as a multiple of that for a key. Its holder has all its work ahead.
+const GATE_PATIENCE_FACTOR: u32 = 3;
 /// Further patience for each key that an attempt locks.
 const PATIENCE_PER_KEY: Duration = Duration::from_millis(2);
 /// Time for releasing the locks of an aborted attempt.
@@ -76,12 +78,33 @@ impl<'a> Attempt<'a> {
     }
 
     pub(super) async fn run(mut self, host: &dyn TransactionHost, body: &dyn Body) -> Result<Output, Ended> {
+        let (result, transactor) = (self.run_steps(host, body).await, &self.registers.transactor);
+        if matches!(result, Err(Ended::Aborted(_))) && self.registers.isolation() == Isolation::Validate {
+            transactor.hot_keys.add(self.to_unlock.iter(), transactor.env.clock.now());
+        }
+        result
+    }
+
+    async fn run_steps(&mut self, host: &dyn TransactionHost, body: &dyn Body) -> Result<Output, Ended> {
         let registers = self.registers;
         let (env, mut has_locked, mut output) = (&registers.transactor.env, false, Ok(Default::default()));
         let mut loader = PageLoader::new(&registers.transactor.coordinator);
-        let mut view = View::new(env.clock.wall(), registers.isolation()).with_pages(loader.pages.clone());
+        let new_view = |loader: &PageLoader<'_>| {
+            View::new(env.clock.wall(), registers.isolation()).with_pages(loader.pages.clone())
+        };
+        let mut view = new_view(&loader);
         loop {
-            match view.next()? {
+            let need = view.next()?;
+            if let (Need::Load(keys) | Need::Lock(keys), None) = (&need, &self.slot)
+                && let Some(gate) = registers.transactor.hot_keys.gate(keys, env.clock.now())
+            {
+                host.allow_locks(&registers.bucket, registers.deadline).await.map_err(not_applied)?;
+                self.wait_at(gate, keys.len()).await?;
+                // The earlier holders have probably changed what is loaded.
+                view = new_view(&loader);
+                continue;
+            }
+            match need {
                 Need::Run if has_locked && env.buggify.breaks(unstable::NO_RERUN_AFTER_LOCK) => break,
                 Need::Run => {
                     view.begin_run();
@@ -169,7 +192,16 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    async fn lock(&mut self, view: &mut View, keys: Vec<ObjectId>) -> Result<(), Ended> {
+    /// Locks a gate, for work on this many `keys`. The attempt has no other lock yet, so it can wait for any holder without a deadlock.
+    async fn wait_at(&mut self, gate: ObjectId, keys: usize) -> Result<(), Ended> {
+        let lock = self.prepare_lock(std::slice::from_ref(&gate)).await?;
+        let lock = Lock { patience: (lock.patience + PATIENCE_PER_KEY * keys as u32) * GATE_PATIENCE_FACTOR, ..lock };
+        let plan = self.registers.plan(Step::Lock { lock, known: None, yields: true })?;
+        Ok(self.registers.apply(&gate, plan).await.map(drop)?)
+    }
+
+    /// Records that keys may be locked from now on, and returns their lock.
+    async fn prepare_lock(&mut self, keys: &[ObjectId]) -> Result<Lock, Ended> {
         let registers = self.registers;
         let attempt = match &self.slot {
             Some((_, attempt)) => *attempt,
@@ -177,9 +209,13 @@ impl<'a> Attempt<'a> {
         };
         self.to_unlock.extend(keys.iter().cloned());
         let patience = self.patience + PATIENCE_PER_KEY * self.to_unlock.len() as u32;
-        let lock = Lock { attempt, age: self.age, patience, taken_at: Wall(0), next: Version::default() };
+        Ok(Lock { attempt, age: self.age, patience, taken_at: Wall(0), next: Version::default() })
+    }
+
+    async fn lock(&mut self, view: &mut View, keys: Vec<ObjectId>) -> Result<(), Ended> {
+        let (registers, lock) = (self.registers, self.prepare_lock(&keys).await?);
         let take = |id: ObjectId| {
-            let step = Step::Lock { lock, known: view.known_version(&id) };
+            let step = Step::Lock { lock, known: view.known_version(&id), yields: false };
             async move { registers.apply(&id, registers.plan(step)?).await.map(|locked| (id, locked.applied)) }
         };
         let mut locks = concurrently(keys.into_iter().map(take).collect());

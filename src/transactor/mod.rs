@@ -1,9 +1,11 @@
 //! Runs transactions across keys on this node (I-SERIAL), and single operations that may meet their locks.
 //!
 //! An `attempt` performs the steps that its [`View`] asks for, on the `registers` of a bucket. It commits in one of
-//! this node's `slots`. `settle` ends the attempts of other nodes, and `recovery` those that no client waits for.
+//! this node's `slots`. `settle` ends the attempts of other nodes, and `recovery` those that no client waits for. Attempts on
+//! hot keys take turns at `gates`.
 
 mod attempt;
+mod gates;
 mod recovery;
 mod registers;
 mod settle;
@@ -15,6 +17,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 use self::attempt::{Attempt, Ended};
+use self::gates::HotKeys;
 pub(crate) use self::registers::Registers;
 use self::slots::Pools;
 use crate::cache::Cache;
@@ -52,6 +55,7 @@ pub(crate) struct Transactor {
     cache: Arc<Cache>,
     metrics: Arc<Metrics>,
     pools: Pools,
+    hot_keys: HotKeys,
     /// Limits the attempts that hold large values.
     large_attempts: Semaphore,
 }
@@ -75,6 +79,7 @@ impl Transactor {
             cache: Arc::clone(cache),
             metrics: Arc::clone(metrics),
             pools: Pools::default(),
+            hot_keys: HotKeys::default(),
             large_attempts: Semaphore::new(MAX_LARGE_ATTEMPTS),
         });
         peers.register((), |(), _, _: TransactionProbe| async {});

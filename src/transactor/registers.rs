@@ -99,7 +99,7 @@ impl Registers {
         }
     }
 
-    /// Releases an attempt's locks. Receipts come last, so a retry that finds one knows that the writes are in place.
+    /// Releases an attempt's locks. Receipts and gates come last, so the next attempt to get one finds the writes in place.
     pub(super) async fn release(&self, attempt: AttemptId, keys: Vec<(ObjectId, Change)>) -> Result<(), Error> {
         let is_receipt = |id: &ObjectId| id.bucket != self.bucket && !TreeId::is_part(&id.key);
         let (receipts, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(id, _)| is_receipt(id));

@@ -19,6 +19,7 @@ pub mod gossip;
 pub mod layouts;
 pub mod lists;
 pub mod merkle;
+pub(crate) mod pubsub;
 pub(crate) mod relay;
 pub mod snapshot;
 pub(crate) mod transaction;

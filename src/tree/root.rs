@@ -108,6 +108,11 @@ impl Root {
         self.parts.iter().flat_map(|part| &part.splices).map(size).sum()
     }
 
+    /// Returns the size of the items in pages.
+    pub(crate) fn paged_bytes(&self) -> usize {
+        self.parts.iter().filter_map(|part| part.top.as_ref()).map(|top| top.bytes).sum()
+    }
+
     /// Returns the need for a flush, in bytes. Removed items that still use disk space count for up to one page.
     pub(crate) fn backlog(&self) -> usize {
         let garbage = |part: &Part| {

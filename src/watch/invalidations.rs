@@ -4,6 +4,7 @@
 //! would otherwise cause a reset with every request.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::state::Watches;
@@ -40,6 +41,7 @@ impl Watches {
         wait: Duration,
     ) -> Result<ChangedKeys, Error> {
         let (_admitted, subscription) = self.admit(bucket)?;
+        subscription.has_log_reader.store(true, Ordering::SeqCst);
         if after.is_none() {
             // Waiting only saves the near cache a reset.
             let _ = self.env.timeout(START_WAIT, subscription.started()).await;

@@ -79,15 +79,23 @@ impl Watches {
 
     /// Counts a waiting request, and subscribes to its bucket.
     pub(super) fn admit(self: &Arc<Self>, bucket: &Bucket) -> Result<(Admitted<'_>, Arc<Subscription>), Error> {
-        let refuse = |what: String| {
-            self.metrics.watch.rejected.inc();
-            Error::refused(ErrorCode::Overloaded, format!("this node already has {what}; retry, or use another node"))
-        };
-        let permit = self.waiting.try_acquire().map_err(|_| refuse(format!("{MAX_WAITING} waiting requests")))?;
-        let subscription = self.subscriptions.open(bucket, self.env.clock.now(), || Subscription::start(self, bucket));
-        let subscription = subscription.ok_or_else(|| refuse(format!("{MAX_BUCKETS} watched buckets")))?;
+        let permit = self.waiting.try_acquire().map_err(|_| self.refuse(MAX_WAITING, "waiting requests"))?;
+        let subscription = self.subscribe(bucket)?;
         self.metrics.watch.waiting.inc();
         Ok((Admitted { _permit: permit, gauge: &self.metrics.watch.waiting }, subscription))
+    }
+
+    pub(super) fn subscribe(self: &Arc<Self>, bucket: &Bucket) -> Result<Arc<Subscription>, Error> {
+        let subscription = self.subscriptions.open(bucket, self.env.clock.now(), || Subscription::start(self, bucket));
+        subscription.ok_or_else(|| self.refuse(MAX_BUCKETS, "watched buckets"))
+    }
+
+    fn refuse(&self, limit: usize, what: &str) -> Error {
+        self.metrics.watch.rejected.inc();
+        Error::refused(
+            ErrorCode::Overloaded,
+            format!("this node already has {limit} {what}; retry, or use another node"),
+        )
     }
 
     /// Wakes every waiting request, so that it notices that the node is draining.

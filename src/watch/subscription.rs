@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ pub(super) const PEER_WAIT: Duration = Duration::from_secs(1);
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two polls, in which the changes of a busy bucket collect into one reply.
 const BATCH_DELAY: Duration = Duration::from_millis(1);
+/// The pause doubles up to this while another member reports only keys that nobody here waits for.
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(16);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The state of the polls to one member.
@@ -43,6 +46,8 @@ pub(super) struct Subscription {
 /// The part of a subscription that its task updates.
 pub(super) struct Merged {
     pub(super) log: KeyLog,
+    /// Set before the first position in the log is given out. Until then it needs no keys.
+    pub(super) has_log_reader: AtomicBool,
     /// The keys that reads wait for.
     waiters: Mutex<BTreeMap<Bytes, watch::Sender<()>>>,
     links: watch::Sender<BTreeMap<StoreId, Link>>,
@@ -51,7 +56,12 @@ pub(super) struct Merged {
 impl Subscription {
     pub(super) fn start(watches: &Arc<Watches>, bucket: &Bucket) -> Self {
         let links = watch::Sender::new(BTreeMap::from([(watches.me, Link::Starting)]));
-        let merged = Arc::new(Merged { log: KeyLog::new(&watches.env), waiters: Mutex::default(), links });
+        let merged = Arc::new(Merged {
+            log: KeyLog::new(&watches.env),
+            has_log_reader: AtomicBool::new(false),
+            waiters: Mutex::default(),
+            links,
+        });
         let follower = Follower { watches: Arc::clone(watches), bucket: bucket.clone(), merged: Arc::clone(&merged) };
         let stop = CancellationToken::new();
         let guard = stop.clone().drop_guard();
@@ -63,6 +73,12 @@ impl Subscription {
             }
         });
         Self { merged, _stop: guard }
+    }
+
+    /// Starts listening for the changes of one key.
+    pub(super) fn listen(self: &Arc<Self>, key: &Key) -> KeyListener {
+        let changes = self.waiters().entry(key.as_bytes().clone()).or_default().subscribe();
+        KeyListener { subscription: Arc::clone(self), key: key.clone(), changes: Some(changes) }
     }
 }
 
@@ -85,16 +101,15 @@ impl Merged {
         self.waiters().values().for_each(|waiter| waiter.send_replace(()));
     }
 
-    fn publish(&self, keys: &[Bytes], max_log_bytes: usize) {
-        self.log.append(keys, max_log_bytes);
+    /// Reports changed keys, and returns whether a watcher may care about one.
+    fn publish(&self, keys: &[Bytes], max_log_bytes: usize) -> bool {
+        let has_reader = self.has_log_reader.load(Ordering::SeqCst);
+        if has_reader {
+            self.log.append(keys, max_log_bytes);
+        }
         let waiters = self.waiters();
-        keys.iter().filter_map(|key| waiters.get(key)).for_each(|waiter| waiter.send_replace(()));
-    }
-
-    /// Starts listening for the changes of one key.
-    pub(super) fn listen<'a>(&'a self, key: &'a Key) -> KeyListener<'a> {
-        let changes = self.waiters().entry(key.as_bytes().clone()).or_default().subscribe();
-        KeyListener { merged: self, key, changes: Some(changes) }
+        let woken = keys.iter().filter_map(|key| waiters.get(key)).map(|waiter| waiter.send_replace(())).count();
+        has_reader || woken > 0
     }
 
     /// Completes once every member has responded or failed, after which the start causes no more resets.
@@ -110,14 +125,14 @@ impl Merged {
 }
 
 /// A registration for the changes of one key.
-pub(super) struct KeyListener<'a> {
-    merged: &'a Merged,
-    key: &'a Key,
+pub(super) struct KeyListener {
+    pub(super) subscription: Arc<Subscription>,
+    key: Key,
     /// `None` only while this is dropped.
     changes: Option<watch::Receiver<()>>,
 }
 
-impl KeyListener<'_> {
+impl KeyListener {
     /// Forgets the changes so far.
     pub(super) fn clear(&mut self) {
         self.changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
@@ -132,9 +147,9 @@ impl KeyListener<'_> {
     }
 }
 
-impl Drop for KeyListener<'_> {
+impl Drop for KeyListener {
     fn drop(&mut self) {
-        let mut waiters = self.merged.waiters();
+        let mut waiters = self.subscription.waiters();
         self.changes = None;
         if waiters.get(self.key.as_bytes()).is_some_and(watch::Sender::is_closed) {
             waiters.remove(self.key.as_bytes());
@@ -171,8 +186,8 @@ impl Follower {
     }
 
     async fn follow(&self, member: StoreId) {
-        let Watches { env, metrics, subscriptions, .. } = &*self.watches;
-        let (mut position, mut previous) = (None, Link::Starting);
+        let Watches { env, metrics, subscriptions, me, .. } = &*self.watches;
+        let (mut position, mut previous, mut delay) = (None, Link::Starting, BATCH_DELAY);
         loop {
             let (link, reply) = self.poll(member, position).await;
             // A lost member may have answered reads with older values than the other replicas will.
@@ -189,13 +204,16 @@ impl Follower {
                 self.merged.reset();
             } else if !reply.keys.is_empty() {
                 metrics.watch.notifications.inc_by(reply.keys.len() as u64);
-                self.merged.publish(&reply.keys, subscriptions.max_log_bytes());
+                let is_wanted = self.merged.publish(&reply.keys, subscriptions.max_log_bytes());
+                delay = if is_wanted || member == *me { BATCH_DELAY } else { MAX_BATCH_DELAY.min(2 * delay) };
+            } else {
+                delay = BATCH_DELAY;
             }
             if link != previous {
                 self.set_link(member, link);
             }
             (position, previous) = (reply.position, link);
-            env.clock.sleep(if link == Link::Following { BATCH_DELAY } else { RETRY_DELAY }).await;
+            env.clock.sleep(if link == Link::Following { delay } else { RETRY_DELAY }).await;
         }
     }
 

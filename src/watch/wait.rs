@@ -10,7 +10,7 @@ use crate::kv::{Error, ErrorCode, Kv, ReadAnswer, ReadOptions, Until};
 use crate::types::{ObjectId, Wall};
 
 /// Interval between reads while a change could go unreported.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Each read lengthens the pause before the next by a step, so that a busy key costs a waiter few reads.
 const PAUSE_STEP: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(50);

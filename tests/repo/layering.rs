@@ -38,6 +38,7 @@ const SHELL: &[&str] = &[
     "transactor",
     "collections",
     "watch",
+    "pubsub",
     "feed",
     "inspect",
     "node",

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::env::{Entropy, Tasks, rare_paths, unstable};
-use quorate::node::unstable::{connect_redis, count_pages};
+use quorate::node::unstable::{count_pages, redis_port};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::{Options, RunScenario};
 use quorate::sim::faults::{Schedule, SimFaultKind};
@@ -73,7 +73,8 @@ impl<'a> Run<'a> {
     /// Sends a command through a random node. Returns `None` after an error.
     async fn call(&self, command: &str) -> Option<String> {
         let (machine, time) = (self.entropy.below(self.cluster.len() as u64) as usize, self.cluster.time());
-        let mut connection = Connection(BufReader::new(connect_redis(&self.cluster.node(machine)?)));
+        let mut connection =
+            Connection(BufReader::new(redis_port(&self.cluster.node(machine)?, &Default::default()).connect()));
         let reply = tokio::select! {
             biased;
             reply = connection.try_call(command) => reply.ok(),

@@ -37,6 +37,7 @@ mod mergeable;
 mod operators;
 #[path = "../options/mod.rs"]
 mod options;
+mod queues;
 mod random_faults;
 mod readiness;
 #[allow(dead_code, reason = "simulations open no socket")]

@@ -29,7 +29,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
                 self.0.read_exact(&mut bytes).await?;
                 Ok(String::from_utf8_lossy(&bytes[..length]).into_owned())
             }
-            ("*" | "~" | "%", Ok(count)) => {
+            ("*" | "~" | "%" | ">", Ok(count)) => {
                 let mut items = Vec::new();
                 for _ in 0..if kind == "%" { 2 * count } else { count } {
                     items.push(Box::pin(self.reply()).await?);

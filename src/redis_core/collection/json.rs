@@ -6,6 +6,7 @@
 //! | List | `application/vnd.quorate.list+json` | `["first","second"]` |
 //! | Set | `application/vnd.quorate.set+json` | `["a","b"]` |
 //! | Sorted set | `application/vnd.quorate.zset+json` | `[["a",1.5],["b","inf"]]` |
+//! | Stream | `application/vnd.quorate.stream+json` | See `stream_json` |
 //!
 //! An element that is not UTF-8 is `{"base64":"/w=="}`. Removing an element always shortens the encoding.
 //! HTTP can store any other JSON value as an element, which reads as its JSON text.
@@ -21,6 +22,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
+use super::stream_json::JsonRecord;
 use super::{Collection, SortedSet, recent};
 use crate::redis_core::number::parse_double;
 use crate::redis_core::value_type::ValueType;
@@ -50,6 +52,10 @@ impl Collection {
             ),
             ValueType::List => Self::List(elements()?.collect()),
             ValueType::Set => Self::Set(elements()?.collect()),
+            ValueType::Stream => {
+                let records = parse::<Vec<JsonRecord>>(json)?.into_iter();
+                Self::Stream(records.map(JsonRecord::into_item).collect::<Option<_>>()?)
+            }
             ValueType::SortedSet => {
                 // `serde_json` can misread the last bit of a number, so scores are parsed here.
                 let pairs = parse::<Vec<(E, &RawValue)>>(json)?.into_iter();
@@ -88,6 +94,7 @@ impl Collection {
             }
             Self::List(_) => out.collect_seq(items.map(|item| Element(&item.value[..]))),
             Self::Set(_) => out.collect_seq(items.map(|item| Element(&item.key[..]))),
+            Self::Stream(_) => out.collect_seq(items.map(JsonRecord::of)),
             Self::SortedSet(_) => {
                 let pairs = items.map(|item| SortedSet::split(&item.key));
                 out.collect_seq(pairs.map(|(member, score)| (Element(member), Score(score))))
@@ -104,15 +111,15 @@ fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Option<T> {
 
 /// A field, value or member in JSON.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Element<B>(B);
+pub(super) struct Element<B>(pub(super) B);
 
-impl Serialize for Element<&[u8]> {
+impl<B: AsRef<[u8]>> Serialize for Element<B> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if let Ok(text) = std::str::from_utf8(self.0) {
+        if let Ok(text) = std::str::from_utf8(self.0.as_ref()) {
             return serializer.serialize_str(text);
         }
         let mut object = serializer.serialize_map(Some(1))?;
-        object.serialize_entry("base64", &STANDARD.encode(self.0))?;
+        object.serialize_entry("base64", &STANDARD.encode(&self.0))?;
         object.end()
     }
 }

@@ -1,4 +1,4 @@
-//! Hashes, lists, sets and sorted sets, each made of one or two [`Sequence`]s.
+//! Hashes, lists, sets, sorted sets and streams, each made of one or two [`Sequence`]s.
 //!
 //! A collection is stored as `json`, or once it has pages as a summary with a root, which `paged` defines. `parts` reads and
 //! appends elements for other protocols than Redis.
@@ -9,6 +9,8 @@ pub(crate) mod paged;
 pub(crate) mod parts;
 mod recent;
 mod sorted_set;
+pub(super) mod stream;
+mod stream_json;
 
 use std::ops::{Deref, DerefMut};
 
@@ -16,6 +18,7 @@ use bytes::Bytes;
 
 pub(super) use self::list::List;
 pub(super) use self::sorted_set::{SortedSet, score_key};
+pub(super) use self::stream::Stream;
 use super::value_type::ValueType;
 use crate::tree::{Item, Sequence};
 
@@ -121,6 +124,7 @@ pub(super) enum Collection {
     List(List),
     Set(Set),
     SortedSet(SortedSet),
+    Stream(Stream),
 }
 
 /// The content of one variant of [`Collection`]. It dereferences to its elements, in their usual order.
@@ -162,11 +166,16 @@ macro_rules! variants {
     };
 }
 
-variants!(Hash, List, Set, SortedSet);
+variants!(Hash, List, Set, SortedSet, Stream);
 
 impl Collection {
     pub(super) fn len(&self) -> usize {
         self.elements().len()
+    }
+
+    /// Returns the length that clients see. A stream's elements include the records of its groups.
+    fn visible_len(&self) -> usize {
+        if let Self::Stream(stream) = self { stream.entries().len() } else { self.len() }
     }
 
     /// Returns the elements in an order that updates do not change, which for a sorted set is that of the members.
@@ -181,6 +190,7 @@ impl Collection {
             Self::List(_) => Self::List(items.map(|item| item.value).collect()),
             Self::Set(_) => Self::Set(Set(items.collect())),
             Self::SortedSet(_) => Self::SortedSet(items.map(SortedSet::pair_by_member).collect()),
+            Self::Stream(_) => Self::Stream(items.collect()),
         }
     }
 }

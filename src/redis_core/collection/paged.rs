@@ -42,6 +42,11 @@ pub(crate) fn backlog_of(entry: &Entry) -> usize {
     .unwrap_or(0)
 }
 
+/// Returns the size of a value, with its pages.
+pub(in crate::redis_core) fn stored_bytes(entry: &Entry) -> usize {
+    root_of(entry).map_or(entry.value.len(), |root| root.paged_bytes() + root.buffered_bytes())
+}
+
 /// A collection, with the root of its pages if it has any.
 pub(in crate::redis_core) struct Opened {
     pub(in crate::redis_core) collection: Collection,
@@ -70,6 +75,7 @@ impl Opened {
             ValueType::List => Collection::List(List { items: first, origin: root.origin }),
             ValueType::Set => Collection::Set(Set(first)),
             ValueType::SortedSet => Collection::SortedSet(SortedSet { by_member: first, by_score: sequences.next()? }),
+            ValueType::Stream => Collection::Stream(first.into()),
         };
         Some(Self { collection, root: Some(root) })
     }
@@ -119,7 +125,8 @@ impl Opened {
 
     fn set_root(&self, entry: &mut Entry, root: &Root) {
         let value_type = self.collection.value_type();
-        entry.value = format!(r#"{{"type":"{}","length":{}}}"#, value_type.name(), self.collection.len()).into();
+        entry.value =
+            format!(r#"{{"type":"{}","length":{}}}"#, value_type.name(), self.collection.visible_len()).into();
         entry.content_type = value_type.summary_type().map(str::to_owned);
         let mut text = format!("{:032x}{:08x}", root.tree.0, root.backlog().min(u32::MAX as usize));
         STANDARD_NO_PAD.encode_string(root.encode(), &mut text);

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::redis_core::error::Outcome;
+use super::args::{Keyword, integer};
+use crate::redis_core::collection::paged::stored_bytes;
+use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::reply::Reply;
 use crate::redis_core::slot::Slot;
 use crate::redis_core::value_type::ValueType;
@@ -17,4 +19,15 @@ pub(super) fn exists(slot: &mut Slot<'_>, keys: &[Bytes]) -> Outcome {
 
 pub(super) fn type_of(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
     Ok(Reply::status(slot.value_type().map_or("none", ValueType::name)))
+}
+
+/// Runs `MEMORY USAGE key [SAMPLES count]`.
+pub(super) fn memory(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
+    match (&*Keyword::of(&args[0]), &args[1..]) {
+        (b"usage", [_, option, count]) if &*Keyword::of(option) == b"samples" => drop(integer(count)?),
+        (b"usage", [_]) => {}
+        _ => return Err(CommandError::Subcommand("memory", "USAGE")),
+    }
+    let entry = slot.select(&args[1])?.export()?;
+    Ok(entry.map_or(Reply::Null, |entry| Reply::count(args[1].len() + stored_bytes(&entry))))
 }

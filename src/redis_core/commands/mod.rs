@@ -2,6 +2,7 @@
 
 mod algebra;
 mod args;
+mod blocking;
 mod decimal;
 mod expiry;
 mod hash;
@@ -13,9 +14,11 @@ mod reference;
 mod sample;
 mod set;
 mod sorted_set;
+mod stream;
 mod string;
 mod table;
 
+pub(crate) use blocking::{Demand, Probe, Wait};
 pub(crate) use mergeable::{Merging, sum_reply, to_redis_type};
 pub use reference::reference_tables;
 pub(super) use table::script_keys;

@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use self::KeyPositions::{Counted, Every, FirstTwo};
+use self::KeyPositions::{AllButLast, Counted, CountedAfterTimeout, Every, First, FirstTwo, Second, Streams};
 use super::args::{Keyword, integer};
 use super::mergeable::Merging::{self, Always, Delete, Edit, Expiry, Increment, Never, Read};
-use super::{algebra, expiry, hash, keys, list, mergeable, moves, set, sorted_set, string};
+use super::{algebra, blocking, expiry, hash, keys, list, mergeable, moves, set, sorted_set, stream, string};
 use crate::causality::mergeable::DataType::{Counter, Map, Set};
 use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::slot::Slot;
@@ -29,7 +29,7 @@ pub(crate) enum Scope {
     Key,
     /// A key in every `step` arguments. It runs in a program, or the listener splits it by key.
     Keys { step: usize },
-    /// Several keys, which only a program can serve.
+    /// Keys in other positions, which only a program can serve.
     Across(KeyPositions),
     /// Any keys, of which it declares some after the script and their number. It runs in a program once it has its source.
     Script,
@@ -44,8 +44,17 @@ pub(crate) enum Scope {
 /// The arguments of a command that are keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum KeyPositions {
+    /// The first argument, for a command that needs the key's name.
+    First,
     FirstTwo,
+    /// The argument after a subcommand.
+    Second,
     Every(usize),
+    AllButLast,
+    /// The first half of the arguments after `STREAMS`.
+    Streams,
+    /// The keys follow a timeout and their number.
+    CountedAfterTimeout,
     /// The keys follow their number, which follows this many other keys.
     Counted(usize),
 }
@@ -109,20 +118,29 @@ impl Command {
         args: &'a [Bytes],
     ) -> Result<impl Iterator<Item = &'a Bytes> + Clone + use<'a>, CommandError> {
         let mut leading = &args[..0];
+        // The command reports a wrong number.
+        let counted = |at: usize| {
+            let count = integer(&args[at]).ok().and_then(|count| usize::try_from(count).ok());
+            count.and_then(|count| args[at + 1..].get(..count)).unwrap_or_default()
+        };
         let (keys, step) = match self.scope {
-            Scope::Key => (&args[1..2], 1),
+            Scope::Key | Scope::Across(First) => (&args[1..2], 1),
+            Scope::Across(Second) => (args.get(2..3).unwrap_or_default(), 1),
+            Scope::Across(AllButLast) => (&args[1..args.len() - 1], 1),
+            Scope::Across(Streams) => (stream::stream_keys(&args[1..]), 1),
+            Scope::Across(CountedAfterTimeout) => (counted(2), 1),
             Scope::Keys { step } | Scope::Across(Every(step)) => (&args[1..], step),
             Scope::Across(FirstTwo) => (&args[1..3], 1),
             Scope::Across(Counted(skipped)) => {
                 leading = &args[1..=skipped];
-                // The command reports a wrong number.
-                let count = integer(&args[skipped + 1]).ok().and_then(|count| usize::try_from(count).ok());
-                (count.and_then(|count| args[skipped + 2..].get(..count)).unwrap_or_default(), 1)
+                (counted(skipped + 1), 1)
             }
             Scope::Script => (script_keys(args)?, 1),
             Scope::Keyspace | Scope::Connection | Scope::Unsupported(_) => (&args[..0], 1),
         };
-        Ok(leading.iter().chain(keys.iter().step_by(step)))
+        // Libraries pass a prefix of keys among a script's keys, and that prefix can be empty.
+        let is_script = self.scope == Scope::Script;
+        Ok(leading.iter().chain(keys.iter().step_by(step)).filter(move |key| !(is_script && key.is_empty())))
     }
 
     /// Returns whether an `lww` bucket, or a cache with a source, can serve the request.
@@ -228,6 +246,8 @@ const WATCHED_KEY: &str = "Up to 1,024 keys of one database. A cache compares co
 const DECIMAL_SUM: &str = "Adds in decimal with 17 places, so the last digits can differ";
 const BYTE_ORDER: &str = "Fields are in byte order, not in order of insertion";
 const SCAN_PAGES: &str = "`COUNT` is 100 to 10,000. A collection without pages is returned at once";
+const BLOCKS: &str = "See [blocking](../guides/redis-queues.md#blocking-commands)";
+const EXACT_TRIM: &str = "`~` trims exactly, up to `LIMIT`";
 const SAMPLE_LIMIT: &str = "A negative count is at least -100,000";
 
 /// The supported commands, under the headings of the reference.
@@ -239,6 +259,8 @@ pub(super) static GROUPS: &[(&str, &[Command])] = &[
     ("Lists", LISTS),
     ("Sets", SETS),
     ("Sorted sets", SORTED_SETS),
+    ("Streams", STREAMS),
+    ("Publish and subscribe", PUBSUB),
     ("Transactions and scripts", TRANSACTIONS),
     ("Connection", CONNECTION),
 ];
@@ -275,6 +297,12 @@ const KEYS: &[Command] = &[
     keyspace("flushall", -1, Access::Manage),
     keyspace("flushdb", -1, Access::Manage),
     keyspace("keys", 2, Access::Read).differs("Not a snapshot"),
+    read("memory", -2, keys::memory)
+        .across(Second)
+        .merges(Always)
+        .plain()
+        .differs("`USAGE` only: the bytes of one uncompressed copy"),
+    keyspace("randomkey", 1, Access::Read).differs("Not uniform above 1,000 keys"),
     write("rename", 3, moves::rename).across(FirstTwo),
     write("renamenx", 3, moves::renamenx).across(FirstTwo),
     keyspace("scan", -2, Access::Read),
@@ -315,6 +343,11 @@ const HASHES: &[Command] = &[
 ];
 
 const LISTS: &[Command] = &[
+    write("blmove", 6, blocking::blmove).across(FirstTwo).differs(BLOCKS),
+    write("blmpop", -5, blocking::blmpop).across(CountedAfterTimeout).differs(BLOCKS),
+    write("blpop", -3, blocking::blpop).across(AllButLast).differs(BLOCKS),
+    write("brpop", -3, blocking::brpop).across(AllButLast).differs(BLOCKS),
+    write("brpoplpush", 4, blocking::brpoplpush).across(FirstTwo).differs(BLOCKS),
     read("lindex", 3, list::lindex),
     write("linsert", 5, list::linsert).linear(),
     read("llen", 2, list::llen),
@@ -358,6 +391,9 @@ const SETS: &[Command] = &[
 ];
 
 const SORTED_SETS: &[Command] = &[
+    write("bzmpop", -5, blocking::bzmpop).across(CountedAfterTimeout).differs(BLOCKS),
+    write("bzpopmax", -3, blocking::bzpopmax).across(AllButLast).differs(BLOCKS),
+    write("bzpopmin", -3, blocking::bzpopmin).across(AllButLast).differs(BLOCKS),
     write("zadd", -4, sorted_set::zadd),
     read("zcard", 2, sorted_set::zcard),
     read("zcount", 4, sorted_set::zcount),
@@ -392,6 +428,39 @@ const SORTED_SETS: &[Command] = &[
     write("zunionstore", -4, algebra::zunionstore).across(Counted(1)),
 ];
 
+const STREAMS: &[Command] = &[
+    write("xack", -4, stream::xack),
+    write("xadd", -5, stream::xadd).differs(EXACT_TRIM),
+    write("xautoclaim", -6, stream::xautoclaim).across(First).linear(),
+    write("xclaim", -6, stream::xclaim).across(First),
+    write("xdel", -3, stream::xdel),
+    write("xgroup", -2, stream::xgroup).across(Second).linear(),
+    read("xinfo", -2, stream::xinfo).across(Second).linear().differs("The sizes of the radix tree are 0"),
+    read("xlen", 2, stream::xlen),
+    read("xpending", -3, stream::xpending)
+        .across(First)
+        .linear()
+        .differs("For one consumer, scans the group's entries"),
+    read("xrange", -4, stream::xrange).linear(),
+    read("xread", -4, stream::xread).across(Streams).linear().differs(BLOCKS),
+    write("xreadgroup", -7, stream::xreadgroup).across(Streams).linear().differs(BLOCKS),
+    read("xrevrange", -4, stream::xrevrange).linear(),
+    write("xsetid", -3, stream::xsetid),
+    write("xtrim", -4, stream::xtrim).differs(EXACT_TRIM),
+];
+
+const PUBSUB: &[Command] = &[
+    connection("psubscribe", -2),
+    connection("publish", 3).differs("Counts the subscribers of all nodes; in a script, none"),
+    connection("pubsub", -2).differs("Covers all nodes that respond"),
+    connection("punsubscribe", -1),
+    connection("spublish", 3).differs("Reaches all nodes, like `PUBLISH`"),
+    connection("ssubscribe", -2),
+    connection("subscribe", -2).differs("See [pub/sub](../guides/redis-queues.md#publish-and-subscribe)"),
+    connection("sunsubscribe", -1),
+    connection("unsubscribe", -1),
+];
+
 const TRANSACTIONS: &[Command] = &[
     connection("discard", 1),
     script("eval", Access::Write),
@@ -399,6 +468,7 @@ const TRANSACTIONS: &[Command] = &[
     script("evalsha", Access::Write),
     script("evalsha_ro", Access::Read),
     connection("exec", 1).differs(PER_KEY),
+    connection("function", -2).differs("`FLUSH` and `LIST`. There are no functions"),
     connection("multi", 1),
     connection("script", -2).differs("`LOAD`, `EXISTS` and `FLUSH`. Each node has its own script cache"),
     connection("unwatch", 1),
@@ -407,32 +477,26 @@ const TRANSACTIONS: &[Command] = &[
 
 const CONNECTION: &[Command] = &[
     connection("auth", -2).differs("The password is a token"),
-    connection("client", -2),
+    connection("client", -2)
+        .differs("Concerns this node's connections. See [tracking](../guides/redis.md#client-side-caching)"),
     connection("command", -1),
     connection("config", -2).differs("`GET` only"),
     connection("consistency", -1).differs("Not in Redis. Sets the levels for buckets without atomic operations"),
     connection("echo", 2),
     connection("hello", -1),
-    connection("info", -1),
+    connection("info", -1).differs("See [monitoring](../guides/redis.md#monitoring)"),
     connection("ping", -1),
     connection("quit", -1),
     connection("reset", 1),
+    connection("role", 1).differs("Every node is a master without replicas"),
     connection("select", 2).differs("A database is a bucket"),
     connection("time", 1),
+    connection("wait", 3).differs("Returns at once how many copies beyond the first every acknowledged write has"),
 ];
 
 /// The commands of Redis that Quorate refuses, by reason.
 pub(super) static UNSUPPORTED: &[(&str, &str)] = &[
     ("commands are atomic within one database only", "move swapdb"),
-    ("commands cannot block; poll instead", "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin"),
-    (
-        "Quorate has no publish and subscribe",
-        "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
-    ),
-    (
-        "Quorate has no streams",
-        "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xsetid xtrim",
-    ),
     ("Quorate has no bit operations", "bitcount bitfield bitfield_ro bitop bitpos getbit setbit"),
     ("Quorate has no HyperLogLog", "pfadd pfcount pfdebug pfmerge pfselftest"),
     (
@@ -440,12 +504,12 @@ pub(super) static UNSUPPORTED: &[(&str, &str)] = &[
         "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
          geosearchstore",
     ),
-    ("Quorate has no functions or modules; use EVAL", "fcall fcall_ro function module"),
-    ("compare, sort or choose in the client", "lcs randomkey sort sort_ro"),
-    ("Quorate does not use Redis's storage formats", "dump memory migrate object restore restore-asking"),
+    ("Quorate has no functions or modules; use EVAL", "fcall fcall_ro module"),
+    ("compare or sort in the client", "lcs sort sort_ro"),
+    ("Quorate does not use Redis's storage formats", "dump migrate object restore restore-asking"),
     (
         "any node accepts any key, and the bucket decides replication; connect as to a standalone server",
-        "asking cluster failover psync readonly readwrite replconf replicaof role sentinel slaveof sync wait waitaof",
+        "asking cluster failover psync readonly readwrite replconf replicaof sentinel slaveof sync waitaof",
     ),
     (
         "use the quorate command to administer the cluster",

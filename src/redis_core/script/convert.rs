@@ -62,7 +62,12 @@ fn to_lua(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Result<Value> {
         Reply::Bulk(bytes) | Reply::Verbatim(bytes) | Reply::Encoded(bytes) => string(bytes),
         Reply::Double(number) => string(format_double(*number).as_bytes()),
         Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
-        Reply::Array(items) | Reply::Set(items) => array(&mut items.iter(), items.len()),
+        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => array(&mut items.iter(), items.len()),
+        Reply::NestedMap(pairs) => {
+            let nested: Vec<_> =
+                pairs.iter().map(|(key, value)| Reply::Array(vec![key.clone(), value.clone()])).collect();
+            array(&mut nested.iter(), nested.len())
+        }
         Reply::Map(pairs) | Reply::Pairs(pairs) => {
             array(&mut pairs.iter().flat_map(|(first, second)| [first, second]), pairs.len() * 2)
         }

@@ -1,8 +1,8 @@
 //! The limits on a script's work and memory.
 //!
-//! Work is counted in steps, so that a script passes or fails alike on every node. One instruction can compare or copy a long string, and Lua reports
-//! neither that nor the length of its strings. But the meter alone runs the garbage collector, so no string or table is
-//! larger than the largest growth of the heap between two checks. Each instruction costs steps in proportion to that.
+//! Work is counted in steps, so that a script passes or fails alike on every node. But one instruction can compare a long
+//! string, which Lua does not report, so CPU time is limited too. The meter alone runs the garbage collector, so no string is
+//! larger than the largest growth of the heap between two checks. The larger that is, the more often it reads the clock.
 //!
 //! An exceeded limit is final: the sandbox's `pcall` raises it again.
 
@@ -21,8 +21,8 @@ use crate::redis_core::slot::Slot;
 /// Maximum size of the Lua heap.
 const MAX_MEMORY_BYTES: usize = 64 << 20;
 const INSTRUCTIONS_PER_CHECK: u32 = 50;
-/// Size of the largest object that adds one step to each instruction.
-const BYTES_PER_EXTRA_STEP: usize = 256;
+/// Size of the largest object from which each check of the instructions also reads the clock.
+const LARGE_OBJECT_BYTES: usize = 64 << 10;
 /// Growth of the heap that triggers a collection.
 const GARBAGE_BYTES: usize = 4 << 20;
 /// Number of steps that a call from Lua into Rust takes.
@@ -53,14 +53,24 @@ pub(super) struct Meter {
     live_bytes: Cell<usize>,
     /// An upper bound on the size of any string or table.
     largest_bytes: Cell<usize>,
-    /// The thread's CPU time at the start, and the steps that were left when it was last read.
+    /// The thread's CPU time at the start, less that of earlier scripts, and the steps that were left when it was last read.
     started: Duration,
     timed_at: Cell<u64>,
 }
 
 impl Meter {
-    pub(super) fn new(steps: u64) -> Self {
-        Self { steps_left: steps.into(), started: thread_time(), timed_at: steps.into(), ..Self::default() }
+    pub(super) fn new(steps: u64, time_used: Duration) -> Self {
+        let started = thread_time().saturating_sub(time_used);
+        Self { steps_left: steps.into(), started, timed_at: steps.into(), ..Self::default() }
+    }
+
+    pub(super) fn time_used(&self) -> Duration {
+        thread_time().saturating_sub(self.started)
+    }
+
+    fn check_time(&self) -> mlua::Result<()> {
+        self.timed_at.set(self.steps_left.get());
+        if self.time_used() > MAX_SCRIPT_TIME { Err(self.abort(CommandError::ScriptTime)) } else { Ok(()) }
     }
 
     /// Starts counting instructions.
@@ -69,8 +79,10 @@ impl Meter {
         let meter = Rc::clone(self);
         lua.set_hook(HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK), move |lua, _| {
             meter.check_heap(lua)?;
-            let weight = 1 + meter.largest_bytes.get() / BYTES_PER_EXTRA_STEP;
-            meter.spend(weight * INSTRUCTIONS_PER_CHECK as usize).map(|()| VmState::Continue)
+            if meter.largest_bytes.get() >= LARGE_OBJECT_BYTES {
+                meter.check_time()?;
+            }
+            meter.spend(INSTRUCTIONS_PER_CHECK as usize).map(|()| VmState::Continue)
         })
     }
 
@@ -89,10 +101,7 @@ impl Meter {
             None => return Err(self.abort(CommandError::TooManySteps)),
         }
         if self.timed_at.get().saturating_sub(self.steps_left.get()) >= STEPS_PER_TIME_CHECK {
-            self.timed_at.set(self.steps_left.get());
-            if thread_time().saturating_sub(self.started) > MAX_SCRIPT_TIME {
-                return Err(self.abort(CommandError::ScriptTime));
-            }
+            self.check_time()?;
         }
         Ok(())
     }

@@ -71,14 +71,14 @@ pub(super) fn run(slot: &mut Slot<'_>, command: &Command, args: &[Bytes]) -> Out
     let keys = script_keys(args)?;
     let script = Script { source: &args[1], keys, arguments: &args[3 + keys.len()..], access: command.access };
     slot.spend(STEPS_TO_START + script.source.len())?;
-    let meter = Rc::new(Meter::new(slot.steps_left));
+    let meter = Rc::new(Meter::new(slot.steps_left, slot.script_time));
     // The source can hold a long string.
     meter.note_object(script.source.len());
     let result = script.run(slot, &meter);
     if let Err(error) = &result {
         meter.observe(error);
     }
-    slot.steps_left = meter.finish()?;
+    (slot.steps_left, slot.script_time) = (meter.finish()?, meter.time_used());
     Ok(result.unwrap_or_else(|error| Reply::Error(format!("ERR {}", message_of(&error)))))
 }
 
@@ -135,6 +135,8 @@ impl Script<'_> {
             ("time", _) => Reply::bulks([slot.now.0 / 1000, slot.now.0 % 1000 * 1000].map(|n| n.to_string().into())),
             ("ping", [_]) => Reply::status("PONG"),
             ("ping" | "echo", [_, message]) => Reply::Bulk(message.clone()),
+            ("publish" | "spublish", _) => slot.publish(args).map(|()| Reply::Integer(0))?,
+            ("keys", [_, pattern]) => Reply::bulks(slot.keys_matching(pattern)?),
             _ if !command.has_handler() => {
                 return Err(CommandError::Invalid("This Redis command is not allowed from script"));
             }

@@ -242,6 +242,9 @@ pub(crate) struct Lookup {
     /// Lets the receiver learn of missed invalidations before it responds.
     #[prost(message, optional, tag = "4")]
     pub(crate) status: Option<Status>,
+    /// Whether the sender has no entry for the key, so that the receiver need not ask it for one.
+    #[prost(bool, tag = "5")]
+    pub(crate) lacks_entry: bool,
 }
 
 impl Extension for Lookup {

@@ -27,6 +27,8 @@ pub(super) struct WireStep {
     /// The version that the step names, if any.
     #[prost(message, optional, tag = "8")]
     version: Option<WireVersion>,
+    #[prost(bool, tag = "9")]
+    yields: bool,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -57,9 +59,10 @@ struct WireRelease {
 
 impl From<Step> for WireStep {
     fn from(step: Step) -> Self {
+        let yields = matches!(step, Step::Lock { yields: true, .. });
         let (kind, version) = match step {
             Step::Peek { known } => (Kind::Peek(()), known),
-            Step::Lock { lock, known } => (Kind::Lock(lock.encode()), known),
+            Step::Lock { lock, known, .. } => (Kind::Lock(lock.encode()), known),
             Step::Release { attempt: AttemptId { slot, version }, change } => {
                 let deletes = change == Change::Delete;
                 let entry = if let Change::Put(entry) = change { Some(entry.into()) } else { None };
@@ -69,7 +72,7 @@ impl From<Step> for WireStep {
             Step::Raise { from } => (Kind::Raise(()), from),
             Step::Commit { at, record } => (Kind::Commit(record), Some(at)),
         };
-        Self { kind: Some(kind), version: version.map(Into::into) }
+        Self { kind: Some(kind), version: version.map(Into::into), yields }
     }
 }
 
@@ -79,7 +82,7 @@ impl WireStep {
         let version = self.version.map(Into::into);
         Some(match self.kind? {
             Kind::Peek(()) => Step::Peek { known: version },
-            Kind::Lock(lock) => Step::Lock { lock: Lock::decode(&lock)?, known: version },
+            Kind::Lock(lock) => Step::Lock { lock: Lock::decode(&lock)?, known: version, yields: self.yields },
             Kind::Release(WireRelease { store, index, deletes, entry }) => {
                 let slot = SlotId { store: StoreId::from_slice(&store)?, index: index.try_into().ok()? };
                 let change = if deletes || entry.is_some() { Change::to(entry.map(Into::into)) } else { Change::Keep };

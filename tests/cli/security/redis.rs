@@ -12,6 +12,7 @@ fn site(settings: &[&str]) -> (Site, u16) {
     site.create_token("app", "--read redis0 --write redis0");
     site.create_token("reader", "--read redis0");
     site.create_token("writer", "--write redis0");
+    site.create_token("herald", "--write redis-channels");
     (site.start(), port)
 }
 
@@ -40,6 +41,12 @@ fn redis_commands_need_tls_a_token_and_its_rights() {
         ("writer", "GETDEL k", "NOPERM"),
         ("writer", "SET k v GET", "NOPERM"),
         ("writer", "KEYS '*'", "NOPERM"),
+        ("app", "PUBLISH news text", "NOPERM token app has no write right on bucket redis-channels"),
+        ("app", "PUBSUB NUMPAT", "NOPERM token app has no read right on bucket redis-channels"),
+        ("app", "EVAL 'redis.call(\"DEL\", \"k\") redis.call(\"PUBLISH\", \"news\", 1)' 0", "NOPERM"),
+        ("app", "GET k", "second"),
+        ("herald", "PUBLISH news text", "0"),
+        ("writer", "CLIENT TRACKING ON BCAST", "NOPERM"),
         ("root", "FLUSHDB", "OK"),
     ] {
         site.assert_prints(&format!("REDISCLI_AUTH=$(cat {token}.token) {tls} {command}"), expected);

@@ -150,3 +150,18 @@ async fn concurrent_writers_of_one_collection_each_get_their_own_reply() {
         assert_eq!(lengths, (1..=480).collect());
     }
 }
+
+/// Release 0.3.0 stored every collection as such a value.
+#[tokio::test(flavor = "multi_thread")]
+async fn json_collection_stays_as_it_is_until_it_grows() {
+    let (_cpu, (nodes, mut connection)) = (cpu::shared().await, start().await);
+    let mut value = quorate::Value::from(json!(Vec::from_iter((0..1500).map(|n| format!("job{n}")))).to_string());
+    value.content_type = Some("application/vnd.quorate.list+json".into());
+    nodes[0].put(id("jobs"), value, WriteOptions::default()).await.unwrap();
+    connection.expect(&[("LINDEX jobs 1499", "job1499")]).await;
+    assert_eq!(counter(&nodes[0], "collection_pages_created"), 0);
+    fill(&mut connection, "RPUSH jobs", 1000, |n| format!("job{}", 1500 + n)).await;
+    assert!(counter(&nodes[0], "collection_pages_created") > 20);
+    let all = Vec::from_iter((0..2500).map(|n| format!("job{n}"))).join(", ");
+    assert_eq!(connection.call("LRANGE jobs 0 -1").await, format!("[{all}]"));
+}

@@ -65,12 +65,21 @@ async fn collections_above_max_value_are_exported_and_imported_in_parts() {
     fill(&mut connection, "RPUSH list", 3000, |n| format!("job{}", n % 1000)).await;
     fill(&mut connection, "ZADD zset", 2000, |n| format!(r#"{n}.5 "\xff{n}""#)).await;
     fill(&mut connection, "HSET hash", 2000, |n| format!("field{n} {n}")).await;
-    connection.expect(&[("EXPIRE hash 9999999", "1")]).await;
+    connection.expect(&[("EXPIRE hash 9999999", "1"), ("XGROUP CREATE stream workers 0 MKSTREAM", "OK")]).await;
+    for number in 1..=300 {
+        connection.call(&format!(r#"XADD stream {number} "\xff" {number:060}"#)).await;
+    }
+    connection.call("XREADGROUP GROUP workers ada COUNT 200 STREAMS stream >").await;
     let dump = async |connection: &mut Connection| {
         let mut replies = Vec::new();
-        for command in
-            ["LRANGE list 0 -1", "ZRANGE zset 0 -1 WITHSCORES", "HGETALL hash", "PEXPIRETIME hash", "SELECT 1"]
-        {
+        for command in [
+            "LRANGE list 0 -1",
+            "ZRANGE zset 0 -1 WITHSCORES",
+            "HGETALL hash",
+            "PEXPIRETIME hash",
+            "XINFO STREAM stream FULL COUNT 0",
+            "SELECT 1",
+        ] {
             replies.push(connection.call(command).await);
         }
         replies
@@ -81,7 +90,7 @@ async fn collections_above_max_value_are_exported_and_imported_in_parts() {
     std::fs::write(&file, &exported).unwrap();
     for _ in 0..2 {
         let imported = run(&["import", "redis1", file.to_str().unwrap()]);
-        assert!(stderr(&imported).contains("3 imported"), "{}", stderr(&imported));
+        assert!(stderr(&imported).contains("4 imported"), "{}", stderr(&imported));
         assert!(dump(&mut connection).await == original);
     }
     std::fs::write(&file, exported.split_once('\n').unwrap().1).unwrap();

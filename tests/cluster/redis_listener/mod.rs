@@ -1,6 +1,7 @@
 //! The Redis listener on real nodes: connections, databases, pipelines, transactions and faults.
 
 mod across_keys;
+mod blocking;
 mod collections;
 mod connections;
 mod databases;
@@ -13,6 +14,9 @@ mod faults;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod limits;
 mod mergeable;
+mod pubsub;
+mod tools;
+mod tracking;
 mod transactions;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod transfers;
@@ -43,6 +47,22 @@ async fn cluster(size: usize, adjust: impl Fn(&mut NodeOptions)) -> Vec<Node> {
 
 async fn connect(node: &Node) -> Connection {
     Connection::open(node.redis_addr().unwrap()).await.unwrap()
+}
+
+/// Repeats a command until its reply contains `text`.
+async fn until(connection: &mut Connection, command: &str, text: &str) {
+    for _ in 0..3000 {
+        if connection.call(command).await.contains(text) {
+            return;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    panic!("{command} does not return {text}: {}", connection.call(command).await);
+}
+
+/// Reads a reply or a push, which must come within a minute.
+async fn next(connection: &mut Connection) -> String {
+    tokio::time::timeout(std::time::Duration::from_secs(60), connection.reply()).await.unwrap().unwrap()
 }
 
 /// Configures a bucket, and waits until every node has its settings.

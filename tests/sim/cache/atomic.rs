@@ -1,5 +1,7 @@
 //! Atomic operations in a cache without a source.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use quorate::{Condition, Error, ErrorCode, ErrorReason, Lifetime, WriteOptions, WriteRequest};
 use serde_json::json;
@@ -66,4 +68,44 @@ fn conditions_use_the_etag_of_a_read_and_need_a_cache_without_a_source() {
             assert_eq!(put(bucket, Condition::Absent).await.unwrap_err().reason(), Some(ErrorReason::NotLinearizable));
         }
     });
+}
+
+/// A `SET` of a key that its first owner lacks does not ask the other owners for their versions.
+fn set_replaces_all_copies_after_a_restart(bug: Option<&'static str>) -> bool {
+    sim(1, |time| async move {
+        let world = World::start(time, 1, Topology::FourNodes, bug).await;
+        let cluster = &world.cluster;
+        world.configure("redis0", json!({"role": "cache", "ttl": "1h"})).await;
+        let call = async |machine, command: String| loop {
+            let port = quorate::node::unstable::redis_port(&cluster.node(machine).unwrap(), &Default::default());
+            match crate::redis::Connection(tokio::io::BufReader::new(port.connect())).call(&command).await {
+                error if error.starts_with('-') => time.sleep(Duration::from_millis(1)).await,
+                reply => break reply,
+            }
+        };
+        // The clock of node 1 gives the old values high versions, and node 0 forgets them.
+        cluster.crash(0, quorate::sim::net::CrashKind::Killed);
+        cluster.crash(1, quorate::sim::net::CrashKind::Killed);
+        cluster.clock(1).jump(20_000);
+        cluster.start(1).await.unwrap();
+        for key in 0..40 {
+            call(1, format!("SET {key} old")).await;
+        }
+        cluster.start(0).await.unwrap();
+        let mut is_replaced = true;
+        for key in 0..40 {
+            call(0, format!("SET {key} new")).await;
+            for machine in 0..4 {
+                is_replaced &= call(machine, format!("GET {key}")).await == "new";
+            }
+        }
+        cluster.end();
+        is_replaced
+    })
+}
+
+#[test]
+fn blind_write_exceeds_the_other_owners_versions_only_if_clocks_follow_each_other() {
+    assert!(set_replaces_all_copies_after_a_restart(None));
+    assert!(!set_replaces_all_copies_after_a_restart(Some(quorate::env::bugs::CACHE_CLOCK_IGNORES_PEERS)));
 }

@@ -108,10 +108,10 @@ pub(super) struct Pair {
     label: String,
     recent: VecDeque<Vec<Text>>,
     /// The commands that have returned something other than an error.
-    succeeded: BTreeSet<Text>,
+    pub(super) succeeded: BTreeSet<Text>,
 }
 
-fn words(command: &str) -> Vec<Text> {
+pub(super) fn words(command: &str) -> Vec<Text> {
     command.split(' ').map(Text::from).collect()
 }
 
@@ -151,6 +151,7 @@ pub(super) fn run(
     for _ in 0..count {
         pair.across_keys(&mut generator);
     }
+    super::streams::run(&mut pair, &mut generator, count);
     for script in SCRIPTS {
         pair.same(&["EVAL", script, "1", "string", "argument"].map(Text::from));
     }
@@ -182,7 +183,7 @@ fn in_order(args: &[Text], reply: Frame) -> Frame {
 }
 
 impl Pair {
-    fn both(&mut self, args: &[Text]) -> (Frame, Frame) {
+    pub(super) fn both(&mut self, args: &[Text]) -> (Frame, Frame) {
         self.record(args);
         (self.quorate.call(args), self.redis.call(args))
     }
@@ -192,12 +193,12 @@ impl Pair {
         self.recent.drain(..self.recent.len().saturating_sub(12));
     }
 
-    fn check(&self, agree: bool, ours: &Frame, theirs: &Frame) {
+    pub(super) fn check(&self, agree: bool, ours: &Frame, theirs: &Frame) {
         let recent = || self.recent.iter().map(|args| format!("  {args:?}\n")).collect::<String>();
         assert!(agree, "{}: after\n{}Quorate: {ours:?}\nRedis:   {theirs:?}", self.label, recent());
     }
 
-    fn same(&mut self, args: &[Text]) -> Frame {
+    pub(super) fn same(&mut self, args: &[Text]) -> Frame {
         let (ours, theirs) = self.both(args);
         let (ours, theirs) = (in_order(args, ours), in_order(args, theirs));
         self.check(ours == theirs, &ours, &theirs);

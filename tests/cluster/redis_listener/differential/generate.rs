@@ -81,6 +81,22 @@ pub(super) const OTHER_KEYS: &str = "l1 l2 s1 s2 z1 z2";
 /// Each pool's alternatives, which are templates themselves. `_` is the empty string and `~` a space; `BINARY` and
 /// `LONG` stand for such values, and `LATER` for [`later_seconds`].
 const POOLS: &[(&str, &str)] = &[
+    ("stream", "x1|x1|x1|x1|x1|x1|x1|x1|x2|x2|l1"),
+    ("group", "g1|g1|g1|g1|g1|g2"),
+    ("consumer", "c1|c1|c2|BINARY"),
+    ("id", "ID|ID|ID|ID|ID|ID|ID|ID|ID|ID|ID|ID|0|0-0|odd_id"),
+    ("odd_id", "x|1-|-1|1-2-3|_|18446744073709551616|-|+"),
+    ("new_id", "NEXT-*|NEXT-*|NEXT-*|NEXT|NEXT-1|id"),
+    ("from", "-|-|-|id|(ID"),
+    ("to", "+|+|+|id|(ID"),
+    ("trim", "MAXLEN 40|MAXLEN = 25|MINID ID|MAXLEN 30|MAXLEN 3|MAXLEN -1|MAXLEN 9 LIMIT 1|MAXLEN 9 MINID 0"),
+    ("idle", "0|0|0|0|-1|1000000000|x"),
+    ("claim_option", "FORCE|JUSTID|IDLE 2000000000|TIME 5|RETRYCOUNT small|LASTID id|IDLE|junky"),
+    ("start", "$|0|0|id"),
+    ("entries_read", "ENTRIESREAD small"),
+    ("undelivered", ">|>|>|>|>|>|>|>|0|id|$"),
+    ("read_option", "COUNT 2|COUNT 3|COUNT small|NOACK"),
+    ("timeout", "0.001|0.001|0.001|0.001|0.001|0.001|-1|x"),
     ("key", "string|hash|list|set|zset"),
     ("other", "l1|l2|s1|s2|z1|z2"),
     ("a_list", "l1|l2|l1|l2|l1|l2|other"),
@@ -140,7 +156,7 @@ impl Generator {
         self.0.random_range(0..bound)
     }
 
-    fn pick<'a>(&mut self, choices: impl Iterator<Item = &'a str>) -> &'a str {
+    pub(super) fn pick<'a>(&mut self, choices: impl Iterator<Item = &'a str>) -> &'a str {
         choices.collect::<Vec<_>>().choose(&mut self.0).unwrap()
     }
 
@@ -187,7 +203,7 @@ impl Generator {
         }
     }
 
-    fn expand(&mut self, template: &str, args: &mut Vec<Text>) {
+    pub(super) fn expand(&mut self, template: &str, args: &mut Vec<Text>) {
         for word in template.split(' ') {
             let Some((_, pool)) = POOLS.iter().find(|(name, _)| *name == word.trim_end_matches(['?', '*', '+'])) else {
                 args.push(match word {

@@ -4,6 +4,7 @@
 
 mod compare;
 mod generate;
+mod streams;
 mod wire;
 
 use std::collections::BTreeSet;
@@ -71,7 +72,8 @@ async fn replies_agree(settings: serde_json::Value, default_first_seed: u64) -> 
         succeeded.extend(tokio::task::spawn_blocking(run).await.unwrap());
     }
     if seeds > 1 {
-        let missing: Vec<_> = Generator::names().filter(|name| !succeeded.contains(&Text::from(*name))).collect();
+        let missing: Vec<_> =
+            Generator::names().chain(streams::names()).filter(|name| !succeeded.contains(&Text::from(*name))).collect();
         assert!(missing.is_empty(), "these commands never succeeded: {missing:?}");
     }
     nodes

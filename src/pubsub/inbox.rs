@@ -1,0 +1,113 @@
+//! Delivers the messages of other members, and notices those that did not arrive.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::{Broker, lock};
+use crate::env::unstable;
+use crate::kv::notifications::Published;
+use crate::peers::ExtensionError;
+use crate::transport::messages::pubsub::{CheckOutbox, Deliver, OutboxState, Receivers, WireMessage};
+use crate::types::{Mono, StoreId};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time after a member's promise has ended for which subscribers wait for it to respond again.
+const SILENCE: Duration = Duration::from_secs(2);
+
+/// What this node has seen of a member's outbox.
+#[derive(Default)]
+pub(super) struct Sender {
+    boot: u64,
+    batch: u64,
+    losses: u64,
+}
+
+/// A member's last response, while this node has subscribers.
+#[derive(Clone, Copy)]
+struct Promise {
+    boot: Option<u64>,
+    /// Until then, the member acknowledges no message that this node lacks.
+    until: Mono,
+}
+
+impl Broker {
+    /// Disconnects the subscribers that a new loss concerns, and then runs `deliver`.
+    fn observe<T>(&self, member: StoreId, outbox: &OutboxState, deliver: impl FnOnce(&mut Sender) -> T) -> T {
+        let mut senders = lock(&self.senders);
+        let sender = senders.entry(member).or_default();
+        if sender.boot != outbox.boot {
+            *sender = Sender { boot: outbox.boot, ..Sender::default() };
+        }
+        if outbox.losses > sender.losses {
+            sender.losses = outbox.losses;
+            lock(&self.topics).disconnect(Mono(self.env.clock.now().0.saturating_sub(outbox.last_loss_us_ago)));
+        }
+        deliver(sender)
+    }
+
+    pub(super) fn receive(&self, member: StoreId, Deliver { batch, outbox, messages }: Deliver) -> Receivers {
+        self.observe(member, &outbox, |sender| {
+            if batch <= sender.batch && !self.env.buggify.breaks(unstable::SUBSCRIBER_GETS_OLD_BATCH) {
+                return Receivers::default();
+            }
+            sender.batch = batch;
+            let topics = lock(&self.topics);
+            let deliver = |WireMessage { channel, is_sharded, payload }| {
+                topics.deliver(&Published { channel, is_sharded, payload })
+            };
+            Receivers { counts: messages.into_iter().map(deliver).collect() }
+        })
+    }
+
+    /// While there are subscribers, asks each member whether it has lost messages for this node.
+    pub(super) async fn check_senders(self: Arc<Self>) {
+        let mut promises = BTreeMap::new();
+        loop {
+            while lock(&self.topics).is_empty() {
+                promises.clear();
+                self.subscribed.notified().await;
+            }
+            let check = async |member| {
+                let unproven =
+                    || self.peers.up().is_up(member).then(|| Promise { boot: None, until: self.env.clock.now() });
+                (member, self.check(member, promises.get(&member).copied().unwrap_or_else(unproven)).await)
+            };
+            promises = join_all(self.other_members().into_iter().map(check)).await.into_iter().collect();
+            self.env.clock.sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Returns the member's new promise, or `None` if it is not connected.
+    async fn check(&self, member: StoreId, promise: Option<Promise>) -> Option<Promise> {
+        if !self.peers.may_support::<CheckOutbox>(member) {
+            return None;
+        }
+        let sent = self.env.clock.now();
+        let reply = self.peers.send(member, &CheckOutbox {}, CHECK_TIMEOUT).await;
+        let now = self.env.clock.now();
+        let (has_ended, next) = match reply {
+            Ok(outbox) => {
+                self.observe(member, &outbox, |_| ());
+                let next = Promise { boot: Some(outbox.boot), until: sent + Duration::from_micros(outbox.promised_us) };
+                (promise.and_then(|promise| promise.boot).is_some_and(|boot| boot != outbox.boot), Some(next))
+            }
+            Err(ExtensionError::Unsupported) => return None,
+            Err(error) if error.is_refused() || promise.is_none_or(|promise| now > promise.until + SILENCE) => {
+                (true, None)
+            }
+            Err(_) => return promise,
+        };
+        // A process that has ended cannot report its losses. It had none if it ended within its promise.
+        if has_ended
+            && promise.is_some_and(|promise| now > promise.until)
+            && !self.env.buggify.breaks(unstable::SUBSCRIBER_OUTLIVES_PUBLISHER)
+        {
+            lock(&self.topics).disconnect(now);
+        }
+        next
+    }
+}

@@ -1,0 +1,75 @@
+//! Publish and subscribe across nodes.
+
+use super::{cluster, connect, next, until};
+use crate::support::cpu;
+use crate::support::embedded::stop;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_reach_the_subscribers_of_all_nodes_in_order() {
+    let (_cpu, nodes) = (cpu::shared().await, cluster(3, |_| {}).await);
+    let (mut by_name, mut by_pattern, mut publisher) =
+        (connect(&nodes[0]).await, connect(&nodes[1]).await, connect(&nodes[2]).await);
+    by_name
+        .expect(&[
+            ("SUBSCRIBE news", "[subscribe, news, 1]"),
+            ("GET k", "-ERR Can't execute 'get'"),
+            ("PING", "[pong, ]"),
+        ])
+        .await;
+    by_pattern.call("HELLO 3").await;
+    by_pattern
+        .expect(&[
+            ("PSUBSCRIBE n*", "[psubscribe, n*, 1]"),
+            ("SSUBSCRIBE news", "[ssubscribe, news, 1]"),
+            ("GET k", "nil"),
+        ])
+        .await;
+    let script = "EVAL \"redis.call('INCR', KEYS[1]) return redis.call('PUBLISH', 'news', 3)\" 1 k";
+    publisher
+        .expect(&[
+            ("PUBLISH news 1", "2"),
+            ("MULTI", "OK"),
+            ("PUBLISH news 2", "QUEUED"),
+            ("SET k 1", "QUEUED"),
+            ("EXEC", "[2, OK]"),
+            (script, "0"),
+            ("GET k", "2"),
+            ("SPUBLISH news 4", "1"),
+            ("PUBLISH other 5", "0"),
+            ("PUBSUB NUMSUB news other", "[news, 1, other, 0]"),
+            ("PUBSUB CHANNELS ne*", "[news]"),
+            ("PUBSUB NUMPAT", "1"),
+            ("PUBSUB SHARDCHANNELS", "[news]"),
+            (&format!("PUBLISH {} 6", "x".repeat(1025)), "-ERR a channel or pattern can have at most"),
+        ])
+        .await;
+    for number in 1..=3 {
+        assert_eq!(next(&mut by_name).await, format!("[message, news, {number}]"));
+        assert_eq!(next(&mut by_pattern).await, format!("[pmessage, n*, news, {number}]"));
+    }
+    assert_eq!(next(&mut by_pattern).await, "[smessage, news, 4]");
+    by_name
+        .expect(&[("UNSUBSCRIBE", "[unsubscribe, news, 0]"), ("UNSUBSCRIBE", "[unsubscribe, nil, 0]"), ("GET k", "2")])
+        .await;
+    drop(by_pattern);
+    until(&mut publisher, "PUBLISH news 7", "0").await;
+    stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn subscriber_that_does_not_read_is_closed_before_a_gap() {
+    let (_cpu, nodes) = (cpu::shared().await, cluster(1, |_| {}).await);
+    let (mut subscriber, mut publisher) = (connect(&nodes[0]).await, connect(&nodes[0]).await);
+    subscriber.call("SUBSCRIBE c").await;
+    let padding = "x".repeat((1 << 20) - 3);
+    for number in 0..64 {
+        publisher.call(&format!("*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n${}\r\n{number:03}{padding}", 1 << 20)).await;
+    }
+    let mut count = 0;
+    while let Ok(message) = subscriber.reply().await {
+        assert!(message == format!("[message, c, {count:03}{padding}]"));
+        count += 1;
+    }
+    assert!((1..64).contains(&count), "{count}");
+    stop(nodes).await;
+}
