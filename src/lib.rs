@@ -157,6 +157,8 @@ mod transactor;
 mod watch;
 
 // Front ends and the simulator.
+#[cfg(feature = "backup")]
+mod backup;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod cli;

@@ -26,6 +26,7 @@ pub use store::StoreMetrics;
 pub use text::to_prometheus_text;
 
 mod atomic;
+mod backups;
 mod cache;
 mod changes;
 mod collections;
@@ -87,6 +88,7 @@ pub struct Metrics {
     /// The storage engine.
     pub store: StoreMetrics,
     pub(crate) atomic: atomic::AtomicMetrics,
+    pub(crate) backups: backups::BackupMetrics,
     pub(crate) cache: cache::CacheMetrics,
     pub(crate) changes: changes::ChangeMetrics,
     pub(crate) degradation: degradation::DegradationMetrics,
@@ -133,6 +135,7 @@ impl Metrics {
         Self {
             cache: cache::CacheMetrics::new(at),
             atomic: atomic::AtomicMetrics::new(at),
+            backups: backups::BackupMetrics::new(at),
             changes: changes::ChangeMetrics::new(at),
             degradation: degradation::DegradationMetrics::new(at),
             redis: redis::RedisMetrics::new(at),

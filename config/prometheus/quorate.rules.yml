@@ -299,6 +299,16 @@ groups:
         annotations:
           summary: "Nodes have disagreed on the newest layout version for ten minutes."
 
+  - name: quorate-backups
+    rules:
+      - alert: QuorateBackupTooOld
+        expr: time() - max(quorate_backup_last_timestamp_seconds > 0) > 26 * 3600
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last complete backup began more than 26 hours ago."
+
   - name: quorate-security
     rules:
       - alert: QuorateCertificateExpiring

@@ -406,6 +406,23 @@ tests:
           - labels: '{alertname="QuorateWatchesRejected", instance="alpha:7401"}'
             value: 1
 
+  - name: backups stop, and one node never heard of any
+    interval: 5m
+    input_series:
+      - series: quorate_backup_last_timestamp_seconds{job="quorate", instance="alpha:7401"}
+        values: 0x11 3600x330
+      - series: quorate_backup_last_timestamp_seconds{job="quorate", instance="beta:7401"}
+        values: 0x341
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1600m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1650m
+        exp_samples:
+          - labels: '{alertname="QuorateBackupTooOld"}'
+            value: 1
+
   - name: change feeds fail on one node and rarely on another
     interval: 1m
     input_series:

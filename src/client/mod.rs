@@ -39,6 +39,8 @@ use crate::kv::{ElementPage, Value};
 use crate::types::{Bucket, ObjectId, Wall, parse};
 
 mod attempt;
+#[cfg(feature = "backup")]
+mod backups;
 mod batch;
 mod buckets;
 pub(crate) mod builder;

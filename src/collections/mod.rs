@@ -5,6 +5,8 @@
 
 mod flush;
 mod read;
+#[cfg(feature = "http")]
+mod restore;
 mod sweep;
 
 use std::collections::BTreeMap;

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use schemars::{Schema, SchemaGenerator, json_schema};
 
+use super::backups;
 use super::codes::{self, Code, of};
 use super::problem::Problem;
 use super::route_table::{
     self, BodyFormat, Call, Endpoint, JSON, Link, Reply, Success, Verb, accepted, immediate, json, json_of, ok,
     typed_response,
 };
+use crate::kv::admin::backups::{CompletionDocument, PagesDocument, PagesOutcome};
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutView, OperationView, PlanRequest, PlanView,
     SkipRequest,
@@ -317,6 +319,52 @@ pub(super) const TABLE: &[Endpoint] = &[
             Box::pin(async move { json(&call.api.node.remove_snapshot(call.path_param("snapshot").to_owned()).await?) })
         }),
         ..GET
+    },
+    Endpoint {
+        path: "/admin/backups",
+        id: "beginBackup",
+        description: "Take the snapshot for a backup, which leaves out members that are down",
+        body: Some(json_of::<SnapshotRequest>()),
+        example: r#"{"name":"tuesday"}"#,
+        answers: &[Success {
+            status: 202,
+            description: "the snapshot has started",
+            ..ok(&[json_of::<SnapshotBegun>()])
+        }],
+        problems: &[&[of(ErrorCode::NotServing), of(ErrorCode::NotYet)]],
+        serve: Some(|call| Box::pin(backups::begin(call))),
+        ..POST
+    },
+    Endpoint {
+        path: "/admin/backups/completed",
+        id: "recordBackup",
+        description: "Set `quorate_backup_last_timestamp_seconds` on every member that is up",
+        body: Some(json_of::<CompletionDocument>()),
+        example: r#"{"began":"2026-01-01T00:00:00Z"}"#,
+        answers: &[Success { status: 204, description: "the backup is recorded", ..ok(&[]) }],
+        problems: &[&[of(ErrorCode::NotYet)]],
+        serve: Some(|call| Box::pin(backups::record_completion(call))),
+        ..POST
+    },
+    Endpoint {
+        path: "/admin/backups/pages/{bucket}",
+        id: "restorePages",
+        description: "Store pages of a large collection from a backup. Also needs the write right on the bucket",
+        body: Some(json_of::<PagesDocument>()),
+        example: r#"{"key_b64":"aw","tree":"1f","pages":[]}"#,
+        answers: &[ok(&[json_of::<PagesOutcome>()])],
+        problems: &[&[
+            codes::BAD_BUCKET,
+            codes::PRECONDITION_NEEDS_CAS,
+            of(ErrorCode::NotServing),
+            of(ErrorCode::NotYet),
+            of(ErrorCode::QuorumUnavailable),
+            of(ErrorCode::ReplicasFailed),
+            of(ErrorCode::WriteTimeout),
+            of(ErrorCode::DiskFull),
+        ]],
+        serve: Some(|call| Box::pin(backups::restore_pages(call))),
+        ..POST
     },
     Endpoint {
         path: "/admin/drain",

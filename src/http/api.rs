@@ -13,6 +13,7 @@ use super::{discovery, headers};
 use crate::env::Env;
 use crate::kv::Kv;
 use crate::kv::admin::NodeView;
+use crate::kv::admin::backups::BackupAdmin;
 use crate::listener::access::AccessControl;
 use crate::listener::body_budget::BodyBudget;
 use crate::listener::limits::RequestLimits;
@@ -49,6 +50,7 @@ impl RequestStart {
 pub struct Api {
     pub(super) kv: Arc<dyn Kv>,
     pub(super) node: Arc<dyn NodeView>,
+    pub(super) backups: Option<Arc<dyn BackupAdmin>>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) env: Env,
     pub(super) limits: Setting<RequestLimits>,
@@ -87,6 +89,7 @@ impl Api {
             responses: ResponseBudget::new(DEFAULT_LIMIT, env.clone(), Arc::clone(&metrics)),
             kv,
             node,
+            backups: None,
             metrics,
             env,
             limits,
@@ -102,6 +105,11 @@ impl Api {
     /// Counts responses against a budget that other listeners can share.
     pub(crate) fn with_response_budget(self, responses: Arc<ResponseBudget>) -> Self {
         Self { responses, ..self }
+    }
+
+    /// Serves the requests of `quorate backup`.
+    pub(crate) fn with_backups(self, backups: Arc<dyn BackupAdmin>) -> Self {
+        Self { backups: Some(backups), ..self }
     }
 
     /// Returns the limits and defaults with the bucket's overrides applied.

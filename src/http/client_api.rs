@@ -10,8 +10,9 @@ use super::route_table::{
     typed_response,
 };
 use super::uri::object_id;
-use super::{batch, buckets, changes, discovery, elements, lists, transaction, watch};
+use super::{backups, batch, buckets, changes, discovery, elements, lists, transaction, watch};
 use crate::kv::ErrorCode;
+use crate::kv::admin::backups::PartDocument;
 use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Owners, RoutingTable, WithDegraded};
 use crate::kv::wire::batch::{BatchDocument, Results};
 use crate::kv::wire::changes::{ChangeDocument, ChangePageDocument, CursorLine, InvalidationsDocument};
@@ -29,6 +30,7 @@ const QUORUM: &[Code] = &[
     of(ErrorCode::ReplicasFailed),
     of(ErrorCode::ReadTimeout),
 ];
+const SNAPSHOT: &[Code] = &[of(ErrorCode::NotKnown), of(ErrorCode::NotServing), of(ErrorCode::NotYet)];
 const OBJECT: &[Code] = &[codes::BAD_BUCKET, codes::BAD_KEY, of(ErrorCode::BadFloor), of(ErrorCode::SessionUnmet)];
 const READS: &[Code] = &[
     codes::NOT_FOUND,
@@ -262,6 +264,30 @@ pub(super) const TABLE: &[Endpoint] = &[
         problems: &[BUCKET, QUORUM, ELEMENTS, CHANGE, &[of(ErrorCode::DiskFull)]],
         serve: Some(|call| Box::pin(elements::append(call))),
         ..POST
+    },
+    Endpoint {
+        path: "/v1/snapshots/{id}/{member}",
+        id: "getSnapshotPart",
+        requires: Requirement::Admin,
+        description: "List the files in a member's part of a snapshot. Also needs the read right on all buckets",
+        answers: &[ok(&[json_of::<PartDocument>()])],
+        problems: &[SNAPSHOT],
+        serve: Some(|call| Box::pin(backups::part(call))),
+        ..GET
+    },
+    Endpoint {
+        path: "/v1/snapshots/{id}/{member}/{file}",
+        id: "readSnapshotFile",
+        requires: Requirement::Admin,
+        description: "Read from a file in a member's part of a snapshot. Also needs the read right on all buckets",
+        parameters: &["offset", "length"],
+        answers: &[ok(&[BodyFormat {
+            media_type: backups::OCTETS,
+            schema: |_| json_schema!({"type": "string", "format": "binary"}),
+        }])],
+        problems: &[SNAPSHOT],
+        serve: Some(|call| Box::pin(backups::read(call))),
+        ..GET
     },
     Endpoint {
         path: "/v1/buckets",

@@ -3,6 +3,7 @@
 
 use serde_json::{Value, json};
 
+use crate::kv::admin::backups::MAX_READ_BYTES;
 use crate::types::parse::{one_of, same_word};
 
 /// Name, description and value format of a query parameter or header.
@@ -108,6 +109,12 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
         "until",
         ValueFormat::Number(0, u64::MAX),
         "the cutoff from an earlier response, to keep waiting for the same hints",
+    ),
+    field("offset", ValueFormat::Number(0, i64::MAX as u64), "the position in a snapshot's file; default 0"),
+    field(
+        "length",
+        ValueFormat::Number(0, MAX_READ_BYTES),
+        "bytes to read from a snapshot's file; default and at most 8 MiB",
     ),
 ];
 

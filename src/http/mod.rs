@@ -11,6 +11,7 @@ mod access;
 mod admin;
 mod api;
 mod atomic;
+mod backups;
 mod batch;
 mod body;
 mod browsers;

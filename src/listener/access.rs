@@ -168,6 +168,16 @@ impl<R: Request> Caller<'_, R> {
         }
     }
 
+    /// Checks that a right covers every bucket, whatever its name.
+    pub(crate) fn require_on_all_buckets(&self, right: Right) -> Result<(), R::Refusal> {
+        match &self.principal {
+            Principal::Token(token) if !token.allows(right, "*") => {
+                Err(self.forbid(format!("{} right on all buckets ('*')", right.as_str())))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns whether the caller has any right on a bucket.
     pub(crate) fn can_see(&self, bucket: &str) -> bool {
         let Principal::Token(token) = &self.principal else { return true };

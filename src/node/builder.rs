@@ -437,6 +437,12 @@ pub(super) fn open_damaged_storage(
     Ok((Box::new(storage), refusal))
 }
 
+/// Opens the store in a member's part of a snapshot read-only.
+#[cfg(feature = "backup")]
+pub(crate) fn open_copied_storage(part: &std::path::Path) -> Result<Box<dyn Storage>, StorageError> {
+    Ok(Box::new(crate::storage::rocks::RocksStorage::open_copy(part)?))
+}
+
 /// Checks the closed store in `path` and reads all of its data.
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 pub(super) fn read_whole_store(path: &std::path::Path) -> Result<(), StorageError> {

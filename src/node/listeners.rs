@@ -89,6 +89,7 @@ impl BoundListeners {
         }
         let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
         let api = Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone());
+        let api = api.with_backups(Arc::new(super::backups::BackupRequests(node.clone())));
         let api = Arc::new(api.with_response_budget(Arc::clone(&listeners.responses)));
         let clients = Connections::new();
         let mut client_routes = client_router(Arc::clone(&api));

@@ -4,6 +4,8 @@
 
 #[cfg(feature = "redis")]
 mod availability;
+#[cfg(feature = "http")]
+mod backups;
 mod bucket_names;
 mod buckets;
 mod builder;
@@ -68,6 +70,8 @@ pub use crate::pacing::{InvalidSampleRate, SampleRate};
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisOptions;
 pub use builder::Builder;
+#[cfg(feature = "backup")]
+pub(crate) use builder::open_copied_storage;
 pub use config::{ClusterConfig, Config, ConfigError, NodeConfig};
 pub use faults::FaultHost;
 #[cfg(feature = "http")]
@@ -191,6 +195,8 @@ struct Inner {
     /// Present only if fault injection is enabled.
     fault_injection: Option<faults::FaultInjection>,
     snapshots: snapshots::SnapshotHistory,
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the listeners serve backups"))]
+    backups: repair::Backups,
     slow: LogLimiter,
     security: Arc<Security>,
     staleness_sampler: Sampler,
@@ -314,6 +320,7 @@ impl Node {
         coordinator.serve_expiring_writes();
         coordinator.serve_linearizable_buckets();
         bucket_names::serve(&peers, &env, &replica, &layout_manager);
+        let backups = repair::Backups::start(&replica, &peers, &layout_manager, &metrics);
         let feeds = Feeds::start(&env, &replica, &peers, &layout_manager, &coordinator, &metrics, drift);
         let transactor = Transactor::start(&env, &replica, &peers, &layout_manager, &coordinator, &cache, &metrics);
         let placement = (replica.identity().store(), &layout_manager);
@@ -357,6 +364,7 @@ impl Node {
             repairs: Mutex::default(),
             fault_injection: breakage,
             snapshots: Mutex::default(),
+            backups,
             slow: LogLimiter::default(),
             security,
             staleness_sampler: Sampler::default(),

@@ -128,6 +128,15 @@ fn ensure_empty(data_dir: &Path) -> Result<(), RestoreError> {
     Ok(())
 }
 
+/// Marks an empty data directory as being restored, and returns the place in it for a backup's part. From there, the
+/// store can link the files. A node removes what is left, like any incomplete snapshot.
+#[cfg(feature = "backup")]
+pub(crate) fn begin_download(data_dir: &Path) -> Result<PathBuf, RestoreError> {
+    ensure_empty(data_dir)?;
+    with_path(data_dir, fs::create_dir_all(data_dir.join(STAGING_DIR)))?;
+    Ok(data_dir.join("snapshots/.part-download"))
+}
+
 /// Rejects a data directory with an interrupted restore. A node started there would have an empty store, and would
 /// bootstrap a new cluster or rejoin as a replacement.
 pub(super) fn ensure_no_partial_restore(data_dir: &Path) -> Result<(), StorageError> {
@@ -155,15 +164,16 @@ pub fn restore(options: &RestoreOptions) -> Result<RestoredNode, RestoreError> {
         return Err(RestoreError::Asked("a restore needs a name; use the same one on all nodes".to_owned()));
     }
     let manifest = read_manifest(from)?;
-    let non_member = moved.keys().find(|name| !manifest.members.iter().any(|member| member.name == **name));
-    if let Some(non_member) = non_member {
-        let members: Vec<&str> = manifest.members.iter().map(|member| member.name.as_str()).collect();
+    let layout = read_layout(&manifest)?;
+    // The layout also has the members that a backup left out.
+    let mut members: Vec<&str> = layout.members().iter().map(|member| member.name.as_str()).collect();
+    if let Some(non_member) = moved.keys().find(|name| !members.contains(&name.as_str())) {
+        members.sort_unstable();
         let text = format!("{non_member:?} is not a member in this snapshot; the members are {}", members.join(", "));
         return Err(RestoreError::Asked(text));
     }
     ensure_empty(data_dir)?;
     let damaged = |reason: String| RestoreError::Damaged(reason);
-    let layout = read_layout(&manifest)?;
     let seed = [manifest.id.as_bytes(), b"/", name.as_bytes()].concat();
     let restored_layouts = restored(&layout, manifest.newest, &seed, moved).map_err(|error| match error {
         ChainError::Layout(error) => {

@@ -13,7 +13,7 @@ use crate::kv::admin::{
     UnreachableMember, unknown_snapshot,
 };
 use crate::kv::{Error, ErrorCode, date};
-use crate::repair::{SnapshotRoundProgress, SnapshotWaitReason, Snapshots};
+use crate::repair::{Required, SnapshotRoundProgress, SnapshotWaitReason, Snapshots};
 use crate::snapshot::{Manifest, NAME_MAX, SnapshotStep, is_valid_name};
 
 /// Number of snapshot operations kept for status queries.
@@ -102,40 +102,45 @@ fn view(manifest: &Manifest, holders: &BTreeSet<String>) -> SnapshotView {
     }
 }
 
+/// Starts a snapshot in the background.
+pub(super) fn begin(node: &Node, request: SnapshotRequest, required: Required) -> Result<SnapshotBegun, Error> {
+    let Node { inner } = node;
+    let snapshots = node.snapshot_runner()?;
+    // The name becomes a directory name, so avoid colons.
+    let now = || date::rfc3339(inner.env.clock.wall()).replace(':', "-");
+    let name = request.name.unwrap_or_else(now);
+    if !is_valid_name(&name) {
+        let detail = format!(
+            "a snapshot name must be 1 to {NAME_MAX} letters, digits, '.', '_' or '-' and must not start \
+                 with '.', got {name:?}"
+        );
+        return Err(Error::refused(ErrorCode::BadParameter, detail));
+    }
+    let id = format!("{SNAPSHOT_ID}{:016x}", inner.env.entropy.u64());
+    let operation = Arc::new(SnapshotOperation { id, name, state: Mutex::default() });
+    {
+        let mut history = node.snapshot_history();
+        if let Some(other) = history.iter().find(|other| other.state().outcome.is_none()) {
+            let detail = format!("snapshot {} is in progress on this node; wait for it to finish", other.name);
+            return Err(Error::refused(ErrorCode::Overloaded, detail));
+        }
+        if history.len() >= MAX_HISTORY {
+            history.pop_front();
+        }
+        history.push_back(Arc::clone(&operation));
+    }
+    let (id, name) = (operation.id.clone(), operation.name.clone());
+    inner.env.tasks.spawn(async move {
+        let report_progress = |made: SnapshotRoundProgress| operation.state().progress = Some(made);
+        let ended = snapshots.make_with(&operation.name, required, &report_progress).await;
+        operation.state().outcome = Some(ended);
+    });
+    Ok(SnapshotBegun { id, name, node: inner.config.node.name.clone() })
+}
+
 impl SnapshotAdmin for Node {
     fn begin_snapshot(&self, request: SnapshotRequest) -> Result<SnapshotBegun, Error> {
-        let Self { inner } = self;
-        let snapshots = self.snapshot_runner()?;
-        // The name becomes a directory name, so avoid colons.
-        let now = || date::rfc3339(inner.env.clock.wall()).replace(':', "-");
-        let name = request.name.unwrap_or_else(now);
-        if !is_valid_name(&name) {
-            let detail = format!(
-                "a snapshot name must be 1 to {NAME_MAX} letters, digits, '.', '_' or '-' and must not start \
-                 with '.', got {name:?}"
-            );
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
-        }
-        let id = format!("{SNAPSHOT_ID}{:016x}", inner.env.entropy.u64());
-        let operation = Arc::new(SnapshotOperation { id, name, state: Mutex::default() });
-        {
-            let mut history = self.snapshot_history();
-            if let Some(other) = history.iter().find(|other| other.state().outcome.is_none()) {
-                let detail = format!("snapshot {} is in progress on this node; wait for it to finish", other.name);
-                return Err(Error::refused(ErrorCode::Overloaded, detail));
-            }
-            if history.len() >= MAX_HISTORY {
-                history.pop_front();
-            }
-            history.push_back(Arc::clone(&operation));
-        }
-        let (id, name) = (operation.id.clone(), operation.name.clone());
-        inner.env.tasks.spawn(async move {
-            let report_progress = |made: SnapshotRoundProgress| operation.state().progress = Some(made);
-            let ended = snapshots.make(&operation.name, &report_progress).await;
-            operation.state().outcome = Some(ended);
-        });
-        Ok(SnapshotBegun { id, name, node: inner.config.node.name.clone() })
+        begin(self, request, Required::All)
     }
 
     fn snapshot_operation(&self, id: &str) -> Result<OperationView, Error> {

@@ -12,9 +12,10 @@
 //! - Compaction frees the disk space of deleted data.
 //!
 //! Each is a named [`Worker`] that an operator can list, pause and trigger, and `pacer` makes them yield to clients.
-//! [`Snapshots`] are taken on request.
+//! [`Snapshots`] are taken on request, and `backups` serves their files.
 
 mod anti_entropy;
+mod backups;
 mod cleanup;
 mod compaction;
 mod compat;
@@ -34,6 +35,7 @@ mod transfer;
 mod worker;
 
 pub use anti_entropy::{AntiEntropy, Repaired, Scope};
+pub(crate) use backups::Backups;
 pub use cleanup::start as clear_leftovers;
 pub(crate) use compaction::start as start_compaction;
 pub use expiry::start as start_expiry;
@@ -42,6 +44,7 @@ pub use hints::{HINTS_CARRIED, HandoffStage, HintOptions, Hints, Replaying, wait
 pub use purge::start as start_purging;
 pub use recovery::{DataLossPermit, RecoveryState, start};
 pub use scrub::{Report, Scrub, ScrubOptions};
+pub(crate) use snapshot::Required;
 pub use snapshot::{
     GIVES_UP_AFTER, SnapshotRoundProgress, SnapshotWaitReason, Snapshots, StoredSnapshots, handle_snapshot_request,
 };

@@ -4,8 +4,12 @@
 //! everywhere if one fails. A snapshot is therefore complete on all members or removed. The coordinator waits a limited
 //! time for a layout change or another snapshot to finish.
 //!
+//! A backup's snapshot leaves out the members that are down or keep failing (`attendance`). Those cannot be paused, so the
+//! coordinator ends their transactions before the round, and checks after the copies that they have begun no other.
+//!
 //! Each member takes part in one snapshot at a time. Polling backs off to once per second.
 
+mod attendance;
 mod error;
 mod participant;
 
@@ -16,9 +20,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tracing::{info, warn};
 
+use attendance::Attendance;
+pub(crate) use attendance::Required;
 use error::{AttemptError, RequestError};
-use participant::clear_unfinished;
 pub use participant::{GIVES_UP_AFTER, handle_snapshot_request};
+use participant::{clear_unfinished, moves_data};
 
 use crate::cluster::{LayoutManager, LayoutSnapshot};
 use crate::env::Env;
@@ -27,7 +33,8 @@ use crate::metrics::Metrics;
 use crate::pacing::Backoff;
 use crate::peers::Peers;
 use crate::replica::Replica;
-use crate::ring::Member;
+use crate::replica::snapshot::{SlotAccess, SlotVersions};
+use crate::ring::{Layout, Member};
 use crate::snapshot::{FORMAT, Manifest, MemberCopy, SnapshotDriver, SnapshotRoundId, SnapshotStep};
 use crate::transport::messages::snapshot::{SnapshotRequestStep, SnapshotStepReply, SnapshotStepRequest};
 use crate::transport::messages::{ReplyBody, RequestBody};
@@ -120,10 +127,21 @@ impl Snapshots {
         name: &str,
         report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
     ) -> Result<Manifest, String> {
+        self.make_with(name, Required::All, report_progress).await
+    }
+
+    /// Like [`Snapshots::make`], but may leave out members. The manifest lists only those that took part.
+    pub(crate) async fn make_with(
+        &self,
+        name: &str,
+        required: Required,
+        report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
+    ) -> Result<Manifest, String> {
+        let mut attendance = Attendance::new(required);
         let began = date::rfc3339(self.env.clock.wall());
         let (until, mut tries) = (self.env.clock.now() + START_TIMEOUT, 0);
         let made = loop {
-            match self.round(name, began.clone(), report_progress).await {
+            match self.round(name, began.clone(), &attendance, report_progress).await {
                 Ok(manifest) => break Ok(manifest),
                 Err(AttemptError::Busy { .. }) if self.env.clock.now() < until => {
                     report_progress(SnapshotRoundProgress {
@@ -133,6 +151,10 @@ impl Snapshots {
                     });
                     self.env.clock.sleep(CONFLICT_BACKOFF.delay(tries, self.env.entropy.u64())).await;
                     tries += 1;
+                }
+                Err(error) if attendance.retries_after(&error) => {
+                    warn!(name, why = %error, "an attempt at a backup's snapshot failed; will retry");
+                    self.env.clock.sleep(MAX_POLL_INTERVAL).await;
                 }
                 Err(error) => break Err(error.to_string()),
             }
@@ -157,15 +179,13 @@ impl Snapshots {
         &self,
         name: &str,
         began: String,
+        attendance: &Attendance,
         report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
     ) -> Result<Manifest, AttemptError> {
-        let layouts = self.wait_for_stable_layout(report_progress).await?;
+        let layouts = self.wait_for_stable_layout(attendance, report_progress).await?;
         let layout = layouts.newest();
         let up = self.peers.up();
-        if let Some(down) = layout.members().iter().find(|member| member.store != layouts.me && !up.is_up(member.store))
-        {
-            return Err(AttemptError::MemberDown(down.name.clone()));
-        }
+        let absent = attendance.absent(layout, |store| store == layouts.me || up.is_up(store))?;
         let round = SnapshotRoundId(self.env.entropy.u128());
         let mut manifest = Manifest {
             format: FORMAT,
@@ -180,7 +200,7 @@ impl Snapshots {
             ..Manifest::default()
         };
         manifest.set_layout_bytes(&layout.encode());
-        let done = self.drive(&layouts, round, &mut manifest, report_progress).await;
+        let done = self.drive(&layouts, &absent, round, &mut manifest, report_progress).await;
         if done.is_err() {
             let abandoned = SnapshotStepRequest::of_round(SnapshotRequestStep::GiveUp, round, name, layout.version());
             // Members that miss the abort time out by themselves.
@@ -192,16 +212,17 @@ impl Snapshots {
         done.map(|()| manifest)
     }
 
-    /// Waits until only one layout is live and no member is leaving.
+    /// Waits until no data is moving. A snapshot of all members also waits until only one layout is live.
     async fn wait_for_stable_layout(
         &self,
+        attendance: &Attendance,
         report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
     ) -> Result<Arc<LayoutSnapshot>, AttemptError> {
         let until = self.env.clock.now() + START_TIMEOUT;
         loop {
             let layouts = self.layout_manager.snapshot().filter(|layouts| layouts.is_member());
             let layouts = layouts.ok_or(AttemptError::NotMember)?;
-            if layouts.chain.live().len() == 1 && layouts.newest().leaving().next().is_none() {
+            if !moves_data(&layouts) && (layouts.chain.live().len() == 1 || !attendance.needs_all()) {
                 return Ok(layouts);
             }
             if self.env.clock.now() >= until {
@@ -218,15 +239,48 @@ impl Snapshots {
         }
     }
 
-    /// Takes all members through the snapshot steps and records their results in the manifest.
+    async fn slots_of(
+        &self,
+        layout: &Layout,
+        absent: &BTreeSet<StoreId>,
+        access: SlotAccess,
+    ) -> Result<SlotVersions, AttemptError> {
+        match self.replica.running_transactions().filter(|_| !absent.is_empty()) {
+            Some(transactions) => {
+                transactions.slots_of(layout, absent, access).await.ok_or(AttemptError::SlotsUnreadable)
+            }
+            None => Ok(SlotVersions::new()),
+        }
+    }
+
+    /// Checks that no absent member has begun a transaction since its slots were `reset`. It would have changed a slot.
+    async fn check_idle(
+        &self,
+        layout: &Layout,
+        absent: &BTreeSet<StoreId>,
+        reset: &SlotVersions,
+    ) -> Result<(), AttemptError> {
+        let now = self.slots_of(layout, absent, SlotAccess::Read).await?;
+        let changed = now.iter().find(|(slot, version)| reset.get(slot) != Some(version));
+        match changed.and_then(|((_, slot), _)| layout.member_by_store(slot.store)) {
+            Some(index) => Err(AttemptError::AbsentMemberActive(layout.member(index).name.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Takes the members that are not `absent` through the snapshot steps and records their results in the manifest.
     async fn drive(
         &self,
         layouts: &LayoutSnapshot,
+        absent: &BTreeSet<StoreId>,
         round: SnapshotRoundId,
         manifest: &mut Manifest,
         report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
     ) -> Result<(), AttemptError> {
-        let members = layouts.newest().members();
+        let layout = layouts.newest();
+        let members: Vec<Member> =
+            layout.members().iter().filter(|member| !absent.contains(&member.store)).cloned().collect();
+        let mut reset = Some(self.slots_of(layout, absent, SlotAccess::Reset).await?);
         let mut drive = SnapshotDriver::new(members.iter().map(|member| member.store).collect());
         let (mut unreachable_since, mut openings): (BTreeMap<StoreId, Mono>, BTreeMap<StoreId, u64>) =
             Default::default();
@@ -258,6 +312,10 @@ impl Snapshots {
             });
             let response = join_all(requests).await;
             let targets: Vec<&Member> = targets().collect();
+            // All copies are made, and these requests have ended the members' pause.
+            if let Some(reset) = reset.take_if(|_| step == SnapshotStep::Weigh) {
+                self.check_idle(layout, absent, &reset).await?;
+            }
             for (member, response) in targets.into_iter().zip(response) {
                 match response {
                     Ok(SnapshotStepReply { done: true, newest, bytes, new_bytes, opening, .. }) => {

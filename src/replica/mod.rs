@@ -15,6 +15,8 @@ mod class;
 mod clock_status;
 mod compare;
 mod compat;
+#[cfg(feature = "backup")]
+pub(crate) mod copied;
 mod delete;
 mod disk_space;
 mod error;

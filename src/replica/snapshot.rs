@@ -4,6 +4,7 @@
 //! data, removes value hints or switches reads to a newer layout first checks [`Replica::snapshot_in_progress`].
 //! Copying runs on a separate thread.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -14,9 +15,12 @@ use tokio::sync::oneshot;
 use super::class::bucket_prefix;
 use super::{Replica, ReplicaError};
 use crate::env::{Blocking, BoxFuture, bugs};
+use crate::ring::Layout;
 use crate::snapshot::SnapshotParticipant;
 use crate::storage::{Copies, CopySize, Keyspace, StorageError};
-use crate::types::{Bucket, Mono, PartitionId};
+use crate::types::lock::SlotId;
+use crate::types::version::Version;
+use crate::types::{Bucket, Mono, PartitionId, StoreId};
 
 /// Local state of the current snapshot round.
 #[derive(Debug, Default)]
@@ -34,6 +38,24 @@ pub(super) struct Snapshotting {
 pub(crate) trait RunningTransactions: Send + Sync {
     /// Ends every attempt that has begun, and completes those that are committed. Returns whether that succeeded.
     fn finish(&self) -> BoxFuture<'_, bool>;
+
+    /// Returns the versions of the slots that other `stores` have in the layout's buckets, or `None` if that failed.
+    fn slots_of<'a>(
+        &'a self,
+        layout: &'a Layout,
+        stores: &'a BTreeSet<StoreId>,
+        access: SlotAccess,
+    ) -> BoxFuture<'a, Option<SlotVersions>>;
+}
+
+pub(crate) type SlotVersions = BTreeMap<(Bucket, SlotId), Version>;
+
+/// The operation that yields a slot's version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SlotAccess {
+    Read,
+    /// Ends the slot's attempt, and completes it if it is committed.
+    Reset,
 }
 
 impl Snapshotting {

@@ -32,6 +32,7 @@ mod grid;
 mod kind;
 mod layout;
 pub mod live;
+mod majority;
 pub mod operations;
 mod placement;
 pub mod planner;
@@ -54,6 +55,7 @@ pub use layout::{
     Mode, REPLICAS_LIMIT, RegionOwners, Role,
 };
 pub use live::ChainView;
+pub(crate) use majority::NoMajority;
 pub use trackers::{Tracker, Trackers};
 
 pub use compat::*;

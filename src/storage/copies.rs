@@ -17,6 +17,18 @@ pub struct CopySize {
     pub new_bytes: u64,
 }
 
+/// A file of a store copy.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct CopyFile {
+    /// The name, without a directory.
+    pub name: String,
+    /// The size.
+    pub bytes: u64,
+    /// The BLAKE3 hash, in hex.
+    pub checksum: String,
+}
+
 /// Point-in-time copies of a store. Calls block on disk I/O, but delay commits for no longer than a flush.
 pub trait Copies: Send + Sync {
     /// Creates a copy named `name`.
@@ -37,4 +49,18 @@ pub trait Copies: Send + Sync {
 
     /// Removes a copy if it exists.
     fn remove(&self, name: &str) -> Result<(), StorageError>;
+
+    /// Lists the files of a complete copy. The default implementation fails.
+    fn files(&self, _name: &str) -> Result<Vec<CopyFile>, StorageError> {
+        Err(no_files())
+    }
+
+    /// Reads `length` bytes from a file of a complete copy, or fewer at its end. The default implementation fails.
+    fn read(&self, _name: &str, _file: &str, _offset: u64, _length: u64) -> Result<Bytes, StorageError> {
+        Err(no_files())
+    }
+}
+
+fn no_files() -> StorageError {
+    StorageError::Io("the node keeps no data in files, so it cannot be backed up; give it a data directory".to_owned())
 }

@@ -9,13 +9,13 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{CopySize, StorageError};
+use super::{CopyFile, CopySize, StorageError};
 
 pub use crate::storage::compat::directories_aliases::*;
 
@@ -169,6 +169,27 @@ impl Directories {
         sync(&self.root)
     }
 
+    pub(super) fn files(&self, name: &str) -> Result<Vec<CopyFile>, StorageError> {
+        let copy = self.root.join(name);
+        let describe = |(name, checksum): (String, String)| {
+            let path = copy.join(STORE).join(&name);
+            Ok(CopyFile { name, bytes: with_path(&path, fs::metadata(&path))?.len(), checksum })
+        };
+        listed_files(&copy)?.into_iter().map(describe).collect()
+    }
+
+    pub(super) fn read(&self, name: &str, file: &str, offset: u64, length: u64) -> Result<Bytes, StorageError> {
+        if !is_file_name(file) {
+            return Err(StorageError::Io(format!("{file:?} is not the name of a store file")));
+        }
+        let (path, mut data) = (self.root.join(name).join(STORE).join(file), Vec::with_capacity(length as usize));
+        let read = File::open(&path).and_then(|mut file| {
+            file.seek(io::SeekFrom::Start(offset))?;
+            file.take(length).read_to_end(&mut data)
+        });
+        with_path(&path, read).map(|_| data.into())
+    }
+
     pub(super) fn remove(&self, name: &str) -> Result<(), StorageError> {
         let (part, whole) = (self.partial_path(name), self.root.join(name));
         if part.exists() {
@@ -181,6 +202,12 @@ impl Directories {
         sync(&self.root)?;
         with_path(&part, fs::remove_dir_all(&part))
     }
+}
+
+/// Returns whether `name` can be that of a store file, and so cannot lead out of its directory.
+pub(crate) fn is_file_name(name: &str) -> bool {
+    name.starts_with(|first| first != '.')
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
 /// Writes a file atomically and syncs it.
@@ -324,6 +351,9 @@ mod tests {
         let two = copies.path("two");
         assert_eq!(two, temp_dir.path().join("snapshots/two"));
         assert_eq!(verify(&two), Ok(7));
+        assert_eq!(copies.files("two").unwrap().iter().map(|file| file.bytes).collect::<Vec<_>>(), [5, 2]);
+        assert_eq!(copies.read("two", "1.sst", 2, 9).unwrap(), "ble");
+        assert!(copies.read("two", "../SUMS", 0, 9).is_err());
         let back = temp_dir.path().join("data");
         restore_copy(&two, &back).unwrap();
         assert_eq!(fs::read_to_string(back.join("1.sst")).unwrap(), "table");

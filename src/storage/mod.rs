@@ -23,7 +23,7 @@ pub mod records;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;
 
-pub use copies::{Copies, CopySize};
+pub use copies::{Copies, CopyFile, CopySize};
 pub(crate) use maintenance::COMPACTION_INPUT;
 pub use maintenance::{CompactionStep, Maintenance, Usage};
 

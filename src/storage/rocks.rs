@@ -45,8 +45,8 @@ use tracing::warn;
 
 use super::directories::{self, Directories};
 use super::{
-    Batch, Change, Committed, Copies, CopySize, Durability, EngineStats, Entry, Keyspace, Maintenance, Space, Storage,
-    StorageError, is_empty_range,
+    Batch, Change, Committed, Copies, CopyFile, CopySize, Durability, EngineStats, Entry, Keyspace, Maintenance, Space,
+    Storage, StorageError, is_empty_range,
 };
 use cache_policy::CachePolicy;
 use damage::DamageMarker;
@@ -357,6 +357,14 @@ impl Copies for RocksStorage {
 
     fn remove(&self, name: &str) -> Result<(), StorageError> {
         self.copies.remove(name)
+    }
+
+    fn files(&self, name: &str) -> Result<Vec<CopyFile>, StorageError> {
+        self.copies.files(name)
+    }
+
+    fn read(&self, name: &str, file: &str, offset: u64, length: u64) -> Result<Bytes, StorageError> {
+        self.copies.read(name, file, offset, length)
     }
 }
 

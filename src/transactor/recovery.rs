@@ -16,9 +16,10 @@ use crate::coordinator::ListPlan;
 use crate::env::{BoxFuture, unstable};
 use crate::kv::{Error, ErrorCode, LIST_BYTES};
 use crate::quorum::Level;
-use crate::replica::snapshot::RunningTransactions;
+use crate::replica::snapshot::{RunningTransactions, SlotAccess, SlotVersions};
+use crate::ring::{BucketKind, Layout};
 use crate::types::lock::SlotId;
-use crate::types::{Bucket, Mono, ObjectId};
+use crate::types::{Bucket, Mono, ObjectId, StoreId};
 
 /// Interval between sweeps, and the time for which a lock must be unchanged before one examines it.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -94,11 +95,9 @@ impl Recovery {
         registers.settle(id, lock.attempt).await.map(|()| true)
     }
 
-    /// Lists a bucket's slots. Resets those of former members, and marks those that an earlier process has used.
-    async fn find_slots(&self, bucket: &Bucket) -> Result<(), Error> {
-        let Some(layouts) = self.0.layouts.snapshot() else { return Ok(()) };
-        let chain = &layouts.chain;
-        let (me, mut after) = (self.0.replica.identity().store(), Some(Bytes::new()));
+    /// Lists a bucket's slots, and returns whether that list is complete.
+    async fn list_slots(&self, bucket: &Bucket) -> Result<(Vec<SlotId>, bool), Error> {
+        let (mut slots, mut after) = (Vec::new(), Some(Bytes::new()));
         while let Some(from) = after {
             let plan = ListPlan {
                 bucket: bucket.hidden(),
@@ -113,31 +112,67 @@ impl Recovery {
                 now: self.0.env.clock.wall(),
             };
             let page = self.0.coordinator.list(&plan).await?;
-            for id in page.keys.iter().filter_map(|(key, _)| SlotId::from_key(key)) {
-                if id.store == me {
-                    let pool = self.0.pools.of(bucket);
-                    let mut idle = pool.idle();
-                    for (_, state) in
-                        idle.iter_mut().filter(|(index, state)| *index == id.index && state.free_at.is_none())
-                    {
-                        state.used_at = Some(self.0.env.clock.now());
-                    }
-                } else if chain.removed_stores().contains(&id.store) {
-                    Slot::orphan(id).empty(&self.registers(bucket)).await?;
-                } else if chain.member(id.store).is_none() {
-                    // The store is from before a restore, or has just joined and needs its record to learn an outcome.
-                    Slot::orphan(id).reset(&self.registers(bucket)).await?;
-                }
-            }
+            slots.extend(page.keys.iter().filter_map(|(key, _)| SlotId::from_key(key)));
             if !page.gaps.is_empty() {
-                return Err(Error::refused(
-                    ErrorCode::QuorumUnavailable,
-                    "too few replicas responded to list the slots",
-                ));
+                return Ok((slots, false));
             }
             after = page.upto;
         }
-        Ok(())
+        Ok((slots, true))
+    }
+
+    /// Resets the slots of former members, and marks those that an earlier process has used.
+    async fn find_slots(&self, bucket: &Bucket) -> Result<(), Error> {
+        let Some(layouts) = self.0.layouts.snapshot() else { return Ok(()) };
+        let (chain, me) = (&layouts.chain, self.0.replica.identity().store());
+        let (slots, is_complete) = self.list_slots(bucket).await?;
+        for id in slots {
+            if id.store == me {
+                let pool = self.0.pools.of(bucket);
+                let mut idle = pool.idle();
+                for (_, state) in idle.iter_mut().filter(|(index, state)| *index == id.index && state.free_at.is_none())
+                {
+                    state.used_at = Some(self.0.env.clock.now());
+                }
+            } else if chain.removed_stores().contains(&id.store) {
+                Slot::orphan(id).empty(&self.registers(bucket)).await?;
+            } else if chain.member(id.store).is_none() {
+                // The store is from before a restore, or has just joined and needs its record to learn an outcome.
+                Slot::orphan(id).reset(&self.registers(bucket)).await?;
+            }
+        }
+        if is_complete { Ok(()) } else { Err(incomplete_list()) }
+    }
+
+    /// Covers every linearizable bucket, because another node may have marked one since `layout`.
+    async fn access_slots(
+        &self,
+        layout: &Layout,
+        stores: &BTreeSet<StoreId>,
+        access: SlotAccess,
+    ) -> Result<SlotVersions, Error> {
+        let mut versions = SlotVersions::new();
+        for (bucket, settings) in &layout.spec().buckets {
+            if settings.kind() != BucketKind::Linearizable {
+                continue;
+            }
+            let (slots, true) = self.list_slots(bucket).await? else { return Err(incomplete_list()) };
+            let registers = &self.registers(bucket);
+            let version_of = |id: SlotId| async move {
+                let version = match access {
+                    SlotAccess::Reset => Slot::orphan(id).reset(registers).await?,
+                    SlotAccess::Read => {
+                        registers.insist(&registers.slot(id), Step::Peek { known: None }).await?.version
+                    }
+                };
+                Ok::<_, Error>(((bucket.clone(), id), version))
+            };
+            let steps: Vec<_> = slots.into_iter().filter(|id| stores.contains(&id.store)).map(version_of).collect();
+            for found in concurrently(steps).collect::<Vec<_>>().await {
+                versions.extend([found?]);
+            }
+        }
+        Ok(versions)
     }
 
     /// Empties the idle slots whose state is `due`. One that fails stays due.
@@ -178,4 +213,20 @@ impl RunningTransactions for Recovery {
                 || matches!(env.timeout(SNAPSHOT_WAIT, self.finish_for_snapshot()).await, Ok(Ok(())))
         })
     }
+
+    fn slots_of<'a>(
+        &'a self,
+        layout: &'a Layout,
+        stores: &'a BTreeSet<StoreId>,
+        access: SlotAccess,
+    ) -> BoxFuture<'a, Option<SlotVersions>> {
+        Box::pin(async move {
+            let versions = self.0.env.timeout(SNAPSHOT_WAIT, self.access_slots(layout, stores, access)).await.ok()?;
+            versions.inspect_err(|error| debug!(%error, "cannot access the slots of absent members")).ok()
+        })
+    }
+}
+
+fn incomplete_list() -> Error {
+    Error::refused(ErrorCode::QuorumUnavailable, "too few replicas responded to list the slots")
 }

@@ -7,6 +7,7 @@
 
 pub(crate) mod addresses;
 pub(crate) mod atomic;
+pub(crate) mod backup;
 pub(crate) mod bucket_names;
 pub mod buckets;
 pub(crate) mod cache;

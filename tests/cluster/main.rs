@@ -8,6 +8,8 @@ mod support;
 
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod addresses;
+#[cfg(feature = "backup")]
+mod backups;
 mod cache;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod corruption;

@@ -115,7 +115,7 @@ fn openapi_ids_are_unique_and_references_resolve() {
 }
 
 /// Operations that may fail on a healthy cluster, with their expected error codes.
-const REFUSED: [(&str, &str); 20] = [
+const REFUSED: [(&str, &str); 27] = [
     // The example bucket has no change feed.
     ("getChanges", "bad_parameter"),
     ("getChangesHead", "bad_parameter"),
@@ -138,6 +138,14 @@ const REFUSED: [(&str, &str); 20] = [
     ("getDiskFault", "not_known"),
     ("getDiskFaultHead", "not_known"),
     ("setDiskFault", "not_known"),
+    // Only a node's own listeners serve backups; see tests/cluster/backups.
+    ("beginBackup", "not_yet"),
+    ("recordBackup", "not_yet"),
+    ("restorePages", "not_yet"),
+    ("getSnapshotPart", "not_yet"),
+    ("getSnapshotPartHead", "not_yet"),
+    ("readSnapshotFile", "not_yet"),
+    ("readSnapshotFileHead", "not_yet"),
     // The snapshot may still be in progress.
     ("removeSnapshot", "not_known"),
 ];

@@ -9,6 +9,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod backup_prune;
 mod chain;
 mod clock;
 mod contexts;
@@ -24,5 +25,6 @@ mod records;
 mod recovery;
 mod replica_recovery;
 mod snapshot;
+mod snapshot_majority;
 mod wiped_replica;
 mod world;

@@ -142,7 +142,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
 const FRONT_ENDS: &[(&str, &[&str])] = &[
     ("sim", &[]),
     ("lab", &["sim"]),
-    ("cli", &["http", "client", "sim", "lab"]),
+    ("backup", &["client"]),
+    ("cli", &["http", "client", "sim", "lab", "backup"]),
     ("main", &["cli", "http", "client", "sim"]),
 ];
 

@@ -342,6 +342,22 @@ fn kubectl_accepts_the_kustomizations() {
 }
 
 #[test]
+fn backup_job_reaches_the_pods_as_a_client_of_the_same_version() {
+    let job = yaml::document(&read("packaging/kubernetes-backup/cronjob.yaml"));
+    let pod = &job["spec"]["jobTemplate"]["spec"]["template"];
+    assert_eq!(pod["metadata"]["labels"]["quorate-client"], "true");
+    assert_ne!(pod["metadata"]["labels"]["app.kubernetes.io/component"], "node");
+    let endpoints = pod["spec"]["containers"][0]["env"][0]["value"].as_str().unwrap();
+    let [client, _, peer, _] = all_ports();
+    assert!(
+        read("packaging/kubernetes/statefulset.yaml")
+            .contains(&endpoints.replace(&client.to_string(), &peer.to_string()))
+    );
+    let images = yaml::document(&read("packaging/kubernetes-backup/kustomization.yaml"))["images"].clone();
+    assert_eq!(images[0]["newTag"], env!("CARGO_PKG_VERSION"));
+}
+
+#[test]
 fn selectors_match_node_and_client_labels() {
     // Labels that kustomize adds to selectors also reach the network policy's client selector and would block clients.
     let kustomization = yaml::document(&read("packaging/kubernetes/kustomization.yaml"));
@@ -424,9 +440,13 @@ fn systemd_unit_matches_the_server_and_is_sandboxed() {
 fn systemd_accepts_the_unit() {
     let dir = tempfile::tempdir().unwrap();
     // systemd-analyze checks that the executable exists.
-    let text = read(UNIT).replace("/usr/bin/quorate", env!("CARGO_BIN_EXE_quorate"));
-    std::fs::write(dir.path().join("quorate.service"), text).unwrap();
-    if let Some(output) = tool("systemd-analyze", &["verify", "./quorate.service"], dir.path()) {
+    let units = ["./quorate.service", "./quorate-backup.service", "./quorate-backup.timer"];
+    for unit in units {
+        let text =
+            read(&format!("packaging/systemd/{unit}")).replace("/usr/bin/quorate", env!("CARGO_BIN_EXE_quorate"));
+        std::fs::write(dir.path().join(unit), text).unwrap();
+    }
+    if let Some(output) = tool("systemd-analyze", &[&["verify"][..], &units].concat(), dir.path()) {
         assert!(output.status.success(), "{}", output_text(&output));
     }
 }

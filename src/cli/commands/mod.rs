@@ -1,6 +1,8 @@
 //! The commands, one per module, and their top-level clap definition with usage examples.
 
 mod atomic;
+#[cfg(feature = "backup")]
+mod backup;
 mod bench;
 mod bucket;
 mod cert;
@@ -51,6 +53,8 @@ use crate::cli::support::connect::TargetNodes;
 use crate::cli::support::help::MAX_WIDTH;
 use crate::cli::support::output::{Failure, print};
 use atomic::{INCR, IncrArgs};
+#[cfg(feature = "backup")]
+use backup::{BACKUP, BackupArgs};
 use bench::{BENCH, BenchArgs};
 use bucket::{BUCKET, BucketArgs};
 use cert::{CERT, CertArgs};
@@ -190,10 +194,14 @@ enum Command {
     /// Run anti-entropy repair now.
     #[command(after_help = REPAIR)]
     Repair(RepairArgs),
+    /// Back up to S3 or a directory, and restore buckets into a running cluster.
+    #[cfg(feature = "backup")]
+    #[command(after_help = BACKUP)]
+    Backup(BackupArgs),
     /// Create, list or delete cluster-wide snapshots.
     #[command(after_help = SNAPSHOT)]
     Snapshot(SnapshotArgs),
-    /// Restore a node's data directory from a snapshot, as part of a new cluster.
+    /// Restore a node's data directory from a snapshot or backup, as part of a new cluster.
     #[command(after_help = RESTORE)]
     Restore(RestoreArgs),
     /// Rebuild the damaged store of a stopped node, keeping the original files.
@@ -288,7 +296,9 @@ impl Cli {
             Command::Status(args) => Box::pin(status::status(args)).await,
             Command::Repair(args) => Box::pin(repair::repair(args)).await,
             Command::Snapshot(args) => Box::pin(snapshot::snapshot(args)).await,
-            Command::Restore(args) => restore::restore(args),
+            #[cfg(feature = "backup")]
+            Command::Backup(args) => Box::pin(backup::backup(args)).await,
+            Command::Restore(args) => Box::pin(restore::restore(args)).await,
             #[cfg(feature = "rocksdb")]
             Command::Salvage(args) => salvage::salvage(&args),
             Command::Compact(args) => Box::pin(compact::compact(args)).await,

@@ -1,4 +1,4 @@
-//! `quorate restore`: turns one node's snapshot copy into the data directory of a node in a new cluster.
+//! `quorate restore`: turns one node's part of a snapshot or backup into the data directory of a node in a new cluster.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,14 +15,21 @@ Use an --as name not used with this snapshot before. The data directory must be 
 
 Examples:
   quorate restore ./n1/snapshots/monday --data-dir ./new-n1 --as tuesday
+  quorate restore s3://backups/shop --name monday --member n1 --data-dir ./new-n1 --as tuesday
   quorate restore /backup/n1 --data-dir /var/lib/quorate --as staging \\
     --map n1=10.1.0.1:7402 --map n2=10.1.0.2:7402 --map n3=10.1.0.3:7402";
 
 #[derive(Args, Debug)]
 pub(super) struct RestoreArgs {
-    /// The node's snapshot directory, which contains snapshot.json.
-    #[arg(value_name = "DIR")]
+    /// The node's snapshot directory, which contains snapshot.json, or the URL of a backup.
+    #[arg(value_name = "DIR|URL")]
     from: PathBuf,
+    /// With a URL, the backup.
+    #[arg(long = "name", value_name = "NAME", requires = "member")]
+    backup: Option<String>,
+    /// With a URL, the member whose part to restore.
+    #[arg(long, value_name = "NAME", requires = "backup")]
+    member: Option<String>,
     /// Data directory to restore into.
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
@@ -43,13 +50,63 @@ fn parse_address_mapping(text: &str) -> Result<(String, String), PairError> {
     Ok((member.trim().to_owned(), address.to_owned()))
 }
 
+pub(super) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
+    let url = args.from.to_str().filter(|from| from.contains("://")).map(str::to_owned);
+    match (url, args.backup.clone().zip(args.member.clone())) {
+        (None, None) => restore_directory(args),
+        (Some(url), Some((backup, member))) => restore_backup(&url, &backup, &member, args).await,
+        (Some(_), None) => {
+            Err(Failure::new(Exit::Usage, "a backup's URL needs --name and --member", "`quorate backup list URL`"))
+        }
+        (None, Some(_)) => Err(Failure::new(
+            Exit::Usage,
+            "--name and --member need a backup's URL",
+            "give a directory as file:///PATH",
+        )),
+    }
+}
+
+/// Downloads the part into the data directory first. A rerun keeps the files that are there.
+#[cfg(feature = "backup")]
+async fn restore_backup(url: &str, backup: &str, member: &str, args: RestoreArgs) -> Result<(), Failure> {
+    let from = crate::node::restore::begin_download(&args.data_dir).map_err(failure)?;
+    super::backup::fetch_member(url, backup, member, &from).await?;
+    restore_directory(RestoreArgs { from: from.clone(), ..args })?;
+    let _best_effort = std::fs::remove_dir_all(from);
+    Ok(())
+}
+
+#[cfg(not(feature = "backup"))]
+async fn restore_backup(_url: &str, backup: &str, _member: &str, _: RestoreArgs) -> Result<(), Failure> {
+    let text = format!("cannot restore backup {backup}: this build has no `backup` feature");
+    Err(Failure::new(Exit::Failed, text, "use a build with the default features"))
+}
+
 #[cfg(feature = "rocksdb")]
-pub(super) fn restore(args: RestoreArgs) -> Result<(), Failure> {
+fn failure(error: crate::node::restore::RestoreError) -> Failure {
+    use crate::node::restore::RestoreError;
+
+    let (exit, next) = match &error {
+        RestoreError::NoCopy { .. } => {
+            (Exit::NotFound, "give this node's snapshot directory: <node.snapshots.dir>/<snapshot name>")
+        }
+        RestoreError::Damaged(_) => {
+            (Exit::Failed, "copy the directory again, or choose another snapshot from `quorate snapshot list`")
+        }
+        RestoreError::NotEmpty { .. } => (Exit::Usage, "choose an empty directory with --data-dir"),
+        RestoreError::Asked(_) => (Exit::Usage, "`quorate restore --help`"),
+        RestoreError::Storage(_) => (Exit::Failed, "fix the storage error, then retry"),
+    };
+    Failure::new(exit, error.to_string(), next)
+}
+
+#[cfg(feature = "rocksdb")]
+fn restore_directory(args: RestoreArgs) -> Result<(), Failure> {
     use crate::cli::support::output::{note, print, size};
-    use crate::node::restore::{RestoreError, RestoreOptions, restore};
+    use crate::node::restore::{RestoreOptions, restore};
     use crate::ring::restored::AddressOverrides;
 
-    let RestoreArgs { from, data_dir, name, peers, clients } = args;
+    let RestoreArgs { from, data_dir, name, peers, clients, .. } = args;
     let mut moved: BTreeMap<String, AddressOverrides> = BTreeMap::new();
     for (member, address) in peers {
         moved.entry(member).or_default().peer = Some(address);
@@ -59,20 +116,7 @@ pub(super) fn restore(args: RestoreArgs) -> Result<(), Failure> {
     }
     note(&format!("reading {}", from.display()));
     let options = RestoreOptions { from, data_dir, name, moved };
-    let restored = restore(&options).map_err(|error| {
-        let (exit, next) = match &error {
-            RestoreError::NoCopy { .. } => {
-                (Exit::NotFound, "give this node's snapshot directory: <node.snapshots.dir>/<snapshot name>")
-            }
-            RestoreError::Damaged(_) => {
-                (Exit::Failed, "copy the directory again, or choose another snapshot from `quorate snapshot list`")
-            }
-            RestoreError::NotEmpty { .. } => (Exit::Usage, "choose an empty directory with --data-dir"),
-            RestoreError::Asked(_) => (Exit::Usage, "`quorate restore --help`"),
-            RestoreError::Storage(_) => (Exit::Failed, "fix the storage error, then retry"),
-        };
-        Failure::new(exit, error.to_string(), next)
-    })?;
+    let restored = restore(&options).map_err(failure)?;
     print(format!("{}\n", restored.cluster).as_bytes())?;
     let member = &restored.member;
     note(&format!(
@@ -90,8 +134,8 @@ pub(super) fn restore(args: RestoreArgs) -> Result<(), Failure> {
 }
 
 #[cfg(not(feature = "rocksdb"))]
-pub(super) fn restore(args: RestoreArgs) -> Result<(), Failure> {
-    let RestoreArgs { from, data_dir, name, peers, clients } = args;
+fn restore_directory(args: RestoreArgs) -> Result<(), Failure> {
+    let RestoreArgs { from, data_dir, name, peers, clients, .. } = args;
     let requested: BTreeMap<String, String> = peers.into_iter().chain(clients).collect();
     let text = format!(
         "{} cannot be restored to {} as {name} ({} addresses): this build has no `rocksdb` feature",

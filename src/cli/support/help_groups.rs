@@ -32,7 +32,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         &["status", "ping", "top", "doctor", "members", "ring", "where", "regions", "staleness", "hints", "tombstones"],
     ),
     ("Maintenance", &["layout", "drain", "repair", "compact", "workers"]),
-    ("Backup and recovery", &["snapshot", "restore", "salvage"]),
+    ("Backup and recovery", &["backup", "snapshot", "restore", "salvage"]),
     ("Testing", &["bench", "lab", "fault"]),
     ("Help", &["completions", "man", "version", "help"]),
 ];

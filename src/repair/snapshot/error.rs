@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::replica::ReplicaError;
+use crate::ring::NoMajority;
 use crate::storage::StorageError;
 use crate::transport::CallError;
 use crate::types::Bucket;
@@ -25,6 +26,12 @@ pub(super) enum AttemptError {
         .members.join(", ")
     )]
     CopyTimeout { members: Vec<String>, timeout: Duration },
+    #[error("too many members cannot take part ({}): {lack}", .reasons.join("; "))]
+    TooManyAbsent { reasons: Vec<String>, lack: NoMajority },
+    #[error("{0} cannot take part, but runs transactions, which the snapshot could tear; repair or stop it")]
+    AbsentMemberActive(String),
+    #[error("cannot end the transactions of the members that are down, because too few replicas responded")]
+    SlotsUnreadable,
     /// The member is busy with another snapshot, so a retry may succeed.
     #[error("{member}: {detail}")]
     Busy { member: String, detail: String },

@@ -10,10 +10,11 @@ use bytes::Bytes;
 use tracing::{debug, info};
 
 use super::error::StepError;
-use crate::cluster::LayoutManager;
+use crate::cluster::{LayoutManager, LayoutSnapshot};
 use crate::env::Env;
 use crate::replica::Replica;
 use crate::ring::Layout;
+use crate::ring::change::has_same_placement;
 use crate::snapshot::{Manifest, SnapshotRoundId, SnapshotStep, SnapshotStepStatus, is_valid_name};
 use crate::storage::{Copies, StorageError};
 use crate::transport::messages::snapshot::{SnapshotRequestStep, SnapshotStepReply, SnapshotStepRequest};
@@ -164,6 +165,12 @@ async fn run_step(
     }
 }
 
+/// Returns whether the live layouts differ in more than bucket settings. Those wait for a member that is down.
+pub(super) fn moves_data(layouts: &LayoutSnapshot) -> bool {
+    let newest = layouts.newest();
+    newest.leaving().next().is_some() || layouts.chain.live().iter().any(|live| !has_same_placement(live, newest))
+}
+
 /// Waits for in-flight deletions and transactions, and checks the layout, store health, disk space and snapshot name.
 async fn open(
     replica: &Replica,
@@ -172,7 +179,7 @@ async fn open(
 ) -> Result<(), StepError> {
     replica.wait_for_queued_operations().await?;
     let layouts = layout_manager.snapshot().ok_or(StepError::NotInCluster)?;
-    if layouts.live() != [request.layout] || layouts.newest().leaving().next().is_some() {
+    if layouts.newest().version() != request.layout || moves_data(&layouts) {
         return Err(StepError::LayoutChanging);
     }
     let health = replica.health();

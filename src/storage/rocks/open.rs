@@ -63,6 +63,15 @@ impl RocksStorage {
         Ok(Self::new(open_read_only(&path, &lenient, &options)?, lock, data_dir, &options))
     }
 
+    /// Opens the store in a member's part of a snapshot read-only, with little memory and few open files.
+    #[cfg(feature = "backup")]
+    pub(crate) fn open_copy(part: &Path) -> Result<Self, StorageError> {
+        let options = RocksOptions { block_cache: 8 << 20, max_open_files: 32, ..RocksOptions::default() };
+        let path = part.join(DIRECTORY);
+        let lock = StoreLock::acquire(&path)?;
+        Ok(Self::new(open_read_only(&path, &db_options(&options), &options)?, lock, part, &options))
+    }
+
     /// Returns the reason that [`RocksStorage::open`] would refuse this store, if any.
     #[cfg(feature = "cli")]
     pub(crate) fn refusal(&self) -> Option<StorageError> {

@@ -39,6 +39,10 @@ fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
         ("none" | "wrong", _) => return Some(401),
         (_, "/v1/buckets/{bucket}/transaction") => true,
         (_, "/v1/batch" | "/v1/buckets" | "/v1/routing" | "/v1/openapi.json") => true,
+        // These need the admin right and a right on buckets.
+        (_, "/v1/snapshots/{id}/{member}" | "/v1/snapshots/{id}/{member}/{file}" | "/admin/backups/pages/{bucket}") => {
+            false
+        }
         ("reader", _) => reads && path.starts_with("/v1"),
         ("writer", "/v1/buckets/{bucket}") => reads,
         ("writer", "/v1/buckets/{bucket}/elements") => !reads,

@@ -17,7 +17,7 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const KEY: &str = "tea";
 
 /// Commands without a success snapshot, and the reason.
-const NO_SUCCESS_CASE: [(&str, &str); 27] = [
+const NO_SUCCESS_CASE: [(&str, &str); 34] = [
     ("patch", "needs a bucket of counters, sets or maps; see tests/cli/mergeable.rs"),
     ("incr", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
     ("transaction", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
@@ -39,6 +39,13 @@ const NO_SUCCESS_CASE: [(&str, &str); 27] = [
     ("salvage", "needs a stopped node; see tests/cluster/upkeep/damage.rs"),
     ("compact", "prints sizes that vary; see tests/cluster/upkeep/space.rs"),
     ("restore", "needs a snapshot of a durable node; see tests/cluster/snapshots.rs"),
+    ("backup", "needs a durable node; see tests/cluster/backups"),
+    ("backup create", "needs a durable node; see tests/cluster/backups"),
+    ("backup list", "needs a durable node; see tests/cluster/backups"),
+    ("backup verify", "needs a durable node; see tests/cluster/backups"),
+    ("backup restore", "needs a durable node; see tests/cluster/backups"),
+    ("backup prune", "needs a durable node; see tests/cluster/backups"),
+    ("backup delete", "needs a durable node; see tests/cluster/backups"),
     ("snapshot verify", "needs a snapshot of a durable node; see tests/cluster/upkeep/lost_files.rs"),
     ("fault hang-disk", "the node would stay degraded during later cases; `faults` tests it"),
     ("fault kill", "an in-memory node would have to rejoin after each run; same output as `fault cut`"),
@@ -106,6 +113,12 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(1, "bucket list --endpoint NOWHERE"),
     expect_exit(1, "snapshot list --endpoint NOWHERE"),
     expect_exit(3, "snapshot verify nowhere"),
+    expect_exit(2, "backup create /mnt/backups"),
+    expect_exit(2, "backup list s3://id:secret@backups"),
+    expect_exit(3, "backup verify file:///nowhere"),
+    expect_exit(3, "backup restore file:///nowhere --name monday"),
+    expect_exit(2, "backup prune file:///nowhere --keep 0"),
+    expect_exit(3, "backup delete file:///nowhere --name monday --yes"),
 ];
 
 const TWO_WRITERS: &[&str] =

@@ -63,7 +63,7 @@ impl fmt::Display for HeaderCandidates {
 
 /// The reason that one row is skipped.
 #[derive(Debug, Error)]
-pub(super) enum RowError {
+pub(crate) enum RowError {
     #[error("the text is not valid {0}; name the file's encoding, such as --encoding windows-1252")]
     Encoding(&'static str),
     #[error("the header has {expected} columns, but this row has {got}")]

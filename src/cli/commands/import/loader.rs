@@ -27,14 +27,16 @@ use crate::types::{Bucket, ObjectId};
 
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(5) };
 
-pub(super) struct Loader<'a> {
-    pub(super) client: Client,
-    pub(super) bucket: Bucket,
-    pub(super) read: ReadOptions,
-    pub(super) write: WriteOptions,
-    pub(super) retry_for: Duration,
-    pub(super) env: &'a Env,
-    pub(super) progress: &'a Progress,
+pub(crate) struct Loader<'a> {
+    pub(crate) client: Client,
+    pub(crate) bucket: Bucket,
+    pub(crate) read: ReadOptions,
+    pub(crate) write: WriteOptions,
+    pub(crate) retry_for: Duration,
+    /// Whether a key that has a value keeps it.
+    pub(crate) skips_existing: bool,
+    pub(crate) env: &'a Env,
+    pub(crate) progress: &'a Progress,
 }
 
 /// A row that is not stored yet.
@@ -53,7 +55,7 @@ enum Step {
 
 impl Loader<'_> {
     /// Stores or rejects every row. Fails on an error that would affect all rows, or after `retry_for` without progress.
-    pub(super) async fn store(&self, batch: Batch) -> Result<(), Error> {
+    pub(crate) async fn store(&self, batch: Batch) -> Result<(), Error> {
         let clock = &self.env.clock;
         let mut rows: Vec<_> =
             batch.into_iter().map(|(line, row)| PendingRow { line, row, step: Step::Read, replayed: false }).collect();
@@ -86,20 +88,29 @@ impl Loader<'_> {
     pub(super) async fn append(&self, mut batch: Batch, offset: u64) -> Result<(), Error> {
         let Some((line, row)) = batch.pop() else { return Ok(()) };
         let (id, clock) = (ObjectId::new(self.bucket.clone(), row.key.clone()), &self.env.clock);
-        let (value, began, mut failures) = (row.values().next().cloned().unwrap_or_default(), clock.now(), 0);
-        while let Err(error) = self.client.append_elements(id.clone(), value.clone(), offset, self.write.timeout).await
-        {
-            if row.versions.iter().any(|version| matches!(version.expiry, Expiry::At(at) if at <= clock.wall())) {
-                break;
-            }
-            if !is_transient(error.code) || clock.now().since(began) >= self.retry_for {
-                return Err(Error { detail: format!("line {line}: {}", error.detail), ..error });
-            }
+        let value = row.values().next().cloned().unwrap_or_default();
+        let has_expired =
+            || row.versions.iter().any(|version| matches!(version.expiry, Expiry::At(at) if at <= clock.wall()));
+        let append = async || {
+            let appended = self.client.append_elements(id.clone(), value.clone(), offset, self.write.timeout).await;
+            appended.or_else(|error| if has_expired() { Ok(()) } else { Err(error) })
+        };
+        self.insist(append).await.map_err(|error| Error { detail: format!("line {line}: {}", error.detail), ..error })
+    }
+
+    /// Repeats a request for up to `retry_for` while it fails for a reason that may pass.
+    pub(crate) async fn insist<T>(&self, request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+        let (clock, mut failures) = (&self.env.clock, 0);
+        let began = clock.now();
+        loop {
+            let error = match request().await {
+                Err(error) if is_transient(error.code) && clock.now().since(began) < self.retry_for => error,
+                result => return result,
+            };
             self.progress.add_retries(1);
             clock.sleep(error.retry_after.unwrap_or_default() + BACKOFF.delay(failures, self.env.entropy.u64())).await;
             failures += 1;
         }
-        Ok(())
     }
 
     /// Runs the next step of every row and removes the finished ones. Returns the most serious error.
@@ -114,13 +125,20 @@ impl Loader<'_> {
         };
         let mut errors = Vec::new();
         for (mut row, result) in std::mem::take(rows).into_iter().zip(results) {
+            if self.skips_existing && row.meets_other_value(&result) {
+                self.progress.add_skipped();
+                continue;
+            }
             match row.next_step(result) {
                 Ok(None) => self.progress.add_imported(1),
                 Ok(Some(step)) => rows.push(PendingRow { step, ..row }),
-                Err(error) if is_caused_by_row(&error) => self.progress.reject(row.line, &error.detail),
+                Err(error) if is_caused_by_row(&error) => {
+                    self.progress.reject_key(row.line, &row.row.key, &error.detail)
+                }
                 Err(error) => {
                     self.progress.add_retries(is_transient(error.code).into());
-                    errors.push(Error { detail: format!("line {}: {}", row.line, error.detail), ..error });
+                    let position = self.progress.position(row.line, &row.row.key);
+                    errors.push(Error { detail: format!("{position}: {}", error.detail), ..error });
                     row.prepare_retry();
                     rows.push(row);
                 }
@@ -167,6 +185,11 @@ impl PendingRow {
         if self.row.contents.is_none() {
             self.step = Step::Read;
         }
+    }
+
+    fn meets_other_value(&self, result: &BatchResult) -> bool {
+        let BatchResult::Read(Ok(ReadAnswer { siblings, .. })) = result else { return false };
+        !siblings.is_empty() && !self.row.is_partly_in(siblings)
     }
 
     /// Returns the step that follows `result`, or `None` if the row is stored.

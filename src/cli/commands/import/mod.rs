@@ -33,10 +33,17 @@ use crate::cli::support::output::{self, Exit, Failure, note, print, warn};
 use crate::env::Env;
 use crate::quorum::Level;
 pub(super) use args::{IMPORT, ImportArgs};
-use loader::Loader;
-use progress::Progress;
-use source::Limits;
+pub(super) use loader::Loader;
+pub(super) use progress::Progress;
+pub(super) use source::Limits;
 use target::Target;
+#[cfg(feature = "backup")]
+pub(super) use {
+    progress::Totals,
+    row::Row,
+    source::{BATCH_BYTES, Batch},
+    target::has_keys,
+};
 
 /// Minimum timeout of a batch, which takes longer than the single request that `--timeout` is sized for.
 const MIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,6 +74,7 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
             read,
             write,
             retry_for: args.retry_for,
+            skips_existing: false,
             env: &env,
             progress: &progress,
         }

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::cli::support::output::note;
 use crate::env::Env;
+use crate::types::Key;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between progress lines if stderr is a file or pipe.
@@ -19,19 +20,35 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_LISTED: u64 = 20;
 
 #[derive(Clone, Copy, Default, Serialize)]
-pub(super) struct Totals {
+pub(crate) struct Totals {
     /// Rows stored, or in a dry run the rows that would be.
-    pub(super) imported: u64,
-    pub(super) rejected: u64,
+    pub(crate) imported: u64,
+    pub(crate) rejected: u64,
+    /// Keys that a restore left, because they had a value.
+    #[serde(skip)]
+    pub(crate) skipped: u64,
     expired: u64,
     retries: u64,
     dry_run: bool,
+    /// Whether the rows come from a backup, and so have no line numbers.
+    #[serde(skip)]
+    is_restore: bool,
 }
 
 impl Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", HumanCount(self.imported), if self.dry_run { "would be imported" } else { "imported" })?;
-        let others = [(self.rejected, "rejected"), (self.expired, "already expired"), (self.retries, "retried")];
+        let verb = match (self.is_restore, self.dry_run) {
+            (true, _) => "restored",
+            (false, true) => "would be imported",
+            (false, false) => "imported",
+        };
+        write!(f, "{} {verb}", HumanCount(self.imported))?;
+        let others = [
+            (self.skipped, "skipped"),
+            (self.rejected, "rejected"),
+            (self.expired, "already expired"),
+            (self.retries, "retried"),
+        ];
         others
             .iter()
             .filter(|(count, _)| *count > 0)
@@ -39,7 +56,7 @@ impl Display for Totals {
     }
 }
 
-pub(super) struct Progress {
+pub(crate) struct Progress {
     totals: Mutex<Totals>,
     spinner: ProgressBar,
     /// Whether the rows come from gzip data whose checksum has not been checked yet.
@@ -56,6 +73,13 @@ impl Progress {
         }
     }
 
+    #[cfg(feature = "backup")]
+    pub(crate) fn for_restore() -> Self {
+        let progress = Self::new(false);
+        progress.totals().is_restore = true;
+        progress
+    }
+
     pub(super) fn set_unverified(&self, unverified: bool) {
         self.unverified.store(unverified, Ordering::Relaxed);
     }
@@ -68,7 +92,7 @@ impl Progress {
         self.totals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn add_imported(&self, rows: usize) {
+    pub(crate) fn add_imported(&self, rows: usize) {
         self.totals().imported += rows as u64;
     }
 
@@ -76,15 +100,32 @@ impl Progress {
         self.totals().retries += rows as u64;
     }
 
+    pub(crate) fn add_skipped(&self) {
+        self.totals().skipped += 1;
+    }
+
     pub(super) fn add_expired(&self) {
         self.totals().expired += 1;
     }
 
+    /// Names a row in a message.
+    pub(super) fn position(&self, line: u64, key: &Key) -> String {
+        if self.totals().is_restore { format!("key {key}") } else { format!("line {line}") }
+    }
+
     pub(super) fn reject(&self, line: u64, reason: &dyn Display) {
+        self.reject_at(&format!("line {line}"), reason);
+    }
+
+    pub(crate) fn reject_key(&self, line: u64, key: &Key, reason: &dyn Display) {
+        self.reject_at(&self.position(line, key), reason);
+    }
+
+    fn reject_at(&self, position: &str, reason: &dyn Display) {
         let mut totals = self.totals();
         if totals.rejected < MAX_LISTED || self.spinner.is_hidden() {
             // The reason may quote the file, which must not control the terminal.
-            self.spinner.suspend(|| note(&format!("line {line}: {reason}").replace(char::is_control, " ")));
+            self.spinner.suspend(|| note(&format!("{position}: {reason}").replace(char::is_control, " ")));
         } else if totals.rejected == MAX_LISTED {
             self.spinner.suspend(|| note("more rows were rejected; redirect stderr to a file to list them all"));
         }
@@ -92,7 +133,7 @@ impl Progress {
     }
 
     /// Shows the totals periodically, until the future is dropped.
-    pub(super) async fn show(&self, env: &Env) -> Infallible {
+    pub(crate) async fn show(&self, env: &Env) -> Infallible {
         let (start, is_log) = (env.clock.now(), self.spinner.is_hidden());
         loop {
             env.clock.sleep(if is_log { LOG_INTERVAL } else { TERMINAL_INTERVAL }).await;
@@ -103,7 +144,7 @@ impl Progress {
         }
     }
 
-    pub(super) fn finish(&self) -> Totals {
+    pub(crate) fn finish(&self) -> Totals {
         self.spinner.finish_and_clear();
         *self.totals()
     }

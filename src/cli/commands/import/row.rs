@@ -3,10 +3,10 @@
 use super::error::{FileError, RowError};
 use crate::cli::support::export_format::{ExportedKey, ExportedSettings, FieldError};
 use crate::http::check_header_safe;
-use crate::kv::{Error, Lifetime, Update, Value, WriteOptions, check_expiry, check_write};
+use crate::kv::{Error, Lifetime, SiblingView, Update, Value, WriteOptions, check_expiry, check_write};
 use crate::types::{Key, Wall};
 
-pub(super) struct Row {
+pub(crate) struct Row {
     pub(super) key: Key,
     /// Oldest first. Only an export has more than one.
     pub(super) versions: Vec<Version>,
@@ -66,12 +66,29 @@ impl Row {
         if row.values().next().is_some() { Ok(row) } else { Err(FieldError::NoValue) }
     }
 
+    /// Creates the row of a key whose siblings are given newest first.
+    #[cfg(feature = "backup")]
+    pub(crate) fn from_siblings(key: Key, siblings: Vec<SiblingView>) -> Self {
+        let version = |SiblingView { value, expires_at, .. }| Version {
+            value,
+            expiry: expires_at.map_or(Expiry::After(Lifetime::Forever), Expiry::At),
+        };
+        let versions = siblings.into_iter().rev().map(version).collect();
+        Self { key, versions, contents: None, offset: None, settings: ExportedSettings::default() }
+    }
+
+    /// Returns whether a key has nothing but this row's versions, and lacks or repeats some, as after an interruption.
+    pub(super) fn is_partly_in(&self, siblings: &[SiblingView]) -> bool {
+        let is_own = |sibling: &SiblingView| self.versions.iter().any(|version| version.value == sibling.value);
+        siblings.len() != self.versions.len() && siblings.iter().all(is_own)
+    }
+
     pub(super) fn values(&self) -> impl Iterator<Item = &Value> {
         self.versions.iter().filter_map(|version| version.value.as_ref())
     }
 
     /// Validates metadata and expiry times as a node would, so that no sibling is stored if a later one is invalid.
-    pub(super) fn check_attributes(&self, now: Wall) -> Result<(), Error> {
+    pub(crate) fn check_attributes(&self, now: Wall) -> Result<(), Error> {
         for value in self.values() {
             check_header_safe(value)?;
             check_write(Some(value), &WriteOptions::default(), u64::MAX)?;
@@ -89,7 +106,7 @@ impl Row {
     }
 
     /// Returns the total size of the values and their metadata.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let meta = |value: &Value| value.meta.iter().map(|(name, text)| name.len() + text.len()).sum::<usize>();
         self.values().map(|value| value.bytes.len() + meta(value)).sum()
     }

@@ -20,16 +20,16 @@ use crate::types::Key;
 use crate::types::parse::excerpt;
 
 /// Maximum size of the values in a batch. A larger row gets a batch of its own.
-pub(super) const BATCH_BYTES: usize = 512 << 10;
+pub(crate) const BATCH_BYTES: usize = 512 << 10;
 /// Factor by which quoting, base64 and indentation may enlarge an object in a file.
 const ENCODING_OVERHEAD: u64 = 3;
 
 /// Rows with their line numbers.
-pub(super) type Batch = Vec<(u64, Row)>;
+pub(crate) type Batch = Vec<(u64, Row)>;
 
 /// The limits of the target bucket.
 #[derive(Clone, Copy)]
-pub(super) struct Limits {
+pub(crate) struct Limits {
     max_value: u64,
     pub(super) max_object: u64,
     max_siblings: usize,
@@ -51,7 +51,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    pub(super) fn of(bucket: &BucketView) -> Self {
+    pub(crate) fn of(bucket: &BucketView) -> Self {
         let max_siblings = match bucket.kind() {
             Some(BucketKind::LastWriteWins | BucketKind::Linearizable | BucketKind::Mergeable(_)) => 1,
             Some(BucketKind::Siblings | BucketKind::Cache) | None => bucket.max_siblings as usize,
@@ -66,7 +66,7 @@ impl Limits {
         }
     }
 
-    fn check(&self, row: Row) -> Result<Row, RowError> {
+    pub(crate) fn check(&self, row: Row) -> Result<Row, RowError> {
         let size = row.values().map(|value| value.bytes.len() as u64).max().unwrap_or(0);
         match row.versions.len() {
             _ if row.offset.is_some() && !self.is_linearizable => Err(RowError::PartNeedsLinearizable),

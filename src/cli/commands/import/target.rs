@@ -61,7 +61,7 @@ impl<'a> Target<'a> {
         let document = serde_json::json!(settings);
         // A new mode would change or hide the keys that the bucket already has.
         if let Some(mode) = document["mode"].as_str().filter(|mode| *mode != "siblings")
-            && has_keys(client, bucket, timeout).await?
+            && has_keys(client, bucket, "", timeout).await?
         {
             let text = format!("the export is of a bucket with mode={mode}, but {bucket} has data in another mode");
             let next = format!(
@@ -89,8 +89,13 @@ impl<'a> Target<'a> {
     }
 }
 
-async fn has_keys(client: &Client, bucket: &Bucket, timeout: Duration) -> Result<bool, Failure> {
-    let mut options = ListOptions { limit: 1, timeout, ..ListOptions::default() };
+pub(crate) async fn has_keys(
+    client: &Client,
+    bucket: &Bucket,
+    prefix: &str,
+    timeout: Duration,
+) -> Result<bool, Failure> {
+    let mut options = ListOptions { prefix: prefix.to_owned().into(), limit: 1, timeout, ..ListOptions::default() };
     loop {
         let page =
             client.list(bucket.clone(), options.clone()).await.map_err(|error| Failure::from_read_error(&error))?;

@@ -22,8 +22,7 @@ use crate::kv::admin::{SnapshotRequest, SnapshotView, SnapshotsView};
 
 pub(super) const SNAPSHOT: &str = "\
 A snapshot contains every write acknowledged before it started. Each member stores its own copy in node.snapshots.dir;
-copy those directories elsewhere to survive the loss of the machines. `quorate restore` creates a new cluster from
-them.
+use `quorate backup` to survive the loss of the machines. `quorate restore` creates a new cluster from a snapshot.
 
 Examples:
   quorate snapshot                             list snapshots
@@ -188,7 +187,7 @@ fn outdated(listing: &[SnapshotView], keep: usize) -> Vec<&str> {
 }
 
 /// Polls a snapshot operation until it finishes, showing its progress.
-async fn watch(client: &Client, id: &str) -> Result<OperationView, Failure> {
+pub(super) async fn watch(client: &Client, id: &str) -> Result<OperationView, Failure> {
     let target =
         if std::io::stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
     let bar = ProgressBar::with_draw_target(None, target);

@@ -1,0 +1,78 @@
+# Creates a backup each night and keeps seven (docs/guides/backup.md). Create its secret first:
+#
+#   kubectl -n quorate create secret generic quorate-backup --from-literal=BACKUP_URL=s3://backups/shop \
+#     --from-literal=AWS_REGION=... --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...
+#   kubectl -n quorate apply -k packaging/kubernetes-backup
+#
+# With ../kubernetes-tls, change the endpoints to https://, mount the CA and a token with --admin --read '*', and name
+# them in QUORATE_CA_FILE and QUORATE_TOKEN_FILE.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: quorate-backup
+spec:
+  schedule: "0 2 * * *"
+  timeZone: Etc/UTC
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      # A retry uploads only what is still missing.
+      backoffLimit: 3
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/name: quorate
+            app.kubernetes.io/component: backup
+            # The files come through the client port.
+            quorate-client: "true"
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 10001
+            runAsGroup: 10001
+            fsGroup: 10001
+            seccompProfile:
+              type: RuntimeDefault
+          containers:
+            - name: backup
+              image: quorate
+              imagePullPolicy: IfNotPresent
+              command:
+                - sh
+                - -c
+                - quorate backup create "$BACKUP_URL" && quorate backup prune "$BACKUP_URL" --keep 7
+              envFrom:
+                - secretRef:
+                    name: quorate-backup
+              env:
+                # Not the service, because the command polls the node that takes the snapshot.
+                - name: QUORATE_ENDPOINTS
+                  value: quorate-0.quorate-peers:7400,quorate-1.quorate-peers:7400,quorate-2.quorate-peers:7400
+                - name: QUORATE_ADMIN_TOKEN_FILE
+                  value: /run/secrets/quorate/admin-token
+              resources:
+                requests:
+                  cpu: 250m
+                  memory: 512Mi
+                limits:
+                  memory: 512Mi
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities:
+                  drop: ["ALL"]
+              volumeMounts:
+                - name: admin-token
+                  mountPath: /run/secrets/quorate
+                  readOnly: true
+          volumes:
+            - name: admin-token
+              secret:
+                secretName: quorate-secrets
+                defaultMode: 0440
+                items:
+                  - key: admin-token
+                    path: admin-token

@@ -1,0 +1,141 @@
+//! `quorate backup create`: takes a temporary snapshot, uploads it and removes it.
+
+use clap::Args;
+
+use super::progress::with_progress;
+use super::{RepositoryArgs, absent_names, warn_of_absent};
+use crate::backup::{ABANDONED_AFTER, BackupError, Manifest, Repository, Uploader};
+use crate::cli::commands::snapshot::watch;
+use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::connect::admin_client;
+use crate::cli::support::output::{Exit, Failure, json, note, print, size, warn};
+use crate::client::Client;
+use crate::env::Env;
+use crate::kv::ErrorCode;
+use crate::kv::admin::{SnapshotRequest, SnapshotView};
+use crate::kv::wire::date;
+use crate::types::parse;
+
+pub(super) const HELP: &str = "\
+The backup has every write that was acknowledged at quorum before it began. A minority of each partition's owners may
+be down. After an interruption, run the command again: it uploads only what is still missing. With tokens, it needs
+--admin and --read '*'.
+
+Examples:
+  quorate backup create s3://backups/shop
+  quorate backup create file:///mnt/backups --name before-upgrade --rate 200MiB";
+
+#[derive(Args, Debug)]
+pub(super) struct CreateArgs {
+    #[command(flatten)]
+    repository: RepositoryArgs,
+    /// Backup name: letters, digits, '.', '_', '-'. Default: the current time.
+    #[arg(long)]
+    name: Option<String>,
+    /// Bytes per second to read from the cluster; 0B is unlimited.
+    #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = parse::size)]
+    rate: usize,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+/// The name of a backup's snapshot: `backup-`, a hash of the URL and the backup's name, `-`, and a random number.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct SnapshotName {
+    backup: u32,
+    attempt: u32,
+}
+
+impl SnapshotName {
+    fn new(repository: &Repository, name: &str, env: &Env) -> Self {
+        let [a, b, c, d, ..] = *blake3::hash(format!("{}/{name}", repository.location).as_bytes()).as_bytes();
+        Self { backup: u32::from_be_bytes([a, b, c, d]), attempt: env.entropy.u64() as u32 }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (backup, attempt) = text.strip_prefix("backup-")?.split_once('-')?;
+        let name =
+            Self { backup: u32::from_str_radix(backup, 16).ok()?, attempt: u32::from_str_radix(attempt, 16).ok()? };
+        (name.to_string() == text).then_some(name)
+    }
+}
+
+impl std::fmt::Display for SnapshotName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "backup-{:08x}-{:08x}", self.backup, self.attempt)
+    }
+}
+
+pub(super) async fn create(args: CreateArgs) -> Result<(), Failure> {
+    let (env, client, retry_for) = (Env::real(), admin_client(&args.admin)?, args.repository.retry_for);
+    let name = args.name.unwrap_or_else(|| date::rfc3339(env.clock.wall()).replace(':', "-"));
+    let repository = Repository::open_or_create(args.repository.url.parse()?, retry_for).await?;
+    repository.check_unused(&name).await?;
+    check_access(&client).await?;
+
+    let own = SnapshotName::new(&repository, &name, &env);
+    let snapshot = take_snapshot(&client, own).await?;
+    // The new snapshot has reused their checksums.
+    remove_snapshots(&client, |other, _| other.backup == own.backup && other != own).await;
+    let uploader = Uploader::new(&repository, &client, args.rate as u64, retry_for);
+    let uploaded = async {
+        let manifest = uploader.describe(&snapshot).await?;
+        uploader.upload(&name, &manifest).await.map(|()| manifest)
+    };
+    let uploaded: Result<Manifest, BackupError> = with_progress("upload", &uploader.meter, uploaded).await;
+    let began = uploaded.as_ref().ok().map(|manifest| manifest.began);
+    let is_abandoned = |other: &SnapshotView| {
+        date::parse_rfc3339(&other.began).zip(began).is_some_and(|(other, began)| other + ABANDONED_AFTER < began)
+    };
+    remove_snapshots(&client, |other, view| other == own || is_abandoned(view)).await;
+    let manifest = uploaded?;
+    if let Err(error) = client.record_backup(&manifest.snapshot.began).await {
+        warn("warning:", &format!("the backup is complete, but its metric is not updated: {}", error.detail));
+    }
+    report(&name, &manifest, uploader.meter.done(), args.admin.reach.output)
+}
+
+/// Reads a snapshot that does not exist, so that a wrong endpoint or a missing right costs no real one.
+async fn check_access(client: &Client) -> Result<(), Failure> {
+    match client.snapshot_part("0", "0").await {
+        Err(error) if error.code != ErrorCode::NotKnown => Err(BackupError::Cluster(error).into()),
+        _ => Ok(()),
+    }
+}
+
+async fn take_snapshot(client: &Client, name: SnapshotName) -> Result<SnapshotView, Failure> {
+    let started = client.begin_backup(&SnapshotRequest { name: Some(name.to_string()) }).await;
+    let ended = watch(client, &started.map_err(BackupError::Cluster)?.id).await?;
+    ended.snapshot.ok_or_else(|| {
+        let text = format!("cannot take the backup's snapshot: {}", ended.error.unwrap_or(ended.state));
+        Failure::new(Exit::Failed, text, "check `quorate status`, then run the command again")
+    })
+}
+
+/// Removes the snapshots of backups that are `unwanted`. A later backup removes those that this one cannot.
+async fn remove_snapshots(client: &Client, unwanted: impl Fn(SnapshotName, &SnapshotView) -> bool) {
+    let Ok(listing) = client.snapshots().await else { return };
+    for snapshot in &listing.snapshots {
+        if SnapshotName::parse(&snapshot.name).is_some_and(|name| unwanted(name, snapshot)) {
+            // This fails while a member is down, although the others remove their parts.
+            let _best_effort = client.remove_snapshot(&snapshot.name).await;
+        }
+    }
+}
+
+fn report(name: &str, manifest: &Manifest, uploaded: u64, output: Option<Format>) -> Result<(), Failure> {
+    let bytes: u64 = manifest.parts.iter().map(|part| part.bytes()).sum();
+    match output {
+        Some(Format::Json) => print(&json(&serde_json::json!({
+            "name": name,
+            "began": manifest.snapshot.began,
+            "bytes": bytes,
+            "uploaded_bytes": uploaded,
+            "absent": absent_names(manifest),
+        }))?)?,
+        _ => print(format!("{name}\n").as_bytes())?,
+    }
+    note(&format!("{} parts, {} in total, {} of it uploaded", manifest.parts.len(), size(bytes), size(uploaded)));
+    warn_of_absent(manifest);
+    Ok(())
+}

@@ -1,0 +1,52 @@
+//! The exit code and next step of each error of a backup.
+
+use crate::backup::BackupError;
+use crate::cli::support::output::{Exit, Failure};
+use crate::kv::ErrorCode;
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        let (exit, next) = match &error {
+            BackupError::Url(_) | BackupError::Name(_) => (Exit::Usage, "`quorate backup --help`"),
+            BackupError::Store { location, .. } if location.starts_with("file:") => {
+                (Exit::Failed, "check the directory's permissions and free space, then run the command again")
+            }
+            BackupError::Store { .. } => (
+                Exit::Failed,
+                "check the bucket, AWS_ENDPOINT_URL, AWS_REGION and the credentials, then run the command again",
+            ),
+            BackupError::NoDirectory(_) => {
+                (Exit::NotFound, "check the URL; `quorate backup create` makes the directory")
+            }
+            BackupError::NotFound(_) => (Exit::NotFound, "`quorate backup list URL`"),
+            BackupError::Unfinished(_) => (Exit::NotFound, "run `quorate backup create` with this name again"),
+            BackupError::Exists(_) => (Exit::Condition, "choose another --name, or use `quorate backup delete`"),
+            BackupError::Abandoned(_) => (Exit::Failed, "run the command again"),
+            BackupError::Manifest { .. } => {
+                (Exit::Failed, "put the original back, or remove that backup with `quorate backup delete`")
+            }
+            BackupError::Missing { .. } | BackupError::Changed { .. } | BackupError::DamagedPart { .. } => (
+                Exit::Failed,
+                "choose another backup, or use the other members' copies with `quorate backup restore --without MEMBER`",
+            ),
+            BackupError::DamagedSnapshot { .. } => (Exit::Failed, "check that member's disk with `quorate doctor`"),
+            BackupError::NoPart { .. } => (Exit::NotFound, "`quorate backup list URL` shows the absent members"),
+            BackupError::TooFewParts(_) => (Exit::Quorum, "leave out fewer members, or choose another backup"),
+            BackupError::Cluster(error) => {
+                let failure = Self::from_read_error(error);
+                let next = match error.code {
+                    ErrorCode::NotYet => "a backup needs release 0.4.0 or later on every member",
+                    ErrorCode::NotKnown | ErrorCode::NotServing => {
+                        "check `quorate status`, then run the command again; it keeps the files that it has uploaded"
+                    }
+                    _ => return failure,
+                };
+                return Self { next: next.to_owned(), ..failure };
+            }
+            BackupError::Local(_) => {
+                (Exit::Failed, "check that disk's free space and permissions, then run the command again")
+            }
+        };
+        Self::new(exit, error.to_string(), next)
+    }
+}

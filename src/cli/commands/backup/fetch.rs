@@ -1,0 +1,53 @@
+//! Downloads the parts that a restore needs.
+
+use std::path::{Path, PathBuf};
+
+use super::DEFAULT_RETRY;
+use super::progress::with_progress;
+use crate::backup::{Manifest, Meter, Part, Repository, download};
+use crate::cli::support::output::{Exit, Failure, size};
+
+/// Fails if the disk of an existing directory has no room for `bytes`.
+pub(super) fn check_space(directory: &Path, bytes: u64) -> Result<(), Failure> {
+    match rustix::fs::statvfs(directory).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)) {
+        Ok(free) if free < bytes => {
+            let text =
+                format!("the download needs {}, but {} has {} free", size(bytes), directory.display(), size(free));
+            Err(Failure::new(Exit::Failed, text, "set TMPDIR to a directory on a larger disk"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Downloads each part into its directory, and fails at the first that is not intact.
+pub(super) async fn fetch_parts(
+    repository: &Repository,
+    manifest: &Manifest,
+    parts: &[(&Part, PathBuf)],
+) -> Result<(), Failure> {
+    let (stored, meter) = (repository.stored().await?, Meter::default());
+    parts.iter().for_each(|(part, _)| meter.expect(part.bytes()));
+    let fetch = async {
+        for (part, to) in parts {
+            if let Some(problem) = download((repository, &stored), (manifest, part), to, &meter).await?.pop() {
+                return Err(problem.into());
+            }
+        }
+        Ok(())
+    };
+    with_progress("download", &meter, fetch).await
+}
+
+/// Downloads one member's part for `quorate restore`.
+pub(in crate::cli::commands) async fn fetch_member(
+    url: &str,
+    name: &str,
+    member: &str,
+    to: &Path,
+) -> Result<(), Failure> {
+    let repository = Repository::open(url.parse()?, DEFAULT_RETRY).await?;
+    let manifest = repository.backup(name).await?;
+    fetch_parts(&repository, &manifest, &[(manifest.part(member)?, to.to_owned())]).await?;
+    super::warn_of_absent(&manifest);
+    Ok(())
+}

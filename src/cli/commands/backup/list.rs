@@ -1,0 +1,96 @@
+//! `quorate backup list`.
+
+use clap::Args;
+use comfy_table::Cell;
+use serde::Serialize;
+
+use super::{RepositoryArgs, absent_names};
+use crate::backup::{BackupError, Manifest, Record, Stored};
+use crate::cli::support::args::Format;
+use crate::cli::support::output::{Failure, OutputStyle, format_timestamp, json, print, size, state_cell, table, warn};
+
+pub(super) const HELP: &str = "\
+Needs no running node. A backup is `complete`, `unfinished` while it runs or after an interruption, or `damaged` if its
+manifest is unreadable or a file is missing. Only `quorate backup verify` reads the files. ABSENT names the members
+that the backup has no part of.
+
+Examples:
+  quorate backup list s3://backups/shop
+  quorate backup list s3://backups/shop -o wide     with the clusters and configured buckets";
+
+#[derive(Args, Debug)]
+pub(super) struct ListArgs {
+    #[command(flatten)]
+    repository: RepositoryArgs,
+    /// Output format.
+    #[arg(short, long, value_name = "FORMAT")]
+    output: Option<Format>,
+}
+
+#[derive(Serialize)]
+struct Listed<'a> {
+    name: &'a str,
+    state: &'static str,
+    began: Option<&'a str>,
+    cluster: Option<&'a str>,
+    bytes: Option<u64>,
+    absent: Vec<&'a str>,
+    buckets: Vec<&'a str>,
+    problem: Option<String>,
+}
+
+impl<'a> Listed<'a> {
+    fn new(record: &'a Record, read: &'a Result<Manifest, BackupError>, stored: &Stored) -> Self {
+        let manifest = read.as_ref().ok();
+        let (state, problem) = match read {
+            Err(error) => ("damaged", Some(error.to_string())),
+            Ok(_) if !record.is_complete() => ("unfinished", None),
+            Ok(manifest) if stored.covers(manifest) => ("complete", None),
+            Ok(_) => ("damaged", Some("a file is missing or has changed; `quorate backup verify` names it".to_owned())),
+        };
+        let buckets = manifest.iter().flat_map(|manifest| &manifest.buckets);
+        Self {
+            name: record.name(),
+            state,
+            began: manifest.map(|manifest| manifest.snapshot.began.as_str()),
+            cluster: manifest.map(|manifest| manifest.snapshot.cluster.as_str()),
+            bytes: manifest.map(|manifest| manifest.parts.iter().map(|part| part.bytes()).sum()),
+            absent: manifest.map(absent_names).unwrap_or_default(),
+            buckets: buckets.map(|details| details.view.bucket.as_str()).collect(),
+            problem,
+        }
+    }
+
+    fn cells(&self) -> Vec<Cell> {
+        let list = |names: &[&str]| Cell::new(if names.is_empty() { "-".to_owned() } else { names.join(", ") });
+        vec![
+            Cell::new(self.name),
+            Cell::new(format_timestamp(self.began)),
+            state_cell(self.state),
+            Cell::new(self.bytes.map_or_else(|| "-".to_owned(), size)),
+            list(&self.absent),
+            Cell::new(self.cluster.unwrap_or("-")),
+            list(&self.buckets),
+        ]
+    }
+}
+
+pub(super) async fn list(args: ListArgs) -> Result<(), Failure> {
+    let repository = args.repository.open().await?;
+    let (manifests, stored) = (repository.manifests().await?, repository.stored().await?);
+    let mut backups: Vec<_> = manifests.iter().map(|(record, read)| Listed::new(record, read, &stored)).collect();
+    backups.sort_by_key(|backup| (backup.began, backup.name));
+    if args.output == Some(Format::Json) {
+        return print(&json(&serde_json::json!({ "backups": backups }))?);
+    } else if backups.is_empty() {
+        return print(b"There are no backups: `quorate backup create` makes one.\n");
+    }
+    let header = ["BACKUP", "BEGAN", "STATE", "BYTES", "ABSENT", "CLUSTER", "BUCKETS"];
+    let columns = if args.output == Some(Format::Wide) { header.len() } else { 5 };
+    let rows = backups.iter().map(|backup| backup.cells().into_iter().take(columns).collect()).collect();
+    print(table(&header[..columns], rows, OutputStyle::stdout()).as_bytes())?;
+    for backup in &backups {
+        backup.problem.iter().for_each(|problem| warn("note:", &format!("{}: {problem}", backup.name)));
+    }
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! Writes one bucket of a backup: a thread merges its keys into batches, and the loader of `quorate import` stores them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::sync::mpsc::{self, Sender};
+
+use super::collection::CollectionWriter;
+use super::restore::RestoreArgs;
+use super::target::Target;
+use crate::atomic::{Entry, Register};
+use crate::backup::{BackupError, Contents};
+use crate::cli::commands::import::{BATCH_BYTES, Batch, Limits, Loader, Progress, Row, Totals};
+use crate::cli::support::levels::Levels;
+use crate::cli::support::output::Failure;
+use crate::client::Client;
+use crate::env::Env;
+use crate::kv::admin::BucketView;
+use crate::kv::batch::MAX_BATCH_OPS;
+use crate::kv::views;
+use crate::quorum::Level;
+use crate::redis_core::paged;
+use crate::types::{Bucket, Key};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+enum Work {
+    Rows(Batch),
+    /// A key whose entry is the root of pages.
+    Collection(Key, Entry),
+}
+
+pub(super) async fn load(
+    client: &Client,
+    args: &RestoreArgs,
+    contents: &Arc<Contents>,
+    target: &Target<'_>,
+    view: &BucketView,
+) -> Result<Totals, Failure> {
+    let (env, progress, retry_for) = (Env::real(), Arc::new(Progress::for_restore()), args.repository.retry_for);
+    if target.is_cache() {
+        return Ok(progress.finish());
+    }
+    let levels = Levels::for_write(None, None, Some(Level::Quorum), false);
+    let loader = Loader {
+        client: client.clone(),
+        bucket: target.bucket.clone(),
+        read: levels.read_options(TIMEOUT),
+        write: levels.write_options(TIMEOUT),
+        retry_for,
+        skips_existing: !args.overwrite,
+        env: &env,
+        progress: &progress,
+    };
+    let collections = CollectionWriter { loader: &loader, contents, target };
+    let (sender, mut queue) = mpsc::channel(1);
+    let reader = Reader { contents: Arc::clone(contents), limits: Limits::of(view), progress: Arc::clone(&progress) };
+    let (source, prefix) = (target.source.clone(), args.prefix.clone());
+    let reading = tokio::task::spawn_blocking(move || reader.read(&source, prefix.as_bytes(), &sender));
+    let work = stream::poll_fn(|context| queue.poll_recv(context)).map(Ok);
+    let stored = work.try_for_each_concurrent(usize::from(args.concurrency), async |work| match work {
+        Work::Rows(batch) => Ok(loader.store(batch).await?),
+        Work::Collection(key, entry) => collections.store(&key, &entry).await,
+    });
+    let stored: Result<(), BackupError> = tokio::select! {
+        biased;
+        stored = stored => stored,
+        never = progress.show(&env) => match never {},
+    };
+    stored?;
+    reading.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+    Ok(progress.finish())
+}
+
+struct Reader {
+    contents: Arc<Contents>,
+    limits: Limits,
+    progress: Arc<Progress>,
+}
+
+impl Reader {
+    /// Sends the bucket's keys until they end or the receiver is dropped. Blocks the thread.
+    ///
+    /// The locks of transactions are ignored: a snapshot has only those of attempts that never committed.
+    fn read(&self, bucket: &Bucket, prefix: &[u8], queue: &Sender<Work>) -> Result<(), BackupError> {
+        let (clock, mut batch, mut bytes) = (Env::real().clock, Batch::new(), 0);
+        for found in self.contents.objects(bucket, prefix).take_while(|_| !queue.is_closed()) {
+            let ((key, object), now) = (found?, clock.wall());
+            let siblings = views(&object, now);
+            if siblings.is_empty() {
+                continue;
+            }
+            let entry = object.is_register().then(|| Register::to_read(&object).entry).flatten();
+            if let Some(entry) = entry.filter(|entry| paged::tree_of(entry).is_some()) {
+                let _closed = queue.blocking_send(Work::Collection(key, entry));
+                continue;
+            }
+            let row = match self.limits.check(Row::from_siblings(key.clone(), siblings)) {
+                Ok(row) => row.check_attributes(now).map(|()| row).map_err(|error| error.detail),
+                Err(error) => Err(error.to_string()),
+            };
+            let Ok(row) = row.inspect_err(|reason| self.progress.reject_key(0, &key, reason)) else { continue };
+            if !batch.is_empty() && (batch.len() == MAX_BATCH_OPS || bytes + row.size() > BATCH_BYTES) {
+                let _closed = queue.blocking_send(Work::Rows(std::mem::take(&mut batch)));
+                bytes = 0;
+            }
+            bytes += row.size();
+            batch.push((0, row));
+        }
+        let _closed = queue.blocking_send(Work::Rows(batch));
+        Ok(())
+    }
+}

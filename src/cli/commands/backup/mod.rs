@@ -1,0 +1,117 @@
+//! `quorate backup`: creates, lists, verifies, prunes and restores backups in S3 or a directory.
+
+mod collection;
+mod create;
+mod failure;
+mod fetch;
+mod list;
+mod load;
+mod progress;
+mod prune;
+mod restore;
+mod target;
+mod verify;
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::backup::{Manifest, Repository};
+use crate::cli::support::output::{Exit, Failure, warn};
+use crate::cli::support::signals::Signals;
+use crate::types::parse;
+pub(super) use fetch::fetch_member;
+
+pub(super) const BACKUP: &str = "\
+URL is s3://BUCKET/PREFIX or file:///ABSOLUTE/PATH on this machine. For S3, set AWS_ACCESS_KEY_ID,
+AWS_SECRET_ACCESS_KEY and AWS_REGION, and for another provider AWS_ENDPOINT_URL. Only this command uses them; the nodes
+need none.
+
+Examples:
+  quorate backup create s3://backups/shop --name monday
+  quorate backup list s3://backups/shop
+  quorate backup verify s3://backups/shop --name monday
+  quorate backup restore s3://backups/shop --name monday --bucket carts
+  quorate backup prune s3://backups/shop --keep 7";
+
+const DEFAULT_RETRY: Duration = Duration::from_secs(60);
+
+#[derive(Args, Debug)]
+pub(super) struct BackupArgs {
+    #[command(subcommand)]
+    command: BackupCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum BackupCommand {
+    /// Take a snapshot and upload the files that the URL lacks.
+    #[command(after_help = create::HELP)]
+    Create(create::CreateArgs),
+    /// List the backups at a URL.
+    #[command(after_help = list::HELP)]
+    List(list::ListArgs),
+    /// Download a backup and check that it can be restored.
+    #[command(after_help = verify::HELP)]
+    Verify(verify::VerifyArgs),
+    /// Write a backup's buckets into a running cluster.
+    #[command(after_help = restore::HELP)]
+    Restore(restore::RestoreArgs),
+    /// Delete all but the newest backups, and the files that only they need.
+    #[command(after_help = prune::PRUNE)]
+    Prune(prune::PruneArgs),
+    /// Delete one backup, and the files that only it needs.
+    #[command(after_help = prune::DELETE)]
+    Delete(prune::DeleteArgs),
+}
+
+#[derive(Args, Debug)]
+struct RepositoryArgs {
+    /// The location of the backups: s3://BUCKET/PREFIX or file:///PATH.
+    url: String,
+    /// Stop once a request to the store or the cluster has failed for this long.
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse::duration)]
+    retry_for: Duration,
+}
+
+impl RepositoryArgs {
+    async fn open(&self) -> Result<Repository, Failure> {
+        Ok(Repository::open(self.url.parse()?, self.retry_for).await?)
+    }
+}
+
+pub(super) async fn backup(args: BackupArgs) -> Result<(), Failure> {
+    match args.command {
+        BackupCommand::Create(args) => Box::pin(create::create(args)).await,
+        BackupCommand::List(args) => list::list(args).await,
+        BackupCommand::Verify(args) => until_signal(Box::pin(verify::verify(args))).await,
+        BackupCommand::Restore(args) => until_signal(Box::pin(restore::restore(args))).await,
+        BackupCommand::Prune(args) => Box::pin(prune::prune(args)).await,
+        BackupCommand::Delete(args) => Box::pin(prune::delete(args)).await,
+    }
+}
+
+/// Drops a command at a signal, so that it removes its downloads.
+async fn until_signal(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let mut signals = Signals::for_terminal()?;
+    tokio::select! {
+        biased;
+        result = command => result,
+        signal = signals.next() => Err(Failure::new(Exit::Failed, format!("stopped by {signal}"), "")),
+    }
+}
+
+fn absent_names(manifest: &Manifest) -> Vec<&str> {
+    manifest.absent().map(|member| member.name.as_str()).collect()
+}
+
+/// States what a backup may lack.
+fn warn_of_absent(manifest: &Manifest) {
+    let absent = absent_names(manifest).join(", ");
+    if !absent.is_empty() {
+        let text = format!(
+            "the backup has no part of {absent}. It has every write that was acknowledged at quorum, but may lack \
+             writes and deletes at w=1, local_quorum or with sloppy that no other member had"
+        );
+        warn("note:", &text);
+    }
+}

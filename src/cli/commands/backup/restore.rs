@@ -1,0 +1,146 @@
+//! `quorate backup restore`: downloads a backup, and writes its keys into a running cluster as a client does.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use clap::Args;
+
+use super::fetch::{check_space, fetch_parts};
+use super::load::load;
+use super::target::Target;
+use super::{RepositoryArgs, warn_of_absent};
+use crate::backup::{Contents, Manifest};
+use crate::cli::commands::bucket::parse_bucket;
+use crate::cli::commands::dev::ScratchDir;
+use crate::cli::support::args::{AdminArgs, Format};
+use crate::cli::support::connect::admin_client;
+use crate::cli::support::output::{Exit, Failure, json, note, print};
+use crate::client::Client;
+use crate::types::Bucket;
+
+pub(super) const HELP: &str = "\
+Creates each bucket with its settings, unless it is configured, and writes the keys with their siblings, metadata and
+expiry times. The cluster may have any size. A bucket that has keys needs --skip-existing or --overwrite; keys that the
+backup lacks always stay. Continue an interrupted restore with --skip-existing. TMPDIR needs room for the whole backup.
+With tokens, it needs --admin, and --read, --write and --manage on the buckets.
+
+Examples:
+  quorate backup restore s3://backups/shop --name monday --bucket carts
+  quorate backup restore s3://backups/shop --name monday --bucket carts --into old-carts --prefix eu/
+  quorate backup restore s3://backups/shop --name monday                 all buckets";
+
+#[derive(Args, Debug)]
+pub(super) struct RestoreArgs {
+    #[command(flatten)]
+    pub(super) repository: RepositoryArgs,
+    /// The backup.
+    #[arg(long)]
+    name: String,
+    /// The bucket to restore. Default: all.
+    #[arg(long)]
+    bucket: Option<String>,
+    /// Write to this bucket instead.
+    #[arg(long, value_name = "BUCKET", requires = "bucket")]
+    into: Option<String>,
+    /// Restore only the keys with this prefix.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub(super) prefix: String,
+    /// Leave the keys that have a value, and restore the others.
+    #[arg(long, conflicts_with = "overwrite")]
+    pub(super) skip_existing: bool,
+    /// Replace the values of keys that the backup also has.
+    #[arg(long)]
+    pub(super) overwrite: bool,
+    /// Do not use this member's part, because it is damaged; may be repeated.
+    #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
+    without: Vec<String>,
+    /// Batches of up to 100 keys in flight.
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
+    pub(super) concurrency: u8,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+pub(super) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
+    let (only, into) = (args.bucket.as_deref().map(parse_bucket), args.into.as_deref().map(parse_bucket));
+    let (only, into, client) = (only.transpose()?, into.transpose()?, admin_client(&args.admin)?);
+    let repository = args.repository.open().await?;
+    let manifest = repository.backup(&args.name).await?;
+    let parts = manifest.parts_without(&args.without)?;
+    let target_of = |source: &Bucket| Target::new(&client, &manifest, source, into.as_ref().unwrap_or(source));
+
+    // Only the download shows the buckets that have no settings, so check the others before it.
+    let known = only.clone().map_or_else(|| configured(&manifest), |only| [only].into());
+    for source in &known {
+        target_of(source).check(&args).await?;
+    }
+    let scratch = ScratchDir::new("quorate-backup")?;
+    check_space(scratch.path(), parts.iter().map(|part| part.bytes()).sum())?;
+    let parts: Vec<_> = (0_u32..).zip(parts).map(|(at, part)| (part, scratch.path().join(at.to_string()))).collect();
+    fetch_parts(&repository, &manifest, &parts).await?;
+    let parts: Vec<_> = parts.into_iter().map(|(part, path)| (part.member.clone(), path)).collect();
+    let contents = Arc::new(Contents::open(&manifest.layout, &parts)?);
+
+    let sources = select(&args.name, &configured(&manifest) | &contents.buckets()?, only)?;
+    for source in sources.difference(&known) {
+        target_of(source).check(&args).await?;
+    }
+    let mut targets: Vec<_> = sources.iter().map(target_of).collect();
+    // A cache needs its backing bucket.
+    targets.sort_by_key(Target::is_cache);
+    restore_all(&client, &args, &contents, &targets).await?;
+    warn_of_absent(&manifest);
+    Ok(())
+}
+
+fn configured(manifest: &Manifest) -> BTreeSet<Bucket> {
+    let buckets = manifest.layout.spec().buckets.iter();
+    buckets.filter(|(_, settings)| settings.is_configured()).map(|(bucket, _)| bucket.clone()).collect()
+}
+
+fn select(backup: &str, all: BTreeSet<Bucket>, only: Option<Bucket>) -> Result<BTreeSet<Bucket>, Failure> {
+    match only {
+        None => Ok(all),
+        Some(only) if all.contains(&only) => Ok([only].into()),
+        Some(only) => {
+            let names: Vec<_> = all.iter().map(Bucket::as_str).collect();
+            let text = format!("backup {backup} has no bucket {only}; it has [{}]", names.join(", "));
+            Err(Failure::new(Exit::NotFound, text, "choose one of those, or an earlier backup"))
+        }
+    }
+}
+
+async fn restore_all(
+    client: &Client,
+    args: &RestoreArgs,
+    contents: &Arc<Contents>,
+    targets: &[Target<'_>],
+) -> Result<(), Failure> {
+    let (mut reports, mut rejected) = (Vec::new(), 0);
+    let again = if args.overwrite { "run the command again" } else { "run the command again with --skip-existing" };
+    for target in targets {
+        let incomplete = |failure: Failure| Failure {
+            text: format!("the restore of {} is incomplete: {}", target.bucket, failure.text),
+            next: format!("{}; then {again}", failure.next),
+            ..failure
+        };
+        let view = target.prepare().await.map_err(incomplete)?;
+        let totals = Box::pin(load(client, args, contents, target, &view)).await.map_err(incomplete)?;
+        note(&format!("{}: {totals}", target.bucket));
+        rejected += totals.rejected;
+        reports.push(serde_json::json!({
+            "bucket": target.bucket.as_str(),
+            "restored": totals.imported,
+            "skipped": totals.skipped,
+            "rejected": totals.rejected,
+        }));
+    }
+    if args.admin.reach.output == Some(Format::Json) {
+        print(&json(&serde_json::json!({ "buckets": reports }))?)?;
+    }
+    if rejected > 0 {
+        let next = format!("raise the limits named above with `quorate bucket set`, then {again}");
+        return Err(Failure::new(Exit::Failed, format!("{rejected} keys were rejected"), next));
+    }
+    Ok(())
+}

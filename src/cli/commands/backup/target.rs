@@ -1,0 +1,124 @@
+//! The bucket that a restore writes to: whether it may, and the settings that the bucket gets.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value};
+
+use super::restore::RestoreArgs;
+use crate::backup::Manifest;
+use crate::cli::commands::import::has_keys;
+use crate::cli::support::output::{Exit, Failure, note, warn};
+use crate::client::Client;
+use crate::kv::ErrorCode;
+use crate::kv::admin::{BucketView, Precondition, READ_ONLY_FIELDS};
+use crate::ring::{BucketKind, BucketSettings};
+use crate::types::Bucket;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The settings that a smaller cluster, or one with other regions, may refuse.
+const PLACEMENT: [&str; 4] = ["n", "regions", "r", "w"];
+
+pub(super) struct Target<'a> {
+    client: &'a Client,
+    pub(super) manifest: &'a Manifest,
+    /// The bucket in the backup.
+    pub(super) source: Bucket,
+    pub(super) bucket: Bucket,
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn new(client: &'a Client, manifest: &'a Manifest, source: &Bucket, bucket: &Bucket) -> Self {
+        Self { client, manifest, source: source.clone(), bucket: bucket.clone() }
+    }
+
+    fn original(&self) -> &BucketSettings {
+        self.manifest.layout.settings(&self.source)
+    }
+
+    pub(super) fn is_cache(&self) -> bool {
+        self.original().kind().is_cache()
+    }
+
+    /// Returns the bucket's settings, unless they or its data keep it from having the original's mode.
+    async fn view(&self) -> Result<BucketView, Failure> {
+        let Self { client, bucket, source, .. } = self;
+        let view = client.bucket(bucket, TIMEOUT).await.map_err(|error| Failure::from_read_error(&error))?;
+        // A new mode would change or hide the keys that the bucket already has.
+        if view.kind() != Some(self.original().kind())
+            && (view.configured || has_keys(client, bucket, "", TIMEOUT).await?)
+        {
+            let setting =
+                |kind, mode| if kind == Some(BucketKind::Cache) { "role=cache".into() } else { format!("mode={mode}") };
+            let (was, is) =
+                (setting(Some(self.original().kind()), self.original().mode_name()), setting(view.kind(), &view.mode));
+            let text = format!("{source} has {was} in the backup, but {bucket} exists with {is}");
+            let next = format!("restore --into another bucket, or first `quorate bucket delete {bucket}`");
+            return Err(Failure::new(Exit::Condition, text, next));
+        }
+        Ok(view)
+    }
+
+    /// Checks that the restore would change no data without being told to.
+    pub(super) async fn check(&self, args: &RestoreArgs) -> Result<(), Failure> {
+        self.view().await?;
+        let is_allowed = args.overwrite || args.skip_existing || self.is_cache();
+        if is_allowed || !has_keys(self.client, &self.bucket, &args.prefix, TIMEOUT).await? {
+            return Ok(());
+        }
+        let next = "add --skip-existing to keep its values, which also continues an interrupted restore, or --overwrite \
+            to replace them, or restore --into another bucket";
+        Err(Failure::new(Exit::Condition, format!("bucket {} has keys, so nothing was restored", self.bucket), next))
+    }
+
+    /// Gives the bucket the original's settings, unless it has its own. Returns those that it then has.
+    pub(super) async fn prepare(&self) -> Result<BucketView, Failure> {
+        let (Self { client, bucket, .. }, view) = (self, self.view().await?);
+        if view.configured || !self.original().is_configured() && view.kind() == Some(self.original().kind()) {
+            return Ok(view);
+        }
+        let guard = Precondition { matches: None, absent: true };
+        let create = async |settings| client.set_bucket(bucket, &Value::Object(settings), &guard, TIMEOUT).await;
+        let settings = self.settings(&view);
+        let mut portable = settings.clone();
+        portable.retain(|name, _| !PLACEMENT.contains(&name.as_str()));
+        let created = match create(settings.clone()).await {
+            Err(error)
+                if matches!(error.code, ErrorCode::BadParameter | ErrorCode::LayoutRefused) && portable != settings =>
+            {
+                let text = format!("{bucket} gets this cluster's n, r and w, because of its own: {}", error.detail);
+                create(portable).await.inspect(|_| warn("note:", &text))
+            }
+            created => created,
+        };
+        let view = created.map_err(|error| {
+            let failure = Failure::from_read_error(&error);
+            let text = format!("cannot create it with {}: {}", Value::Object(settings), failure.text);
+            Failure::new(failure.exit, text, format!("create it with `quorate bucket set {bucket}`"))
+        })?;
+        note(&format!("note: created {bucket}"));
+        Ok(view)
+    }
+
+    /// Returns the settings that the original had of its own, and the limits that exceed the `defaults` here.
+    fn settings(&self, defaults: &BucketView) -> Map<String, Value> {
+        let original = self.original();
+        let recorded = self.manifest.buckets.iter().find(|details| details.view.bucket == self.source.as_str());
+        let mut settings = serde_json::json!(recorded).as_object().cloned().unwrap_or_default();
+        let (followed, defaults) =
+            (recorded.map_or(&[][..], |details| &details.view.defaults), serde_json::json!(defaults));
+        settings.retain(|name, value| {
+            let is_own = !followed.contains(name) || value.as_u64() > defaults[name].as_u64();
+            is_own && !value.is_null() && !READ_ONLY_FIELDS.contains(&name.as_str()) && name != "max_clock_drift"
+        });
+        if original.n == self.manifest.layout.spec().default_bucket.n {
+            settings.remove("n");
+        }
+        if original.n_in_region.is_empty() {
+            settings.remove("regions");
+        }
+        // The settings were read after the snapshot, whose layout decides how its records are to be read.
+        settings.insert("mode".to_owned(), original.mode_name().into());
+        settings.insert("role".to_owned(), original.role.as_str().into());
+        settings
+    }
+}

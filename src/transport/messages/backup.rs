@@ -1,0 +1,60 @@
+//! The requests with which a node reads another's part of a snapshot, and announces a complete backup.
+
+use bytes::Bytes;
+
+use super::extension::Extension;
+
+/// Reads a piece of a file, or without `file` the manifest and the list of files.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct SnapshotReadRequest {
+    /// The snapshot's ID.
+    #[prost(string, tag = "1")]
+    pub(crate) id: String,
+    #[prost(string, optional, tag = "2")]
+    pub(crate) file: Option<String>,
+    #[prost(uint64, tag = "3")]
+    pub(crate) offset: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) length: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct SnapshotReadReply {
+    /// The piece, which is shorter than requested only at the end of the file, or the manifest.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) data: Bytes,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) files: Vec<WireFile>,
+    /// Whether the member has no such snapshot.
+    #[prost(bool, tag = "3")]
+    pub(crate) is_unknown: bool,
+    #[prost(string, optional, tag = "4")]
+    pub(crate) storage_error: Option<String>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct WireFile {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    #[prost(uint64, tag = "2")]
+    pub(crate) bytes: u64,
+    #[prost(string, tag = "3")]
+    pub(crate) checksum: String,
+}
+
+impl Extension for SnapshotReadRequest {
+    const NAME: &'static str = "snapshot.read";
+    type Reply = SnapshotReadReply;
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct BackupCompleted {
+    /// The start of the backup's snapshot, in Unix seconds.
+    #[prost(int64, tag = "1")]
+    pub(crate) began: i64,
+}
+
+impl Extension for BackupCompleted {
+    const NAME: &'static str = "backup.completed";
+    type Reply = ();
+}

@@ -1,0 +1,102 @@
+//! Restores into the cluster that was backed up, and as a data directory.
+
+use serde_json::{Value, json};
+
+use super::{Cluster, Store, add_elements, fail, json_of, succeed};
+use crate::support::cpu;
+use crate::support::process::quorate;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_undoes_a_purge_and_changes_existing_keys_only_if_told() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let (cluster, store) = (Cluster::new(1, root.path()).start().await, Store::directory(&root.path().join("backups")));
+    for (key, value) in [("eu/anna", "tea"), ("eu/anna", "cake"), ("eu/ben", "milk"), ("us/cy", "jam")] {
+        cluster.send("PUT", &format!("carts/{key}"), value).await;
+    }
+    cluster.run("bucket set redis0 mode=linearizable");
+    let mut redis = cluster.connect().await;
+    add_elements(&mut redis, "RPUSH list", 8000, |n| format!("{n:0100}")).await;
+    let (carts, list) = (cluster.export("carts"), cluster.export("redis0"));
+    succeed(cluster.backup(&store, "create --name monday"));
+    let restore = |options: &str| cluster.backup(&store, &format!("restore --name monday {options}"));
+    let counts = |options: &str| {
+        let bucket = &json_of(restore(options))["buckets"][0];
+        [&bucket["restored"], &bucket["skipped"]].map(|count| count.as_u64().unwrap())
+    };
+
+    cluster.run("bucket purge carts --yes");
+    assert_eq!(counts("--bucket carts"), [3, 0]);
+    assert_eq!(cluster.export("carts"), carts);
+    fail(restore("--bucket carts"), 7, "bucket carts has keys");
+    fail(restore("--bucket cart"), 3, "has no bucket cart; it has [carts, redis0]");
+    fail(restore("--bucket carts --into redis0 --overwrite"), 7, "exists with mode=linearizable");
+    fail(restore("--bucket carts --without n1"), 4, "too few parts");
+    assert_eq!(counts("--bucket carts --into eu --prefix eu/"), [2, 0]);
+    assert_eq!(cluster.export("eu"), carts[..2]);
+
+    // An interrupted restore can leave a key with only some of its siblings.
+    cluster.run("bucket purge carts --yes");
+    cluster.send("PUT", "carts/eu/anna", "tea").await;
+    cluster.send("PUT", "carts/eu/ben", "newer").await;
+    cluster.send("PUT", "carts/zoe", "not in the backup").await;
+    assert_eq!(counts("--bucket carts --skip-existing"), [2, 1]);
+    let found = cluster.export("carts");
+    assert_eq!((&found[0], &found[1]["siblings"][0]["value"], &found[2]), (&carts[0], &json!("newer"), &carts[2]));
+    assert_eq!(counts("--bucket carts --overwrite"), [3, 0]);
+    assert_eq!(cluster.export("carts").split_last().map(|(_, restored)| restored), Some(&carts[..]));
+
+    // Each restore meets the pages of the collection that it replaces.
+    for _ in 0..2 {
+        redis.expect(&[("LTRIM list 5000 -1", "OK")]).await;
+        assert_eq!(counts("--bucket redis0 --skip-existing"), [0, 1]);
+        assert_eq!(redis.call("LLEN list").await, "3000");
+        assert_eq!(counts("--bucket redis0 --overwrite"), [1, 0]);
+        assert!(cluster.export("redis0") == list);
+    }
+
+    cluster.run("bucket set tight max_value=3");
+    let refused = fail(restore("--bucket carts --into tight"), 1, "2 keys were rejected");
+    assert!(refused.contains("key eu/ben: the value is 4 bytes"), "{refused}");
+
+    let again = Cluster::new(1, &root.path().join("again"));
+    let offline = |member: &str| {
+        let mut command = quorate(["restore", &store.url, "--name", "monday", "--member", member, "--as", "again"]);
+        command.arg(format!("--map=n1=127.0.0.1:{}", again.servers[0].ports.peer));
+        command.arg("--data-dir").arg(&again.servers[0].directory);
+        command
+    };
+    fail(offline("n2"), 3, "it has those of n1");
+    succeed(offline("n1"));
+    fail(offline("n1"), 2, "not empty");
+    let again = again.start().await;
+    assert_eq!((again.export("carts"), again.export("redis0")), (carts, list));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_has_writes_that_only_a_fallback_stored() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let (mut cluster, store) =
+        (Cluster::new(3, root.path()).start().await, Store::directory(&root.path().join("backups")));
+    cluster.run("bucket set single n=1");
+    for server in &cluster.servers {
+        server
+            .wait_for("the bucket is placed", |status| status.change.as_ref().is_some_and(|change| change.complete))
+            .await;
+    }
+    for server in &cluster.servers[..2] {
+        server.client().control_worker("hints", "pause".parse().unwrap()).await.unwrap();
+    }
+    cluster.servers[2].terminate();
+    cluster.servers[0].wait_until_up(2).await;
+    for key in 0..30 {
+        cluster.send("PUT", &format!("single/{key}?sloppy=on"), "value").await;
+    }
+    fail(cluster.backup(&store, "create"), 1, "of bucket single would have 0 of its 1 copies");
+    cluster.servers[2].start();
+    cluster.servers[2].wait_until_ready().await;
+    cluster.servers[0].wait_until_up(3).await;
+    let created = json_of(cluster.backup(&store, "create --name hinted"));
+    assert!(cluster.export("single").len() < 30, "the owner lacks the hinted keys");
+    succeed(cluster.backup(&store, "restore --name hinted --bucket single --into copy"));
+    assert_eq!((cluster.export("copy").len(), &created["absent"]), (30, &Value::Array(Vec::new())));
+}
