@@ -18,7 +18,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time after a member's promise has ended for which subscribers wait for it to respond again.
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// What this node has seen of a member's outbox.
+/// The process, last batch and loss count that a member has reported.
 #[derive(Default)]
 pub(super) struct Sender {
     boot: u64,

@@ -129,6 +129,10 @@ impl Clients {
         self.open().values().cloned().collect()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.open().len()
+    }
+
     pub(super) fn accepted(&self) -> i64 {
         self.accepted.load(Ordering::Relaxed)
     }

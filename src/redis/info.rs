@@ -66,15 +66,12 @@ impl Session<'_> {
                 std::process::id(),
                 uptime / 86_400,
             ),
-            "Clients" => {
-                let clients = server.clients.all();
-                let tracking = clients.iter().filter(|client| client.details().is_tracking).count();
-                format!(
-                    "connected_clients:{}\nblocked_clients:{}\ntracking_clients:{tracking}\n",
-                    clients.len(),
-                    metrics.waiters.get()
-                )
-            }
+            "Clients" => format!(
+                "connected_clients:{}\nblocked_clients:{}\ntracking_clients:{}\n",
+                server.clients.len(),
+                metrics.waiters.get(),
+                server.tracker.client_count(),
+            ),
             "Memory" => format!(
                 "{}maxmemory:{}\nmaxmemory_policy:{}\n",
                 process_memory(),

@@ -162,6 +162,11 @@ impl Tracker {
         keys.filter(is_cached).for_each(|key| reader.invalidate(Some(key)));
     }
 
+    /// Counts a client once for each database in which it tracks keys.
+    pub(super) fn client_count(&self) -> usize {
+        self.tables().values().map(|table| table.readers.len()).sum()
+    }
+
     pub(super) fn key_count(&self) -> usize {
         self.tables().values().map(|table| table.keys.len()).sum()
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 /// The matching keys for each pattern of `KEYS`.
 pub(crate) type Listings = BTreeMap<Bytes, Vec<Bytes>>;
 
-/// What one run of a program leaves for the listener to do.
+/// The messages that a program has published, and the listings that it needs.
 #[derive(Default)]
 pub(crate) struct Requests {
     /// The `PUBLISH` and `SPUBLISH` commands to run once the program has taken effect.

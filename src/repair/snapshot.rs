@@ -164,8 +164,11 @@ impl Snapshots {
                 let new_bytes: u64 = manifest.members.iter().map(|member| member.new_bytes).sum();
                 info!(name, members = manifest.members.len(), new_bytes, "created a cluster snapshot");
                 self.metrics.snapshots.made.inc();
-                let now = i64::try_from(self.env.clock.wall().0 / 1000).unwrap_or(i64::MAX);
-                self.metrics.snapshots.last.set(now);
+                // A backup deletes its snapshot, so it must not hide that scheduled ones fail.
+                if required == Required::All {
+                    let now = i64::try_from(self.env.clock.wall().0 / 1000).unwrap_or(i64::MAX);
+                    self.metrics.snapshots.last.set(now);
+                }
             }
             Err(reason) => {
                 warn!(name, why = reason, "the snapshot failed");

@@ -26,7 +26,7 @@ pub(crate) struct BoundProgram<'a> {
 /// The keys that hold collections, with their backlogs.
 pub(crate) type Backlogs = Vec<(ObjectId, usize)>;
 
-/// What a run has found, besides its output.
+/// A run's backlogs, expiry times and requests to the listener.
 #[derive(Default)]
 pub(crate) struct Findings {
     /// The keys that the run wrote, or those that it read if a value became too large.

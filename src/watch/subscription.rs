@@ -23,7 +23,7 @@ pub(super) const PEER_WAIT: Duration = Duration::from_secs(1);
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two polls, in which the changes of a busy bucket collect into one reply.
 const BATCH_DELAY: Duration = Duration::from_millis(1);
-/// The pause doubles up to this while another member reports only keys that nobody here waits for.
+/// The pause doubles up to this while another member reports only keys that no local waiter needs.
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(16);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 

@@ -250,21 +250,33 @@ fn runs_fail_if_a_node_accepts_an_outdated_page() {
     assert!((0..12).step_by(3).any(fails));
 }
 
-/// Renames a list back and forth while the sweeper runs, and returns whether it can still be read.
+/// Renames lists back and forth while the sweeper runs, and returns whether all can still be read. The sweeper visits them
+/// in turn, so its listing of the later ones is often outdated.
 fn survives_renames(bug: Option<&'static str>) -> bool {
+    const LISTS: usize = 8;
     sim(1, |time| async move {
         let (cluster, _) = bootstrap(time, Setup::new(1, 3), bug).await;
         configure(&cluster).await;
-        let (run, began) = (Run::new(&cluster, 1), time.now());
-        run.insist(&format!("RPUSH a {}", "element ".repeat(BATCH))).await.unwrap();
-        while time.now() < began + 65_000_000 {
-            run.call("RENAME a b").await;
-            run.call("RENAME b a").await;
+        let (run, began, mut are_whole) = (Run::new(&cluster, 1), time.now(), true);
+        let rename_all = async |from, to| {
+            for list in 0..LISTS {
+                run.call(&format!("RENAME {from}{list} {to}{list}")).await;
+            }
+        };
+        for list in 0..LISTS {
+            run.insist(&format!("RPUSH a{list} {}", "element ".repeat(BATCH))).await.unwrap();
         }
-        run.call("RENAME b a").await;
-        let reply = run.call("LRANGE a 0 -1").await;
+        while time.now() < began + 35_000_000 {
+            rename_all("a", "b").await;
+            rename_all("b", "a").await;
+        }
+        rename_all("b", "a").await;
+        for list in 0..LISTS {
+            are_whole &=
+                run.call(&format!("LRANGE a{list} 0 -1")).await.is_some_and(|reply| elements(&reply).len() == BATCH);
+        }
         cluster.end();
-        reply.is_some_and(|reply| elements(&reply).len() == BATCH)
+        are_whole
     })
 }
 

@@ -69,8 +69,8 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
 /// Downloads the part into the data directory first. A rerun keeps the files that are there.
 #[cfg(feature = "backup")]
 async fn restore_backup(url: &str, backup: &str, member: &str, args: RestoreArgs) -> Result<(), Failure> {
-    let from = crate::node::restore::begin_download(&args.data_dir).map_err(failure)?;
-    super::backup::fetch_member(url, backup, member, &from).await?;
+    let prepare = || crate::node::restore::begin_download(&args.data_dir).map_err(failure);
+    let from = super::backup::fetch_member(url, backup, member, prepare).await?;
     restore_directory(RestoreArgs { from: from.clone(), ..args })?;
     let _best_effort = std::fs::remove_dir_all(from);
     Ok(())

@@ -34,12 +34,14 @@ async fn restore_undoes_a_purge_and_changes_existing_keys_only_if_told() {
     assert_eq!(counts("--bucket carts --into eu --prefix eu/"), [2, 0]);
     assert_eq!(cluster.export("eu"), carts[..2]);
 
-    // An interrupted restore can leave a key with only some of its siblings.
+    // A key with only some of its siblings may come from an interrupted restore, or from a client that has resolved them.
     cluster.run("bucket purge carts --yes");
     cluster.send("PUT", "carts/eu/anna", "tea").await;
     cluster.send("PUT", "carts/eu/ben", "newer").await;
     cluster.send("PUT", "carts/zoe", "not in the backup").await;
-    assert_eq!(counts("--bucket carts --skip-existing"), [2, 1]);
+    fail(restore("--bucket carts --skip-existing"), 1, "key eu/anna: it has only some of the backup's siblings");
+    assert_eq!(cluster.export("carts")[0]["siblings"].as_array().unwrap().len(), 1);
+    assert_eq!(counts("--bucket carts --prefix eu/anna --overwrite"), [1, 0]);
     let found = cluster.export("carts");
     assert_eq!((&found[0], &found[1]["siblings"][0]["value"], &found[2]), (&carts[0], &json!("newer"), &carts[2]));
     assert_eq!(counts("--bucket carts --overwrite"), [3, 0]);

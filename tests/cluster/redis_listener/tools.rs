@@ -1,4 +1,4 @@
-//! What monitoring tools and libraries ask of a server.
+//! `INFO`, `CLIENT` and the script features that libraries need.
 
 use serde_json::json;
 

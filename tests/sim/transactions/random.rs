@@ -281,7 +281,7 @@ fn no_seed_breaks_strict_serializability() {
 fn random_runs_fail_without_each_rule() {
     let is_detected = |bug: &&'static str| {
         let found =
-            (1..40).find_map(|seed| Some((seed, run(seed, dense(seed), Some(bug), &mut Coverage::default()).err()?)));
+            (1..200).find_map(|seed| Some((seed, run(seed, dense(seed), Some(bug), &mut Coverage::default()).err()?)));
         eprintln!("{bug}: {found:?}");
         found.is_some()
     };

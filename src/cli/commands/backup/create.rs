@@ -60,6 +60,11 @@ impl SnapshotName {
     }
 }
 
+/// Returns whether a snapshot exists only until a backup has uploaded it.
+pub(in crate::cli::commands) fn is_temporary_snapshot(name: &str) -> bool {
+    SnapshotName::parse(name).is_some()
+}
+
 impl std::fmt::Display for SnapshotName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "backup-{:08x}-{:08x}", self.backup, self.attempt)

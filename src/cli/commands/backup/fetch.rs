@@ -38,16 +38,17 @@ pub(super) async fn fetch_parts(
     with_progress("download", &meter, fetch).await
 }
 
-/// Downloads one member's part for `quorate restore`.
+/// Downloads one member's part for `quorate restore`, and returns its directory. `prepare` creates that once the part is found.
 pub(in crate::cli::commands) async fn fetch_member(
     url: &str,
     name: &str,
     member: &str,
-    to: &Path,
-) -> Result<(), Failure> {
+    prepare: impl FnOnce() -> Result<PathBuf, Failure>,
+) -> Result<PathBuf, Failure> {
     let repository = Repository::open(url.parse()?, DEFAULT_RETRY).await?;
     let manifest = repository.backup(name).await?;
-    fetch_parts(&repository, &manifest, &[(manifest.part(member)?, to.to_owned())]).await?;
+    let (part, to) = (manifest.part(member)?, prepare()?);
+    fetch_parts(&repository, &manifest, &[(part, to.clone())]).await?;
     super::warn_of_absent(&manifest);
-    Ok(())
+    Ok(to)
 }

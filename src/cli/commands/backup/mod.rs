@@ -20,6 +20,7 @@ use crate::backup::{Manifest, Repository};
 use crate::cli::support::output::{Exit, Failure, warn};
 use crate::cli::support::signals::Signals;
 use crate::types::parse;
+pub(super) use create::is_temporary_snapshot;
 pub(super) use fetch::fetch_member;
 
 pub(super) const BACKUP: &str = "\

@@ -139,7 +139,9 @@ async fn restore_all(
         print(&json(&serde_json::json!({ "buckets": reports }))?)?;
     }
     if rejected > 0 {
-        let next = format!("raise the limits named above with `quorate bucket set`, then {again}");
+        let next = format!(
+            "correct the causes named above, such as a limit that `quorate bucket set` can raise, then {again}"
+        );
         return Err(Failure::new(Exit::Failed, format!("{rejected} keys were rejected"), next));
     }
     Ok(())

@@ -46,6 +46,8 @@ struct PendingRow {
     step: Step,
     /// Set after a write was recognized as a repeat. The original may have expired since, so it is written afresh.
     replayed: bool,
+    /// Set once this run has begun to write the key.
+    has_begun: bool,
 }
 
 enum Step {
@@ -57,8 +59,10 @@ impl Loader<'_> {
     /// Stores or rejects every row. Fails on an error that would affect all rows, or after `retry_for` without progress.
     pub(crate) async fn store(&self, batch: Batch) -> Result<(), Error> {
         let clock = &self.env.clock;
-        let mut rows: Vec<_> =
-            batch.into_iter().map(|(line, row)| PendingRow { line, row, step: Step::Read, replayed: false }).collect();
+        let mut rows: Vec<_> = batch
+            .into_iter()
+            .map(|(line, row)| PendingRow { line, row, step: Step::Read, replayed: false, has_begun: false })
+            .collect();
         let (mut last_progress, mut failures) = (clock.now(), 0);
         let mut window = rows.len();
         while !rows.is_empty() {
@@ -125,13 +129,25 @@ impl Loader<'_> {
         };
         let mut errors = Vec::new();
         for (mut row, result) in std::mem::take(rows).into_iter().zip(results) {
-            if self.skips_existing && row.meets_other_value(&result) {
-                self.progress.add_skipped();
-                continue;
+            if let BatchResult::Read(Ok(ReadAnswer { siblings, .. })) = &result
+                && self.skips_existing
+                && !siblings.is_empty()
+            {
+                if !row.row.is_partly_in(siblings) {
+                    self.progress.add_skipped();
+                    continue;
+                }
+                // An interrupted run and a client that has resolved the conflict leave the same siblings.
+                if !row.has_begun {
+                    let detail = "it has only some of the backup's siblings, and was left as it is; if a restore was \
+                                  interrupted, restore this key with --prefix and --overwrite";
+                    self.progress.reject_key(row.line, &row.row.key, &detail);
+                    continue;
+                }
             }
             match row.next_step(result) {
                 Ok(None) => self.progress.add_imported(1),
-                Ok(Some(step)) => rows.push(PendingRow { step, ..row }),
+                Ok(Some(step)) => rows.push(PendingRow { step, has_begun: true, ..row }),
                 Err(error) if is_caused_by_row(&error) => {
                     self.progress.reject_key(row.line, &row.row.key, &error.detail)
                 }
@@ -185,11 +201,6 @@ impl PendingRow {
         if self.row.contents.is_none() {
             self.step = Step::Read;
         }
-    }
-
-    fn meets_other_value(&self, result: &BatchResult) -> bool {
-        let BatchResult::Read(Ok(ReadAnswer { siblings, .. })) = result else { return false };
-        !siblings.is_empty() && !self.row.is_partly_in(siblings)
     }
 
     /// Returns the step that follows `result`, or `None` if the row is stored.

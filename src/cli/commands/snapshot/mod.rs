@@ -179,8 +179,11 @@ async fn prune_snapshots(client: &Client, keep: usize, made: Option<&str>) -> Re
     Ok(())
 }
 
-/// Returns the snapshots older than the newest `keep` complete ones. The input must be sorted oldest first.
+/// Returns the snapshots older than the newest `keep` complete ones, ignoring those of backups. The input must be sorted oldest first.
 fn outdated(listing: &[SnapshotView], keep: usize) -> Vec<&str> {
+    #[cfg(feature = "backup")]
+    let listing =
+        Vec::from_iter(listing.iter().filter(|snapshot| !super::backup::is_temporary_snapshot(&snapshot.name)));
     let complete = listing.iter().enumerate().rev().filter(|(_, snapshot)| snapshot.complete);
     let first = complete.map(|(at, _)| at).nth(keep.saturating_sub(1)).unwrap_or(0);
     listing[..first].iter().map(|snapshot| snapshot.name.as_str()).collect()
@@ -274,6 +277,13 @@ mod tests {
             new_bytes: 2048,
             ..SnapshotView::default()
         }
+    }
+
+    #[cfg(feature = "backup")]
+    #[test]
+    fn snapshot_of_a_backup_is_neither_counted_nor_deleted() {
+        let listing = ["old", "backup-0000000a-0000000b", "new"].map(|name| snapshot(name, [true; 2]));
+        assert_eq!((outdated(&listing, 2), outdated(&listing, 1)), (vec![], vec!["old"]));
     }
 
     #[test]
