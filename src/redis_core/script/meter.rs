@@ -2,7 +2,8 @@
 //!
 //! Work is counted in steps, so that a script passes or fails alike on every node. But one instruction can compare a long
 //! string, which Lua does not report, so CPU time is limited too. The meter alone runs the garbage collector, so no string is
-//! larger than the largest growth of the heap between two checks. The larger that is, the more often it reads the clock.
+//! larger than the largest growth of the heap between two checks. The larger that is, the more an instruction costs,
+//! and the more often the meter reads the clock.
 //!
 //! An exceeded limit is final: the sandbox's `pcall` raises it again.
 
@@ -21,6 +22,9 @@ use crate::redis_core::slot::Slot;
 /// Maximum size of the Lua heap.
 const MAX_MEMORY_BYTES: usize = 64 << 20;
 const INSTRUCTIONS_PER_CHECK: u32 = 50;
+/// Size of the largest object that adds one step to each instruction, and the most that it adds.
+const BYTES_PER_EXTRA_STEP: usize = 256;
+const MAX_EXTRA_STEPS: usize = 15;
 /// Size of the largest object from which each check of the instructions also reads the clock.
 const LARGE_OBJECT_BYTES: usize = 64 << 10;
 /// Growth of the heap that triggers a collection.
@@ -82,7 +86,8 @@ impl Meter {
             if meter.largest_bytes.get() >= LARGE_OBJECT_BYTES {
                 meter.check_time()?;
             }
-            meter.spend(INSTRUCTIONS_PER_CHECK as usize).map(|()| VmState::Continue)
+            let weight = 1 + MAX_EXTRA_STEPS.min(meter.largest_bytes.get() / BYTES_PER_EXTRA_STEP);
+            meter.spend(weight * INSTRUCTIONS_PER_CHECK as usize).map(|()| VmState::Continue)
         })
     }
 

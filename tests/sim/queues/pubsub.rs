@@ -69,6 +69,7 @@ async fn publish(
                 break;
             };
             match connection.try_call(&format!("PUBLISH {fault:?} {publisher}:{number}")).await {
+                Ok(reply) if reply.starts_with('-') => {}
                 Ok(_) => drop(acknowledged.borrow_mut().insert((publisher, number), sent)),
                 Err(_) => break,
             }

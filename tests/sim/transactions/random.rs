@@ -280,8 +280,10 @@ fn no_seed_breaks_strict_serializability() {
 #[test]
 fn random_runs_fail_without_each_rule() {
     let is_detected = |bug: &&'static str| {
-        let found =
-            (1..200).find_map(|seed| Some((seed, run(seed, dense(seed), Some(bug), &mut Coverage::default()).err()?)));
+        // Few seeds have a read during a commit, so that search starts at a known one.
+        let first = if *bug == unstable::READ_PASSES_LOCK { 47 } else { 1 };
+        let found = (first..200)
+            .find_map(|seed| Some((seed, run(seed, dense(seed), Some(bug), &mut Coverage::default()).err()?)));
         eprintln!("{bug}: {found:?}");
         found.is_some()
     };
