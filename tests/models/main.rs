@@ -26,5 +26,6 @@ mod recovery;
 mod replica_recovery;
 mod snapshot;
 mod snapshot_majority;
+mod transactions;
 mod wiped_replica;
 mod world;
