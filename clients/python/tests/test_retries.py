@@ -57,6 +57,56 @@ def test_an_unknown_outcome_is_resolved_with_its_retry_options(cluster, client, 
     assert client.bucket(name).put(key, b"v", **options).replayed
 
 
+def test_a_failed_repeat_stays_unknown(cluster):
+    options = {"idempotency_key": "1", "repeat": True}
+    with Client(cluster.unused_endpoint, max_attempts=1) as client:
+        bucket = client.bucket("b")
+        with pytest.raises(UnknownOutcomeError) as unknown:
+            bucket.put("k", b"", **options)
+        assert unknown.value.retry_options == bucket.batch([Put("k", b"", **options)])[0].retry_options == options
+        with pytest.raises(UnknownOutcomeError):
+            bucket.transact([Increment("k")], **options)
+        with pytest.raises(NotAppliedError):
+            bucket.increment("k", idempotency_key="1")
+        with pytest.raises(ValueError, match="repeat needs"):
+            bucket.increment("k", repeat=True)
+
+
+def test_a_failed_condition_resolves_a_repeated_transaction(client, key):
+    with pytest.raises(ConditionFailedError):
+        client.bucket("atomic").transact([Increment(key)], {key: True}, idempotency_key=key, repeat=True)
+
+
+def test_a_put_that_skipped_its_context_read_can_be_repeated(cluster, client, key):
+    def respond(request):
+        response = request.forward(cluster.endpoints[0])
+        return None if request.path.startswith("/v1/kv/") else response
+
+    with (
+        proxy(respond) as (url, _),
+        Client(url, timeout=60, max_attempts=1) as lossy,
+        pytest.raises(UnknownOutcomeError) as unknown,
+    ):
+        lossy.bucket("plain").put(key, b"v", w="any")
+    bucket, options = client.bucket("plain", w="any"), unknown.value.retry_options
+    assert bucket.put(key, b"v", **options).context
+    assert bucket.batch([Put(key, b"v", **options)])[0].context
+
+
+def test_a_batch_leaves_a_partitioned_node(cluster, key):
+    error = problem(503, "quorum_unavailable", "not_applied").json()
+    refusal = httpx.Response(200, json={"results": [{"error": error}]})
+    with proxy(lambda _: refusal) as (url, _), Client([url, *cluster.endpoints], timeout=60) as client:
+        assert not client.bucket("plain").batch([Get(key)])[0].exists
+
+
+def test_a_full_batch_response_is_not_a_failed_attempt(cluster, client, key):
+    value = bytes(1 << 20)
+    client.bucket("plain").put(key, value, w=3)
+    with Client(cluster.endpoints, timeout=60, max_attempts=2) as impatient:
+        assert all(result.value == value for result in impatient.bucket("plain", r=1).batch([Get(key)] * 25))
+
+
 def test_a_batch_repeats_only_the_operations_with_transient_errors():
     timeout, refusal = problem(504, "write_timeout", "unknown"), problem(400, "bad_context", "not_applied")
     script = iter([[{"etag": "1"}, {"error": timeout.json()}], [{"error": refusal.json()}]])

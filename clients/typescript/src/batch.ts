@@ -21,6 +21,7 @@ export type BatchResult<T> = ReadResult<T> | WriteResult | RequestError;
 /** An operation, and the result of its latest attempt. */
 interface Item<T> {
   document: Document;
+  repeat?: boolean;
   result?: BatchResult<T>;
 }
 
@@ -29,7 +30,10 @@ export async function batch<T>(
   operations: Operation<T>[],
   options: CallOptions,
 ): Promise<BatchResult<T>[]> {
-  const items = operations.map((operation): Item<T> => ({ document: core.encode(operation) }));
+  const items = operations.map((operation): Item<T> => ({
+    document: core.encode(operation),
+    repeat: operation.op !== 'get' && operation.repeat,
+  }));
   const reads = new Map<Item<T>, Item<T>>();
   for (const [index, item] of items.entries()) {
     const document = await core.contextRead(operations[index]!, item.document, options);
@@ -61,10 +65,12 @@ function* split<T>(items: Iterable<Item<T>>): Generator<Item<T>[]> {
 
 /** Sends one request's operations, and again those that fail with a transient error. */
 async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: CallOptions): Promise<void> {
-  const deadline = performance.now() + (options.timeoutMs ?? core.nodes.timeoutMs);
+  const totalMs = options.timeoutMs ?? core.nodes.timeoutMs;
+  let deadline = performance.now() + totalMs;
   for (let attempt = 1, timeoutMs = options.timeoutMs; ; attempt++) {
     const ending = await send(core, items, { ...options, timeoutMs });
     const delays = new Map<Item<T>, number>();
+    let isFull = false;
     for (const [index, item] of items.entries()) {
       const reply = 'value' in ending ? ending.value[index]! : ending.failure;
       if (!('code' in reply)) {
@@ -73,13 +79,18 @@ async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: Call
       }
       const { op, idempotency_key, context } = item.document;
       const inDoubt = ('value' in ending && ending.inDoubt) || item.result instanceof UnknownOutcomeError;
-      const mayApply = op !== 'get' && (inDoubt || reply.mayApply);
+      const mayApply = op !== 'get' && (inDoubt || item.repeat || reply.mayApply);
       item.result = toError({ ...reply, mayApply }, idempotency_key, context);
-      if ('value' in ending && isTransient(reply)) delays.set(item, reply.retryAfterMs ?? 0);
+      if (isTransient(reply)) delays.set(item, reply.retryAfterMs ?? 0);
+      isFull ||= reply.code === 'overloaded' && !reply.retryAfterMs;
     }
+    if ('failure' in ending || delays.size === 0) return;
+    // If the response reached a node's limit of 8 MiB, the rest is a new request.
+    if (isFull && delays.size < items.length) [attempt, deadline] = [0, performance.now() + totalMs];
+    else core.nodes.leave(ending.node);
     const delay = Math.max(0, ...delays.values()) + backoff(attempt);
     timeoutMs = deadline - performance.now() - delay;
-    if (delays.size === 0 || attempt >= core.nodes.maxAttempts || timeoutMs <= 0) return;
+    if (attempt >= core.nodes.maxAttempts || timeoutMs <= 0) return;
     items = [...delays.keys()];
     await sleep(delay, options.signal);
   }

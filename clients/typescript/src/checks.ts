@@ -6,7 +6,7 @@ export const LEVELS = ['w', 'durable', 'sloppy'];
 export const DESCRIPTION = ['meta', 'contentType'];
 export const BUCKET = [...CALL, 'r', ...LEVELS, 'ttlMs'];
 export const PATCH_PARTS = ['add', 'remove', 'set', 'increment', 'clear'];
-const WRITE = [...LEVELS, 'context', 'blind', 'ifMatch', 'ifAbsent', 'idempotencyKey'];
+const WRITE = [...LEVELS, 'context', 'blind', 'ifMatch', 'ifAbsent', 'idempotencyKey', 'repeat'];
 
 /** The fields that each kind of operation can have, besides `op` and `key`. */
 export const FIELDS = {
@@ -24,6 +24,9 @@ export function checked<O extends object>(options: O, allowed: string[]): O {
     if ((name === 'context' || name === 'ifMatch') && !value) {
       throw new TypeError(`${name} is empty; omit it, or use ifAbsent for a key without a value`);
     }
+  }
+  if ('repeat' in options && options.repeat && !('idempotencyKey' in options && options.idempotencyKey)) {
+    throw new TypeError('repeat needs the idempotencyKey of the first call');
   }
   return pick(options, allowed);
 }

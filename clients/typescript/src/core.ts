@@ -4,7 +4,7 @@ import { CALL, pick } from './checks.js';
 import type { Codec } from './codecs.js';
 import { decodeRead, decodeWrite, type Reply, required, toResult, type WireResult } from './decode.js';
 import { type Document, encodeOperation, objectRequest, type Request } from './encode.js';
-import { NotAppliedError } from './errors.js';
+import { NotAppliedError, unknownIfRepeat } from './errors.js';
 import type { Nodes } from './failover.js';
 import type { BucketOptions, CallOptions, Level, Operation } from './options.js';
 import type { ReadResult, WriteResult } from './results.js';
@@ -103,8 +103,8 @@ export class Core<T> {
   /** Returns the read whose context a write needs in order to replace the current values, if it needs one. */
   async contextRead(operation: Operation<T>, write: Document, options: CallOptions): Promise<Document | undefined> {
     const replaces = write.op === 'put' || write.op === 'delete' || write.remove || write.set || write.clear;
-    const isBlind = 'blind' in operation && operation.blind;
-    if (isBlind || !replaces || write.context || write.if_match || write.if_none_match) return undefined;
+    const skipsRead = operation.op !== 'get' && (operation.blind || operation.repeat);
+    if (skipsRead || !replaces || write.context || write.if_match || write.if_none_match) return undefined;
     const settings = await this.settings(options);
     if (!settings.needsContext) return undefined;
     if (write.idempotency_key !== undefined) {
@@ -130,7 +130,8 @@ export class Core<T> {
     } catch (error) {
       if (!(error instanceof NotAppliedError && this.maySkipContext(document))) throw error;
     }
-    return this.send(document, (result) => decode(result, document.key_b64), options);
+    const call = this.send(document, (result) => decode(result, document.key_b64), options);
+    return step.op === 'get' ? call : unknownIfRepeat(call, step);
   }
 
   /** Runs a get or a patch. */

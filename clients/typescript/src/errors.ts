@@ -40,14 +40,30 @@ export interface Failure {
   condition?: number;
 }
 
+interface RetryOptions {
+  idempotencyKey?: string;
+  context?: string;
+  repeat?: boolean;
+}
+
 export const isTransient = (failure: Failure): boolean => TRANSIENT.has(failure.code);
 
 /** Returns the error of a call that ended with this failure. Its `mayApply` must cover all the call's attempts. */
 export function toError(failure: Failure, idempotencyKey?: string, context?: string): RequestError {
-  if (failure.mayApply) return new UnknownOutcomeError(failure, { idempotencyKey, ...(context && { context }) });
+  const retryOptions = { idempotencyKey, ...(context && { context }), repeat: true };
+  if (failure.mayApply) return new UnknownOutcomeError(failure, retryOptions);
   if (failure.code === 'precondition_failed') return new ConditionFailedError(failure);
   if (failure.code === 'cursor_expired') return new CursorExpiredError(failure);
   return new NotAppliedError(failure);
+}
+
+/** Keeps a failed repeat unknown. Only a transaction's failed condition shows that the first call did not apply. */
+export function unknownIfRepeat<R>(call: Promise<R>, { repeat, idempotencyKey, context }: RetryOptions): Promise<R> {
+  return call.catch((error: unknown) => {
+    const isProof = error instanceof ConditionFailedError && error.condition !== undefined;
+    if (!repeat || isProof || !(error instanceof NotAppliedError)) throw error;
+    throw toError({ ...error, mayApply: true }, idempotencyKey, context);
+  });
 }
 
 /** The base of this package's errors. Invalid arguments throw `TypeError` or `RangeError` instead. */
@@ -90,7 +106,7 @@ export class UnknownOutcomeError extends RequestError {
   constructor(
     failure: Failure,
     /** The options with which the same write can be repeated without applying twice. */
-    readonly retryOptions: { idempotencyKey?: string; context?: string },
+    readonly retryOptions: RetryOptions,
   ) {
     super(failure);
   }

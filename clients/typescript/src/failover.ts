@@ -32,7 +32,7 @@ export interface ClientOptions {
 type Attempt<R> = { value: R } | { failure: Failure; timedOut?: boolean };
 
 /** The end of a call. `inDoubt` is whether an attempt before the successful one may have been applied. */
-export type Ending<R> = { value: R; inDoubt: boolean } | { failure: Failure };
+export type Ending<R> = { value: R; inDoubt: boolean; node: number } | { failure: Failure };
 
 function parseEndpoint(endpoint: string): string {
   const url = URL.canParse(endpoint) ? new URL(endpoint) : undefined;
@@ -48,8 +48,9 @@ export class Nodes {
   readonly timeoutMs: number;
   readonly maxAttempts: number;
   private readonly endpoints: string[];
-  private readonly authorization: string | undefined;
-  private readonly fetch: ClientOptions['fetch'];
+  // These can hold secrets, and a `private` field would show in logs and JSON.
+  readonly #authorization: string | undefined;
+  readonly #fetch: ClientOptions['fetch'];
   private preferred = 0;
 
   constructor(endpoints: string | readonly string[], options: ClientOptions) {
@@ -63,8 +64,8 @@ export class Nodes {
     if (token !== undefined && !/^[!-~]+$/.test(token.trim())) {
       throw new TypeError('the token must be printable ASCII without spaces');
     }
-    this.authorization = token && `Bearer ${token.trim()}`;
-    this.fetch = fetch;
+    this.#authorization = token && `Bearer ${token.trim()}`;
+    this.#fetch = fetch;
   }
 
   /** Sends a request until it succeeds, fails permanently or runs out of time or attempts. */
@@ -86,13 +87,13 @@ export class Nodes {
       const share = Math.max(deadline - started, 1) / (attempts < Math.min(count, this.maxAttempts) ? 2 : 1);
       const limit = Math.min(share, MAX_NODE_TIMEOUT_MS);
       const attempt = await this.attempt(this.endpoints[node.index]!, request, decode, limit, options.signal);
-      if ('value' in attempt) return { value: attempt.value, inDoubt: mayApply };
+      if ('value' in attempt) return { value: attempt.value, inDoubt: mayApply, node: node.index };
       const { failure, timedOut } = attempt;
       // The receipt of a transaction's failed condition also keeps an earlier attempt from applying.
       mayApply = !!request.writes && failure.condition === undefined && (mayApply || failure.mayApply);
 
       const now = performance.now();
-      if (isTransient(failure) && this.preferred === node.index) this.preferred = (node.index + 1) % count;
+      if (isTransient(failure)) this.leave(node.index);
       deadline += Math.min(request.waitMs ?? 0, now - started);
       node.readyAt = now + (failure.retryAfterMs ?? 0) + backoff(Math.floor(attempts / count));
       // The node may be frozen, so retry the others first.
@@ -104,6 +105,11 @@ export class Nodes {
       // A timer can fire slightly early.
       while (performance.now() < readyAt) await sleep(readyAt - performance.now(), options.signal);
     }
+  }
+
+  /** Starts later requests at the next node, unless they already start elsewhere. */
+  leave(node: number): void {
+    if (this.preferred === node) this.preferred = (node + 1) % this.endpoints.length;
   }
 
   private async attempt<R>(
@@ -121,7 +127,7 @@ export class Nodes {
     signal?.addEventListener('abort', abort);
     let reply: Reply;
     try {
-      const response = await (this.fetch ?? fetch)(url, { ...init, signal: controller.signal });
+      const response = await (this.#fetch ?? fetch)(url, { ...init, signal: controller.signal });
       reply = { status: response.status, headers: response.headers, body: await response.text() };
     } catch (error) {
       signal?.throwIfAborted();
@@ -150,7 +156,7 @@ export class Nodes {
       if (value !== undefined) query.set(name, String(value));
     }
     const headers = new Headers({ accept: 'application/vnd.quorate.object+json, application/json' });
-    const given = { ...request.headers, authorization: this.authorization, 'idempotency-key': request.idempotencyKey };
+    const given = { ...request.headers, authorization: this.#authorization, 'idempotency-key': request.idempotencyKey };
     for (const [name, value] of Object.entries(given)) {
       if (value !== undefined) headers.set(name, toByteString(text.encode(value)));
     }

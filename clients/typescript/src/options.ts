@@ -45,6 +45,8 @@ export interface DeleteOptions extends WriteLevels {
   ifMatch?: string;
   ifAbsent?: boolean;
   idempotencyKey?: string;
+  /** Marks the repeat of a write with an unknown outcome. `retryOptions` sets it. */
+  repeat?: boolean;
 }
 
 export interface PatchOptions extends DeleteOptions, Expiry {}
@@ -85,6 +87,8 @@ export type Condition = { key: Key; etag: string } | { key: Key; exists: boolean
 export interface TransactOptions extends CallOptions {
   conditions?: Condition[];
   idempotencyKey?: string;
+  /** Marks the repeat of a write with an unknown outcome. `retryOptions` sets it. */
+  repeat?: boolean;
 }
 
 type Step<Kind, Options> = { op: Kind; key: Key } & Omit<Options, keyof CallOptions>;

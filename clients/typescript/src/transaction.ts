@@ -5,7 +5,7 @@ import { text } from './codecs.js';
 import type { Core } from './core.js';
 import { decodeEntry, type Reply, required, type WireSibling } from './decode.js';
 import { encodeKey, fromBase64, toBase64 } from './encode.js';
-import { ConditionFailedError } from './errors.js';
+import { ConditionFailedError, unknownIfRepeat } from './errors.js';
 import { formatJson } from './json.js';
 import type {
   CallOptions,
@@ -55,7 +55,7 @@ function send<T>(core: Core<T>, ops: WireOperation[], options: TransactOptions):
     writes: ops.some(({ op }) => op !== 'get'),
     idempotencyKey: checkHeader('idempotencyKey', options.idempotencyKey),
   };
-  return core.call(request, decode, options);
+  return unknownIfRepeat(core.call(request, decode, options), options);
 }
 
 export async function transact<T>(
@@ -64,7 +64,7 @@ export async function transact<T>(
   options: TransactOptions,
 ): Promise<Entry<T>[]> {
   const ops = operations.map((operation) => encode(core, operation));
-  return send(core, ops, checked(options, [...CALL, 'conditions', 'idempotencyKey']));
+  return send(core, ops, checked(options, [...CALL, 'conditions', 'idempotencyKey', 'repeat']));
 }
 
 /** One run of a transaction's function. Its reads become the conditions of its writes. */

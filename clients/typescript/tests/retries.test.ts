@@ -95,6 +95,46 @@ test('a batch repeats only the operations with transient errors', async () => {
   assert.deepEqual(second, first?.slice(1));
 });
 
+test('a failed repeat stays unknown', async () => {
+  const options = { idempotencyKey: '1', repeat: true };
+  const bucket = new Client(cluster.unusedEndpoint, { timeoutMs: 30_000, maxAttempts: 1 }).bucket('b', text);
+  assert.deepEqual((await failure(bucket.put('k', '', options), UnknownOutcomeError)).retryOptions, options);
+  assert.ok((await bucket.batch([{ op: 'delete', key: 'k', ...options }]))[0] instanceof UnknownOutcomeError);
+  await failure(bucket.transact([{ op: 'increment', key: 'k' }], options), UnknownOutcomeError);
+  await failure(bucket.increment('k', 1, { idempotencyKey: '1' }), NotAppliedError);
+  await assert.rejects(bucket.increment('k', 1, { repeat: true }), /repeat needs/);
+});
+
+test('a failed condition resolves a repeated transaction', async () => {
+  const key = randomUUID();
+  const options = { conditions: [{ key, exists: true }], idempotencyKey: key, repeat: true };
+  await failure(client.bucket('atomic').transact([{ op: 'increment', key }], options), ConditionFailedError);
+});
+
+test('a put that skipped its context read can be repeated', async () => {
+  const lossy = intercept(({ forward, url }) => (url.pathname.includes('/kv/') ? undefined : forward())).client;
+  const [key, bucket] = [randomUUID(), client.bucket('plain', text, { w: 'any' })];
+  const { retryOptions } = await failure(lossy.bucket('plain', text).put(key, 'v', { w: 'any' }), UnknownOutcomeError);
+  await bucket.put(key, 'v', retryOptions);
+  assert.ok((await bucket.batch([{ op: 'put', key, value: 'v', ...retryOptions }]))[0] instanceof WriteResult);
+});
+
+test('a batch leaves a partitioned node', async () => {
+  const error = { code: 'quorum_unavailable', outcome: 'not_applied', detail: 'from a test' };
+  const { client } = intercept(({ forward, url }) =>
+    url.origin === cluster.endpoints[0] ? Response.json({ results: [{ error }] }) : forward(),
+  );
+  assert.ok((await client.bucket('plain').batch([{ op: 'get', key: randomUUID() }]))[0] instanceof ReadResult);
+});
+
+test('a full batch response is not a failed attempt', async () => {
+  const key = randomUUID();
+  await client.bucket('plain').put(key, new Uint8Array(1 << 20), { w: 3 });
+  const bucket = new Client(cluster.endpoints, { timeoutMs: 60_000, maxAttempts: 2 }).bucket('plain');
+  const results = await bucket.batch(Array.from({ length: 25 }, () => ({ op: 'get' as const, key, r: 1 })));
+  assert.deepEqual(results.filter((result) => result instanceof RequestError), []);
+});
+
 test('Retry-After is honoured', async () => {
   let reopensAt: number | undefined;
   const busy = (seconds: number) => problem(503, 'overloaded', 'not_applied', { 'retry-after': `${seconds}` });

@@ -3,8 +3,10 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { inspect } from 'node:util';
 
 import { Cluster, run, until } from './cluster.js';
+import { intercept } from './fixtures.js';
 
 // Node.js reads NODE_EXTRA_CA_CERTS only when it starts, so each request needs a process.
 const PUT = `
@@ -13,6 +15,13 @@ const PUT = `
   const client = new Client(endpoint, { token, timeoutMs: 30_000, maxAttempts: 1 });
   console.log(await client.bucket(bucket, text).put('ada', 'tea').then(() => 'stored', String));
 `;
+
+test('a printed lock does not show the token', async () => {
+  const { client } = intercept(({ forward }) => forward(), { token: 'secret' });
+  const lock = await client.bucket('atomic').lock('printed', { ttlMs: 60_000 });
+  await lock.release();
+  assert.doesNotMatch(JSON.stringify(lock) + inspect(lock, { depth: null }), /secret/);
+});
 
 test('a client needs the CA and a token with the right', async () => {
   const cluster = await Cluster.create(1);

@@ -10,7 +10,7 @@ import httpx
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import encode_json
-from ._errors import Failure, RequestError, UnknownOutcomeError
+from ._errors import ErrorCode, Failure, RequestError, UnknownOutcomeError
 from ._operations import Operation
 from ._plan import Plan, Sleep, backoff
 from ._results import ReadResult, WriteResult
@@ -75,36 +75,47 @@ def _send_all(bucket: BucketCore[T], documents: dict[int, Document]) -> Plan[dic
 
 def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> Plan[dict[int, BatchResult[T]]]:
     """Sends one request's operations, and again those that fail with a transient error."""
-    deadline = time.monotonic() + wire.seconds("timeout", bucket.defaults.get("timeout", bucket.nodes.timeout))
+    timeout = wire.seconds("timeout", bucket.defaults.get("timeout", bucket.nodes.timeout))
     results: dict[int, BatchResult[T]] = {}
-    for attempt in range(1, bucket.nodes.max_attempts + 1):
-        documents, is_last = list(pending.values()), attempt == bucket.nodes.max_attempts
+    repeats = {index for index, document in pending.items() if document.pop("repeat", False)}
+    attempt, deadline = 0, time.monotonic() + timeout
+    while True:
+        attempt += 1
+        documents = list(pending.values())
         try:
-            replies, in_doubt = yield from _send(bucket, documents, max(deadline - time.monotonic(), 0.001))
+            replies, in_doubt, node = yield from _send(bucket, documents, max(deadline - time.monotonic(), 0.001))
         except RequestError as error:
-            replies, in_doubt, is_last = [error.args[0]] * len(documents), isinstance(error, UnknownOutcomeError), True
-        delays = {}
+            replies, in_doubt, node = [error.args[0]] * len(documents), isinstance(error, UnknownOutcomeError), None
+        delays, is_full = {}, False
         for (index, document), reply in zip(pending.items(), replies, strict=True):
             if not isinstance(reply, Failure):
                 results[index] = reply
                 continue
             may_apply = in_doubt or reply.may_apply or isinstance(results.get(index), UnknownOutcomeError)
             results[index] = reply.error(
-                may_apply=may_apply and document["op"] != "get",
+                may_apply=(may_apply or index in repeats) and document["op"] != "get",
                 idempotency_key=document.get("idempotency_key"),
                 context=document.get("context"),
             )
             if reply.is_transient:
                 delays[index] = reply.retry_after
-        delay = max(delays.values(), default=0) + backoff(attempt)
-        if is_last or not delays or time.monotonic() + delay >= deadline:
+                is_full |= reply.code is ErrorCode.OVERLOADED and not reply.retry_after
+        if node is None or not delays:
+            break
+        if is_full and len(delays) < len(pending):
+            # The response reached a node's limit of 8 MiB, so the rest is a new request.
+            attempt, deadline = 0, time.monotonic() + timeout
+        else:
+            bucket.nodes.leave(node)
+        delay = max(delays.values()) + backoff(attempt)
+        if attempt >= bucket.nodes.max_attempts or time.monotonic() + delay >= deadline:
             break
         pending = {index: pending[index] for index in delays}
         yield Sleep(delay)
     return results
 
 
-def _send(bucket: BucketCore[T], documents: list[Document], timeout: float) -> Plan[tuple[list[_Reply[T]], bool]]:
+def _send(bucket: BucketCore[T], documents: list[Document], timeout: float) -> Plan[tuple[list[_Reply[T]], bool, int]]:
     def decode(response: httpx.Response) -> list[_Reply[T]]:
         replies: list[_Reply[T]] = []
         for document, sent, result in zip(documents, held, response.json()["results"], strict=True):

@@ -10,7 +10,7 @@ import httpx
 
 from . import _wire as wire
 from ._codecs import Codec
-from ._errors import ConditionFailedError, NotAppliedError
+from ._errors import ConditionFailedError, NotAppliedError, unknown_if_repeat
 from ._failover import Nodes
 from ._operations import Duration, Get, Increment, Key, Operation, Put, UpdateOptions, checked
 from ._plan import Plan, Sleep, backoff
@@ -105,7 +105,8 @@ class BucketCore(Generic[T]):
     def context_read(self, write: Document) -> Plan[Document | None]:
         """Returns the read whose context a write needs in order to replace the current values, if it needs one."""
         replaces = write["op"] in ("put", "delete") or write.keys() & {"remove", "set", "clear"}
-        if write.pop("blind", False) or not replaces or write.keys() & {"context", "if_match", "if_none_match"}:
+        skips_read = write.pop("blind", False) or write.get("repeat")
+        if skips_read or not replaces or write.keys() & {"context", "if_match", "if_none_match"}:
             return None
         settings = yield from self.settings(write.get("timeout"))
         if not settings.needs_context:
@@ -130,7 +131,8 @@ class BucketCore(Generic[T]):
             except NotAppliedError:
                 if not self.may_skip_context(document):
                     raise
-        return (yield from self.send(document, decode))
+        with unknown_if_repeat(document):
+            return (yield from self.send(document, decode))
 
     def read(self, operation: Operation[T]) -> Plan[ReadResult[T]]:
         """Runs a get or a patch."""

@@ -1,5 +1,7 @@
 """Errors. The class of a failed request's error shows whether the request may have been applied."""
 
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum, auto
 from typing import Any
@@ -147,7 +149,7 @@ class UnknownOutcomeError(RequestError):
 
     def __init__(self, failure: Failure, idempotency_key: str | None = None, context: str | None = None) -> None:
         super().__init__(failure)
-        options = {"idempotency_key": idempotency_key, "context": context}
+        options = {"idempotency_key": idempotency_key, "context": context, "repeat": True}
         self.retry_options: dict[str, Any] = {name: value for name, value in options.items() if value}
         """The options with which the same write can be repeated without applying twice."""
 
@@ -178,3 +180,14 @@ class IncompleteListingError(QuorateError):
 
 class LockLostError(QuorateError):
     """A lock that may have passed to another client."""
+
+
+@contextmanager
+def unknown_if_repeat(options: Mapping[str, Any]) -> Iterator[None]:
+    """Keeps a failed repeat unknown. Only a transaction's failed condition shows that the first call did not apply."""
+    try:
+        yield
+    except NotAppliedError as error:
+        if options.get("repeat") and error.args[0].condition is None:
+            raise UnknownOutcomeError(error.args[0], options["idempotency_key"], options.get("context")) from None
+        raise

@@ -79,8 +79,8 @@ class Nodes:
 
     def call_with_doubt(
         self, request: Request, decode: Callable[[httpx.Response], R], timeout: Duration | None
-    ) -> Plan[tuple[R, bool]]:
-        """Like `call`, but also returns whether an earlier attempt may have been applied."""
+    ) -> Plan[tuple[R, bool, int]]:
+        """Like `call`, but also returns whether an earlier attempt may have been applied, and which node replied."""
         if request.writes and request.idempotency_key is None:
             request = replace(request, idempotency_key=uuid.uuid4().hex)
         deadline = time.monotonic() + (self.timeout if timeout is None else seconds("timeout", timeout))
@@ -94,7 +94,7 @@ class Nodes:
             reply = yield Send(self._build(node, request, min(limit, _MAX_NODE_TIMEOUT)))
             if isinstance(reply, httpx.Response) and (reply.is_success or (request.wait and reply.status_code == 304)):
                 try:
-                    return decode(reply), may_apply
+                    return decode(reply), may_apply, node
                 except (ValueError, LookupError, TypeError, AttributeError) as error:
                     detail = f"{self._endpoints[node]} sent a malformed response ({error!r}); is it a Quorate node?"
                     failure = Failure(ErrorCode.UNEXPECTED, detail, may_apply=True)
@@ -104,8 +104,8 @@ class Nodes:
             may_apply = request.writes and failure.condition is None and (may_apply or failure.may_apply)
 
             now = time.monotonic()
-            if failure.is_transient and self._preferred == node:
-                self._preferred = (node + 1) % count
+            if failure.is_transient:
+                self.leave(node)
             deadline += min(request.wait, now - started)
             ready_at[node] = now + failure.retry_after + backoff(attempts // count)
             if isinstance(reply, httpx.TimeoutException) and count > 1:
@@ -116,6 +116,11 @@ class Nodes:
                 raise failure.error(may_apply=may_apply, idempotency_key=request.idempotency_key, context=context)
             if ready_at[node] > now:
                 yield Sleep(ready_at[node] - now)
+
+    def leave(self, node: int) -> None:
+        """Starts later requests at the next node, unless they already start elsewhere."""
+        if self._preferred == node:
+            self._preferred = (node + 1) % len(self._endpoints)
 
     def _build(self, node: int, request: Request, limit: float) -> httpx.Request:
         query, headers = {**request.query, "timeout": format_duration(limit)}, self._headers | request.headers

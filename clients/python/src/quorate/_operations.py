@@ -50,6 +50,7 @@ class DeleteOptions(_WriteLevels, total=False):
     if_match: str
     if_absent: bool
     idempotency_key: str
+    repeat: bool
 
 
 class IncrementOptions(DeleteOptions, _Expiry):
@@ -75,6 +76,8 @@ def checked(options: Mapping[str, Any], allowed: type) -> dict[str, Any]:
             raise TypeError(f"unknown option {name!r}; expected one of {', '.join(sorted(allowed.__annotations__))}")
         if name in ("context", "if_match") and not value:
             raise ValueError(f"{name} is {value!r}; omit it, or use if_absent=True for a key without a value")
+    if options.get("repeat") and not options.get("idempotency_key"):
+        raise ValueError("repeat needs the idempotency_key of the first call")
     return {name: value for name, value in options.items() if value is not None}
 
 

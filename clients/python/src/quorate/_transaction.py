@@ -8,7 +8,7 @@ import httpx
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import encode_json
-from ._errors import ConditionFailedError
+from ._errors import ConditionFailedError, unknown_if_repeat
 from ._operations import Delete, Duration, Get, Key, Operation, Put, PutOptions, checked
 from ._plan import Plan, Sleep, backoff
 from ._results import Entry
@@ -25,6 +25,7 @@ _FIELDS = ("op", "key_b64", "value_b64", "content_type", "meta", "ttl", "increme
 class TransactOptions(TypedDict, total=False):
     timeout: Duration
     idempotency_key: str
+    repeat: bool
 
 
 def _encode(bucket: BucketCore[T], operation: Operation[T]) -> Document:
@@ -71,7 +72,8 @@ def _send(
     if "idempotency_key" in given:
         wire.check_header("idempotency_key", given["idempotency_key"])
         request.idempotency_key = given["idempotency_key"]
-    return bucket.nodes.call(request, decode, given.get("timeout"))
+    with unknown_if_repeat(given):
+        return (yield from bucket.nodes.call(request, decode, given.get("timeout")))
 
 
 class BaseTransaction(Generic[T]):

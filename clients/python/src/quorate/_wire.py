@@ -94,7 +94,7 @@ def check_header(name: str, value: str) -> None:
 
 
 def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping[str, Any]) -> Document:
-    """Returns the document, with the client's own options `timeout` and `blind` still in it."""
+    """Returns the document, with the client's own options `timeout`, `blind` and `repeat` still in it."""
     document = {name: value for name, value in defaults.items() if name in operation.allowed.__annotations__}
     document |= {**operation.options, "op": operation.kind, "key_b64": encode_key(operation.key)}
     if operation.kind == "put":
