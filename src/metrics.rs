@@ -92,7 +92,6 @@ pub struct Metrics {
     pub(crate) cache: cache::CacheMetrics,
     pub(crate) changes: changes::ChangeMetrics,
     pub(crate) degradation: degradation::DegradationMetrics,
-    #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "every build exports the same metrics"))]
     pub(crate) redis: redis::RedisMetrics,
     pub(crate) upkeep: upkeep::UpkeepMetrics,
     pub(crate) relay: relay::RelayMetrics,

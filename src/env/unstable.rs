@@ -48,10 +48,13 @@ pub const SWEEP_WITHOUT_CHECK: &str = "sweep without check";
 // Blocking commands, and publish and subscribe
 
 /// A waiter forgets the changes that were reported while it read the key.
+#[cfg(feature = "redis")]
 pub const WAITER_IGNORES_CHANGE_DURING_PROBE: &str = "waiter ignores change during probe";
 /// A waiter whose turn begins reads the key only after the next change.
+#[cfg(feature = "redis")]
 pub const WAITER_SKIPS_FIRST_PROBE: &str = "waiter skips first probe";
 /// A waiter whose read has failed reads again only after the next change.
+#[cfg(feature = "redis")]
 pub const WAITER_SLEEPS_AFTER_FAILURE: &str = "waiter sleeps after failure";
 /// A node does not report that it has given up on messages for another.
 pub const PUBLISHER_HIDES_LOSS: &str = "publisher hides loss";

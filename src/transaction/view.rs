@@ -176,6 +176,7 @@ impl View {
         self.known.get(id).map(|state| state.version)
     }
 
+    #[cfg(feature = "redis")]
     pub(crate) fn has_loaded(&self) -> bool {
         !self.known.is_empty()
     }
