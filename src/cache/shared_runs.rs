@@ -2,8 +2,8 @@
 //!
 //! Commands that arrive while a delivery is in flight wait for the next. Each counts against the limit of its connection.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -12,6 +12,7 @@ use super::catalog::Target;
 use super::invalidate::{Required, owner_wait};
 use super::state::Cache;
 use crate::atomic::{Applied, Operation, Rejection};
+use crate::coordinator::KeyQueues;
 use crate::env::compute::compute;
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::quorum::Level;
@@ -29,26 +30,10 @@ struct Waiting {
     reply: oneshot::Sender<Option<Result<Applied, Error>>>,
 }
 
-/// The waiting operations of each key that has a batch in flight.
 #[derive(Default)]
-pub(super) struct SharedRuns(Mutex<BTreeMap<ObjectId, VecDeque<Waiting>>>);
-
-/// Makes a key idle if its task panics, so that later operations start a new one.
-struct ReleaseOnPanic<'a>(&'a SharedRuns, &'a ObjectId);
-
-impl Drop for ReleaseOnPanic<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.0.queues().remove(self.1);
-        }
-    }
-}
+pub(super) struct SharedRuns(KeyQueues<Waiting>);
 
 impl SharedRuns {
-    fn queues(&self) -> MutexGuard<'_, BTreeMap<ObjectId, VecDeque<Waiting>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Applies an operation in the key's next batch. Returns `None` if it has to run alone.
     pub(super) async fn apply(
         cache: &Arc<Cache>,
@@ -58,17 +43,10 @@ impl SharedRuns {
     ) -> Option<Result<Applied, Error>> {
         let (reply, replied) = oneshot::channel();
         let waiting = Waiting { target: target.clone(), operation: operation.clone(), level, deadline, reply };
-        let is_idle = {
-            let mut queues = cache.shared_runs.queues();
-            let is_idle = !queues.contains_key(&id);
-            queues.entry(id.clone()).or_default().push_back(waiting);
-            is_idle
-        };
-        if is_idle {
+        if cache.shared_runs.0.push(&id, waiting, |waiting| waiting.reply.is_closed()) {
             let cache = Arc::clone(cache);
             cache.env.tasks.clone().spawn(async move {
-                let _release = ReleaseOnPanic(&cache.shared_runs, &id);
-                while let Some(batch) = cache.shared_runs.next_batch(&id, cache.env.clock.now()) {
+                for batch in cache.shared_runs.0.batches(&id, |queue| select_batch(queue, cache.env.clock.now())) {
                     run_batch(&cache, batch).await;
                 }
             });
@@ -77,22 +55,19 @@ impl SharedRuns {
         let replied = cache.env.timeout(deadline.since(cache.env.clock.now()), replied).await;
         replied.ok().and_then(Result::ok).unwrap_or_else(|| Some(Err(late())))
     }
+}
 
-    /// Removes the leading operations that can share a run. If there are none, the key becomes idle.
-    fn next_batch(&self, id: &ObjectId, now: Mono) -> Option<Vec<Waiting>> {
-        let mut queues = self.queues();
-        let queue = queues.get_mut(id)?;
-        queue.retain(|waiting| waiting.deadline > now && !waiting.reply.is_closed());
-        let Some(first) = queue.front() else { return queues.remove(id).and(None) };
-        let fits = |other: &&Waiting| {
-            // A purge or a layout change replaces the bucket.
-            Arc::ptr_eq(&other.target.bucket, &first.target.bucket)
-                && other.level == first.level
-                && other.operation.can_share_run(&first.operation)
-        };
-        let count = queue.iter().take(MAX_BATCH).take_while(fits).count().max(1);
-        Some(queue.drain(..count).collect())
-    }
+/// Selects the leading operations that can share a run.
+fn select_batch(queue: &mut VecDeque<Waiting>, now: Mono) -> Option<usize> {
+    queue.retain(|waiting| waiting.deadline > now && !waiting.reply.is_closed());
+    let first = queue.front()?;
+    let fits = |other: &&Waiting| {
+        // A purge or a layout change replaces the bucket.
+        Arc::ptr_eq(&other.target.bucket, &first.target.bucket)
+            && other.level == first.level
+            && other.operation.can_share_run(&first.operation)
+    };
+    Some(queue.iter().take(MAX_BATCH).take_while(fits).count().max(1))
 }
 
 async fn run_batch(cache: &Arc<Cache>, batch: Vec<Waiting>) {

@@ -26,6 +26,7 @@ mod get;
 mod hint_replies;
 mod injected_bugs;
 mod join_retry;
+mod key_queues;
 mod late_acks;
 mod list;
 mod missing_regions;
@@ -45,6 +46,7 @@ mod state;
 mod withdrawal;
 
 pub(crate) use atomic::{AtomicPlan, AtomicResult, PageLoader};
+pub(crate) use key_queues::KeyQueues;
 pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};
 pub use operation::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 pub use service::DataService;

@@ -9,7 +9,7 @@ use arc_swap::ArcSwapOption;
 use tracing::debug;
 
 use super::admission::{Admission, Permit};
-use super::atomic::KeyQueues;
+use super::atomic::ProposerQueues;
 use super::injected_bugs;
 use super::object_route::ObjectRoute;
 use super::read_memory::ReadMemory;
@@ -70,7 +70,7 @@ pub(super) struct Inner {
     pub(super) writes: Arc<Admission>,
     pub(super) lists: AtomicUsize,
     pub(super) requests: Mutex<BTreeSet<RequestId>>,
-    pub(super) key_queues: KeyQueues,
+    pub(super) key_queues: ProposerQueues,
     pub(super) seen_locks: super::atomic::SeenLocks,
     pub(super) pages: super::atomic::PageMemory,
     pub(super) relay_buffer: Mutex<RelayBuffer>,
@@ -125,7 +125,7 @@ impl Coordinator {
             writes: Arc::default(),
             lists: AtomicUsize::new(0),
             requests: Mutex::default(),
-            key_queues: KeyQueues::default(),
+            key_queues: ProposerQueues::default(),
             seen_locks: super::atomic::SeenLocks::default(),
             pages: super::atomic::PageMemory::default(),
             relay_buffer: Mutex::default(),

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 pub(crate) use self::pages::PageLoader;
 pub(super) use self::pages::PageMemory;
-pub(super) use self::queue::KeyQueues;
+pub(super) use self::queue::ProposerQueues;
 pub(crate) use self::seen_locks::SeenLocks;
 use super::object_route::ObjectRoute;
 use super::state::Coordinator;

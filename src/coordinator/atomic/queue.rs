@@ -2,14 +2,14 @@
 //!
 //! Every queued operation counts against the coordinator's limit of in-flight operations.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::VecDeque;
 
 use tokio::sync::oneshot;
 
 use super::lock_waits::{LockWait, Parked, order_for_release};
 use super::proposer::Batch;
 use super::{AtomicPlan, AtomicResult};
+use crate::coordinator::KeyQueues;
 use crate::coordinator::object_route::ObjectRoute;
 use crate::coordinator::state::Coordinator;
 use crate::coordinator::withdrawal::{Interrupted, Withdrawal};
@@ -47,52 +47,19 @@ impl Queued {
     }
 }
 
-/// The waiting operations of each key that has a batch in flight.
 #[derive(Default)]
-pub(in crate::coordinator) struct KeyQueues {
-    ready: Mutex<BTreeMap<ObjectId, VecDeque<Queued>>>,
+pub(in crate::coordinator) struct ProposerQueues {
+    ready: KeyQueues<Queued>,
     pub(super) parked: Parked,
 }
 
-impl KeyQueues {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectId, VecDeque<Queued>>> {
-        self.ready.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Appends an operation, and returns whether the key was idle.
-    fn push(&self, id: &ObjectId, queued: Queued) -> bool {
-        let mut queues = self.lock();
-        let is_idle = !queues.contains_key(id);
-        let queue = queues.entry(id.clone()).or_default();
-        // Callers that have timed out no longer count against the limit, and a hung disk must not let them pile up.
-        while queue.pop_front_if(|first| first.reply.is_closed()).is_some() {}
-        queue.push_back(queued);
-        is_idle
-    }
-
-    /// Removes the leading operations that have the same level. If there are none, the key becomes idle.
-    fn next_batch(&self, id: &ObjectId) -> Option<Vec<Queued>> {
-        let mut queues = self.lock();
-        let queue = queues.get_mut(id)?;
+impl ProposerQueues {
+    /// Selects the leading operations that have the same level.
+    fn select_batch(&self, id: &ObjectId, queue: &mut VecDeque<Queued>) -> Option<usize> {
         order_for_release(queue, || self.parked.take(id));
         queue.retain(|queued| !queued.reply.is_closed());
-        let Some(level) = queue.front().map(|first| first.plan.level) else {
-            queues.remove(id);
-            return None;
-        };
-        let count = queue.iter().take(MAX_BATCH).take_while(|queued| queued.plan.level == level).count();
-        Some(queue.drain(..count).collect())
-    }
-}
-
-/// Makes a key idle if its task panics, so that later operations start a new one.
-struct ReleaseOnPanic<'a>(&'a KeyQueues, &'a ObjectId);
-
-impl Drop for ReleaseOnPanic<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.0.lock().remove(self.1);
-        }
+        let level = queue.front()?.plan.level;
+        Some(queue.iter().take(MAX_BATCH).take_while(|queued| queued.plan.level == level).count())
     }
 }
 
@@ -113,11 +80,11 @@ impl Coordinator {
         let ((reply, mut replied), mut claimed) = (oneshot::channel(), Claim::default());
         let route_hash = (origin.bits() ^ self.inner.me.bits() >> 16) as u16;
         let queued = Queued { plan, route_hash, min_ballot, deadline, reply, claimed: claimed.clone() };
-        if self.inner.key_queues.push(id, queued) {
+        if self.inner.key_queues.ready.push(id, queued, |queued| queued.reply.is_closed()) {
             let (this, id) = (self.clone(), id.clone());
             env.tasks.spawn(async move {
-                let _release = ReleaseOnPanic(&this.inner.key_queues, &id);
-                while let Some(operations) = this.inner.key_queues.next_batch(&id) {
+                let queues = &this.inner.key_queues;
+                for operations in queues.ready.batches(&id, |queue| queues.select_batch(&id, queue)) {
                     Batch::new(&this, &id, operations).run().await;
                 }
             });
