@@ -65,6 +65,12 @@ impl Limit {
         self.items(sequence, 0..sequence.len())
     }
 
+    /// Takes the size of a part of the reply off the limit.
+    pub(super) fn deduct(&mut self, bytes: usize) -> Outcome<()> {
+        self.0 = self.0.checked_sub(bytes).ok_or(CommandError::ReplyTooLarge)?;
+        Ok(())
+    }
+
     /// Checks the number of elements, whose size is not known yet.
     pub(super) fn check_count(self, count: usize) -> Outcome<()> {
         if count.saturating_mul(2 * ELEMENT_FRAMING) > self.0 { Err(CommandError::ReplyTooLarge) } else { Ok(()) }

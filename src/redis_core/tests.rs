@@ -400,3 +400,27 @@ fn oversized_reply_is_refused_before_its_pages_are_read() {
     assert!(output.starts_with(b"-ERR the reply would exceed") && pages_read == 0);
     assert_eq!(run(&disk, entry.as_ref(), "LRANGE k 3 4").1, 3);
 }
+
+#[test]
+fn consumer_gets_a_large_backlog_in_parts() {
+    let mut key = Key::new();
+    key.run(&format!("XGROUP CREATE k g 0 MKSTREAM{}", "; XADD k * f v".repeat(5000)));
+    for count in [4096, 904] {
+        assert!(key.run("XREADGROUP GROUP g c STREAMS k >").starts_with(&format!("*1 *2 $1 k *{count} ")));
+    }
+}
+
+#[test]
+fn stream_commands_stop_at_their_limits_before_they_multiply_their_input() {
+    let mut key = Key::new();
+    key.run(&format!(
+        "XGROUP CREATE k g 0 MKSTREAM; XADD k 1{}{}",
+        " f v".repeat(10_000),
+        "; XADD k * f v".repeat(200)
+    ));
+    let claim = key.run(&format!("XCLAIM k g c 0{} FORCE", " 1".repeat(100_000)));
+    assert!(claim.starts_with("-ERR the reply would exceed"), "{claim:.100}");
+    let read = key.run(&format!("XREADGROUP GROUP g {} STREAMS k >", "c".repeat(500_000)));
+    assert!(read.contains("steps"), "{read:.100}");
+    assert!(key.run("XPENDING k g").starts_with("*4 :0 "));
+}

@@ -8,12 +8,15 @@ use crate::redis_core::commands::args::{Keyword, integer, option_value, positive
 use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::number::parse_integer;
 use crate::redis_core::reply::Reply;
-use crate::redis_core::slot::Slot;
+use crate::redis_core::slot::{Limit, Slot};
 
-/// Number of steps that changing one pending entry takes.
-pub(super) const STEPS_PER_ASSIGNMENT: usize = 50;
 /// Number of pending entries that `XAUTOCLAIM` examines for each that it may claim.
 const ATTEMPTS_PER_CLAIM: usize = 10;
+
+/// Returns the steps that changing one pending entry takes. Its record has a copy of both names.
+pub(super) const fn steps_per_assignment(group: &[u8], consumer: &[u8]) -> usize {
+    50 + (group.len() + consumer.len()) / 4
+}
 
 fn millis(arg: &[u8], message: &'static str) -> Outcome<i64> {
     parse_integer(arg).ok_or(CommandError::Invalid(message))
@@ -79,25 +82,40 @@ struct Claim<'a> {
     delivered_at: u64,
     deliveries: Option<u64>,
     only_ids: bool,
+    limit: Limit,
 }
 
-impl Claim<'_> {
+impl<'a> Claim<'a> {
+    /// Selects the key. `args` begins with the key, the group and the consumer.
+    fn new(slot: &mut Slot<'_>, args: &'a [Bytes]) -> Outcome<Self> {
+        let (now, limit) = (slot.now.0, slot.select(&args[0])?.limit());
+        Ok(Self {
+            group: &args[1],
+            consumer: &args[2],
+            now,
+            delivered_at: now,
+            deliveries: None,
+            only_ids: false,
+            limit,
+        })
+    }
+
     /// Takes over an entry that exists, and returns its reply.
-    fn take(&self, stream: &mut Stream, entry: crate::tree::Item, deliveries: u64) -> Reply {
+    fn take(&mut self, stream: &mut Stream, entry: crate::tree::Item, deliveries: u64) -> Outcome {
         let deliveries = self.deliveries.unwrap_or(deliveries.saturating_add((!self.only_ids).into()));
         let (id, consumer) = (StreamId::of(&entry), self.consumer.clone());
         stream.assign(self.group, id, Pending { consumer, delivered_at: self.delivered_at, deliveries });
         stream.update_consumer(self.group, self.consumer, |consumer| consumer.seen_at = self.now);
-        if self.only_ids { id_reply(id) } else { entry_reply(entry) }
+        let reply = if self.only_ids { id_reply(id) } else { entry_reply(entry) };
+        self.limit.deduct(reply.approximate_len()).map(|()| reply)
     }
 }
 
 pub(in crate::redis_core::commands) fn xclaim(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let (key, now) = (&args[0], slot.now.0);
-    let mut claim =
-        Claim { group: &args[1], consumer: &args[2], now, delivered_at: now, deliveries: None, only_ids: false };
-    slot.spend(args.len() * STEPS_PER_ASSIGNMENT)?;
-    let stream = slot.select(key)?.edit::<Stream>()?;
+    let mut claim = Claim::new(slot, args)?;
+    slot.spend(args.len() * steps_per_assignment(claim.group, claim.consumer))?;
+    let stream = slot.edit::<Stream>()?;
     let mut group: Group = stream.group(claim.group).ok_or_else(|| no_key_or_group(key, claim.group))?;
     let min_idle = millis(&args[3], "Invalid min-idle-time argument for XCLAIM")?;
     let ids: Vec<_> = args[4..].iter().map_while(|id| parse_id(id).ok()).collect();
@@ -127,9 +145,9 @@ pub(in crate::redis_core::commands) fn xclaim(slot: &mut Slot<'_>, args: &[Bytes
         match (stream.entry(id), stream.pending_entry(claim.group, id)) {
             (None, _) => drop(stream.acknowledge(claim.group, id)),
             (Some(entry), Some(pending)) if is_idle(&pending, min_idle, now) => {
-                replies.push(claim.take(stream, entry, pending.deliveries))
+                replies.push(claim.take(stream, entry, pending.deliveries)?)
             }
-            (Some(entry), None) if forces => replies.push(claim.take(stream, entry, 1)),
+            (Some(entry), None) if forces => replies.push(claim.take(stream, entry, 1)?),
             _ => {}
         }
     }
@@ -138,8 +156,7 @@ pub(in crate::redis_core::commands) fn xclaim(slot: &mut Slot<'_>, args: &[Bytes
 
 pub(in crate::redis_core::commands) fn xautoclaim(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
     let (key, now) = (&args[0], slot.now.0);
-    let mut claim =
-        Claim { group: &args[1], consumer: &args[2], now, delivered_at: now, deliveries: None, only_ids: false };
+    let mut claim = Claim::new(slot, args)?;
     let (min_idle, start) =
         (millis(&args[3], "Invalid min-idle-time argument for XAUTOCLAIM")?, parse_start(&args[4])?);
     let (mut options, mut count) = (args[5..].iter(), 100);
@@ -150,10 +167,10 @@ pub(in crate::redis_core::commands) fn xautoclaim(slot: &mut Slot<'_>, args: &[B
             _ => return Err(CommandError::Syntax),
         }
     }
-    let (stream, attempts) = (slot.select(key)?.read::<Stream>()?, count.saturating_mul(ATTEMPTS_PER_CLAIM));
+    let (stream, attempts) = (slot.read::<Stream>()?, count.saturating_mul(ATTEMPTS_PER_CLAIM));
     stream.group(claim.group).ok_or_else(|| no_key_or_group(key, claim.group))?;
     let later = stream.pending(claim.group, (start, StreamId::MAX)).len();
-    slot.spend(later.min(attempts) * STEPS_PER_ASSIGNMENT)?;
+    slot.spend(later.min(attempts) * steps_per_assignment(claim.group, claim.consumer))?;
     let stream = slot.edit::<Stream>()?;
     let candidates: Vec<_> =
         stream.pending(claim.group, (start, StreamId::MAX)).take(attempts.saturating_add(1)).collect();
@@ -162,7 +179,7 @@ pub(in crate::redis_core::commands) fn xautoclaim(slot: &mut Slot<'_>, args: &[B
         match stream.entry(id) {
             None => deleted.extend(stream.acknowledge(claim.group, id).then(|| id_reply(id))),
             Some(entry) if is_idle(&pending, min_idle, now) => {
-                claimed.push(claim.take(stream, entry, pending.deliveries))
+                claimed.push(claim.take(stream, entry, pending.deliveries)?)
             }
             Some(_) => {}
         }

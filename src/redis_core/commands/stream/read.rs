@@ -1,9 +1,11 @@
 //! `XREAD` and `XREADGROUP`, without their wait.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::pending::steps_per_assignment;
 use super::{entries_up_to, entry_reply, has_gap_from, id_reply, name, parse_id};
 use crate::redis_core::collection::stream::{Group, Pending, Stream, StreamId};
 use crate::redis_core::commands::args::{Keyword, integer};
@@ -12,6 +14,11 @@ use crate::redis_core::error::{CommandError, Outcome};
 use crate::redis_core::number::parse_integer;
 use crate::redis_core::reply::Reply;
 use crate::redis_core::slot::Slot;
+
+/// Limits on the new entries that a consumer gets from one stream at a time. If a larger backlog made the command fail, every
+/// retry would fail too.
+const MAX_DELIVERED: usize = 4096;
+const MAX_DELIVERED_BYTES: usize = 1 << 20;
 
 /// The arguments of either command.
 #[derive(Default)]
@@ -111,7 +118,9 @@ impl<'a> ReadRequest<'a> {
                 (Some(reader), Some(after)) => (self.history(slot, reader, after)?, true),
                 (Some(reader), None) => (self.deliver(slot, reader)?, false),
                 (None, after) => {
-                    (self.entries_after(slot, after.unwrap_or_default())?.into_iter().map(entry_reply).collect(), false)
+                    let (limit, stream) = (slot.limit(), slot.read::<Stream>()?);
+                    let entries = limit.items(stream, self.entries_after(stream, after.unwrap_or_default()))?;
+                    (entries.map(entry_reply).collect(), false)
                 }
             };
             bytes += entries.iter().map(Reply::approximate_len).sum::<usize>();
@@ -123,20 +132,25 @@ impl<'a> ReadRequest<'a> {
         Ok(if replies.is_empty() { Reply::NullArray } else { Reply::NestedMap(replies) })
     }
 
-    fn entries_after(&self, slot: &mut Slot<'_>, after: StreamId) -> Outcome<Vec<crate::tree::Item>> {
-        let (limit, stream) = (slot.limit(), slot.read::<Stream>()?);
+    fn entries_after(&self, stream: &Stream, after: StreamId) -> Range<usize> {
         let all = after.next().map_or(0..0, |first| stream.entries_between(first, StreamId::MAX));
-        Ok(limit.items(stream, all.start..all.start + all.len().min(self.count.unwrap_or(usize::MAX)))?.collect())
+        all.start..all.start + all.len().min(self.count.unwrap_or(usize::MAX))
     }
 
     /// Returns the entries that no consumer of the group has received, and makes them pending.
     fn deliver(&self, slot: &mut Slot<'_>, (name, consumer): (&Bytes, &Bytes)) -> Outcome<Vec<Reply>> {
-        let Some(mut group) = slot.read::<Stream>()?.group(name) else { return Ok(Vec::new()) };
-        let (entries, now) = (self.entries_after(slot, group.last_delivered_id)?, slot.now.0);
+        let (now, stream) = (slot.now.0, slot.read::<Stream>()?);
+        let Some(mut group) = stream.group(name) else { return Ok(Vec::new()) };
+        let mut due = self.entries_after(stream, group.last_delivered_id);
+        due.end = due.end.min(due.start + MAX_DELIVERED);
+        while due.len() > 1 && stream.min_bytes(due.clone()) > MAX_DELIVERED_BYTES {
+            due.end -= due.len() / 2;
+        }
+        let entries: Vec<_> = stream.range(due).collect();
         if entries.is_empty() {
             return Ok(Vec::new());
         }
-        slot.spend(entries.len() * super::pending::STEPS_PER_ASSIGNMENT)?;
+        slot.spend(entries.len() * steps_per_assignment(name, consumer))?;
         let stream = slot.edit::<Stream>()?;
         for id in entries.iter().map(StreamId::of) {
             let counted = group.entries_read.filter(|_| !has_gap_from(stream, id)).map(|read| read.saturating_add(1));
@@ -157,13 +171,13 @@ impl<'a> ReadRequest<'a> {
         (group, consumer): (&Bytes, &Bytes),
         after: StreamId,
     ) -> Outcome<Vec<Reply>> {
-        let (now, limit, stream) = (slot.now.0, slot.limit(), slot.read::<Stream>()?);
+        let (now, mut limit, stream) = (slot.now.0, slot.limit(), slot.read::<Stream>()?);
         let owned = stream.consumer(group, consumer).map_or(0, |consumer| consumer.pending as usize);
         let later = after.next().into_iter().flat_map(|first| stream.pending(group, (first, StreamId::MAX)));
         let own = later.filter(|(_, pending)| pending.consumer == consumer);
         let own: Vec<_> = own.take(owned.min(self.count.unwrap_or(usize::MAX))).collect();
         limit.check_count(own.len())?;
-        slot.spend(own.len() * super::pending::STEPS_PER_ASSIGNMENT)?;
+        slot.spend(own.len() * steps_per_assignment(group, consumer))?;
         let stream = slot.edit::<Stream>()?;
         stream.update_consumer(group, consumer, |consumer| consumer.seen_at = now);
         let redeliver = |(id, pending): (StreamId, Pending)| {
@@ -172,7 +186,7 @@ impl<'a> ReadRequest<'a> {
             stream.assign(group, id, Pending { delivered_at: now, deliveries, ..pending });
             entry_reply(entry)
         };
-        Ok(own.into_iter().map(redeliver).collect())
+        own.into_iter().map(redeliver).map(|reply| limit.deduct(reply.approximate_len()).map(|()| reply)).collect()
     }
 }
 
