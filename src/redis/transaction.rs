@@ -16,7 +16,7 @@ use super::pipeline::{MAX_IN_FLIGHT, Parts};
 use super::pubsub::subscription_change;
 use super::session::{Call, Session};
 use super::watched::{WatchedKey, WatchedKeys};
-use crate::redis_core::{Reply, Scope};
+use crate::redis_core::{Reply, Scope, is_cancelled};
 use crate::transaction::MAX_KEYS;
 
 /// Maximum number of queued commands. Their arguments together have the limits of one command.
@@ -193,7 +193,8 @@ impl Session<'_> {
         for call in calls {
             steps.push(self.prepare(call).await);
         }
-        let on_keys: Vec<_> = steps.iter().filter_map(Step::on_keys).cloned().collect();
+        let in_program = program_calls(&steps);
+        let on_keys: Vec<_> = in_program.iter().flatten().cloned().collect();
         let Some(database) = database.filter(|_| is_atomic && (watched.is_some() || !on_keys.is_empty())) else {
             return self.exec_in_order(None, steps).await;
         };
@@ -209,9 +210,17 @@ impl Session<'_> {
             }
             result => result?.into_iter(),
         };
+        // A program that a limit has cancelled must not be announced by a queued `PUBLISH`.
+        if let [first @ Reply::Encoded(text), rest @ ..] = atomic.as_slice()
+            && is_cancelled(text)
+            && rest.iter().all(|reply| reply == first)
+        {
+            let messages = steps.iter_mut().filter(|step| matches!(step, Step::Run(call) if call.command.publishes()));
+            messages.for_each(|step| *step = Step::Done(Ok(first.clone())));
+        }
         let mut replies = Vec::with_capacity(steps.len());
-        for step in steps {
-            replies.push(match step.on_keys().and_then(|_| atomic.next()) {
+        for (step, call) in steps.into_iter().zip(in_program) {
+            replies.push(match call.and_then(|_| atomic.next()) {
                 Some(reply) => reply,
                 None => self.server.reply(self.finish(step).await),
             });
@@ -279,6 +288,18 @@ impl Session<'_> {
             }
         }
     }
+}
+
+/// Returns the command of each step that runs in the program. A `PUBLISH` before a script does, so that its message precedes
+/// those of the script.
+fn program_calls(steps: &[Step]) -> Vec<Option<Call>> {
+    let last_script =
+        steps.iter().rposition(|step| step.on_keys().is_some_and(|call| call.command.scope == Scope::Script));
+    let call_of = |(index, step): (usize, &Step)| match step {
+        Step::Run(call) if call.command.publishes() && Some(index) < last_script => Some(call.clone()),
+        _ => step.on_keys().cloned(),
+    };
+    steps.iter().enumerate().map(call_of).collect()
 }
 
 /// A queued command during `EXEC`.

@@ -207,6 +207,7 @@ impl Program {
         let command = lookup(args)?;
         let reply = match command.scope {
             Scope::Script => run_script(slot, command, args)?,
+            Scope::Connection if command.publishes() => slot.publish(args).map(|()| Reply::Integer(0))?,
             _ => command.execute(slot, args)?,
         };
         slot.check_output(output_len + reply.approximate_len())?;

@@ -174,6 +174,10 @@ impl Command {
         outcome
     }
 
+    pub(crate) fn publishes(&self) -> bool {
+        matches!(self.name, "publish" | "spublish")
+    }
+
     const fn new(name: &'static str, arity: i16, access: Access, scope: Scope) -> Self {
         Self {
             name,
@@ -451,7 +455,8 @@ const STREAMS: &[Command] = &[
 
 const PUBSUB: &[Command] = &[
     connection("psubscribe", -2),
-    connection("publish", 3).differs("Counts the subscribers of all nodes; in a script, none"),
+    connection("publish", 3)
+        .differs("Counts the subscribers of all nodes; in a script, or before one in `MULTI`, none"),
     connection("pubsub", -2).differs("Covers all nodes that respond"),
     connection("punsubscribe", -1),
     connection("spublish", 3).differs("Reaches all nodes, like `PUBLISH`"),

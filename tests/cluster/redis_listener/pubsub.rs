@@ -57,6 +57,23 @@ async fn messages_reach_the_subscribers_of_all_nodes_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn multi_publishes_in_order_and_only_if_it_takes_effect() {
+    let (_cpu, nodes) = (cpu::shared().await, cluster(1, |_| {}).await);
+    let (mut subscriber, mut publisher) = (connect(&nodes[0]).await, connect(&nodes[0]).await);
+    subscriber.call("SUBSCRIBE c").await;
+    for script in ["while true do end", "return redis.call('PUBLISH', 'c', 2)"] {
+        for command in ["MULTI", "INCR k", "PUBLISH c 1", &format!("EVAL \"{script}\" 1 k"), "PUBLISH c 3", "EXEC"] {
+            publisher.call(command).await;
+        }
+    }
+    assert_eq!(publisher.call("GET k").await, "1");
+    for number in 1..=3 {
+        assert_eq!(next(&mut subscriber).await, format!("[message, c, {number}]"));
+    }
+    stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn subscriber_that_does_not_read_is_closed_before_a_gap() {
     let (_cpu, nodes) = (cpu::shared().await, cluster(1, |_| {}).await);
     let (mut subscriber, mut publisher) = (connect(&nodes[0]).await, connect(&nodes[0]).await);
