@@ -11,6 +11,7 @@ use futures_util::future::try_join_all;
 
 use super::database::{BUCKET_TIMEOUT, Database};
 use super::failure::Failure;
+use super::redelivery;
 use super::session::{Session, keyword};
 use crate::kv::MAX_PAGE_KEYS;
 use crate::kv::keyspace::KeyRange;
@@ -91,6 +92,7 @@ impl Database<'_> {
         }
         self.delete_all(&page.keys).await?;
         let partly = |failure: Failure| failure.after_changes("some deletes have run");
+        redelivery::delete_records(self).await.map_err(Failure::of_write).map_err(partly)?;
         while let Some(after) = page.resume_after {
             (range.after, range.limit) = (after, MAX_PAGE_KEYS);
             page = self.page(&range).await.map_err(partly)?;

@@ -16,9 +16,9 @@ use super::server::Server;
 use super::session::{Call, Session};
 use crate::atomic::{Action, Operation};
 use crate::env::Env;
-use crate::kv::MAX_PAGE_KEYS;
 use crate::kv::atomic::{Backlog, Body, Output};
 use crate::kv::keyspace::{KeyRange, KeyspaceKind};
+use crate::kv::{Error, MAX_PAGE_KEYS};
 use crate::redis_core::{Program, Protocol, Reply, split_replies};
 use crate::transaction::{BoundProgram, Findings, View};
 use crate::types::{Bucket, Key, ObjectId, StoreId};
@@ -166,26 +166,44 @@ pub(super) async fn sweep(server: Weak<Server>, env: Env) {
     }
 }
 
-async fn sweep_database(server: &Server, bucket: &Bucket) -> Result<(), crate::kv::Error> {
-    let (node, hidden) = (&server.node, bucket.hidden());
+/// Lists a database's records. A connection has at most one in use.
+async fn list_records(server: &Server, bucket: &Bucket) -> Result<Vec<ObjectId>, Error> {
+    let (hidden, mut records) = (bucket.hidden(), Vec::new());
     let mut range = KeyRange { prefix: PREFIX.into(), after: Bytes::new(), limit: MAX_PAGE_KEYS };
     loop {
-        let page = node.keys(&hidden, &range, BUCKET_TIMEOUT).await?;
-        for record in page.keys.into_iter().flat_map(Key::new).map(|key| ObjectId::new(hidden.clone(), key)) {
-            if !is_abandoned(server, &record) {
-                continue;
-            }
-            let max_value = server.limits.get().for_read(&**node, bucket).max_value as u64;
-            let default_ttl = node.bucket_admin().and_then(|admin| admin.bucket_values(bucket).ttl);
-            let body = PutBack { record: &record, bucket, max_value, default_ttl, findings: Default::default() };
-            let is_full = node.run_transaction(bucket, &body, BUCKET_TIMEOUT).await?.is_err();
-            for (id, bytes) in body.findings.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner).backlogs {
-                node.flush_collection(&id, Backlog { bytes, max_value, is_full }, BUCKET_TIMEOUT).await;
-            }
-        }
-        let Some(after) = page.resume_after else { return Ok(()) };
+        let page = server.node.keys(&hidden, &range, BUCKET_TIMEOUT).await?;
+        records.extend(page.keys.into_iter().flat_map(Key::new).map(|key| ObjectId::new(hidden.clone(), key)));
+        let Some(after) = page.resume_after else { return Ok(records) };
         range.after = after;
     }
+}
+
+/// Deletes a database's records, so that no element returns after a flush.
+pub(super) async fn delete_records(database: &Database<'_>) -> Result<(), Error> {
+    let server = database.server;
+    if server.redeliver_pops && database.kind == KeyspaceKind::Linearizable {
+        for record in list_records(server, database.bucket).await? {
+            server.node.apply(record, Operation::new(Action::Delete), BUCKET_TIMEOUT).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn sweep_database(server: &Server, bucket: &Bucket) -> Result<(), Error> {
+    let node = &server.node;
+    for record in list_records(server, bucket).await? {
+        if !is_abandoned(server, &record) {
+            continue;
+        }
+        let max_value = server.limits.get().for_read(&**node, bucket).max_value as u64;
+        let default_ttl = node.bucket_admin().and_then(|admin| admin.bucket_values(bucket).ttl);
+        let body = PutBack { record: &record, bucket, max_value, default_ttl, findings: Default::default() };
+        let is_full = node.run_transaction(bucket, &body, BUCKET_TIMEOUT).await?.is_err();
+        for (id, bytes) in body.findings.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner).backlogs {
+            node.flush_collection(&id, Backlog { bytes, max_value, is_full }, BUCKET_TIMEOUT).await;
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether no connection will delete a record. A wrong answer only delivers an element twice, or late.

@@ -80,6 +80,16 @@ async fn element_returns_to_its_list_only_if_the_connection_ends_before_its_next
     drop(hasty);
     until(&mut observer, "LRANGE l 0 -1", "d").await;
     assert_eq!(observer.call("LRANGE l 0 -1").await, "[c, d]");
+
+    // Records are swept in the order of their connections, so `c` would return before `e`.
+    let (mut flushed, mut later) = (connect(&nodes[0]).await, connect(&nodes[0]).await);
+    assert_eq!(flushed.call("BLPOP l 0").await, "[l, c]");
+    observer.expect(&[("FLUSHDB", "OK"), ("RPUSH l e", "1")]).await;
+    drop(flushed);
+    assert_eq!(later.call("BLPOP l 0").await, "[l, e]");
+    drop(later);
+    until(&mut observer, "LRANGE l 0 -1", "e").await;
+    assert_eq!(observer.call("LRANGE l 0 -1").await, "[e]");
     stop(nodes).await;
 }
 
