@@ -15,7 +15,7 @@ use crate::types::{Mono, StoreId};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time after a member's promise has ended for which subscribers wait for it to respond again.
+/// Time after a member's lease has ended for which subscribers wait for it to respond again.
 const SILENCE: Duration = Duration::from_secs(2);
 
 /// The process, last batch and loss count that a member has reported.
@@ -28,7 +28,7 @@ pub(super) struct Sender {
 
 /// A member's last response, while this node has subscribers.
 #[derive(Clone, Copy)]
-struct Promise {
+struct Lease {
     boot: Option<u64>,
     /// Until then, the member acknowledges no message that this node lacks.
     until: Mono,
@@ -65,24 +65,24 @@ impl Broker {
 
     /// While there are subscribers, asks each member whether it has lost messages for this node.
     pub(super) async fn check_senders(self: Arc<Self>) {
-        let mut promises = BTreeMap::new();
+        let mut leases = BTreeMap::new();
         loop {
             while lock(&self.topics).is_empty() {
-                promises.clear();
+                leases.clear();
                 self.subscribed.notified().await;
             }
             let check = async |member| {
                 let unproven =
-                    || self.peers.up().is_up(member).then(|| Promise { boot: None, until: self.env.clock.now() });
-                (member, self.check(member, promises.get(&member).copied().unwrap_or_else(unproven)).await)
+                    || self.peers.up().is_up(member).then(|| Lease { boot: None, until: self.env.clock.now() });
+                (member, self.check(member, leases.get(&member).copied().unwrap_or_else(unproven)).await)
             };
-            promises = join_all(self.other_members().into_iter().map(check)).await.into_iter().collect();
+            leases = join_all(self.other_members().into_iter().map(check)).await.into_iter().collect();
             self.env.clock.sleep(CHECK_INTERVAL).await;
         }
     }
 
-    /// Returns the member's new promise, or `None` if it is not connected.
-    async fn check(&self, member: StoreId, promise: Option<Promise>) -> Option<Promise> {
+    /// Returns the member's new lease, or `None` if it is not connected.
+    async fn check(&self, member: StoreId, lease: Option<Lease>) -> Option<Lease> {
         if !self.peers.may_support::<CheckOutbox>(member) {
             return None;
         }
@@ -92,18 +92,16 @@ impl Broker {
         let (has_ended, next) = match reply {
             Ok(outbox) => {
                 self.observe(member, &outbox, |_| ());
-                let next = Promise { boot: Some(outbox.boot), until: sent + Duration::from_micros(outbox.promised_us) };
-                (promise.and_then(|promise| promise.boot).is_some_and(|boot| boot != outbox.boot), Some(next))
+                let next = Lease { boot: Some(outbox.boot), until: sent + Duration::from_micros(outbox.lease_us) };
+                (lease.and_then(|lease| lease.boot).is_some_and(|boot| boot != outbox.boot), Some(next))
             }
             Err(ExtensionError::Unsupported) => return None,
-            Err(error) if error.is_refused() || promise.is_none_or(|promise| now > promise.until + SILENCE) => {
-                (true, None)
-            }
-            Err(_) => return promise,
+            Err(error) if error.is_refused() || lease.is_none_or(|lease| now > lease.until + SILENCE) => (true, None),
+            Err(_) => return lease,
         };
-        // A process that has ended cannot report its losses. It had none if it ended within its promise.
+        // A process that has ended cannot report its losses. It had none if it ended within its lease.
         if has_ended
-            && promise.is_some_and(|promise| now > promise.until)
+            && lease.is_some_and(|lease| now > lease.until)
             && !self.env.buggify.breaks(unstable::SUBSCRIBER_OUTLIVES_PUBLISHER)
         {
             lock(&self.topics).disconnect(now);

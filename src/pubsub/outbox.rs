@@ -15,7 +15,7 @@ use crate::transport::messages::pubsub::{Deliver, OutboxState, WireMessage};
 use crate::types::{Mono, StoreId};
 
 /// Time for which a member can be behind before publishers stop waiting for it.
-const PATIENCE: Duration = Duration::from_secs(1);
+const MAX_PUBLISH_WAIT: Duration = Duration::from_secs(1);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Size of the queued messages from which new ones are dropped.
 const MAX_QUEUED_BYTES: usize = 16 << 20;
@@ -46,7 +46,7 @@ pub(super) struct Outbox {
     losses: u64,
     last_loss: Mono,
     /// The time since which the member has lacked a message or been unhealthy.
-    behind_since: Option<Mono>,
+    lagging_since: Option<Mono>,
 }
 
 impl Outbox {
@@ -55,9 +55,9 @@ impl Outbox {
     }
 
     /// Returns the time since which the member has been behind, or else `now`. It never moves back.
-    fn behind_since(&mut self, is_healthy: bool, now: Mono) -> Mono {
-        self.behind_since.take_if(|_| is_healthy && !self.is_sending);
-        self.behind_since.unwrap_or(now)
+    fn lagging_since(&mut self, is_healthy: bool, now: Mono) -> Mono {
+        self.lagging_since.take_if(|_| is_healthy && !self.is_sending);
+        self.lagging_since.unwrap_or(now)
     }
 
     fn take_batch(&mut self) -> Vec<Queued> {
@@ -89,7 +89,8 @@ impl Broker {
             boot: self.peers.hello().boot,
             losses: if self.env.buggify.breaks(unstable::PUBLISHER_HIDES_LOSS) { 0 } else { outbox.losses },
             last_loss_us_ago: now.since(outbox.last_loss).as_micros() as u64,
-            promised_us: (outbox.behind_since(self.is_healthy(member), now) + PATIENCE).since(now).as_micros() as u64,
+            lease_us: (outbox.lagging_since(self.is_healthy(member), now) + MAX_PUBLISH_WAIT).since(now).as_micros()
+                as u64,
         })
     }
 
@@ -97,7 +98,7 @@ impl Broker {
     pub(super) fn send(self: &Arc<Self>, member: StoreId, message: &Published) -> impl Future<Output = u64> + use<'_> {
         let (Published { channel, is_sharded, payload }, (confirm, confirmed)) = (message.clone(), oneshot::channel());
         let (at, was_idle) = self.with_outbox(member, |outbox, now| {
-            outbox.behind_since = Some(outbox.behind_since(self.is_healthy(member), now));
+            outbox.lagging_since = Some(outbox.lagging_since(self.is_healthy(member), now));
             if outbox.bytes >= MAX_QUEUED_BYTES {
                 outbox.record_loss(now);
             } else {
@@ -120,9 +121,9 @@ impl Broker {
                     Err(_) => std::future::pending().await,
                 }
             });
-            // The member may have caught up with earlier messages meanwhile, and been promised a longer wait.
+            // The member may have caught up with earlier messages meanwhile, and got a longer lease.
             let time_left = |outbox: &mut Outbox, now| {
-                (outbox.behind_since.map_or(at, |since| since.min(at)) + PATIENCE).since(now)
+                (outbox.lagging_since.map_or(at, |since| since.min(at)) + MAX_PUBLISH_WAIT).since(now)
             };
             while let Some(time) = Some(self.with_outbox(member, time_left)).filter(|time| !time.is_zero()) {
                 if let Ok(count) = self.env.timeout(time, &mut confirmed).await {
@@ -150,7 +151,7 @@ impl Broker {
             };
             self.with_outbox(member, |outbox, now| match counts {
                 Ok(_) if self.is_healthy(member) => {
-                    outbox.behind_since = outbox.queue.front().map(|queued| queued.at).or(Some(now))
+                    outbox.lagging_since = outbox.queue.front().map(|queued| queued.at).or(Some(now))
                 }
                 Ok(_) => {}
                 Err(_) => outbox.record_loss(now),

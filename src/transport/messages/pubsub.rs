@@ -59,7 +59,7 @@ pub(crate) struct OutboxState {
     pub(crate) last_loss_us_ago: u64,
     /// The time for which every publisher will still wait until the receiver has its message.
     #[prost(uint64, tag = "4")]
-    pub(crate) promised_us: u64,
+    pub(crate) lease_us: u64,
 }
 
 /// Counts the receiver's subscribers of the topics that have these names, or that match the pattern.
