@@ -41,7 +41,8 @@ async fn restore_undoes_a_purge_and_changes_existing_keys_only_if_told() {
     cluster.send("PUT", "carts/zoe", "not in the backup").await;
     fail(restore("--bucket carts --skip-existing"), 1, "key eu/anna: it has only some of the backup's siblings");
     assert_eq!(cluster.export("carts")[0]["siblings"].as_array().unwrap().len(), 1);
-    assert_eq!(counts("--bucket carts --prefix eu/anna --overwrite"), [1, 0]);
+    cluster.run("delete carts eu/anna");
+    assert_eq!(counts("--bucket carts --skip-existing"), [1, 2]);
     let found = cluster.export("carts");
     assert_eq!((&found[0], &found[1]["siblings"][0]["value"], &found[2]), (&carts[0], &json!("newer"), &carts[2]));
     assert_eq!(counts("--bucket carts --overwrite"), [3, 0]);

@@ -13,7 +13,8 @@ impl From<BackupError> for Failure {
             }
             BackupError::Store { .. } => (
                 Exit::Failed,
-                "check the bucket, AWS_ENDPOINT_URL, AWS_REGION and the credentials, then run the command again",
+                "check the bucket, AWS_ENDPOINT_URL, AWS_REGION and the credentials, or on a slow link raise \
+                 AWS_TIMEOUT; then run the command again",
             ),
             BackupError::NoDirectory(_) => {
                 (Exit::NotFound, "check the URL; `quorate backup create` makes the directory")

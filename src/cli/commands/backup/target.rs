@@ -85,7 +85,10 @@ impl<'a> Target<'a> {
             Err(error)
                 if matches!(error.code, ErrorCode::BadParameter | ErrorCode::LayoutRefused) && portable != settings =>
             {
-                let text = format!("{bucket} gets this cluster's n, r and w, because of its own: {}", error.detail);
+                let text = format!(
+                    "{bucket} gets this cluster's n, r and w, because the backup's were refused: {}",
+                    error.detail
+                );
                 create(portable).await.inspect(|_| warn("note:", &text))
             }
             created => created,
@@ -110,7 +113,9 @@ impl<'a> Target<'a> {
             let is_own = !followed.contains(name) || value.as_u64() > defaults[name].as_u64();
             is_own && !value.is_null() && !READ_ONLY_FIELDS.contains(&name.as_str()) && name != "max_clock_drift"
         });
-        if original.n == self.manifest.layout.spec().default_bucket.n {
+        if original.n == self.manifest.layout.spec().default_bucket.n
+            && Some(u64::from(original.n)) <= defaults["n"].as_u64()
+        {
             settings.remove("n");
         }
         if original.n_in_region.is_empty() {

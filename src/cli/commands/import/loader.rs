@@ -139,8 +139,8 @@ impl Loader<'_> {
                 }
                 // An interrupted run and a client that has resolved the conflict leave the same siblings.
                 if !row.has_begun {
-                    let detail = "it has only some of the backup's siblings, and was left as it is; if a restore was \
-                                  interrupted, restore this key with --prefix and --overwrite";
+                    let detail = "it has only some of the backup's siblings, and was left as it is; to restore all \
+                                  of them, delete the key and run the command again";
                     self.progress.reject_key(row.line, &row.row.key, &detail);
                     continue;
                 }
@@ -148,7 +148,8 @@ impl Loader<'_> {
             match row.next_step(result) {
                 Ok(None) => self.progress.add_imported(1),
                 Ok(Some(step)) => rows.push(PendingRow { step, has_begun: true, ..row }),
-                Err(error) if is_caused_by_row(&error) => {
+                // After a rejected first part, the other parts would be added to the key's old value.
+                Err(error) if is_caused_by_row(&error) && row.row.offset.is_none() => {
                     self.progress.reject_key(row.line, &row.row.key, &error.detail)
                 }
                 Err(error) => {

@@ -10,6 +10,7 @@ use crate::cli::support::output::{Exit, Failure, note};
 use crate::client::Client;
 use crate::kv::admin::{BucketView, Precondition};
 use crate::kv::{ErrorCode, Kv, ListOptions};
+use crate::quorum::Level;
 use crate::types::Bucket;
 
 pub(super) struct Target<'a> {
@@ -95,7 +96,8 @@ pub(crate) async fn has_keys(
     prefix: &str,
     timeout: Duration,
 ) -> Result<bool, Failure> {
-    let mut options = ListOptions { prefix: prefix.to_owned().into(), limit: 1, timeout, ..ListOptions::default() };
+    let mut options =
+        ListOptions { prefix: prefix.to_owned().into(), limit: 1, r: Level::Quorum, timeout, ..ListOptions::default() };
     loop {
         let page =
             client.list(bucket.clone(), options.clone()).await.map_err(|error| Failure::from_read_error(&error))?;
