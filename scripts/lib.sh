@@ -200,12 +200,12 @@ rocksdb_version() { sed -n '/^name = "librocksdb-sys"/{n;s/.*+\(.*\)"/\1/p;}' Ca
 
 # Checks that a program links against the RocksDB in directory $1 and starts.
 rocksdb_links() (
-  work=$(mktemp -d) || return
-  trap 'rm -rf "$work"' EXIT
+  scratch=$(mktemp -d) || return
+  trap 'rm -rf "$scratch"' EXIT
   echo 'unsafe extern "C" { safe fn rocksdb_options_create() -> *mut u8; }
-    fn main() { assert!(!rocksdb_options_create().is_null()); }' >"$work/check.rs"
-  rustc --edition 2024 "$work/check.rs" -o "$work/check" -L "native=$1" -l dylib=rocksdb -C "link-arg=-Wl,-rpath,$1" &&
-    "$work/check"
+    fn main() { assert!(!rocksdb_options_create().is_null()); }' >"$scratch/check.rs"
+  rustc --edition 2024 "$scratch/check.rs" -o "$scratch/check" -L "native=$1" -l dylib=rocksdb -C "link-arg=-Wl,-rpath,$1" &&
+    "$scratch/check"
 )
 
 # Installs conda-forge's RocksDB $1 in the directory $2, unless it is there already.
