@@ -26,6 +26,8 @@ pub(crate) struct Moment {
     pub(crate) version_floor: u64,
     /// Time for which the results of requests with an idempotency key are kept.
     pub(crate) idempotency_window: Duration,
+    /// Whether an expired value stays until GC removes it, so that one wrong clock cannot end a transaction's receipt early.
+    pub(crate) keeps_expired: bool,
 }
 
 /// The state of one key.
@@ -112,7 +114,10 @@ impl Register {
     /// Expiry is committed as a delete, so that a node with a slower clock cannot see the value again. A transaction relies
     /// on the value of a key that it has locked.
     fn expire(&mut self, moment: Moment) {
-        if self.lock.is_none() && self.entry.as_ref().is_some_and(|entry| entry.is_expired(moment.now)) {
+        if !moment.keeps_expired
+            && self.lock.is_none()
+            && self.entry.as_ref().is_some_and(|entry| entry.is_expired(moment.now))
+        {
             self.change(Change::Delete, self.next_version(moment));
         }
     }

@@ -8,8 +8,13 @@ use crate::causality::{MergeRules, Object, Payload, Supersedes, VersionVector, W
 use crate::tree::Pages;
 use crate::types::{ActorId, Stamp, Wall};
 
-const START: Moment =
-    Moment { now: Wall(1_000), gc_epoch: 1, version_floor: 0, idempotency_window: Duration::from_secs(600) };
+const START: Moment = Moment {
+    now: Wall(1_000),
+    gc_epoch: 1,
+    version_floor: 0,
+    idempotency_window: Duration::from_secs(600),
+    keeps_expired: false,
+};
 
 fn put(value: &'static str, expiry: Expiry) -> Operation {
     Operation::new(Action::Put(Entry { value: value.into(), ..Entry::default() }, expiry))

@@ -38,7 +38,8 @@ impl TransactionState {
 
     pub(super) fn apply_to_slot(&self, id: ObjectId, operation: &Operation, now: Wall) -> Applied {
         // The time keeps a slot's version from repeating after its owner has changed.
-        let moment = Moment { now, gc_epoch: 0, version_floor: now.0, idempotency_window: Duration::ZERO };
+        let moment =
+            Moment { now, gc_epoch: 0, version_floor: now.0, idempotency_window: Duration::ZERO, keeps_expired: false };
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         slots
             .entry(id)

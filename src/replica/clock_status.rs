@@ -48,6 +48,13 @@ impl ClockStatus {
             within.filter(|_| now >= *ignore_until).map(|within| ClockConfirmation { mono: now, wall, within });
     }
 
+    /// Returns whether the clock was stepped so recently that the comparison with other members may not show it yet.
+    pub(super) fn has_stepped(&self, now: Mono, wall: Wall) -> bool {
+        let confirmation = self.confirmation.lock().unwrap_or_else(PoisonError::into_inner);
+        confirmation.is_some_and(|confirmation| !confirmation.matches_clock(now, wall))
+            || now < *self.ignore_until.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns whether the latest confirmation is still valid at these clock readings.
     pub(super) fn is_confirmed(&self, now: Mono, wall: Wall) -> bool {
         let confirmation = *self.confirmation.lock().unwrap_or_else(PoisonError::into_inner);

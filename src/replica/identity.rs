@@ -294,6 +294,11 @@ impl Identity {
         self.clock_status.confirm(within, self.env.clock.now(), self.env.clock.wall());
     }
 
+    /// Returns whether the wall clock was just stepped, and has not been compared with the other members' since.
+    pub(crate) fn has_clock_stepped(&self) -> bool {
+        self.clock_status.has_stepped(self.env.clock.now(), self.env.clock.wall())
+    }
+
     /// Returns whether the wall clock was recently confirmed and may be used to expire data.
     #[must_use]
     pub fn is_clock_confirmed(&self) -> bool {

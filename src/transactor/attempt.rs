@@ -89,10 +89,7 @@ impl<'a> Attempt<'a> {
         let registers = self.registers;
         let (env, mut has_locked, mut output) = (&registers.transactor.env, false, Ok(Default::default()));
         let mut loader = PageLoader::new(&registers.transactor.coordinator);
-        let new_view = |loader: &PageLoader<'_>| {
-            View::new(env.clock.wall(), registers.isolation()).with_pages(loader.pages.clone())
-        };
-        let mut view = new_view(&loader);
+        let mut view = self.new_view(&loader)?;
         loop {
             let need = view.next()?;
             if let (Need::Load(keys) | Need::Lock(keys), None) = (&need, &self.slot)
@@ -101,7 +98,7 @@ impl<'a> Attempt<'a> {
                 host.allow_locks(&registers.bucket, registers.deadline).await.map_err(not_applied)?;
                 self.wait_at(gate, keys.len()).await?;
                 // The earlier holders have probably changed what is loaded.
-                view = new_view(&loader);
+                view = self.new_view(&loader)?;
                 continue;
             }
             match need {
@@ -134,6 +131,16 @@ impl<'a> Attempt<'a> {
             }
         }
         self.commit(view.into_writes()).await.map(|()| output)
+    }
+
+    /// The view's time sets the expiry of values and receipts, so it must agree with the other members' clocks.
+    fn new_view(&self, loader: &PageLoader<'_>) -> Result<View, Error> {
+        let transactor = &self.registers.transactor;
+        if transactor.replica.identity().has_clock_stepped() {
+            return Err(Error::refused(ErrorCode::NotServing, "this node's clock has just been stepped; retry"));
+        }
+        Ok(View::new(transactor.peers.corrected_wall_time(), self.registers.isolation())
+            .with_pages(loader.pages.clone()))
     }
 
     /// Loads keys in groups, whose size follows that of the values so far.

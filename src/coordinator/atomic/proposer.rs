@@ -214,6 +214,7 @@ impl<'a> Batch<'a> {
                 false => 0,
             },
             idempotency_window: inner.idempotency_window,
+            keeps_expired: self.id.bucket.parent().is_some(),
         };
         if inner.env.buggify.breaks(bugs::RETRY_IGNORES_HISTORY) {
             self.attempts = Attempts::new(inner.me.bits() as u64);

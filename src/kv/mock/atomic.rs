@@ -84,8 +84,13 @@ impl MockKv {
 }
 
 pub(super) fn execute(register: &mut Register, operation: &Operation, now: Wall) -> Applied {
-    let moment =
-        Moment { now, gc_epoch: 0, version_floor: 0, idempotency_window: MergeRules::default().idempotency_window };
+    let moment = Moment {
+        now,
+        gc_epoch: 0,
+        version_floor: 0,
+        idempotency_window: MergeRules::default().idempotency_window,
+        keeps_expired: false,
+    };
     register.execute_all([(operation, 0)], moment, &crate::tree::Pages::default()).swap_remove(0)
 }
 

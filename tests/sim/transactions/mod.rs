@@ -1,6 +1,7 @@
 //! The guarantee of transactions (I-SERIAL): random fault schedules, snapshots, purges and progress.
 
 mod check;
+mod clocks;
 mod progress;
 mod random;
 mod whole;
