@@ -203,9 +203,6 @@ pub(in crate::redis_core::commands) fn xsetid(slot: &mut Slot<'_>, args: &[Bytes
     }
     let stream = Some(slot.edit::<Stream>()?).filter(|stream| !stream.is_empty()).ok_or(NO_SUCH_KEY)?;
     let state = stream.state();
-    if last_id < state.max_deleted_id {
-        return Err(Invalid("The ID specified in XSETID is smaller than current max_deleted_entry_id"));
-    }
     if last_id < stream.top_id() {
         return Err(Invalid("The ID specified in XSETID is smaller than the target stream top item"));
     }

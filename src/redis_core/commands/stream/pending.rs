@@ -119,7 +119,7 @@ pub(in crate::redis_core::commands) fn xclaim(slot: &mut Slot<'_>, args: &[Bytes
     let mut group: Group = stream.group(claim.group).ok_or_else(|| no_key_or_group(key, claim.group))?;
     let min_idle = millis(&args[3], "Invalid min-idle-time argument for XCLAIM")?;
     let ids: Vec<_> = args[4..].iter().map_while(|id| parse_id(id).ok()).collect();
-    let (mut options, mut forces) = (args[4 + ids.len()..].iter(), false);
+    let (mut options, mut forces, mut last_id) = (args[4 + ids.len()..].iter(), false, StreamId::MIN);
     let in_past = |time: i64| u64::try_from(time).map_or(now, |time| time.min(now));
     while let Some(option) = options.next() {
         let unknown = || CommandError::UnknownClaimOption(name(option));
@@ -135,10 +135,11 @@ pub(in crate::redis_core::commands) fn xclaim(slot: &mut Slot<'_>, args: &[Bytes
             b"retrycount" => {
                 claim.deliveries = millis(value()?, "Invalid RETRYCOUNT option argument for XCLAIM")?.try_into().ok()
             }
-            b"lastid" => group.last_delivered_id = group.last_delivered_id.max(parse_id(value()?)?),
+            b"lastid" => last_id = parse_id(value()?)?,
             _ => return Err(unknown()),
         }
     }
+    group.last_delivered_id = group.last_delivered_id.max(last_id);
     stream.set_group(claim.group, group);
     let mut replies = Vec::new();
     for id in ids {

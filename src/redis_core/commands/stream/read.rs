@@ -15,7 +15,7 @@ use crate::redis_core::number::parse_integer;
 use crate::redis_core::reply::Reply;
 use crate::redis_core::slot::Slot;
 
-/// Limits on the new entries that a consumer gets from one stream at a time. If a larger backlog made the command fail, every
+/// Limits on the new entries that a consumer gets from all streams at a time. If a larger backlog made the command fail, every
 /// retry would fail too.
 const MAX_DELIVERED: usize = 4096;
 const MAX_DELIVERED_BYTES: usize = 1 << 20;
@@ -142,8 +142,8 @@ impl<'a> ReadRequest<'a> {
         let (now, stream) = (slot.now.0, slot.read::<Stream>()?);
         let Some(mut group) = stream.group(name) else { return Ok(Vec::new()) };
         let mut due = self.entries_after(stream, group.last_delivered_id);
-        due.end = due.end.min(due.start + MAX_DELIVERED);
-        while due.len() > 1 && stream.min_bytes(due.clone()) > MAX_DELIVERED_BYTES {
+        due.end = due.end.min(due.start + MAX_DELIVERED.div_ceil(self.keys.len()));
+        while due.len() > 1 && stream.min_bytes(due.clone()) > MAX_DELIVERED_BYTES / self.keys.len() {
             due.end -= due.len() / 2;
         }
         let entries: Vec<_> = stream.range(due).collect();

@@ -366,7 +366,12 @@ impl Pair {
             let script =
                 ["return (redis.call(unpack(ARGV)))", "return {redis.pcall(unpack(ARGV))}"][generator.below(2)];
             let name = if generator.below(4) == 0 { "EVAL_RO" } else { "EVAL" };
-            self.same(&[[name, script, "1", key].map(Text::from).to_vec(), args].concat());
+            let (ours, theirs) = self.both(&[[name, script, "1", key].map(Text::from).to_vec(), args].concat());
+            // Lua rounds the largest integers to 2^63, whose conversion in Redis depends on the processor.
+            let is_largest = |reply: &Frame| matches!(reply, Frame::Leaf(':', n) if n.number() == Some(i64::MAX));
+            let overflows =
+                is_largest(&ours) || matches!(&ours, Frame::Aggregate(_, all) if all.iter().any(is_largest));
+            self.check(ours == theirs || overflows, &ours, &theirs);
         }
     }
 
