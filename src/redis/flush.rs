@@ -78,6 +78,8 @@ impl Database<'_> {
         if self.kind.is_cache() && (has_regions || !self.kind.is_atomic()) {
             return self.purge().await;
         }
+        // This comes first, so that the listing shows any element that was put back.
+        redelivery::delete_records(self).await.map_err(Failure::of_write)?;
         let mut range = KeyRange { prefix: Bytes::new(), after: Bytes::new(), limit: FEW_KEYS };
         let began = clock.now();
         let mut page = self.page(&range).await?;
@@ -92,7 +94,6 @@ impl Database<'_> {
         }
         self.delete_all(&page.keys).await?;
         let partly = |failure: Failure| failure.after_changes("some deletes have run");
-        redelivery::delete_records(self).await.map_err(Failure::of_write).map_err(partly)?;
         while let Some(after) = page.resume_after {
             (range.after, range.limit) = (after, MAX_PAGE_KEYS);
             page = self.page(&range).await.map_err(partly)?;

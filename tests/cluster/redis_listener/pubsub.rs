@@ -61,8 +61,9 @@ async fn multi_publishes_in_order_and_only_if_it_takes_effect() {
     let (_cpu, nodes) = (cpu::shared().await, cluster(1, |_| {}).await);
     let (mut subscriber, mut publisher) = (connect(&nodes[0]).await, connect(&nodes[0]).await);
     subscriber.call("SUBSCRIBE c").await;
-    for script in ["while true do end", "return redis.call('PUBLISH', 'c', 2)"] {
-        for command in ["MULTI", "INCR k", "PUBLISH c 1", &format!("EVAL \"{script}\" 1 k"), "PUBLISH c 3", "EXEC"] {
+    let cancelled = ["PING", "EVAL \"while true do end\" 1 k"];
+    for [first, script] in [cancelled, ["PUBLISH c 1", "EVAL \"return redis.call('PUBLISH', 'c', 2)\" 1 k"]] {
+        for command in ["MULTI", "INCR k", first, script, "PUBLISH c 3", "EXEC"] {
             publisher.call(command).await;
         }
     }
