@@ -19,10 +19,12 @@ use quorate::{Bucket, Kv};
 use serde_json::json;
 use tokio::io::BufReader;
 
+use crate::degraded::{Fault, inject};
 use crate::redis::Connection;
 use crate::sloppy::{SECOND, sim};
 use crate::snapshots::{await_success, begin, bootstrap, restore_cluster};
 use crate::sweep::quick_or_full;
+use crate::world::World;
 
 /// Each key that all clients share, with the commands that add, remove and list elements.
 const SHARED: [(&str, &str, &str, &str); 3] = [
@@ -172,6 +174,10 @@ impl<'a> Run<'a> {
             self.insist(&format!("DEL {key}")).await?;
         }
         self.violation.take().map_or(Ok(()), Err)?;
+        // A proposer whose clock has just jumped ahead gives a key a longer life.
+        for key in elements(&self.insist("KEYS *").await?) {
+            self.insist(&format!("EXPIRE {key} 20 LT")).await?;
+        }
         let mut left = None;
         for machine in (0..self.cluster.len()).cycle().take(40) {
             self.cluster.time().sleep(10 * SECOND).await;
@@ -312,4 +318,33 @@ fn snapshot_under_load_restores_whole_trees() {
         assert_eq!((run.violation.take(), again.check_and_delete_all().await), (None, Ok(())));
         restored.end();
     });
+}
+
+#[test]
+fn list_keeps_growing_beside_a_slow_node() {
+    for fault in [Fault::SlowFlushes, Fault::HungDisk, Fault::Stutter] {
+        sim(1, |time| async move {
+            let world = &World::of(time, Setup { lag: 0.0, ..Setup::new(1, 4) }).await;
+            configure(&world.cluster).await;
+            let [proposer, healthy, ..] = world.by_ownership("redis0");
+            let port = redis_port(&world.cluster.node(healthy).unwrap(), &Default::default());
+            let (mut connection, push) =
+                (Connection(BufReader::new(port.connect())), format!("RPUSH k {}", "element ".repeat(BATCH)));
+            connection.call(&push).await;
+            let pushes = async {
+                // A node notices its slow disk only when it writes, and I-DEGRADED allows two seconds for that.
+                connection.call("PERSIST k").await;
+                time.sleep(2 * SECOND).await;
+                // Without flushes, these would exceed `max_value`.
+                for count in 2..20 {
+                    assert_eq!(connection.call(&push).await, (count * BATCH).to_string(), "{fault:?}");
+                }
+            };
+            tokio::select! {
+                biased;
+                () = Box::pin(inject(world, fault, proposer, 30 * SECOND)) => panic!("{fault:?} blocks the list"),
+                () = pushes => {}
+            }
+        });
+    }
 }

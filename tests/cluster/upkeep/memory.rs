@@ -1,4 +1,4 @@
-//! The memory that a node with `node.memory=128MiB` uses for large responses.
+//! The memory that a node with `node.memory=128MiB` uses for large responses and collections.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,23 +10,31 @@ use quorate::quorum::Level;
 use socket2::{Domain, Socket, Type};
 
 use super::{cluster, id, until};
-use crate::support::cpu;
 use crate::support::data::{read, write};
+use crate::support::ports::free_addresses;
 use crate::support::process::quorate;
+use crate::support::redis::Connection;
 use crate::support::server::{Server, start_all};
+use crate::support::skip::skip;
+use crate::support::{cpu, is_full_run};
 
 const CLIENTS: u64 = 400;
 const SIZE: usize = 1_000_000;
 /// A container of 256 MiB, less 40 MiB for the program's code, whose size depends on the build.
 const MAX_MIB: u64 = 216;
 
-async fn start(size: usize, root: &Path) -> Vec<Server> {
+fn small_nodes(size: usize, root: &Path) -> Vec<Server> {
     let mut servers = cluster(size, root);
     for server in &mut servers {
         server.set("node.memory", "128MiB");
         server.set("node.storage.threads", "1");
         server.runner = ["env", "TOKIO_WORKER_THREADS=2"].map(String::from).into();
     }
+    servers
+}
+
+async fn start(size: usize, root: &Path) -> Vec<Server> {
+    let mut servers = small_nodes(size, root);
     start_all(&mut servers).await;
     servers
 }
@@ -159,6 +167,33 @@ async fn cache_reads_fit_in_memory() {
     let accept = "accept: application/vnd.quorate.object+json\r\n";
     let reads = (0..CLIENTS).map(|_| request("GET", "/v1/kv/cities/k000000", accept, ""));
     check_stalled(server, "cache reads", 200, reads).await;
+}
+
+#[tokio::test]
+async fn collection_larger_than_memory_is_written_and_read() {
+    if !is_full_run() {
+        return skip("needs QUORATE_FULL=1");
+    }
+    let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
+    let (mut servers, redis) = (small_nodes(1, root.path()), free_addresses(1).remove(0));
+    servers[0].set("node.redis_listen", &redis);
+    start_all(&mut servers).await;
+    let mut connection = Connection::open(&redis).await.unwrap();
+    // 256 MiB in elements of 1 KiB.
+    let (starts, batch) =
+        ((0..1 << 18).step_by(256), |start| Vec::from_iter((start..start + 256).map(|n| format!("{n:01024}"))));
+    for start in starts.clone() {
+        let elements = batch(start).join("\r\n$1024\r\n");
+        let length = connection.call(&format!("*258\r\n$5\r\nRPUSH\r\n$4\r\njobs\r\n$1024\r\n{elements}")).await;
+        assert_eq!(length, (start + 256).to_string());
+    }
+    for start in starts {
+        let found = connection.call(&format!("LRANGE jobs {start} {}", start + 255)).await;
+        assert!(found == format!("[{}]", batch(start).join(", ")), "from {start}: {found:.100}");
+    }
+    let peak = peak_mib(&servers[0]);
+    println!("collection: {peak} MiB");
+    assert!(peak < MAX_MIB, "{peak} MiB");
 }
 
 #[tokio::test]
