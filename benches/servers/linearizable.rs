@@ -3,9 +3,11 @@
 //!
 //! Each connection writes its own keys in turn, so no two requests conflict or share a round, except on the hot counter.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use tokio::time::sleep;
+use futures_util::future::try_join_all;
+use tokio::time::{sleep, timeout};
 
 use crate::case::{Case, Request, VALUE, comparison, retry};
 use crate::client::atomic::STRICT;
@@ -93,6 +95,30 @@ async fn interruption(cluster: &mut Cluster, ports: &[u16], node: usize, key: &s
     longest
 }
 
+/// Kills `node` while it coordinates many transactions. Returns the time until another node has written all their keys.
+async fn blocked_time(cluster: &mut Cluster, ports: &[u16], node: usize) -> Result<Duration> {
+    let write_pairs = |port: u16, count: usize| {
+        try_join_all((0..16).map(move |pair| async move {
+            let mut client = Client::connect(Protocol::Quorate, port).await?;
+            for _ in 0..count {
+                retry(async || client.put_pair(&format!("blocked{pair}"), VALUE).await).await?;
+            }
+            Result::<_>::Ok(())
+        }))
+    };
+    let mut running = pin!(write_pairs(ports[node], usize::MAX));
+    if let Ok(failed) = timeout(KILL_WINDOW, &mut running).await {
+        failed?;
+    }
+    let killed = Instant::now();
+    cluster.nodes.kill(node);
+    write_pairs(ports[(node + 1) % ports.len()], 1).await?;
+    let blocked = killed.elapsed();
+    cluster.nodes.restart(node)?;
+    wait_for_all_votes(ports[node]).await?;
+    Ok(blocked)
+}
+
 pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
     let (keys, rounds, round_time) =
         if options.quick { (128, 1, Duration::from_millis(300)) } else { (4096, 3, Duration::from_secs(2)) };
@@ -134,6 +160,11 @@ pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
         let longest = interruption(&mut quorate, &ports, node, &own_keys[0]).await?;
         interruptions.push(format!("{role} | {}", number(longest.as_secs_f64() * 1e3)));
     }
+    let mut blocked = Duration::ZERO;
+    for node in 0..ports.len() {
+        blocked = blocked.max(blocked_time(&mut quorate, &ports, node).await?);
+    }
+    interruptions.push(format!("The coordinator of 16 transactions | {}", number(blocked.as_secs_f64() * 1e3)));
     let blocks = [
         comparison(&cases),
         format!(
