@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-/// The first byte of every page, root and head.
+/// The first byte of every page and root.
 pub(super) const FORMAT: u8 = 1;
 
 pub(super) fn put_len(out: &mut Vec<u8>, len: usize) {

@@ -1,28 +1,22 @@
 //! Applies changes to a tree's pages, one leaf at a time, and splits and merges them.
+//!
+//! A small change only extends the leaf's patch in its branch, so one write of that branch serves many leaves.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::page::{Child, Item, KEY_START_BYTES, Node, TreeId, locate};
 use super::pages::Pages;
+use super::splice::Splice;
+use super::stored::open_leaf;
 
 /// Number of pages' worth of items that one step inserts.
 const PAGES_PER_STEP: usize = 16;
-
-/// A change to the stored items: `items` replace those at `range`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Splice {
-    pub(super) range: Range<usize>,
-    pub(super) items: Vec<Item>,
-}
-
-impl Splice {
-    pub(super) fn is_empty(&self) -> bool {
-        self.range.is_empty() && self.items.is_empty()
-    }
-}
+/// Maximum size of a leaf's patch, unless that exceeds half a page.
+const MAX_PATCH_BYTES: usize = 256;
+/// Number of splices that a flush may put into patches for each page that it may write. Each can read a leaf.
+const PATCHES_PER_PAGE: usize = 10;
 
 pub(super) struct Editor<'a> {
     pages: &'a Pages,
@@ -33,18 +27,25 @@ pub(super) struct Editor<'a> {
     written: BTreeMap<usize, Node>,
     /// The numbers of pages that were replaced, and that no new page has taken.
     free: Vec<usize>,
+    /// The pages that would have been replaced, but are not loaded.
+    missing: BTreeSet<usize>,
+    /// The further cost of the replaced pages that are large.
+    large: usize,
+    patches: usize,
 }
 
 impl<'a> Editor<'a> {
-    pub(super) const fn new(pages: &'a Pages, tree: TreeId, next_page: usize, stamp: u64, page_bytes: usize) -> Self {
-        Self { pages, tree, stamp, page_bytes, next_page, written: BTreeMap::new(), free: Vec::new() }
+    pub(super) fn new(pages: &'a Pages, tree: TreeId, next_page: usize, stamp: u64, page_bytes: usize) -> Self {
+        let (written, free, missing) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
+        Self { pages, tree, stamp, page_bytes, next_page, written, free, missing, large: 0, patches: 0 }
     }
 
     /// Returns the work so far, in pages. A large one counts as several.
     pub(super) fn cost(&self) -> usize {
         let large =
             |node: &Node| if let Node::Leaf(items) = node { items[0].size() / (2 * self.page_bytes) } else { 0 };
-        self.written.values().map(|node| 1 + large(node)).sum::<usize>() + self.free.len() + self.pages.missing_count()
+        let written: usize = self.written.values().map(|node| 1 + large(node)).sum();
+        (written + self.free.len() + self.missing.len() + self.large).max(self.patches / PATCHES_PER_PAGE)
     }
 
     /// Applies the end of `splice`, as far as it concerns one leaf, and leaves the rest in it. The positions before that end
@@ -88,6 +89,11 @@ impl<'a> Editor<'a> {
             }
         };
         let (index, before) = locate(children, (splice.range.end - start).saturating_sub(1));
+        if let Some(patched) = self.patched(&children[index], start + before, splice) {
+            (children[index], splice.range.end) = (patched, splice.range.start);
+            self.patches += 1;
+            return splice.items.clear();
+        }
         // Skipping a missing page lets the run find the other missing ones.
         let Some(mut child) = self.take(&children[index]) else { return drop(self.take_end(splice, start + before)) };
         self.edit(&mut child, start + before, splice);
@@ -101,29 +107,67 @@ impl<'a> Editor<'a> {
         children.splice(replaced, self.store(child));
     }
 
+    /// Returns the leaf with `splice` in its patch, unless it has to be written. `start` is the position of its first item.
+    /// A patch never changes that item, so `key_start` stays valid.
+    fn patched(&self, leaf: &Child, start: usize, splice: &Splice) -> Option<Child> {
+        let room = MAX_PATCH_BYTES.min(self.page_bytes / 2).saturating_sub(leaf.patch.len());
+        // Each removed item counts as a byte, so that a long range is freed at once.
+        let fits = splice.items.len() < room && splice.stored_size() + splice.range.len() <= room;
+        // Reading a small item must not load a large one.
+        let is_small_leaf = leaf.height == 0 && leaf.bytes <= 2 * self.page_bytes;
+        if !fits || !is_small_leaf || splice.range.start <= start || self.written.contains_key(&leaf.number) {
+            return None;
+        }
+        let (mut items, stored_count) = open_leaf(self.pages, self.tree, leaf);
+        let range = splice.range.start - start..splice.range.end - start;
+        let removed: usize = items.range(range.clone()).map(|item| item.size()).sum();
+        items.remove(range.clone());
+        splice.items.iter().rev().for_each(|item| items.insert(range.start, item.clone()));
+        let (count, bytes) = (items.len(), leaf.bytes + splice.items.iter().map(Item::size).sum::<usize>() - removed);
+        let mut patch = Vec::new();
+        Splice::put_all(&items.splices(stored_count), &mut patch);
+        // A leaf that has shrunk is written, which frees the removed items and merges it.
+        (bytes + 2 * count >= self.page_bytes / 4).then(|| Child { count, bytes, patch: patch.into(), ..leaf.clone() })
+    }
+
     fn is_underfull(&self, node: &Node) -> bool {
         let least = self.page_bytes / 4;
         match node {
             Node::Leaf(items) => (1..least).contains(&items.iter().map(Item::stored_size).sum()),
             Node::Branch(children) => {
-                children.len() == 1 || (1..least).contains(&children.iter().map(Child::stored_size).sum())
+                children.len() == 1 || (1..least).contains(&children.iter().map(Child::size_in_branch).sum())
             }
         }
     }
 
     /// Removes a page from the tree, and returns its contents.
     fn take(&mut self, child: &Child) -> Option<Node> {
-        let stored = || Some(self.pages.get(child.in_tree(self.tree))?.to_node());
-        let node = self.written.remove(&child.number).or_else(stored)?;
+        let node = self.written.remove(&child.number).or_else(|| self.read(child))?;
         self.free.push(child.number);
         Some(node)
+    }
+
+    /// Reads a stored page with its patch, and counts its cost.
+    fn read(&mut self, child: &Child) -> Option<Node> {
+        let node = self.pages.get(self.tree, child).map(|page| match child.patch.is_empty() {
+            true => page.to_node(),
+            false => Node::Leaf(open_leaf(self.pages, self.tree, child).0.iter().collect()),
+        });
+        let is_counted = node.is_none() && !self.missing.insert(child.number);
+        let bytes = match &node {
+            Some(Node::Branch(children)) => children.iter().map(|child| child.patch.len()).sum(),
+            _ if child.height == 0 && !is_counted => child.bytes,
+            _ => 0,
+        };
+        self.large += bytes / (2 * self.page_bytes);
+        node
     }
 
     /// Writes a node as any number of pages.
     fn store(&mut self, node: Node) -> Vec<Child> {
         let nodes: Vec<_> = match node {
             Node::Leaf(items) => divide(items, Item::stored_size, 1, self.page_bytes).map(Node::Leaf).collect(),
-            Node::Branch(list) => divide(list, Child::stored_size, 2, self.page_bytes).map(Node::Branch).collect(),
+            Node::Branch(list) => divide(list, Child::size_in_branch, 2, self.page_bytes).map(Node::Branch).collect(),
         };
         nodes.into_iter().map(|node| self.write(node)).collect()
     }
@@ -139,7 +183,8 @@ impl<'a> Editor<'a> {
             }
         };
         let key_start = first.slice(..first.len().min(KEY_START_BYTES));
-        let child = Child { number, stamp: self.stamp, height: node.height(), count, bytes, key_start };
+        let child =
+            Child { number, stamp: self.stamp, height: node.height(), count, bytes, key_start, patch: Bytes::new() };
         self.written.insert(number, node);
         child
     }

@@ -6,11 +6,13 @@
 //! the protocol.
 
 mod codec;
+mod cursor;
 mod editor;
 mod page;
 mod pages;
 mod root;
 mod sequence;
+mod splice;
 mod stored;
 
 #[cfg(test)]

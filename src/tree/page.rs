@@ -4,15 +4,21 @@
 //! page    format u8, stamp u64, height u8, count, then the items or children
 //! item    key and value, each after its length
 //! child   number, stamp u64, height u8, count, bytes, start of the first key after its length
+//!         If the height is 128, the child is a leaf, and the splices of its patch follow after their length.
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
 
 use super::codec::{FORMAT, get_bytes, get_len, get_list, get_slice, put_bytes, put_len, put_list};
+use super::splice::Splice;
 use crate::types::{Bucket, Key, ObjectId};
 
 /// Number of bytes of a child's first key that a branch holds.
 pub(super) const KEY_START_BYTES: usize = 128;
+/// The stored height of a leaf that has a patch.
+const PATCHED_LEAF: u8 = 128;
+/// Number of a patch's bytes that count as one in a branch's size. Wider branches take more changes with each write.
+const PATCH_BYTES_PER_BYTE: usize = 8;
 
 /// An element. A sequence is either ordered by key, or has only empty keys.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -41,7 +47,7 @@ impl Item {
     }
 }
 
-/// The name of a collection's pages. It is random, and never reused.
+/// The name of a collection's pages. No two trees have the same one at once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct TreeId(pub(crate) u128);
 
@@ -87,11 +93,22 @@ pub(super) struct Child {
     /// The size of all keys and values.
     pub(super) bytes: usize,
     pub(super) key_start: Bytes,
+    /// A leaf's changes since it was written, as encoded splices, or empty. The totals include them.
+    pub(super) patch: Bytes,
 }
 
 impl Child {
-    pub(super) const fn stored_size(&self) -> usize {
-        self.key_start.len() + 18
+    /// Returns the child's share of a branch's size limit.
+    pub(super) const fn size_in_branch(&self) -> usize {
+        self.key_start.len() + 18 + self.patch.len() / PATCH_BYTES_PER_BYTE
+    }
+
+    /// Returns the number of items without the patch, and the patch. Returns `None` if that does not fit the leaf.
+    pub(super) fn decode_patch(&self) -> Option<(usize, Vec<Splice>)> {
+        let splices = if self.patch.is_empty() { Vec::new() } else { Splice::get_all(&mut self.patch.clone())? };
+        let kept = self.count.checked_sub(splices.iter().map(|splice| splice.items.len()).sum())?;
+        let count = kept.checked_add(splices.iter().map(|splice| splice.range.len()).sum())?;
+        splices.last().is_none_or(|last| last.range.end <= count).then_some((count, splices))
     }
 
     pub(super) const fn in_tree(&self, tree: TreeId) -> PageRef {
@@ -101,15 +118,21 @@ impl Child {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         put_len(out, self.number);
         out.put_u64(self.stamp);
-        out.put_u8(self.height);
+        out.put_u8(if self.patch.is_empty() { self.height } else { PATCHED_LEAF });
         put_len(out, self.count);
         put_len(out, self.bytes);
         put_bytes(out, &self.key_start);
+        if !self.patch.is_empty() {
+            put_bytes(out, &self.patch);
+        }
     }
 
     pub(super) fn get(from: &mut Bytes) -> Option<Self> {
         let (number, stamp, height) = (get_len(from)?, from.try_get_u64().ok()?, from.try_get_u8().ok()?);
-        Some(Self { number, stamp, height, count: get_len(from)?, bytes: get_len(from)?, key_start: get_bytes(from)? })
+        let (count, bytes, key_start) = (get_len(from)?, get_len(from)?, get_bytes(from)?);
+        let (height, patch) = if height == PATCHED_LEAF { (0, get_bytes(from)?) } else { (height, Bytes::new()) };
+        Some(Self { number, stamp, height, count, bytes, key_start, patch })
+            .filter(|child| child.decode_patch().is_some())
     }
 }
 

@@ -7,12 +7,14 @@ use bytes::Bytes;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
-use super::page::{Page, PageRef, TreeId};
+use super::page::{Child, Page, PageRef, TreeId};
 
 /// Maximum size of the pages that one request reads.
 pub(crate) const MAX_READ_BYTES: usize = 32 << 20;
 /// Number of missing pages that a request's first run records. A search may end before it needs them all.
 const FIRST_LOADS: usize = 64;
+/// Size of the missing leaves from which a run records no more, for the same reason.
+const MAX_MISSING_BYTES: usize = 4 << 20;
 const CURSOR_CACHE_BYTES: u64 = 4 << 20;
 /// Memory that a cache needs for an entry, in addition to its contents.
 const ENTRY_BYTES: u64 = 128;
@@ -65,8 +67,10 @@ struct State {
     held: BTreeMap<PageRef, Arc<Page>>,
     bytes: usize,
     missing: Vec<PageRef>,
+    missing_bytes: usize,
     is_incomplete: bool,
     is_exhausted: bool,
+    is_flush: bool,
 }
 
 impl std::fmt::Debug for Pages {
@@ -95,17 +99,19 @@ impl Pages {
     }
 
     /// Returns a page, or records that it is missing.
-    pub(super) fn get(&self, wanted: PageRef) -> Option<Arc<Page>> {
-        let mut state = self.state();
+    pub(super) fn get(&self, tree: TreeId, child: &Child) -> Option<Arc<Page>> {
+        let (mut state, wanted) = (self.state(), child.in_tree(tree));
         if let Some(page) = state.held.get(&wanted) {
             return Some(Arc::clone(page));
         }
         let cached = self.0.cache.as_ref().and_then(|cache| cache.pages.get(&(wanted.tree, wanted.number)));
         let page = cached.filter(|page| page.stamp == wanted.stamp && state.hold(wanted, page));
         state.is_incomplete |= page.is_none();
-        if page.is_none() && state.missing.len() < FIRST_LOADS.max(state.held.len()) && !state.missing.contains(&wanted)
-        {
+        let has_room =
+            state.missing.len() < FIRST_LOADS.max(state.held.len()) && state.missing_bytes < MAX_MISSING_BYTES;
+        if page.is_none() && has_room && !state.missing.contains(&wanted) {
             state.missing.push(wanted);
+            state.missing_bytes += if child.height == 0 { child.bytes } else { 0 };
         }
         page
     }
@@ -134,14 +140,18 @@ impl Pages {
         self.state().bytes
     }
 
-    pub(super) fn missing_count(&self) -> usize {
-        self.state().missing.len()
+    pub(super) fn begin_flush(&self) {
+        self.state().is_flush = true;
+    }
+
+    pub(crate) fn is_flush(&self) -> bool {
+        self.state().is_flush
     }
 
     /// Ends a run, and returns the pages to load before the next.
     pub(crate) fn take_missing(&self) -> Vec<PageRef> {
         let mut state = self.state();
-        state.is_incomplete = false;
+        (state.is_incomplete, state.missing_bytes) = (false, 0);
         std::mem::take(&mut state.missing)
     }
 

@@ -1,19 +1,19 @@
 //! The records that name a tree: the root in its key, and the head in the hidden bucket.
 //!
 //! ```text
-//! root     format u8, tree u128, next page, origin i64, count, then for each sequence: top, count, splices
+//! root     format u8, tree u128, next page, origin i64, count, then for each sequence: top, splices
 //! top      0 or 1, then that many children
-//! splice   items kept before it, items removed, count, new items
 //! head     the owner's key after its length, which is empty once no key has the tree, then a root without splices
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
 
 use super::codec::{FORMAT, get_bytes, get_len, get_list, put_bytes, put_len, put_list};
-use super::editor::{Editor, Splice};
-use super::page::{Child, Item, TreeId};
+use super::editor::Editor;
+use super::page::{Child, TreeId};
 use super::pages::Pages;
 use super::sequence::Sequence;
+use super::splice::Splice;
 use super::stored::StoredTree;
 use crate::types::Key;
 
@@ -41,23 +41,26 @@ impl Part {
 
     fn put(&self, out: &mut Vec<u8>) {
         put_list(out, self.top.as_slice(), Child::put);
-        put_len(out, self.splices.len());
-        let mut next = 0;
-        for Splice { range, items } in &self.splices {
-            put_len(out, range.start - std::mem::replace(&mut next, range.end));
-            put_len(out, range.len());
-            put_list(out, items, Item::put);
-        }
+        Splice::put_all(&self.splices, out);
     }
 
     fn get(from: &mut Bytes) -> Option<Self> {
-        let (top, mut next) = (get_list(from, Child::get)?.pop(), 0_usize);
-        let splices = get_list(from, |from| {
-            let start = next.checked_add(get_len(from)?)?;
-            next = start.checked_add(get_len(from)?)?;
-            Some(Splice { range: start..next, items: get_list(from, Item::get)? })
-        })?;
-        Some(Self { top, splices }).filter(|part| next <= part.stored_count())
+        let part = Self { top: get_list(from, Child::get)?.pop(), splices: Splice::get_all(from)? };
+        part.splices.last().is_none_or(|last| last.range.end <= part.stored_count()).then_some(part)
+    }
+
+    /// Applies the first `count` splices, until the editor's cost reaches `limit`.
+    fn flush(&mut self, editor: &mut Editor<'_>, count: usize, limit: usize) {
+        let (later, before) = (self.splices.split_off(count), self.stored_count());
+        // Going backwards keeps the positions of the earlier splices valid.
+        while let Some(splice) = self.splices.last_mut().filter(|_| editor.cost() < limit) {
+            editor.step(&mut self.top, splice);
+            self.splices.pop_if(|splice| splice.is_empty());
+        }
+        let after = self.stored_count();
+        let moved =
+            |Splice { range, items }| Splice { range: range.start + after - before..range.end + after - before, items };
+        self.splices.extend(later.into_iter().map(moved));
     }
 }
 
@@ -104,8 +107,7 @@ impl Root {
 
     /// Returns about the size of the buffer.
     pub(crate) fn buffered_bytes(&self) -> usize {
-        let size = |splice: &Splice| 4 + splice.items.iter().map(Item::stored_size).sum::<usize>();
-        self.parts.iter().flat_map(|part| &part.splices).map(size).sum()
+        self.parts.iter().flat_map(|part| &part.splices).map(Splice::stored_size).sum()
     }
 
     /// Returns the size of the items in pages.
@@ -134,14 +136,13 @@ impl Root {
     /// Moves a bounded part of the buffer into pages. Returns each page's number with its contents, or `None` for a delete.
     /// If `pages` is incomplete afterwards, the root and the writes must be discarded.
     pub(crate) fn flush(&mut self, pages: &Pages, Flush { stamp, page_bytes }: Flush) -> Vec<(usize, Option<Bytes>)> {
+        pages.begin_flush();
         let (mut editor, count) = (Editor::new(pages, self.tree, self.next_page, stamp, page_bytes), self.parts.len());
-        for (done, Part { top, splices }) in (1..).zip(&mut self.parts) {
-            // Going backwards keeps the positions of the remaining splices valid.
+        for (done, part) in (1..).zip(&mut self.parts) {
             let limit = (FLUSH_PAGES * done / count).max(editor.cost() + 1);
-            while let Some(splice) = splices.last_mut().filter(|_| editor.cost() < limit) {
-                editor.step(top, splice);
-                splices.pop_if(|splice| splice.is_empty());
-            }
+            // A random splice is probably where the buffer is dense, so each page takes more changes.
+            part.flush(&mut editor, stamp as usize % (part.splices.len() + 1), limit);
+            part.flush(&mut editor, part.splices.len(), limit);
         }
         let existing = std::mem::replace(&mut self.next_page, editor.next_page);
         editor.into_writes(existing)

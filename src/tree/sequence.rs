@@ -3,18 +3,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::editor::Splice;
 use super::page::Item;
+use super::splice::Splice;
 use super::stored::{Span, StoredTree};
 
 /// Maximum number of items in a buffered piece, which an insertion moves.
 const MAX_PIECE_ITEMS: usize = if cfg!(test) { 8 } else { 512 };
-/// A cursor is a position in units of `CURSOR_STEP`, followed by `CURSOR_HASH_BITS` of the hash of the key there. It fits
-/// into a JavaScript number.
-const CURSOR_STEP: usize = 256;
-const CURSOR_HASH_BITS: u32 = 33;
-/// Distance from its old position within which a node looks for the key of a cursor that it does not remember.
-const CURSOR_WINDOW: usize = 4096;
 
 #[derive(Clone, Debug)]
 enum Piece {
@@ -36,7 +30,7 @@ impl Piece {
 /// the items and the results of searches mean nothing.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Sequence {
-    stored: Option<StoredTree>,
+    pub(super) stored: Option<StoredTree>,
     /// None is empty.
     pieces: Vec<Piece>,
     len: usize,
@@ -281,35 +275,6 @@ impl Sequence {
     pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
         self.search(key).map(|position| self.remove(position..position + 1)).is_ok()
     }
-
-    /// Returns a cursor for continuing a scan at `position`, or 0 at the end.
-    pub(crate) fn cursor_at(&self, position: usize) -> u64 {
-        let Some(Item { key, .. }) = self.at(position) else { return 0 };
-        let cursor = ((position / CURSOR_STEP) as u64) << CURSOR_HASH_BITS | cursor_hash(&key);
-        self.stored.iter().for_each(|stored| stored.pages.remember_cursor((stored.tree, cursor), &key));
-        cursor
-    }
-
-    /// Returns the position at which a scan continues. If the cursor's key cannot be found, the scan starts again.
-    pub(crate) fn position_of_cursor(&self, cursor: u64) -> usize {
-        let Some(stored) = self.stored.as_ref().filter(|_| cursor != 0) else { return 0 };
-        if let Some(key) = stored.pages.recall_cursor((stored.tree, cursor)) {
-            return self.rank(&key);
-        }
-        let (old, hash) = ((cursor >> CURSOR_HASH_BITS) as usize * CURSOR_STEP, cursor % (1 << CURSOR_HASH_BITS));
-        let find_within = |distance: usize| {
-            let start = old.saturating_sub(distance);
-            let found = self.range(start..old + CURSOR_STEP + distance).position(|item| cursor_hash(&item.key) == hash);
-            found.map(|offset| start + offset)
-        };
-        find_within(0).or_else(|| find_within(CURSOR_WINDOW)).unwrap_or(0)
-    }
-}
-
-/// The hash is never 0, which is the cursor of the start and the end.
-fn cursor_hash(key: &[u8]) -> u64 {
-    let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(key).as_bytes();
-    (u64::from_le_bytes([a, b, c, d, e, f, g, h]) >> (u64::BITS - CURSOR_HASH_BITS)).max(1)
 }
 
 /// An iterator over a range of a [`Sequence`].

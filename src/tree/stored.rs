@@ -3,8 +3,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::page::{Child, Content, Item, KEY_START_BYTES, Page, TreeId, locate};
 use super::pages::Pages;
+use super::sequence::Sequence;
 
 #[derive(Clone, Debug)]
 pub(super) struct StoredTree {
@@ -16,21 +19,39 @@ pub(super) struct StoredTree {
 /// Consecutive items: those of a leaf, or those below a missing page.
 pub(super) struct Span {
     pub(super) positions: Range<usize>,
-    leaf: Option<Arc<Page>>,
+    source: Source,
+}
+
+enum Source {
+    Missing,
+    Page(Arc<Page>),
+    Patched(Sequence),
 }
 
 impl Span {
     pub(super) fn item(&self, position: usize) -> Item {
-        match self.leaf.as_ref().map(|page| &page.content) {
-            Some(Content::Leaf(leaf)) => leaf.item(position - self.positions.start),
-            _ => Item::default(),
+        let index = position - self.positions.start;
+        match &self.source {
+            Source::Page(page) => match &page.content {
+                Content::Leaf(leaf) => leaf.item(index),
+                Content::Branch(_) => Item::default(),
+            },
+            Source::Patched(items) => items.at(index).unwrap_or_default(),
+            Source::Missing => Item::default(),
         }
     }
 }
 
+/// Returns a leaf's items as a sequence whose buffer is the patch, and the number of items in the page itself.
+pub(super) fn open_leaf(pages: &Pages, tree: TreeId, leaf: &Child) -> (Sequence, usize) {
+    let (count, splices) = leaf.decode_patch().expect("decoding the child has checked its patch");
+    let top = Child { count, patch: Bytes::new(), key_start: leaf.key_start.clone(), ..*leaf };
+    (Sequence::new(Some(StoredTree { pages: pages.clone(), tree, top }), splices), count)
+}
+
 impl StoredTree {
     fn page(&self, child: &Child) -> Option<Arc<Page>> {
-        self.pages.get(child.in_tree(self.tree))
+        self.pages.get(self.tree, child)
     }
 
     pub(super) fn span_at(&self, position: usize) -> Span {
@@ -44,7 +65,12 @@ impl StoredTree {
             let (index, before) = locate(children, position - start);
             return self.span_below(&children[index], start + before, position);
         }
-        Span { positions: start..start + child.count, leaf: page }
+        let source = match page {
+            None => Source::Missing,
+            Some(page) if child.patch.is_empty() => Source::Page(page),
+            Some(_) => Source::Patched(open_leaf(&self.pages, self.tree, child).0),
+        };
+        Span { positions: start..start + child.count, source }
     }
 
     /// Returns the position of `key`, or as an error the position that it would have.
@@ -54,7 +80,8 @@ impl StoredTree {
 
     fn search_below(&self, child: &Child, key: &[u8]) -> Result<usize, usize> {
         match &self.page(child).ok_or(0_usize)?.content {
-            Content::Leaf(leaf) => leaf.search(key),
+            Content::Leaf(leaf) if child.patch.is_empty() => leaf.search(key),
+            Content::Leaf(_) => open_leaf(&self.pages, self.tree, child).0.search(key),
             Content::Branch(children) => {
                 let index = children[1..].partition_point(|child| self.starts_by(child, key));
                 let before: usize = children[..index].iter().map(|child| child.count).sum();

@@ -25,6 +25,7 @@ impl Disk {
             if !pages.is_incomplete() {
                 return (result, count);
             }
+            assert!(!pages.is_exhausted(), "the work reads too many pages");
             for wanted in pages.take_missing() {
                 assert!(pages.insert(wanted, &self.pages[&wanted.number]), "{wanted:?} is outdated");
                 count += 1;
@@ -76,6 +77,9 @@ impl Disk {
     /// Checks that the sequence has `expected`, and that every page is part of the tree.
     fn check(&self, root: &mut Root, expected: &[Item]) {
         assert_eq!(self.change(root, |sequence| sequence.iter().collect::<Vec<_>>()), expected);
+        if root.backlog() == 0 {
+            assert_eq!(root.paged_bytes(), expected.iter().map(Item::size).sum::<usize>());
+        }
         let below = |page: &Bytes| match Page::decode(page).unwrap().content {
             Content::Branch(children) => children.iter().map(|child| child.number).collect(),
             Content::Leaf(_) => Vec::new(),
@@ -197,6 +201,69 @@ fn commands_touch_one_path_and_trimming_frees_the_pages() {
         assert!(disk.flush(&mut root, super::PAGE_BYTES) < 100);
     }
     assert_eq!(disk.pages.len(), 1);
+}
+
+#[test]
+fn scattered_writes_share_page_writes() {
+    const WRITES: usize = 12_000;
+    let ((mut disk, mut root), mut random) = (filled(200_000, super::PAGE_BYTES), StdRng::seed_from_u64(1));
+    let (mut plain, mut written): (BTreeSet<_>, _) = ((0..200_000).map(|number| 2 * number).collect(), 0);
+    for _ in 0..WRITES / 100 {
+        let numbers: Vec<usize> = (0..100).map(|_| random.random_range(0..400_000)).collect();
+        disk.change(&mut root, |own| {
+            numbers.iter().for_each(|n| _ = own.delete(&member(*n).key) || own.put(member(*n)))
+        });
+        numbers.iter().for_each(|number| _ = plain.remove(number) || plain.insert(*number));
+        while root.backlog() > 0 {
+            written += disk.flush(&mut root, super::PAGE_BYTES);
+        }
+    }
+    disk.check(&mut root, &plain.into_iter().map(member).collect::<Vec<_>>());
+    assert!(written < WRITES / 10, "{written} pages were written");
+}
+
+#[test]
+fn large_items_are_scanned_trimmed_and_swept_within_the_read_limit() {
+    let (mut disk, mut root, value) = (Disk::default(), Root::new(TreeId(1)), Bytes::from(vec![0; 600 << 10]));
+    root.close(&[&(0..150).map(|number| Item { value: value.clone(), ..member(number) }).collect()]);
+    let flush_all = |disk: &mut Disk, root: &mut Root| {
+        while root.backlog() > 0 {
+            disk.flush(root, super::PAGE_BYTES);
+        }
+    };
+    flush_all(&mut disk, &mut root);
+    let cursor = disk.change(&mut root, |sequence| sequence.cursor_at(100));
+    for (removed, position) in [(0..0, 100), (0..2, 98), (98..99, 0)] {
+        disk.change(&mut root, |sequence| sequence.remove(removed.clone()));
+        assert_eq!(disk.change(&mut root, |sequence| sequence.position_of_cursor(cursor)), position);
+    }
+    assert!(disk.change(&mut root, |sequence| sequence.iter().any(|item| !item.value.is_empty())));
+    disk.change(&mut root, |sequence| sequence.remove(70..sequence.len()));
+    flush_all(&mut disk, &mut root);
+    assert_eq!(disk.pages.len(), 71);
+    disk.change(&mut root, |sequence| sequence.put(member(1000)));
+    flush_all(&mut disk, &mut root);
+    assert_eq!(disk.pages.len(), 72, "a small item gets a page of its own");
+    disk.sweep(&root, super::PAGE_BYTES);
+}
+
+#[test]
+fn cursor_far_into_a_sequence_continues_on_another_node() {
+    let (disk, mut root) = filled(263_000, super::PAGE_BYTES);
+    for position in [(1 << 18) - 1, 1 << 18, 262_999] {
+        let cursor = disk.change(&mut root, |sequence| sequence.cursor_at(position));
+        assert_eq!(disk.change(&mut root, |sequence| sequence.position_of_cursor(cursor)), position);
+    }
+}
+
+#[test]
+fn patch_has_a_stable_form_and_must_fit_its_leaf() {
+    let branch = |kept: u8| {
+        let child = [&[0][..], &[0; 8], b"\x80\x02\x04\x01k\x08\x01", &[kept], b"\0\x01\x01l\x01w"].concat();
+        [&[1][..], &[0; 8], &[1, 1], &child].concat()
+    };
+    assert_eq!(Page::decode(&branch(1)).unwrap().to_node().encode(0), branch(1));
+    assert!(Page::decode(&branch(2)).is_none());
 }
 
 #[test]

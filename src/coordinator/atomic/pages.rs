@@ -62,7 +62,8 @@ impl<'a> PageLoader<'a> {
             if self.pages.is_exhausted() {
                 return Err(TooLarge::Pages.into());
             }
-            if self.pages.held_bytes() > LARGE_BYTES && self.large.is_none() {
+            // A flush limits its own reads, and the large requests may be waiting for its lock.
+            if self.pages.held_bytes() > LARGE_BYTES && !self.pages.is_flush() && self.large.is_none() {
                 let permit = Arc::clone(&inner.pages.large_requests).acquire_owned();
                 let permit = inner.env.timeout(time_left(deadline, inner.env.clock.now()), permit).await;
                 let busy = || Error::refused(ErrorCode::Overloaded, "this node is reading too many large collections");
