@@ -37,7 +37,7 @@ pub(super) async fn read(
     let invalid = || Error::refused(ErrorCode::BadParameter, "the cursor is not one that a page of elements returned");
     let position = cursor.map(|cursor| from_base64(&cursor).ok_or_else(invalid)).transpose()?;
     let gone = || {
-        let detail = format!("{id} has no hash, list, set or sorted set, or no longer the list of the cursor");
+        let detail = format!("{id} has no Redis collection, or no longer the one of the cursor");
         Error::refused(ErrorCode::PreconditionFailed, detail)
     };
     let found = node.apply(id.clone(), Operation::new(Action::Read), timeout).await?;
@@ -60,14 +60,15 @@ pub(super) async fn append(
     transactions::check_available(node, &id.bucket)?;
     let value_type = ValueType::of(content_type);
     if is_summary(content_type) || !parts::is_valid(value_type, &value.bytes) {
-        let detail = "the elements must be a hash, list, set or sorted set in JSON, with the content type of that type";
+        let detail = "the elements must be a Redis collection in JSON, with the content type of its type";
         return Err(Error::refused(ErrorCode::BadParameter, detail));
     }
     let part = ((value_type, &value.bytes[..]), usize::try_from(offset).unwrap_or(usize::MAX));
     node.inner.collections.append(node, &id, part, (max_value, timeout)).await?.map_err(|rejection| match rejection {
-        Rejection::ValueTooLarge => {
-            Error::refused(ErrorCode::ValueTooLarge, format!("one request can add at most {max_value} bytes to {id}"))
-        }
+        Rejection::ValueTooLarge => Error::refused(
+            ErrorCode::ValueTooLarge,
+            format!("one request can add at most {max_value} bytes to {id}, and no element above 3 MiB"),
+        ),
         _ => {
             let length = if value_type == ValueType::List { format!(" with {offset} elements") } else { String::new() };
             Error::refused(ErrorCode::PreconditionFailed, format!("{id} is not a {}{length}", value_type.name()))

@@ -39,7 +39,10 @@ pub(super) enum Failure {
     Access(#[from] Refusal),
     #[error("ERR {}", InvalidKey(*.0))]
     KeyLength(usize),
-    #[error("ERR the value would exceed the bucket's max_value of {0} bytes, so nothing was changed")]
+    #[error(
+        "ERR the value would exceed the bucket's max_value of {0} bytes, so nothing was changed; if it is a \
+         collection, change it in smaller steps, with elements below 3 MiB"
+    )]
     ValueTooLarge(usize),
     #[error("ERR the replies would exceed {} MiB; request less at once", MAX_REPLY_BYTES >> 20)]
     ReplyTooLarge,

@@ -15,7 +15,7 @@ use crate::types::{ObjectId, Wall};
 pub(crate) const MAX_KEYS: usize = 1024;
 /// Maximum size of the keys, values and metadata that an attempt writes.
 pub(crate) const MAX_WRITTEN_BYTES: usize = 4 << 20;
-/// The same for an attempt that writes pages. Its commit record must fit into a peer message.
+/// The same for an attempt that writes pages, or only a root. Its commit record must fit into a peer message.
 const MAX_FLUSHED_BYTES: usize = 15 << 20;
 /// Maximum size of the values that an attempt loads.
 const MAX_LOADED_BYTES: usize = 32 << 20;
@@ -205,7 +205,10 @@ impl View {
         {
             return Err(TooLarge::Keys);
         }
-        let max_written = if self.overwritten.len() > 1 { MAX_FLUSHED_BYTES } else { MAX_WRITTEN_BYTES };
+        let is_only_root =
+            self.writes.len() == 1 && self.writes.values().flatten().any(|entry| paged::tree_of(entry).is_some());
+        let max_written =
+            if self.overwritten.len() > 1 || is_only_root { MAX_FLUSHED_BYTES } else { MAX_WRITTEN_BYTES };
         if self.writes.iter().map(|(id, entry)| size_of_write(id, entry.as_ref())).sum::<usize>() > max_written {
             return Err(TooLarge::Writes);
         }

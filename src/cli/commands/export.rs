@@ -128,7 +128,7 @@ impl Collection<'_> {
                     return self.write_successor(client, timeout).await;
                 }
                 Err(error) if error.code == ErrorCode::PreconditionFailed => {
-                    let text = format!("{} was deleted or replaced while it was exported", self.id);
+                    let text = format!("{} was deleted, replaced or drained while it was exported", self.id);
                     return Err(Failure::new(Exit::Failed, text, "export again"));
                 }
                 Err(error) => return Err(Failure::from_read_error(&error)),

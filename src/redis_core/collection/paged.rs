@@ -101,15 +101,16 @@ impl Opened {
             entry.value = self.collection.encode_for_reuse();
             return Ok(());
         };
+        // An import starts from one element as JSON, which must be able to get pages.
+        let max_json = max_value.min(MAX_CONVERTED_BYTES as u64);
         let is_paged = self.sequences().iter().any(|sequence| sequence.is_paged());
-        if let Some(json) = (!is_paged).then(|| self.collection.encode()).filter(|json| json.len() as u64 <= max_value)
-        {
+        if let Some(json) = (!is_paged).then(|| self.collection.encode()).filter(|json| json.len() as u64 <= max_json) {
             set_json(entry, self.collection.value_type(), json);
             return Ok(());
         }
         let (root, before) = (self.closed(root.clone()), backlog_of(entry));
         let limit = max_value.saturating_mul(2).saturating_add(SPARE_BUFFER_BYTES).min(MAX_BUFFER_BYTES);
-        if root.buffered_bytes() > before.max(limit as usize) || self.has_element_above(max_value) {
+        if root.buffered_bytes() > before.max(limit as usize) || self.has_element_above(max_json) {
             return Err(Rejection::ValueTooLarge);
         }
         self.set_root(entry, &root);

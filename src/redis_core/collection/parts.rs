@@ -19,19 +19,23 @@ pub(crate) struct Part {
     /// The elements, with the key's attributes.
     pub(crate) entry: Entry,
     pub(crate) count: usize,
-    /// The position of the next part: its first key, or in a list the tree and the number of its first element.
+    /// The position of the next part: the tree, and then its first key, or in a list the number of its first element.
     pub(crate) next: Option<Bytes>,
 }
 
 /// Reads the part at a position that an earlier one returned, or the first. Returns `None` if the value is no collection,
-/// or not the list of the position.
+/// or no longer has the tree of the position. A collection without pages is one part.
 pub(crate) fn read(entry: &Entry, position: Option<&[u8]>, pages: &Pages, max_value: u64) -> Option<Part> {
     let collection = Opened::of(entry, pages)?.collection;
-    let (elements, tree) = (collection.stable_elements(), tree_of(entry).map_or(0, |tree| tree.0).to_be_bytes());
+    let (elements, tree) = (collection.stable_elements(), tree_of(entry).map(|tree| tree.0.to_be_bytes()));
+    let position = match position {
+        Some(position) => Some(position.strip_prefix(&tree?)?),
+        None => None,
+    };
     let start = match (position, &collection) {
         (None, _) => 0,
-        (Some(position), Collection::List(list)) => {
-            let number = i64::from_be_bytes(position.strip_prefix(&tree)?.try_into().ok()?);
+        (Some(number), Collection::List(list)) => {
+            let number = i64::from_be_bytes(number.try_into().ok()?);
             usize::try_from(number.saturating_sub(list.origin)).unwrap_or(0)
         }
         (Some(key), _) => elements.rank(key),
@@ -41,13 +45,13 @@ pub(crate) fn read(entry: &Entry, position: Option<&[u8]>, pages: &Pages, max_va
         let is_first = bytes == 0;
         bytes += item.size() as u64 + FRAMING_BYTES;
         // The items of a missing page are empty, so reading on would load too many pages.
-        is_first || (bytes <= budget && !pages.is_incomplete())
+        tree.is_none() || is_first || (bytes <= budget && !pages.is_incomplete())
     };
     let part = collection.with_only(elements.range(start..elements.len()).take_while(fits));
     let end = start + part.len();
-    let next = elements.at(end).map(|next| match &collection {
+    let next = elements.at(end).zip(tree).map(|(next, tree)| match &collection {
         Collection::List(list) => [&tree[..], &(list.origin + end as i64).to_be_bytes()].concat().into(),
-        _ => next.key,
+        _ => [&tree[..], &next.key].concat().into(),
     });
     let mut entry = entry.clone();
     set_json(&mut entry, part.value_type(), part.encode());

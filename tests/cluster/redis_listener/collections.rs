@@ -133,6 +133,33 @@ async fn list_is_read_in_parts_while_it_moves_and_a_part_is_appended_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn cursor_does_not_continue_in_a_collection_that_replaced_its_own() {
+    let (_cpu, (nodes, mut connection)) = (cpu::shared().await, start().await);
+    fill(&mut connection, "SADD current", 500, |n| format!("old{n}")).await;
+    fill(&mut connection, "SADD next", 500, |n| format!("new{n}")).await;
+    let read = |cursor| nodes[1].elements(id("current"), cursor, std::time::Duration::from_secs(10));
+    let cursor = read(None).await.unwrap().cursor;
+    assert!(read(cursor.clone()).await.is_ok());
+    connection.expect(&[("RENAME next current", "OK")]).await;
+    assert_eq!(read(cursor).await.unwrap_err().code, ErrorCode::PreconditionFailed);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn list_of_the_largest_elements_can_be_copied_in_parts() {
+    let (_cpu, nodes) = (cpu::shared().await, cluster(3, |_| {}).await);
+    configure(&nodes, "redis0", json!({"mode": "linearizable", "max_value": "4MiB"})).await;
+    let (node, timeout) = (&nodes[0], std::time::Duration::from_secs(30));
+    let part = |json_bytes: usize| quorate::Value {
+        content_type: Some("application/vnd.quorate.list+json".to_owned()),
+        ..format!(r#"["{}"]"#, "x".repeat(json_bytes - 4)).into()
+    };
+    node.put(id("list"), part(3 << 20), WriteOptions { timeout, ..WriteOptions::default() }).await.unwrap();
+    node.append_elements(id("list"), part(3 << 20), 1, timeout).await.unwrap();
+    let larger = node.append_elements(id("list"), part((3 << 20) + 1), 2, timeout).await;
+    assert_eq!(larger.unwrap_err().code, ErrorCode::ValueTooLarge);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn concurrent_writers_of_one_collection_each_get_their_own_reply() {
     let (_cpu, (nodes, _)) = (cpu::shared().await, start().await);
     configure(&nodes, "redis1", json!({"role": "cache", "ttl": "1h"})).await;
