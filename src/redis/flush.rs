@@ -71,7 +71,7 @@ impl Session<'_> {
 
 impl Database<'_> {
     async fn flush(&self) -> Result<(), Failure> {
-        let (clock, members) = (&self.server.env.clock, self.server.node.status().members);
+        let members = self.server.node.status().members;
         // A listing shows neither the entries in other regions, nor the expired ones that are served while an origin
         // fails. Deleting a backed cache's keys would delete them from its backing bucket.
         let has_regions = members.windows(2).any(|pair| pair[0].region != pair[1].region);
@@ -79,13 +79,19 @@ impl Database<'_> {
             return self.purge().await;
         }
         // This comes first, so that the listing shows any element that was put back.
-        redelivery::delete_records(self).await.map_err(Failure::of_write)?;
+        let has_deleted = redelivery::delete_records(self).await?;
+        let may_purge = members.iter().all(|member| member.state == "up");
+        self.delete_keys(may_purge).await.map_err(|failure| redelivery::after_records(failure, has_deleted))
+    }
+
+    async fn delete_keys(&self, may_purge: bool) -> Result<(), Failure> {
+        let clock = &self.server.env.clock;
         let mut range = KeyRange { prefix: Bytes::new(), after: Bytes::new(), limit: FEW_KEYS };
         let began = clock.now();
         let mut page = self.page(&range).await?;
         let is_slow = !self.kind.is_cache() && clock.now().since(began) > SLOW_LISTING;
         let prefers_purge = page.resume_after.is_some() || is_slow;
-        if prefers_purge && members.iter().all(|member| member.state == "up") {
+        if prefers_purge && may_purge {
             match self.purge().await {
                 // Another layout change is in progress.
                 Err(Failure::TryAgain(_) | Failure::Refused(_)) => {}

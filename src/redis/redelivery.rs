@@ -178,15 +178,22 @@ async fn list_records(server: &Server, bucket: &Bucket) -> Result<Vec<ObjectId>,
     }
 }
 
-/// Deletes a database's records, so that no element returns after a flush.
-pub(super) async fn delete_records(database: &Database<'_>) -> Result<(), Error> {
-    let server = database.server;
+/// Deletes a database's records, so that no element returns after a flush. Returns whether it had any.
+pub(super) async fn delete_records(database: &Database<'_>) -> Result<bool, Failure> {
+    let (server, mut has_deleted) = (database.server, false);
     if server.redeliver_pops && database.kind == KeyspaceKind::Linearizable {
-        for record in list_records(server, database.bucket).await? {
-            server.node.apply(record, Operation::new(Action::Delete), BUCKET_TIMEOUT).await?;
+        for record in list_records(server, database.bucket).await.map_err(Failure::of_read)? {
+            let deleted = server.node.apply(record, Operation::new(Action::Delete), BUCKET_TIMEOUT).await;
+            deleted.map_err(|error| after_records(Failure::of_write(error), has_deleted))?;
+            has_deleted = true;
         }
     }
-    Ok(())
+    Ok(has_deleted)
+}
+
+/// Converts the failure of a flush, which has changed something if it `has_deleted` records.
+pub(super) fn after_records(failure: Failure, has_deleted: bool) -> Failure {
+    if has_deleted { failure.after_changes("unconfirmed pops were dropped") } else { failure }
 }
 
 async fn sweep_database(server: &Server, bucket: &Bucket) -> Result<(), Error> {
