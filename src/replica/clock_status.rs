@@ -13,6 +13,8 @@ use crate::types::{Mono, Wall};
 const CONFIRMATION_TTL: Duration = Duration::from_secs(5);
 /// Time for which confirmations are ignored after a clock step. Exceeds the timeout of a clock sample request.
 const IGNORE_AFTER_STEP: Duration = Duration::from_secs(1);
+/// The smallest change that counts as a step of a clock that is not confirmed.
+const UNCONFIRMED_STEP: Duration = Duration::from_millis(250);
 
 /// The latest confirmation of the wall clock's accuracy.
 #[derive(Debug, Default)]
@@ -27,6 +29,8 @@ struct ClockConfirmation {
     mono: Mono,
     wall: Wall,
     within: Duration,
+    /// `false` if the clock was wrong or unknown. The readings then only serve to detect its correction.
+    is_accurate: bool,
 }
 
 impl ClockConfirmation {
@@ -44,8 +48,9 @@ impl ClockStatus {
         if confirmation.is_some_and(|confirmation| !confirmation.matches_clock(now, wall)) {
             *ignore_until = now + IGNORE_AFTER_STEP;
         }
+        let is_accurate = within.is_some() && now >= *ignore_until;
         *confirmation =
-            within.filter(|_| now >= *ignore_until).map(|within| ClockConfirmation { mono: now, wall, within });
+            Some(ClockConfirmation { mono: now, wall, within: within.unwrap_or(UNCONFIRMED_STEP), is_accurate });
     }
 
     /// Returns whether the clock was stepped so recently that the comparison with other members may not show it yet.
@@ -59,7 +64,9 @@ impl ClockStatus {
     pub(super) fn is_confirmed(&self, now: Mono, wall: Wall) -> bool {
         let confirmation = *self.confirmation.lock().unwrap_or_else(PoisonError::into_inner);
         confirmation.is_some_and(|confirmation| {
-            now.since(confirmation.mono) <= CONFIRMATION_TTL && confirmation.matches_clock(now, wall)
+            confirmation.is_accurate
+                && now.since(confirmation.mono) <= CONFIRMATION_TTL
+                && confirmation.matches_clock(now, wall)
         })
     }
 }
@@ -88,6 +95,14 @@ mod tests {
         assert!(!trust.is_confirmed(at(6001), Wall(55_001)), "the confirmation expired");
         trust.confirm(None, at(3500), Wall(52_500));
         assert!(!trust.is_confirmed(at(3500), Wall(52_500)));
+    }
+
+    #[test]
+    fn correcting_a_wrong_clock_is_a_step() {
+        let trust = ClockStatus::default();
+        trust.confirm(None, at(1000), Wall(86_450_000));
+        assert!(!trust.has_stepped(at(1100), Wall(86_450_100)));
+        assert!(trust.has_stepped(at(1100), Wall(50_100)));
     }
 
     #[test]

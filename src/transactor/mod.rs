@@ -106,9 +106,10 @@ pub(crate) async fn run(registers: &Registers, host: &dyn TransactionHost, body:
                 continue;
             }
             Err(Ended::Aborted(cause)) => {
-                let detail =
-                    "the transaction timed out and changed nothing; retry, with a longer timeout if it has many keys"
-                        .to_owned();
+                let detail = match cause.code {
+                    ErrorCode::NotServing => format!("the transaction timed out and changed nothing: {}", cause.detail),
+                    _ => "the transaction timed out and changed nothing; retry, with a longer timeout if it has many keys".to_owned(),
+                };
                 Error { code: ErrorCode::WriteTimeout, outcome: Outcome::NotApplied, detail, ..cause }
             }
             Err(Ended::Failed(error)) => error,

@@ -140,6 +140,12 @@ impl<'a> Batch<'a> {
             None => self.prepare(&located, &requirement).await?,
         };
         self.operations.iter().try_for_each(|queued| coordinator.check_not_stale(&queued.plan))?;
+        // A round expires values and idempotency keys, and the drift check has not compared the new time with the peers' yet.
+        if coordinator.inner.replica.identity().has_clock_stepped() && coordinator.inner.peers.clock_offset().is_some()
+        {
+            let error = Error::refused(ErrorCode::NotServing, "this node's clock has just been stepped; retry");
+            return Err(coordinator.with_retry_after(error).into());
+        }
         let attempt = coordinator.inner.env.entropy.u64();
         let gc_epoch = coordinator.inner.replica.epoch(located.place.partition);
         // The epoch of a later layout would give this bucket generation the versions of the next one.

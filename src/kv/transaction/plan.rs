@@ -22,7 +22,7 @@ pub(crate) struct TransactionPlan {
     operations: Vec<(ObjectId, Operation)>,
     receipt: Option<ObjectId>,
     fingerprint: Vec<u8>,
-    /// Time for which the receipt is kept.
+    /// Minimum time for which the receipt is kept.
     idempotency_window: Duration,
     max_value: u64,
 }

@@ -1,8 +1,10 @@
-//! One wrong clock does not make a receipt expire early.
+//! One wrong clock does not make a receipt or a value expire early.
 
+use quorate::kv::Lifetime;
 use quorate::transactions::TransactionRequest;
+use quorate::{ReadOptions, WriteOptions};
 
-use super::progress::start;
+use super::progress::{id, start};
 use super::{account, number, request};
 use crate::sloppy::{SECOND, sim};
 
@@ -33,6 +35,24 @@ fn retry_applies_once_just_after_a_clock_step() {
             assert_eq!(send(machine).await, Some(1));
             world.cluster.clock(machine).jump(step.max(0));
             assert_eq!(send((machine + 1) % 4).await, Some(1), "machine {machine}, step {step}");
+        });
+    }
+}
+
+/// Steps one node's clock back before a write, or forward before a read. One of the nodes is the key's proposer.
+#[test]
+fn value_keeps_its_ttl_just_after_a_clock_step() {
+    for (machine, step) in (0..4).flat_map(|machine| [(machine, -HOUR_MS), (machine, HOUR_MS)]) {
+        sim(1, |time| async move {
+            let world = start(time, 1).await;
+            let (kv, ttl) = (world.cluster.kv(machine).unwrap(), Lifetime::For(600 * SECOND));
+            world.cluster.clock(machine).jump(step.min(0));
+            kv.put(id(0), "kept".into(), WriteOptions { ttl, ..WriteOptions::default() }).await.unwrap();
+            world.cluster.clock(machine).jump(step.max(0));
+            for reader in [machine, (machine + 1) % 4] {
+                let read = world.cluster.kv(reader).unwrap().get(id(0), ReadOptions::default()).await.unwrap();
+                assert_eq!(read.siblings.len(), 1, "machine {machine}, step {step}, reader {reader}");
+            }
         });
     }
 }

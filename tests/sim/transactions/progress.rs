@@ -19,7 +19,7 @@ pub(super) async fn start(time: SimTime, seed: u64) -> World {
     world
 }
 
-fn id(index: u64) -> ObjectId {
+pub(super) fn id(index: u64) -> ObjectId {
     ObjectId::new(Bucket::new(BUCKET).unwrap(), account(index))
 }
 
