@@ -152,19 +152,20 @@ impl Cache {
             let max_wait = REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 8);
             Box::pin(self.revalidate(target, None, deadline, max_wait)).await;
         }
-        let now = self.env.clock.now();
-        if now >= deadline {
-            return Err(Error::refused(ErrorCode::WriteTimeout, "timed out comparing the key with its other owners"));
-        }
         let stored = || self.table.peek(target).and_then(|entry| entry_of(&entry.record));
         let is_heavy = matches!(operation.action, Action::Redis(_)) && operation.is_heavy(stored().as_ref());
         let is_hot = operation.can_share_run(operation)
             && self.table.peek(target).is_some_and(|entry| is_collection(&entry.record));
         if is_hot
+            && self.env.clock.now() < deadline
             && let Some(result) =
                 Box::pin(SharedRuns::apply(self, (id_of(target), target), operation, (level, deadline))).await
         {
             return result;
+        }
+        let now = self.env.clock.now();
+        if now >= deadline {
+            return Err(Error::refused(ErrorCode::WriteTimeout, "timed out waiting for the key's other owners"));
         }
         let apply = |current: Option<&Entry>, version, lock: &mut _, wall| {
             operation.apply_with_lock(current, [version, Version::default()], lock, wall, &Pages::default())

@@ -29,7 +29,7 @@ impl Cache {
         deadline: Mono,
     ) -> Result<Found, Error> {
         if target.bucket.backing().is_some() {
-            return self.lookup_backed(target, deadline).await;
+            return Box::pin(self.lookup_backed(target, deadline)).await;
         }
         self.lookup_or_load(target, lease, lacking, deadline).await
     }

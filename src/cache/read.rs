@@ -85,7 +85,7 @@ impl Cache {
         let deadline = self.env.clock.now() + if lease.is_some() { timeout / 3 } else { timeout };
         if target.bucket.backing().is_none() && self.table.peek(target).is_some() {
             // This node may be the only owner that kept a put.
-            self.revalidate(target, None, deadline, REVALIDATION_WAIT).await;
+            Box::pin(self.revalidate(target, None, deadline, REVALIDATION_WAIT)).await;
             let entry = self.table.get(&target.bucket, target.key.as_bytes(), self.env.clock.now());
             if let Some(entry) = entry.filter(|entry| entry.is_fresh(self.env.clock.now())) {
                 return (self.me, Ok(Found::new(LookupOutcome::Hit, entry)));
@@ -178,7 +178,7 @@ impl Cache {
             return false;
         }
         let owners: Vec<_> = reply.out_of_contact.iter().filter_map(|owner| StoreId::from_slice(owner)).collect();
-        let probed = self.probe(target, owners, u64::MAX, REVALIDATION_WAIT).await;
+        let probed = Box::pin(self.probe(target, owners, u64::MAX, REVALIDATION_WAIT)).await;
         if target.bucket.backing().is_some() {
             return probed.replies > 0;
         }

@@ -104,7 +104,7 @@ impl Peers {
     }
 
     fn boot_of(&self, store: StoreId) -> Option<u64> {
-        Some(self.up().get(store)?.hello.as_ref()?.boot)
+        Some(self.inner.up.load().get(store)?.hello.as_ref()?.boot)
     }
 
     /// Sends `message` to whichever node listens at `address`.

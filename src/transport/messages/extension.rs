@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::{Read, ReadReply, ReplyBody, RequestBody, Target};
 
-const RESERVED_PREFIX: char = '/';
+const RESERVED_PREFIX: &str = "/";
 
 /// A request type and its reply. The receiver may get a request more than once, unless it is a forwarded write.
 pub(crate) trait Extension: Message + Default + 'static {
@@ -23,7 +23,7 @@ pub(crate) trait Extension: Message + Default + 'static {
 }
 
 pub(crate) fn encode_request<M: Extension>(message: &M) -> RequestBody {
-    let bucket = format!("{RESERVED_PREFIX}{}", M::NAME);
+    let bucket = [RESERVED_PREFIX, M::NAME].concat();
     let target = Target { bucket, generation: 0, key: message.encode_to_vec().into() };
     RequestBody::ReadKept(Read { target, have: None, to_mend: false })
 }
