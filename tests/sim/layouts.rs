@@ -583,7 +583,7 @@ const TRIES: u64 = 240;
 #[test]
 fn injected_layout_change_bugs_are_caught() {
     let injected_bugs = [
-        ("ignore a live layout: the newest", inject_bug(bugs::WRITE_IGNORES_NEWEST_LAYOUT), 200),
+        ("ignore a live layout: the newest", inject_bug(bugs::WRITE_IGNORES_NEWEST_LAYOUT), 45),
         ("ignore a live layout: the older", inject_bug(bugs::WRITE_IGNORES_OLDER_LAYOUTS), 45),
         ("copy from one source", one_source(), 7),
     ];
