@@ -14,6 +14,7 @@ use super::decoder::Limits;
 use super::failure::Failure;
 use super::pipeline::{MAX_IN_FLIGHT, Parts};
 use super::pubsub::subscription_change;
+use super::scripts::StagedScripts;
 use super::session::{Call, Session};
 use super::watched::{WatchedKey, WatchedKeys};
 use crate::redis_core::{Reply, Scope, is_cancelled};
@@ -189,19 +190,25 @@ impl Session<'_> {
         if needs_database && !is_atomic && self.server.refuse_cross_key {
             return Err(Failure::Aborted("it would not be atomic, and node.redis.refuse_cross_key is set"));
         }
-        let mut steps = Vec::with_capacity(calls.len());
+        let (mut steps, mut scripts) = (Vec::with_capacity(calls.len()), self.server.scripts.stage());
         for call in calls {
-            steps.push(self.prepare(call).await);
+            steps.push(Step::prepare(call, &mut scripts).await);
         }
         let in_program = program_calls(&steps);
         let on_keys: Vec<_> = in_program.iter().flatten().cloned().collect();
         let Some(database) = database.filter(|_| is_atomic && (watched.is_some() || !on_keys.is_empty())) else {
+            scripts.commit();
             return self.exec_in_order(None, steps).await;
         };
         // On a full disk the deletes would run without the other writes.
         let only_deletes = on_keys.iter().all(|call| !call.is_write() || matches!(call.command.name, "del" | "unlink"));
-        let mut atomic = match database.run_atomically(on_keys, watched.as_deref()).await {
-            Err(Failure::WatchedKeyChanged) => return Ok(Reply::NullArray),
+        let result = database.run_atomically(on_keys, watched.as_deref()).await;
+        if matches!(result, Err(Failure::WatchedKeyChanged)) {
+            return Ok(Reply::NullArray);
+        }
+        // Also after a failure, because a client may send only the hash of a script that it has sent once.
+        scripts.commit();
+        let mut atomic = match result {
             Err(Failure::DiskFull(detail)) if !only_deletes => return Err(Failure::DiskFull(detail)),
             Err(Failure::NoTransaction(_) | Failure::DiskFull(_))
                 if watched.is_none() && !self.server.refuse_cross_key =>
@@ -265,18 +272,6 @@ impl Session<'_> {
         Ok(Reply::Array(replies))
     }
 
-    /// Runs the part of a queued command that uses the script cache, which earlier commands may have changed.
-    async fn prepare(&mut self, call: Call) -> Step {
-        match (call.command.scope, call.command.keys(&call.args).map(drop)) {
-            (_, Err(error)) => Step::Done(Err(error.into())),
-            (Scope::Script, _) => {
-                self.server.scripts.resolve(call).await.map_or_else(|failure| Step::Done(Err(failure)), Step::Run)
-            }
-            _ if call.command.name == "script" => Step::Done(self.execute(call).await),
-            _ => Step::Run(call),
-        }
-    }
-
     async fn finish(&mut self, step: Step) -> Result<Reply, Failure> {
         match step {
             Step::Done(result) => result,
@@ -309,6 +304,18 @@ enum Step {
 }
 
 impl Step {
+    /// Runs the part of a queued command that uses the script cache, which earlier commands may have changed.
+    async fn prepare(call: Call, scripts: &mut StagedScripts<'_>) -> Self {
+        match (call.command.scope, call.command.keys(&call.args).map(drop)) {
+            (_, Err(error)) => Self::Done(Err(error.into())),
+            (Scope::Script, _) => {
+                scripts.resolve(call).await.map_or_else(|failure| Self::Done(Err(failure)), Self::Run)
+            }
+            _ if call.command.name == "script" => Self::Done(scripts.command(&call.args[1..]).await),
+            _ => Self::Run(call),
+        }
+    }
+
     /// Returns the command if it can be part of a program.
     fn on_keys(&self) -> Option<&Call> {
         match self {

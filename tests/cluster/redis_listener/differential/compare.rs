@@ -156,6 +156,13 @@ pub(super) fn run(
         pair.same(&["EVAL", script, "1", "string", "argument"].map(Text::from));
     }
     let sha = String::from_utf8(pair.same(&words("SCRIPT LOAD return(1)")).leaves().remove(0).0).unwrap();
+    // An aborted transaction leaves the script cache as it is.
+    for change in ["SCRIPT FLUSH", "SCRIPT LOAD return(1)", "EVAL return(1) 0"] {
+        let exists = format!("SCRIPT EXISTS {sha}");
+        for command in ["WATCH count", "INCR count", "MULTI", change, "EXEC", &exists, "SCRIPT FLUSH"] {
+            pair.same(&words(command));
+        }
+    }
     for _ in 0..count {
         pair.same(&words(&STATEFUL[generator.below(STATEFUL.len())].replace(" SHA", &format!(" {sha}"))));
     }
