@@ -698,6 +698,11 @@ impl Node {
         flushed
     }
 
+    #[cfg(feature = "sim")]
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.inner.peers
+    }
+
     /// Simulates a crash: drops all work in flight and does not record a clean shutdown.
     #[doc(hidden)]
     pub async fn crash(&self) {

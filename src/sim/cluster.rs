@@ -32,6 +32,7 @@ use crate::kv::{
     Value, WriteAnswer, WriteOptions, WriteRequest,
 };
 use crate::node::{ClusterConfig, Config, Node, NodeConfig, NodeOptions, StartError};
+use crate::peers::Peers;
 use crate::replica::{self, Audit};
 use crate::ring::Grid;
 use crate::storage::memory::DiskImage;
@@ -135,6 +136,8 @@ struct Machine {
     /// Processes started so far.
     process_count: u64,
     process: Option<Process>,
+    /// The peer handles of crashed processes. Each owns handlers that own it, so it is freed only once it is closed.
+    crashed: Vec<Peers>,
     /// Configuration override for this machine's future processes.
     config_override: Option<ConfigOverride>,
     incarnation: Option<Incarnation>,
@@ -224,6 +227,7 @@ impl Cluster {
             address: address(number),
             clock,
             disk,
+            crashed: Vec::new(),
             process_count: 0,
             process: None,
             config_override: None,
@@ -432,6 +436,7 @@ impl Cluster {
         let process = slot.process.take();
         if let Some(process) = &process {
             process.env.tasks.cancel();
+            slot.crashed.push(process.node.peers().clone());
             self.record_process_exit(&process.node, &mut slot.incarnation);
         }
         let at = slot.address.clone();
@@ -623,6 +628,8 @@ impl Cluster {
     pub fn end(&self) {
         (0..self.len()).for_each(|machine| self.crash(machine, CrashKind::Killed));
         self.inner.net_tasks.cancel();
+        let crashed: Vec<_> = self.machines().iter_mut().flat_map(|slot| std::mem::take(&mut slot.crashed)).collect();
+        crashed.iter().for_each(Peers::close);
     }
 
     fn machines(&self) -> MutexGuard<'_, Vec<Machine>> {
