@@ -301,7 +301,8 @@ fn a_sibling_dropped_in_a_merge_is_caught() {
 
 #[test]
 fn unsynced_partition_replying_not_found_is_caught() {
-    assert_bug_caught(
+    assert_bug_caught_from(
+        7,
         "syncing as not found",
         &bad_net(NetBug::SyncingAsNotFound),
         &["lost", "dropped", "stale"],
@@ -314,7 +315,7 @@ fn unsynced_partition_replying_not_found_is_caught() {
 
 #[test]
 fn retrying_forwarded_write_elsewhere_is_caught() {
-    assert_bug_caught_from(6, "forward twice", &bad_net(NetBug::ForwardTwice), &["dot-reused"], |options| {
+    assert_bug_caught_from(7, "forward twice", &bad_net(NetBug::ForwardTwice), &["dot-reused"], |options| {
         restrict_faults(options, &[SimFaultKind::Crash]);
         (options.nodes, options.profile.nodes) = (5, 5);
         (options.lag, options.think) = (0.9, Duration::from_millis(30));

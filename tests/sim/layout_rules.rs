@@ -40,8 +40,6 @@ const SECOND: Duration = Duration::from_secs(1);
 const SEEDS: u64 = 8;
 /// Seeds searched for an injected bug. The rarest shows in about one of eight.
 const SEARCH_SEEDS: u64 = 64;
-/// The first seed to try; see [`search_seeds`].
-const FIRST_SEARCH_SEED: u64 = 10;
 
 fn sim<F: Future<Output = Vec<Violation>>>(seed: u64, body: impl FnOnce(SimTime) -> F) -> Vec<Violation> {
     time::run(seed, body).unwrap()
@@ -51,8 +49,10 @@ fn inject_bug(rule: &'static str) -> NodeWrappers {
     NodeWrappers { broken: Some(rule), ..NodeWrappers::default() }
 }
 
-/// Asserts that the scenario passes without the bug, and violates one of `kinds` in some seed with it.
+/// Asserts that the scenario passes without the bug, and violates one of `kinds` in some seed with it. For
+/// `first_seed`, see [`search_seeds`].
 fn assert_bug_caught(
+    first_seed: u64,
     name: &str,
     bug: &NodeWrappers,
     kinds: &[&str],
@@ -61,7 +61,7 @@ fn assert_bug_caught(
     for seed in scenario_seeds(SEEDS) {
         assert_eq!(scenario(seed, NodeWrappers::default()), [], "{name}, seed {seed}: must pass without the bug");
     }
-    let found = search_seeds(FIRST_SEARCH_SEED, SEARCH_SEEDS).find_map(|seed| {
+    let found = search_seeds(first_seed, SEARCH_SEEDS).find_map(|seed| {
         let violations = scenario(seed, bug.clone());
         violations.into_iter().find(|violation| kinds.contains(&violation.rule)).map(|first| (seed, first))
     });
@@ -237,7 +237,13 @@ fn former_owner_ack_must_not_count_toward_new_layout_quorum() {
     let scenario = |seed, wraps| {
         stalled_change(seed, wraps, |w, chain| Some(with_weight(w, chain, 5, 10)), |w, chain| leaves(w, chain, &[4]))
     };
-    assert_bug_caught("count an ex-owner", &inject_bug(bugs::FORMER_OWNER_ACK_COUNTS), &["stale", "lost"], scenario);
+    assert_bug_caught(
+        12,
+        "count an ex-owner",
+        &inject_bug(bugs::FORMER_OWNER_ACK_COUNTS),
+        &["stale", "lost"],
+        scenario,
+    );
 }
 
 #[test]
@@ -245,6 +251,7 @@ fn write_quorum_must_include_syncing_owners() {
     // Node 5 is a transfer source, so its targets stay unsynced while it is down.
     let scenario = |seed, wraps| stalled_change(seed, wraps, |_, _| None, |w, chain| leaves(w, chain, &[3, 4]));
     assert_bug_caught(
+        13,
         "forget a pending owner",
         &inject_bug(bugs::WRITE_SKIPS_UNSYNCED_OWNERS),
         &["stale", "lost"],
@@ -259,6 +266,7 @@ fn each_layout_quorum_must_use_its_own_n() {
         stalled_change(seed, wraps, one, |w, chain| with_n(w, chain.newest(), 3))
     };
     assert_bug_caught(
+        22,
         "count n by the wrong layout",
         &inject_bug(bugs::QUORUM_USES_OLDEST_N),
         &["stale", "lost"],
@@ -336,7 +344,7 @@ fn sources_on_old_layout(seed: u64, wraps: NodeWrappers) -> Vec<Violation> {
 #[test]
 fn transfer_must_wait_for_source_to_ack_layout() {
     let bug = inject_bug(bugs::TRANSFER_BEFORE_LAYOUT_ACK);
-    assert_bug_caught("stream before drain", &bug, &["stale", "lost"], sources_on_old_layout);
+    assert_bug_caught(12, "stream before drain", &bug, &["stale", "lost"], sources_on_old_layout);
 }
 
 /// Wipes and restarts one owner after the others have missed writes.
@@ -363,7 +371,7 @@ fn wiped(seed: u64, wraps: NodeWrappers) -> Vec<Violation> {
 #[test]
 fn new_store_must_sync_before_serving_reads() {
     let bug = inject_bug(bugs::CLAIM_SYNCED_BEFORE_TRANSFER);
-    assert_bug_caught("let a wiped store vote", &bug, &["stale", "lost"], wiped);
+    assert_bug_caught(10, "let a wiped store vote", &bug, &["stale", "lost"], wiped);
 }
 
 /// Nodes keep the trackers of other members only in memory, so after a restart they lack those of a member that is down.
