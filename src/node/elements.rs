@@ -67,7 +67,10 @@ pub(super) async fn append(
     node.inner.collections.append(node, &id, part, (max_value, timeout)).await?.map_err(|rejection| match rejection {
         Rejection::ValueTooLarge => Error::refused(
             ErrorCode::ValueTooLarge,
-            format!("one request can add at most {max_value} bytes to {id}, and no element above 3 MiB"),
+            format!(
+                "one request can add at most {max_value} bytes to {id}; with an element above 3 MiB, that also \
+                 limits the whole collection"
+            ),
         ),
         _ => {
             let length = if value_type == ValueType::List { format!(" with {offset} elements") } else { String::new() };

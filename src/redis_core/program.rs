@@ -136,9 +136,12 @@ impl Program {
         if self.watched.is_some_and(|watched| watched != version) {
             return Err(Rejection::ConditionFailed);
         }
-        let mut slot = Slot::new(Keys::One(self.first_key(), current), context);
+        let (pages, mut slot) = (context.pages, Slot::new(Keys::One(self.first_key(), current), context));
         match self.execute(&mut slot) {
-            Ok(output) => Ok((slot.into_change()?, output)),
+            Ok(output) => match slot.into_change() {
+                _ if pages.is_incomplete() => Ok((Change::Keep, OTHER_KEYS.into())),
+                change => Ok((change?, output)),
+            },
             Err(output) => Ok((Change::Keep, output)),
         }
     }
@@ -150,13 +153,14 @@ impl Program {
         current: Option<&Entry>,
         context: Context<'_>,
     ) -> Option<(Change, Vec<Bytes>)> {
+        let pages = context.pages;
         let mut slot = Slot::new(Keys::One(Some(programs.first()?.first_key()?), current), context);
         let outputs: Vec<_> = programs.iter().map(|program| program.execute(&mut slot)).collect();
         if slot.lacks_pages() {
             return Some((Change::Keep, vec![OTHER_KEYS.into(); programs.len()]));
         }
         let outputs = outputs.into_iter().collect::<Result<_, _>>().ok()?;
-        Some((slot.into_change().ok()?, outputs))
+        Some((slot.into_change().ok().filter(|_| !pages.is_incomplete())?, outputs))
     }
 
     /// Computes the changes and the output on any keys, and ignores `watched`. `read` is called once for each key.

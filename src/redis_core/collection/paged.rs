@@ -96,6 +96,7 @@ impl Opened {
     }
 
     /// Stores the collection in `entry`. One that no longer needs its pages becomes JSON again, and a sweeper deletes them.
+    /// This can read pages, and the result must be discarded if one is missing.
     pub(in crate::redis_core) fn store(&self, entry: &mut Entry, max_value: u64) -> Result<(), Rejection> {
         let Some(root) = &self.root else {
             entry.value = self.collection.encode_for_reuse();
@@ -110,7 +111,12 @@ impl Opened {
         }
         let (root, before) = (self.closed(root.clone()), backlog_of(entry));
         let limit = max_value.saturating_mul(2).saturating_add(SPARE_BUFFER_BYTES).min(MAX_BUFFER_BYTES);
-        if root.buffered_bytes() > before.max(limit as usize) || self.has_element_above(max_json) {
+        // No flush makes room for an oversized change or element, but a collection within `max_value` can be JSON.
+        if root.buffered_bytes() > before + limit as usize || self.has_element_above(max_json) {
+            set_json(entry, self.collection.value_type(), self.to_json(max_value).ok_or(Rejection::ValueTooLarge)?);
+            return Ok(());
+        }
+        if root.buffered_bytes() > before.max(limit as usize) {
             return Err(Rejection::ValueTooLarge);
         }
         self.set_root(entry, &root);

@@ -160,6 +160,19 @@ async fn list_of_the_largest_elements_can_be_copied_in_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn list_within_max_value_takes_an_element_that_is_too_large_for_a_page() {
+    let (_cpu, nodes) = (cpu::exclusive().await, cluster(3, |_| {}).await);
+    configure(&nodes, "redis0", json!({"mode": "linearizable", "max_value": "4MiB"})).await;
+    let mut connection = connect(&nodes[0]).await;
+    fill(&mut connection, "RPUSH jobs", 500, |n| format!("{n:050}")).await;
+    assert!(counter(&nodes[0], "collection_pages_created") > 0);
+    let push = r#"EVAL "return redis.call('RPUSH', KEYS[1], ('x'):rep(3 * 2 ^ 20))" 1 jobs"#;
+    connection.expect(&[(push, "501")]).await;
+    let earlier = format!("[{}]", Vec::from_iter((0..500).map(|n| format!("{n:050}"))).join(", "));
+    assert_eq!(connection.call("LRANGE jobs 0 499").await, earlier);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn concurrent_writers_of_one_collection_each_get_their_own_reply() {
     let (_cpu, (nodes, _)) = (cpu::shared().await, start().await);
     configure(&nodes, "redis1", json!({"role": "cache", "ttl": "1h"})).await;
