@@ -311,3 +311,27 @@ fn a_million_rows_need_less_than_100_mib() {
         assert!((1..100_u64 << 10).contains(&peak_kib));
     }
 }
+
+#[test]
+fn import_stops_when_the_node_refuses_the_first_part_of_a_collection() {
+    let (_node, base) = single_node();
+    let part = |offset: u64, member: &str| {
+        let set =
+            serde_json::json!({"value": format!("[\"{member}\"]"), "content_type": "application/vnd.quorate.set+json"});
+        serde_json::json!({"key": "tags", "offset": offset, "siblings": [set]}).to_string()
+    };
+    expect_exit(0, base, &["bucket", "set", "sets", "mode=linearizable"]);
+    import(0, base, "sets", part(0, "old"));
+
+    let mut command = quorate(["import", "sets", "-", "--endpoint", &format!("127.0.0.1:{base}")]);
+    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let input = child.stdin.as_mut().unwrap();
+    // This exceeds a pipe's buffer, so the import has fetched the limits when the write returns.
+    input.write_all(part(0, &"x".repeat(900_000)).as_bytes()).unwrap();
+    expect_exit(0, base, &["bucket", "set", "sets", "max_value=1KiB"]);
+    input.write_all(format!("\n{}\n", part(1, "new")).as_bytes()).unwrap();
+
+    let output = child.wait_with_output().unwrap();
+    assert!(!output.status.success() && stderr(&output).contains("line 1"), "{}", stderr(&output));
+    assert_eq!(values(&export(base, "sets")), [r#"["old"]"#]);
+}
