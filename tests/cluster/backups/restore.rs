@@ -103,3 +103,35 @@ async fn restore_has_writes_that_only_a_fallback_stored() {
     succeed(cluster.backup(&store, "restore --name hinted --bucket single --into copy"));
     assert_eq!((cluster.export("copy").len(), &created["absent"]), (30, &Value::Array(Vec::new())));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_through_a_stale_node_finds_that_the_bucket_has_keys() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let (mut cluster, store) = (Cluster::new(3, root.path()), Store::directory(&root.path().join("backups")));
+    cluster.servers.iter_mut().for_each(|server| server.set("node.hints.max_bytes", "0B"));
+    let mut cluster = cluster.start().await;
+    cluster.send("PUT", "carts/anna", "older").await;
+    succeed(cluster.backup(&store, "create --name monday"));
+    cluster.servers[0].terminate();
+    cluster.servers[1].wait_until_up(2).await;
+    succeed(quorate(["put", "live", "anna", "newer", "--endpoint", &cluster.servers[1].client_address()]));
+    cluster.servers[0].start();
+    cluster.servers[0].wait_until_ready().await;
+    cluster.servers[0].wait_until_up(3).await;
+    fail(cluster.backup(&store, "restore --name monday --bucket carts --into live"), 7, "bucket live has keys");
+    assert_eq!(cluster.export("live")[0]["siblings"][0]["value"], "newer");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_keeps_the_n_of_a_configured_bucket_where_the_default_is_lower() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let (old, store) = (Cluster::new(1, root.path()).start().await, Store::directory(&root.path().join("backups")));
+    old.run("bucket set stock mode=linearizable");
+    old.send("PUT", "stock/tea", "7").await;
+    succeed(old.backup(&store, "create --name monday"));
+    let mut new = Cluster::new(3, &root.path().join("new"));
+    new.servers.iter_mut().for_each(|server| server.set("cluster.n", "1"));
+    let new = new.start().await;
+    succeed(new.backup(&store, "restore --name monday"));
+    assert_eq!(json_of(new.aim(quorate(["bucket", "show", "stock"])))["n"], 3);
+}
