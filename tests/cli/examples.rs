@@ -1,21 +1,22 @@
-//! Runs the README and tutorial examples with bash, curl and `quorate`, and checks their documented output. The README
-//! runs against a fresh `quorate dev` cluster; the tutorial starts its own nodes.
+//! Runs the examples in the README, the tutorial and the guides with bash, curl and `quorate`, and checks their
+//! documented output. A page either starts its own nodes or runs against a fresh `quorate dev` cluster.
 
 use std::process::Command;
 
 use crate::support::process::{Process, stderr, stdout};
 
-/// Returns the `sh run` blocks with their first line numbers.
-fn blocks(readme: &str) -> Vec<(usize, Vec<String>)> {
-    let (mut found, mut open) = (Vec::new(), false);
-    for (index, line) in readme.lines().enumerate() {
+/// Returns the lines of each `sh run` block.
+fn blocks(page: &str) -> Vec<Vec<String>> {
+    let mut found: Vec<Vec<String>> = Vec::new();
+    let mut open = false;
+    for line in page.lines() {
         match line {
             "```sh run" => {
                 open = true;
-                found.push((index + 2, Vec::new()));
+                found.push(Vec::new());
             }
             "```" => open = false,
-            _ if open => found.last_mut().unwrap().1.push(line.to_owned()),
+            _ if open => found.last_mut().unwrap().push(line.to_owned()),
             _ => {}
         }
     }
@@ -71,26 +72,26 @@ fn check_output(place: &str, steps: &[(String, Vec<String>)], text: &str) -> usi
 
 #[test]
 fn readme_examples_print_the_documented_output() {
-    let readme = include_str!("../../README.md");
     let (_dev, base) = Process::dev();
-    let mut ran = 0;
-    for (line, block) in blocks(readme) {
-        // Commands in a block share variables, so they run in one shell.
-        let steps = steps(&block);
-        let script = script(&steps, base);
-        let output = Command::new("bash").args(["-euo", "pipefail", "-c", &script]).output().unwrap();
-        let (text, errors) = (stdout(&output), stderr(&output));
-        assert!(output.status.success(), "README.md:{line}: {script}\n{text}\n{errors}");
-        ran += check_output(&format!("README.md:{line}"), &steps, &text);
-    }
-    assert!(ran >= 20, "only {ran} expectations were checked");
+    run_page_at("README.md", include_str!("../../README.md"), 3, base);
+}
+
+/// Returns the part of the tutorial that starts its own nodes, and the part that assumes `quorate dev`.
+fn tutorial_parts() -> (&'static str, &'static str) {
+    include_str!("../../docs/tutorial.md").split_once("\n## Use it from a program\n").unwrap()
+}
+
+#[test]
+fn the_tutorials_requests_print_the_documented_output() {
+    let (_dev, base) = Process::dev();
+    run_page_at("docs/tutorial.md", tutorial_parts().1, 20, base);
 }
 
 /// Needs RocksDB, because a killed node restarts with its data.
 #[cfg(feature = "rocksdb")]
 #[test]
 fn the_tutorial_works_word_for_word() {
-    let dir = run_page("docs/tutorial.md", include_str!("../../docs/tutorial.md"), 25);
+    let dir = run_page("docs/tutorial.md", tutorial_parts().0, 25);
     assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0, "the tutorial must remove its files");
 }
 
@@ -127,7 +128,7 @@ fn run_page_at(name: &str, page: &str, min_expectations: usize, base: u16) -> te
     let _cpu = crate::support::cpu::shared_blocking();
     let dir = tempfile::tempdir().unwrap();
     let blocks = blocks(page);
-    let all: Vec<_> = blocks.iter().flat_map(|(_, block)| steps(block)).collect();
+    let all: Vec<_> = blocks.iter().flat_map(|block| steps(block)).collect();
     // Kill the nodes even if a step fails.
     let ended = "trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT\n";
     let script = format!("{ended}{}", script(&all, base));

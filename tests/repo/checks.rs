@@ -99,7 +99,7 @@ fn every_decision_is_listed_under_its_number() {
 fn readme_examples_are_valid_shell_with_expected_output() {
     let readme = read("README.md");
     let blocks: Vec<_> = readme.split("```sh run\n").skip(1).map(|rest| rest.split_once("\n```").unwrap().0).collect();
-    assert!(blocks.len() >= 5, "{}", blocks.len());
+    assert!(!blocks.is_empty(), "the README has no tested example");
     assert_eq!(
         blocks.len(),
         readme.matches("```sh").count(),
@@ -109,6 +109,19 @@ fn readme_examples_are_valid_shell_with_expected_output() {
         assert!(block.contains("\n#=> "), "example has no `#=>` line:\n{block}");
         let checked = Command::new("bash").args(["-n", "-c", block]).output().unwrap();
         assert!(checked.status.success(), "{block}\n{}", String::from_utf8_lossy(&checked.stderr));
+    }
+}
+
+/// The README's excerpts are not compiled, but the guide's dependency lines and program are.
+#[test]
+fn readme_embedding_example_is_an_excerpt_of_the_guide() {
+    let readme = read("README.md");
+    let guide = read("docs/guides/embedding.md");
+    let unindented = guide.lines().map(str::trim_start).collect::<Vec<_>>().join("\n");
+    for fence in ["```toml\n", "```rust\n"] {
+        let (_, rest) = readme.split_once(fence).unwrap();
+        let (excerpt, _) = rest.split_once("```").unwrap();
+        assert!(unindented.contains(excerpt), "the embedding guide lacks:\n{excerpt}");
     }
 }
 
