@@ -3,6 +3,8 @@
 //! and the upload may be taken for abandoned at any time.
 //!
 //! A backup that was reported as complete must have its file.
+//!
+//! The model fails without each step of the table in `docs/internals/backups.md`, or with reads in the other order.
 
 use super::explore::{Model, assert_finds_bug, assert_safe};
 

@@ -3,6 +3,8 @@
 //!
 //! The merge of the copies must have a write that a quorum acknowledged before the round, and all or none of a
 //! transaction. `snapshot` models the faults of the members that take part, and the removal of data.
+//!
+//! The model fails without rule 1, the releases of rule 3, or rule 4 of `docs/internals/backups.md`.
 
 use quorate::snapshot::{SnapshotDriver, SnapshotParticipant, SnapshotRoundId, SnapshotStep};
 use quorate::types::StoreId;

@@ -3,6 +3,9 @@
 //!
 //! Keys and slots are atomic registers. Each transaction makes one attempt in its own slot, and may stall anywhere. Any
 //! node may settle any lock at any time.
+//!
+//! The model fails without the GC epoch of rule 3 in `docs/internals/transactions.md`, the single delivery of a lock,
+//! the order of receipts, or the rules that a locked key is neither expired nor collected.
 
 use super::explore::{Model, assert_finds_bug, assert_safe};
 

@@ -1,4 +1,6 @@
 //! Collections in pages lose no element and leak no page (I-TREE), under faults, layout changes and restores.
+//!
+//! The runs fail without the stamp of rule 2 in `docs/internals/collections.md`, or the check of rule 6.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,6 @@
 //! One slow node (I-DEGRADED): requests that have a healthy quorum succeed, and the right node is named.
+//!
+//! The runs fail without the ranking, the withdrawal or the claim of `docs/internals/degradation.md`.
 
 mod detection;
 mod load;

@@ -1,4 +1,7 @@
 //! Blocking commands (I-WAKE), client tracking and publish and subscribe (I-PUBSUB), just after one fault at a time.
+//!
+//! The runs fail without rules 2 and 3 of blocking commands in `docs/internals/queues.md`, and without rules 1, 2, 3
+//! and 5 of pub/sub. Workers lose jobs without `redeliver_pops`.
 
 mod pubsub;
 mod redelivery;

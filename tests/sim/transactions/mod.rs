@@ -1,4 +1,7 @@
 //! The guarantee of transactions (I-SERIAL): random fault schedules, snapshots, purges and progress.
+//!
+//! The runs fail without validation, its check for locks, the rerun after a lock, the raise or the write of a
+//! settlement, the reset after an unknown commit, the releases of a reset, receipts, or the wait of reads.
 
 mod check;
 mod clocks;
