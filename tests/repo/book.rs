@@ -51,9 +51,9 @@ fn every_page_is_in_the_table_of_contents_once() {
     let once: BTreeSet<_> = listed.iter().cloned().collect();
     assert_eq!(once.len(), listed.len(), "a page is listed twice");
     assert_eq!(once, pages().into_iter().collect(), "SUMMARY.md must list exactly the pages in docs/");
-    // The four kinds of documentation, in this order.
+    // The parts follow the order in which a newcomer needs them.
     let parts: Vec<&str> = summary.lines().filter_map(|line| line.strip_prefix("# ")).skip(1).collect();
-    assert_eq!(parts[..4], ["Tutorial", "Guides", "Reference", "Internals"]);
+    assert_eq!(parts, ["Start", "Concepts", "Application guides", "Operator guides", "Reference", "Internals"]);
     let book: toml::Table = toml::from_str(&page("book.toml")).unwrap();
     assert_eq!(book["book"]["src"].as_str(), Some("."));
 }
