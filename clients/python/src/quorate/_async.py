@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from functools import partial
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 import httpx
@@ -30,6 +31,7 @@ from ._operations import (
     checked,
 )
 from ._plan import Plan, Reply, Sleep
+from ._process import PerProcess
 from ._results import ChangePage, Entry, ReadResult, WriteResult
 from ._streams import Feed, FeedOptions, Listing, ListOptions, Stream, Watch
 from ._transaction import BaseTransaction, Conditions, TransactOptions, transact
@@ -45,7 +47,8 @@ class AsyncClient:
         """Takes the nodes' URLs, as a list or separated by commas. It connects at the first request."""
         self._nodes = Nodes(endpoints, options)
         self._settings: dict[str, Settings] = {}
-        self._http = httpx.AsyncClient(**self._nodes.httpx_options())
+        self._http = PerProcess(partial(httpx.AsyncClient, **self._nodes.httpx_options()))
+        self._is_closed = False
 
     @overload
     def bucket(self, name: str, **options: Unpack[BucketOptions]) -> "AsyncBucket[bytes]": ...
@@ -56,7 +59,8 @@ class AsyncClient:
         return AsyncBucket(self, BucketCore(self._nodes, self._settings, name, codec, checked(options, BucketOptions)))
 
     async def close(self) -> None:
-        await self._http.aclose()
+        self._is_closed = True
+        await self._http.get().aclose()
 
     async def __aenter__(self) -> Self:
         return self
@@ -76,8 +80,10 @@ class AsyncClient:
                 await asyncio.sleep(step.seconds)
                 reply = None
                 continue
+            if self._is_closed:
+                raise RuntimeError("the client is closed; create a new one")
             try:
-                reply = await self._http.send(step.request)
+                reply = await self._http.get().send(step.request)
             except httpx.RequestError as error:
                 reply = error
 
@@ -195,6 +201,9 @@ class AsyncLock(BaseLock):
     def __init__(self, client: AsyncClient, bucket: BucketCore[Any], key: Key, ttl: Duration) -> None:
         super().__init__(bucket, key, ttl)
         self._client = client
+
+    def _reset(self) -> None:
+        super()._reset()
         self._renewer: asyncio.Task[None] | None = None
 
     async def acquire(self, wait: Duration | None = None) -> bool:
@@ -211,6 +220,7 @@ class AsyncLock(BaseLock):
 
     async def release(self) -> None:
         """Releases the lock. Raises `LockLostError` if it was lost. After any other error, it expires by itself."""
+        self._check_releasable()
         if self._renewer:
             self._renewer.cancel()
             await asyncio.wait([self._renewer])
@@ -220,8 +230,9 @@ class AsyncLock(BaseLock):
         await self.acquire()
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.release()
+    async def __aexit__(self, *error: object) -> None:
+        if not self._is_child_unwinding(error):
+            await self.release()
 
     async def _renew(self) -> None:
         while not self.lost:

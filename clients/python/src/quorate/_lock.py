@@ -3,6 +3,8 @@
 A lock is a key with a TTL whose value is its holder's random ID. After a write with an unknown outcome, the ID shows
 whether the lock is still the holder's. The holder trusts a write for the TTL less the clock drift, counted from before
 the request was sent, so it considers the lock lost before any node considers it expired.
+
+Only the process that acquired a lock holds it. A forked child can acquire its copy as a new holder.
 """
 
 import math
@@ -25,6 +27,7 @@ from ._errors import (
 )
 from ._operations import Delete, Duration, Get, Key, Put
 from ._plan import Plan, Sleep, backoff
+from ._process import this_process
 
 POLL_INTERVAL = 0.25
 """The longest sleep of a waiter or holder, in seconds. Timers stand still while the machine is suspended."""
@@ -44,21 +47,32 @@ class BaseLock:
         self._timeout = wire.seconds("timeout", bucket.defaults.get("timeout", bucket.nodes.timeout))
         self._bucket: BucketCore[bytes] = replace(bucket, codec=BYTES, defaults={"timeout": self._timeout}, floors=None)
         self._key, self._ttl = key, wire.seconds("ttl", ttl)
+        self._reset()
+
+    def _reset(self) -> None:
+        """Makes this an unacquired lock of the current process."""
         self._id, self._version, self._lease = b"", "", 0.0
         self._fencing_token: str | None = None
         self._renewed_at: tuple[float, float] | None = None
         self._mutex = threading.RLock()
+        self._process = this_process()
+
+    @property
+    def _is_inherited(self) -> bool:
+        return self._process != this_process()
 
     @property
     def fencing_token(self) -> str:
         """A token that sorts after those of all earlier holders. Renewals do not change it."""
-        if self._fencing_token is None:
+        if self._fencing_token is None or self._is_inherited:
             raise RuntimeError("the lock is not acquired")
         return self._fencing_token
 
     @property
     def remaining(self) -> float:
         """The seconds for which the lock is held even if no renewal succeeds, or 0."""
+        if self._is_inherited:
+            return 0
         with self._mutex:
             if self._renewed_at:
                 elapsed = max(now - then for now, then in zip(_now(), self._renewed_at, strict=True))
@@ -73,6 +87,8 @@ class BaseLock:
         return not self.remaining
 
     def _acquire(self, wait: Duration | None) -> Plan[bool]:
+        if self._is_inherited:
+            self._reset()
         if self._fencing_token is not None:
             raise RuntimeError("the lock is already acquired")
         deadline = time.monotonic() + (math.inf if wait is None else wire.seconds("wait", wait) if wait else 0)
@@ -143,9 +159,19 @@ class BaseLock:
             self._renewed_at = self._renewed_at if version else None
         return 0
 
-    def _release(self) -> Plan[None]:
+    def _is_child_unwinding(self, error: tuple[object, ...]) -> bool:
+        """Returns whether a child leaves its parent's `with` block by an exception, which a release would replace."""
+        return self._is_inherited and any(part is not None for part in error)
+
+    def _check_releasable(self) -> None:
+        """Raises unless this process acquired the lock. A release calls it before it touches the renewer."""
         if self._fencing_token is None:
             raise RuntimeError("the lock is not acquired")
+        if self._is_inherited:
+            raise LockLostError(f"the lock {self._key!r} belongs to a parent process; acquire locks after the fork")
+
+    def _release(self) -> Plan[None]:
+        self._check_releasable()
         was_lost, self._fencing_token, self._renewed_at = self.lost, None, None
         try:
             was_lost |= not (yield from self._delete())

@@ -3,6 +3,8 @@
 import threading
 from collections import OrderedDict
 
+from ._process import PerProcess
+
 _CAPACITY = 10_000
 
 
@@ -14,15 +16,17 @@ class Floors:
 
     def __init__(self) -> None:
         self._tokens: OrderedDict[str, list[str]] = OrderedDict()
-        self._mutex = threading.Lock()
+        self._mutex = PerProcess(threading.Lock)
 
     def get(self, key_b64: str) -> list[str]:
-        with self._mutex:
+        with self._mutex.get():
             return self._tokens.get(key_b64, [])
 
     def record(self, key_b64: str, sent: list[str], received: str) -> None:
-        with self._mutex:
-            others = [token for token in self._tokens.pop(key_b64, []) if token not in sent and token != received]
+        with self._mutex.get():
+            # The key is never absent in between, because another thread may fork at any point.
+            others = [token for token in self._tokens.get(key_b64, []) if token not in sent and token != received]
             self._tokens[key_b64] = [*others, received]
+            self._tokens.move_to_end(key_b64)
             if len(self._tokens) > _CAPACITY:
                 self._tokens.popitem(last=False)

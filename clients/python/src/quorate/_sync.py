@@ -3,6 +3,7 @@
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 import httpx
@@ -31,6 +32,7 @@ from ._operations import (
     checked,
 )
 from ._plan import Plan, Reply, Sleep
+from ._process import PerProcess
 from ._results import ChangePage, Entry, ReadResult, WriteResult
 from ._streams import Feed, FeedOptions, Listing, ListOptions, Stream, Watch
 from ._transaction import BaseTransaction, Conditions, TransactOptions, transact
@@ -46,7 +48,8 @@ class Client:
         """Takes the nodes' URLs, as a list or separated by commas. It connects at the first request."""
         self._nodes = Nodes(endpoints, options)
         self._settings: dict[str, Settings] = {}
-        self._http = httpx.Client(**self._nodes.httpx_options())
+        self._http = PerProcess(partial(httpx.Client, **self._nodes.httpx_options()))
+        self._is_closed = False
 
     @overload
     def bucket(self, name: str, **options: Unpack[BucketOptions]) -> "Bucket[bytes]": ...
@@ -57,7 +60,8 @@ class Client:
         return Bucket(self, BucketCore(self._nodes, self._settings, name, codec, checked(options, BucketOptions)))
 
     def close(self) -> None:
-        self._http.close()
+        self._is_closed = True
+        self._http.get().close()
 
     def __enter__(self) -> Self:
         return self
@@ -77,8 +81,10 @@ class Client:
                 time.sleep(step.seconds)
                 reply = None
                 continue
+            if self._is_closed:
+                raise RuntimeError("the client is closed; create a new one")
             try:
-                reply = self._http.send(step.request)
+                reply = self._http.get().send(step.request)
             except httpx.RequestError as error:
                 reply = error
 
@@ -195,6 +201,9 @@ class Lock(BaseLock):
     def __init__(self, client: Client, bucket: BucketCore[Any], key: Key, ttl: Duration) -> None:
         super().__init__(bucket, key, ttl)
         self._client = client
+
+    def _reset(self) -> None:
+        super()._reset()
         self._stop = threading.Event()
         self._renewer: threading.Thread | None = None
 
@@ -214,6 +223,7 @@ class Lock(BaseLock):
 
     def release(self) -> None:
         """Releases the lock. Raises `LockLostError` if it was lost. After any other error, it expires by itself."""
+        self._check_releasable()
         self._stop.set()
         if self._renewer:
             self._renewer.join()
@@ -223,8 +233,9 @@ class Lock(BaseLock):
         self.acquire()
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.release()
+    def __exit__(self, *error: object) -> None:
+        if not self._is_child_unwinding(error):
+            self.release()
 
     def _renew(self) -> None:
         while not self.lost and not self._stop.wait(self._client._run(self._renew_if_due())):
