@@ -148,6 +148,7 @@ mod listener;
 pub mod node;
 #[doc(hidden)]
 pub mod peers;
+mod proposer;
 mod pubsub;
 #[doc(hidden)]
 pub mod repair;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use super::catalog::{CacheBucket, Target};
 use super::entry::{Entry, record_of};
+use super::messages::{AwaitedWrites, BackingVersion, CacheRecord};
 use super::state::Cache;
 use crate::env::{BoxFuture, Clock, bugs};
 use crate::kv::{Error, FloorToken, ReadAnswer};
 use crate::replica::Change;
-use crate::transport::messages::cache::{AwaitedWrites, BackingVersion, CacheRecord};
 use crate::types::{Bucket, Key, Mono, ObjectId, Wall};
 
 /// Time for which loads fail rather than ignore a floor. The write may have been lost with its only replica.

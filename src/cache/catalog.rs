@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::entry::millis;
+use super::messages::{CacheKey, CacheRecord};
 use super::settings::DEFAULT_TTL;
 use crate::cluster::{BucketSettingsManager, LayoutSnapshot};
 use crate::env::Entropy;
 use crate::kv::Counted;
 use crate::kv::admin::CacheSettings;
 use crate::ring::{BucketSettings, Layout};
-use crate::transport::messages::cache::{CacheKey, CacheRecord};
 use crate::types::{Bucket, Key, PartitionId, StoreId, Token};
 
 /// The place from which a cache bucket loads missing keys.

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::messages::Status;
 use crate::env::{Env, bugs};
-use crate::transport::messages::cache::Status;
 use crate::types::{Mono, StoreId};
 
 /// Silence after which this node has lost contact with a peer.

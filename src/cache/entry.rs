@@ -8,9 +8,9 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::contact::Contacts;
+use super::messages::CacheRecord;
 use crate::causality::Dot;
 use crate::kv::{ContextToken, Counted, ETag, FloorToken, ReadAnswer, SiblingView, Value};
-use crate::transport::messages::cache::CacheRecord;
 use crate::types::{ActorId, Digest, Mono, PartitionId, Stamp, Wall};
 
 /// Minimum time between a failed load or revalidation and the next, while a stale value can be served.

@@ -10,12 +10,12 @@ use tokio::sync::oneshot;
 
 use super::catalog::Target;
 use super::contact::CONTACT_TIME;
+use super::messages::{CacheRecord, Invalidate, store_to_wire};
 use super::state::Cache;
 use super::table::ChangeFrom;
 use crate::env::bugs;
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::quorum::Level;
-use crate::transport::messages::cache::{CacheRecord, Invalidate, store_to_wire};
 use crate::types::{Mono, StoreId};
 
 /// Longest wait for an owner that the write's level does not require. By then a stalled owner's entries are suspect.

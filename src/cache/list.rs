@@ -11,11 +11,11 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::catalog::CacheBucket;
+use super::messages::{CachedKey, ListCached, ListCachedReply};
 use super::state::Cache;
 use crate::kv::keyspace::{KeyRange, Keys};
 use crate::kv::{Error, ErrorCode, MAX_PAGE_KEYS};
 use crate::peers::Caller;
-use crate::transport::messages::cache_list::{CachedKey, ListCached, ListCachedReply};
 use crate::types::Bucket;
 
 /// Number of entries that a scan visits before it lets other tasks run.

@@ -7,6 +7,7 @@ use tracing::debug;
 use super::backing;
 use super::catalog::{CacheBucket, Source, Target};
 use super::entry::{Entry, record_of};
+use super::messages::{CacheRecord, LookupOutcome, UpdateLease};
 use super::origin::{LoadError, OriginRequest};
 use super::revalidate::REVALIDATION_WAIT;
 use super::settings::ttl_required;
@@ -15,7 +16,6 @@ use super::table::{Finished, Found, Load, Step};
 use crate::env::bugs;
 use crate::kv::cache::{LEASE_TIME, Lease, LeaseUpdate};
 use crate::kv::{Error, ErrorCode};
-use crate::transport::messages::cache::{CacheRecord, LookupOutcome, UpdateLease};
 use crate::types::{Key, Mono, StoreId};
 
 impl Cache {

@@ -7,7 +7,7 @@ use prost::Message;
 use quick_cache::{DefaultHashBuilder, Equivalent, Lifecycle, OptionsBuilder, Weighter};
 
 use super::entry::Entry;
-use crate::transport::messages::cache::CacheRecord;
+use super::messages::CacheRecord;
 
 /// Bytes per entry for the map's slot and index, both of which grow by doubling, the digest and reference counts.
 const ENTRY_OVERHEAD: usize = 192;

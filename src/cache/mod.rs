@@ -18,6 +18,7 @@ mod list;
 mod load;
 mod locks;
 mod memory;
+mod messages;
 mod missed;
 mod options;
 mod origin;

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use super::backing::Recency;
 use super::catalog::{CacheBucket, Source, Target};
 use super::entry::{Entry, answer_of, millis};
+use super::messages::{CacheRecord, Lookup, LookupOutcome, LookupReply, Ping};
 use super::revalidate::REVALIDATION_WAIT;
 use super::state::{Cache, PEER_TIMEOUT};
 use super::table::Found;
 use crate::env::bugs;
 use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, Lease, OnMiss};
 use crate::kv::{Error, ErrorCode, FloorToken, ReadOptions};
-use crate::transport::messages::cache::{CacheRecord, Lookup, LookupOutcome, LookupReply, Ping};
 use crate::types::{Bucket, Key, Mono, PartitionId, StoreId};
 
 impl Cache {

@@ -6,11 +6,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::catalog::Target;
+use super::messages::{CacheRecord, Probe, ProbeReply, Watermark, store_to_wire};
 use super::state::Cache;
 use super::write::NO_REQUEST;
 use crate::env::bugs;
 use crate::peers::ExtensionError;
-use crate::transport::messages::cache::{CacheRecord, Probe, ProbeReply, Watermark, store_to_wire};
 use crate::types::{Mono, StoreId};
 
 /// Longest wait for other nodes before a reader is served without them.

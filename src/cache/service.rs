@@ -10,15 +10,15 @@ use super::announce::{Announcer, MAX_ANNOUNCEMENTS};
 use super::backing::CacheHost;
 use super::catalog::Target;
 use super::invalidate::Required;
+use super::messages::{
+    CacheKey, Invalidate, Lookup, LookupReply, Ping, Probe, ProbeReply, Status, UpdateLease, store_to_wire,
+};
 use super::state::{Cache, PEER_TIMEOUT};
 use super::table::ChangeFrom;
 use crate::kv::{Error, ErrorCode};
 use crate::peers::{Caller, ExtensionError};
 use crate::replica::Replica;
 use crate::ring::Layout;
-use crate::transport::messages::cache::{
-    CacheKey, Invalidate, Lookup, LookupReply, Ping, Probe, ProbeReply, Status, UpdateLease, store_to_wire,
-};
 use crate::types::{Bucket, Key, StoreId};
 
 impl Cache {

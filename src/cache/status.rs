@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::messages::Status;
 use super::state::Cache;
 use crate::peers::ExtensionError;
-use crate::transport::messages::cache::Status;
 use crate::types::StoreId;
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(250);

@@ -10,11 +10,11 @@ use super::catalog::{CacheBucket, Source, Target};
 use super::contact::Contacts;
 use super::entry::Entry;
 use super::memory::{self, KeyRef, Memory, OwnedKey};
+use super::messages::{CacheRecord, LookupOutcome};
 use crate::env::{Env, bugs};
 use crate::kv::cache::{LEASE_TIME, MAX_LOAD_TIME};
 use crate::kv::{Error, ErrorCode};
 use crate::metrics::Metrics;
-use crate::transport::messages::cache::{CacheRecord, LookupOutcome};
 use crate::types::Mono;
 
 const STRIPES: usize = 256;

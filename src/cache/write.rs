@@ -8,12 +8,12 @@ use std::sync::Arc;
 use super::catalog::{CacheBucket, Target};
 use super::entry::{answer_of, record_of};
 use super::invalidate::{Required, owner_wait};
+use super::messages::CacheRecord;
 use super::settings::ttl_required;
 use super::state::Cache;
 use super::table::MAX_REQUESTS;
 use crate::env::bugs;
 use crate::kv::{ETag, Error, ErrorCode, Lifetime, Outcome, Value, WriteAnswer, WriteOptions, request_of};
-use crate::transport::messages::cache::CacheRecord;
 use crate::types::{Digest, Key, ObjectId};
 
 /// Stands for a write without an idempotency key in [`CacheRecord::requests`].

@@ -5,6 +5,7 @@
 //! highest proposal, and the highest promise if it ranks above that. Repair can therefore move the state like any other.
 
 use super::{Dot, Object, Payload, Sibling};
+use crate::types::version::Version;
 use crate::types::{ActorId, Stamp};
 
 /// First character of the metadata names that clients cannot use.
@@ -97,6 +98,12 @@ impl Object {
     /// Returns the proposal with the highest rank.
     pub(crate) fn proposal(&self) -> Option<&Sibling> {
         self.siblings.iter().filter(|sibling| !sibling.is_promise()).max_by_key(|sibling| sibling.rank())
+    }
+
+    /// Returns the version of the highest proposal, which is zero without one.
+    pub(crate) fn register_version(&self) -> Version {
+        let payload = self.proposal().and_then(|proposal| proposal.payloads.first());
+        Version(payload.and_then(Payload::proposed_version).unwrap_or_default())
     }
 
     /// Returns whether `payload` is stored even if the disk's remaining space is reserved. A read may need a proposal of the

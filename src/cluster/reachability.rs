@@ -10,8 +10,7 @@ use crate::peers::{Caller, Peers};
 use crate::ring::Layout;
 use crate::transport::Hello;
 use crate::transport::messages::addresses::{ReachJoiner, Reachability, StoreAddress};
-use crate::transport::messages::atomic::SupportProbe;
-use crate::transport::messages::transaction::TransactionProbe;
+use crate::transport::messages::probes::{SupportProbe, TransactionProbe};
 use crate::types::StoreId;
 
 /// Timeout for another member's check, which includes its connection attempt.

@@ -14,10 +14,10 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use crate::cluster::LayoutManager;
-use crate::coordinator::Coordinator;
 use crate::env::Env;
 use crate::kv::Error;
 use crate::metrics::Metrics;
+use crate::proposer::Proposer;
 use crate::transaction::View;
 use crate::transactor::{self, Registers, TransactionHost, Transactor};
 use crate::types::entry::Rejection;
@@ -25,7 +25,7 @@ use crate::types::{Bucket, ObjectId, StoreId};
 
 pub(crate) struct Collections {
     env: Env,
-    coordinator: Coordinator,
+    proposer: Proposer,
     transactor: Arc<Transactor>,
     metrics: Arc<Metrics>,
     /// The lock that this node's writers take to flush each key.
@@ -36,13 +36,13 @@ impl Collections {
     pub(crate) fn start(
         env: &Env,
         (me, layouts): (StoreId, &LayoutManager),
-        coordinator: &Coordinator,
+        proposer: &Proposer,
         transactor: &Arc<Transactor>,
         metrics: &Arc<Metrics>,
     ) -> Arc<Self> {
         let this = Arc::new(Self {
             env: env.clone(),
-            coordinator: coordinator.clone(),
+            proposer: proposer.clone(),
             transactor: Arc::clone(transactor),
             metrics: Arc::clone(metrics),
             flushing: Mutex::default(),

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::Collections;
 use crate::atomic::{Applied, Entry, Version};
-use crate::coordinator::PageLoader;
 use crate::env::compute::compute;
 use crate::kv::Error;
+use crate::proposer::PageLoader;
 use crate::redis_core::paged;
 use crate::transaction::View;
 use crate::transactor::TransactionHost;
@@ -21,7 +21,7 @@ impl Collections {
         is_heavy: bool,
         evaluate: &mut (dyn FnMut(&Pages) + Send),
     ) -> bool {
-        let (mut loader, deadline) = (PageLoader::new(&self.coordinator), self.env.clock.now() + timeout / 2);
+        let (mut loader, deadline) = (PageLoader::new(&self.proposer), self.env.clock.now() + timeout / 2);
         loop {
             compute(is_heavy, || evaluate(&loader.pages)).await;
             if !loader.pages.is_incomplete() {

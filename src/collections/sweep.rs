@@ -71,7 +71,7 @@ impl Collections {
                 trace: None,
                 now: self.env.clock.wall(),
             };
-            let page = self.coordinator.list(&plan).await?;
+            let page = self.proposer.coordinator().list(&plan).await?;
             let entries = page.keys.iter().filter_map(|(_, found)| Register::to_read(found.object.as_ref()?).entry);
             for head in entries.filter_map(|entry| Head::decode(entry.value)).collect::<Vec<_>>() {
                 if let Err(error) = self.sweep_tree(bucket, &head).await {

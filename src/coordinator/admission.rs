@@ -46,7 +46,7 @@ pub(super) enum Overloaded {
 
 /// An adaptive concurrency limiter with a bounded FIFO queue.
 #[derive(Debug)]
-pub(super) struct Admission {
+pub(crate) struct Admission {
     permits: Semaphore,
     /// Total number of permits, including those in use.
     limit: AtomicUsize,
@@ -88,7 +88,7 @@ impl Default for Admission {
 }
 
 /// Permission to run one operation. Released on drop.
-pub(super) struct Permit<'a> {
+pub(crate) struct Permit<'a> {
     admission: &'a Admission,
     clock: &'a dyn Clock,
     began: Mono,
@@ -98,7 +98,7 @@ pub(super) struct Permit<'a> {
 
 impl Permit<'_> {
     /// Releases the permit and records the operation's latency. Rejected operations are not sampled.
-    pub(super) fn finish<T>(self, answer: Result<T, Error>) -> Result<T, Error> {
+    pub(crate) fn finish<T>(self, answer: Result<T, Error>) -> Result<T, Error> {
         match answer.as_ref().map_err(|error| error.code) {
             Ok(_) => self.record_latency(),
             // A timeout counts as the maximum delay, however short it was.

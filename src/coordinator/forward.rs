@@ -65,7 +65,7 @@ impl Coordinator {
     }
 
     /// Returns whether `level` means the same on `store` as on this node. `local_` levels differ between regions.
-    pub(super) fn level_means_same_on(&self, located: &ObjectRoute, level: Level, store: StoreId) -> bool {
+    pub(crate) fn level_means_same_on(&self, located: &ObjectRoute, level: Level, store: StoreId) -> bool {
         let member = located.snapshot.chain.member(store);
         member.is_some_and(|member| level.selects_same_replicas(&self.inner.region, &member.region))
     }
@@ -263,7 +263,7 @@ impl Coordinator {
         })
     }
 
-    pub(super) fn no_coordinator_error(&self, located: &ObjectRoute, level: Level, what: &str) -> Error {
+    pub(crate) fn no_coordinator_error(&self, located: &ObjectRoute, level: Level, what: &str) -> Error {
         if located.stores().any(|store| store == self.inner.me)
             && let Some(block_reason) = self.inner.replica.identity().write_block_reason()
         {
@@ -281,7 +281,7 @@ impl Coordinator {
         self.with_retry_after(Error::refused(ErrorCode::QuorumUnavailable, detail))
     }
 
-    pub(super) async fn handle_forward_refusal(
+    pub(crate) async fn handle_forward_refusal(
         &self,
         located: &ObjectRoute,
         host: StoreId,
@@ -339,7 +339,7 @@ fn forwarded_write_message(located: &ObjectRoute, plan: &WritePlan) -> Forwarded
     }
 }
 
-pub(super) fn counts_from_wire(counted: &messages::QuorumCounts) -> Counted {
+pub(crate) fn counts_from_wire(counted: &messages::QuorumCounts) -> Counted {
     Counted {
         answered: counted.answered,
         needed: counted.needed,
@@ -349,7 +349,7 @@ pub(super) fn counts_from_wire(counted: &messages::QuorumCounts) -> Counted {
     }
 }
 
-pub(super) fn explain_of(json: &Bytes) -> Option<Explain> {
+pub(crate) fn explain_of(json: &Bytes) -> Option<Explain> {
     serde_json::from_slice(json).ok()
 }
 
@@ -389,11 +389,11 @@ fn decode_write_result(
     })
 }
 
-pub(super) fn error_of(json: &Bytes) -> Error {
+pub(crate) fn error_of(json: &Bytes) -> Error {
     serde_json::from_slice(json).unwrap_or_else(|_| malformed_reply_error(Outcome::Unknown))
 }
 
-pub(super) fn malformed_reply_error(outcome: Outcome) -> Error {
+pub(crate) fn malformed_reply_error(outcome: Outcome) -> Error {
     Error::new(ErrorCode::Internal, outcome, "cannot decode the reply from the owner that the request was forwarded to")
 }
 

@@ -140,7 +140,7 @@ impl Coordinator {
     }
 
     /// Returns whether to retry a failed operation: the layouts have changed since it started, and time remains.
-    pub(super) fn can_retry_in_new_layout(&self, snapshot: &LayoutSnapshot, deadline: Mono) -> bool {
+    pub(crate) fn can_retry_in_new_layout(&self, snapshot: &LayoutSnapshot, deadline: Mono) -> bool {
         let can_retry = self.layouts_changed(snapshot) && !time_left(deadline, self.inner.env.clock.now()).is_zero();
         if can_retry {
             self.inner.metrics.layout.retries.inc();
@@ -148,7 +148,7 @@ impl Coordinator {
         can_retry
     }
 
-    pub(super) fn plan_read(
+    pub(crate) fn plan_read(
         &self,
         located: &ObjectRoute,
         options: &ReadOptions,
@@ -172,7 +172,7 @@ impl Coordinator {
 
     /// Fails fast if too few replicas are up to respond or, during a layout change, to accept blocking read repair.
     /// Otherwise the read would wait until its deadline for down owners of the older layout.
-    pub(super) fn check_read_available(
+    pub(crate) fn check_read_available(
         &self,
         located: &ObjectRoute,
         requirements: &ReadRequirements,
@@ -203,7 +203,7 @@ impl Coordinator {
     }
 
     /// Like [`Self::read_from_owners`], but also returns whether the replies differed.
-    pub(super) async fn compare_owners(
+    pub(crate) async fn compare_owners(
         &self,
         located: ObjectRoute,
         requirements: ReadRequirements,

@@ -9,7 +9,7 @@ use crate::types::StoreId;
 
 /// The hints for one object that fallbacks returned.
 #[derive(Clone)]
-pub(super) struct HintReplies {
+pub(crate) struct HintReplies {
     /// The nodes that responded.
     pub(super) answered: Vec<StoreId>,
     /// The merge of all hints.

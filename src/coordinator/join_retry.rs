@@ -17,7 +17,7 @@ const MIN_TIME_LEFT: Duration = Duration::from_millis(100);
 
 impl Coordinator {
     /// Waits briefly and returns `true` if a member that is just joining may have caused `error`.
-    pub(super) async fn wait_for_join_retry(&self, error: &Error, deadline: Mono) -> bool {
+    pub(crate) async fn wait_for_join_retry(&self, error: &Error, deadline: Mono) -> bool {
         let clock = &self.inner.env.clock;
         let retries = matches!(error.code, ErrorCode::QuorumUnavailable | ErrorCode::ReplicasFailed)
             && time_left(deadline, clock.now()) > MIN_TIME_LEFT

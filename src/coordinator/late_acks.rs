@@ -11,24 +11,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::state::Inner;
+use super::state::{Coordinator, Inner};
 
 /// Maximum wait for slow replicas after responding to the client.
-pub(super) const MAX_LATE_ACK_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const MAX_LATE_ACK_WAIT: Duration = Duration::from_secs(5);
 
 /// Maximum wait while a member reports a slow disk.
 const SLOW_DISK_ACK_WAIT: Duration = Duration::from_secs(1);
 
 /// Guard that counts one write as waiting for late acks.
-pub(super) struct LateAckWait {
+pub(crate) struct LateAckWait {
     inner: Arc<Inner>,
     /// Maximum wait for remote replicas.
-    pub(super) timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl LateAckWait {
     /// Registers a waiting write and computes its timeout.
-    pub(super) fn begin(inner: &Arc<Inner>) -> Self {
+    pub(crate) fn begin(coordinator: &Coordinator) -> Self {
+        let inner = &coordinator.inner;
         let others = inner.late.fetch_add(1, Ordering::Relaxed);
         let limit = if inner.peers.up().has_slow_disk() { SLOW_DISK_ACK_WAIT } else { MAX_LATE_ACK_WAIT };
         Self { inner: Arc::clone(inner), timeout: late_ack_timeout(others, inner.max_in_flight.get()).min(limit) }

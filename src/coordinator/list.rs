@@ -22,7 +22,6 @@ use super::pending::Pending;
 use super::replies::{classify_call_error, classify_refusal, is_layout_mismatch};
 use super::route::Routes;
 use super::state::{Coordinator, Inner, time_left};
-use crate::atomic::Register;
 use crate::causality::{MergeRules, Object, decode_object};
 use crate::cluster::LayoutSnapshot;
 use crate::env::bugs;
@@ -156,7 +155,7 @@ impl Keys for ListRules {
         if let Some(object) =
             joined.object.as_ref().filter(|object| is_chosen && object.is_register() && !object.has_promise())
         {
-            joined.digest = ETag::from(Register::to_read(object).version).digest;
+            joined.digest = ETag::from(object.register_version()).digest;
         }
         if !self.values {
             joined.object = None;

@@ -18,38 +18,35 @@
 
 mod admission;
 mod anti_entropy;
-mod atomic;
 mod compat;
 mod floor;
-mod forward;
+pub(crate) mod forward;
 mod get;
-mod hint_replies;
+pub(crate) mod hint_replies;
 mod injected_bugs;
 mod join_retry;
-mod key_queues;
-mod late_acks;
+pub(crate) mod late_acks;
 mod list;
 mod missing_regions;
-mod object_route;
+pub(crate) mod object_route;
 mod operation;
-mod pending;
+pub(crate) mod pending;
 mod put;
 mod read_memory;
 mod relay;
 mod relay_buffer;
-mod replies;
+pub(crate) mod replies;
 mod route;
-mod service;
+pub(crate) mod service;
 mod sloppy;
 mod staleness;
 mod state;
-mod withdrawal;
+pub(crate) mod withdrawal;
 
-pub(crate) use atomic::{AtomicPlan, AtomicResult, PageLoader};
-pub(crate) use key_queues::KeyQueues;
 pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};
 pub use operation::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 pub use service::DataService;
+pub(crate) use state::time_left;
 pub use state::{Coordinator, CoordinatorLimits};
 
 pub use compat::*;

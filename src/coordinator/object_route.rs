@@ -21,19 +21,19 @@ const HEALTHY_STATES: [&str; 3] = ["ok", "up", "unsent"];
 
 /// An object's partition, replicas and merge rules in the live layouts.
 #[derive(Clone)]
-pub(super) struct ObjectRoute {
-    pub(super) snapshot: Arc<LayoutSnapshot>,
-    pub(super) id: ObjectId,
-    pub(super) generation: u64,
-    pub(super) place: Place,
-    pub(super) route: Arc<Route>,
-    pub(super) rules: MergeRules,
-    pub(super) class: u16,
-    pub(super) trace: Option<TraceId>,
+pub(crate) struct ObjectRoute {
+    pub(crate) snapshot: Arc<LayoutSnapshot>,
+    pub(crate) id: ObjectId,
+    pub(crate) generation: u64,
+    pub(crate) place: Place,
+    pub(crate) route: Arc<Route>,
+    pub(crate) rules: MergeRules,
+    pub(crate) class: u16,
+    pub(crate) trace: Option<TraceId>,
 }
 
 impl ObjectRoute {
-    pub(super) fn target(&self) -> Target {
+    pub(crate) fn target(&self) -> Target {
         Target {
             bucket: self.id.bucket.as_str().to_owned(),
             generation: self.generation,
@@ -41,20 +41,20 @@ impl ObjectRoute {
         }
     }
 
-    pub(super) fn stores(&self) -> impl Iterator<Item = StoreId> + '_ {
+    pub(crate) fn stores(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.route.stores.iter().copied()
     }
 
-    pub(super) fn kind(&self) -> BucketKind {
+    pub(crate) fn kind(&self) -> BucketKind {
         self.snapshot.newest().settings(&self.id.bucket).kind()
     }
 
-    pub(super) fn with_trace(self, trace: Option<TraceId>) -> Self {
+    pub(crate) fn with_trace(self, trace: Option<TraceId>) -> Self {
         Self { trace, ..self }
     }
 
     /// Returns the newest layout version.
-    pub(super) fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.snapshot.newest().version()
     }
 
@@ -64,11 +64,11 @@ impl ObjectRoute {
         live[..live.len() - 1].iter().rev().map(Layout::version).collect()
     }
 
-    pub(super) fn name(&self, store: StoreId) -> String {
+    pub(crate) fn name(&self, store: StoreId) -> String {
         self.snapshot.chain.name(store)
     }
 
-    pub(super) fn describe(&self, store: StoreId) -> ReplicaDescription {
+    pub(crate) fn describe(&self, store: StoreId) -> ReplicaDescription {
         let zone = self.snapshot.chain.member(store).map(|member| member.zone.clone());
         let role = match () {
             () if self.route.reads_from(store) => Role::Owner,
@@ -84,7 +84,7 @@ impl ObjectRoute {
     }
 
     /// Adds each replica's state to a quorum error raised in region `home`, and names the regions that lack replicas.
-    pub(super) fn report_replicas(
+    pub(crate) fn report_replicas(
         &self,
         error: &mut Error,
         home: &str,

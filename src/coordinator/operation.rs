@@ -37,7 +37,7 @@ pub struct CoordinatedRead {
 
 /// The conditions that a read must meet before it returns.
 #[derive(Clone)]
-pub(super) struct ReadRequirements {
+pub(crate) struct ReadRequirements {
     /// The replicas that must respond.
     pub(super) votes: Requirement,
     /// The replicas that must store the result before it is returned, under blocking read repair.

@@ -9,23 +9,23 @@ use std::task::Poll;
 use crate::env::BoxFuture;
 
 /// An unordered set of running futures.
-pub(super) struct Pending<T>(Vec<BoxFuture<'static, T>>);
+pub(crate) struct Pending<T>(Vec<BoxFuture<'static, T>>);
 
 impl<T> Pending<T> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Vec::with_capacity(2))
     }
 
-    pub(super) fn push(&mut self, future: BoxFuture<'static, T>) {
+    pub(crate) fn push(&mut self, future: BoxFuture<'static, T>) {
         self.0.push(future);
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Waits for the next future to complete, or returns `None` if the set is empty. Cancel-safe.
-    pub(super) fn next(&mut self) -> impl Future<Output = Option<T>> + '_ {
+    pub(crate) fn next(&mut self) -> impl Future<Output = Option<T>> + '_ {
         poll_fn(|cx| {
             for index in 0..self.0.len() {
                 if let Poll::Ready(output) = self.0[index].as_mut().poll(cx) {

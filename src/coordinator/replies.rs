@@ -10,7 +10,7 @@ use crate::transport::CallError;
 use crate::transport::messages::{CopyStatus, RefusalCode, ReplyBody};
 
 /// Maps a failed RPC to the reason that the replica does not count towards the quorum.
-pub(super) fn classify_call_error(failed: &CallError) -> NoVote {
+pub(crate) fn classify_call_error(failed: &CallError) -> NoVote {
     match failed {
         CallError::TimedOut => NoVote::TimedOut,
         CallError::NotSent(_) | CallError::Lost(_) => NoVote::Unreachable,
@@ -19,12 +19,12 @@ pub(super) fn classify_call_error(failed: &CallError) -> NoVote {
 }
 
 /// Returns whether a refusal means that this node or the peer has outdated layouts.
-pub(super) fn is_layout_mismatch(reason: RefusalCode) -> bool {
+pub(crate) fn is_layout_mismatch(reason: RefusalCode) -> bool {
     matches!(reason, RefusalCode::Layout | RefusalCode::NotOwner)
 }
 
 /// Maps a peer's refusal to the reason that it does not count towards the quorum.
-pub(super) fn classify_refusal(reason: RefusalCode) -> NoVote {
+pub(crate) fn classify_refusal(reason: RefusalCode) -> NoVote {
     match reason {
         RefusalCode::Syncing => NoVote::Syncing,
         RefusalCode::Damaged | RefusalCode::ReadOnly => NoVote::Failed,
@@ -33,7 +33,7 @@ pub(super) fn classify_refusal(reason: RefusalCode) -> NoVote {
 }
 
 /// Maps a local replica error to the reason that it does not count towards the quorum.
-pub(super) fn classify_replica_error(error: &ReplicaError) -> NoVote {
+pub(crate) fn classify_replica_error(error: &ReplicaError) -> NoVote {
     classify_refusal(error.refusal())
 }
 
@@ -96,7 +96,7 @@ pub(super) fn reply_of_body(body: Option<ReplyBody>) -> ReplicaReply {
 }
 
 /// Returns whether another owner or a fallback might accept a write that failed with `code`.
-pub(super) fn can_retry_elsewhere(code: ErrorCode) -> bool {
+pub(crate) fn can_retry_elsewhere(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::NotServing

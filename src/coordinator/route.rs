@@ -26,11 +26,11 @@ const CACHED_LEVELS: [Level; 8] = [
 ];
 
 /// The owners of one partition's objects.
-pub(super) struct Route {
+pub(crate) struct Route {
     /// The distinct owners in all live layouts, in preference order. Owners in the read layout come first.
-    pub(super) stores: Vec<StoreId>,
+    pub(crate) stores: Vec<StoreId>,
     /// The owners by live layout and region, the newest first.
-    pub(super) live: Vec<OwnersIn>,
+    pub(crate) live: Vec<OwnersIn>,
     /// The layout that reads use.
     read: u64,
     requirements: [OnceLock<Result<Requirement, LevelError>>; CACHED_LEVELS.len()],
@@ -89,7 +89,7 @@ impl Route {
     }
 
     /// Returns whether `store` is an owner in the layout that reads use.
-    pub(super) fn reads_from(&self, store: StoreId) -> bool {
+    pub(crate) fn reads_from(&self, store: StoreId) -> bool {
         let regions = self.live.iter().filter(|owners| owners.layout == self.read).flat_map(|owners| &owners.regions);
         regions.into_iter().any(|region| region.owners.iter().take(region.n).any(|owner| *owner == store))
     }

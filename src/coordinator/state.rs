@@ -9,7 +9,6 @@ use arc_swap::ArcSwapOption;
 use tracing::debug;
 
 use super::admission::{Admission, Permit};
-use super::atomic::ProposerQueues;
 use super::injected_bugs;
 use super::object_route::ObjectRoute;
 use super::read_memory::ReadMemory;
@@ -70,9 +69,6 @@ pub(super) struct Inner {
     pub(super) writes: Arc<Admission>,
     pub(super) lists: AtomicUsize,
     pub(super) requests: Mutex<BTreeSet<RequestId>>,
-    pub(super) key_queues: ProposerQueues,
-    pub(super) seen_locks: super::atomic::SeenLocks,
-    pub(super) pages: super::atomic::PageMemory,
     pub(super) relay_buffer: Mutex<RelayBuffer>,
     pub(super) hedges: Mutex<Budget>,
     pub(super) metrics: Arc<Metrics>,
@@ -125,9 +121,6 @@ impl Coordinator {
             writes: Arc::default(),
             lists: AtomicUsize::new(0),
             requests: Mutex::default(),
-            key_queues: ProposerQueues::default(),
-            seen_locks: super::atomic::SeenLocks::default(),
-            pages: super::atomic::PageMemory::default(),
             relay_buffer: Mutex::default(),
             hedges: Mutex::new(if env.buggify.at(rare_paths::NO_HEDGE_BUDGET) {
                 Budget::new(50, 0)
@@ -145,11 +138,9 @@ impl Coordinator {
         self.inner.in_flight.load(Ordering::Relaxed)
     }
 
-    /// Limits the memory of the local records that running reads hold, and of cached pages to half of that.
-    /// Call once, before the first read.
+    /// Limits the memory of the local records that running reads hold. Call once, before the first read.
     pub(crate) fn limit_read_memory(&self, bytes: usize) {
         self.inner.read_memory.limit_to(bytes);
-        self.inner.pages.cache.get_or_init(|| crate::tree::PageCache::new(bytes / 2));
     }
 
     /// Sets the maximum number of in-flight operations.
@@ -169,7 +160,7 @@ impl Coordinator {
     }
 
     /// Returns an operation's explain recorder and the time from which its trace is included in the response.
-    pub(super) fn recorder(&self, queried: bool, began: Mono) -> (Option<Recorder>, Option<Mono>) {
+    pub(crate) fn recorder(&self, queried: bool, began: Mono) -> (Option<Recorder>, Option<Mono>) {
         let slow = Some(self.slow_threshold()).filter(|slow| !slow.is_zero());
         let recorder =
             if queried { Some(Recorder::new(began)) } else { slow.map(|_| Recorder::without_versions(began)) };
@@ -194,12 +185,20 @@ impl Coordinator {
         if self.in_flight() >= self.inner.max_in_flight.get() {
             return Err(self.overloaded_error(self.in_flight_limit_message()));
         }
-        let admission = if writes { &self.inner.writes } else { &self.inner.reads };
-        admission.refuse_if_full().map_err(|detail| self.overloaded_error(detail))
+        self.admission(writes).refuse_if_full().map_err(|detail| self.overloaded_error(detail))
+    }
+
+    /// Returns the admission control of writes, or else of reads.
+    pub(crate) fn admission(&self, writes: bool) -> &Arc<Admission> {
+        if writes { &self.inner.writes } else { &self.inner.reads }
+    }
+
+    pub(crate) fn idempotency_window(&self) -> Duration {
+        self.inner.idempotency_window
     }
 
     /// Waits up to `timeout` for a concurrency permit. The caller must already have an in-flight slot.
-    pub(super) async fn acquire_permit<'a>(
+    pub(crate) async fn acquire_permit<'a>(
         &'a self,
         admission: &'a Arc<Admission>,
         timeout: Duration,
@@ -214,12 +213,12 @@ impl Coordinator {
     }
 
     /// Adds a retry delay, with jitter so that clients rejected together do not retry together.
-    pub(super) fn with_retry_after(&self, mut error: Error) -> Error {
+    pub(crate) fn with_retry_after(&self, mut error: Error) -> Error {
         error.retry_after = Some(Duration::from_millis(500 + self.inner.env.entropy.below(1000)));
         error
     }
 
-    pub(super) fn locate(&self, id: &ObjectId) -> Result<ObjectRoute, Error> {
+    pub(crate) fn locate(&self, id: &ObjectId) -> Result<ObjectRoute, Error> {
         let Some((known, routes)) = self.routes() else {
             let detail = "this node is not in a cluster yet; run `quorate status` to see what it is waiting for";
             return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
@@ -253,12 +252,12 @@ impl Coordinator {
     }
 
     /// Returns whether routing has changed since the snapshot `snapshot` was taken.
-    pub(super) fn layouts_changed(&self, snapshot: &LayoutSnapshot) -> bool {
+    pub(crate) fn layouts_changed(&self, snapshot: &LayoutSnapshot) -> bool {
         self.inner.layout_manager.borrow_snapshot().as_ref().is_some_and(|current| !current.routes_like(snapshot))
     }
 
     /// Checks that the local copy may count towards R, by the same layout rules as for a peer's request.
-    pub(super) fn validate_local_read(&self, located: &ObjectRoute) -> Result<(), ReplicaError> {
+    pub(crate) fn validate_local_read(&self, located: &ObjectRoute) -> Result<(), ReplicaError> {
         let current = self.inner.layout_manager.borrow_snapshot();
         let Some(current) = current.as_ref() else { return Err(ReplicaError::Syncing) };
         let counted = [located.snapshot.read_version()];
@@ -269,7 +268,7 @@ impl Coordinator {
 
     /// Exchanges layout state with a member that rejected a request over a layout mismatch, updating whichever side is
     /// stale.
-    pub(super) async fn sync_layouts_with(&self, store: StoreId) {
+    pub(crate) async fn sync_layouts_with(&self, store: StoreId) {
         if store == self.inner.me {
             return;
         }
@@ -279,7 +278,7 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn write_requirement(&self, located: &ObjectRoute, level: Level) -> Result<Requirement, Error> {
+    pub(crate) fn write_requirement(&self, located: &ObjectRoute, level: Level) -> Result<Requirement, Error> {
         let to_error = |error: LevelError| Error::refused(ErrorCode::BadParameter, error.to_string());
         match injected_bugs::wrong_replica_sets(&self.inner.env.buggify, located) {
             None => located.route.write_requirement(level, &self.inner.region).map_err(to_error),
@@ -303,7 +302,7 @@ impl Coordinator {
         snapshot.validate_write(named, located.place.partition, &located.id.bucket).ok()
     }
 
-    pub(super) fn unavailable_error(&self, located: &ObjectRoute, short: &Unavailable) -> Error {
+    pub(crate) fn unavailable_error(&self, located: &ObjectRoute, short: &Unavailable) -> Error {
         self.inner.metrics.quorum.unavailable.inc();
         let up = self.inner.peers.up();
         let states = located.stores().map(|store| (store, if up.is_up(store) { "up" } else { "down" }));
@@ -324,7 +323,7 @@ impl Coordinator {
     }
 
     /// Builds the error for a write when enough owners are up but too few have disk space.
-    pub(super) fn disk_full_error(&self, located: &ObjectRoute, short: &Unavailable) -> Error {
+    pub(crate) fn disk_full_error(&self, located: &ObjectRoute, short: &Unavailable) -> Error {
         let up = self.inner.peers.up();
         let full: Vec<String> = located
             .stores()
@@ -346,7 +345,7 @@ impl Coordinator {
     }
 
     /// Returns whether `store` is up and accepts writes. `grows` is true for a put and false for a delete.
-    pub(super) fn accepts_write(&self, store: StoreId, grows: bool) -> bool {
+    pub(crate) fn accepts_write(&self, store: StoreId, grows: bool) -> bool {
         if store != self.inner.me {
             return self.inner.peers.up().accepts_writes(store, grows);
         }
@@ -355,7 +354,7 @@ impl Coordinator {
     }
 
     /// Returns whether this node is a fully synced owner of the object in a live layout, and so may coordinate.
-    pub(super) fn is_synced_owner(&self, located: &ObjectRoute) -> bool {
+    pub(crate) fn is_synced_owner(&self, located: &ObjectRoute) -> bool {
         located.snapshot.can_coordinate(located.place.partition, &located.id.bucket)
             && self.inner.replica.health().is_synced(located.place.partition)
     }
@@ -391,6 +390,6 @@ impl Drop for IdempotencyClaim {
     }
 }
 
-pub(super) fn time_left(deadline: Mono, now: Mono) -> Duration {
+pub(crate) fn time_left(deadline: Mono, now: Mono) -> Duration {
     deadline.since(now)
 }

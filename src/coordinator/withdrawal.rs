@@ -25,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The reason that a wait ended without a result.
-pub(super) enum Interrupted {
+pub(crate) enum Interrupted {
     /// The write will not be applied here.
     Withdrawn(Error),
     TimedOut,
@@ -33,15 +33,15 @@ pub(super) enum Interrupted {
 
 /// A write at `level` that this node is about to coordinate, or has queued.
 #[derive(Clone, Copy)]
-pub(super) struct Withdrawal<'a> {
-    pub(super) coordinator: &'a Coordinator,
-    pub(super) located: &'a ObjectRoute,
-    pub(super) level: Level,
+pub(crate) struct Withdrawal<'a> {
+    pub(crate) coordinator: &'a Coordinator,
+    pub(crate) located: &'a ObjectRoute,
+    pub(crate) level: Level,
 }
 
 impl Withdrawal<'_> {
     /// Fails if the write would wait for a stalled disk, and another owner would not.
-    pub(super) fn check(self) -> Result<(), Error> {
+    pub(crate) fn check(self) -> Result<(), Error> {
         let Self { coordinator, located, level } = self;
         let inner = &coordinator.inner;
         let age = inner.replica.batch_age(located.place.partition);
@@ -68,7 +68,7 @@ impl Withdrawal<'_> {
     }
 
     /// Waits for the `result` of a queued write until `deadline`, unless it can be withdrawn first.
-    pub(super) async fn wait<T>(
+    pub(crate) async fn wait<T>(
         self,
         result: impl Future<Output = T>,
         claim: &Claim,
@@ -91,13 +91,13 @@ impl Withdrawal<'_> {
     }
 }
 
-pub(super) fn is_withdrawn(error: &Error) -> bool {
+pub(crate) fn is_withdrawn(error: &Error) -> bool {
     error.reason() == Some(ErrorReason::DiskStalled)
 }
 
 /// Waits briefly and returns `true` if `error` is a withdrawal and time remains. When all disks stall at once, every
 /// owner withdraws until it has the others' reports.
-pub(super) async fn wait_for_retry(coordinator: &Coordinator, error: &Error, deadline: Mono) -> bool {
+pub(crate) async fn wait_for_retry(coordinator: &Coordinator, error: &Error, deadline: Mono) -> bool {
     let clock = &coordinator.inner.env.clock;
     let retries = is_withdrawn(error) && time_left(deadline, clock.now()) > RETRY_DELAY;
     if retries {

@@ -13,9 +13,10 @@ use super::round::{CursorExpiry, Placement, Round};
 use super::state::{FeedHost, Feeds};
 use super::waiters::Head;
 use crate::atomic::{Action, Operation, Version};
-use crate::coordinator::{AtomicPlan, ListPlan};
+use crate::coordinator::ListPlan;
 use crate::env::bugs;
 use crate::kv::{Change, ChangeOptions, ETag, Error, ErrorCode, ErrorReason, LIST_BYTES, ReadOptions, RepairMode};
+use crate::proposer::AtomicPlan;
 use crate::quorum::Level;
 use crate::ring::{BucketKind, FeedId, drops_majority};
 use crate::transport::messages::changes::{LogPage, LogPosition, LogStart, LogStatus, ReadLog};
@@ -134,7 +135,7 @@ impl PageBuilder<'_> {
         };
         // A listing repairs nothing, so a tombstone in it may yet be lost with its only replica.
         let keeps_disputed = !self.feeds.env.buggify.breaks(bugs::FEED_SCAN_TRUSTS_TOMBSTONE);
-        let page = self.feeds.coordinator.list_keys(&plan, keeps_disputed).await?;
+        let page = self.feeds.proposer.coordinator().list_keys(&plan, keeps_disputed).await?;
         if !page.gaps.is_empty() {
             return Err(self.unavailable(false));
         }
@@ -216,7 +217,7 @@ impl PageBuilder<'_> {
             let (operation, trace) = (Operation::new(Action::Read), trace.map(|trace| trace.id));
             let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace };
             // A locked key is reported with its current value. The release logs the key again.
-            let mut read = self.feeds.coordinator.apply(&id, plan).await?;
+            let mut read = self.feeds.proposer.apply(&id, plan).await?;
             if self.options.values {
                 read.applied = self.host.assemble(&id, read.applied, self.time_left()).await?;
             }

@@ -8,11 +8,11 @@ use tokio::sync::{Semaphore, watch};
 use super::logs::MemberLogs;
 use crate::atomic::Applied;
 use crate::cluster::LayoutManager;
-use crate::coordinator::Coordinator;
 use crate::env::{BoxFuture, Env};
 use crate::kv::{Error, ReadAnswer, ReadOptions};
 use crate::metrics::Metrics;
 use crate::peers::Peers;
+use crate::proposer::Proposer;
 use crate::replica::Replica;
 use crate::types::ObjectId;
 
@@ -42,7 +42,7 @@ pub(crate) struct Feeds {
     pub(super) replica: Replica,
     pub(super) peers: Peers,
     pub(super) layout_manager: LayoutManager,
-    pub(super) coordinator: Coordinator,
+    pub(super) proposer: Proposer,
     pub(super) metrics: Arc<Metrics>,
     pub(super) max_clock_drift: Duration,
     pub(super) logs: MemberLogs,
@@ -57,7 +57,7 @@ impl Feeds {
         replica: &Replica,
         peers: &Peers,
         layout_manager: &LayoutManager,
-        coordinator: &Coordinator,
+        proposer: &Proposer,
         metrics: &Arc<Metrics>,
         max_clock_drift: Duration,
     ) -> Self {
@@ -66,7 +66,7 @@ impl Feeds {
             replica: replica.clone(),
             peers: peers.clone(),
             layout_manager: layout_manager.clone(),
-            coordinator: coordinator.clone(),
+            proposer: proposer.clone(),
             metrics: Arc::clone(metrics),
             max_clock_drift,
             logs: MemberLogs::start(env, replica, peers),

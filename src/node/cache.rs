@@ -11,7 +11,6 @@ use futures_util::TryFutureExt as _;
 use super::{Inner, Node};
 use crate::cache::{CacheBucket, CacheHost, Source};
 use crate::causality::{BlindWrites, VersionVector};
-use crate::coordinator::AtomicPlan;
 use crate::env::{BoxFuture, Env, bugs};
 use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheKv, CacheOutcome, CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
@@ -20,6 +19,7 @@ use crate::kv::{
     ContextToken, Error, ErrorCode, FloorToken, Lifetime, ListCursor, ListOptions, Outcome, ReadAnswer, ReadOptions,
     Value, WriteAnswer, WriteOptions, check_write, open_floor,
 };
+use crate::proposer::AtomicPlan;
 use crate::quorum::Level;
 use crate::replica::Change;
 use crate::types::{Bucket, Key, ObjectId, Wall};

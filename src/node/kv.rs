@@ -13,7 +13,7 @@ use super::{Node, elements, transactions};
 use crate::atomic::{Applied, Operation};
 use crate::causality::{Object, Payload, Supersedes, TokenKeys};
 use crate::cluster::JoinState;
-use crate::coordinator::{AtomicPlan, CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
+use crate::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 use crate::env::BoxFuture;
 use crate::feed::FeedHost;
 use crate::kv::admin::{BucketAdmin, BucketRules};
@@ -28,6 +28,7 @@ use crate::kv::{
 };
 use crate::metrics::{OperationMetrics, OutcomeLabel};
 use crate::peers::trace::{RequestSpan, is_on};
+use crate::proposer::AtomicPlan;
 use crate::quorum::{Explain, Level};
 use crate::ring::BucketKind;
 use crate::tree::Pages;

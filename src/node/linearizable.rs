@@ -3,10 +3,10 @@
 use super::kv::with_trace_id;
 use super::{Node, elements};
 use crate::atomic::{Action, Operation, Register};
-use crate::coordinator::{AtomicPlan, AtomicResult};
 use crate::kv::admin::BucketValues;
 use crate::kv::atomic::not_atomic_error;
 use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
+use crate::proposer::{AtomicPlan, AtomicResult};
 use crate::quorum::Level;
 use crate::ring::BucketKind;
 use crate::transactor::Registers;
@@ -30,7 +30,7 @@ impl Node {
     pub(super) async fn read_linearizable(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
         self.ensure_serving()?;
         reject_sloppy(options.sloppy, &id.bucket)?;
-        let is_weak = self.inner.coordinator.is_below_majority(id, options.r)?;
+        let is_weak = self.inner.proposer.is_below_majority(id, options.r)?;
         if is_weak && options.floor.is_none() {
             let found = self.inner.coordinator.get(id, options, None).await?;
             let mut state = found.object.as_deref().map(Register::to_read).unwrap_or_default();

@@ -96,6 +96,7 @@ use crate::metrics::Metrics;
 use crate::pacing::LogLimiter;
 use crate::pacing::Sampler;
 use crate::peers::{PeerFlags, Peers, Services};
+use crate::proposer::Proposer;
 use crate::pubsub::Broker;
 use crate::repair::{
     self, AntiEntropy, HintOptions, Hints, Reaper, ReaperOptions, RecoveryState, Repaired, Scope, Scrub, ScrubOptions,
@@ -166,6 +167,7 @@ struct Inner {
     gossiper: Gossiper,
     buckets: BucketSettingsManager,
     coordinator: Coordinator,
+    proposer: Proposer,
     cache: Arc<Cache>,
     watches: Arc<Watches>,
     #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "without a listener, it only answers its peers"))]
@@ -318,13 +320,15 @@ impl Node {
         let gossip = Arc::new(gossiper.clone());
         coordinator.serve_relayed_writes();
         coordinator.serve_expiring_writes();
-        coordinator.serve_linearizable_buckets();
+        let page_cache_bytes = node_options.resources.responses / 2;
+        let proposer =
+            Proposer::start(&env, &replica, &peers, &layout_manager, &coordinator, &metrics, page_cache_bytes);
         bucket_names::serve(&peers, &env, &replica, &layout_manager);
         let backups = repair::Backups::start(&replica, &peers, &layout_manager, &metrics);
-        let feeds = Feeds::start(&env, &replica, &peers, &layout_manager, &coordinator, &metrics, drift);
-        let transactor = Transactor::start(&env, &replica, &peers, &layout_manager, &coordinator, &cache, &metrics);
+        let feeds = Feeds::start(&env, &replica, &peers, &layout_manager, &proposer, &metrics, drift);
+        let transactor = Transactor::start(&env, &replica, &peers, &layout_manager, &proposer, &cache, &metrics);
         let placement = (replica.identity().store(), &layout_manager);
-        let collections = Collections::start(&env, placement, &coordinator, &transactor, &metrics);
+        let collections = Collections::start(&env, placement, &proposer, &transactor, &metrics);
         let inspector = Inspector::new(&env, &replica, &peers, &layout_manager, &gossiper, &cache, &node.region);
         peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
         let (keys, draining, busy) = (Mutex::new(None), AtomicBool::new(false), AtomicBool::new(false));
@@ -342,6 +346,7 @@ impl Node {
             gossiper,
             buckets,
             coordinator,
+            proposer,
             cache,
             watches,
             broker,

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::messages::{CheckOutbox, Deliver, OutboxState, Receivers, WireMessage};
 use super::{Broker, lock};
 use crate::env::unstable;
 use crate::kv::notifications::Published;
 use crate::peers::ExtensionError;
-use crate::transport::messages::pubsub::{CheckOutbox, Deliver, OutboxState, Receivers, WireMessage};
 use crate::types::{Mono, StoreId};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);

@@ -4,6 +4,7 @@
 //! `outbox` for each. The `inbox` delivers what arrives, and disconnects the subscribers that may have missed something.
 
 mod inbox;
+mod messages;
 mod outbox;
 mod topics;
 
@@ -16,6 +17,7 @@ use futures_util::future::join_all;
 use tokio::sync::Notify;
 
 use self::inbox::Sender;
+use self::messages::{CheckOutbox, CountSubscribers, SubscriberCounts};
 use self::outbox::Outbox;
 use self::topics::Topics;
 use crate::env::compute::compute;
@@ -24,7 +26,6 @@ use crate::kv::Error;
 use crate::kv::notifications::{PubSub, Published, Selection, Subscriber, Topic, TopicKind};
 use crate::metrics::Metrics;
 use crate::peers::Peers;
-use crate::transport::messages::pubsub::{CheckOutbox, CountSubscribers, SubscriberCounts};
 use crate::types::StoreId;
 
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::messages::{Deliver, OutboxState, WireMessage};
 use super::{Broker, lock};
 use crate::env::unstable;
 use crate::kv::notifications::Published;
 use crate::membership::degradation::Cause;
 use crate::peers::{ExtensionError, Rank};
-use crate::transport::messages::pubsub::{Deliver, OutboxState, WireMessage};
 use crate::types::{Mono, StoreId};
 
 /// Time for which a member can be behind before publishers stop waiting for it.

@@ -10,11 +10,11 @@ use super::TransactionHost;
 use super::registers::{Registers, concurrently, is_transient};
 use super::slots::Slot;
 use crate::atomic::{Action, Applied, Change, Step, Version};
-use crate::coordinator::PageLoader;
 use crate::env::compute::compute;
 use crate::env::unstable;
 use crate::kv::atomic::{Body, Output};
 use crate::kv::{Error, ErrorCode, Outcome};
+use crate::proposer::PageLoader;
 use crate::transaction::{CommitRecord, Isolation, KeyState, Need, TooLarge, View, Writes};
 use crate::types::lock::{Age, AttemptId, Lock};
 use crate::types::{ObjectId, Wall};
@@ -88,7 +88,7 @@ impl<'a> Attempt<'a> {
     async fn run_steps(&mut self, host: &dyn TransactionHost, body: &dyn Body) -> Result<Output, Ended> {
         let registers = self.registers;
         let (env, mut has_locked, mut output) = (&registers.transactor.env, false, Ok(Default::default()));
-        let mut loader = PageLoader::new(&registers.transactor.coordinator);
+        let mut loader = PageLoader::new(&registers.transactor.proposer);
         let mut view = self.new_view(&loader)?;
         loop {
             let need = view.next()?;

@@ -22,15 +22,15 @@ pub(crate) use self::registers::Registers;
 use self::slots::Pools;
 use crate::cache::Cache;
 use crate::cluster::LayoutManager;
-use crate::coordinator::Coordinator;
 use crate::env::{BoxFuture, Env};
 use crate::kv::atomic::{Body, Output};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::metrics::Metrics;
 use crate::pacing::Backoff;
 use crate::peers::Peers;
+use crate::proposer::Proposer;
 use crate::replica::Replica;
-use crate::transport::messages::transaction::TransactionProbe;
+use crate::transport::messages::probes::TransactionProbe;
 use crate::types::lock::Age;
 use crate::types::{Bucket, Mono};
 
@@ -51,7 +51,7 @@ pub(crate) struct Transactor {
     replica: Replica,
     peers: Peers,
     layouts: LayoutManager,
-    coordinator: Coordinator,
+    proposer: Proposer,
     cache: Arc<Cache>,
     metrics: Arc<Metrics>,
     pools: Pools,
@@ -66,7 +66,7 @@ impl Transactor {
         replica: &Replica,
         peers: &Peers,
         layouts: &LayoutManager,
-        coordinator: &Coordinator,
+        proposer: &Proposer,
         cache: &Arc<Cache>,
         metrics: &Arc<Metrics>,
     ) -> Arc<Self> {
@@ -75,7 +75,7 @@ impl Transactor {
             replica: replica.clone(),
             peers: peers.clone(),
             layouts: layouts.clone(),
-            coordinator: coordinator.clone(),
+            proposer: proposer.clone(),
             cache: Arc::clone(cache),
             metrics: Arc::clone(metrics),
             pools: Pools::default(),
@@ -90,8 +90,8 @@ impl Transactor {
 
 /// Runs `body` as a transaction, and returns the output of the run that took effect.
 pub(crate) async fn run(registers: &Registers, host: &dyn TransactionHost, body: &dyn Body) -> Result<Output, Error> {
-    let Transactor { env, metrics, coordinator, .. } = &*registers.transactor;
-    let _admitted = coordinator.admit()?;
+    let Transactor { env, metrics, proposer, .. } = &*registers.transactor;
+    let _admitted = proposer.coordinator().admit()?;
     let age = Age { began: env.clock.wall(), tiebreak: env.entropy.u64() };
     let mut aborts = 0;
     loop {

@@ -56,10 +56,10 @@ impl Recovery {
         let Some(layouts) = self.0.layouts.snapshot() else { return };
         let now = self.0.env.clock.now();
         let unchanged_since = Mono(now.0.saturating_sub(INTERVAL.as_micros() as u64));
-        let locks = self.0.coordinator.seen_locks().before(unchanged_since);
+        let locks = self.0.proposer.seen_locks().before(unchanged_since);
         let settle = |id: ObjectId| async move {
             match self.settle_if_overdue(&id).await {
-                Ok(true) => self.0.coordinator.seen_locks().forget(&id, unchanged_since),
+                Ok(true) => self.0.proposer.seen_locks().forget(&id, unchanged_since),
                 Ok(false) => {}
                 Err(error) => debug!(%id, %error, "cannot settle a lock; will retry"),
             }
@@ -111,7 +111,7 @@ impl Recovery {
                 trace: None,
                 now: self.0.env.clock.wall(),
             };
-            let page = self.0.coordinator.list(&plan).await?;
+            let page = self.0.proposer.coordinator().list(&plan).await?;
             slots.extend(page.keys.iter().filter_map(|(key, _)| SlotId::from_key(key)));
             if !page.gaps.is_empty() {
                 return Ok((slots, false));

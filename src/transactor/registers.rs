@@ -7,8 +7,8 @@ use futures_util::stream::{self, Stream, StreamExt};
 
 use super::{BACKOFF, Transactor};
 use crate::atomic::{Action, Applied, Change, Operation, Step};
-use crate::coordinator::{AtomicPlan, AtomicResult};
 use crate::kv::{Error, ErrorCode, Outcome};
+use crate::proposer::{AtomicPlan, AtomicResult};
 use crate::quorum::Level;
 use crate::transaction::Isolation;
 use crate::tree::TreeId;
@@ -66,9 +66,9 @@ impl Registers {
 
     /// Sends an operation once. The result can be that the key is locked.
     pub(super) async fn send(&self, id: &ObjectId, plan: AtomicPlan) -> Result<AtomicResult, Error> {
-        let Transactor { coordinator, cache, .. } = &*self.transactor;
+        let Transactor { proposer, cache, .. } = &*self.transactor;
         let Some(bucket) = cache.bucket(&id.bucket).filter(|_| self.is_cache) else {
-            return coordinator.apply(id, plan).await;
+            return proposer.apply(id, plan).await;
         };
         let applied = cache.apply_operation(&bucket, &id.key, &plan.operation, (plan.level, plan.timeout));
         Box::pin(applied).await.map(|(applied, counted)| AtomicResult::new(applied, counted, None))

@@ -4,9 +4,9 @@ use bytes::Bytes;
 
 use super::registers::Registers;
 use crate::atomic::{Change, Step, Version};
-use crate::coordinator::{AtomicPlan, AtomicResult};
 use crate::env::unstable;
 use crate::kv::{Error, ErrorCode, Outcome};
+use crate::proposer::{AtomicPlan, AtomicResult};
 use crate::transaction::{CommitRecord, Isolation};
 use crate::types::lock::{AttemptId, Lock, SlotId};
 use crate::types::{Mono, ObjectId};

@@ -1,4 +1,4 @@
-//! All messages exchanged between nodes.
+//! The core messages exchanged between nodes. Each feature defines its own messages as an `extension`.
 //!
 //! Messages are protobuf. Field numbers are never reused, which keeps rolling upgrades safe. Objects are sent in their
 //! storage format (`causality::codec`). Every request carries the sender's newest layout version and the layout in
@@ -6,12 +6,9 @@
 //! epoch at the time it was read.
 
 pub(crate) mod addresses;
-pub(crate) mod atomic;
 pub(crate) mod backup;
 pub(crate) mod bucket_names;
 pub mod buckets;
-pub(crate) mod cache;
-pub(crate) mod cache_list;
 pub(crate) mod changes;
 pub(crate) mod expiring_write;
 pub(crate) mod extension;
@@ -20,11 +17,9 @@ pub mod gossip;
 pub mod layouts;
 pub mod lists;
 pub mod merkle;
-pub(crate) mod pubsub;
+pub(crate) mod probes;
 pub(crate) mod relay;
 pub mod snapshot;
-pub(crate) mod transaction;
-pub(crate) mod watch;
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
@@ -757,16 +752,9 @@ impl Request {
 
     /// Returns whether the receiver is to coordinate a client's write.
     pub(crate) fn is_forwarded_write(&self) -> bool {
-        use extension::Extension;
-        let extensions = [
-            expiring_write::ExpiringWrite::NAME,
-            atomic::ForwardedOperation::NAME,
-            cache::ApplyOperation::NAME,
-            cache::RelayOperation::NAME,
-        ];
         self.ask.as_ref().is_some_and(|body| {
             matches!(body, RequestBody::HandedWrite(_))
-                || extension::name_of(body).is_some_and(|name| extensions.contains(&name))
+                || extension::name_of(body).is_some_and(|name| extension::forwarded_writes::ALL.contains(&name))
         })
     }
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::messages::{ChangedKeys, LogPosition, PollKeys};
 use super::state::Watches;
 use super::subscription::{PEER_TIMEOUT, PEER_WAIT};
 use crate::kv::{Error, ErrorCode, Invalidations};
-use crate::transport::messages::watch::{ChangedKeys, LogPosition, PollKeys};
 use crate::types::{Bucket, Key, StoreId};
 
 /// Longest wait for a new subscription to reach all members. One that responds later causes a reset.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use super::messages::{ChangedKeys, LogPosition};
 use crate::env::{Env, bugs};
-use crate::transport::messages::watch::{ChangedKeys, LogPosition};
 
 /// Estimated bytes of a key's slot and allocation.
 const KEY_OVERHEAD: usize = 64;

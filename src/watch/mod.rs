@@ -7,6 +7,7 @@
 
 mod invalidations;
 mod log;
+mod messages;
 mod registry;
 mod signals;
 mod source;

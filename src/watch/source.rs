@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 
 use super::log::KeyLog;
+use super::messages::{ChangedKeys, LogPosition};
 use super::state::Watches;
 use crate::env::bugs;
 use crate::replica::{Change, CommitObserver};
-use crate::transport::messages::watch::{ChangedKeys, LogPosition};
 use crate::types::{Bucket, Key};
 
 /// This node's changes in one bucket.

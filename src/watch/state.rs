@@ -5,6 +5,7 @@ use std::sync::Arc;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::messages::{ChangedKeys, PollKeys};
 use super::registry::{MAX_BUCKETS, Registry};
 use super::source::{CommitReporter, Source};
 use super::subscription::Subscription;
@@ -15,7 +16,6 @@ use crate::kv::{Error, ErrorCode};
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::replica::Replica;
-use crate::transport::messages::watch::{ChangedKeys, PollKeys};
 use crate::types::{Bucket, StoreId};
 
 /// Maximum number of key waits and near cache requests on a node: half of the default limit on connections.

@@ -12,10 +12,10 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::log::KeyLog;
+use super::messages::{ChangedKeys, LogPosition, PollKeys};
 use super::state::Watches;
 use crate::env::bugs;
 use crate::peers::ExtensionError;
-use crate::transport::messages::watch::{ChangedKeys, LogPosition, PollKeys};
 use crate::types::{Bucket, Key, StoreId};
 
 /// Time for which a member holds a poll if it has no change.

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use super::{LoadError, OriginRequest};
+use crate::cache::messages::CacheRecord;
 use crate::env::Env;
 use crate::kv::{Error, ErrorCode};
 use crate::security::file::FileError;
-use crate::transport::messages::cache::CacheRecord;
 
 const UNSUPPORTED: &str = "this node cannot use HTTP origins; build it with the `client` feature";
 

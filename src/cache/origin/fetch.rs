@@ -11,11 +11,11 @@ use super::freshness::{Freshness, Timing, contradicts};
 use super::url::{UrlError, address, check_allowed, expand};
 use super::{LoadError, OriginRequest, fields};
 use crate::cache::entry::record_of;
+use crate::cache::messages::{CacheRecord, Validators};
 use crate::env::Env;
 use crate::kv::{Error, ErrorCode, Value};
 #[cfg(feature = "tls")]
 use crate::security::tls::error::TlsError;
-use crate::transport::messages::cache::{CacheRecord, Validators};
 
 const MAX_REDIRECTS: usize = 5;
 

@@ -8,7 +8,7 @@ use super::fields::Directive::{
 };
 use super::fields::{self, CacheControl};
 use crate::cache::entry::millis;
-use crate::transport::messages::cache::{CacheRecord, Validators};
+use crate::cache::messages::{CacheRecord, Validators};
 use crate::types::{Mono, Wall};
 
 /// The times of one request and its response.

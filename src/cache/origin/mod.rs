@@ -22,8 +22,8 @@ pub(crate) use {fetch::Origins, headers_file::OriginHeaders, url::check_origin};
 
 use super::CacheOptions;
 use super::catalog::Target;
+use crate::cache::messages::CacheRecord;
 use crate::kv::Error;
-use crate::transport::messages::cache::CacheRecord;
 
 /// One key to load from an origin, and the limits that apply.
 #[cfg_attr(not(feature = "client"), allow(dead_code, reason = "this build cannot send the request"))]

@@ -236,7 +236,7 @@ impl Coordinator {
         })
     }
 
-    pub(super) fn client_error(&self, fault: &ReplicaError) -> Error {
+    pub(crate) fn client_error(&self, fault: &ReplicaError) -> Error {
         let error = not_applied_error(fault);
         let soon = matches!(
             fault,

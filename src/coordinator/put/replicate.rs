@@ -212,8 +212,8 @@ impl WriteTask {
                 PutAction::Send { to, .. } => pending.push(self.send(to, &[], core, coordinated)),
                 PutAction::Hint { .. } => self.send_hint(action, core, pending, coordinated),
                 PutAction::Answer(_) | PutAction::Fail { .. } => {
-                    let inner = &self.coordinator.inner;
-                    timers.deadline = inner.env.clock.sleep(timers.late.insert(LateAckWait::begin(inner)).timeout);
+                    let wait = timers.late.insert(LateAckWait::begin(&self.coordinator));
+                    timers.deadline = self.coordinator.inner.env.clock.sleep(wait.timeout);
                     self.finish(action, core, coordinated);
                 }
             }

@@ -238,7 +238,7 @@ impl Coordinator {
 
     /// Stores hints for owners that missed a write, retrying while the storage queue is full. The write keeps its
     /// in-flight slot meanwhile, which bounds the number of waiters.
-    pub(in crate::coordinator) async fn store_hints(self, place: Place, revision: Digest, targets: Vec<StoreId>) {
+    pub(crate) async fn store_hints(self, place: Place, revision: Digest, targets: Vec<StoreId>) {
         let Inner { env, replica, .. } = &*self.inner;
         let mut attempt = 0;
         while !targets.is_empty() {

@@ -206,7 +206,7 @@ impl Coordinator {
     }
 
     /// Locates the object and checks that this node can coordinate it. A forwarded operation is never forwarded again.
-    pub(in crate::coordinator) fn locate_as_owner(&self, target: Target) -> Result<ObjectRoute, RefusalReply> {
+    pub(crate) fn locate_as_owner(&self, target: Target) -> Result<ObjectRoute, RefusalReply> {
         let located = self.locate_target(target)?;
         if self.is_synced_owner(&located) {
             return Ok(located);
@@ -229,7 +229,7 @@ fn decode_floor(bytes: Option<&[u8]>, generation: u64) -> Result<Option<SessionF
     Ok(seen.map(|seen| SessionFloor { generation, seen }))
 }
 
-pub(in crate::coordinator) fn counted_message(counted: Counted) -> QuorumCounts {
+pub(crate) fn counted_message(counted: Counted) -> QuorumCounts {
     QuorumCounts {
         answered: counted.answered,
         needed: counted.needed,
@@ -239,6 +239,6 @@ pub(in crate::coordinator) fn counted_message(counted: Counted) -> QuorumCounts 
     }
 }
 
-pub(in crate::coordinator) fn explain_json(explain: Option<&crate::quorum::Explain>) -> Bytes {
+pub(crate) fn explain_json(explain: Option<&crate::quorum::Explain>) -> Bytes {
     explain.and_then(|explain| serde_json::to_vec(explain).ok()).unwrap_or_default().into()
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-pub(super) use self::forwarded::{counted_message, explain_json};
+pub(crate) use self::forwarded::{counted_message, explain_json};
 use self::validation::{malformed, refusal_reply, replica_error_reply};
 use super::state::{Coordinator, Inner};
 use crate::cluster::LayoutSnapshot;

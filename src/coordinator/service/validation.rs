@@ -12,16 +12,16 @@ use crate::transport::Hello;
 use crate::transport::messages::{RefusalCode, RefusalReply, Reply, ReplyBody, Target};
 use crate::types::{Bucket, Key, ObjectId};
 
-pub(in crate::coordinator) struct ResolvedTarget {
-    pub(in crate::coordinator) id: ObjectId,
-    pub(in crate::coordinator) place: Place,
-    pub(in crate::coordinator) rules: MergeRules,
-    pub(in crate::coordinator) class: u16,
+pub(crate) struct ResolvedTarget {
+    pub(crate) id: ObjectId,
+    pub(crate) place: Place,
+    pub(crate) rules: MergeRules,
+    pub(crate) class: u16,
 }
 
 impl Coordinator {
     /// Returns the layout snapshot if the sender is a member of a live layout.
-    pub(in crate::coordinator) fn check_sender(&self, from: &Hello) -> Result<Arc<LayoutSnapshot>, RefusalReply> {
+    pub(crate) fn check_sender(&self, from: &Hello) -> Result<Arc<LayoutSnapshot>, RefusalReply> {
         let Some(snapshot) = self.inner.layout_manager.snapshot() else {
             return Err(RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"));
         };
@@ -38,11 +38,7 @@ impl Coordinator {
         Ok(snapshot)
     }
 
-    pub(in crate::coordinator) fn resolve_target(
-        &self,
-        layout: &Layout,
-        target: Target,
-    ) -> Result<ResolvedTarget, RefusalReply> {
+    pub(crate) fn resolve_target(&self, layout: &Layout, target: Target) -> Result<ResolvedTarget, RefusalReply> {
         let bucket = Bucket::or_hidden(&target.bucket)
             .map_err(|error| RefusalReply::new(RefusalCode::Malformed, error.to_string()))?;
         let key = Key::new(target.key).map_err(|error| RefusalReply::new(RefusalCode::Malformed, error.to_string()))?;
@@ -62,7 +58,7 @@ impl Coordinator {
         refusal_reply(self.layout_refusal(refusal))
     }
 
-    pub(in crate::coordinator) fn layout_refusal(&self, refusal: LayoutRejection) -> RefusalReply {
+    pub(crate) fn layout_refusal(&self, refusal: LayoutRejection) -> RefusalReply {
         self.inner.metrics.layout.refused.inc();
         let (reason, detail) = match refusal.why {
             LayoutRejectionReason::Ended => (RefusalCode::Ended, "the sender was permanently removed from the cluster"),

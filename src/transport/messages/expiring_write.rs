@@ -1,7 +1,7 @@
 //! A forwarded write with a fixed expiry time. It is a separate message so that an older node refuses it, instead of
 //! storing a value that never expires.
 
-use super::extension::Extension;
+use super::extension::{Extension, forwarded_writes};
 use super::{ForwardedWrite, Reply};
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -14,7 +14,7 @@ pub(crate) struct ExpiringWrite {
 }
 
 impl Extension for ExpiringWrite {
-    const NAME: &'static str = "write.expiring";
+    const NAME: &'static str = forwarded_writes::EXPIRING_WRITE;
     // The handler checks membership after it has fetched the sender's layouts.
     const MEMBERS_ONLY: bool = false;
     type Reply = Reply;

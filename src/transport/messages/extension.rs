@@ -22,6 +22,15 @@ pub(crate) trait Extension: Message + Default + 'static {
     type Reply: Message + Default + 'static;
 }
 
+/// Names of the extensions whose receiver coordinates a client's write.
+pub(crate) mod forwarded_writes {
+    pub(crate) const EXPIRING_WRITE: &str = "write.expiring";
+    pub(crate) const ATOMIC_OPERATION: &str = "atomic.operation";
+    pub(crate) const CACHE_OPERATION: &str = "cache.operation";
+    pub(crate) const CACHE_RELAY: &str = "cache.relay";
+    pub(crate) const ALL: [&str; 4] = [EXPIRING_WRITE, ATOMIC_OPERATION, CACHE_OPERATION, CACHE_RELAY];
+}
+
 pub(crate) fn encode_request<M: Extension>(message: &M) -> RequestBody {
     let bucket = [RESERVED_PREFIX, M::NAME].concat();
     let target = Target { bucket, generation: 0, key: message.encode_to_vec().into() };

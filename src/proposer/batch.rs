@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Proposer;
 use super::queue::{Progress, Queued};
 use super::votes::{Candidate, VoteCollector, VoteError};
 use super::{AtomicResult, PageLoader, lock_waits};
 use crate::atomic::{Applied, Attempts, Moment, Register, Version};
 use crate::causality::{self, Dot, Object, Payload, Supersedes, VersionVector, decode_object};
 use crate::coordinator::object_route::ObjectRoute;
-use crate::coordinator::state::{Coordinator, time_left};
+use crate::coordinator::time_left;
 use crate::env::bugs;
 use crate::env::compute::compute;
 use crate::gc::Epoch;
@@ -61,7 +62,7 @@ impl Adopted {
 }
 
 pub(super) struct Batch<'a> {
-    coordinator: &'a Coordinator,
+    proposer: &'a Proposer,
     id: &'a ObjectId,
     operations: Vec<Queued>,
     /// Whether the operations are claimed, after which the batch is fixed.
@@ -75,15 +76,15 @@ pub(super) struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    pub(super) fn new(coordinator: &'a Coordinator, id: &'a ObjectId, operations: Vec<Queued>) -> Self {
+    pub(super) fn new(proposer: &'a Proposer, id: &'a ObjectId, operations: Vec<Queued>) -> Self {
         Self {
-            coordinator,
+            proposer,
             id,
             is_claimed: false,
-            attempts: Attempts::new(coordinator.inner.me.bits() as u64),
+            attempts: Attempts::new(proposer.inner.me.bits() as u64),
             min_ballot: operations.iter().map(|queued| queued.min_ballot).max().unwrap_or_default(),
             level: operations.first().map_or(Level::Quorum, |queued| queued.plan.level),
-            began: coordinator.inner.env.clock.now(),
+            began: proposer.inner.env.clock.now(),
             deadline: operations.iter().map(|queued| queued.deadline).max().unwrap_or_default(),
             operations,
         }
@@ -91,7 +92,7 @@ impl<'a> Batch<'a> {
 
     /// Runs rounds, and replies to every operation.
     pub(super) async fn run(mut self) {
-        let env = &self.coordinator.inner.env;
+        let env = &self.proposer.inner.env;
         let mut retries = 0;
         let error = loop {
             let error = match self.round().await {
@@ -103,7 +104,7 @@ impl<'a> Batch<'a> {
             if time_left(self.deadline, env.clock.now()) <= delay {
                 break error;
             }
-            self.coordinator.inner.metrics.atomic.retries.inc();
+            self.proposer.inner.metrics.atomic.retries.inc();
             env.clock.sleep(delay).await;
             retries += 1;
         };
@@ -118,44 +119,43 @@ impl<'a> Batch<'a> {
     }
 
     fn reply(self, Chosen { results, counted, explain }: Chosen) {
-        self.coordinator.inner.metrics.atomic.operations.inc_by(results.len() as u64);
+        self.proposer.inner.metrics.atomic.operations.inc_by(results.len() as u64);
         for (queued, applied) in self.operations.into_iter().zip(results) {
-            lock_waits::reply(self.coordinator, self.id, queued, AtomicResult::new(applied, counted, explain.clone()));
+            lock_waits::reply(self.proposer, self.id, queued, AtomicResult::new(applied, counted, explain.clone()));
         }
     }
 
     async fn round(&mut self) -> Result<Chosen, RoundError> {
-        let (coordinator, in_flight) = (self.coordinator, self.coordinator.inner.layout_manager.in_flight());
+        let (proposer, in_flight) = (self.proposer, self.proposer.inner.layout_manager.in_flight());
         // Register as in flight before reading the layouts; see `InFlightOps`.
         let guard = in_flight.take();
         let trace = self.operations.iter().find_map(|queued| queued.plan.trace);
-        let located = Arc::new(coordinator.locate_register(self.id, trace)?);
-        if !coordinator.is_synced_owner(&located) {
-            return Err(coordinator.client_error(&ReplicaError::Syncing).into());
+        let located = Arc::new(proposer.locate_register(self.id, trace)?);
+        if !proposer.coordinator().is_synced_owner(&located) {
+            return Err(proposer.coordinator().client_error(&ReplicaError::Syncing).into());
         }
-        let requirement = coordinator.votes_needed(&located, self.level)?;
+        let requirement = proposer.votes_needed(&located, self.level)?;
         let _counting = in_flight.begin_quorum(located.place.partition);
         let adopted = match self.resume_ballot(&located).await? {
             Some(adopted) => adopted,
             None => self.prepare(&located, &requirement).await?,
         };
-        self.operations.iter().try_for_each(|queued| coordinator.check_not_stale(&queued.plan))?;
+        self.operations.iter().try_for_each(|queued| proposer.check_not_stale(&queued.plan))?;
         // A round expires values and idempotency keys, and the drift check has not compared the new time with the peers' yet.
-        if coordinator.inner.replica.identity().has_clock_stepped() && coordinator.inner.peers.clock_offset().is_some()
-        {
+        if proposer.inner.replica.identity().has_clock_stepped() && proposer.inner.peers.clock_offset().is_some() {
             let error = Error::refused(ErrorCode::NotServing, "this node's clock has just been stepped; retry");
-            return Err(coordinator.with_retry_after(error).into());
+            return Err(proposer.coordinator().with_retry_after(error).into());
         }
-        let attempt = coordinator.inner.env.entropy.u64();
-        let gc_epoch = coordinator.inner.replica.epoch(located.place.partition);
+        let attempt = proposer.inner.env.entropy.u64();
+        let gc_epoch = proposer.inner.replica.epoch(located.place.partition);
         // The epoch of a later layout would give this bucket generation the versions of the next one.
         if gc_epoch.layout() != located.version() {
-            return Err(RoundError::Retry(coordinator.client_error(&ReplicaError::Syncing)));
+            return Err(RoundError::Retry(proposer.coordinator().client_error(&ReplicaError::Syncing)));
         }
         let (proposal, results) = self.execute(&located, &adopted, attempt, gc_epoch).await?;
         let sent = self.store_proposal(&located, &requirement, &adopted, proposal, gc_epoch).await;
         let (mut votes, _) = sent.inspect_err(|_| self.attempts.withdraw(attempt))?;
-        coordinator.inner.metrics.atomic.proposals.inc();
+        proposer.inner.metrics.atomic.proposals.inc();
         let outcome = self.collect(&located, &mut votes).await;
         let chosen = Chosen { results, counted: votes.counted(), explain: votes.explain() };
         votes.finish_in_background(guard);
@@ -165,13 +165,13 @@ impl<'a> Batch<'a> {
     /// Returns the local state if its highest sibling is a proposal by this node's current actor. That actor has
     /// forgotten none of its proposals (I-MINT), so it can continue under the same ballot.
     async fn resume_ballot(&self, located: &ObjectRoute) -> Result<Option<Adopted>, Error> {
-        let replica = &self.coordinator.inner.replica;
+        let replica = &self.proposer.inner.replica;
         let record = match replica.read_cached(&located.place) {
             Some(record) => record,
             None => self.before_deadline(replica.read_after_miss(located.place.clone())).await?,
         };
         // The storage thread quarantines an undecodable record when it adds the promise.
-        let object = record.map_err(|error| self.coordinator.client_error(&error))?.map(decode_object);
+        let object = record.map_err(|error| self.proposer.coordinator().client_error(&error))?.map(decode_object);
         let Some(adopted) = object.and_then(Result::ok).and_then(Adopted::of) else { return Ok(None) };
         let is_held = adopted.basis.actor == replica.identity().actor_id(located.place.partition)
             && adopted.object.highest().is_some_and(|highest| !highest.is_promise())
@@ -181,12 +181,12 @@ impl<'a> Batch<'a> {
 
     /// Gets a promise voted for, and adopts the highest proposal among the voters.
     async fn prepare(&mut self, located: &Arc<ObjectRoute>, requirement: &Requirement) -> Result<Adopted, RoundError> {
-        self.coordinator.inner.metrics.atomic.prepares.inc();
+        self.proposer.inner.metrics.atomic.prepares.inc();
         let phase = Phase::Prepare(self.min_ballot);
         let (mut votes, mut object) =
             self.add_sibling(located, requirement, Payload::promise(), VersionVector::new(), phase).await?;
         self.collect(located, &mut votes).await?;
-        if !self.coordinator.inner.env.buggify.breaks(bugs::PREPARE_IGNORES_REPLIES) {
+        if !self.proposer.inner.env.buggify.breaks(bugs::PREPARE_IGNORES_REPLIES) {
             for reported in &votes.reported {
                 object.merge(reported, &located.rules);
             }
@@ -202,12 +202,14 @@ impl<'a> Batch<'a> {
         attempt: u64,
         gc_epoch: Epoch,
     ) -> Result<(Payload, Vec<Applied>), RoundError> {
-        let inner = &self.coordinator.inner;
+        let inner = &self.proposer.inner;
         if !std::mem::replace(&mut self.is_claimed, true) {
             // After a pause, this task can run before the timers of the callers.
             let now = inner.env.clock.now();
             for late in self.operations.extract_if(.., |queued| queued.deadline <= now || !queued.claim()) {
-                let _ = late.reply.send(Progress::Done(Err(self.coordinator.client_error(&ReplicaError::TooLate))));
+                let _ = late
+                    .reply
+                    .send(Progress::Done(Err(self.proposer.coordinator().client_error(&ReplicaError::TooLate))));
             }
         }
         let moment = Moment {
@@ -219,14 +221,14 @@ impl<'a> Batch<'a> {
                 }
                 false => 0,
             },
-            idempotency_window: inner.idempotency_window,
+            idempotency_window: inner.coordinator.idempotency_window(),
             keeps_expired: self.id.bucket.parent().is_some(),
         };
         if inner.env.buggify.breaks(bugs::RETRY_IGNORES_HISTORY) {
             self.attempts = Attempts::new(inner.me.bits() as u64);
         }
         let operations = self.operations.iter().map(|queued| (&queued.plan.operation, queued.route_hash));
-        let (mut loader, now) = (PageLoader::new(self.coordinator), inner.env.clock.now());
+        let (mut loader, now) = (PageLoader::new(self.proposer), inner.env.clock.now());
         let load_until = now + PAGE_LOAD_TIME.min(time_left(self.deadline, now) / 2);
         let executed = loop {
             let state =
@@ -261,9 +263,9 @@ impl<'a> Batch<'a> {
     ) -> Result<(VoteCollector, Object), RoundError> {
         if proposal.value.is_some()
             && !adopted.object.admits_on_full_disk(&proposal)
-            && let Err(short) = requirement.feasible(|store| self.coordinator.accepts_write(store, true))
+            && let Err(short) = requirement.feasible(|store| self.proposer.coordinator().accepts_write(store, true))
         {
-            return Err(self.coordinator.disk_full_error(located, &short).into());
+            return Err(self.proposer.coordinator().disk_full_error(located, &short).into());
         }
         let context = adopted.object.context().clone();
         self.add_sibling(located, requirement, proposal, context, Phase::Accept { basis: adopted.basis, gc_epoch })
@@ -292,14 +294,15 @@ impl<'a> Batch<'a> {
             stands_for: None,
         };
         // This has no timeout, so that the outcome is known. The callers of the operations have their own.
-        let added = self.coordinator.inner.replica.add_to_register(request, phase).await;
-        let (write, commit) = added.map_err(|error| self.coordinator.client_error(&error))?.ok_or_else(preempted)?;
+        let added = self.proposer.inner.replica.add_to_register(request, phase).await;
+        let (write, commit) =
+            added.map_err(|error| self.proposer.coordinator().client_error(&error))?.ok_or_else(preempted)?;
         let explain = self.operations.iter().any(|queued| queued.plan.explain);
-        let (recorder, _) = self.coordinator.recorder(explain, self.began);
-        let (inner, is_locked) = (&self.coordinator.inner, write.object.is_locked());
+        let (recorder, _) = self.proposer.coordinator().recorder(explain, self.began);
+        let (inner, is_locked) = (&self.proposer.inner, write.object.is_locked());
         inner.seen_locks.record(self.id, is_locked, || inner.env.clock.now());
         let candidate = Candidate { record: write.record, dot: write.dot, epoch: write.epoch, flush, is_locked };
-        let mut votes = VoteCollector::new(self.coordinator, located, requirement.clone(), candidate, recorder);
+        let mut votes = VoteCollector::new(self.proposer, located, requirement.clone(), candidate, recorder);
         votes.count_local_commit(commit);
         Ok((votes, write.object))
     }
@@ -317,7 +320,11 @@ impl<'a> Batch<'a> {
                 let mut error = Error::refused(ErrorCode::WriteTimeout, detail);
                 (error.required, error.answered, error.n, error.layout) =
                     (Some(needed), Some(answered), Some(n), Some(layout));
-                located.report_replicas(&mut error, &self.coordinator.inner.region, votes.states().into_iter());
+                located.report_replicas(
+                    &mut error,
+                    &self.proposer.inner.peers.hello().region,
+                    votes.states().into_iter(),
+                );
                 error.explain = votes.explain().map(Box::new);
                 Err(RoundError::Retry(error))
             }
@@ -325,8 +332,8 @@ impl<'a> Batch<'a> {
     }
 
     async fn before_deadline<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
-        let env = &self.coordinator.inner.env;
-        let late = |_| self.coordinator.client_error(&ReplicaError::TooLate);
+        let env = &self.proposer.inner.env;
+        let late = |_| self.proposer.coordinator().client_error(&ReplicaError::TooLate);
         env.timeout(time_left(self.deadline, env.clock.now()), work).await.map_err(late)
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::extension::Extension;
+use crate::transport::messages::extension::Extension;
 
 /// Requests the keys after a position in one of the receiver's logs, and waits up to `wait_ms` if there are none.
 #[derive(Clone, PartialEq, Message)]

@@ -2,20 +2,21 @@
 
 use std::sync::Arc;
 
+use super::Proposer;
 use super::votes::{Candidate, VoteCollector};
 use super::{AtomicPlan, AtomicResult};
 use crate::atomic::{Applied, Register};
 use crate::causality::encode_object;
+use crate::coordinator::CoordinatedRead;
 use crate::coordinator::hint_replies::HintReplies;
 use crate::coordinator::object_route::ObjectRoute;
-use crate::coordinator::operation::CoordinatedRead;
-use crate::coordinator::state::{Coordinator, time_left};
+use crate::coordinator::time_left;
 use crate::env::{bugs, unstable};
 use crate::kv::{ReadOptions, RepairMode};
 use crate::quorum::Level;
 use crate::types::{Mono, ObjectId, Stamp, Trace};
 
-impl Coordinator {
+impl Proposer {
     /// Returns the highest proposal among a majority, once it is known to be chosen. Otherwise the proposer has to serve
     /// the read, and the error is the timestamp that its ballot must not be below.
     pub(super) async fn read_without_proposer(
@@ -26,7 +27,7 @@ impl Coordinator {
     ) -> Result<AtomicResult, Stamp> {
         let (env, any_ballot) = (&self.inner.env, Stamp::default());
         let located = self.locate_register(id, plan.trace).map_err(|_| any_ballot)?;
-        if !self.is_synced_owner(&located) {
+        if !self.coordinator().is_synced_owner(&located) {
             return Err(any_ballot);
         }
         let _counting = self.inner.layout_manager.in_flight().begin_quorum(located.place.partition);
@@ -93,9 +94,12 @@ impl Coordinator {
             trace: plan.trace.map(Trace::from),
             ..ReadOptions::default()
         };
-        let requirements = self.plan_read(located, &options, None).ok()?;
-        self.check_read_available(located, &requirements).ok()?;
-        self.compare_owners(located.clone(), requirements, HintReplies::default(), &options, began, deadline).await.ok()
+        let requirements = self.coordinator().plan_read(located, &options, None).ok()?;
+        self.coordinator().check_read_available(located, &requirements).ok()?;
+        self.coordinator()
+            .compare_owners(located.clone(), requirements, HintReplies::default(), &options, began, deadline)
+            .await
+            .ok()
     }
 
     fn has_trusted_clock(&self) -> bool {

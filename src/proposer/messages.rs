@@ -5,25 +5,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use super::extension::Extension;
-use super::transaction::WireStep;
-use super::{QuorumCounts, RefusalReply, Target};
+use super::step_messages::WireStep;
 use crate::atomic::{Action, Applied, Condition, Expiry, Idempotency, Operation, Rejection};
 use crate::redis_core::{Program, Protocol};
+use crate::transport::messages::extension::{Extension, forwarded_writes};
+use crate::transport::messages::{QuorumCounts, RefusalReply, Target};
 use crate::types::Wall;
 use crate::types::entry::WireEntry;
 use crate::types::lock::Lock;
 use crate::types::version::WireVersion;
-
-/// Asks a joiner whether it knows linearizable buckets. An older node reports the message as unsupported.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct SupportProbe {}
-
-impl Extension for SupportProbe {
-    const NAME: &'static str = "atomic.supported";
-    const MEMBERS_ONLY: bool = false;
-    type Reply = ();
-}
 
 /// Merges an object, and asks whether one of its siblings then ranks highest.
 #[derive(Clone, PartialEq, Message)]
@@ -116,7 +106,7 @@ pub(crate) struct OperationReply {
 }
 
 impl Extension for ForwardedOperation {
-    const NAME: &'static str = "atomic.operation";
+    const NAME: &'static str = forwarded_writes::ATOMIC_OPERATION;
     const MEMBERS_ONLY: bool = false;
     type Reply = OperationReply;
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
-use super::atomic::{OperationReply, WireOperation};
-use super::extension::Extension;
+use crate::proposer::messages::{OperationReply, WireOperation};
+use crate::transport::messages::extension::{Extension, forwarded_writes};
 use crate::types::StoreId;
 
 pub(crate) fn store_to_wire(store: StoreId) -> Vec<u8> {
@@ -37,7 +37,7 @@ pub(crate) struct ApplyOperation {
 }
 
 impl Extension for ApplyOperation {
-    const NAME: &'static str = "cache.operation";
+    const NAME: &'static str = forwarded_writes::CACHE_OPERATION;
     type Reply = OperationReply;
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct RelayOperation {
 }
 
 impl Extension for RelayOperation {
-    const NAME: &'static str = "cache.relay";
+    const NAME: &'static str = forwarded_writes::CACHE_RELAY;
     type Reply = RelayReply;
 }
 
@@ -321,4 +321,45 @@ impl Extension for Invalidate {
     const NAME: &'static str = "cache.invalidate";
     /// Number of owners that confirmed.
     type Reply = u32;
+}
+
+/// Requests the receiver's first `limit` keys that start with `prefix` and sort after `after`.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ListCached {
+    #[prost(string, tag = "1")]
+    pub(crate) bucket: String,
+    /// The bucket's namespace on the sender.
+    #[prost(fixed64, tag = "2")]
+    pub(crate) namespace: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) prefix: Bytes,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(crate) after: Bytes,
+    #[prost(uint64, tag = "5")]
+    pub(crate) limit: u64,
+}
+
+impl Extension for ListCached {
+    const NAME: &'static str = "cache.list";
+    type Reply = ListCachedReply;
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ListCachedReply {
+    /// The keys, in byte order.
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) keys: Vec<CachedKey>,
+    #[prost(bool, tag = "2")]
+    pub(crate) has_more: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct CachedKey {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) key: Bytes,
+    #[prost(uint64, tag = "2")]
+    pub(crate) version: u64,
+    /// Whether the record has a fresh value. If not, it hides older records on other nodes.
+    #[prost(bool, tag = "3")]
+    pub(crate) has_value: bool,
 }

@@ -7,18 +7,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Proposer;
+use super::messages::{VoteReply, VoteRequest};
 use crate::causality::{Dot, Object, decode_object, digest_of_record};
 use crate::coordinator::late_acks::{LateAckWait, MAX_LATE_ACK_WAIT};
 use crate::coordinator::object_route::ObjectRoute;
 use crate::coordinator::pending::Pending;
 use crate::coordinator::replies::{classify_call_error, classify_refusal, classify_replica_error, is_layout_mismatch};
-use crate::coordinator::state::{Coordinator, time_left};
+use crate::coordinator::time_left;
 use crate::gc::Epoch;
 use crate::kv::Counted;
 use crate::peers::ExtensionError;
 use crate::quorum::{Explain, NoVote, Recorder, ReplicaResult, Requirement, Tally};
 use crate::replica::ReplicaError;
-use crate::transport::messages::atomic::{VoteReply, VoteRequest};
 use crate::types::{Mono, Stamp, StoreId};
 
 /// An object whose sibling `dot` needs votes.
@@ -41,7 +42,7 @@ pub(super) enum VoteError {
 }
 
 pub(super) struct VoteCollector {
-    coordinator: Coordinator,
+    proposer: Proposer,
     located: Arc<ObjectRoute>,
     candidate: Candidate,
     tally: Tally,
@@ -56,14 +57,14 @@ pub(super) struct VoteCollector {
 
 impl VoteCollector {
     pub(super) fn new(
-        coordinator: &Coordinator,
+        proposer: &Proposer,
         located: &Arc<ObjectRoute>,
         requirement: Requirement,
         candidate: Candidate,
         recorder: Option<Recorder>,
     ) -> Self {
         Self {
-            coordinator: coordinator.clone(),
+            proposer: proposer.clone(),
             located: Arc::clone(located),
             candidate,
             tally: Tally::new(requirement),
@@ -80,25 +81,25 @@ impl VoteCollector {
         &mut self,
         commit: impl Future<Output = Result<bool, ReplicaError>> + Send + 'static,
     ) {
-        let (coordinator, located) = (self.coordinator.clone(), Arc::clone(&self.located));
-        let mut layouts = self.tally.requirement().layouts_of(coordinator.inner.me);
+        let (proposer, located) = (self.proposer.clone(), Arc::clone(&self.located));
+        let mut layouts = self.tally.requirement().layouts_of(proposer.inner.me);
         self.pending.push(Box::pin(async move {
             let mut committed = commit.await;
-            if !coordinator.inner.replica.counts_toward_quorum(located.place.partition) {
+            if !proposer.inner.replica.counts_toward_quorum(located.place.partition) {
                 committed = Err(ReplicaError::Syncing);
             }
-            if coordinator.validate_local_read(&located).is_err() {
+            if proposer.coordinator().validate_local_read(&located).is_err() {
                 layouts.retain(|layout| *layout != located.snapshot.read_version());
             }
             let vote = committed.map(|_| VoteReply { layouts, ..VoteReply::default() });
-            (coordinator.inner.me, vote.map_err(|error| classify_replica_error(&error)))
+            (proposer.inner.me, vote.map_err(|error| classify_replica_error(&error)))
         }));
     }
 
     /// Asks the owners for votes, and waits for a majority and for the local replica.
     pub(super) async fn collect(&mut self, deadline: Mono) -> Result<(), VoteError> {
-        let (me, clock) = (self.coordinator.inner.me, Arc::clone(&self.coordinator.inner.env.clock));
-        let (has_local_commit, now, up) = (!self.pending.is_empty(), clock.now(), self.coordinator.inner.peers.up());
+        let (me, clock) = (self.proposer.inner.me, Arc::clone(&self.proposer.inner.env.clock));
+        let (has_local_commit, now, up) = (!self.pending.is_empty(), clock.now(), self.proposer.inner.peers.up());
         for owner in self.missing.clone() {
             if let Some(recorder) = &mut self.recorder {
                 recorder.sent(now, owner, false);
@@ -133,7 +134,7 @@ impl VoteCollector {
     }
 
     fn request_vote(&mut self, owner: StoreId, budget: std::time::Duration) {
-        let (coordinator, located) = (self.coordinator.clone(), &self.located);
+        let (proposer, located) = (self.proposer.clone(), &self.located);
         let Candidate { record, dot, epoch, flush, is_locked } = &self.candidate;
         let request = VoteRequest {
             target: located.target(),
@@ -146,14 +147,14 @@ impl VoteCollector {
             read_layout: located.snapshot.read_version(),
             is_locked: *is_locked,
         };
-        if owner == coordinator.inner.me {
+        if owner == proposer.inner.me {
             let newest = located.version();
             return self.pending.push(Box::pin(async move {
-                let reply = coordinator.vote(owner, newest, request).await;
+                let reply = proposer.vote(owner, newest, request).await;
                 (owner, reply.map_err(|refusal| classify_refusal(refusal.why())))
             }));
         }
-        let call = coordinator.inner.peers.traced(located.trace).send(owner, &request, budget);
+        let call = proposer.inner.peers.traced(located.trace).send(owner, &request, budget);
         let expected = self.tally.requirement().layouts_of(owner).len();
         self.pending.push(Box::pin(async move {
             let reply = match call.await {
@@ -163,7 +164,7 @@ impl VoteCollector {
             };
             let refused = reply.refusal.as_ref().map(|refusal| refusal.why());
             if refused.map_or(reply.layouts.len() < expected, is_layout_mismatch) {
-                coordinator.sync_layouts_with(owner).await;
+                proposer.coordinator().sync_layouts_with(owner).await;
             }
             (owner, refused.map_or(Ok(reply), |why| Err(classify_refusal(why))))
         }));
@@ -176,7 +177,7 @@ impl VoteCollector {
         });
         if let Some(recorder) = &mut self.recorder {
             let result = reply.as_ref().map_or_else(|why| (*why).into(), |_| ReplicaResult::Acked);
-            recorder.answered(self.coordinator.inner.env.clock.now(), from, result, None);
+            recorder.answered(self.proposer.inner.env.clock.now(), from, result, None);
         }
         match reply {
             Ok((VoteReply { outranked_by: Some(highest), .. }, _)) => return Err(VoteError::Outranked(Stamp(highest))),
@@ -189,7 +190,7 @@ impl VoteCollector {
         }
         // The owner has failed in any layout in which it did not vote.
         self.tally.failed(from);
-        let is_outdated = || self.coordinator.layouts_changed(&self.located.snapshot);
+        let is_outdated = || self.proposer.coordinator().layouts_changed(&self.located.snapshot);
         if !self.tally.is_fully_acked(from) && !self.tally.is_met() && is_outdated() {
             return Err(VoteError::TooFewVotes);
         }
@@ -220,9 +221,9 @@ impl VoteCollector {
         if self.missing.is_empty() {
             return;
         }
-        let inner = Arc::clone(&self.coordinator.inner);
-        self.coordinator.clone().inner.env.tasks.spawn(async move {
-            let wait = LateAckWait::begin(&inner);
+        let inner = Arc::clone(&self.proposer.inner);
+        self.proposer.clone().inner.env.tasks.spawn(async move {
+            let wait = LateAckWait::begin(&inner.coordinator);
             let mut timer = inner.env.clock.sleep(wait.timeout);
             while self.missing.iter().any(|owner| inner.peers.up().is_up(*owner)) {
                 let reply = tokio::select! {
@@ -236,7 +237,7 @@ impl VoteCollector {
             self.missing.retain(|owner| *owner != inner.me);
             if !self.missing.is_empty() {
                 let revision = digest_of_record(&self.candidate.record);
-                self.coordinator.store_hints(self.located.place.clone(), revision, self.missing).await;
+                inner.coordinator.clone().store_hints(self.located.place.clone(), revision, self.missing).await;
             }
             drop((wait, guard));
         });

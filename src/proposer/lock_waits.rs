@@ -10,9 +10,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::AtomicResult;
+use super::Proposer;
 use super::queue::{Progress, Queued};
 use crate::atomic::Step;
-use crate::coordinator::state::{Coordinator, time_left};
+use crate::coordinator::time_left;
 use crate::replica::Claim;
 use crate::types::lock::Lock;
 use crate::types::{Mono, ObjectId};
@@ -62,8 +63,8 @@ pub(super) struct LockWait {
 
 impl LockWait {
     /// Waits for the release. Returns `true` if the operation was taken back instead.
-    pub(super) async fn gives_up(&mut self, coordinator: &Coordinator, id: &ObjectId, deadline: Mono) -> bool {
-        let (inner, holder) = (&coordinator.inner, self.lock.attempt.slot.store);
+    pub(super) async fn gives_up(&mut self, proposer: &Proposer, id: &ObjectId, deadline: Mono) -> bool {
+        let (inner, holder) = (&proposer.inner, self.lock.attempt.slot.store);
         let (env, now) = (&inner.env, inner.env.clock.now());
         // The reply must reach the node that received the request in time.
         let until = now + self.lock.patience_left(env.clock.wall()).min(time_left(deadline, now) / 4 * 3);
@@ -74,21 +75,21 @@ impl LockWait {
         }
         let is_taken_back = self.claimed.take();
         self.woken.close();
-        inner.key_queues.parked.prune(id);
+        inner.queues.parked.prune(id);
         is_taken_back
     }
 }
 
 /// Answers an operation, or parks it if it has met a lock that it must wait for.
-pub(super) fn reply(coordinator: &Coordinator, id: &ObjectId, mut queued: Queued, result: AtomicResult) {
+pub(super) fn reply(proposer: &Proposer, id: &ObjectId, mut queued: Queued, result: AtomicResult) {
     let Some(&lock) = result.applied.blocker().filter(|lock| !queued.plan.operation.outranks(lock)) else {
         return drop(queued.reply.send(Progress::Done(Ok(result))));
     };
     let ((reply, replied), (is_waiting, woken)) = (oneshot::channel(), oneshot::channel());
-    coordinator.inner.metrics.transactions.waits.inc();
+    proposer.inner.metrics.transactions.waits.inc();
     queued.claimed = Claim::default();
     let wait = LockWait { blocked: result, replied, claimed: queued.claimed.clone(), lock, woken };
-    let (caller, parked) = (std::mem::replace(&mut queued.reply, reply), &coordinator.inner.key_queues.parked);
+    let (caller, parked) = (std::mem::replace(&mut queued.reply, reply), &proposer.inner.queues.parked);
     parked.keys().entry(id.clone()).or_default().push(ParkedOperation { queued, is_waiting });
     if caller.send(Progress::Parked(Box::new(wait))).is_err() {
         parked.prune(id);

@@ -1,35 +1,45 @@
 //! Requests to linearizable buckets: a variant of CASPaxos per key (I-LINEAR).
 //!
 //! `route` sends an operation to the key's proposer, which is its first healthy owner. There it waits in the key's `queue`
-//! until `proposer` takes it into a batch. Each phase of a round collects `votes` from the `acceptor` on every owner. A
+//! until a `batch` takes it. Each phase of a round collects `votes` from the `acceptor` on every owner. A
 //! `read` needs no proposer if a majority agrees.
 //!
 //! The proposer is only a convention that avoids conflicts: any synced owner may safely propose.
 
 mod acceptor;
+mod batch;
+mod key_queues;
 mod lock_waits;
+pub(crate) mod messages;
 mod pages;
-mod proposer;
 mod queue;
 mod read;
 mod route;
 mod seen_locks;
+mod step_messages;
 mod votes;
 
+use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::key_queues::KeyQueues;
 pub(crate) use self::pages::PageLoader;
-pub(super) use self::pages::PageMemory;
-pub(super) use self::queue::ProposerQueues;
-pub(crate) use self::seen_locks::SeenLocks;
-use super::object_route::ObjectRoute;
-use super::state::Coordinator;
+use self::pages::PageMemory;
+use self::queue::ProposerQueues;
+use self::seen_locks::SeenLocks;
 use crate::atomic::{Applied, Operation};
+use crate::cluster::LayoutManager;
+use crate::coordinator::Coordinator;
+use crate::coordinator::object_route::ObjectRoute;
+use crate::env::Env;
 use crate::kv::{Counted, Error, ErrorCode};
+use crate::metrics::Metrics;
+use crate::peers::Peers;
 use crate::quorum::{Explain, Level, OwnersIn, Requirement};
+use crate::replica::Replica;
 use crate::ring::BucketKind;
-use crate::transport::messages::atomic::SupportProbe;
-use crate::types::{Mono, ObjectId, Stamp, TraceId};
+use crate::transport::messages::probes::SupportProbe;
+use crate::types::{Mono, ObjectId, Stamp, StoreId, TraceId};
 
 /// Time after a pause in which a node works off the requests that waited for it.
 const STALE_REQUEST_TIME: Duration = Duration::from_millis(500);
@@ -63,12 +73,58 @@ impl AtomicResult {
     }
 }
 
-impl Coordinator {
-    /// Registers the handlers for votes and forwarded operations.
-    pub(crate) fn serve_linearizable_buckets(&self) {
-        self.inner.peers.register((), |(), _, _: SupportProbe| async {});
-        self.inner.peers.register(self.clone(), Self::serve_vote);
-        self.inner.peers.register(self.clone(), Self::serve_operation);
+/// A node's proposer and acceptor for all keys of linearizable buckets. Clones share state.
+#[derive(Clone)]
+pub(crate) struct Proposer {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    env: Env,
+    me: StoreId,
+    replica: Replica,
+    peers: Peers,
+    layout_manager: LayoutManager,
+    /// Admits and routes requests, by the same rules as for other buckets.
+    coordinator: Coordinator,
+    metrics: Arc<Metrics>,
+    queues: ProposerQueues,
+    seen_locks: SeenLocks,
+    pages: PageMemory,
+}
+
+impl Proposer {
+    /// Creates the proposer, and registers the handlers for votes and forwarded operations.
+    pub(crate) fn start(
+        env: &Env,
+        replica: &Replica,
+        peers: &Peers,
+        layout_manager: &LayoutManager,
+        coordinator: &Coordinator,
+        metrics: &Arc<Metrics>,
+        page_cache_bytes: usize,
+    ) -> Self {
+        let inner = Inner {
+            env: env.clone(),
+            me: replica.identity().store(),
+            replica: replica.clone(),
+            peers: peers.clone(),
+            layout_manager: layout_manager.clone(),
+            coordinator: coordinator.clone(),
+            metrics: Arc::clone(metrics),
+            queues: ProposerQueues::default(),
+            seen_locks: SeenLocks::default(),
+            pages: PageMemory::new(page_cache_bytes),
+        };
+        let proposer = Self { inner: Arc::new(inner) };
+        peers.register((), |(), _, _: SupportProbe| async {});
+        peers.register(proposer.clone(), Self::serve_vote);
+        peers.register(proposer.clone(), Self::serve_operation);
+        proposer
+    }
+
+    pub(crate) fn coordinator(&self) -> &Coordinator {
+        &self.inner.coordinator
     }
 
     /// Applies an operation atomically, on this node or by forwarding it. The result can be that the key is locked.
@@ -78,9 +134,11 @@ impl Coordinator {
         if plan.operation.step().is_some() {
             return self.apply_admitted(id, &plan, deadline).await;
         }
-        let _admitted = self.admit()?;
-        let admission = if plan.operation.is_read() { &self.inner.reads } else { &self.inner.writes };
-        let permit = self.acquire_permit(admission, plan.timeout / 4 * 3).await?;
+        let _admitted = self.coordinator().admit()?;
+        let permit = self
+            .coordinator()
+            .acquire_permit(self.coordinator().admission(!plan.operation.is_read()), plan.timeout / 4 * 3)
+            .await?;
         permit.finish(self.apply_admitted(id, &plan, deadline).await)
     }
 
@@ -104,8 +162,8 @@ impl Coordinator {
         if level == Level::Quorum {
             return Ok(false);
         }
-        let located = self.locate(id)?;
-        let requirement = self.write_requirement(&located, level)?;
+        let located = self.coordinator().locate(id)?;
+        let requirement = self.coordinator().write_requirement(&located, level)?;
         Ok(located.route.live.first().is_none_or(|newest| !has_majority(&requirement, newest)))
     }
 
@@ -123,17 +181,17 @@ impl Coordinator {
     }
 
     fn locate_register(&self, id: &ObjectId, trace: Option<TraceId>) -> Result<ObjectRoute, Error> {
-        let located = self.locate(id)?.with_trace(trace);
+        let located = self.coordinator().locate(id)?.with_trace(trace);
         if located.kind() == BucketKind::Linearizable {
             return Ok(located);
         }
         let detail = format!("bucket {} was deleted during the request; retry", id.bucket);
-        Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)))
+        Err(self.coordinator().with_retry_after(Error::refused(ErrorCode::NotServing, detail)))
     }
 
     /// Returns the votes that a round at `level` needs, or an error if too few replicas are up.
     fn votes_needed(&self, located: &ObjectRoute, level: Level) -> Result<Requirement, Error> {
-        let mut requirement = self.write_requirement(located, level)?;
+        let mut requirement = self.coordinator().write_requirement(located, level)?;
         match located.route.live.iter().position(|layout| !has_majority(&requirement, layout)) {
             None => {}
             Some(0) => {
@@ -145,11 +203,11 @@ impl Coordinator {
                 return Err(Error::refused(ErrorCode::BadParameter, detail));
             }
             // The number of replicas is shrinking, and `level` is a majority only of the new ones.
-            Some(_) => requirement = self.write_requirement(located, Level::Quorum)?,
+            Some(_) => requirement = self.coordinator().write_requirement(located, Level::Quorum)?,
         }
-        match requirement.feasible(|store| self.accepts_write(store, false)) {
+        match requirement.feasible(|store| self.coordinator().accepts_write(store, false)) {
             Ok(()) => Ok(requirement),
-            Err(short) => Err(self.unavailable_error(located, &short)),
+            Err(short) => Err(self.coordinator().unavailable_error(located, &short)),
         }
     }
 }

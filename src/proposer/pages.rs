@@ -1,14 +1,15 @@
 //! Loads the pages that a run of a program or a transaction has lacked.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use futures_util::StreamExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::AtomicPlan;
+use super::Proposer;
 use crate::atomic::{Action, Applied, Operation, Register, Step};
 use crate::causality::decode_object;
-use crate::coordinator::state::{Coordinator, time_left};
+use crate::coordinator::time_left;
 use crate::env::{BoxFuture, unstable};
 use crate::kv::{Error, ErrorCode};
 use crate::quorum::Level;
@@ -23,31 +24,27 @@ const LARGE_BYTES: usize = 2 << 20;
 const MAX_LARGE_REQUESTS: usize = 2;
 
 /// The state that a node's loaders share.
-pub(in crate::coordinator) struct PageMemory {
-    pub(in crate::coordinator) cache: OnceLock<Arc<PageCache>>,
+pub(super) struct PageMemory {
+    cache: Arc<PageCache>,
     large_requests: Arc<Semaphore>,
 }
 
-impl Default for PageMemory {
-    fn default() -> Self {
-        Self { cache: OnceLock::new(), large_requests: Arc::new(Semaphore::new(MAX_LARGE_REQUESTS)) }
+impl PageMemory {
+    pub(super) fn new(cache_bytes: usize) -> Self {
+        Self { cache: PageCache::new(cache_bytes), large_requests: Arc::new(Semaphore::new(MAX_LARGE_REQUESTS)) }
     }
 }
 
 /// The loader of one request.
 pub(crate) struct PageLoader<'a> {
-    coordinator: &'a Coordinator,
+    proposer: &'a Proposer,
     pub(crate) pages: Pages,
     large: Option<OwnedSemaphorePermit>,
 }
 
 impl<'a> PageLoader<'a> {
-    pub(crate) fn new(coordinator: &'a Coordinator) -> Self {
-        Self {
-            coordinator,
-            pages: coordinator.inner.pages.cache.get().map_or_else(Pages::default, Pages::new),
-            large: None,
-        }
+    pub(crate) fn new(proposer: &'a Proposer) -> Self {
+        Self { proposer, pages: Pages::new(&proposer.inner.pages.cache), large: None }
     }
 
     /// Loads the missing pages. Returns those that are not as their root says, because a flush has replaced the root or has
@@ -58,7 +55,7 @@ impl<'a> PageLoader<'a> {
         deadline: Mono,
     ) -> BoxFuture<'b, Result<Vec<PageRef>, Error>> {
         Box::pin(async move {
-            let (inner, missing) = (&self.coordinator.inner, self.pages.take_missing());
+            let (inner, missing) = (&self.proposer.inner, self.pages.take_missing());
             if self.pages.is_exhausted() {
                 return Err(TooLarge::Pages.into());
             }
@@ -82,7 +79,7 @@ impl<'a> PageLoader<'a> {
     /// Adds a copy of a page, and returns whether it is the wanted one.
     pub(crate) fn accept(&self, wanted: PageRef, copy: Option<&Entry>) -> bool {
         let Some(mut stored) = copy.map(|entry| entry.value.clone()) else { return false };
-        if self.coordinator.inner.env.buggify.breaks(unstable::ACCEPT_ANY_PAGE) {
+        if self.proposer.inner.env.buggify.breaks(unstable::ACCEPT_ANY_PAGE) {
             stored = [&stored[..1], &wanted.stamp.to_be_bytes(), &stored[9..]].concat().into();
         }
         self.pages.insert(wanted, &stored)
@@ -91,7 +88,7 @@ impl<'a> PageLoader<'a> {
     /// Returns the page if it is outdated.
     async fn load_page(&self, bucket: &Bucket, wanted: PageRef, deadline: Mono) -> Result<Option<PageRef>, Error> {
         let id = wanted.tree.page(bucket, wanted.number);
-        self.coordinator.inner.metrics.collections.page_loads.inc();
+        self.proposer.inner.metrics.collections.page_loads.inc();
         if self.accept(wanted, self.read_local(&id, deadline).await.as_ref()) {
             return Ok(None);
         }
@@ -109,8 +106,9 @@ impl<'a> PageLoader<'a> {
 
     /// Returns this node's copy, unless its disk is slow.
     async fn read_local(&self, id: &ObjectId, deadline: Mono) -> Option<Entry> {
-        let (inner, located) = (&self.coordinator.inner, self.coordinator.locate(id).ok()?);
-        if !self.coordinator.is_synced_owner(&located) || inner.peers.up().rank(inner.me) != crate::peers::Rank::Healthy
+        let (inner, located) = (&self.proposer.inner, self.proposer.coordinator().locate(id).ok()?);
+        if !self.proposer.coordinator().is_synced_owner(&located)
+            || inner.peers.up().rank(inner.me) != crate::peers::Rank::Healthy
         {
             return None;
         }
@@ -120,10 +118,9 @@ impl<'a> PageLoader<'a> {
     }
 
     async fn read(&self, id: &ObjectId, action: Action, deadline: Mono) -> Result<Applied, Error> {
-        let (operation, timeout) =
-            (Operation::new(action), time_left(deadline, self.coordinator.inner.env.clock.now()));
+        let (operation, timeout) = (Operation::new(action), time_left(deadline, self.proposer.inner.env.clock.now()));
         let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace: None };
         // The request that needs the page is admitted already.
-        Ok(self.coordinator.apply_admitted(id, &plan, deadline).await?.applied)
+        Ok(self.proposer.apply_admitted(id, &plan, deadline).await?.applied)
     }
 }

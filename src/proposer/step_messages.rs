@@ -3,22 +3,11 @@
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use super::extension::Extension;
 use crate::atomic::{Change, Step};
 use crate::types::StoreId;
 use crate::types::entry::WireEntry;
 use crate::types::lock::{AttemptId, Lock, SlotId};
 use crate::types::version::WireVersion;
-
-/// Asks a joiner whether it knows transactions. An older node reports the message as unsupported.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct TransactionProbe {}
-
-impl Extension for TransactionProbe {
-    const NAME: &'static str = "transaction.supported";
-    const MEMBERS_ONLY: bool = false;
-    type Reply = ();
-}
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireStep {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::extension::Extension;
+use crate::transport::messages::extension::Extension;
 
 /// Carries published messages. The reply has the number of subscriptions that received each.
 #[derive(Clone, PartialEq, Message)]

@@ -2,23 +2,24 @@
 
 use std::sync::Arc;
 
+use super::Proposer;
+use super::messages::{ForwardedOperation, OperationReply};
 use super::{AtomicPlan, AtomicResult};
 use crate::atomic::Step;
 use crate::coordinator::forward::{counts_from_wire, error_of, explain_of, malformed_reply_error};
 use crate::coordinator::object_route::ObjectRoute;
 use crate::coordinator::replies::can_retry_elsewhere;
 use crate::coordinator::service::{counted_message, explain_json};
-use crate::coordinator::state::{Coordinator, time_left};
+use crate::coordinator::time_left;
 use crate::coordinator::withdrawal::{self, is_withdrawn};
 use crate::env::rare_paths;
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::peers::{Caller, ExtensionError};
 use crate::quorum::Level;
-use crate::transport::messages::atomic::{ForwardedOperation, OperationReply};
 use crate::transport::messages::{RefusalCode, RefusalReply};
 use crate::types::{Mono, ObjectId, Stamp, StoreId, Wall};
 
-impl Coordinator {
+impl Proposer {
     pub(super) async fn route_operation(
         &self,
         id: &ObjectId,
@@ -39,9 +40,9 @@ impl Coordinator {
                 Err(error) => error,
             };
             if uncertain.is_some() && !is_repeatable(plan)
-                || !self.can_retry_in_new_layout(&snapshot, deadline)
-                    && !self.wait_for_join_retry(&error, deadline).await
-                    && !withdrawal::wait_for_retry(self, &error, deadline).await
+                || !self.coordinator().can_retry_in_new_layout(&snapshot, deadline)
+                    && !self.coordinator().wait_for_join_retry(&error, deadline).await
+                    && !withdrawal::wait_for_retry(self.coordinator(), &error, deadline).await
             {
                 break error;
             }
@@ -97,7 +98,7 @@ impl Coordinator {
             // The caller retries a withdrawn operation, so a later refusal must not hide that.
             last = last.filter(is_withdrawn).or(Some(error));
         }
-        Err(last.unwrap_or_else(|| self.no_coordinator_error(located, Level::Quorum, "request")))
+        Err(last.unwrap_or_else(|| self.coordinator().no_coordinator_error(located, Level::Quorum, "request")))
     }
 
     /// Returns the owners that are up, in the order of the layout. Degraded ones come later, and
@@ -119,7 +120,7 @@ impl Coordinator {
             true => self.inner.replica.identity().write_block_reason().is_none(),
             false => up.can_coordinate_writes(owner),
         };
-        let is_suitable = |owner| can_coordinate(owner) && self.accepts_write(owner, true);
+        let is_suitable = |owner| can_coordinate(owner) && self.coordinator().accepts_write(owner, true);
         owners.sort_by_key(|owner| (!is_suitable(*owner), up.rank(*owner), !located.route.reads_from(*owner)));
         owners
     }
@@ -134,7 +135,11 @@ impl Coordinator {
     ) -> Result<AtomicResult, Error> {
         self.inner.metrics.quorum.handovers.inc();
         // The proposer would evaluate a regional level in its own region. Such a level is at least a majority here.
-        let level = if self.level_means_same_on(located, plan.level, proposer) { plan.level } else { Level::Quorum };
+        let level = if self.coordinator().level_means_same_on(located, plan.level, proposer) {
+            plan.level
+        } else {
+            Level::Quorum
+        };
         let budget = time_left(deadline, self.inner.env.clock.now());
         let message = ForwardedOperation {
             target: located.target(),
@@ -143,7 +148,7 @@ impl Coordinator {
             flush: plan.durable > 0,
             explain: plan.explain,
             min_ballot: min_ballot.0,
-            needs_proposal: self.is_synced_owner(located),
+            needs_proposal: self.coordinator().is_synced_owner(located),
             abandoned_at_ms: plan.operation.idempotency.map(|_| (self.inner.env.clock.wall() + budget).0),
         };
         let reply = match self.inner.peers.traced(plan.trace).send(proposer, &message, budget).await {
@@ -157,11 +162,11 @@ impl Coordinator {
             }
             Err(error) => {
                 let detail = format!("{} did not take the request: {error}", located.name(proposer));
-                return Err(self.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail)));
+                return Err(self.coordinator().with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail)));
             }
         };
         if let Some(refusal) = &reply.refusal {
-            return Err(self.handle_forward_refusal(located, proposer, refusal).await);
+            return Err(self.coordinator().handle_forward_refusal(located, proposer, refusal).await);
         }
         if let Some(error) = &reply.error {
             return Err(error_of(error));
@@ -194,13 +199,13 @@ impl Coordinator {
     ) -> Result<Result<AtomicResult, Error>, RefusalReply> {
         let deadline = self.inner.env.clock.now() + caller.budget;
         self.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
-        self.check_sender(&caller.hello)?;
+        self.coordinator().check_sender(&caller.hello)?;
         // After a pause, the history may no longer hold the retry that another proposer has applied.
         if message.abandoned_at_ms.is_some_and(|at| Wall(at) < self.inner.env.clock.wall()) {
             let detail = "by this node's clock, the request arrived after its deadline";
             return Err(RefusalReply::new(RefusalCode::ClockDrift, detail));
         }
-        let located = self.locate_as_owner(message.target)?;
+        let located = self.coordinator().locate_as_owner(message.target)?;
         let unknown = || RefusalReply::new(RefusalCode::Unknown, "this node does not know the operation; upgrade it");
         let plan = AtomicPlan {
             operation: message.operation.parse().ok_or_else(unknown)?,
@@ -210,7 +215,7 @@ impl Coordinator {
             explain: message.explain,
             trace: caller.trace,
         };
-        let _admitted = match self.admit() {
+        let _admitted = match self.coordinator().admit() {
             Ok(admitted) => admitted,
             Err(error) => return Ok(Err(error)),
         };

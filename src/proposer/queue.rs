@@ -6,12 +6,12 @@ use std::collections::VecDeque;
 
 use tokio::sync::oneshot;
 
+use super::KeyQueues;
+use super::Proposer;
+use super::batch::Batch;
 use super::lock_waits::{LockWait, Parked, order_for_release};
-use super::proposer::Batch;
 use super::{AtomicPlan, AtomicResult};
-use crate::coordinator::KeyQueues;
 use crate::coordinator::object_route::ObjectRoute;
-use crate::coordinator::state::Coordinator;
 use crate::coordinator::withdrawal::{Interrupted, Withdrawal};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::quorum::Level;
@@ -48,7 +48,7 @@ impl Queued {
 }
 
 #[derive(Default)]
-pub(in crate::coordinator) struct ProposerQueues {
+pub(super) struct ProposerQueues {
     ready: KeyQueues<Queued>,
     pub(super) parked: Parked,
 }
@@ -63,7 +63,7 @@ impl ProposerQueues {
     }
 }
 
-impl Coordinator {
+impl Proposer {
     /// Proposes an operation that node `origin` received from a client.
     pub(super) async fn propose(
         &self,
@@ -75,15 +75,15 @@ impl Coordinator {
     ) -> Result<AtomicResult, Error> {
         let (env, id) = (&self.inner.env, &located.id);
         // A proposer in any region can serve a majority.
-        let withdrawal = Withdrawal { coordinator: self, located, level: Level::Quorum };
+        let withdrawal = Withdrawal { coordinator: self.coordinator(), located, level: Level::Quorum };
         withdrawal.check()?;
         let ((reply, mut replied), mut claimed) = (oneshot::channel(), Claim::default());
         let route_hash = (origin.bits() ^ self.inner.me.bits() >> 16) as u16;
         let queued = Queued { plan, route_hash, min_ballot, deadline, reply, claimed: claimed.clone() };
-        if self.inner.key_queues.ready.push(id, queued, |queued| queued.reply.is_closed()) {
+        if self.inner.queues.ready.push(id, queued, |queued| queued.reply.is_closed()) {
             let (this, id) = (self.clone(), id.clone());
             env.tasks.spawn(async move {
-                let queues = &this.inner.key_queues;
+                let queues = &this.inner.queues;
                 for operations in queues.ready.batches(&id, |queue| queues.select_batch(&id, queue)) {
                     Batch::new(&this, &id, operations).run().await;
                 }

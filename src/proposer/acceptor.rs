@@ -1,19 +1,19 @@
 //! Votes on the promises and proposals of any proposer, including this node.
 
+use super::Proposer;
+use super::messages::{VoteReply, VoteRequest};
 use crate::causality::{Dot, encode_object};
-use crate::coordinator::state::Coordinator;
 use crate::gc::Epoch;
 use crate::peers::Caller;
 use crate::replica::{MergeCause, MergeRequest, Vote};
 use crate::ring::validation::RequestLayouts;
-use crate::transport::messages::atomic::{VoteReply, VoteRequest};
 use crate::transport::messages::{RefusalCode, RefusalReply};
 use crate::types::{ActorId, Stamp, StoreId};
 
-impl Coordinator {
+impl Proposer {
     pub(super) async fn serve_vote(self, caller: Caller, request: VoteRequest) -> VoteReply {
         self.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
-        let reply = match self.check_sender(&caller.hello) {
+        let reply = match self.coordinator().check_sender(&caller.hello) {
             Ok(_) => self.vote(caller.hello.store, caller.newest_layout, request).await,
             Err(refusal) => Err(refusal),
         };
@@ -33,11 +33,12 @@ impl Coordinator {
         let Some(snapshot) = self.inner.layout_manager.snapshot() else {
             return Err(RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"));
         };
-        let found = self.resolve_target(snapshot.newest(), target)?;
+        let found = self.coordinator().resolve_target(snapshot.newest(), target)?;
         let (partition, bucket) = (found.place.partition, &found.id.bucket);
         let named = |counted| RequestLayouts { sender, newest, counted };
-        let mut layouts =
-            snapshot.validate_write(named(&layouts), partition, bucket).map_err(|why| self.layout_refusal(why))?;
+        let mut layouts = snapshot
+            .validate_write(named(&layouts), partition, bucket)
+            .map_err(|why| self.coordinator().layout_refusal(why))?;
         // A vote in the read layout also reports the replica's state, so it is validated as a read.
         if snapshot.validate_read(named(&[read_layout]), partition, bucket).is_err() {
             layouts.retain(|layout| *layout != read_layout);
