@@ -31,7 +31,7 @@ pub(crate) fn from_object<T: serde::de::DeserializeOwned>(text: &[u8]) -> Result
 }
 
 /// Parses a JSON document. An error starts with the path of the invalid field.
-#[cfg(feature = "http")]
+#[cfg(any(feature = "http", feature = "client"))]
 pub(crate) fn from_slice<T: serde::de::DeserializeOwned>(text: &[u8]) -> Result<T, serde_json::Error> {
     let mut parser = serde_json::Deserializer::from_slice(text);
     let value = serde_path_to_error::deserialize(&mut parser).map_err(serde_json::Error::custom)?;

@@ -21,7 +21,6 @@ pub mod batch;
 pub(crate) mod batch_item;
 pub mod cache;
 #[cfg(any(feature = "http", feature = "client"))]
-#[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the server streams"))]
 pub(crate) mod changes;
 pub mod date;
 #[cfg(any(feature = "http", feature = "client"))]
