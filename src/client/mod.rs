@@ -515,6 +515,7 @@ impl Client {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Kv for Client {
     fn as_cache(&self) -> Option<&dyn CacheKv> {
         Some(self)

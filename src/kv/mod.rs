@@ -31,6 +31,7 @@ mod convert;
 pub(crate) mod defaults;
 mod elements;
 mod error;
+mod forward;
 mod handle;
 #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only the Redis listener calls it"))]
 pub(crate) mod keyspace;
@@ -59,6 +60,7 @@ pub use convert::{check_write, etag_of, expired, open_context, open_floor, paylo
 pub use defaults::BucketDefaults;
 pub use elements::ElementPage;
 pub use error::{Error, ErrorCode, ReplicaReport};
+pub(crate) use forward::{forward, writes_through_submit};
 pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set, Transaction};
 pub use lifetime::{LONGEST_TTL, Lifetime, LifetimeError};
 pub use list::{
@@ -66,7 +68,6 @@ pub use list::{
 };
 pub use near_cache::{NearCache, NearCacheStats};
 pub use reason::ErrorReason;
-pub(crate) use request::writes_through_submit;
 pub use request::{Patch, WriteRequest};
 pub use session::Session;
 pub use streams::Watch;
@@ -389,80 +390,5 @@ pub trait Kv: Send + Sync {
         let _ = settings;
         let detail = format!("cannot configure bucket {bucket}: this Kv implementation has no bucket settings");
         Box::pin(async { Err(Error::refused(ErrorCode::NotYet, detail)) })
-    }
-}
-
-impl<K: Kv + ?Sized> Kv for std::sync::Arc<K> {
-    fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
-        (**self).get(id, options)
-    }
-
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        (**self).put(id, value, options)
-    }
-
-    fn put_until(
-        &self,
-        id: ObjectId,
-        value: Value,
-        expires_at: Wall,
-        options: WriteOptions,
-    ) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        (**self).put_until(id, value, expires_at, options)
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        (**self).delete(id, options)
-    }
-
-    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        (**self).submit(request)
-    }
-
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        (**self).list(bucket, options)
-    }
-
-    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
-        (**self).changes(bucket, options)
-    }
-
-    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
-        (**self).transact(request)
-    }
-
-    fn elements(
-        &self,
-        id: ObjectId,
-        cursor: Option<String>,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<ElementPage, Error>> {
-        (**self).elements(id, cursor, timeout)
-    }
-
-    fn append_elements(
-        &self,
-        id: ObjectId,
-        value: Value,
-        offset: u64,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<(), Error>> {
-        (**self).append_elements(id, value, offset, timeout)
-    }
-
-    fn as_cache(&self) -> Option<&dyn cache::CacheKv> {
-        (**self).as_cache()
-    }
-
-    fn as_watch(&self) -> Option<&dyn WatchKv> {
-        (**self).as_watch()
-    }
-
-    fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
-        (**self).bucket_defaults(bucket, timeout)
-    }
-
-    fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
-        (**self).configure_bucket(bucket, settings)
     }
 }

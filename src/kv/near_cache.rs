@@ -19,10 +19,10 @@ use quick_cache::sync::{Cache, EntryAction, EntryResult};
 use quick_cache::{Equivalent, OptionsBuilder, Weighter};
 
 use super::admin::LARGEST_OBJECT;
-use super::cache::{CacheKv, is_outage};
+use super::cache::is_outage;
 use super::{
-    BucketDefaults, ChangeOptions, ChangePage, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions, ReadAnswer,
-    ReadOptions, Session, SiblingView, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
+    Error, ErrorCode, FloorToken, Kv, ReadAnswer, ReadOptions, Session, SiblingView, Value, WriteAnswer, WriteRequest,
+    forward, writes_through_submit,
 };
 use crate::env::{BoxFuture, Clock, SystemClock};
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
@@ -281,6 +281,7 @@ impl NearCache {
 }
 
 /// A read bypasses the cache if it needs several replicas or sets `repair` or `explain`.
+#[deny(clippy::missing_trait_methods)]
 impl Kv for NearCache {
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         if is_single_replica(options.r) && options.repair.is_none() && !options.explain {
@@ -299,14 +300,6 @@ impl Kv for NearCache {
 
     writes_through_submit!();
 
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        self.0.source.list(bucket, options)
-    }
-
-    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
-        self.0.source.changes(bucket, options)
-    }
-
     fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
         Box::pin(async move {
             let _invalidations: Vec<_> = request.written().map(|id| self.invalidate_on_drop(id)).collect();
@@ -314,21 +307,20 @@ impl Kv for NearCache {
         })
     }
 
-    fn as_watch(&self) -> Option<&dyn WatchKv> {
-        self.0.source.as_watch()
+    fn append_elements(
+        &self,
+        id: ObjectId,
+        value: Value,
+        offset: u64,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let _invalidation = self.invalidate_on_drop(id.clone());
+            self.0.source.append_elements(id, value, offset, timeout).await
+        })
     }
 
-    fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
-        self.0.source.bucket_defaults(bucket, timeout)
-    }
-
-    fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
-        self.0.source.configure_bucket(bucket, settings)
-    }
-
-    fn as_cache(&self) -> Option<&dyn CacheKv> {
-        self.0.source.as_cache()
-    }
+    forward!([this => this.0.source] list, changes, elements, bucket_defaults, configure_bucket, as_cache, as_watch);
 }
 
 impl fmt::Debug for NearCache {

@@ -166,36 +166,3 @@ impl WriteRequest {
 fn expiring_delete() -> Error {
     Error::refused(ErrorCode::BadParameter, "a delete cannot expire; omit expires_at")
 }
-
-/// Implements `put`, `put_until` and `delete` for a [`Kv`] that implements `submit`.
-macro_rules! writes_through_submit {
-    () => {
-        fn put(
-            &self,
-            id: $crate::types::ObjectId,
-            value: $crate::kv::Value,
-            options: $crate::kv::WriteOptions,
-        ) -> $crate::env::BoxFuture<'_, Result<$crate::kv::WriteAnswer, $crate::kv::Error>> {
-            self.submit($crate::kv::WriteRequest::put(id, value).with_options(options))
-        }
-
-        fn put_until(
-            &self,
-            id: $crate::types::ObjectId,
-            value: $crate::kv::Value,
-            expires_at: $crate::types::Wall,
-            options: $crate::kv::WriteOptions,
-        ) -> $crate::env::BoxFuture<'_, Result<$crate::kv::WriteAnswer, $crate::kv::Error>> {
-            self.submit($crate::kv::WriteRequest::put(id, value).with_options(options).with_expiry(expires_at))
-        }
-
-        fn delete(
-            &self,
-            id: $crate::types::ObjectId,
-            options: $crate::kv::WriteOptions,
-        ) -> $crate::env::BoxFuture<'_, Result<$crate::kv::WriteAnswer, $crate::kv::Error>> {
-            self.submit($crate::kv::WriteRequest::delete(id).with_options(options))
-        }
-    };
-}
-pub(crate) use writes_through_submit;

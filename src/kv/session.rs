@@ -40,12 +40,12 @@ use std::time::Duration;
 
 use super::cache::{CacheKv, CacheOutcome, CacheRead, Lease, LeaseUpdate, OnMiss};
 use super::{
-    BucketDefaults, ChangeOptions, ChangePage, ContextToken, Error, ErrorCode, FloorToken, KeyPage, Kv, ListOptions,
-    ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
+    ContextToken, ElementPage, Error, ErrorCode, FloorToken, Kv, ReadAnswer, ReadOptions, Value, WriteAnswer,
+    WriteRequest, forward, writes_through_submit,
 };
 use crate::env::{BoxFuture, Clock, Env, SystemClock};
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
-use crate::types::{Bucket, ObjectId};
+use crate::types::ObjectId;
 
 /// The session's tokens for one object, locked for the duration of an operation on it.
 #[derive(Debug, Default)]
@@ -259,6 +259,11 @@ impl<K: Kv> Session<K> {
         tokens.context = self.keeps_contexts.then(|| answer.context.clone());
     }
 
+    /// Makes the next read of a linearizable key use a majority, after a request that returns no floor.
+    async fn demand_latest(&self, id: &ObjectId) {
+        self.entry(id).lock().await.floor = Some(FloorToken::latest());
+    }
+
     async fn write(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
         let needs_context = self.keeps_contexts && !request.is_atomic();
         let (entry, options) = (self.entry(&request.id), &mut request.options);
@@ -281,6 +286,8 @@ impl<K: Kv> Session<K> {
 }
 
 /// A floor in the options is combined with the session's. A context in the options replaces the session's.
+/// Listings have no session guarantees: a page may omit keys this session has seen.
+#[deny(clippy::missing_trait_methods)]
 impl<K: Kv> Kv for Session<K> {
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         Box::pin(async move { Ok(self.read_with(None, id, options, OnMiss::Report).await?.answer) })
@@ -296,15 +303,6 @@ impl<K: Kv> Kv for Session<K> {
 
     writes_through_submit!();
 
-    /// Lists keys without session guarantees: a page may omit keys this session has seen.
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        self.kv.list(bucket, options)
-    }
-
-    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
-        self.kv.changes(bucket, options)
-    }
-
     fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
         Box::pin(async move {
             let keys =
@@ -312,23 +310,40 @@ impl<K: Kv> Kv for Session<K> {
             let ids: Vec<_> = keys.map(|key| request.id(key)).collect();
             let answer = self.kv.transact(request).await?;
             for id in ids {
-                self.entry(&id).lock().await.floor = Some(FloorToken::latest());
+                self.demand_latest(&id).await;
             }
             Ok(answer)
         })
     }
 
-    fn as_watch(&self) -> Option<&dyn WatchKv> {
-        self.kv.as_watch()
+    fn elements(
+        &self,
+        id: ObjectId,
+        cursor: Option<String>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ElementPage, Error>> {
+        Box::pin(async move {
+            let page = self.kv.elements(id.clone(), cursor, timeout).await?;
+            self.demand_latest(&id).await;
+            Ok(page)
+        })
     }
 
-    fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
-        self.kv.bucket_defaults(bucket, timeout)
+    fn append_elements(
+        &self,
+        id: ObjectId,
+        value: Value,
+        offset: u64,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.kv.append_elements(id.clone(), value, offset, timeout).await?;
+            self.demand_latest(&id).await;
+            Ok(())
+        })
     }
 
-    fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
-        self.kv.configure_bucket(bucket, settings)
-    }
+    forward!([this => this.kv] list, changes, bucket_defaults, configure_bucket, as_watch);
 }
 
 impl<K: Kv> CacheKv for Session<K> {

@@ -34,6 +34,7 @@ use crate::ring::BucketKind;
 use crate::tree::Pages;
 use crate::types::{Bucket, Key, Mono, ObjectId, Trace, Wall};
 
+#[deny(clippy::missing_trait_methods)]
 impl Kv for Node {
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         match self.inner.cache.bucket(&id.bucket) {

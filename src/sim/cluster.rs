@@ -26,11 +26,7 @@ use crate::causality::{MAX_CONTEXT_LEN, TokenKeys, TokenKind, VersionVector};
 use crate::cluster::JoinState;
 use crate::env::{Blocking, BoxFuture, Buggify, Clock, Entropy, Env, Tasks};
 use crate::kv::admin::NodeView as _;
-use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
-use crate::kv::{
-    ChangeOptions, ChangePage, ContextToken, Error, FloorToken, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions,
-    Value, WriteAnswer, WriteOptions, WriteRequest,
-};
+use crate::kv::{ContextToken, FloorToken, Kv, forward};
 use crate::node::{ClusterConfig, Config, Node, NodeConfig, NodeOptions, StartError};
 use crate::peers::Peers;
 use crate::replica::{self, Audit};
@@ -38,7 +34,7 @@ use crate::ring::Grid;
 use crate::storage::memory::DiskImage;
 use crate::storage::{Durability, Keyspace, Storage, StorageError};
 use crate::transport::Transport;
-use crate::types::{Bucket, Incarnation, ObjectId};
+use crate::types::{Incarnation, ObjectId};
 
 pub use crate::sim::compat::cluster_aliases::*;
 
@@ -656,34 +652,11 @@ impl ClientLink {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Kv for ClientLink {
-    fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
-        Box::pin(self.with_latency(self.kv.get(id, options)))
-    }
-
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(self.with_latency(self.kv.put(id, value, options)))
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(self.with_latency(self.kv.delete(id, options)))
-    }
-
-    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(self.with_latency(self.kv.submit(request)))
-    }
-
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        Box::pin(self.with_latency(self.kv.list(bucket, options)))
-    }
-
-    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
-        Box::pin(self.with_latency(self.kv.changes(bucket, options)))
-    }
-
-    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
-        Box::pin(self.with_latency(self.kv.transact(request)))
-    }
+    forward!([this => this.kv, with_latency] get, put, put_until, delete, submit, list, changes, transact);
+    forward!([this => this.kv, with_latency] elements, append_elements, bucket_defaults, configure_bucket);
+    forward!([this => this.kv] as_cache, as_watch);
 }
 
 /// Decoder for the context and floor tokens of simulated clusters.

@@ -240,6 +240,22 @@ fn new_injected_bugs_are_in_the_unstable_module() {
     assert!(!old.is_empty() && new.is_empty(), "move {new:?} to src/env/unstable.rs");
 }
 
+/// A wrapper that omits a method compiles, and rejects the requests that its source would serve.
+#[test]
+fn every_kv_wrapper_must_implement_every_method() {
+    let mut wrappers = 0;
+    for path in files("src", ".rs").iter().filter(|path| !path.ends_with("mock.rs") && !path.ends_with("tests.rs")) {
+        let source = read(path);
+        for (attribute, line) in source.lines().zip(source.lines().skip(1)) {
+            if line.starts_with("impl") && line.contains(" Kv for ") {
+                assert_eq!(attribute, "#[deny(clippy::missing_trait_methods)]", "{path}: {line}");
+                wrappers += 1;
+            }
+        }
+    }
+    assert!(wrappers >= 4, "found only {wrappers} wrappers");
+}
+
 // -- Dependencies ----------------------------------------------------------------------------------------------------
 
 /// Returns the names of the dependencies in `Cargo.toml`.
