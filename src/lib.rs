@@ -31,11 +31,9 @@ pub use kv::{
 #[doc(inline)]
 pub use node::{Builder, Node};
 #[doc(inline)]
-pub use quorum::Level;
-#[doc(hidden)]
-pub use redis_core::reference_tables as redis_reference_tables;
+pub use protocol::quorum::Level;
 #[doc(inline)]
-pub use types::{Bucket, Key, ObjectId};
+pub use protocol::types::{Bucket, Key, ObjectId};
 // The contents of these modules can be imported from the crate root too.
 #[doc(hidden)]
 pub use {changes::*, errors::*, listing::*, options::*};
@@ -50,10 +48,10 @@ pub mod options {
     pub use crate::node::RedisOptions;
     #[doc(inline)]
     pub use crate::{
-        atomic::{Condition, Version},
+        datatypes::atomic::{Condition, Version},
         kv::{Lifetime, Patch, ReadOptions, Update, WriteOptions, WriteRequest},
         node::{Config, NodeOptions, ResourceOptions},
-        security::{AccessOptions, TlsMode, TlsOptions},
+        platform::security::{AccessOptions, TlsMode, TlsOptions},
     };
 }
 
@@ -64,7 +62,7 @@ pub mod errors {
     pub use crate::client::{ClientBuildError, ClientError};
     #[doc(inline)]
     pub use crate::{
-        atomic::InvalidVersion,
+        datatypes::atomic::InvalidVersion,
         kv::{ErrorReason, HandleError},
         node::StartError,
     };
@@ -88,94 +86,40 @@ pub mod listing {
     pub use crate::kv::{ElementPage, KeyPage, ListOptions, Pages};
 }
 
-// The other modules are internal, and public only for tests and compatibility. `docs/architecture.md` describes them.
+// The source folders, lowest first, as in `docs/architecture.md`. Those that are public stay so for compatibility.
+mod protocol;
 
-mod compat;
-pub use compat::*;
+mod platform;
 
-// Pure state machines.
-mod atomic;
-#[doc(hidden)]
-pub mod causality;
-#[doc(hidden)]
-pub mod gc;
-#[doc(hidden)]
-pub mod membership;
-#[doc(hidden)]
-pub mod merkle;
-#[doc(hidden)]
-pub mod pacing;
-#[doc(hidden)]
-pub mod paxos;
-#[doc(hidden)]
-pub mod quorum;
-mod redis_core;
-#[doc(hidden)]
-pub mod ring;
-#[doc(hidden)]
-pub mod snapshot;
-mod transaction;
-mod tree;
-#[doc(hidden)]
-pub mod types;
+mod datatypes;
 
-// Interfaces to the machine and to applications.
-#[doc(hidden)]
-pub mod env;
 #[doc(hidden)]
 pub mod kv;
-#[doc(hidden)]
-pub mod metrics;
-#[doc(hidden)]
-pub mod security;
-#[doc(hidden)]
-pub mod storage;
-#[doc(hidden)]
-pub mod transport;
 
-// The running node.
-mod cache;
-#[doc(hidden)]
-pub mod cluster;
-mod collections;
-#[doc(hidden)]
-pub mod coordinator;
-mod feed;
-mod inspect;
+mod dynamo;
+
+mod features;
+
 #[cfg(feature = "http")]
-mod listener;
-#[doc(hidden)]
-pub mod node;
-#[doc(hidden)]
-pub mod peers;
-mod proposer;
-mod pubsub;
-#[doc(hidden)]
-pub mod repair;
-#[doc(hidden)]
-pub mod replica;
-mod transactor;
-mod watch;
+mod server;
 
-// Front ends and the simulator.
-#[cfg(feature = "backup")]
-mod backup;
-#[cfg(feature = "cli")]
-#[doc(hidden)]
-pub mod cli;
 #[cfg(feature = "client")]
 #[doc(hidden)]
 pub mod client;
-#[cfg(feature = "http")]
+
 #[doc(hidden)]
-pub mod http;
-#[cfg(feature = "cli")]
-mod lab;
-#[cfg(feature = "redis")]
-mod redis;
+pub mod node;
+
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod sim;
+
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod cli;
+
+mod compat;
+pub use compat::*;
 
 /// Runs the examples in the embedding guide as doctests.
 #[cfg(all(doctest, feature = "cli"))]

@@ -1,6 +1,6 @@
 //! Entry point of the `resp` fuzz target. The test suite also runs it on every corpus file.
 
-#[path = "../../src/redis/decoder.rs"]
+#[path = "../../src/server/redis/decoder.rs"]
 mod decoder;
 
 use decoder::{Decoder, Limits, ProtocolError};

@@ -1,13 +1,18 @@
 //! The `quorate` commands, and the loading of [`node::Config`](crate::node::Config) from file, environment and flags.
 //!
 //! `commands` has one module per command, `support` the helpers that they share, and `daemon` the process around a
-//! node that `server`, `dev` or `demo` starts. Data goes to stdout and diagnostics to stderr. The exit code identifies
-//! the kind of failure (`support::output::Exit`), and errors suggest a next step.
+//! node that `server`, `dev` or `demo` starts. `lab` and `backup` are the libraries behind those two commands.
+//!
+//! Data goes to stdout and diagnostics to stderr. The exit code identifies the kind of failure
+//! (`support::output::Exit`), and errors suggest a next step.
 
+#[cfg(feature = "backup")]
+mod backup;
 mod commands;
 mod compat;
 pub mod config;
 mod daemon;
+mod lab;
 mod support;
 
 use std::process::ExitCode;

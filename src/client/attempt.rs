@@ -16,10 +16,10 @@ use crate::kv::{
     ContextToken, Counted, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, RepairMode,
     SiblingView, Value, WriteAnswer, WriteOptions,
 };
-use crate::quorum::{Explain, Level};
 #[cfg(feature = "tls")]
-use crate::security::tls::error::{HANDSHAKE_FAILED, TlsError};
-use crate::types::{ObjectId, Trace};
+use crate::platform::security::tls::error::{HANDSHAKE_FAILED, TlsError};
+use crate::protocol::quorum::{Explain, Level};
+use crate::protocol::types::{ObjectId, Trace};
 
 /// Response size limit. It fits an envelope of the largest object, in both base64 and text, with a margin.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;

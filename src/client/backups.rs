@@ -9,7 +9,7 @@ use super::{Client, MAX_TIMEOUT, PATH_SEGMENT_ESCAPES, Route, decode_json};
 use crate::kv::Error;
 use crate::kv::admin::backups::{CompletionDocument, PagesDocument, PagesOutcome, PartDocument};
 use crate::kv::admin::{SnapshotBegun, SnapshotRequest};
-use crate::types::Bucket;
+use crate::protocol::types::Bucket;
 
 fn snapshot_request(segments: &[&str]) -> Request {
     let escaped = segments.iter().map(|segment| format!("/{}", utf8_percent_encode(segment, &PATH_SEGMENT_ESCAPES)));

@@ -16,7 +16,7 @@ use crate::kv::wire::ENVELOPE_TYPE;
 use crate::kv::wire::batch::{ResultDocument, Results};
 use crate::kv::wire::batch_item::ItemDocument;
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, WriteRequest};
-use crate::types::ObjectId;
+use crate::protocol::types::ObjectId;
 
 #[derive(Serialize)]
 struct BatchBody {

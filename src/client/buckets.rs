@@ -15,7 +15,7 @@ use super::attempt::{Request, SuccessResponse};
 use super::target::Route;
 use crate::kv::admin::{BucketDetails, BucketList, BucketView, Buckets, Precondition};
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::types::Bucket;
+use crate::protocol::types::Bucket;
 
 impl Client {
     /// Lists the configured buckets.

@@ -5,7 +5,7 @@ use std::error::Error;
 use http::HeaderValue;
 
 use super::{Client, ClientConfig, ClientError};
-use crate::env::Env;
+use crate::platform::env::Env;
 
 /// A builder for a [`Client`] with credentials.
 ///
@@ -79,7 +79,7 @@ impl ClientBuilder {
     #[cfg(feature = "tls")]
     pub fn ca_file(mut self, path: impl Into<std::path::PathBuf>) -> Self {
         for endpoint in self.config.endpoints.iter_mut().chain(&mut self.config.admin_endpoints) {
-            *endpoint = crate::types::parse::endpoint_with_scheme(endpoint, "https");
+            *endpoint = crate::protocol::types::parse::endpoint_with_scheme(endpoint, "https");
         }
         self.ca_file = Some(path.into());
         self
@@ -90,7 +90,7 @@ impl ClientBuilder {
         let token = self.token.as_deref().map(authorization).transpose()?;
         let http = http_builder(&self.config);
         #[cfg(feature = "tls")]
-        let http = match self.ca_file.as_deref().map(crate::security::tls::identity::client_config) {
+        let http = match self.ca_file.as_deref().map(crate::platform::security::tls::identity::client_config) {
             Some(tls) => http.tls_backend_preconfigured(tls.map_err(|error| ClientBuildError::CaFile(error.into()))?),
             None => http,
         };
@@ -111,7 +111,7 @@ pub(crate) fn authorization(token: &str) -> Result<HeaderValue, ClientBuildError
 
 /// Returns a builder that loads the system's CAs only if an endpoint uses HTTPS.
 pub(super) fn http_builder(config: &ClientConfig) -> reqwest::ClientBuilder {
-    let is_https = |url: &String| crate::types::parse::endpoint(url).starts_with("https:");
+    let is_https = |url: &String| crate::protocol::types::parse::endpoint(url).starts_with("https:");
     if config.endpoints.iter().chain(&config.admin_endpoints).any(is_https) {
         reqwest::Client::builder()
     } else {

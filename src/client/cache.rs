@@ -7,11 +7,11 @@ use reqwest::Method;
 use super::Client;
 use super::attempt::{self, header};
 use super::target::Route;
-use crate::env::{BoxFuture, Env};
 use crate::kv::cache::{CacheKv, CacheRead, CacheStatus, LEASE_TIME, Lease, LeaseUpdate, OnMiss};
 use crate::kv::wire::cache::{CACHE_STATUS, LEASE, parse_status};
 use crate::kv::{Error, Lifetime, ReadOptions, WriteOptions};
-use crate::types::ObjectId;
+use crate::platform::env::{BoxFuture, Env};
+use crate::protocol::types::ObjectId;
 
 impl CacheKv for Client {
     fn read_or(&self, id: ObjectId, options: ReadOptions, on_miss: OnMiss) -> BoxFuture<'_, Result<CacheRead, Error>> {

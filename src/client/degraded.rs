@@ -6,7 +6,7 @@ use super::attempt::{self, Request};
 use super::{Client, Route};
 use crate::kv::Error;
 use crate::kv::admin::{Members, Owners, Status, WithDegraded};
-use crate::types::ObjectId;
+use crate::protocol::types::ObjectId;
 
 impl Client {
     pub(crate) async fn owners_with_degraded(&self, id: &ObjectId) -> Result<WithDegraded<Owners>, Error> {

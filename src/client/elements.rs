@@ -10,7 +10,7 @@ use super::{Client, decode_json};
 use crate::kv::wire::elements::{AppendDocument, ElementsDocument};
 use crate::kv::wire::to_base64;
 use crate::kv::{ElementPage, Error, ErrorCode, Value};
-use crate::types::ObjectId;
+use crate::protocol::types::ObjectId;
 
 fn request(method: Method, id: &ObjectId) -> Request {
     // A bucket's name needs no escaping.

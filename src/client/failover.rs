@@ -21,7 +21,7 @@ use super::target::{Route, Target};
 use super::{Client, Inner, MAX_TIMEOUT};
 use crate::kv::admin::DEGRADED_HEADER;
 use crate::kv::{Error, Outcome, wire};
-use crate::types::Mono;
+use crate::protocol::types::Mono;
 
 /// Extra time to wait for a response beyond the timeout sent to the node.
 const GRACE: Duration = Duration::from_millis(250);

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::{Client, ClientConfig, ClientError};
-use crate::env::Env;
 use crate::kv::defaults::{CONFIGURE_TIMEOUT, replace_any};
 use crate::kv::{BucketDefaults, BucketHandle, Error, HandleError};
-use crate::types::{Bucket, parse};
+use crate::platform::env::Env;
+use crate::protocol::types::{Bucket, parse};
 
 impl Client {
     /// Creates a client with default settings for these URLs, nearest first. It connects on the first request.

@@ -12,7 +12,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::types::Mono;
+use crate::protocol::types::Mono;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Consecutive probes an endpoint must win to become preferred.

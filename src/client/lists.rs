@@ -8,7 +8,7 @@ use super::target::Route;
 use super::{Client, decode_json};
 use crate::kv::wire::{self, KeyDocument, PageDocument};
 use crate::kv::{Error, ErrorCode, KeyPage, ListOptions, Outcome};
-use crate::types::Bucket;
+use crate::protocol::types::Bucket;
 
 impl Client {
     pub(super) async fn fetch_page(&self, bucket: &Bucket, options: &ListOptions) -> Result<KeyPage, Error> {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
-use crate::env::Env;
-use crate::types::Mono;
+use crate::platform::env::Env;
+use crate::protocol::types::Mono;
 
 /// Time that a request waits before the first probe, and between probes.
 pub(super) const PROBE_DELAY: Duration = Duration::from_millis(200);

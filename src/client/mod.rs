@@ -18,7 +18,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error as ThisError;
 
-use crate::env::{BoxFuture, Env};
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutView, OperationView, PlanRequest, PlanView,
     SkipRequest,
@@ -36,7 +35,8 @@ use crate::kv::{
     ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::kv::{ElementPage, Value};
-use crate::types::{Bucket, ObjectId, Wall, parse};
+use crate::platform::env::{BoxFuture, Env};
+use crate::protocol::types::{Bucket, ObjectId, Wall, parse};
 
 mod attempt;
 #[cfg(feature = "backup")]

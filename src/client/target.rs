@@ -12,7 +12,7 @@ use super::routing::{Member, identity_request};
 use super::{Client, Inner};
 use crate::kv::admin::STALLING_HEADER;
 use crate::kv::{Error, ErrorCode};
-use crate::types::{Mono, ObjectId};
+use crate::protocol::types::{Mono, ObjectId};
 
 /// Time for an idle member to confirm its address before a request goes to the next node.
 const IDENTITY_TIMEOUT: Duration = Duration::from_millis(500);

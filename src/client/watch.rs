@@ -7,13 +7,13 @@ use reqwest::Method;
 use super::attempt::{self, Request};
 use super::target::Route;
 use super::{Client, buckets, decode_json};
-use crate::env::{BoxFuture, Env};
 use crate::kv::wire::changes::{ChangePageDocument, InvalidationsDocument};
 use crate::kv::{
     ChangeCursor, ChangeOptions, ChangePage, Error, ErrorCode, Invalidations, Outcome, ReadAnswer, ReadOptions, Until,
     WatchKv, check_wait, wire,
 };
-use crate::types::{Bucket, ObjectId};
+use crate::platform::env::{BoxFuture, Env};
+use crate::protocol::types::{Bucket, ObjectId};
 
 /// Time limit of a request for invalidations, beyond its wait. It covers a node that passes the request on.
 const INVALIDATIONS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -12,13 +12,13 @@ use super::{
     ContextToken, Counted, ETag, Error, ErrorCode, ErrorReason, FloorToken, Lifetime, Patch, ReadAnswer, SiblingView,
     Value, WriteAnswer, WriteRequest, check_write, request_of, requested_lifetime,
 };
-use crate::atomic::{Action, Applied, Condition, Entry, Expiry, Idempotency, Operation, Rejection, Version};
-use crate::causality::{BlindWrites, Dot, ROOT_META};
-use crate::env::BoxFuture;
-use crate::quorum::Explain;
-use crate::transaction::{TooLarge, View};
-use crate::tree::{PAGE_BYTES, Pages};
-use crate::types::{ActorId, Bucket, Digest, ObjectId, Stamp, Wall};
+use crate::datatypes::atomic::{Action, Applied, Condition, Entry, Expiry, Idempotency, Operation, Rejection, Version};
+use crate::datatypes::btree::{PAGE_BYTES, Pages};
+use crate::datatypes::transactions::{TooLarge, View};
+use crate::platform::env::BoxFuture;
+use crate::protocol::causality::{BlindWrites, Dot, ROOT_META};
+use crate::protocol::quorum::Explain;
+use crate::protocol::types::{ActorId, Bucket, Digest, ObjectId, Stamp, Wall};
 
 /// The context of a key without a value.
 const ABSENT: &str = "absent";

@@ -1,7 +1,7 @@
 //! The questions that a protocol's health check asks a node.
 
-use crate::quorum::Level;
-use crate::types::{Bucket, StoreId};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, StoreId};
 
 /// A node's ability to serve requests. No method blocks or contacts another node.
 pub(crate) trait Availability: Send + Sync {

@@ -17,8 +17,8 @@ use futures_util::stream::FuturesUnordered;
 use super::{
     Error, ErrorCode, Kv, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer, WriteOptions, WriteRequest,
 };
-use crate::env::Clock;
-use crate::types::ObjectId;
+use crate::platform::env::Clock;
+use crate::protocol::types::ObjectId;
 
 // Keeps the released path `kv::wire::batch` compiling.
 #[doc(hidden)]
@@ -201,8 +201,8 @@ mod tests {
     use super::super::mock::{MockKv, write_timeout};
     use super::super::{KeyPage, ListOptions, Outcome, Session};
     use super::*;
-    use crate::env::{BoxFuture, Env};
-    use crate::types::{Bucket, Key};
+    use crate::platform::env::{BoxFuture, Env};
+    use crate::protocol::types::{Bucket, Key};
 
     fn id(key: &str) -> ObjectId {
         ObjectId::new(Bucket::new("b").unwrap(), Key::new(key.as_bytes().to_vec()).unwrap())

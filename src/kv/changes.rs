@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{ETag, Error, ErrorCode, ErrorReason, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, ReadAnswer, SiblingView};
-use crate::types::{Bucket, Key, Trace, Wall};
+use crate::protocol::types::{Bucket, Key, Trace, Wall};
 
 /// Longest time for which one request waits for a change.
 pub const MAX_CHANGES_WAIT: Duration = Duration::from_secs(300);

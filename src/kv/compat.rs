@@ -91,9 +91,9 @@ impl crate::kv::admin::plans::PlanCache {
 impl crate::kv::admin::BucketSpec {
     pub fn wanted(
         &self,
-        now: &crate::ring::BucketSettings,
-        default: &crate::ring::BucketSettings,
-    ) -> Result<crate::ring::buckets::BucketLayoutSpec, crate::kv::Error> {
+        now: &crate::protocol::ring::BucketSettings,
+        default: &crate::protocol::ring::BucketSettings,
+    ) -> Result<crate::protocol::ring::buckets::BucketLayoutSpec, crate::kv::Error> {
         self.layout_settings(now, default)
     }
 }
@@ -107,7 +107,7 @@ impl crate::kv::mock::MockKv {
 
 #[doc(hidden)]
 impl<K> crate::kv::Session<K> {
-    pub fn timed_by(self, clock: std::sync::Arc<dyn crate::env::Clock>) -> Self {
+    pub fn timed_by(self, clock: std::sync::Arc<dyn crate::platform::env::Clock>) -> Self {
         self.with_clock(clock)
     }
     pub fn remembering(self, capacity: usize) -> Self {

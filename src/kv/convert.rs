@@ -8,12 +8,12 @@ use super::{
     ContextToken, ETag, Error, ErrorCode, FloorToken, LONGEST_TTL, Lifetime, LifetimeError, SiblingView, Value,
     WriteOptions,
 };
-use crate::causality::mergeable::State;
-use crate::causality::{
+use crate::protocol::causality::mergeable::State;
+use crate::protocol::causality::{
     ContextError, Fingerprint, MAX_BATCH_CONTEXT_LEN, Object, Payload, RESERVED_META, RequestId, TokenKeys, TokenKind,
     VersionVector, encode_vector,
 };
-use crate::types::{ObjectId, Wall};
+use crate::protocol::types::{ObjectId, Wall};
 
 /// Returns the live siblings and any concurrent tombstones, newest first, omitting expired values. Empty if there is no
 /// live sibling.
@@ -72,7 +72,7 @@ pub fn payload_of(value: Option<Value>, written_at: Wall) -> Payload {
 /// Validates a write's value size, metadata, idempotency key and TTL.
 pub fn check_write(value: Option<&Value>, options: &WriteOptions, max_value_bytes: u64) -> Result<(), Error> {
     if let Some(Value { bytes, meta, content_type }) = value {
-        if crate::redis_core::is_summary(content_type.as_deref()) {
+        if crate::datatypes::redis::is_summary(content_type.as_deref()) {
             let detail = "the value only describes a large collection; copy its elements, as `quorate export` does";
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }

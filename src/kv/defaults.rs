@@ -6,10 +6,10 @@ use super::admin::{
     BucketAdmin, BucketRules, BucketSpec, BucketView, CacheView, LARGEST_OBJECT, Precondition, parse_blind_writes,
 };
 use super::{Error, ErrorCode};
-use crate::causality::BlindWrites;
-use crate::quorum::Level;
-use crate::ring::BucketKind;
-use crate::types::{Bucket, parse};
+use crate::protocol::causality::BlindWrites;
+use crate::protocol::quorum::Level;
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{Bucket, parse};
 
 /// Time limit of [`Kv::configure_bucket`](super::Kv::configure_bucket).
 pub(crate) const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(30);

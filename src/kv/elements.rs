@@ -1,7 +1,7 @@
 //! A Redis collection of any size, in parts.
 
 use super::{Error, ErrorCode, Value};
-use crate::types::ObjectId;
+use crate::protocol::types::ObjectId;
 
 /// Some consecutive elements of a hash, list, set or sorted set.
 #[derive(Clone, PartialEq, Eq, Debug)]

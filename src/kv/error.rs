@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{ContextToken, Outcome};
-use crate::quorum::Explain;
+use crate::protocol::quorum::Explain;
 
 /// Kind of error. Its `snake_case` name is the `code` field of an HTTP error body.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]

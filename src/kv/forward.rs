@@ -17,22 +17,23 @@ macro_rules! forward {
     };
     (@get $to:tt) => {
         forward!(@request $to get(
-            id: $crate::types::ObjectId, options: $crate::kv::ReadOptions
+            id: $crate::protocol::types::ObjectId, options: $crate::kv::ReadOptions
         ) -> $crate::kv::ReadAnswer);
     };
     (@put $to:tt) => {
         forward!(@request $to put(
-            id: $crate::types::ObjectId, value: $crate::kv::Value, options: $crate::kv::WriteOptions
+            id: $crate::protocol::types::ObjectId, value: $crate::kv::Value, options: $crate::kv::WriteOptions
         ) -> $crate::kv::WriteAnswer);
     };
     (@put_until $to:tt) => {
         forward!(@request $to put_until(
-            id: $crate::types::ObjectId, value: $crate::kv::Value, expires_at: $crate::types::Wall, options: $crate::kv::WriteOptions
+            id: $crate::protocol::types::ObjectId, value: $crate::kv::Value,
+            expires_at: $crate::protocol::types::Wall, options: $crate::kv::WriteOptions
         ) -> $crate::kv::WriteAnswer);
     };
     (@delete $to:tt) => {
         forward!(@request $to delete(
-            id: $crate::types::ObjectId, options: $crate::kv::WriteOptions
+            id: $crate::protocol::types::ObjectId, options: $crate::kv::WriteOptions
         ) -> $crate::kv::WriteAnswer);
     };
     (@submit $to:tt) => {
@@ -40,12 +41,12 @@ macro_rules! forward {
     };
     (@list $to:tt) => {
         forward!(@request $to list(
-            bucket: $crate::types::Bucket, options: $crate::kv::ListOptions
+            bucket: $crate::protocol::types::Bucket, options: $crate::kv::ListOptions
         ) -> $crate::kv::KeyPage);
     };
     (@changes $to:tt) => {
         forward!(@request $to changes(
-            bucket: $crate::types::Bucket, options: $crate::kv::ChangeOptions
+            bucket: $crate::protocol::types::Bucket, options: $crate::kv::ChangeOptions
         ) -> $crate::kv::ChangePage);
     };
     (@transact $to:tt) => {
@@ -53,21 +54,21 @@ macro_rules! forward {
     };
     (@elements $to:tt) => {
         forward!(@request $to elements(
-            id: $crate::types::ObjectId, cursor: Option<String>, timeout: std::time::Duration
+            id: $crate::protocol::types::ObjectId, cursor: Option<String>, timeout: std::time::Duration
         ) -> $crate::kv::ElementPage);
     };
     (@append_elements $to:tt) => {
         forward!(@request $to append_elements(
-            id: $crate::types::ObjectId, value: $crate::kv::Value, offset: u64, timeout: std::time::Duration
+            id: $crate::protocol::types::ObjectId, value: $crate::kv::Value, offset: u64, timeout: std::time::Duration
         ) -> ());
     };
     (@bucket_defaults $to:tt) => {
         forward!(@request $to bucket_defaults(
-            bucket: $crate::types::Bucket, timeout: std::time::Duration
+            bucket: $crate::protocol::types::Bucket, timeout: std::time::Duration
         ) -> $crate::kv::BucketDefaults);
     };
     (@configure_bucket $to:tt) => {
-        forward!(@request $to configure_bucket(bucket: $crate::types::Bucket, settings: serde_json::Value) -> ());
+        forward!(@request $to configure_bucket(bucket: $crate::protocol::types::Bucket, settings: serde_json::Value) -> ());
     };
     (@as_cache [$this:ident => $kv:expr $(, $wrap:ident)?]) => {
         fn as_cache(&self) -> Option<&dyn $crate::kv::cache::CacheKv> {
@@ -82,7 +83,7 @@ macro_rules! forward {
         }
     };
     (@request [$this:ident => $kv:expr $(, $wrap:ident)?] $method:ident($($name:ident: $type:ty),+) -> $answer:ty) => {
-        fn $method(&self, $($name: $type),+) -> $crate::env::BoxFuture<'_, Result<$answer, $crate::kv::Error>> {
+        fn $method(&self, $($name: $type),+) -> $crate::platform::env::BoxFuture<'_, Result<$answer, $crate::kv::Error>> {
             let $this = self;
             let request = $kv.$method($($name),+);
             $(let request = Box::pin(self.$wrap(request));)?
@@ -97,28 +98,28 @@ macro_rules! writes_through_submit {
     () => {
         fn put(
             &self,
-            id: $crate::types::ObjectId,
+            id: $crate::protocol::types::ObjectId,
             value: $crate::kv::Value,
             options: $crate::kv::WriteOptions,
-        ) -> $crate::env::BoxFuture<'_, Result<$crate::kv::WriteAnswer, $crate::kv::Error>> {
+        ) -> $crate::platform::env::BoxFuture<'_, Result<$crate::kv::WriteAnswer, $crate::kv::Error>> {
             self.submit($crate::kv::WriteRequest::put(id, value).with_options(options))
         }
 
         fn put_until(
             &self,
-            id: $crate::types::ObjectId,
+            id: $crate::protocol::types::ObjectId,
             value: $crate::kv::Value,
-            expires_at: $crate::types::Wall,
+            expires_at: $crate::protocol::types::Wall,
             options: $crate::kv::WriteOptions,
-        ) -> $crate::env::BoxFuture<'_, Result<$crate::kv::WriteAnswer, $crate::kv::Error>> {
+        ) -> $crate::platform::env::BoxFuture<'_, Result<$crate::kv::WriteAnswer, $crate::kv::Error>> {
             self.submit($crate::kv::WriteRequest::put(id, value).with_options(options).with_expiry(expires_at))
         }
 
         fn delete(
             &self,
-            id: $crate::types::ObjectId,
+            id: $crate::protocol::types::ObjectId,
             options: $crate::kv::WriteOptions,
-        ) -> $crate::env::BoxFuture<'_, Result<$crate::kv::WriteAnswer, $crate::kv::Error>> {
+        ) -> $crate::platform::env::BoxFuture<'_, Result<$crate::kv::WriteAnswer, $crate::kv::Error>> {
             self.submit($crate::kv::WriteRequest::delete(id).with_options(options))
         }
     };

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Error;
-use crate::causality::mergeable::DataType;
-use crate::env::BoxFuture;
-use crate::types::Bucket;
+use crate::platform::env::BoxFuture;
+use crate::protocol::causality::mergeable::DataType;
+use crate::protocol::types::Bucket;
 
 /// The behaviour of a bucket's keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

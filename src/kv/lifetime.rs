@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use crate::types::parse;
+use crate::protocol::types::parse;
 
 /// Maximum TTL. Values that must live longer should have no expiry.
 pub const LONGEST_TTL: Duration = Duration::from_secs(3650 * 86_400);

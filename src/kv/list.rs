@@ -15,8 +15,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{ETag, Error, ErrorCode, Kv, ReplicaReport, SiblingView};
-use crate::quorum::Level;
-use crate::types::{Bucket, Key, Trace};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, Key, Trace};
 
 /// Maximum number of keys per page.
 pub const MAX_PAGE_KEYS: usize = 10_000;

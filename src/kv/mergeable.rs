@@ -7,9 +7,11 @@ use super::{
     ContextToken, Counted, Error, ErrorCode, ErrorReason, FloorToken, Lifetime, Patch, SiblingView, Value, WriteAnswer,
     WriteRequest, check_write, etag_of, request_of, requested_lifetime,
 };
-use crate::causality::mergeable::{Command, DataType, Rejection, State, Update, client_context, session_floor};
-use crate::causality::{BlindWrites, Fingerprint, Object, RequestId, TokenKeys, VersionVector};
-use crate::types::{ObjectId, Wall};
+use crate::protocol::causality::mergeable::{
+    Command, DataType, Rejection, State, Update, client_context, session_floor,
+};
+use crate::protocol::causality::{BlindWrites, Fingerprint, Object, RequestId, TokenKeys, VersionVector};
+use crate::protocol::types::{ObjectId, Wall};
 
 impl WriteRequest {
     /// Validates the request and converts it to a command under the bucket's rules.

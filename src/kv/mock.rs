@@ -1,6 +1,6 @@
 //! An in-memory [`Kv`] for testing applications and API layers.
 //!
-//! It uses the real [`crate::causality`] code and acts as three replicas that always agree, so contexts, siblings,
+//! It uses the real [`crate::protocol::causality`] code and acts as three replicas that always agree, so contexts, siblings,
 //! entity tags and idempotent retries behave as on a cluster. Its clock is a counter and its tokens are deterministic.
 //! Use [`MockKv::fail_next`] to script failures and [`MockKv::lag`] to simulate a stale replica.
 //!
@@ -10,11 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::atomic::Register;
-use crate::causality::{
-    Dot, MergeRules, NodeClock, Object, Supersedes, TokenKeys, TokenKind, VersionVector, Write, write,
-};
-use crate::env::BoxFuture;
+use crate::datatypes::atomic::Register;
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutView, OperationView, PlanRequest, PlanView,
     SkipRequest,
@@ -30,9 +26,13 @@ use crate::kv::{
     WriteAnswer, WriteOptions, WriteRequest, check_write, etag_of, open_context, open_floor, payload_of, request_of,
     requested_lifetime, views, writes_through_submit,
 };
-use crate::quorum::{Level, LevelError};
-use crate::ring::BucketKind;
-use crate::types::{ActorId, Bucket, Key, ObjectId, Setting, Stamp, Wall};
+use crate::platform::env::BoxFuture;
+use crate::protocol::causality::{
+    Dot, MergeRules, NodeClock, Object, Supersedes, TokenKeys, TokenKind, VersionVector, Write, write,
+};
+use crate::protocol::quorum::{Level, LevelError};
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{ActorId, Bucket, Key, ObjectId, Setting, Stamp, Wall};
 
 mod atomic;
 mod buckets;
@@ -608,7 +608,7 @@ mod tests {
             code(kv.keys.sign(TokenKind::Context, &id("other"), kv.object(&id("k")).context())),
             ErrorCode::BadContext
         );
-        assert_eq!(code("a".repeat(crate::causality::MAX_BATCH_CONTEXT_LEN + 1)), ErrorCode::ContextTooLarge);
+        assert_eq!(code("a".repeat(crate::protocol::causality::MAX_BATCH_CONTEXT_LEN + 1)), ErrorCode::ContextTooLarge);
         assert_eq!(kv.object(&id("k")).siblings().len(), 1);
     }
 

@@ -14,10 +14,10 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::causality::Dot;
-use crate::env::BoxFuture;
-use crate::quorum::{Explain, Level};
-use crate::types::{Bucket, Digest, ObjectId, Trace, Wall};
+use crate::platform::env::BoxFuture;
+use crate::protocol::causality::Dot;
+use crate::protocol::quorum::{Explain, Level};
+use crate::protocol::types::{Bucket, Digest, ObjectId, Trace, Wall};
 
 pub mod admin;
 pub(crate) mod atomic;
@@ -50,9 +50,9 @@ pub(crate) mod transaction;
 mod watch;
 pub mod wire;
 
-pub use crate::atomic::{Condition, InvalidVersion, Version};
-pub use crate::causality::mergeable::Update;
-pub use crate::quorum::{Counted, Repair as RepairMode};
+pub use crate::datatypes::atomic::{Condition, InvalidVersion, Version};
+pub use crate::protocol::causality::mergeable::Update;
+pub use crate::protocol::quorum::{Counted, Repair as RepairMode};
 pub use changes::{Change, ChangeCursor, ChangeOptions, ChangePage, MAX_CHANGES_WAIT};
 pub use compat::*;
 pub(crate) use convert::{check_expiry, requested_lifetime};

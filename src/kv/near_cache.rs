@@ -24,10 +24,10 @@ use super::{
     Error, ErrorCode, FloorToken, Kv, ReadAnswer, ReadOptions, Session, SiblingView, Value, WriteAnswer, WriteRequest,
     forward, writes_through_submit,
 };
-use crate::env::{BoxFuture, Clock, SystemClock};
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
-use crate::quorum::Level;
-use crate::types::{Bucket, Mono, ObjectId};
+use crate::platform::env::{BoxFuture, Clock, SystemClock};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, Mono, ObjectId};
 use subscriptions::{Checkpoint, Subscriptions};
 
 /// Estimated bytes per entry in the cache's tables and in allocator headers.

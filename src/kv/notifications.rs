@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Error;
-use crate::env::BoxFuture;
-use crate::types::ObjectId;
+use crate::platform::env::BoxFuture;
+use crate::protocol::types::ObjectId;
 
 /// A node's signals for changed keys.
 pub(crate) trait KeySignals: Send + Sync {

@@ -4,8 +4,8 @@
 //! whole, and need no change for it.
 
 use super::{Condition, Error, ErrorCode, ErrorReason, Kv, Update, Value, WriteAnswer, WriteOptions, check_expiry};
-use crate::env::BoxFuture;
-use crate::types::{ObjectId, Wall};
+use crate::platform::env::BoxFuture;
+use crate::protocol::types::{ObjectId, Wall};
 
 /// A change that the cluster computes from a key's current value.
 #[derive(Clone, PartialEq, Eq, Debug)]

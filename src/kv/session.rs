@@ -43,9 +43,9 @@ use super::{
     ContextToken, ElementPage, Error, ErrorCode, FloorToken, Kv, ReadAnswer, ReadOptions, Value, WriteAnswer,
     WriteRequest, forward, writes_through_submit,
 };
-use crate::env::{BoxFuture, Clock, Env, SystemClock};
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
-use crate::types::ObjectId;
+use crate::platform::env::{BoxFuture, Clock, Env, SystemClock};
+use crate::protocol::types::ObjectId;
 
 /// The session's tokens for one object, locked for the duration of an operation on it.
 #[derive(Debug, Default)]
@@ -371,8 +371,8 @@ mod tests {
     use super::super::mock::{MockKv, write_timeout};
     use super::super::{Outcome, WriteOptions};
     use super::*;
-    use crate::quorum::Level;
-    use crate::types::Key;
+    use crate::protocol::quorum::Level;
+    use crate::protocol::types::Key;
 
     fn id(key: &str) -> ObjectId {
         ObjectId::new(Bucket::new("b").unwrap(), Key::new(key.as_bytes().to_vec()).unwrap())

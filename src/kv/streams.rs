@@ -10,9 +10,9 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 
 use super::cache::is_outage;
 use super::{ChangeOptions, ChangePage, Error, ErrorCode, FloorToken, Kv, ReadAnswer, ReadOptions, Until};
-use crate::env::{Clock, SystemClock};
-use crate::pacing::Backoff;
-use crate::types::{Bucket, Mono, ObjectId};
+use crate::platform::env::{Clock, SystemClock};
+use crate::protocol::pacing::Backoff;
+use crate::protocol::types::{Bucket, Mono, ObjectId};
 
 /// Time for which each request waits.
 const WAIT: Duration = Duration::from_secs(30);

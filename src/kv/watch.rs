@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{ETag, Error, ErrorCode, MAX_CHANGES_WAIT, ReadAnswer, ReadOptions};
-use crate::env::{BoxFuture, Env};
-use crate::types::{Bucket, Key, ObjectId};
+use crate::platform::env::{BoxFuture, Env};
+use crate::protocol::types::{Bucket, Key, ObjectId};
 
 /// The state of a key that ends a wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 
 use super::Node;
 use crate::kv::availability::Availability;
-use crate::quorum::{Level, OwnersIn, RegionOwners, requirement};
-use crate::ring::Layout;
-use crate::ring::live::replicas_of;
-use crate::types::{Bucket, PartitionId, StoreId};
+use crate::protocol::quorum::{Level, OwnersIn, RegionOwners, requirement};
+use crate::protocol::ring::Layout;
+use crate::protocol::ring::live::replicas_of;
+use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
 impl Availability for Node {
     fn is_draining(&self) -> bool {

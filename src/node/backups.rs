@@ -3,14 +3,14 @@
 use bytes::Bytes;
 
 use super::{Node, snapshots, transactions};
-use crate::env::BoxFuture;
+use crate::dynamo::repair::Required;
 use crate::kv::Error;
 use crate::kv::admin::backups::{BackupAdmin, PagesDocument, PagesOutcome, PartDocument};
 use crate::kv::admin::{SnapshotBegun, SnapshotRequest};
 use crate::kv::transaction::not_linearizable_error;
-use crate::repair::Required;
-use crate::ring::BucketKind;
-use crate::types::{Bucket, Wall};
+use crate::platform::env::BoxFuture;
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{Bucket, Wall};
 
 pub(super) struct BackupRequests(pub(super) Node);
 

@@ -6,15 +6,15 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::Node;
-use crate::cluster::LayoutManager;
-use crate::env::Env;
+use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::peers::{Caller, Peers};
+use crate::dynamo::replica::Replica;
 use crate::kv::Error;
 use crate::kv::admin::{BucketAdmin, BucketList};
-use crate::peers::{Caller, Peers};
-use crate::replica::Replica;
-use crate::ring::{Layout, Member};
-use crate::transport::messages::bucket_names::{BucketNamesReply, BucketNamesRequest};
-use crate::types::Bucket;
+use crate::platform::env::Env;
+use crate::platform::transport::messages::bucket_names::{BucketNamesReply, BucketNamesRequest};
+use crate::protocol::ring::{Layout, Member};
+use crate::protocol::types::Bucket;
 
 /// Number of names at which a member stops scanning.
 const MAX_NAMES: usize = 10_000;

@@ -9,20 +9,20 @@ use std::time::Duration;
 use super::Node;
 use super::linearizable::{check_majority_defaults, with_majority_defaults};
 use super::special_modes::FIRST_RELEASE;
-use crate::cache::{Source, parse_settings};
-use crate::causality::BlindWrites;
-use crate::cluster::{LayoutSnapshot, ProposalOutcome, ProposeError, SettingsUpdateError};
-use crate::env::BoxFuture;
+use crate::dynamo::cluster::{LayoutSnapshot, ProposalOutcome, ProposeError, SettingsUpdateError};
+use crate::features::cache::{Source, parse_settings};
 use crate::kv::admin::{
     BucketAdmin, BucketList, BucketRules, BucketSpec, BucketValues, BucketView, Buckets, CacheView, GossipedSettings,
     HealthWarning, Precondition,
 };
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::ring::buckets::{BucketError, delete, purge, set_with_kind};
-use crate::ring::change::SuccessorError;
-use crate::ring::live::PendingStep;
-use crate::ring::{BucketKind, BucketSettings, Layout};
-use crate::types::{Bucket, Mono};
+use crate::platform::env::BoxFuture;
+use crate::protocol::causality::BlindWrites;
+use crate::protocol::ring::buckets::{BucketError, delete, purge, set_with_kind};
+use crate::protocol::ring::change::SuccessorError;
+use crate::protocol::ring::live::PendingStep;
+use crate::protocol::ring::{BucketKind, BucketSettings, Layout};
+use crate::protocol::types::{Bucket, Mono};
 
 /// Interval for polling a layout change in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

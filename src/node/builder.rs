@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use super::faults::FaultInjection;
 use super::{Config, ConfigError, FaultHost, MemoryShares, Node, NodeOptions, ResourceOptions, StartError};
-use crate::env::{Clock, Env, SkewedClock};
-use crate::replica::Reserve;
-use crate::security::Security;
-use crate::storage::flush_delay::{DelayedStorage, FlushDelay};
-use crate::storage::memory::MemoryStorage;
-use crate::storage::{Storage, StorageError};
-use crate::transport::Transport;
-use crate::transport::faults::FaultyTransport;
-use crate::transport::handshake::Secrets;
-use crate::transport::tcp::{TcpConfig, TcpTransport, TokioNet};
+use crate::dynamo::replica::Reserve;
+use crate::platform::env::{Clock, Env, SkewedClock};
+use crate::platform::security::Security;
+use crate::platform::storage::flush_delay::{DelayedStorage, FlushDelay};
+use crate::platform::storage::memory::MemoryStorage;
+use crate::platform::storage::{Storage, StorageError};
+use crate::platform::transport::Transport;
+use crate::platform::transport::faults::FaultyTransport;
+use crate::platform::transport::handshake::Secrets;
+use crate::platform::transport::tcp::{TcpConfig, TcpTransport, TokioNet};
 
 /// A builder for a [`Node`], created by [`Node::builder`].
 #[derive(Default)]
@@ -86,7 +86,11 @@ impl Builder {
             (&mut self.options.resources.write_buffers, options.resources.write_buffers, shares.write_buffers),
             (&mut self.options.resources.responses, options.resources.responses, shares.responses),
             #[cfg(feature = "http")]
-            (&mut self.http.requests.max_bodies, crate::http::RequestLimits::default().max_bodies, shares.bodies),
+            (
+                &mut self.http.requests.max_bodies,
+                crate::server::http::RequestLimits::default().max_bodies,
+                shares.bodies,
+            ),
         ] {
             if *size == default {
                 *size = share;
@@ -189,7 +193,7 @@ impl Builder {
     #[cfg(feature = "http")]
     #[must_use]
     pub fn admin_token(mut self, token: &str) -> Self {
-        self.http.admin_token = Some(crate::http::AdminToken::new(token));
+        self.http.admin_token = Some(crate::server::http::AdminToken::new(token));
         self
     }
 
@@ -415,7 +419,7 @@ pub(super) fn open_storage(
     reserve: Reserve,
     copies: Option<PathBuf>,
 ) -> Result<Arc<dyn Storage>, StorageError> {
-    use crate::storage::rocks::{RocksOptions, RocksStorage};
+    use crate::platform::storage::rocks::{RocksOptions, RocksStorage};
     let options = RocksOptions {
         block_cache,
         write_buffers: resources.write_buffers,
@@ -432,7 +436,7 @@ pub(super) fn open_storage(
 pub(super) fn open_damaged_storage(
     path: &std::path::Path,
 ) -> Result<(Box<dyn Storage>, Option<StorageError>), StorageError> {
-    let storage = crate::storage::rocks::RocksStorage::open_damaged(path)?;
+    let storage = crate::platform::storage::rocks::RocksStorage::open_damaged(path)?;
     let refusal = storage.refusal();
     Ok((Box::new(storage), refusal))
 }
@@ -440,13 +444,13 @@ pub(super) fn open_damaged_storage(
 /// Opens the store in a member's part of a snapshot read-only.
 #[cfg(feature = "backup")]
 pub(crate) fn open_copied_storage(part: &std::path::Path) -> Result<Box<dyn Storage>, StorageError> {
-    Ok(Box::new(crate::storage::rocks::RocksStorage::open_copy(part)?))
+    Ok(Box::new(crate::platform::storage::rocks::RocksStorage::open_copy(part)?))
 }
 
 /// Checks the closed store in `path` and reads all of its data.
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 pub(super) fn read_whole_store(path: &std::path::Path) -> Result<(), StorageError> {
-    crate::storage::rocks::read_all(path)
+    crate::platform::storage::rocks::read_all(path)
 }
 
 #[cfg(not(feature = "rocksdb"))]

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use futures_util::TryFutureExt as _;
 
 use super::{Inner, Node};
-use crate::cache::{CacheBucket, CacheHost, Source};
-use crate::causality::{BlindWrites, VersionVector};
-use crate::env::{BoxFuture, Env, bugs};
+use crate::dynamo::replica::Change;
+use crate::features::atomic::AtomicPlan;
+use crate::features::cache::{CacheBucket, CacheHost, Source};
 use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheKv, CacheOutcome, CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
 use crate::kv::keyspace::{KeyRange, Keys, Keyspace as _};
@@ -19,10 +19,10 @@ use crate::kv::{
     ContextToken, Error, ErrorCode, FloorToken, Lifetime, ListCursor, ListOptions, Outcome, ReadAnswer, ReadOptions,
     Value, WriteAnswer, WriteOptions, check_write, open_floor,
 };
-use crate::proposer::AtomicPlan;
-use crate::quorum::Level;
-use crate::replica::Change;
-use crate::types::{Bucket, Key, ObjectId, Wall};
+use crate::platform::env::{BoxFuture, Env, bugs};
+use crate::protocol::causality::{BlindWrites, VersionVector};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
 
 impl CacheKv for Node {
     fn local_hit(&self, bucket: &Bucket, key: &[u8]) -> Option<Bytes> {
@@ -301,7 +301,7 @@ impl CacheHost for WeakNode {
         self.upgrade().map_or(0, |node| node.rules_of(bucket).max_value)
     }
 
-    fn options(&self) -> crate::cache::CacheOptions {
+    fn options(&self) -> crate::features::cache::CacheOptions {
         self.upgrade().map(|node| node.options().cache.clone()).unwrap_or_default()
     }
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::Node;
-use crate::cache::{DEFAULT_TTL, Source, check_origin, parse_settings};
+use crate::features::cache::{DEFAULT_TTL, Source, check_origin, parse_settings};
 use crate::kv::admin::{BucketSpec, BucketValues, CacheSettings};
 use crate::kv::{Error, ErrorCode, ListOptions};
-use crate::ring::Layout;
-use crate::types::Bucket;
+use crate::protocol::ring::Layout;
+use crate::protocol::types::Bucket;
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 

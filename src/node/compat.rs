@@ -25,13 +25,13 @@ impl crate::Config {
 
 #[doc(hidden)]
 impl crate::Node {
-    pub fn standing(&self) -> crate::cluster::JoinState {
+    pub fn standing(&self) -> crate::dynamo::cluster::JoinState {
         self.join_state()
     }
-    pub fn heard(&self) -> std::sync::Arc<crate::cluster::GossipSnapshot> {
+    pub fn heard(&self) -> std::sync::Arc<crate::dynamo::cluster::GossipSnapshot> {
         self.gossip_state()
     }
-    pub fn steward(&self) -> Option<&crate::cluster::AutoLayout> {
+    pub fn steward(&self) -> Option<&crate::dynamo::cluster::AutoLayout> {
         self.auto_layout()
     }
 }

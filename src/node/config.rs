@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use crate::coordinator::CoordinatorLimits;
-use crate::quorum::Level;
-use crate::replica::Reserve;
-use crate::storage::Durability;
+use crate::dynamo::coordinator::CoordinatorLimits;
+use crate::dynamo::replica::Reserve;
+use crate::platform::storage::Durability;
+use crate::protocol::quorum::Level;
 
 /// Settings shared by all nodes of a cluster. Peers compare them in the handshake.
 #[derive(Clone, PartialEq, Eq)]

@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Node;
-use crate::env::bugs;
+use crate::dynamo::peers::HEARTBEAT_EVERY;
 use crate::kv::admin::{DrainAdmin, DrainView, HintsLeft};
-use crate::peers::HEARTBEAT_EVERY;
-use crate::ring::risk::unavailable_partitions;
-use crate::types::Mono;
+use crate::platform::env::bugs;
+use crate::protocol::ring::risk::unavailable_partitions;
+use crate::protocol::types::Mono;
 
 /// Longest wait at shutdown for the peers to learn of the drain.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);

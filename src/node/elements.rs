@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use super::{Node, transactions};
-use crate::atomic::{Action, Applied, Entry, Operation, Rejection};
+use crate::datatypes::atomic::{Action, Applied, Entry, Operation, Rejection};
+use crate::datatypes::btree::Pages;
+use crate::datatypes::redis::{ValueType, is_summary, parts};
 use crate::kv::atomic::{AtomicKv, value_of};
 use crate::kv::transaction::not_linearizable_error;
 use crate::kv::wire::{from_base64, to_base64};
 use crate::kv::{ElementPage, Error, ErrorCode, Value};
-use crate::redis_core::{ValueType, is_summary, parts};
-use crate::ring::BucketKind;
-use crate::tree::Pages;
-use crate::types::ObjectId;
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::ObjectId;
 
 /// Converts the result of a linearizable read to what a client sees.
 pub(super) async fn assemble(node: &Node, id: &ObjectId, read: Applied, timeout: Duration) -> Result<Applied, Error> {

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Node;
-use crate::env::SkewedClock;
 use crate::kv::admin::{
     DiskFault, DiskFaultView, FaultAdmin, FaultKind, FaultRequest, FaultView, FaultsView, no_faults,
 };
 use crate::kv::{Error, ErrorCode};
-use crate::storage::flush_delay::FlushDelay;
-use crate::transport::faults::{FaultyTransport, LinkFault};
+use crate::platform::env::SkewedClock;
+use crate::platform::storage::flush_delay::FlushDelay;
+use crate::platform::transport::faults::{FaultyTransport, LinkFault};
 
 /// Maximum injected delay or clock skew: one hour.
 const MAX_FAULT_MS: u64 = 3_600_000;

@@ -4,7 +4,7 @@ use super::Node;
 use crate::kv::admin::BucketAdmin;
 use crate::kv::defaults::{CONFIGURE_TIMEOUT, parse_spec, replace_any};
 use crate::kv::{BucketDefaults, BucketHandle, Error, HandleError};
-use crate::types::Bucket;
+use crate::protocol::types::Bucket;
 
 impl Node {
     /// Returns a handle to a bucket. Buckets need no creation, so this only validates the name.

@@ -5,16 +5,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Node;
-use crate::cluster::{JoinState, LayoutSnapshot};
+use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
+use crate::dynamo::peers::{PeerFlags, PeerStatus, UpSet};
+use crate::dynamo::repair::{Transfers, Worker};
 use crate::kv::admin::plans::{awaited_name, quoted};
 use crate::kv::admin::{FaultsView, HealthWarning};
 use crate::kv::date;
-use crate::peers::{PeerFlags, PeerStatus, UpSet};
-use crate::repair::{Transfers, Worker};
-use crate::ring::bootstrap::{seedless, single_node_warning};
-use crate::ring::risk::unavailable_partitions;
-use crate::ring::{BucketSettings, Layout, Member, MemberIndex};
-use crate::types::{Bucket, StoreId};
+use crate::protocol::ring::bootstrap::{seedless, single_node_warning};
+use crate::protocol::ring::risk::unavailable_partitions;
+use crate::protocol::ring::{BucketSettings, Layout, Member, MemberIndex};
+use crate::protocol::types::{Bucket, StoreId};
 
 /// Time that a layout change may wait for running members before it is reported as slow.
 const SLOW_CHANGE_THRESHOLD: Duration = Duration::from_secs(60);

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use super::Node;
-use crate::env::BoxFuture;
 use crate::kv::admin::{HintAdmin, HintTarget, HintsLeft, HintsView, HintsWaited};
 use crate::kv::date;
-use crate::metrics::HintDropReason;
-use crate::types::{StoreId, Wall};
+use crate::platform::env::BoxFuture;
+use crate::platform::metrics::HintDropReason;
+use crate::protocol::types::{StoreId, Wall};
 
 impl HintAdmin for Node {
     fn hints_view(&self) -> HintsView {
         let (stats, metrics) = (self.inner.replica.hints(), &self.inner.metrics.hints);
         let working = self.hints().map(|hints| hints.now()).unwrap_or_default();
-        let target = |(store, waiting): (StoreId, crate::replica::TargetHintStats)| {
+        let target = |(store, waiting): (StoreId, crate::dynamo::replica::TargetHintStats)| {
             let replaying = working.get(&store).cloned().unwrap_or_default();
             HintTarget {
                 node: self.inner.layout_manager.name(store),
@@ -28,7 +28,7 @@ impl HintAdmin for Node {
             }
         };
         let targets = stats.targets();
-        let sum = |select: fn(&crate::replica::TargetHintStats) -> u64| targets.values().map(select).sum();
+        let sum = |select: fn(&crate::dynamo::replica::TargetHintStats) -> u64| targets.values().map(select).sum();
         HintsView {
             node: self.inner.config.node.name.clone(),
             keys: sum(|waiting| waiting.keys),
@@ -47,7 +47,8 @@ impl HintAdmin for Node {
     fn wait_for_hints(&self, timeout: Duration, until: Option<Wall>) -> BoxFuture<'_, HintsWaited> {
         let until = until.unwrap_or_else(|| self.inner.env.clock.wall());
         Box::pin(async move {
-            let left = crate::repair::wait_for_hints(&self.inner.env, &self.inner.replica, until, timeout).await;
+            let left =
+                crate::dynamo::repair::wait_for_hints(&self.inner.env, &self.inner.replica, until, timeout).await;
             HintsWaited {
                 node: self.inner.config.node.name.clone(),
                 until,

@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Node;
-use crate::cache::Source;
-use crate::coordinator::ListPlan;
-use crate::env::BoxFuture;
+use crate::dynamo::coordinator::ListPlan;
+use crate::features::cache::Source;
 use crate::kv::keyspace::{KeyCount, KeyRange, Keys, Keyspace, KeyspaceKind};
 use crate::kv::{Error, ErrorCode, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS};
-use crate::quorum::Level;
-use crate::ring::BucketKind;
-use crate::types::{Bucket, Wall};
+use crate::platform::env::BoxFuture;
+use crate::protocol::quorum::Level;
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{Bucket, Wall};
 
 impl Keyspace for Node {
     fn kind(&self, bucket: &Bucket) -> Result<KeyspaceKind, Error> {

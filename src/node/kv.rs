@@ -10,12 +10,13 @@ use futures_util::TryFutureExt as _;
 use super::readiness::MISSES_LAYOUT;
 use super::slow_log::RequestInfo;
 use super::{Node, elements, transactions};
-use crate::atomic::{Applied, Operation};
-use crate::causality::{Object, Payload, Supersedes, TokenKeys};
-use crate::cluster::JoinState;
-use crate::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
-use crate::env::BoxFuture;
-use crate::feed::FeedHost;
+use crate::datatypes::atomic::{Applied, Operation};
+use crate::datatypes::btree::Pages;
+use crate::dynamo::cluster::JoinState;
+use crate::dynamo::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
+use crate::dynamo::peers::trace::{RequestSpan, is_on};
+use crate::features::atomic::AtomicPlan;
+use crate::features::feed::FeedHost;
 use crate::kv::admin::{BucketAdmin, BucketRules};
 use crate::kv::atomic::{AtomicKv, Backlog, Body, Output};
 use crate::kv::cache::{CacheKv, OnMiss};
@@ -26,13 +27,12 @@ use crate::kv::{
     Kv, ListOptions, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions, WriteRequest, check_write,
     expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views, writes_through_submit,
 };
-use crate::metrics::{OperationMetrics, OutcomeLabel};
-use crate::peers::trace::{RequestSpan, is_on};
-use crate::proposer::AtomicPlan;
-use crate::quorum::{Explain, Level};
-use crate::ring::BucketKind;
-use crate::tree::Pages;
-use crate::types::{Bucket, Key, Mono, ObjectId, Trace, Wall};
+use crate::platform::env::BoxFuture;
+use crate::platform::metrics::{OperationMetrics, OutcomeLabel};
+use crate::protocol::causality::{Object, Payload, Supersedes, TokenKeys};
+use crate::protocol::quorum::{Explain, Level};
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{Bucket, Key, Mono, ObjectId, Trace, Wall};
 
 #[deny(clippy::missing_trait_methods)]
 impl Kv for Node {

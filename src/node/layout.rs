@@ -12,8 +12,8 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use super::Node;
-use crate::cluster::{JoinState, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError};
-use crate::env::{BoxFuture, Env};
+use crate::dynamo::cluster::{JoinState, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError};
+use crate::dynamo::replica::range_of;
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutSummary, LayoutView, OperationView,
     PlanRequest, PlanView, SkipRequest,
@@ -25,16 +25,16 @@ use crate::kv::admin::plans::{
 use crate::kv::admin::progress::{LocalObservations, layout_view, operation_stage, operation_view};
 use crate::kv::admin::{ChangeView, LayoutAdmin};
 use crate::kv::{Error, ErrorCode, ErrorReason, date};
-use crate::replica::range_of;
-use crate::ring::auto::idle_members;
-use crate::ring::change::{SuccessorError, SuccessorKind, classify_successor};
-use crate::ring::live::PendingStep;
-use crate::ring::operations::progress::{LayoutChangeStage, stage};
-use crate::ring::operations::{self, Consent, MemberTransition, Plan, PlanInputs};
-use crate::ring::risk::Pledge;
-use crate::ring::{Chain, ChainView, Layout, Member};
-use crate::storage::{Keyspace, Storage};
-use crate::types::{Mono, PartitionId, StoreId, Wall};
+use crate::platform::env::{BoxFuture, Env};
+use crate::platform::storage::{Keyspace, Storage};
+use crate::protocol::ring::auto::idle_members;
+use crate::protocol::ring::change::{SuccessorError, SuccessorKind, classify_successor};
+use crate::protocol::ring::live::PendingStep;
+use crate::protocol::ring::operations::progress::{LayoutChangeStage, stage};
+use crate::protocol::ring::operations::{self, Consent, MemberTransition, Plan, PlanInputs};
+use crate::protocol::ring::risk::Pledge;
+use crate::protocol::ring::{Chain, ChainView, Layout, Member};
+use crate::protocol::types::{Mono, PartitionId, StoreId, Wall};
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of layouts whose outcome is kept.
@@ -410,7 +410,7 @@ impl Node {
         if loses.is_empty() || consent.accept_data_loss {
             return Vec::new();
         }
-        let text = |short: &crate::ring::risk::ReplicaShortfall| {
+        let text = |short: &crate::protocol::ring::risk::ReplicaShortfall| {
             format!(
                 "acknowledged writes may be lost: {short}; the previous change had progressed further than this \
              node knew"

@@ -2,15 +2,15 @@
 
 use super::kv::with_trace_id;
 use super::{Node, elements};
-use crate::atomic::{Action, Operation, Register};
+use crate::datatypes::atomic::{Action, Operation, Register};
+use crate::features::atomic::{AtomicPlan, AtomicResult};
+use crate::features::transactions::Registers;
 use crate::kv::admin::BucketValues;
 use crate::kv::atomic::not_atomic_error;
 use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
-use crate::proposer::{AtomicPlan, AtomicResult};
-use crate::quorum::Level;
-use crate::ring::BucketKind;
-use crate::transactor::Registers;
-use crate::types::{Bucket, ObjectId};
+use crate::protocol::quorum::Level;
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{Bucket, ObjectId};
 
 impl Node {
     pub(super) fn kind_of(&self, bucket: &Bucket) -> Option<BucketKind> {

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use super::{Node, elements};
-use crate::atomic::Register;
-use crate::coordinator::{ListPlan, PlannedGap, PlannedPage};
+use crate::datatypes::atomic::Register;
+use crate::datatypes::redis::paged;
+use crate::dynamo::coordinator::{ListPlan, PlannedGap, PlannedPage};
 use crate::kv::{
     ETag, Error, ErrorCode, KeyGap, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, Outcome, ReplicaReport,
     views,
 };
-use crate::redis_core::paged;
-use crate::types::{Bucket, Key, ObjectId, Wall};
+use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
 
 impl Node {
     pub(super) async fn list_with_metrics(&self, bucket: Bucket, options: ListOptions) -> Result<KeyPage, Error> {
@@ -50,7 +50,7 @@ impl Node {
         };
         let PlannedPage { keys, mut upto, gaps, layout } = self.inner.coordinator.list(&plan).await?;
         let roots: Vec<_> = keys.iter().map(|(_, found)| root_state(found.object.as_ref())).collect();
-        let view = |(key, found): (bytes::Bytes, crate::coordinator::FoundKey)| {
+        let view = |(key, found): (bytes::Bytes, crate::dynamo::coordinator::FoundKey)| {
             let key = Key::new(key).map_err(|_| {
                 Error::new(
                     ErrorCode::Internal,
@@ -58,7 +58,7 @@ impl Node {
                     "a replica listed an invalid key; this is a bug, please report it",
                 )
             })?;
-            let live = |object: &crate::causality::Object, now: Wall| {
+            let live = |object: &crate::protocol::causality::Object, now: Wall| {
                 let mut live = views(object, now);
                 live.retain(|sibling| sibling.value.is_some());
                 live
@@ -88,7 +88,7 @@ impl Node {
 }
 
 /// Returns the state of a listed key, if it holds a collection that has pages.
-fn root_state(object: Option<&crate::causality::Object>) -> Option<Register> {
+fn root_state(object: Option<&crate::protocol::causality::Object>) -> Option<Register> {
     let state = Register::to_read(object.filter(|object| object.is_register())?);
     state.entry.as_ref().and_then(paged::tree_of).map(|_| state)
 }

@@ -9,16 +9,16 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::{Node, StartError};
-use crate::http::{
+use crate::protocol::types::Setting;
+use crate::server::http::{
     AdminToken, Api, ListenAddresses, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve_secured,
 };
-use crate::listener::connections::Connections;
-use crate::listener::open_files::connections_beside;
-use crate::listener::response_budget::ResponseBudget;
-use crate::listener::socket;
+use crate::server::listener::connections::Connections;
+use crate::server::listener::open_files::connections_beside;
+use crate::server::listener::response_budget::ResponseBudget;
+use crate::server::listener::socket;
 #[cfg(feature = "redis")]
-use crate::redis::{Port as RedisPort, Server as RedisServer};
-use crate::types::Setting;
+use crate::server::redis::{Port as RedisPort, Server as RedisServer};
 
 /// Minimum request header timeout of the admin listener, so that a tight client timeout cannot lock operators out.
 const MIN_ADMIN_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -130,7 +130,7 @@ impl BoundListeners {
 }
 
 #[cfg(feature = "redis")]
-pub(super) fn redis_services(node: &Node) -> crate::redis::Services {
+pub(super) fn redis_services(node: &Node) -> crate::server::redis::Services {
     (Arc::new(node.clone()), Arc::clone(&node.inner.watches) as _, Arc::clone(&node.inner.broker) as _)
 }
 

@@ -2,15 +2,15 @@
 
 use super::Node;
 use super::kv::{decode_floor, with_trace_id};
-use crate::causality::mergeable::{DataType, floor_of_context, removal_context};
-use crate::causality::{Payload, Supersedes, VersionVector};
-use crate::coordinator::{SessionFloor, WritePlan};
-use crate::env::bugs;
+use crate::dynamo::coordinator::{SessionFloor, WritePlan};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
     Error, ErrorCode, ErrorReason, Outcome, ReadOptions, RepairMode, WriteAnswer, WriteRequest, open_context,
 };
-use crate::quorum::Level;
+use crate::platform::env::bugs;
+use crate::protocol::causality::mergeable::{DataType, floor_of_context, removal_context};
+use crate::protocol::causality::{Payload, Supersedes, VersionVector};
+use crate::protocol::quorum::Level;
 
 impl Node {
     pub(super) async fn write_mergeable(

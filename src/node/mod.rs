@@ -1,6 +1,7 @@
 //! An embeddable database node: configuration, startup and shutdown.
 //!
-//! See `docs/guides/embedding.md` for a guide with runnable examples.
+//! This module assembles `dynamo`, `features` and `server`, and sends each request to the service for its kind of
+//! bucket. See `docs/guides/embedding.md` for a guide with runnable examples.
 
 #[cfg(feature = "redis")]
 mod availability;
@@ -19,6 +20,7 @@ mod faults;
 mod handle;
 mod health;
 mod hints;
+mod inspect;
 mod keyspace;
 mod kv;
 mod layout;
@@ -64,11 +66,11 @@ use arc_swap::ArcSwap;
 use thiserror::Error;
 use tracing::{error, info};
 
-pub use crate::cache::CacheOptions;
-pub use crate::feed::ChangeLogOptions;
-pub use crate::pacing::{InvalidSampleRate, SampleRate};
+pub use crate::features::cache::CacheOptions;
+pub use crate::features::feed::ChangeLogOptions;
+pub use crate::protocol::pacing::{InvalidSampleRate, SampleRate};
 #[cfg(feature = "redis")]
-pub use crate::redis::RedisOptions;
+pub use crate::server::redis::RedisOptions;
 pub use builder::Builder;
 #[cfg(feature = "backup")]
 pub(crate) use builder::open_copied_storage;
@@ -80,38 +82,38 @@ pub use options::NodeOptions;
 pub(crate) use resources::MemoryShares;
 pub use resources::ResourceOptions;
 
-use crate::cache::Cache;
-use crate::causality::TokenKeys;
-use crate::cluster::{
+use crate::dynamo::cluster::{
     AutoLayout, BootstrapOptions, BucketSettingsManager, ClusterService, GossipSnapshot, Gossiper, JoinState,
     LayoutManager, stored_chain,
 };
-use crate::collections::Collections;
-use crate::coordinator::{Coordinator, CoordinatorLimits, DataService};
-use crate::env::Env;
-use crate::feed::Feeds;
-use crate::inspect::Inspector;
-use crate::membership::degradation::Cause;
-use crate::metrics::Metrics;
-use crate::pacing::LogLimiter;
-use crate::pacing::Sampler;
-use crate::peers::{PeerFlags, Peers, Services};
-use crate::proposer::Proposer;
-use crate::pubsub::Broker;
-use crate::repair::{
+use crate::dynamo::coordinator::{Coordinator, CoordinatorLimits, DataService};
+use crate::dynamo::peers::{PeerFlags, Peers, Services};
+use crate::dynamo::repair::{
     self, AntiEntropy, HintOptions, Hints, Reaper, ReaperOptions, RecoveryState, Repaired, Scope, Scrub, ScrubOptions,
     Snapshots, Transfers, WorkerRegistry,
 };
-use crate::replica::{Identity, Replica, ReplicaError, ReplicaOptions, WriteBlockReason};
-use crate::ring::bootstrap::{BootstrapParams, seedless};
-use crate::ring::{BucketSettings, Grid, Layout, Member};
-use crate::security::Security;
-use crate::storage::records::RecordCache;
-use crate::storage::{Storage, StorageError};
-use crate::transactor::Transactor;
-use crate::transport::{Hello, Transport};
-use crate::types::{Setting, StoreId};
-use crate::watch::Watches;
+use crate::dynamo::replica::{Identity, Replica, ReplicaError, ReplicaOptions, WriteBlockReason};
+use crate::features::atomic::Proposer;
+use crate::features::cache::Cache;
+use crate::features::collections::Collections;
+use crate::features::feed::Feeds;
+use crate::features::pubsub::Broker;
+use crate::features::transactions::Transactor;
+use crate::features::watch::Watches;
+use crate::node::inspect::Inspector;
+use crate::platform::env::Env;
+use crate::platform::metrics::Metrics;
+use crate::platform::security::Security;
+use crate::platform::storage::records::RecordCache;
+use crate::platform::storage::{Storage, StorageError};
+use crate::platform::transport::{Hello, Transport};
+use crate::protocol::causality::TokenKeys;
+use crate::protocol::membership::degradation::Cause;
+use crate::protocol::pacing::LogLimiter;
+use crate::protocol::pacing::Sampler;
+use crate::protocol::ring::bootstrap::{BootstrapParams, seedless};
+use crate::protocol::ring::{BucketSettings, Grid, Layout, Member};
+use crate::protocol::types::{Setting, StoreId};
 
 pub use compat::*;
 

@@ -5,9 +5,9 @@ use std::sync::{Arc, PoisonError};
 use tracing::info;
 
 use super::{ChangeLogOptions, ConfigError, Node, ResourceOptions};
-use crate::cache::CacheOptions;
-use crate::pacing::SampleRate;
-use crate::security::{AccessOptions, TlsOptions};
+use crate::features::cache::CacheOptions;
+use crate::platform::security::{AccessOptions, TlsOptions};
+use crate::protocol::pacing::SampleRate;
 
 /// Settings of a node's optional features, passed to [`Builder::options`](super::Builder::options).
 ///

@@ -14,15 +14,15 @@ use std::time::Duration;
 use tracing::info;
 
 use super::Node;
-use crate::cluster::{JoinState, LayoutSnapshot};
-use crate::env::bugs;
+use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
+use crate::dynamo::replica::WriteBlockReason;
 use crate::kv::{Error, ErrorCode};
-use crate::membership::degradation::Cause;
-use crate::replica::WriteBlockReason;
-use crate::ring::Member;
-use crate::ring::change::has_same_placement;
-use crate::ring::risk::unavailable_partitions;
-use crate::types::Mono;
+use crate::platform::env::bugs;
+use crate::protocol::membership::degradation::Cause;
+use crate::protocol::ring::Member;
+use crate::protocol::ring::change::has_same_placement;
+use crate::protocol::ring::risk::unavailable_partitions;
+use crate::protocol::types::Mono;
 
 /// Time for which a member must be unreachable before the node stops waiting for it. It covers the reconnect backoff
 /// and the time in which a peer still takes the previous process for alive.

@@ -3,7 +3,7 @@
 use std::sync::{Arc, PoisonError};
 
 use super::{Config, ConfigError, MAX_HINT_OVERHEAD, Node};
-use crate::transport::handshake::Secrets;
+use crate::platform::transport::handshake::Secrets;
 
 impl Config {
     /// Copies the settings that can change at runtime from `wanted`. Secrets can be rotated but not enabled or

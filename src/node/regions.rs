@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Node;
 use crate::kv::admin::{Reachability, RegionView, RegionsView};
 use crate::kv::date;
-use crate::types::StoreId;
+use crate::protocol::types::StoreId;
 
 impl Node {
     pub(super) fn summarize_regions(&self) -> RegionsView {

@@ -3,8 +3,8 @@
 use tracing::{error, warn};
 
 use super::Node;
-use crate::cluster::JoinState;
-use crate::peers::{CopyDetected, MoveAnnouncer};
+use crate::dynamo::cluster::JoinState;
+use crate::dynamo::peers::{CopyDetected, MoveAnnouncer};
 
 impl Node {
     /// Announces this node's address if it has moved, and continues in the background for members that are down.

@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::{Node, Workers};
+use crate::dynamo::repair::{Repaired, Scope, Worker};
 use crate::kv::admin::layouts::OperationView;
 use crate::kv::admin::{REPAIR_ID, RepairAdmin, RepairBegun, RepairRequest, RepairView, unknown_repair};
 use crate::kv::{Error, ErrorCode};
-use crate::repair::{Repaired, Scope, Worker};
-use crate::types::{Bucket, Mono, PartitionId};
+use crate::protocol::types::{Bucket, Mono, PartitionId};
 
 /// Maximum number of running repairs. They interleave one replica pair at a time.
 const MAX_CONCURRENT: usize = 4;

@@ -1,9 +1,9 @@
 //! Offline restore of one node from its part of a cluster snapshot into an empty data directory.
 //!
 //! Nodes restored from the same snapshot under the same name form a new cluster. Each derives the same cluster ID,
-//! store IDs and layout independently ([`crate::ring::restored`]). The snapshot is verified before anything is written,
-//! and the store is moved into place last. An interrupted restore can be rerun; until then, a node refuses to start in
-//! that directory.
+//! store IDs and layout independently ([`crate::protocol::ring::restored`]). The snapshot is verified before anything
+//! is written, and the store is moved into place last. An interrupted restore can be rerun; until then, a node refuses
+//! to start in that directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 use super::builder::open_storage;
-use crate::cluster::{self, RestoreStoreError};
-use crate::ring::restored::{AddressOverrides, restored};
-use crate::ring::{ChainError, Layout, Member};
-use crate::snapshot::{Manifest, ManifestError};
-use crate::storage::StorageError;
-use crate::storage::directories::{NOTE, STORE, restore_copy, verify};
-use crate::types::ClusterId;
+use crate::dynamo::cluster::{self, RestoreStoreError};
+use crate::platform::storage::StorageError;
+use crate::platform::storage::directories::{NOTE, STORE, restore_copy, verify};
+use crate::protocol::ring::restored::{AddressOverrides, restored};
+use crate::protocol::ring::{ChainError, Layout, Member};
+use crate::protocol::snapshot::{Manifest, ManifestError};
+use crate::protocol::types::ClusterId;
 
 pub use crate::node::compat::restore_aliases::*;
 
@@ -193,7 +193,7 @@ pub fn restore(options: &RestoreOptions) -> Result<RestoredNode, RestoreError> {
             &part,
             BLOCK_CACHE,
             &super::ResourceOptions::default(),
-            crate::replica::Reserve::default(),
+            crate::dynamo::replica::Reserve::default(),
             None,
         )?;
         cluster::restore(&*storage, &restored_layouts)?

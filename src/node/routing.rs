@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Node;
-use crate::cluster::LayoutSnapshot;
-use crate::env::BoxFuture;
+use crate::dynamo::cluster::LayoutSnapshot;
 use crate::kv::admin::{MemberIdentity, RoutingMember, RoutingSource, RoutingTable};
 use crate::kv::{Error, ErrorCode};
-use crate::membership::degradation::Cause;
-use crate::ring::{Layout, MemberIndex};
-use crate::types::StoreId;
+use crate::platform::env::BoxFuture;
+use crate::protocol::membership::degradation::Cause;
+use crate::protocol::ring::{Layout, MemberIndex};
+use crate::protocol::types::StoreId;
 
 /// Time after a pause in which a routed write may be one that waited in a socket during the pause.
 const STALE_WRITE_TIME: Duration = Duration::from_millis(500);

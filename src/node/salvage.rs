@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 use super::builder::{open_damaged_storage, open_storage};
-use crate::cluster::stored_chain;
-use crate::replica::copied_from;
-use crate::replica::salvage::{SalvageCounts, salvage as copy_readable};
-use crate::ring::Layout;
-use crate::storage::directories::{SALVAGED, STORE, finish_salvage, remove_if_present, sync, with_path};
-use crate::storage::{Maintenance, Storage, StorageError};
+use crate::dynamo::cluster::stored_chain;
+use crate::dynamo::replica::copied_from;
+use crate::dynamo::replica::salvage::{SalvageCounts, salvage as copy_readable};
+use crate::platform::storage::directories::{SALVAGED, STORE, finish_salvage, remove_if_present, sync, with_path};
+use crate::platform::storage::{Maintenance, Storage, StorageError};
+use crate::protocol::ring::Layout;
 
 /// Subdirectory in which the new store is built.
 const STAGING_DIR: &str = "salvaging";
@@ -94,7 +94,7 @@ fn build_copy(
         staging,
         BLOCK_CACHE,
         &super::ResourceOptions::default(),
-        crate::replica::Reserve::default(),
+        crate::dynamo::replica::Reserve::default(),
         None,
     )?;
     let counts = copy_readable(source, &*target, layout.grid())?;

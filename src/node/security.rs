@@ -1,8 +1,8 @@
 //! Loads and reloads a node's certificates and access tokens.
 
 use super::{Config, ConfigError, Node, NodeOptions};
-use crate::metrics::set_counter;
-use crate::security::policy::{InvalidSetting, Policy};
+use crate::platform::metrics::set_counter;
+use crate::platform::security::policy::{InvalidSetting, Policy};
 
 impl From<InvalidSetting> for ConfigError {
     fn from(invalid: InvalidSetting) -> Self {

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Node;
-use crate::metrics::StoreMetrics;
-use crate::types::Bucket;
+use crate::platform::metrics::StoreMetrics;
+use crate::protocol::types::Bucket;
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of buckets with their own metric series.
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
     use crate::kv::admin::{BucketAdmin, BucketSpec, NodeView, Precondition};
     use crate::kv::{Kv, WriteOptions};
-    use crate::types::{Key, ObjectId};
+    use crate::protocol::types::{Key, ObjectId};
 
     #[tokio::test]
     async fn size_metric_names_configured_buckets_and_sums_the_rest() {
@@ -78,7 +78,7 @@ mod tests {
         node.set_bucket(bucket("orders"), spec, Precondition::default(), Duration::from_secs(10)).await.unwrap();
         for (name, size) in [("orders", 5000), ("made", 3000), ("by-writing", 1000)] {
             let id = ObjectId::new(bucket(name), Key::new("k").unwrap());
-            let options = WriteOptions { w: crate::quorum::Level::One, ..WriteOptions::default() };
+            let options = WriteOptions { w: crate::protocol::quorum::Level::One, ..WriteOptions::default() };
             node.put(id, vec![b'x'; size].into(), options).await.unwrap();
         }
         let size_of_bucket = |name: &str| {

@@ -13,9 +13,9 @@ use tracing::warn;
 
 use super::Node;
 use crate::kv::Error;
-use crate::metrics::OutcomeLabel;
-use crate::quorum::{Explain, Level};
-use crate::types::{ObjectId, Trace};
+use crate::platform::metrics::OutcomeLabel;
+use crate::protocol::quorum::{Explain, Level};
+use crate::protocol::types::{ObjectId, Trace};
 
 /// Logged keys are truncated to this length.
 const MAX_KEY_BYTES: usize = 64;

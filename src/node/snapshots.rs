@@ -6,15 +6,15 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::Node;
-use crate::env::BoxFuture;
+use crate::dynamo::repair::{Required, SnapshotRoundProgress, SnapshotWaitReason, Snapshots};
 use crate::kv::admin::layouts::OperationView;
 use crate::kv::admin::{
     SNAPSHOT_ID, SnapshotAdmin, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView,
     UnreachableMember, unknown_snapshot,
 };
 use crate::kv::{Error, ErrorCode, date};
-use crate::repair::{Required, SnapshotRoundProgress, SnapshotWaitReason, Snapshots};
-use crate::snapshot::{Manifest, NAME_MAX, SnapshotStep, is_valid_name};
+use crate::platform::env::BoxFuture;
+use crate::protocol::snapshot::{Manifest, NAME_MAX, SnapshotStep, is_valid_name};
 
 /// Number of snapshot operations kept for status queries.
 const MAX_HISTORY: usize = 32;
@@ -83,7 +83,7 @@ const fn steps_before(step: SnapshotStep) -> u64 {
 }
 
 fn view(manifest: &Manifest, holders: &BTreeSet<String>) -> SnapshotView {
-    let member = |member: &crate::snapshot::MemberCopy| SnapshotMember {
+    let member = |member: &crate::protocol::snapshot::MemberCopy| SnapshotMember {
         name: member.name.clone(),
         kept: holders.contains(&member.name),
         bytes: member.bytes,

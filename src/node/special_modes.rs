@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::Node;
 use crate::kv::admin::BucketSpec;
 use crate::kv::{Error, ErrorCode};
-use crate::ring::Layout;
-use crate::types::Bucket;
+use crate::protocol::ring::Layout;
+use crate::protocol::types::Bucket;
 
 /// The first release that has these features, as major and minor version.
 pub(super) const FIRST_RELEASE: (u64, u64) = (0, 3);

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::Node;
-use crate::coordinator::CoordinatedRead;
+use crate::dynamo::coordinator::CoordinatedRead;
 use crate::kv::ReadOptions;
 use crate::kv::admin::{StalenessCounts, StalenessView};
-use crate::types::ObjectId;
+use crate::protocol::types::ObjectId;
 
 impl Node {
     /// Starts a background staleness check if this read is weak and falls in the sample.

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::Node;
+use crate::dynamo::repair::GcBacklog;
 use crate::kv::admin::{GcBlocker, TombstoneAdmin, TombstonesView};
-use crate::repair::GcBacklog;
-use crate::types::StoreId;
+use crate::protocol::types::StoreId;
 
 impl TombstoneAdmin for Node {
     fn tombstones_view(&self) -> TombstonesView {

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use super::Node;
 use super::buckets::bucket_error;
-use crate::cache::Source;
-use crate::env::{BoxFuture, unstable};
+use crate::features::cache::Source;
+use crate::features::transactions::{self, Registers, TransactionHost};
 use crate::kv::atomic::{Body, Output};
 use crate::kv::transaction::{TransactionPlan, not_linearizable_error};
 use crate::kv::{Error, ErrorReason, TransactionAnswer, TransactionRequest};
-use crate::ring::transactions::enable;
-use crate::ring::{BucketKind, Layout};
-use crate::transactor::{self, Registers, TransactionHost};
-use crate::types::{Bucket, Mono, Trace};
+use crate::platform::env::{BoxFuture, unstable};
+use crate::protocol::ring::transactions::enable;
+use crate::protocol::ring::{BucketKind, Layout};
+use crate::protocol::types::{Bucket, Mono, Trace};
 
 /// The first release that has transactions, as major and minor version.
 const FIRST_RELEASE: (u64, u64) = (0, 4);
@@ -45,7 +45,7 @@ pub(super) async fn run(
     node.ensure_serving()?;
     check_available(node, bucket)?;
     let registers = Registers::new(&node.inner.transactor, bucket.clone(), timeout);
-    transactor::run(&registers.with(durable, trace.map(|trace| trace.id)), node, body).await
+    transactions::run(&registers.with(durable, trace.map(|trace| trace.id)), node, body).await
 }
 
 pub(super) async fn transact(node: &Node, request: TransactionRequest) -> Result<TransactionAnswer, Error> {

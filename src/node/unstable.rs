@@ -6,17 +6,17 @@ use std::time::Duration;
 use tokio::io::DuplexStream;
 
 use super::Node;
-use crate::coordinator::ListPlan;
-use crate::env::Tasks;
+use crate::datatypes::btree::TreeId;
+use crate::dynamo::coordinator::ListPlan;
 use crate::kv::{Error, ErrorCode, LIST_BYTES};
-use crate::listener::accept::{Protocol, ServeLimits};
-use crate::listener::connections::Connections;
-use crate::listener::limits::RequestLimits;
-use crate::listener::response_budget::{DEFAULT_LIMIT, ResponseBudget};
-use crate::quorum::Level;
-use crate::redis::{RedisOptions, Server};
-use crate::tree::TreeId;
-use crate::types::{Bucket, Key};
+use crate::platform::env::Tasks;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, Key};
+use crate::server::listener::accept::{Protocol, ServeLimits};
+use crate::server::listener::connections::Connections;
+use crate::server::listener::limits::RequestLimits;
+use crate::server::listener::response_budget::{DEFAULT_LIMIT, ResponseBudget};
+use crate::server::redis::{RedisOptions, Server};
 
 /// A Redis listener that needs no socket, and so works in a simulation.
 pub struct RedisPort(Arc<Server>, Tasks);

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use super::builder::read_whole_store;
 use super::restore::{RestoreError, read_layout, read_manifest};
-use crate::snapshot::Manifest;
-use crate::storage::StorageError;
-use crate::storage::directories::{STORE, listed_files, verify_file, with_path};
+use crate::platform::storage::StorageError;
+use crate::platform::storage::directories::{STORE, listed_files, verify_file, with_path};
+use crate::protocol::snapshot::Manifest;
 
 /// The result of checking a part of a snapshot.
 #[derive(Debug, Default)]

@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::cluster::JoinState;
-use crate::env::BoxFuture;
-use crate::inspect::build_report;
+use crate::dynamo::cluster::JoinState;
+use crate::dynamo::replica::TargetHintStats;
 use crate::kv::Error;
 use crate::kv::admin::{
     BucketAdmin, DegradedMember, HintsLeft, NodeReport, NodeView, NodesView, Owners, RegionsView, ReplicasView,
     RingView, RoutingSource, StalenessView, Status,
 };
-use crate::metrics::{TransportMetrics, set_counter};
-use crate::replica::TargetHintStats;
-use crate::security::Security;
-use crate::transport::counters::Stats;
-use crate::types::{ObjectId, StoreId};
+use crate::node::inspect::build_report;
+use crate::platform::env::BoxFuture;
+use crate::platform::metrics::{TransportMetrics, set_counter};
+use crate::platform::security::Security;
+use crate::platform::transport::counters::Stats;
+use crate::protocol::types::{ObjectId, StoreId};
 
 use super::Node;
 

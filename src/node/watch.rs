@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::Node;
-use crate::env::{BoxFuture, Env};
+use crate::features::watch::KeyWait;
 use crate::kv::admin::BucketAdmin as _;
 use crate::kv::{Error, FloorToken, Invalidations, ReadAnswer, ReadOptions, Until, WatchKv, check_wait};
-use crate::types::{Bucket, ObjectId};
-use crate::watch::KeyWait;
+use crate::platform::env::{BoxFuture, Env};
+use crate::protocol::types::{Bucket, ObjectId};
 
 impl WatchKv for Node {
     fn wait(

@@ -3,9 +3,9 @@
 use tracing::info;
 
 use super::Node;
+use crate::dynamo::repair::{Report, Worker, WorkerStatus};
 use crate::kv::admin::{ScrubView, WorkerAdmin, WorkerCommand, WorkerView, WorkersView, unknown_worker};
 use crate::kv::{Error, date};
-use crate::repair::{Report, Worker, WorkerStatus};
 
 impl WorkerAdmin for Node {
     fn workers_view(&self) -> WorkersView {

@@ -89,7 +89,7 @@ impl crate::sim::cluster::Cluster {
 
 #[doc(hidden)]
 impl crate::sim::tally::SimStats {
-    pub fn add_life(&mut self, metrics: &crate::metrics::Metrics) {
+    pub fn add_life(&mut self, metrics: &crate::platform::metrics::Metrics) {
         self.add_process(metrics)
     }
     pub fn never_moved(&self, seeds: u64) -> Vec<&'static str> {

@@ -10,9 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::net::CrashKind;
-use crate::env::Entropy;
-use crate::storage::memory::{DiskImage, Faults, MemoryDisk, MemoryStorage};
-use crate::storage::{Keyspace, Storage, StorageError};
+use crate::platform::env::Entropy;
+use crate::platform::storage::memory::{DiskImage, Faults, MemoryDisk, MemoryStorage};
+use crate::platform::storage::{Keyspace, Storage, StorageError};
 
 /// One machine's disk.
 #[derive(Debug)]
@@ -164,7 +164,7 @@ impl SimDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::{Batch, Durability};
+    use crate::platform::storage::{Batch, Durability};
 
     fn put(storage: &MemoryStorage, key: &'static [u8], durability: Durability) {
         let mut batch = Batch::new();

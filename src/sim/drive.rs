@@ -32,11 +32,11 @@ use super::rollbacks::RollbackLog;
 use super::tally::SimStats;
 use super::time::{CannotSimulate, SimClock, SimTime, run as simulate};
 use super::workload::{self, Plan, Runner};
-use crate::env::{Entropy, Tasks};
-use crate::ring::buckets::{self, BucketLayoutSpec};
-use crate::ring::{BucketSettings, Mode};
-use crate::storage::Durability;
-use crate::types::{Bucket, Digest};
+use crate::platform::env::{Entropy, Tasks};
+use crate::platform::storage::Durability;
+use crate::protocol::ring::buckets::{self, BucketLayoutSpec};
+use crate::protocol::ring::{BucketSettings, Mode};
+use crate::protocol::types::{Bucket, Digest};
 
 pub use crate::sim::compat::drive_aliases::*;
 

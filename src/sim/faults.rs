@@ -14,7 +14,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::net::{CrashKind, Link};
-use crate::env::Entropy;
+use crate::platform::env::Entropy;
 
 pub use crate::sim::compat::faults_aliases::*;
 

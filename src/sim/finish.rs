@@ -17,15 +17,15 @@ use super::cluster::Cluster;
 use super::layouts::settled;
 use super::net::CrashKind;
 use super::workload::Runner;
-use crate::causality::decode_head;
-use crate::cluster::{GossipSnapshot, JoinState};
-use crate::env::{Clock, Entropy};
+use crate::dynamo::cluster::{GossipSnapshot, JoinState};
+use crate::dynamo::replica::name_of;
 use crate::kv::admin::{NodeView as _, TombstoneAdmin as _, WorkerAdmin as _};
 use crate::kv::{ReadOptions, WriteOptions};
-use crate::quorum::Level;
-use crate::replica::name_of;
-use crate::storage::Keyspace;
-use crate::types::{ObjectId, Stamp, Wall};
+use crate::platform::env::{Clock, Entropy};
+use crate::platform::storage::Keyspace;
+use crate::protocol::causality::decode_head;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{ObjectId, Stamp, Wall};
 
 /// Time allowed for each recovery step after the heal.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -12,8 +12,8 @@ use std::sync::{Mutex, PoisonError};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::causality::{Dot, VersionVector};
-use crate::types::{ActorId, Stamp};
+use crate::protocol::causality::{Dot, VersionVector};
+use crate::protocol::types::{ActorId, Stamp};
 
 /// Operation type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -218,7 +218,7 @@ mod text {
 
     pub(super) mod maybe_vector {
         use super::Deserializer;
-        use crate::causality::VersionVector;
+        use crate::protocol::causality::VersionVector;
 
         pub(in super::super) fn serialize<S: serde::Serializer>(
             vector: &Option<VersionVector>,

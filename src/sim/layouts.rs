@@ -16,18 +16,18 @@ use bytes::Bytes;
 use super::cluster::Cluster;
 use super::net::CrashKind;
 use super::rollbacks::RollbackLog;
-use crate::cluster::{JoinState, LayoutSnapshot, ProposalOutcome};
-use crate::env::Entropy;
+use crate::dynamo::cluster::{JoinState, LayoutSnapshot, ProposalOutcome};
+use crate::dynamo::replica::name_of;
 use crate::kv::ReadOptions;
 use crate::node::Node;
-use crate::quorum::Level;
-use crate::replica::name_of;
-use crate::ring::buckets::{self, BucketLayoutSpec};
-use crate::ring::change;
-use crate::ring::risk::data_loss_risks;
-use crate::ring::{Layout, Member, planner};
-use crate::storage::{Durability, Keyspace};
-use crate::types::{Bucket, PartitionId, StoreId};
+use crate::platform::env::Entropy;
+use crate::platform::storage::{Durability, Keyspace};
+use crate::protocol::quorum::Level;
+use crate::protocol::ring::buckets::{self, BucketLayoutSpec};
+use crate::protocol::ring::change;
+use crate::protocol::ring::risk::data_loss_risks;
+use crate::protocol::ring::{Layout, Member, planner};
+use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
 pub use crate::sim::compat::layouts_aliases::*;
 

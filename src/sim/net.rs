@@ -16,9 +16,9 @@ use tokio::sync::Notify;
 
 use super::time::{SimTime, micros};
 use super::transport::{Accepted, Endpoint, Pending};
-use crate::env::{Entropy, Tasks};
-use crate::transport::Hello;
-use crate::types::Digest;
+use crate::platform::env::{Entropy, Tasks};
+use crate::platform::transport::Hello;
+use crate::protocol::types::Digest;
 
 pub use crate::sim::compat::net_aliases::*;
 

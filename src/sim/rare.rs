@@ -1,11 +1,11 @@
-//! Rare code paths that a run can force, keyed by their [`Buggify`](crate::env::Buggify) names.
+//! Rare code paths that a run can force, keyed by their [`Buggify`](crate::platform::env::Buggify) names.
 //!
 //! All are legal behaviour that seldom occurs naturally. Each run enables a random half, so that it explores those in
 //! depth, and [`super::tally`] counts how often each was taken.
 
 use std::collections::BTreeMap;
 
-use crate::env::{Entropy, rare_paths};
+use crate::platform::env::{Entropy, rare_paths};
 
 /// Rare path that delays the coordinator's local commit, so replicas learn a dot that the coordinator may still lose.
 pub const LAG: &str = rare_paths::DELAY_LOCAL_COMMIT;

@@ -9,12 +9,12 @@ use super::check::exemptions::RollbackWindow;
 use super::cluster::Cluster;
 use super::time::SimClock;
 use super::workload::Runner;
-use crate::env::{Clock as _, Tasks};
+use crate::dynamo::replica::Place;
 use crate::node::Node;
-use crate::replica::Place;
-use crate::ring::Layout;
-use crate::ring::live::replicas_of;
-use crate::types::StoreId;
+use crate::platform::env::{Clock as _, Tasks};
+use crate::protocol::ring::Layout;
+use crate::protocol::ring::live::replicas_of;
+use crate::protocol::types::StoreId;
 
 pub use crate::sim::compat::rollbacks_aliases::*;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::rare;
-use crate::metrics::Metrics;
+use crate::platform::metrics::Metrics;
 
 pub use crate::sim::compat::tally_aliases::*;
 

@@ -14,8 +14,8 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::sync::watch;
 
-use crate::env::{BoxFuture, Clock};
-use crate::types::{Mono, Wall};
+use crate::platform::env::{BoxFuture, Clock};
+use crate::protocol::types::{Mono, Wall};
 
 /// Wall-clock time at the start of a simulation: 2026-01-01T00:00:00Z.
 pub const START: Wall = Wall(1_767_225_600_000);
@@ -105,7 +105,7 @@ pub fn run<T, F: Future<Output = T>>(seed: u64, body: impl FnOnce(SimTime) -> F)
 pub(crate) fn run_ordered<T, F: Future<Output = T>>(body: impl FnOnce(SimTime) -> F) -> T {
     let built = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = built.expect("building a current-thread runtime without I/O cannot fail");
-    crate::env::ordered::block_on(&runtime, async { body(SimTime::start()).await })
+    crate::platform::env::ordered::block_on(&runtime, async { body(SimTime::start()).await })
 }
 
 #[cfg(tokio_unstable)]
@@ -241,7 +241,7 @@ impl Clock for SimClock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::Tasks;
+    use crate::platform::env::Tasks;
 
     #[test]
     fn virtual_time_has_microsecond_resolution() {

@@ -20,11 +20,11 @@ use tokio::sync::oneshot;
 
 use super::net::{Address, CrashKind, Fabric, Frame, Packet, SimConnectError, SimNet};
 use super::time::SimClock;
-use crate::env::{BoxFuture, Clock as _, Tasks};
-use crate::transport::handshake::{HandshakeError, check_same_cluster};
-use crate::transport::messages::{RefusalCode, Reply, Request};
-use crate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use crate::types::StoreId;
+use crate::platform::env::{BoxFuture, Clock as _, Tasks};
+use crate::platform::transport::handshake::{HandshakeError, check_same_cluster};
+use crate::platform::transport::messages::{RefusalCode, Reply, Request};
+use crate::platform::transport::{CallError, CallResponse, Handler, Hello, Transport};
+use crate::protocol::types::StoreId;
 
 /// Listener's side of a connection.
 pub(super) struct Accepted {

@@ -17,12 +17,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::history::{Answered, Event, Invoke, Line, Recorder, Shown, Verb};
-use crate::causality::VersionVector;
-use crate::env::{Clock, Entropy};
 use crate::kv::{ContextToken, Error, FloorToken, Kv, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions};
 use crate::kv::{SiblingView, Value};
-use crate::quorum::Level;
-use crate::types::{Bucket, Key, ObjectId};
+use crate::platform::env::{Clock, Entropy};
+use crate::protocol::causality::VersionVector;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, Key, ObjectId};
 
 /// Prefix of the keys stored in the [`Runner::latest`] bucket.
 const LWW_KEY_PREFIX: &str = "latest-";

@@ -87,7 +87,7 @@ async fn every_file_is_served_without_a_token_under_a_strict_policy_and_within_t
     for file in files_below(&directory).into_iter().filter(|file| file.extension().is_none_or(|kind| kind != "md")) {
         let path = format!("/console/{}", file.strip_prefix(&directory).unwrap().display());
         let response = send(node.admin_addr(), "GET", &path, &[LOCALHOST], "").await;
-        assert!(response.body == std::fs::read(&file).unwrap(), "add {path} to src/http/console/files.rs");
+        assert!(response.body == std::fs::read(&file).unwrap(), "add {path} to src/server/http/console/files.rs");
         assert_eq!(response.header("x-content-type-options"), Some("nosniff"));
         total += response.body.len();
     }

@@ -205,7 +205,7 @@ async fn every_openapi_example_succeeds() {
                 _ => assert!(
                     answer.status < 300,
                     "the example of {id}, {verb} {target} {body}, returned {} {}; fix it in {} (`example`) or \
-                     src/http/openapi.rs",
+                     src/server/http/openapi.rs",
                     answer.status,
                     String::from_utf8_lossy(&answer.body),
                     document.table

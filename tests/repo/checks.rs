@@ -161,7 +161,7 @@ fn node_configurations_use_documented_settings() {
 /// A metric that is never updated always reads zero, which misleads operators.
 #[test]
 fn every_metric_is_set_somewhere() {
-    let source = read("src/metrics/groups.rs");
+    let source = read("src/platform/metrics/groups.rs");
     let fields: Vec<&str> = source
         .lines()
         .filter_map(|line| line.strip_prefix("        ")?.split_once(": "))
@@ -176,7 +176,7 @@ fn every_metric_is_set_somewhere() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 dirs.push(path);
-            } else if !path.ends_with("metrics.rs") {
+            } else if !path.ends_with("metrics/mod.rs") {
                 code.extend(fs::read_to_string(path).unwrap().split_whitespace());
             }
         }
@@ -234,10 +234,10 @@ fn scripts_use_strict_mode_and_have_help() {
 #[test]
 fn new_injected_bugs_are_in_the_unstable_module() {
     let released: String = files("tests/compat", ".rs").iter().map(|path| read(path)).collect();
-    let source = read("src/env/bugs.rs");
+    let source = read("src/platform/env/bugs.rs");
     let names = source.lines().filter_map(|line| Some(line.strip_prefix("pub const ")?.split_once(':')?.0));
     let (old, new): (Vec<_>, Vec<_>) = names.partition(|name| released.contains(&format!("q::env::bugs::{name} as _")));
-    assert!(!old.is_empty() && new.is_empty(), "move {new:?} to src/env/unstable.rs");
+    assert!(!old.is_empty() && new.is_empty(), "move {new:?} to src/platform/env/unstable.rs");
 }
 
 /// A wrapper that omits a method compiles, and rejects the requests that its source would serve.

@@ -3,7 +3,14 @@
 use crate::{files, read};
 
 /// Modules that never run in a lab simulation.
-const EXEMPT: [&str; 4] = ["src/cli/", "src/client/", "src/http/", "src/transport/tcp/"];
+const EXEMPT: [&str; 6] = [
+    "src/cli/commands/",
+    "src/cli/daemon/",
+    "src/cli/support/",
+    "src/client/",
+    "src/server/http/",
+    "src/platform/transport/tcp/",
+];
 
 /// An unbiased `select!` uses tokio's random generator, which only `--cfg tokio_unstable` can seed.
 #[test]

@@ -98,7 +98,7 @@ fn settings_reference_is_up_to_date() {
 
 #[test]
 fn metrics_reference_is_up_to_date() {
-    let mut text = note("src/metrics.rs");
+    let mut text = note("src/platform/metrics/mod.rs");
     text += "# Metrics\n\n\
         The admin listener serves `GET /metrics` in the OpenMetrics text format. Labels have low cardinality and never\n\
         contain keys. Counters reset to zero when the process starts.\n\n\

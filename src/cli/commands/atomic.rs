@@ -9,9 +9,9 @@ use crate::cli::support::levels::Levels;
 use crate::cli::support::object_io::{object_id, quoted_key, show_explain, show_written};
 use crate::cli::support::output::{Exit, Failure, json, print};
 use crate::kv::{Error, ErrorCode, ErrorReason, Kv, Lifetime, Outcome, WriteAnswer, WriteOptions, WriteRequest};
-use crate::quorum::Level;
-use crate::types::ObjectId;
-use crate::types::parse::excerpt;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::ObjectId;
+use crate::protocol::types::parse::excerpt;
 
 pub(super) const INCR: &str = "\
 The bucket must have mode=counter or mode=linearizable, or be a cache without a source. A key without a value counts

@@ -15,11 +15,11 @@ use x509_parser::certificate::X509Certificate;
 
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::cli::support::staged_file::{StagedFile, write_failure};
-use crate::env::Env;
-use crate::security::file::FileError;
-use crate::security::tls::error::TlsError;
-use crate::security::tls::identity::verify_issued;
-use crate::security::tls::pem;
+use crate::platform::env::Env;
+use crate::platform::security::file::FileError;
+use crate::platform::security::tls::error::TlsError;
+use crate::platform::security::tls::identity::verify_issued;
+use crate::platform::security::tls::pem;
 
 pub(super) const CERT: &str = "\
 Each node needs ca.crt and its own certificate and key; see [node.tls] in `quorate config default`. Clients need only

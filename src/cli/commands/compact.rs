@@ -9,8 +9,8 @@ use crate::cli::support::connect::{NodeResponse, TargetNodes};
 use crate::cli::support::output::{Exit, Failure, json, print, size, warn};
 use crate::cli::support::series::Series;
 use crate::client::Client;
-use crate::env::Env;
 use crate::kv::admin::{WorkerCommand, WorkerView};
+use crate::platform::env::Env;
 
 pub(super) const COMPACT: &str = "\
 Rewrites each member's data files without deleted and overwritten values, one member at a time. Nodes keep serving.

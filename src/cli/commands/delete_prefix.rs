@@ -15,8 +15,8 @@ use crate::cli::support::levels::{Levels, overwrites_without_context};
 use crate::cli::support::output::{Exit, Failure, confirm, json, note, print, print_if_open};
 use crate::client::Client;
 use crate::kv::{KeyView, ListOptions, Pages, WriteOptions};
-use crate::quorum::Level;
-use crate::types::{Bucket, ObjectId};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, ObjectId};
 
 /// Number of deletes in flight.
 const CONCURRENCY: usize = 32;

@@ -15,10 +15,10 @@ use crate::cli::support::args::DevArgs;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, note, print};
 use crate::cli::support::signals::Signals;
 use crate::cli::support::topology::Topology;
-use crate::cluster::JoinState;
-use crate::env::Env;
+use crate::dynamo::cluster::JoinState;
+use crate::dynamo::replica::Reserve;
 use crate::node::FaultHost;
-use crate::replica::Reserve;
+use crate::platform::env::Env;
 
 /// Capacity of the queue of kill and restart requests.
 const NODE_ACTION_CAPACITY: usize = 64;

@@ -8,8 +8,8 @@ use crate::cli::support::args::Format;
 use crate::cli::support::connect::TargetNodes;
 use crate::cli::support::output::{Exit, Failure, json, note, print};
 use crate::client::Client;
-use crate::env::Env;
 use crate::kv::admin::DrainView;
+use crate::platform::env::Env;
 
 pub(super) const DRAIN: &str = "\
 The node rejects new client requests, finishes those in flight and delivers its hints to live members. It keeps

@@ -11,10 +11,10 @@ use crate::cli::support::connect::client;
 use crate::cli::support::export_format::{ExportedKey, ExportedSettings, INCOMPLETE_MARKER};
 use crate::cli::support::output::{Exit, Failure, note, print, print_if_open};
 use crate::client::Client;
+use crate::datatypes::redis::is_summary;
 use crate::kv::{Error, ErrorCode, KeyView, Kv, ListOptions, Pages, ReadOptions, SiblingView, Value};
-use crate::quorum::Level;
-use crate::redis_core::is_summary;
-use crate::types::{Bucket, ObjectId};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, ObjectId};
 
 pub(super) const EXPORT: &str = "\
 Prints one JSON object per key, in byte order, with its siblings, content types, metadata and expiry times, and the

@@ -17,9 +17,9 @@ use crate::cli::support::node_views;
 use crate::cli::support::output::{
     Exit, Failure, OutputStyle, format_timestamp, json, note, print, size, state_cell, table,
 };
-use crate::env::Env;
 use crate::kv::admin::{HintsLeft, HintsView, HintsWaited};
-use crate::types::Wall;
+use crate::platform::env::Env;
+use crate::protocol::types::Wall;
 
 pub(super) const HINTS: &str = "\
 Queries every member, or only the nodes given with --admin. A hint records a write that a

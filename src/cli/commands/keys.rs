@@ -15,8 +15,8 @@ use crate::client::Client;
 use crate::kv::admin::BucketView;
 use crate::kv::wire::KeyDocument;
 use crate::kv::{GapsSeen, KeyGap, KeyView, ListOptions, MAX_PAGE_KEYS, Pages};
-use crate::quorum::Level;
-use crate::types::escape;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::escape;
 
 pub(super) const KEYS: &str = "\
 Prints one key per line, in byte order, with control characters escaped; -o json is unambiguous and prints one JSON
@@ -209,7 +209,7 @@ pub(super) fn gap_line(gap: &KeyGap) -> String {
 mod tests {
     use super::*;
     use crate::kv::{ETag, ReplicaReport};
-    use crate::types::{Digest, Key};
+    use crate::protocol::types::{Digest, Key};
 
     fn key(bytes: &[u8]) -> KeyView {
         let etag = ETag { digest: Digest([1; 16]), expired: 0 };

@@ -20,7 +20,6 @@ use crate::cli::support::output::{
     Exit, Failure, OutputStyle, json, micros, note, print, result_label, shows_regions, state_cell, table,
 };
 use crate::client::Client;
-use crate::env::Env;
 use crate::kv::admin::Owners;
 use crate::kv::cache::{CacheKv, CacheRead};
 use crate::kv::wire::{Envelope, parse_dot};
@@ -28,8 +27,9 @@ use crate::kv::{
     ContextToken, ErrorCode, Kv, Lifetime, ReadAnswer, ReadOptions, RepairMode, Value, WriteAnswer, WriteOptions,
     WriteRequest,
 };
-use crate::quorum::{Explain, ExplainedReplica, Level, ReplicaResult};
-use crate::types::{ObjectId, Wall, escape};
+use crate::platform::env::Env;
+use crate::protocol::quorum::{Explain, ExplainedReplica, Level, ReplicaResult};
+use crate::protocol::types::{ObjectId, Wall, escape};
 
 pub(super) async fn put(mut args: PutArgs) -> Result<(), Failure> {
     let Some(value) = args.value.take().or_else(|| args.object.take_next_argument()) else {

@@ -14,10 +14,10 @@ use crate::cli::support::levels::Levels;
 use crate::cli::support::object_io::{object_id, show_explain, value_bytes};
 use crate::cli::support::output::{Exit, Failure, json, print};
 use crate::kv::{ContextToken, ErrorCode, Kv, Lifetime, Update, WriteAnswer, WriteOptions, WriteRequest};
-use crate::quorum::Level;
-use crate::types::parse::excerpt;
-use crate::types::secret::without_bom;
-use crate::types::{self, ObjectId};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::parse::excerpt;
+use crate::protocol::types::secret::without_bom;
+use crate::protocol::types::{self, ObjectId};
 
 pub(super) const PATCH: &str = "\
 The bucket must have mode=counter, set or map. The parts apply together, in this order: --clear, --remove, --add or

@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::cli::support::args::{ConnectionArgs, Format};
 use crate::cli::support::connect::client;
 use crate::cli::support::output::{Failure, json, micros, print};
-use crate::env::Env;
+use crate::platform::env::Env;
 
 pub(super) const PING: &str = "\
 Sends one request to each endpoint, and fails unless all of them respond. The time includes connecting. A response

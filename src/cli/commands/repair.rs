@@ -15,10 +15,10 @@ use crate::cli::support::output::{
     Exit, Failure, OutputStyle, confirm, json, note, print, shorten_error, size, state_cell, table,
 };
 use crate::client::Client;
-use crate::env::{Clock, Env};
 use crate::kv::Error;
 use crate::kv::admin::layouts::OperationView;
 use crate::kv::admin::{RepairRequest, RepairView};
+use crate::platform::env::{Clock, Env};
 
 pub(super) const REPAIR: &str = "\
 Each pair of replicas is compared once, and differences are repaired. Keys written in the last few seconds are
@@ -157,7 +157,7 @@ struct TrackedRepair<'a> {
     node: String,
     client: &'a Client,
     id: String,
-    last_response_at: crate::types::Mono,
+    last_response_at: crate::protocol::types::Mono,
     last: Result<OperationView, Error>,
 }
 

@@ -104,7 +104,7 @@ fn failure(error: crate::node::restore::RestoreError) -> Failure {
 fn restore_directory(args: RestoreArgs) -> Result<(), Failure> {
     use crate::cli::support::output::{note, print, size};
     use crate::node::restore::{RestoreOptions, restore};
-    use crate::ring::restored::AddressOverrides;
+    use crate::protocol::ring::restored::AddressOverrides;
 
     let RestoreArgs { from, data_dir, name, peers, clients, .. } = args;
     let mut moved: BTreeMap<String, AddressOverrides> = BTreeMap::new();

@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::cli::support::output::{Exit, Failure, note, print, warn};
 use crate::node::salvage::{SalvageError, Salvaged};
-use crate::storage::StorageError;
+use crate::platform::storage::StorageError;
 
 pub(super) const SALVAGE: &str = "\
 Stop the node first, and run this as the user that owns the directory. Everything readable is copied into a new store,

@@ -15,9 +15,9 @@ use crate::cli::daemon::startup::report_until_ready;
 use crate::cli::support::args::ServerArgs;
 use crate::cli::support::output::{Exit, Failure, print};
 use crate::cli::support::signals::{Signals, listen_for};
-use crate::cluster::JoinState;
-use crate::env::Env;
+use crate::dynamo::cluster::JoinState;
 use crate::node::FaultHost;
+use crate::platform::env::Env;
 
 pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
     let settings = load(&args)?;

@@ -20,12 +20,12 @@ use crate::cli::support::object_io::{
 };
 use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print};
 use crate::client::Client;
-use crate::env::Env;
 use crate::kv::admin::{OwnerView, Owners};
 use crate::kv::wire::Envelope;
 use crate::kv::{Kv, Lifetime, ReadAnswer, SiblingView, Value, WriteOptions};
-use crate::quorum::Level;
-use crate::types::{ActorId, ObjectId};
+use crate::platform::env::Env;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{ActorId, ObjectId};
 
 /// Timeout for fetching a node's actor ID. Short, because the result is only informational.
 const ACTOR_LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -265,9 +265,9 @@ async fn fetch_writer_names(client: &Client, connection: &ConnectionArgs, id: &O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::causality::Dot;
     use crate::kv::{ContextToken, Counted, ETag, FloorToken};
-    use crate::types::{Bucket, Digest, Key, Stamp, Wall};
+    use crate::protocol::causality::Dot;
+    use crate::protocol::types::{Bucket, Digest, Key, Stamp, Wall};
 
     fn seen() -> ReadAnswer {
         let sibling = |actor, value: Option<&'static str>| SiblingView {

@@ -11,8 +11,8 @@ use crate::cli::support::args::Format;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print, table};
 use crate::cli::support::staged_file::StagedFile;
 use crate::kv::wire::to_base64;
-use crate::security::file::{self, FileError};
-use crate::security::tokens::{BucketPattern, Grant, Right, SECRET_PREFIX, Token, Tokens};
+use crate::platform::security::file::{self, FileError};
+use crate::platform::security::tokens::{BucketPattern, Grant, Right, SECRET_PREFIX, Token, Tokens};
 
 pub(super) const TOKEN: &str = "\
 Nodes read the file named by node.access.tokens_file. After a change, copy it to every node and send them SIGHUP.

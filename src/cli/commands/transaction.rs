@@ -8,7 +8,7 @@ use crate::cli::support::object_io::value_bytes;
 use crate::cli::support::output::{Exit, Failure, json, print};
 use crate::kv::wire::transaction::{TransactionDocument, TransactionResults};
 use crate::kv::{Error, ErrorCode, ErrorReason, Kv, Outcome, TransactionRequest};
-use crate::types::Bucket;
+use crate::protocol::types::Bucket;
 
 pub(super) const TRANSACTION: &str = r#"The request is the JSON body of POST /v1/buckets/BUCKET/transaction, and the results are printed as JSON. A condition
 has a key, and either "etag" or "exists". An op is get, put, delete or increment. If a condition fails, nothing is

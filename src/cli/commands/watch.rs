@@ -19,8 +19,8 @@ use crate::kv::cache::is_outage;
 use crate::kv::streams::{change_pages, key_states};
 use crate::kv::wire::changes::{ChangeDocument, CursorLine};
 use crate::kv::{Change, ChangeCursor, ChangeOptions, Error, ErrorReason, Watch};
-use crate::quorum::Level;
-use crate::types::escape;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::escape;
 
 pub(super) const WATCH: &str = "\
 With a key, prints its state and then each later one, in any bucket. Without a key, prints the existing keys and then

@@ -6,8 +6,8 @@ use tracing_subscriber::EnvFilter;
 
 use super::settings::Settings;
 use super::units::host_port;
-use crate::http::RequestLimits;
 use crate::node::ConfigError;
+use crate::server::http::RequestLimits;
 
 const MIN_TIMEOUT: Duration = Duration::from_millis(1);
 /// Upper bound of the timeouts for receiving request headers and bodies.
@@ -35,7 +35,7 @@ pub(super) fn check(settings: &Settings) -> Result<(), ConfigError> {
     }
     if let Err(error) = EnvFilter::builder().parse(&settings.log.filter) {
         let problem = format!(
-            "must be a log level or a list of per-module levels (info,quorate::peers=debug), got {:?}: {error}",
+            "must be a log level or a list of per-module levels (info,quorate::dynamo=debug), got {:?}: {error}",
             settings.log.filter
         );
         return Err(ConfigError::new("node.log.filter", problem));

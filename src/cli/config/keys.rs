@@ -2,8 +2,8 @@
 
 use super::settings::{LogFormat, Settings};
 use super::value::{RawValue, ValueError};
-use crate::security::TlsMode;
-use crate::storage::Durability;
+use crate::platform::security::TlsMode;
+use crate::platform::storage::Durability;
 
 fn set<T>(place: &mut T, value: Result<T, ValueError>) -> Result<(), ValueError> {
     *place = value?;

@@ -3,7 +3,7 @@
 
 use tracing::level_filters::LevelFilter;
 
-use crate::types::parse;
+use crate::protocol::types::parse;
 
 const SYNONYMS: [(&str, &str); 6] = [
     ("warning", "warn"),

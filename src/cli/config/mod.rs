@@ -23,10 +23,10 @@ use std::path::Path;
 use thiserror::Error;
 
 use crate::cli::support::text_file;
-use crate::http::AdminToken;
 use crate::node::ConfigError;
-use crate::security::file::printable_name;
-use crate::types::nearest;
+use crate::platform::security::file::printable_name;
+use crate::protocol::types::nearest;
+use crate::server::http::AdminToken;
 use keys::{AppliesOn, KEYS, SECRET};
 pub(super) use log_filter::unknown_level_warning;
 pub use origins::Origins;

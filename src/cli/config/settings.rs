@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::origins::Origins;
-use crate::http::{RequestLimits, ServeLimits};
 use crate::node::{Config, NodeOptions};
+use crate::server::http::{RequestLimits, ServeLimits};
 
 /// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -22,7 +22,7 @@ pub enum LogFormat {
 /// Logging settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogSettings {
-    /// A level such as `info`, or per-module levels such as `info,quorate::peers=debug`.
+    /// A level such as `info`, or per-module levels such as `info,quorate::dynamo=debug`.
     pub filter: String,
     /// The format of log lines.
     pub format: LogFormat,

@@ -181,7 +181,7 @@ fn environment_supports_all_value_types() {
     assert_eq!(settings.config.node.max_value, 2 << 20);
     assert_eq!(settings.config.node.seeds, ["a:7402", "b:7402"]);
     assert_eq!(settings.config.cluster.idempotency_window, Duration::from_secs(3600));
-    assert_eq!(settings.config.cluster.r, crate::quorum::Level::Count(1));
+    assert_eq!(settings.config.cluster.r, crate::protocol::quorum::Level::Count(1));
     assert!(settings.insecure);
     assert_eq!(settings.config.node.weight, 3);
 }

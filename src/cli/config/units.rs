@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::types::parse;
+use crate::protocol::types::parse;
 
 /// Parses a duration with a unit: `250ms`, `1.5s`, `1h30m`, `7d`.
 pub fn duration(text: &str) -> Result<Duration, String> {

@@ -7,10 +7,10 @@ use thiserror::Error;
 
 use super::log_filter;
 use super::units::host_port;
+use crate::dynamo::replica::Reserve;
 use crate::node::SampleRate;
-use crate::quorum::{Level, LevelError};
-use crate::replica::Reserve;
-use crate::types::parse::{self, ParseError};
+use crate::protocol::quorum::{Level, LevelError};
+use crate::protocol::types::parse::{self, ParseError};
 
 /// Error for a value that does not have the form its setting requires.
 #[derive(Debug, Error)]

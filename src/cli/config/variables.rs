@@ -1,7 +1,7 @@
 //! Detection of misspelled `QUORATE_*` environment variables.
 
 use super::keys::KEYS;
-use crate::types::nearest;
+use crate::protocol::types::nearest;
 
 /// `QUORATE_*` variables that belong to other commands and that the server ignores silently.
 const NON_SERVER_VARIABLES: [&str; 7] = [

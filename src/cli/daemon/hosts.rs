@@ -5,8 +5,8 @@ use std::time::Duration;
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::sync::mpsc::Sender;
 
-use crate::env::Env;
 use crate::node::FaultHost;
+use crate::platform::env::Env;
 
 /// Delay before the process kills itself, so that the response to the kill request can be sent.
 const KILL_DELAY: Duration = Duration::from_millis(100);

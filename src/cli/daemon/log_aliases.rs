@@ -1,7 +1,7 @@
 //! Keeps log filters working that name a module by its path in an earlier release.
 
-/// The released and current paths of each renamed module that logs. A module that was only split into submodules needs
-/// no entry, because a directive also matches submodules.
+/// The paths of each renamed module that logs, before the rename and in release 0.4.0. A module that was only split into
+/// submodules needs no entry, because a directive also matches submodules.
 const RENAMED_MODULES: [(&str, &str); 26] = [
     ("quorate::cli::log_queue", "quorate::cli::daemon::log_queue"),
     ("quorate::cli::logs", "quorate::cli::daemon::logs"),
@@ -31,11 +31,51 @@ const RENAMED_MODULES: [(&str, &str); 26] = [
     ("quorate::replica::room", "quorate::replica::disk_space"),
 ];
 
-/// Modules that still exist, each with the modules outside it to which some of its log lines have moved.
+/// Modules of release 0.4.0, each with the modules outside it to which some of its log lines have moved.
 const SPLIT_MODULES: [(&str, &[&str]); 3] = [
     ("quorate::http", &["quorate::listener"]),
     ("quorate::http::serve", &["quorate::listener::accept", "quorate::listener::socket"]),
     ("quorate::node", &["quorate::feed"]),
+];
+
+/// The top-level modules of release 0.4.0 that have moved into a folder, and their current paths.
+const MOVED_MODULES: [(&str, &str); 36] = [
+    ("atomic", "datatypes::atomic"),
+    ("backup", "cli::backup"),
+    ("cache", "features::cache"),
+    ("causality", "protocol::causality"),
+    ("cluster", "dynamo::cluster"),
+    ("collections", "features::collections"),
+    ("coordinator", "dynamo::coordinator"),
+    ("env", "platform::env"),
+    ("feed", "features::feed"),
+    ("gc", "protocol::gc"),
+    ("http", "server::http"),
+    ("inspect", "node::inspect"),
+    ("lab", "cli::lab"),
+    ("listener", "server::listener"),
+    ("membership", "protocol::membership"),
+    ("merkle", "protocol::merkle"),
+    ("metrics", "platform::metrics"),
+    ("pacing", "protocol::pacing"),
+    ("paxos", "protocol::paxos"),
+    ("peers", "dynamo::peers"),
+    ("pubsub", "features::pubsub"),
+    ("quorum", "protocol::quorum"),
+    ("redis", "server::redis"),
+    ("redis_core", "datatypes::redis"),
+    ("repair", "dynamo::repair"),
+    ("replica", "dynamo::replica"),
+    ("ring", "protocol::ring"),
+    ("security", "platform::security"),
+    ("snapshot", "protocol::snapshot"),
+    ("storage", "platform::storage"),
+    ("transaction", "datatypes::transactions"),
+    ("transactor", "features::transactions"),
+    ("transport", "platform::transport"),
+    ("tree", "datatypes::btree"),
+    ("types", "protocol::types"),
+    ("watch", "features::watch"),
 ];
 
 /// Replaces the released module paths in a log filter with the current ones.
@@ -45,11 +85,18 @@ pub(crate) fn resolve(filter: &str) -> String {
 
 fn resolve_directive(directive: &str) -> String {
     let (module, rest) = directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len()));
-    if let Some((_, current)) = RENAMED_MODULES.iter().find(|(released, _)| *released == module) {
-        return format!("{current}{rest}");
-    }
+    let renamed = RENAMED_MODULES.iter().find(|(released, _)| *released == module).map_or(module, |(_, path)| path);
     let parts = SPLIT_MODULES.iter().filter(|(released, _)| *released == module).flat_map(|(_, parts)| *parts);
-    parts.fold(directive.to_owned(), |directives, part| format!("{directives},{part}{rest}"))
+    let directives: Vec<_> = [&renamed].into_iter().chain(parts).map(|path| current_path(path) + rest).collect();
+    directives.join(",")
+}
+
+/// Returns the current path of a module of release 0.4.0.
+fn current_path(module: &str) -> String {
+    let Some(below_crate) = module.strip_prefix("quorate::") else { return module.to_owned() };
+    let (top, rest) = below_crate.split_at(below_crate.find("::").unwrap_or(below_crate.len()));
+    let moved = MOVED_MODULES.iter().find(|(released, _)| *released == top).map_or(top, |(_, path)| path);
+    format!("quorate::{moved}{rest}")
 }
 
 #[cfg(test)]
@@ -66,17 +113,30 @@ mod tests {
     #[test]
     fn each_alias_maps_an_unused_path_to_an_existing_module() {
         for (released, current) in RENAMED_MODULES {
-            assert!(module_exists(current), "{current} does not exist");
-            assert!(!module_exists(released), "an alias hides {released}");
+            assert!(module_exists(&current_path(current)), "{current} does not exist");
+            assert!(!module_exists(&current_path(released)), "an alias hides {released}");
+        }
+        for (released, current) in MOVED_MODULES {
+            assert!(module_exists(&format!("quorate::{current}")), "{current} does not exist");
+            assert!(!module_exists(&format!("quorate::{released}")), "an alias hides {released}");
         }
     }
 
     #[test]
     fn a_directive_for_a_split_module_also_selects_its_parts() {
         for (released, parts) in SPLIT_MODULES {
-            assert!(module_exists(released) && parts.iter().all(|part| module_exists(part)), "{released}");
+            assert!(parts.iter().chain([&released]).all(|path| module_exists(&current_path(path))), "{released}");
         }
-        assert_eq!(resolve("warn,quorate::http=debug"), "warn,quorate::http=debug,quorate::listener=debug");
+        assert_eq!(
+            resolve("warn,quorate::http=debug"),
+            "warn,quorate::server::http=debug,quorate::server::listener=debug"
+        );
+    }
+
+    #[test]
+    fn a_directive_follows_its_module_into_a_folder() {
+        assert_eq!(resolve("quorate::peers"), "quorate::dynamo::peers");
+        assert_eq!(resolve("quorate::transactor::recovery=debug"), "quorate::features::transactions::recovery=debug");
     }
 
     #[test]
@@ -84,10 +144,17 @@ mod tests {
         for rest in ["", "=debug", "[{partition=3}]=off"] {
             assert_eq!(
                 resolve(&format!("warn,quorate::repair::reaper{rest}")),
-                format!("warn,quorate::repair::gc{rest}")
+                format!("warn,quorate::dynamo::repair::gc{rest}")
             );
         }
-        for unchanged in ["", "info,quorate::repair=debug", "quorate::node::slow_log=off", "other::repair::reaper"] {
+        for unchanged in [
+            "",
+            "info,quorate::dynamo::repair=debug",
+            "quorate::audit=info",
+            "quorate::trace=trace",
+            "quorate::node::slow_log=off",
+            "other::repair::reaper",
+        ] {
             assert_eq!(resolve(unchanged), unchanged);
         }
     }

@@ -11,8 +11,8 @@ use tracing::warn;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 
 use crate::cli::support::output::Failure;
-use crate::env::Env;
-use crate::metrics::Metrics;
+use crate::platform::env::Env;
+use crate::platform::metrics::Metrics;
 
 const MAX_QUEUED_LINES: usize = 4096;
 /// Maximum time that unwritten output may delay process exit.

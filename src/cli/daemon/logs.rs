@@ -57,7 +57,7 @@ fn parse(filter: &str) -> Result<EnvFilter, Failure> {
     EnvFilter::builder().parse(format!("{fallback}{}", log_aliases::resolve(filter))).map_err(|error| {
         let text =
             format!("node.log.filter: must be a log level or a list of per-module levels, got {filter:?}: {error}");
-        Failure::new(Exit::Usage, text, "--set node.log.filter=info,quorate::peers=debug")
+        Failure::new(Exit::Usage, text, "--set node.log.filter=info,quorate::dynamo=debug")
     })
 }
 
@@ -74,8 +74,8 @@ mod tests {
             panic!("the filter was rejected");
         };
         let targets: Targets = filter.to_string().parse().unwrap();
-        assert!(targets.would_enable("quorate::repair::recovery", &Level::DEBUG));
-        assert!(!targets.would_enable("quorate::repair::recovery::rollback", &Level::ERROR));
-        assert!(!targets.would_enable("quorate::repair::gc", &Level::INFO));
+        assert!(targets.would_enable("quorate::dynamo::repair::recovery", &Level::DEBUG));
+        assert!(!targets.would_enable("quorate::dynamo::repair::recovery::rollback", &Level::ERROR));
+        assert!(!targets.would_enable("quorate::dynamo::repair::gc", &Level::INFO));
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use super::open_files;
 use crate::cli::config::{ResolvedSettings, Settings};
 use crate::cli::support::output::{Exit, Failure};
-use crate::http::AdminToken;
 use crate::node::{Builder, ConfigError, FaultHost, Node, StartError};
-use crate::storage::StorageError;
+use crate::platform::storage::StorageError;
+use crate::server::http::AdminToken;
 
 /// A running node and its listeners.
 pub(crate) struct RunningNode {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::notify::ServiceManager;
-use crate::cluster::JoinState;
+use crate::dynamo::cluster::JoinState;
 use crate::kv::admin::NodeView as _;
 use crate::node::Node;
 

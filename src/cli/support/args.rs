@@ -11,7 +11,7 @@ use crate::cli::config;
 use crate::kv::admin::plans::quoted;
 use crate::kv::{Condition, InvalidVersion, Lifetime};
 use crate::node::SampleRate;
-use crate::quorum::Level;
+use crate::protocol::quorum::Level;
 
 /// Output format of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]

@@ -13,7 +13,7 @@ use super::text_file;
 use crate::cli::config::host_port;
 use crate::client::{Client, ClientBuildError, ClientBuilder, ClientConfig, ClientError};
 use crate::kv::admin::{MemberView, Status, WithDegraded};
-use crate::types::parse;
+use crate::protocol::types::parse;
 
 /// The choice of nodes for a command that sends many requests.
 #[derive(Args, Debug, Clone, Copy)]

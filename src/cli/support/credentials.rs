@@ -6,9 +6,9 @@ use clap::Args;
 
 use super::output::{Exit, Failure};
 use super::text_file;
-use crate::security::file::printable_name;
-use crate::security::tokens::SECRET_PREFIX;
-use crate::types::parse;
+use crate::platform::security::file::printable_name;
+use crate::platform::security::tokens::SECRET_PREFIX;
+use crate::protocol::types::parse;
 
 // Without `hide_env_values` and `allow_hyphen_values`, clap would print a secret given in place of its file.
 #[derive(Args, Debug, Clone, Default)]

@@ -11,8 +11,8 @@ use crate::kv::admin::BucketView;
 use crate::kv::wire::{date, from_base64, to_base64};
 use crate::kv::{SiblingView, Value};
 use crate::node::Config;
-use crate::ring::BucketKind;
-use crate::types::{InvalidKey, Key, Wall};
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{InvalidKey, Key, Wall};
 
 /// The last line of a failed export, so that the file cannot be mistaken for a complete one.
 pub(crate) const INCOMPLETE_MARKER: &str = r#"{"error":"this export is incomplete"}"#;

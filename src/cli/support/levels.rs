@@ -6,8 +6,8 @@ use super::output::{Failure, note};
 use crate::client::{Client, Inherit};
 use crate::kv::cache::{CacheKv as _, CacheRead};
 use crate::kv::{ErrorCode, ReadOptions, WriteOptions};
-use crate::quorum::Level;
-use crate::types::ObjectId;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::ObjectId;
 
 /// The levels requested on the command line.
 #[derive(Clone, Copy, Debug)]

@@ -11,8 +11,8 @@ use super::output::{Exit, Failure, OutputStyle, explain_table, json, note, print
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
 use crate::kv::{ETag, ReadAnswer, SiblingView, WriteAnswer, date};
-use crate::quorum::Explain;
-use crate::types::{ActorId, Bucket, Key, ObjectId, escape};
+use crate::protocol::quorum::Explain;
+use crate::protocol::types::{ActorId, Bucket, Key, ObjectId, escape};
 
 /// Digest digits in a `--seen` tag: enough to distinguish an object's states, few enough to type.
 const SEEN_DIGITS: usize = 12;

@@ -12,8 +12,8 @@ use crate::kv::admin::{DegradedMember, OwnerView};
 use crate::kv::wire::cache::ORIGIN_FAILED;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::NodeConfig;
-use crate::quorum::{Explain, ReplicaResult};
-use crate::types::escape;
+use crate::protocol::quorum::{Explain, ReplicaResult};
+use crate::protocol::types::escape;
 
 /// Exit code of a failed command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

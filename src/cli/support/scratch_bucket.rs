@@ -10,7 +10,7 @@ use super::output::{Exit, Failure, note};
 use crate::client::Client;
 use crate::kv::ErrorCode;
 use crate::kv::admin::{BucketView, Owners, Precondition};
-use crate::types::{Bucket, Key, ObjectId};
+use crate::protocol::types::{Bucket, Key, ObjectId};
 
 /// Timeout for creating, reading or deleting a bucket.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);

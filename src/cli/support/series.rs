@@ -67,7 +67,7 @@ fn sample(line: &str) -> Option<Sample> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::Metrics;
+    use crate::platform::metrics::Metrics;
 
     #[test]
     fn samples_are_found_by_name_and_labels() {

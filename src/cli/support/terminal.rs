@@ -10,7 +10,7 @@ use comfy_table::{Cell, Color, ContentArrangement, Table, presets};
 use textwrap::core::{Word, display_width};
 use textwrap::wrap_algorithms::wrap_first_fit;
 
-use crate::types::escape;
+use crate::protocol::types::escape;
 
 /// Number of spaces between table columns.
 const GAP: usize = 2;

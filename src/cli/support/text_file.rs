@@ -14,7 +14,7 @@ pub(crate) fn read(path: &Path) -> io::Result<String> {
     decode(&read_bounded(path)?)
 }
 
-/// Reads a secret. A UTF-8 file keeps its BOM, for the reason given in [`crate::types::secret`].
+/// Reads a secret. A UTF-8 file keeps its BOM, for the reason given in [`crate::protocol::types::secret`].
 pub(crate) fn read_secret(path: &Path) -> io::Result<String> {
     let text = String::from_utf8(read_bounded(path)?).or_else(|error| decode(error.as_bytes()))?;
     // A BOM on a line of its own is not a secret.

@@ -17,7 +17,7 @@ use crate::client::retry::{Failure, is_transient};
 use crate::client::target::Target;
 use crate::client::{Client, decode_json};
 use crate::kv::admin::RoutingTable;
-use crate::types::Mono;
+use crate::protocol::types::Mono;
 
 /// Time between two fetches of the table.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);

@@ -14,7 +14,7 @@ use crate::client::attempt::{self, Destination, Request};
 use crate::client::liveness::Liveness;
 use crate::client::{IDLE_TIMEOUT, Inner, decode_json};
 use crate::kv::admin::MemberIdentity;
-use crate::types::Mono;
+use crate::protocol::types::Mono;
 
 /// Time before the address of a failed member is checked again. Doubles with each failed check.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);

@@ -16,7 +16,7 @@ use arc_swap::ArcSwapOption;
 use tokio::sync::Mutex;
 
 use super::Client;
-use crate::types::{Mono, ObjectId};
+use crate::protocol::types::{Mono, ObjectId};
 pub(super) use member::{Member, identity_request};
 use topology::Topology;
 

@@ -8,8 +8,8 @@ use reqwest::Url;
 
 use super::member::Member;
 use crate::kv::admin::{RoutingMember, RoutingTable};
-use crate::ring::Grid;
-use crate::types::ObjectId;
+use crate::protocol::ring::Grid;
+use crate::protocol::types::ObjectId;
 
 /// Number of members that one call tries before the configured endpoints.
 const MAX_CHOICES: usize = 3;
@@ -135,7 +135,7 @@ fn is_loopback(url: &Url) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Bucket, Key, Mono};
+    use crate::protocol::types::{Bucket, Key, Mono};
 
     fn url_of(address: &str, source: &str) -> Option<String> {
         let url = Url::parse(source).unwrap();

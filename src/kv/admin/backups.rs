@@ -6,9 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{SnapshotBegun, SnapshotRequest};
-use crate::env::BoxFuture;
 use crate::kv::Error;
-use crate::types::{Bucket, Wall};
+use crate::platform::env::BoxFuture;
+use crate::protocol::types::{Bucket, Wall};
 
 /// Maximum number of bytes that one request reads from a snapshot's file.
 pub(crate) const MAX_READ_BYTES: u64 = 8 << 20;

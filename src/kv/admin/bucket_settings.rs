@@ -14,11 +14,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
 use super::cache_settings::CacheSettings;
-use crate::causality::BlindWrites;
-use crate::quorum::Level;
-use crate::ring::Layout;
-use crate::ring::buckets::BUCKETS_MAX;
-use crate::types::{Bucket, NodeId, Stamp};
+use crate::protocol::causality::BlindWrites;
+use crate::protocol::quorum::Level;
+use crate::protocol::ring::Layout;
+use crate::protocol::ring::buckets::BUCKETS_MAX;
+use crate::protocol::types::{Bucket, NodeId, Stamp};
 
 /// Maximum encoded size of one bucket's settings, in bytes.
 pub const VALUES_MAX: usize = 1024;
@@ -262,9 +262,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::ring::buckets::{BucketLayoutSpec, delete, set};
-    use crate::ring::{BucketSettings, Grid, Member, Mode, Role, planner};
-    use crate::types::StoreId;
+    use crate::protocol::ring::buckets::{BucketLayoutSpec, delete, set};
+    use crate::protocol::ring::{BucketSettings, Grid, Member, Mode, Role, planner};
+    use crate::protocol::types::StoreId;
 
     fn bucket(name: &str) -> Bucket {
         Bucket::new(name).unwrap()

@@ -12,14 +12,14 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::{BLIND_WRITES, BucketValues, CacheView, blind_writes_name};
-use crate::causality::BlindWrites;
-use crate::causality::mergeable::DataType;
-use crate::env::BoxFuture;
 use crate::kv::{Error, ErrorCode, Lifetime, LifetimeError};
-use crate::quorum::{Level, LevelError};
-use crate::ring::buckets::BucketLayoutSpec;
-use crate::ring::{BucketKind, BucketSettings, Mode, Role};
-use crate::types::{Bucket, json, parse};
+use crate::platform::env::BoxFuture;
+use crate::protocol::causality::BlindWrites;
+use crate::protocol::causality::mergeable::DataType;
+use crate::protocol::quorum::{Level, LevelError};
+use crate::protocol::ring::buckets::BucketLayoutSpec;
+use crate::protocol::ring::{BucketKind, BucketSettings, Mode, Role};
+use crate::protocol::types::{Bucket, json, parse};
 
 /// Upper bound for a bucket's `max_object`. It leaves space for merged siblings within one peer message.
 pub const LARGEST_OBJECT: u64 = 16 << 20;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::env::BoxFuture;
-use crate::types::Wall;
+use crate::platform::env::BoxFuture;
+use crate::protocol::types::Wall;
 
 /// Hint inspection. The default implementation reports no hints.
 pub trait HintAdmin: Send + Sync {

@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{RepairView, SnapshotView};
-use crate::env::BoxFuture;
 use crate::kv::Error;
+use crate::platform::env::BoxFuture;
 
 pub use crate::kv::compat::admin_layouts_aliases::*;
 

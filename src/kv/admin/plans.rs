@@ -11,14 +11,14 @@ use super::layouts::{
     PlannedZone, RiskView,
 };
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
-use crate::ring::change::{self, SuccessorError, SuccessorKind};
-use crate::ring::live::PendingStep;
-use crate::ring::operations::{
+use crate::protocol::ring::change::{self, SuccessorError, SuccessorKind};
+use crate::protocol::ring::live::PendingStep;
+use crate::protocol::ring::operations::{
     self, BucketChange, Changes, Consent, Labels, MemberTransition, Plan, PlanError, PlanInputs, Replace, Risks,
 };
-use crate::ring::{ChainView, Layout, LayoutHash};
-use crate::types::escape;
-use crate::types::{Mono, StoreId};
+use crate::protocol::ring::{ChainView, Layout, LayoutHash};
+use crate::protocol::types::escape;
+use crate::protocol::types::{Mono, StoreId};
 
 pub use crate::kv::compat::admin_plans_aliases::*;
 
@@ -201,7 +201,7 @@ pub fn quoted(word: &str) -> String {
 fn risk_views(risks: &Risks) -> Vec<RiskView> {
     let view = |code: &str, needs: &str| {
         let (code, needs) = (code.to_owned(), needs.to_owned());
-        move |short: &crate::ring::risk::ReplicaShortfall| RiskView {
+        move |short: &crate::protocol::ring::risk::ReplicaShortfall| RiskView {
             code: code.clone(),
             text: short.to_string(),
             needs: needs.clone(),

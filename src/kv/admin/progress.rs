@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::layouts::{CandidateView, LayoutView, OperationView, TrackerView, WaitView};
 use super::plans::{awaited_name, parse_operation, summary};
 use crate::kv::{Error, ErrorCode};
-use crate::ring::operations::progress::{LayoutChangeStage, stage, steps};
-use crate::ring::{Chain, ChainView, Layout, Member};
-use crate::types::{NodeId, StoreId};
+use crate::protocol::ring::operations::progress::{LayoutChangeStage, stage, steps};
+use crate::protocol::ring::{Chain, ChainView, Layout, Member};
+use crate::protocol::types::{NodeId, StoreId};
 
 pub use crate::kv::compat::admin_progress_aliases::*;
 

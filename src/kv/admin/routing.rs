@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::env::BoxFuture;
 use crate::kv::Error;
+use crate::platform::env::BoxFuture;
 
 /// The request header that names the member for which a request is meant.
 #[cfg(any(feature = "http", feature = "client"))]

@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::layouts::OperationView;
-use crate::env::BoxFuture;
 use crate::kv::{Error, ErrorCode};
+use crate::platform::env::BoxFuture;
 
 /// Prefix of snapshot operation IDs.
 pub const SNAPSHOT_ID: &str = "snapshot-";

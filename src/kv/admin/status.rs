@@ -11,10 +11,10 @@ use super::{
     BucketAdmin, DegradedMember, DrainAdmin, FaultAdmin, HintAdmin, HintsLeft, LayoutAdmin, NodesView, RegionsView,
     RepairAdmin, ReplicasView, RoutingSource, SnapshotAdmin, StalenessView, TombstoneAdmin, WorkerAdmin,
 };
-use crate::env::BoxFuture;
 use crate::kv::{Error, ErrorCode};
-use crate::security::Security;
-use crate::types::ObjectId;
+use crate::platform::env::BoxFuture;
+use crate::platform::security::Security;
+use crate::protocol::types::ObjectId;
 
 /// The admin interface of a node. Methods that return no future read in-memory state and never block.
 pub trait NodeView:

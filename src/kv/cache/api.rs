@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::env::{BoxFuture, Env};
 use crate::kv::{Error, ErrorCode, Lifetime, ListCursor, ListOptions, ReadAnswer, ReadOptions, Value};
-use crate::types::{Bucket, ObjectId, StoreId};
+use crate::platform::env::{BoxFuture, Env};
+use crate::protocol::types::{Bucket, ObjectId, StoreId};
 
 pub(crate) type CachedKeys = (Vec<Bytes>, Option<ListCursor>);
 

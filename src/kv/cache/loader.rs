@@ -7,7 +7,7 @@ use tracing::debug;
 
 use super::api::{CacheKv, CacheOutcome, CacheRead, LEASE_TIME, Lease, LeaseUpdate, MAX_LOAD_TIME, OnMiss};
 use crate::kv::{Error, ErrorCode, Kv, Lifetime, ReadAnswer, ReadOptions, Value, WriteOptions};
-use crate::types::ObjectId;
+use crate::protocol::types::ObjectId;
 
 /// Default limit on the wait for other callers' loaders. It outlasts one hung loader.
 pub(crate) const DEFAULT_MAX_WAIT: Duration = MAX_LOAD_TIME.saturating_mul(2);

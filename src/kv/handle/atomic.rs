@@ -6,12 +6,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{BucketHandle, Codec, HandleError, Json, sole_value};
-use crate::env::Env;
 use crate::kv::{
     Condition, ETag, Error, ErrorCode, Lifetime, Outcome, ReadOptions, Value, Version, WriteAnswer, WriteRequest,
 };
-use crate::pacing::Backoff;
-use crate::quorum::Level;
+use crate::platform::env::Env;
+use crate::protocol::pacing::Backoff;
+use crate::protocol::quorum::Level;
 
 /// Delay before an update that lost to another writer tries again.
 pub(super) const CONFLICT_BACKOFF: Backoff =

@@ -1,7 +1,7 @@
 //! The error type of bucket handles.
 
 use crate::kv::{Error, Outcome, Version};
-use crate::types::{InvalidBucket, InvalidKey};
+use crate::protocol::types::{InvalidBucket, InvalidKey};
 
 /// An error from a loader or codec.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -15,11 +15,11 @@ use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 
 use super::{BucketHandle, HandleError};
-use crate::env::{Clock, Env};
 use crate::kv::cache::is_outage;
 use crate::kv::{Condition, Error, ErrorCode, ErrorReason, Outcome, Version};
-use crate::pacing::Backoff;
-use crate::types::{Mono, Wall};
+use crate::platform::env::{Clock, Env};
+use crate::protocol::pacing::Backoff;
+use crate::protocol::types::{Mono, Wall};
 
 /// Delay between a waiter's reads, and between failed renewals.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration::from_millis(250) };

@@ -31,8 +31,8 @@ use super::near_cache::{NearCache, is_single_replica};
 use super::{
     BucketDefaults, Error, ErrorCode, Kv, Lifetime, ReadAnswer, ReadOptions, RepairMode, Session, Value, WriteOptions,
 };
-use crate::quorum::Level;
-use crate::types::{Bucket, Key, ObjectId};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, Key, ObjectId};
 
 /// A handle to one bucket of an embedded node, a remote cluster or a mock.
 ///

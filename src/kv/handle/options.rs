@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 
-use crate::env::{Clock, SystemClock};
 use crate::kv::{BucketDefaults, Error, Kv, Lifetime, ReadOptions, WriteOptions};
-use crate::quorum::Level;
-use crate::types::{Bucket, Mono};
+use crate::platform::env::{Clock, SystemClock};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, Mono};
 
 /// Age at which a handle fetches its bucket's defaults again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);

@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 use super::atomic::CONFLICT_BACKOFF;
 use super::{BucketHandle, Codec, HandleError, Json, sole_value};
 use crate::kv::{Condition, ETag, KeyOperation, Outcome, ReadOptions, TransactionRequest, Value, Version};
-use crate::quorum::Level;
-use crate::types::Key;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::Key;
 
 /// One run of the closure of [`BucketHandle::transaction`]. Its writes are sent when the closure returns.
 pub struct Transaction<C = Bytes> {

@@ -1,14 +1,14 @@
 //! The mock's linearizable buckets and atomic cache writes. They execute operations with the same code as a node.
 
 use super::{MockKv, State, quorum_counts, read_quorum};
-use crate::atomic::{Applied, Entry, Moment, Operation, Register};
-use crate::causality::{BlindWrites, MergeRules};
+use crate::datatypes::atomic::{Applied, Entry, Moment, Operation, Register};
 use crate::kv::admin::BucketRules;
 use crate::kv::{
     ContextToken, Counted, ETag, Error, ErrorCode, Lifetime, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer,
     WriteOptions, WriteRequest, etag_of, views,
 };
-use crate::types::{Bucket, ObjectId, Wall};
+use crate::protocol::causality::{BlindWrites, MergeRules};
+use crate::protocol::types::{Bucket, ObjectId, Wall};
 
 impl State {
     pub(super) fn read_register(&mut self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
@@ -57,7 +57,11 @@ impl MockKv {
             });
         let applied = execute(&mut register, &self.operation(state, &request)?, now);
         let options = WriteOptions {
-            context: Some(ContextToken(self.keys.sign(crate::causality::TokenKind::Context, id, object.context()))),
+            context: Some(ContextToken(self.keys.sign(
+                crate::protocol::causality::TokenKind::Context,
+                id,
+                object.context(),
+            ))),
             ttl: if applied.exists && applied.expires_at.is_none() { Lifetime::Forever } else { Lifetime::Unsaid },
             return_body: request.options.return_body || request.patch.is_some(),
             ..request.options.clone()
@@ -91,7 +95,7 @@ pub(super) fn execute(register: &mut Register, operation: &Operation, now: Wall)
         idempotency_window: MergeRules::default().idempotency_window,
         keeps_expired: false,
     };
-    register.execute_all([(operation, 0)], moment, &crate::tree::Pages::default()).swap_remove(0)
+    register.execute_all([(operation, 0)], moment, &crate::datatypes::btree::Pages::default()).swap_remove(0)
 }
 
 fn reject_weak(is_weak: bool, bucket: &Bucket) -> Result<(), Error> {

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::causality::DriftRule;
 use crate::kv::admin::{BucketRules, BucketValues, BucketView, DEFAULT_CACHE_TTL};
 use crate::kv::defaults::parse_spec;
 use crate::kv::{BucketDefaults, Error, ErrorCode};
-use crate::ring::{BucketKind, BucketSettings};
-use crate::types::{Bucket, ObjectId};
+use crate::protocol::causality::DriftRule;
+use crate::protocol::ring::{BucketKind, BucketSettings};
+use crate::protocol::types::{Bucket, ObjectId};
 
 /// The settings of the configured buckets.
 #[derive(Debug, Default)]

@@ -6,11 +6,11 @@ use bytes::Buf as _;
 use tokio::sync::watch;
 
 use super::MockKv;
-use crate::env::Env;
 use crate::kv::{
     Change, ChangeCursor, ChangeOptions, ChangePage, Error, ErrorCode, ErrorReason, LIST_BYTES, ListCursor, ReadOptions,
 };
-use crate::types::{Bucket, ObjectId};
+use crate::platform::env::Env;
+use crate::protocol::types::{Bucket, ObjectId};
 
 #[derive(Debug, Default)]
 pub(super) struct MockLog {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::env::BoxFuture;
 use crate::kv::admin::LayoutAdmin;
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutView, OperationView, PlanRequest, PlanView,
@@ -12,10 +11,13 @@ use crate::kv::admin::layouts::{
 use crate::kv::admin::plans::{PlanCache, change_started, committable, conflict, plan_view, refused, undecided};
 use crate::kv::admin::progress::{LocalObservations, layout_view, operation_stage, operation_view};
 use crate::kv::{Error, ErrorCode};
-use crate::ring::change::{follow_up, repeat_newest};
-use crate::ring::operations::{self, Plan, PlanInputs};
-use crate::ring::{BucketSettings, Chain, ChainView, Grid, Layout, LayoutError, Member, Tracker, Trackers, planner};
-use crate::types::{Mono, NodeId, StoreId};
+use crate::platform::env::BoxFuture;
+use crate::protocol::ring::change::{follow_up, repeat_newest};
+use crate::protocol::ring::operations::{self, Plan, PlanInputs};
+use crate::protocol::ring::{
+    BucketSettings, Chain, ChainView, Grid, Layout, LayoutError, Member, Tracker, Trackers, planner,
+};
+use crate::protocol::types::{Mono, NodeId, StoreId};
 
 /// A cluster's layouts in memory, as one of its members sees them.
 #[derive(Debug)]

@@ -1,12 +1,12 @@
 //! The mock's counters, sets and maps.
 
 use super::{ACTOR, MockKv, State, quorum_counts};
-use crate::causality::mergeable::{Applied, DataType, Writer};
-use crate::causality::{BlindWrites, MergeRules, Payload, Supersedes, Write};
 use crate::kv::admin::BucketRules;
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{Error, WriteAnswer, WriteRequest, open_context};
-use crate::types::Wall;
+use crate::protocol::causality::mergeable::{Applied, DataType, Writer};
+use crate::protocol::causality::{BlindWrites, MergeRules, Payload, Supersedes, Write};
+use crate::protocol::types::Wall;
 
 impl MockKv {
     pub(super) fn write_mergeable(

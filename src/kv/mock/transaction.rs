@@ -2,14 +2,14 @@
 
 use super::MockKv;
 use super::atomic::execute;
-use crate::atomic::{Action, Operation};
-use crate::causality::MergeRules;
+use crate::datatypes::atomic::{Action, Operation};
+use crate::datatypes::transactions::{Isolation, KeyState, Need, View};
 use crate::kv::Error;
 use crate::kv::atomic::Body;
 use crate::kv::transaction::{TransactionAnswer, TransactionPlan, TransactionRequest, not_linearizable_error};
-use crate::ring::BucketKind;
-use crate::transaction::{Isolation, KeyState, Need, View};
-use crate::types::Wall;
+use crate::protocol::causality::MergeRules;
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::Wall;
 
 pub(super) fn run(mock: &MockKv, request: &TransactionRequest) -> Result<TransactionAnswer, Error> {
     let mut state = mock.state();

@@ -9,11 +9,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::debug;
 
 use super::Inner;
-use crate::env::bugs;
 use crate::kv::cache::is_outage;
 use crate::kv::{Invalidations, Kv, WatchKv};
-use crate::pacing::Backoff;
-use crate::types::{Bucket, Mono, ObjectId};
+use crate::platform::env::bugs;
+use crate::protocol::pacing::Backoff;
+use crate::protocol::types::{Bucket, Mono, ObjectId};
 
 /// Maximum number of subscriptions, each of which takes a connection. Further buckets rely on `max_staleness`.
 const MAX_SUBSCRIPTIONS: usize = 64;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 pub(crate) use self::plan::{TransactionPlan, not_linearizable_error};
 use super::{Condition, Lifetime, Value, Version, WriteOptions};
-use crate::types::{Bucket, Key, ObjectId, Trace, Wall};
+use crate::protocol::types::{Bucket, Key, ObjectId, Trace, Wall};
 
 /// Conditions and operations on the keys of one linearizable bucket, for [`Kv::transact`](super::Kv::transact).
 ///

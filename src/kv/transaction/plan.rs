@@ -7,13 +7,13 @@ use prost::Message;
 
 use super::receipt::{Receipt, StoredResult, fingerprint, receipt_id};
 use super::{KeyOperation, KeyResult, TransactionAnswer, TransactionRequest};
-use crate::atomic::{Action, Applied, Change, Entry, Operation, Rejection};
+use crate::datatypes::atomic::{Action, Applied, Change, Entry, Operation, Rejection};
+use crate::datatypes::redis::paged;
+use crate::datatypes::transactions::{MAX_KEYS, MAX_WRITTEN_BYTES, TooLarge, View};
 use crate::kv::admin::BucketRules;
 use crate::kv::atomic::{Body, Output, rejection_error, value_of};
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, WriteOptions, WriteRequest};
-use crate::redis_core::paged;
-use crate::transaction::{MAX_KEYS, MAX_WRITTEN_BYTES, TooLarge, View};
-use crate::types::{Bucket, ObjectId, Wall};
+use crate::protocol::types::{Bucket, ObjectId, Wall};
 
 /// A request that is valid under its bucket's rules.
 pub(crate) struct TransactionPlan {

@@ -3,10 +3,10 @@
 use prost::Message;
 
 use super::{KeyOperation, TransactionRequest};
-use crate::atomic::Condition;
-use crate::types::entry::WireEntry;
-use crate::types::version::WireVersion;
-use crate::types::{Key, ObjectId};
+use crate::datatypes::atomic::Condition;
+use crate::protocol::types::entry::WireEntry;
+use crate::protocol::types::version::WireVersion;
+use crate::protocol::types::{Key, ObjectId};
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Receipt {
@@ -15,7 +15,7 @@ pub(super) struct Receipt {
     /// The results, or after a failure the state of the key that caused it.
     #[prost(message, repeated, tag = "2")]
     pub(super) results: Vec<StoredResult>,
-    /// A [`Rejection::code`](crate::atomic::Rejection::code), or 0.
+    /// A [`Rejection::code`](crate::datatypes::atomic::Rejection::code), or 0.
     #[prost(uint32, tag = "3")]
     pub(super) rejection: u32,
     /// The position of the condition or operation that was rejected.

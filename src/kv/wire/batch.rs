@@ -17,8 +17,8 @@ use crate::kv::{
     ContextToken, Counted, Error, ErrorCode, FloorToken, Lifetime, LifetimeError, Outcome, ReadAnswer, ReadOptions,
     RepairMode, SiblingView, Value, WriteAnswer, WriteOptions,
 };
-use crate::quorum::{Explain, Level, LevelError};
-use crate::types::{Bucket, Key, ObjectId, Trace, json};
+use crate::protocol::quorum::{Explain, Level, LevelError};
+use crate::protocol::types::{Bucket, Key, ObjectId, Trace, json};
 
 pub use crate::kv::compat::wire_batch_aliases::*;
 

@@ -84,7 +84,7 @@ pub(crate) struct InvalidationsDocument {
 
 #[cfg(feature = "http")]
 impl ChangePageDocument {
-    pub(crate) fn new(bucket: &crate::types::Bucket, page: &ChangePage) -> Self {
+    pub(crate) fn new(bucket: &crate::protocol::types::Bucket, page: &ChangePage) -> Self {
         let changes = page.changes.iter().map(ChangeDocument::from).collect();
         Self { bucket: bucket.to_string(), changes, cursor: page.cursor.clone(), more: page.more }
     }
@@ -102,7 +102,7 @@ mod decode {
     use super::{Change, ChangeDocument, ChangePage, ChangePageDocument, EnvelopeSibling, InvalidationsDocument, date};
     use crate::kv::Invalidations;
     use crate::kv::wire::{from_base64, parse_etag};
-    use crate::types::Key;
+    use crate::protocol::types::Key;
 
     fn key(base64: &str) -> Option<Key> {
         Key::new(from_base64(base64)?).ok()

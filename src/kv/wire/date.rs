@@ -7,7 +7,7 @@ use httpdate::HttpDate;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::types::Wall;
+use crate::protocol::types::Wall;
 
 /// The last millisecond of the year 9999, the latest time both formats can represent.
 const MAX_MILLIS: u64 = 253_402_300_799_999;

@@ -13,9 +13,9 @@ use super::{
     ContextToken, Counted, ETag, Error, ErrorCode, ErrorReason, KeyGap, KeyView, ListCursor, Outcome, ReplicaReport,
     SiblingView, Value,
 };
-use crate::causality::Dot;
-use crate::quorum::Explain;
-use crate::types::{ActorId, Digest, Key, ObjectId, Stamp};
+use crate::protocol::causality::Dot;
+use crate::protocol::quorum::Explain;
+use crate::protocol::types::{ActorId, Digest, Key, ObjectId, Stamp};
 
 pub mod batch;
 pub(crate) mod batch_item;

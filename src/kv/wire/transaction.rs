@@ -8,13 +8,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_META, date, from_base64, to_base64};
+use crate::datatypes::transactions::MAX_KEYS;
 use crate::kv::{
     Condition, Error, ErrorCode, KeyOperation, KeyResult, Lifetime, LifetimeError, TransactionAnswer,
     TransactionRequest, Value,
 };
-use crate::transaction::MAX_KEYS;
-use crate::types::secret::without_bom;
-use crate::types::{Bucket, Key, json};
+use crate::protocol::types::secret::without_bom;
+use crate::protocol::types::{Bucket, Key, json};
 
 /// Maximum size of a request body, which leaves room for the largest writes in base64.
 pub(crate) const MAX_TRANSACTION_BYTES: usize = 8 << 20;
@@ -123,7 +123,7 @@ enum Invalid {
     #[error("{0}_b64 is not base64 or base64url")]
     Base64(&'static str),
     #[error(transparent)]
-    Key(#[from] crate::types::InvalidKey),
+    Key(#[from] crate::protocol::types::InvalidKey),
     #[error("set either etag or exists")]
     Condition,
     #[error("etag: {0}")]

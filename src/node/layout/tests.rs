@@ -1,10 +1,10 @@
 use super::*;
-use crate::env::Entropy;
-use crate::ring::change::abort;
-use crate::ring::{BucketSettings, Chain, Grid, Tracker, Trackers, planner};
-use crate::storage::Batch;
-use crate::storage::memory::MemoryDisk;
-use crate::types::NodeId;
+use crate::platform::env::Entropy;
+use crate::platform::storage::Batch;
+use crate::platform::storage::memory::MemoryDisk;
+use crate::protocol::ring::change::abort;
+use crate::protocol::ring::{BucketSettings, Chain, Grid, Tracker, Trackers, planner};
+use crate::protocol::types::NodeId;
 
 fn member(number: u128) -> Member {
     Member {
@@ -101,12 +101,12 @@ fn partition_size_is_sampled_within_a_byte_budget() {
         let key = [&partition.to_be_bytes()[..], b"key!"].concat();
         batch.put(Keyspace::Objects, key, vec![0; 92]);
     }
-    storage.commit(batch, crate::storage::Durability::Flush).unwrap();
+    storage.commit(batch, crate::platform::storage::Durability::Flush).unwrap();
     let partitions: Vec<PartitionId> = (0..64).map(PartitionId).collect();
     assert_eq!(estimate_partition_size(&storage, &partitions), Some(100));
     assert_eq!(estimate_partition_size(&storage, &[]), None);
     let mut batch = Batch::new();
     batch.put(Keyspace::Objects, [&0u32.to_be_bytes()[..], b"large"].concat(), vec![0; 5 << 20]);
-    storage.commit(batch, crate::storage::Durability::Flush).unwrap();
+    storage.commit(batch, crate::platform::storage::Durability::Flush).unwrap();
     assert_eq!(estimate_partition_size(&storage, &partitions), None, "the first partition exceeds the scan budget");
 }

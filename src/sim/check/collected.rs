@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{IndexedHistory, Name, Violation, name, object_label};
-use crate::causality::{Dot, VersionVector};
+use crate::protocol::causality::{Dot, VersionVector};
 use crate::sim::history::{Event, Line, Verb};
 
 pub use crate::sim::compat::check_collected_aliases::*;

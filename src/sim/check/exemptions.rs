@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{IndexedHistory, Violation, name};
-use crate::causality::VersionVector;
+use crate::protocol::causality::VersionVector;
 use crate::sim::history::{Event, Line, Verb};
 
 pub use crate::sim::compat::check_exemptions_aliases::*;

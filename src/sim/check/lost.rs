@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{IndexedHistory, Name, Op, Violation, name, object_label};
-use crate::causality::VersionVector;
+use crate::protocol::causality::VersionVector;
 use crate::sim::history::{Answered, Line, Verb};
 
 /// Writes and final reads of one object.

@@ -18,8 +18,8 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::history::{Answered, Event, Invoke, Line, Shown, Verb};
-use crate::causality::{Dot, VersionVector, decode_object};
-use crate::types::Stamp;
+use crate::protocol::causality::{Dot, VersionVector, decode_object};
+use crate::protocol::types::Stamp;
 
 pub mod collected;
 pub mod exemptions;
@@ -291,7 +291,7 @@ pub fn converge(
 #[cfg(test)]
 pub(super) mod builder {
     use super::super::history::{Answered, Event, Invoke, Line, Recorder, Shown, Verb, parse_dot};
-    use crate::causality::{Dot, VersionVector};
+    use crate::protocol::causality::{Dot, VersionVector};
 
     pub(crate) fn dot(text: &str) -> Dot {
         let (actor, stamp) = text.split_at(1);

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::{IndexedHistory, Name, Violation, name, object_label};
-use crate::causality::VersionVector;
+use crate::protocol::causality::VersionVector;
 use crate::sim::history::{Event, Line, Verb};
 
 /// Returns the monotonic-read violations in a history of buckets with `n` replicas.

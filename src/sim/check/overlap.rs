@@ -14,9 +14,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{IndexedHistory, Name, Op, Violation, name, object_label};
-use crate::causality::{Dot, VersionVector};
+use crate::protocol::causality::{Dot, VersionVector};
+use crate::protocol::types::Stamp;
 use crate::sim::history::{Answered, Event, Line, Verb};
-use crate::types::Stamp;
 
 /// Bucket settings that the checker needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

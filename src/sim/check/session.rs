@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use super::{IndexedHistory, Name, Op, Violation, name, object_label};
-use crate::causality::VersionVector;
+use crate::protocol::causality::VersionVector;
 use crate::sim::history::{Answered, Event, Line, Verb};
 
 /// Bucket and client settings that the checker needs.

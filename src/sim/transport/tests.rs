@@ -4,10 +4,10 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use super::*;
+use crate::platform::transport::messages::{Heartbeat, Probe, ReplyBody, RequestBody};
+use crate::protocol::types::{Digest, Incarnation, NodeId};
 use crate::sim::net::Link;
 use crate::sim::time::{SimTime, run};
-use crate::transport::messages::{Heartbeat, Probe, ReplyBody, RequestBody};
-use crate::types::{Digest, Incarnation, NodeId};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use super::*;
-use crate::causality::{MergeRules, Object, Payload, Supersedes, Write, write};
-use crate::env::{BoxFuture, Tasks};
 use crate::kv::{Counted, ETag, KeyPage, ListOptions};
+use crate::platform::env::{BoxFuture, Tasks};
+use crate::protocol::causality::{MergeRules, Object, Payload, Supersedes, Write, write};
+use crate::protocol::types::{ActorId, Digest, Stamp, Wall};
 use crate::sim::check::{lost, overlap};
 use crate::sim::history::{self, parse_dot};
 use crate::sim::time::{SimClock, run};
-use crate::types::{ActorId, Digest, Stamp, Wall};
 
 /// Bug injected into the in-memory store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,7 +58,7 @@ impl MemoryKv {
     fn read(&self, id: &ObjectId) -> ReadAnswer {
         let state = self.objects.lock().unwrap();
         let object = state.1.get(id).cloned().unwrap_or_default();
-        let view = |sibling: &crate::causality::Sibling| {
+        let view = |sibling: &crate::protocol::causality::Sibling| {
             let payload = sibling.payloads.first().unwrap();
             let value = payload.value.clone().map(Value::from);
             SiblingView { dot: sibling.dot, value, written_at: Wall(0), expires_at: None }

@@ -22,7 +22,7 @@ pub(crate) fn documents() -> &'static [Document; 2] {
     static READ: OnceLock<[Document; 2]> = OnceLock::new();
     READ.get_or_init(|| {
         let read = |text: &[u8], table| Document { whole: serde_json::from_slice(text).unwrap(), table };
-        [read(&openapi::client(), "src/http/client_api.rs"), read(&openapi::admin(), "src/http/admin.rs")]
+        [read(&openapi::client(), "src/server/http/client_api.rs"), read(&openapi::admin(), "src/server/http/admin.rs")]
     })
 }
 
@@ -100,6 +100,9 @@ pub(crate) fn check(request: &[u8], response: &Response) {
         let known =
             documented["headers"].as_object().unwrap().keys().any(|candidate| candidate.eq_ignore_ascii_case(name));
         let free = STANDARD_HEADERS.contains(&name.as_str()) || name.starts_with("quorate-meta-");
-        assert!(known || free, "{line}: {status} has a header {name} that no document has: see src/http/fields.rs");
+        assert!(
+            known || free,
+            "{line}: {status} has a header {name} that no document has: see src/server/http/fields.rs"
+        );
     }
 }

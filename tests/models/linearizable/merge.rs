@@ -7,7 +7,7 @@ use quorate::types::{ActorId, Stamp};
 
 use crate::explore::{Model, Shared, assert_finds_bug, assert_safe, quick_or_full};
 
-/// The reserved metadata entry of `src/causality/register.rs`.
+/// The reserved metadata entry of `src/protocol/causality/register.rs`.
 const BALLOT: &str = "\0ballot";
 /// Each node's clock reading. Two are equal, so that ballots can tie, and one is far ahead.
 const CLOCKS: [u64; 3] = [1, 1, 10];

@@ -1,4 +1,4 @@
-//! The steps of a read without a proposer. They follow `src/coordinator/atomic/read.rs`.
+//! The steps of a read without a proposer. They follow `src/features/atomic/read.rs`.
 
 use super::bug::Bug;
 use super::history::{Op, Outcome, Reply};

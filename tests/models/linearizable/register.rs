@@ -1,4 +1,4 @@
-//! The content of a proposal, and the rule for retries. This follows `src/atomic/`.
+//! The content of a proposal, and the rule for retries. This follows `src/datatypes/atomic/`.
 
 use super::bug::Bug;
 use super::history::{INITIAL_VALUE, INITIAL_VERSION, Op, Reply, Version};

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use prost::Message;
 
 use super::target::Target;
-use crate::atomic::{Entry, Register};
-use crate::backup::{BackupError, Contents};
+use crate::cli::backup::{BackupError, Contents};
 use crate::cli::commands::import::{BATCH_BYTES, Loader};
+use crate::datatypes::atomic::{Entry, Register};
+use crate::datatypes::btree::{Root, TreeId};
+use crate::datatypes::redis::paged;
 use crate::kv::admin::backups::{PagesDocument, PagesOutcome};
 use crate::kv::wire::to_base64;
-use crate::redis_core::paged;
-use crate::tree::{Root, TreeId};
-use crate::types::entry::WireEntry;
-use crate::types::{Bucket, Key};
+use crate::protocol::types::entry::WireEntry;
+use crate::protocol::types::{Bucket, Key};
 
 /// Maximum number of pages in one request, which is one transaction.
 const MAX_PAGES: usize = 64;

@@ -4,17 +4,17 @@ use clap::Args;
 
 use super::progress::with_progress;
 use super::{RepositoryArgs, absent_names, warn_of_absent};
-use crate::backup::{ABANDONED_AFTER, BackupError, Manifest, Repository, Uploader};
+use crate::cli::backup::{ABANDONED_AFTER, BackupError, Manifest, Repository, Uploader};
 use crate::cli::commands::snapshot::watch;
 use crate::cli::support::args::{AdminArgs, Format};
 use crate::cli::support::connect::admin_client;
 use crate::cli::support::output::{Exit, Failure, json, note, print, size, warn};
 use crate::client::Client;
-use crate::env::Env;
 use crate::kv::ErrorCode;
 use crate::kv::admin::{SnapshotRequest, SnapshotView};
 use crate::kv::wire::date;
-use crate::types::parse;
+use crate::platform::env::Env;
+use crate::protocol::types::parse;
 
 pub(super) const HELP: &str = "\
 The backup has every write that was acknowledged at quorum before it began. A minority of each partition's owners may

@@ -1,6 +1,6 @@
 //! The exit code and next step of each error of a backup.
 
-use crate::backup::BackupError;
+use crate::cli::backup::BackupError;
 use crate::cli::support::output::{Exit, Failure};
 use crate::kv::ErrorCode;
 

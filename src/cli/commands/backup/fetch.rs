@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::DEFAULT_RETRY;
 use super::progress::with_progress;
-use crate::backup::{Manifest, Meter, Part, Repository, download};
+use crate::cli::backup::{Manifest, Meter, Part, Repository, download};
 use crate::cli::support::output::{Exit, Failure, size};
 
 /// Fails if the disk of an existing directory has no room for `bytes`.

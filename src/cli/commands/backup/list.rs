@@ -5,7 +5,7 @@ use comfy_table::Cell;
 use serde::Serialize;
 
 use super::{RepositoryArgs, absent_names};
-use crate::backup::{BackupError, Manifest, Record, Stored};
+use crate::cli::backup::{BackupError, Manifest, Record, Stored};
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Failure, OutputStyle, format_timestamp, json, print, size, state_cell, table, warn};
 

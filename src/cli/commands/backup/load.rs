@@ -9,19 +9,19 @@ use tokio::sync::mpsc::{self, Sender};
 use super::collection::CollectionWriter;
 use super::restore::RestoreArgs;
 use super::target::Target;
-use crate::atomic::{Entry, Register};
-use crate::backup::{BackupError, Contents};
+use crate::cli::backup::{BackupError, Contents};
 use crate::cli::commands::import::{BATCH_BYTES, Batch, Limits, Loader, Progress, Row, Totals};
 use crate::cli::support::levels::Levels;
 use crate::cli::support::output::Failure;
 use crate::client::Client;
-use crate::env::Env;
+use crate::datatypes::atomic::{Entry, Register};
+use crate::datatypes::redis::paged;
 use crate::kv::admin::BucketView;
 use crate::kv::batch::MAX_BATCH_OPS;
 use crate::kv::views;
-use crate::quorum::Level;
-use crate::redis_core::paged;
-use crate::types::{Bucket, Key};
+use crate::platform::env::Env;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, Key};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

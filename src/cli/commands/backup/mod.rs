@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use crate::backup::{Manifest, Repository};
+use crate::cli::backup::{Manifest, Repository};
 use crate::cli::support::output::{Exit, Failure, warn};
 use crate::cli::support::signals::Signals;
-use crate::types::parse;
+use crate::protocol::types::parse;
 pub(super) use create::is_temporary_snapshot;
 pub(super) use fetch::fetch_member;
 

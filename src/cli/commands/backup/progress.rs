@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-use crate::backup::Meter;
+use crate::cli::backup::Meter;
 use crate::cli::support::output::{note, size};
-use crate::env::Env;
+use crate::platform::env::Env;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::RepositoryArgs;
-use crate::backup::{self, Pruned};
+use crate::cli::backup::{self, Pruned};
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Failure, confirm, json, note, print, size};
 

@@ -9,14 +9,14 @@ use super::fetch::{check_space, fetch_parts};
 use super::load::load;
 use super::target::Target;
 use super::{RepositoryArgs, warn_of_absent};
-use crate::backup::{Contents, Manifest};
+use crate::cli::backup::{Contents, Manifest};
 use crate::cli::commands::bucket::parse_bucket;
 use crate::cli::commands::dev::ScratchDir;
 use crate::cli::support::args::{AdminArgs, Format};
 use crate::cli::support::connect::admin_client;
 use crate::cli::support::output::{Exit, Failure, json, note, print};
 use crate::client::Client;
-use crate::types::Bucket;
+use crate::protocol::types::Bucket;
 
 pub(super) const HELP: &str = "\
 Creates each bucket with its settings, unless it is configured, and writes the keys with their siblings, metadata and

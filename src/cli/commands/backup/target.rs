@@ -5,14 +5,14 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use super::restore::RestoreArgs;
-use crate::backup::Manifest;
+use crate::cli::backup::Manifest;
 use crate::cli::commands::import::has_keys;
 use crate::cli::support::output::{Exit, Failure, note, warn};
 use crate::client::Client;
 use crate::kv::ErrorCode;
 use crate::kv::admin::{BucketView, Precondition, READ_ONLY_FIELDS};
-use crate::ring::{BucketKind, BucketSettings};
-use crate::types::Bucket;
+use crate::protocol::ring::{BucketKind, BucketSettings};
+use crate::protocol::types::Bucket;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The settings that a smaller cluster, or one with other regions, may refuse.

@@ -5,11 +5,11 @@ use clap::Args;
 use super::fetch::check_space;
 use super::progress::with_progress;
 use super::{RepositoryArgs, absent_names, warn_of_absent};
-use crate::backup::{BackupError, Manifest, Meter, Part, Repository, Stored, download, verify_part};
+use crate::cli::backup::{BackupError, Manifest, Meter, Part, Repository, Stored, download, verify_part};
 use crate::cli::commands::dev::ScratchDir;
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Exit, Failure, json, print, size};
-use crate::types::escape;
+use crate::protocol::types::escape;
 
 pub(super) const HELP: &str = "\
 Downloads each member's part, checks every file against its checksum, and reads every record. Needs no running node, and

@@ -5,10 +5,10 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::cli::config::{duration, size};
+use crate::cli::lab::spec::KeyDistribution;
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::RoutingArgs;
-use crate::lab::spec::KeyDistribution;
-use crate::quorum::Level;
+use crate::protocol::quorum::Level;
 
 pub(in crate::cli) const BENCH: &str = "\
 Without --rate, each client sends its next request when the previous one completes (closed loop), which measures

@@ -6,14 +6,14 @@ use serde_json::json;
 
 use super::args::BenchArgs;
 use super::results::Op;
-use crate::causality::mergeable::DataType;
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::cli::support::scratch_bucket::{self, down_nodes, owners};
 use crate::client::Client;
-use crate::env::Env;
 use crate::kv::admin::BucketView;
-use crate::ring::BucketKind;
-use crate::types::Bucket;
+use crate::platform::env::Env;
+use crate::protocol::causality::mergeable::DataType;
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::Bucket;
 
 /// A pessimistic preload rate and a margin, so that no key expires before the run ends.
 const PRELOADED_KEYS_PER_SECOND: u64 = 100;

@@ -20,11 +20,11 @@ use tokio::sync::Semaphore;
 use super::pool::Pool;
 use super::results::{BenchOutcome, BenchResults, Op};
 use super::target::{Nodes, Target};
-use crate::env::Env;
+use crate::cli::lab::load::{RequestMix, due_at};
 use crate::kv::Outcome;
 use crate::kv::wire::{CONTEXT, ProblemDocument};
-use crate::lab::load::{RequestMix, due_at};
-use crate::types::Mono;
+use crate::platform::env::Env;
+use crate::protocol::types::Mono;
 
 /// Time after which a request and its connection are abandoned. Longer than any server-side timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);

@@ -12,7 +12,7 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 
 use super::target::Target;
-use crate::env::Env;
+use crate::platform::env::Env;
 
 type Sender = SendRequest<Full<Bytes>>;
 type SendersByAddress = BTreeMap<Arc<str>, Vec<Sender>>;

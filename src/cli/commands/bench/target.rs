@@ -15,8 +15,8 @@ use crate::cli::support::credentials::CredentialArgs;
 use crate::cli::support::output::{Exit, Failure};
 use crate::client::Client;
 use crate::client::builder::authorization;
-use crate::security::tls::identity::{client_config, server_name};
-use crate::types::{Bucket, Key, ObjectId};
+use crate::platform::security::tls::identity::{client_config, server_name};
+use crate::protocol::types::{Bucket, Key, ObjectId};
 
 /// The configured endpoints, and the client whose routing the load follows.
 #[derive(Clone, Debug)]

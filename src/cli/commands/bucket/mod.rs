@@ -21,12 +21,12 @@ use crate::cli::support::connect::client;
 use crate::cli::support::object_io::BUCKET_NAME_ADVICE;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, note, print, size, table};
 use crate::client::Client;
-use crate::env::Env;
 use crate::kv::admin::plans::quoted;
 use crate::kv::admin::{BucketDetails, BucketView, Buckets, CacheView, Precondition, READ_ONLY_FIELDS};
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::ring::BucketKind;
-use crate::types::{Bucket, Mono, parse};
+use crate::platform::env::Env;
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{Bucket, Mono, parse};
 pub(super) use args::{BUCKET, BucketArgs};
 use args::{BucketCommand, ListArgs, PurgeOrDeleteArgs, SetArgs, ShowArgs};
 

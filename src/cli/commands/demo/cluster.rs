@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::cli::commands::dev::ScratchDir;
 use crate::cli::support::output::{Exit, Failure};
-use crate::env::Env;
+use crate::platform::env::Env;
 
 const NAMES: [&str; 3] = ["alpha", "beta", "gamma"];
 
@@ -196,7 +196,7 @@ fn bind_consecutive_ports() -> std::io::Result<([u16; 4], Vec<TcpListener>)> {
     const FIRST_PORT: u16 = 31_000;
     const GROUPS: u16 = 440;
     // Start at random, so that another demo is unlikely to choose a killed node's ports either.
-    let start = u16::try_from(crate::env::Entropy::system().below(GROUPS.into())).unwrap_or_default();
+    let start = u16::try_from(crate::platform::env::Entropy::system().below(GROUPS.into())).unwrap_or_default();
     let mut last = std::io::Error::from(std::io::ErrorKind::AddrInUse);
     for group in start..start + GROUPS {
         let ports = [0, 1, 2, 3].map(|offset| FIRST_PORT + group % GROUPS * 4 + offset);

@@ -10,7 +10,7 @@ use crate::cli::daemon::running::has_durable_storage;
 use crate::cli::support::args::DemoArgs;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, print};
 use crate::cli::support::signals::Signals;
-use crate::env::Env;
+use crate::platform::env::Env;
 use cluster::DemoCluster;
 use walkthrough::Walkthrough;
 

@@ -14,11 +14,11 @@ use super::cluster::DemoCluster;
 use crate::cli::commands::status::render;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, explain_table, print};
 use crate::client::{Client, ClientConfig};
-use crate::env::Env;
 use crate::kv::admin::Status;
 use crate::kv::wire::{ENVELOPE_TYPE, Envelope};
 use crate::kv::{Kv, ReadOptions, WriteOptions};
-use crate::types::{Bucket, Key, ObjectId};
+use crate::platform::env::Env;
+use crate::protocol::types::{Bucket, Key, ObjectId};
 
 /// Cities with at least 15,000 inhabitants; see `data/README.md`.
 const CITIES: &str = include_str!("../../../../data/cities.tsv");

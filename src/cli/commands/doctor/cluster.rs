@@ -9,11 +9,11 @@ use super::security::{self, MemberSecurity};
 use crate::cli::support::args::{AdminArgs, ConnectionArgs};
 use crate::cli::support::connect::{admin_client, client, target_clients};
 use crate::cli::support::series::Series;
-use crate::env::Env;
 use crate::kv::admin::Status;
 use crate::kv::admin::plans::quoted;
 use crate::kv::{Error, ErrorCode};
-use crate::types::{Bucket, Key, ObjectId};
+use crate::platform::env::Env;
+use crate::protocol::types::{Bucket, Key, ObjectId};
 
 /// Offset from the median clock, in seconds, above which a clock counts as unsynchronized. NTP achieves a few
 /// milliseconds.

@@ -10,9 +10,9 @@ use crate::cli::daemon::open_files::{hard_limit, parse_soft_limit, required_desc
 use crate::cli::daemon::settings::{load, settings_failure};
 use crate::cli::support::args::ServerArgs;
 use crate::cli::support::output::size;
+use crate::dynamo::replica::Reserve;
 use crate::kv::admin::plans::quoted;
-use crate::replica::Reserve;
-use crate::storage::Space;
+use crate::platform::storage::Space;
 
 /// Path of the configuration file installed by the packages.
 const INSTALLED: &str = "/etc/quorate/quorate.toml";

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::finding::Finding;
 use crate::cli::config::{Settings, host_port, is_loopback};
 use crate::cli::support::series::Series;
-use crate::security::tls::error::format_time;
-use crate::types::Wall;
+use crate::platform::security::tls::error::format_time;
+use crate::protocol::types::Wall;
 
 /// Days of remaining validity below which a certificate gets a note, and below which it fails the check.
 const RENEW_DAYS: u64 = 30;

@@ -10,8 +10,8 @@ use encoding_rs::Encoding;
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::RoutingArgs;
 use crate::kv::Lifetime;
-use crate::quorum::Level;
-use crate::types::parse;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::parse;
 
 pub(in crate::cli) const IMPORT: &str = "\
 Stores each row as a JSON object, replacing the key's current value. CSV cells stay strings. The format, delimiter,

@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
-use crate::env::Env;
+use crate::platform::env::Env;
 
 /// Number of keys kept in memory, at about 40 bytes each.
 const MEMORY_KEYS: usize = if cfg!(test) { 16 } else { 400_000 };

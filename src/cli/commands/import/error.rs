@@ -5,9 +5,9 @@ use std::{fmt, io};
 use thiserror::Error;
 
 use super::gzip::Damaged;
-use crate::causality::mergeable::InvalidUpdate;
 use crate::cli::support::export_format::FieldError;
-use crate::types::InvalidKey;
+use crate::protocol::causality::mergeable::InvalidUpdate;
+use crate::protocol::types::InvalidKey;
 
 /// An error after which the rest of the file cannot be read.
 #[derive(Debug, Error)]

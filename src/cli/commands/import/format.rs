@@ -15,7 +15,7 @@ use super::row::{Row, RowReader};
 use super::table::TableReader;
 use crate::cli::support::export_format::{ExportedKey, INCOMPLETE_MARKER};
 use crate::cli::support::output::note;
-use crate::types::parse::excerpt;
+use crate::protocol::types::parse::excerpt;
 
 /// Maximum number of arrays in an error.
 const LISTED_ARRAYS: usize = 10;

@@ -10,7 +10,7 @@ use csv::{ReaderBuilder, StringRecord};
 use super::args::FileArgs;
 use super::error::{FileError, HeaderCandidates};
 use super::key::KeySpec;
-use crate::types::parse::excerpt;
+use crate::protocol::types::parse::excerpt;
 
 const DELIMITERS: [u8; 4] = [b',', b'\t', b';', b'|'];
 /// Number of lines searched for the header.

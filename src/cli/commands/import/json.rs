@@ -6,8 +6,8 @@ use super::input::Input;
 use super::key::KeySpec;
 use super::row::{ParsedRow, Row, RowReader};
 use crate::cli::support::export_format::INCOMPLETE_MARKER;
-use crate::types::json;
-use crate::types::parse::excerpt;
+use crate::protocol::types::json;
+use crate::protocol::types::parse::excerpt;
 
 /// One row per line, so a syntax error affects only that row.
 pub(super) struct LinesReader {

@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 
 use super::args::FileArgs;
 use super::error::RowError;
-use crate::types::parse::excerpt;
+use crate::protocol::types::parse::excerpt;
 
 /// Maximum number of field names in an error.
 const LISTED_FIELDS: usize = 10;

@@ -17,13 +17,13 @@ use super::progress::Progress;
 use super::row::{Expiry, Row};
 use super::source::{BATCH_BYTES, Batch};
 use crate::client::{Client, is_transient};
-use crate::env::Env;
 use crate::kv::batch::{BatchItem, BatchResult, Operation, run_items};
 use crate::kv::{
     ContextToken, Error, ErrorCode, Kv, Outcome, Patch, ReadAnswer, ReadOptions, Update, WriteOptions, WriteRequest,
 };
-use crate::pacing::Backoff;
-use crate::types::{Bucket, ObjectId};
+use crate::platform::env::Env;
+use crate::protocol::pacing::Backoff;
+use crate::protocol::types::{Bucket, ObjectId};
 
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(5) };
 

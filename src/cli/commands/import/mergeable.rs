@@ -6,10 +6,10 @@ use serde_json::value::RawValue;
 
 use super::error::RowError;
 use super::row::{Expiry, Row};
-use crate::causality::mergeable::DataType;
 use crate::kv::admin::BucketView;
 use crate::kv::{Lifetime, Update, Value};
-use crate::types::parse::excerpt;
+use crate::protocol::causality::mergeable::DataType;
+use crate::protocol::types::parse::excerpt;
 
 /// The settings of a bucket of counters, sets or maps that an import needs.
 #[derive(Clone, Copy)]

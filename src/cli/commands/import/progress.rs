@@ -10,8 +10,8 @@ use indicatif::{HumanCount, ProgressBar, ProgressFinish};
 use serde::Serialize;
 
 use crate::cli::support::output::note;
-use crate::env::Env;
-use crate::types::Key;
+use crate::platform::env::Env;
+use crate::protocol::types::Key;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between progress lines if stderr is a file or pipe.

@@ -2,9 +2,9 @@
 
 use super::error::{FileError, RowError};
 use crate::cli::support::export_format::{ExportedKey, ExportedSettings, FieldError};
-use crate::http::check_header_safe;
 use crate::kv::{Error, Lifetime, SiblingView, Update, Value, WriteOptions, check_expiry, check_write};
-use crate::types::{Key, Wall};
+use crate::protocol::types::{Key, Wall};
+use crate::server::http::check_header_safe;
 
 pub(crate) struct Row {
     pub(super) key: Key,

@@ -11,13 +11,13 @@ use super::mergeable::MergeableBucket;
 use super::progress::Progress;
 use super::row::{Expiry, ParsedRow, Row, RowReader};
 use crate::cli::support::export_format::ExportedSettings;
-use crate::env::Env;
 use crate::kv::admin::{BucketView, LARGEST_OBJECT};
 use crate::kv::batch::MAX_BATCH_OPS;
 use crate::node::Config;
-use crate::ring::BucketKind;
-use crate::types::Key;
-use crate::types::parse::excerpt;
+use crate::platform::env::Env;
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::Key;
+use crate::protocol::types::parse::excerpt;
 
 /// Maximum size of the values in a batch. A larger row gets a batch of its own.
 pub(crate) const BATCH_BYTES: usize = 512 << 10;

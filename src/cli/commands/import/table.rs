@@ -12,7 +12,7 @@ use super::input::{Input, with_line_feeds};
 use super::key::KeySpec;
 use super::row::{ParsedRow, Row, RowReader};
 use crate::cli::support::output::note;
-use crate::types::parse::excerpt;
+use crate::protocol::types::parse::excerpt;
 
 const TOTAL_LABELS: [&str; 4] = ["total", "totals", "subtotal", "grand total"];
 

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use super::args::ImportArgs;
 use super::source::Limits;
-use crate::causality::mergeable::DataType;
 use crate::cli::support::export_format::ExportedSettings;
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::client::Client;
 use crate::kv::admin::{BucketView, Precondition};
 use crate::kv::{ErrorCode, Kv, ListOptions};
-use crate::quorum::Level;
-use crate::types::Bucket;
+use crate::protocol::causality::mergeable::DataType;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::Bucket;
 
 pub(super) struct Target<'a> {
     client: &'a Client,

@@ -6,15 +6,15 @@ use clap::{ArgGroup, Args};
 use serde_json::json;
 
 use super::{DEFAULT_OUT, LEGEND, render};
+use crate::cli::lab::report::RESULTS_FILE;
+use crate::cli::lab::report::format::{estimate, percent, time};
+use crate::cli::lab::report::tables::{self, Table};
+use crate::cli::lab::results::{Measurement, Results};
+use crate::cli::lab::spec::{QuorumSetting, ReadRepair, Share, Time};
+use crate::cli::lab::stats::to_ms;
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Exit, Failure, json, note, print};
 use crate::cli::support::text_file;
-use crate::lab::report::RESULTS_FILE;
-use crate::lab::report::format::{estimate, percent, time};
-use crate::lab::report::tables::{self, Table};
-use crate::lab::results::{Measurement, Results};
-use crate::lab::spec::{QuorumSetting, ReadRepair, Share, Time};
-use crate::lab::stats::to_ms;
 
 pub(super) const HELP: &str = "\
 A setting meets --stale if the upper end of its 95% confidence interval does, or if it is a strict quorum with R + W >

@@ -1,4 +1,4 @@
-//! `quorate lab`: measures, predicts and recommends quorum settings. The experiments are in [`crate::lab`].
+//! `quorate lab`: measures, predicts and recommends quorum settings. The experiments are in [`crate::cli::lab`].
 
 mod advise;
 mod predict;
@@ -9,8 +9,8 @@ mod spec_args;
 use clap::{Args, Subcommand};
 use comfy_table::Cell;
 
+use crate::cli::lab::report::tables::Table;
 use crate::cli::support::output::{Failure, OutputStyle, table};
-use crate::lab::report::tables::Table;
 
 const DEFAULT_OUT: &str = "lab-results";
 

@@ -5,12 +5,12 @@ use comfy_table::Cell;
 use serde_json::json;
 
 use super::spec_args::{Preset, SpecArgs};
+use crate::cli::lab::model::{self, DEFAULT_TRIALS, Model, Prediction};
+use crate::cli::lab::report::format::{percent, time};
+use crate::cli::lab::spec::Time;
+use crate::cli::lab::stats::to_ms;
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Failure, OutputStyle, json, print, table};
-use crate::lab::model::{self, DEFAULT_TRIALS, Model, Prediction};
-use crate::lab::report::format::{percent, time};
-use crate::lab::spec::Time;
-use crate::lab::stats::to_ms;
 
 pub(super) const HELP: &str = "\
 Each column that is headed by a time shows the probability that a read is fresh, if it starts that long after a write

@@ -7,11 +7,11 @@ use clap::{Arg, Args};
 use super::runner::measure_all;
 use super::spec_args::{SpecArgs, set};
 use super::{DEFAULT_OUT, LEGEND, render};
+use crate::cli::lab::report::{self, PAGE_FILE, tables};
+use crate::cli::lab::results::{Engine, Results};
+use crate::cli::lab::spec::{Fault, KeyDistribution, ReadRepair, Share, Size, Spec, Switch, Time, ValueError};
 use crate::cli::support::args::{ConnectionArgs, Format};
 use crate::cli::support::output::{Exit, Failure, json, note, print};
-use crate::lab::report::{self, PAGE_FILE, tables};
-use crate::lab::results::{Engine, Results};
-use crate::lab::spec::{Fault, KeyDistribution, ReadRepair, Share, Size, Spec, Switch, Time, ValueError};
 
 pub(super) const HELP: &str = "\
 Writes report.html, results.csv, results.json, tradeoff.svg and run-spec.toml, replacing those of an earlier run.

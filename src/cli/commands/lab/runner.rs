@@ -10,19 +10,19 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::commands::dev::ScratchDir;
+use crate::cli::lab::engine::{run_on_endpoints, run_real, simulate};
+use crate::cli::lab::error::LabError;
+use crate::cli::lab::results::{Engine, Measurement};
+use crate::cli::lab::spec::{QuorumSetting, Spec};
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::cli::support::scratch_bucket::{self, down_nodes, owners};
 use crate::cli::support::signals::Signals;
 use crate::client::Client;
-use crate::env::Env;
 use crate::kv::Kv;
-use crate::lab::engine::{run_on_endpoints, run_real, simulate};
-use crate::lab::error::LabError;
-use crate::lab::results::{Engine, Measurement};
-use crate::lab::spec::{QuorumSetting, Spec};
-use crate::types::Bucket;
+use crate::platform::env::Env;
+use crate::protocol::types::Bucket;
 
 /// Maximum number of simulations at once, which bounds memory use.
 const MAX_SIMULATIONS: usize = 8;

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 
+use crate::cli::lab::spec::{Delay, Spec, SpecError, line_of};
 use crate::cli::support::output::{Exit, Failure};
 use crate::cli::support::text_file;
-use crate::lab::spec::{Delay, Spec, SpecError, line_of};
-use crate::quorum::Level;
+use crate::protocol::quorum::Level;
 
 /// A built-in spec.
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -16,12 +16,12 @@ use crate::cli::support::args::{AdminArgs, Format};
 use crate::cli::support::connect::admin_client;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, note, print, warn};
 use crate::client::Client;
-use crate::env::Env;
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LabelsRequest, LayoutChangeStarted, OperationView, PlanRequest,
     Replacement, SkipRequest,
 };
 use crate::kv::{Error, ErrorCode, ErrorReason};
+use crate::platform::env::Env;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without a response after which `--wait` gives up. The layout change itself continues.

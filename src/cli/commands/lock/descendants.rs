@@ -6,7 +6,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, wait};
 
 use crate::cli::support::signals::ps;
-use crate::env::Env;
+use crate::platform::env::Env;
 
 /// Interval between checks while descendants are ending.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);

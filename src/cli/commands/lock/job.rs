@@ -11,8 +11,8 @@ use tokio::process::{Child, Command};
 
 use super::descendants;
 use super::supervisor::{Order, Plan, SUPERVISOR};
-use crate::env::Env;
 use crate::kv::Version;
+use crate::platform::env::Env;
 
 const TOKEN_VARIABLE: &str = "QUORATE_FENCING_TOKEN";
 

@@ -18,8 +18,8 @@ use super::descendants::{self, POLL_INTERVAL};
 use super::relay::Relay;
 use crate::cli::support::output::{Exit, Failure};
 use crate::cli::support::signals::listen_for;
-use crate::env::Env;
-use crate::types::Mono;
+use crate::platform::env::Env;
+use crate::protocol::types::Mono;
 
 /// The program name under which the binary acts as a supervisor. `pkill quorate` must not match it.
 pub(in crate::cli) const SUPERVISOR: &str = "lock-supervisor";

@@ -15,10 +15,10 @@ use crate::cli::support::output::{
     Exit, Failure, OutputStyle, confirm, format_timestamp, json, note, print, size, state_cell, table, warn,
 };
 use crate::client::Client;
-use crate::env::Env;
 use crate::kv::ErrorCode;
 use crate::kv::admin::layouts::OperationView;
 use crate::kv::admin::{SnapshotRequest, SnapshotView, SnapshotsView};
+use crate::platform::env::Env;
 
 pub(super) const SNAPSHOT: &str = "\
 A snapshot contains every write acknowledged before it started. Each member stores its own copy in node.snapshots.dir;

@@ -46,8 +46,8 @@ mod with_rocksdb {
     use crate::cli::support::output::{json, print, size};
     use crate::node::restore::RestoreError;
     use crate::node::verify_snapshot::{Verification, verify_snapshot};
-    use crate::storage::StorageError;
-    use crate::storage::directories::{NOTE, SUMS};
+    use crate::platform::storage::StorageError;
+    use crate::platform::storage::directories::{NOTE, SUMS};
 
     /// The result for one part, as printed.
     #[derive(Serialize)]

@@ -16,7 +16,7 @@ use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::{admin_client, target_clients};
 use crate::cli::support::degraded::mark_degraded;
 use crate::cli::support::output::{Exit, Failure};
-use crate::env::Env;
+use crate::platform::env::Env;
 use rates::{Sample, cluster_stats};
 use screen::{View, draw};
 

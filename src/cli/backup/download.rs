@@ -1,0 +1,83 @@
+//! Fetches a member's part of a backup into a directory, in the form of a snapshot's part.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::Write as _;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::contents::open_part;
+use super::repository::file_path;
+use super::{BackupError, Manifest, Meter, Part, Repository, Stored};
+use crate::kv::admin::backups::SnapshotFile;
+use crate::node::verify_snapshot::verify_snapshot;
+use crate::platform::storage::directories::{NOTE, STORE, SUMS, verify_file, with_path};
+use crate::protocol::snapshot;
+
+const CONCURRENCY: usize = 4;
+
+/// Returns the files that are missing or changed. Keeps the intact files of an earlier call.
+pub(crate) async fn download(
+    (repository, stored): (&Repository, &Stored),
+    (manifest, part): (&Manifest, &Part),
+    to: &Path,
+    meter: &Meter,
+) -> Result<Vec<BackupError>, BackupError> {
+    with_path(to, DirBuilder::new().recursive(true).mode(0o700).create(to.join(STORE)))?;
+    let fetch = async |file: &SnapshotFile| {
+        if verify_file(to, &file.name, &file.checksum).is_ok() {
+            meter.advance(file.bytes);
+            return Ok(None);
+        }
+        let (member, name, path) = (part.member.clone(), file.name.clone(), to.join(STORE).join(&file.name));
+        let mut changed = None;
+        for (object, bytes) in stored.copies_of(file) {
+            if bytes == file.bytes && fetch_object(repository, object, file, &path, meter).await? {
+                return Ok::<_, BackupError>(None);
+            }
+            changed = Some(file_path(object).to_string());
+        }
+        Ok(Some(match changed {
+            Some(object) => BackupError::Changed { member, file: name, object },
+            None => BackupError::Missing { member, file: name, checksum: file.checksum.clone() },
+        }))
+    };
+    let problems: Vec<_> = stream::iter(&part.files).map(fetch).buffer_unordered(CONCURRENCY).try_collect().await?;
+    let sums: String = part.files.iter().map(|file| format!("{}  {STORE}/{}\n", file.checksum, file.name)).collect();
+    let note = snapshot::Manifest { member: part.member.clone(), ..manifest.snapshot.clone() };
+    for (name, bytes) in [(SUMS, sums.into_bytes()), (NOTE, note.encode())] {
+        with_path(to, fs::write(to.join(name), bytes))?;
+    }
+    Ok(problems.into_iter().flatten().collect())
+}
+
+/// Copies an object to `path`, and returns whether it has the file's checksum.
+async fn fetch_object(
+    repository: &Repository,
+    object: &str,
+    file: &SnapshotFile,
+    path: &Path,
+    meter: &Meter,
+) -> Result<bool, BackupError> {
+    let Some(found) = repository.get(&file_path(object)).await? else { return Ok(false) };
+    // A restored store may share an earlier file of this name as a hard link.
+    let _may_be_absent = fs::remove_file(path);
+    let (mut pieces, mut hasher) = (found.into_stream(), blake3::Hasher::new());
+    let mut target = with_path(path, File::create(path))?;
+    while let Some(piece) = pieces.try_next().await.map_err(|error| repository.error(&error))? {
+        with_path(path, target.write_all(&piece))?;
+        hasher.update(&piece);
+        meter.advance(piece.len() as u64);
+    }
+    with_path(path, target.sync_data())?;
+    Ok(hasher.finalize().to_hex().as_str() == file.checksum)
+}
+
+/// Reads a downloaded part as both kinds of restore would. `scratch` is an empty directory.
+pub(crate) fn verify_part(manifest: &Manifest, member: &str, part: &Path, scratch: &Path) -> Result<(), BackupError> {
+    if let Some(problem) = verify_snapshot(part, scratch).problems.first() {
+        return Err(BackupError::damaged_part(member, problem));
+    }
+    open_part(&manifest.layout, member, part)?.check().map_err(|error| BackupError::damaged_part(member, &error))
+}

@@ -1,0 +1,254 @@
+//! The objects under a backup URL.
+//!
+//! ```text
+//! backups/NAME.json         the manifest of a complete backup
+//! unfinished/NAME.ID.json   the same, while the backup runs or after it was interrupted
+//! files/CHECKSUM-ID         a store file, which every backup with that checksum shares; ID is its uploader's
+//! prunes/RANDOM             the names of the files that a prune may be deleting
+//! ```
+//!
+//! Objects with other names are ignored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{Error as StoreError, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+
+use super::manifest::{MAX_MANIFEST_BYTES, ManifestError, is_hex};
+use super::{BackupError, Location, Manifest, s3};
+use crate::kv::admin::backups::SnapshotFile;
+use crate::platform::storage::directories::with_path;
+use crate::protocol::snapshot::is_valid_name;
+
+const COMPLETE: &str = "backups";
+const UNFINISHED: &str = "unfinished";
+pub(super) const FILES: &str = "files";
+pub(super) const PRUNES: &str = "prunes";
+/// Time for which the first request is repeated, so that a wrong endpoint is reported soon.
+const FIRST_CONTACT: Duration = Duration::from_secs(10);
+
+pub(crate) struct Repository {
+    pub(crate) location: Location,
+    pub(super) store: Box<dyn ObjectStore>,
+}
+
+/// The name of a stored manifest.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Record {
+    Complete { name: String },
+    Unfinished { name: String, id: String },
+}
+
+/// The objects in `files`, with their sizes.
+pub(crate) struct Stored(pub(super) BTreeMap<String, u64>);
+
+impl Record {
+    pub(crate) fn name(&self) -> &str {
+        let (Self::Complete { name } | Self::Unfinished { name, .. }) = self;
+        name
+    }
+
+    pub(crate) const fn is_complete(&self) -> bool {
+        matches!(self, Self::Complete { .. })
+    }
+
+    pub(super) fn path(&self) -> Path {
+        match self {
+            Self::Complete { name } => format!("{COMPLETE}/{name}.json").into(),
+            Self::Unfinished { name, id } => format!("{UNFINISHED}/{name}.{id}.json").into(),
+        }
+    }
+
+    fn parse(directory: &str, file: &str) -> Option<Self> {
+        let stem = file.strip_suffix(".json")?;
+        let record = match directory {
+            COMPLETE => Self::Complete { name: stem.to_owned() },
+            _ => {
+                let (name, id) = stem.rsplit_once('.').filter(|(_, id)| is_hex(id, 32))?;
+                Self::Unfinished { name: name.to_owned(), id: id.to_owned() }
+            }
+        };
+        is_valid_name(record.name()).then_some(record)
+    }
+}
+
+/// Returns the checksum in the name of an object in `files`.
+pub(super) fn checksum_of(object: &str) -> Option<&str> {
+    object.split_once('-').filter(|(checksum, id)| is_hex(checksum, 64) && is_hex(id, 32)).map(|(checksum, _)| checksum)
+}
+
+pub(super) fn file_path(object: &str) -> Path {
+    format!("{FILES}/{object}").into()
+}
+
+impl Stored {
+    /// Returns the objects that should hold a file, with their sizes.
+    pub(super) fn copies_of<'a>(&'a self, file: &'a SnapshotFile) -> impl Iterator<Item = (&'a str, u64)> {
+        let from = self.0.range(file.checksum.clone()..).map(|(object, bytes)| (object.as_str(), *bytes));
+        from.take_while(|(object, _)| object.starts_with(&file.checksum))
+    }
+
+    /// Returns whether every file of a backup has an object of its size.
+    pub(crate) fn covers(&self, manifest: &Manifest) -> bool {
+        manifest.files().all(|file| self.copies_of(file).any(|(_, bytes)| bytes == file.bytes))
+    }
+}
+
+impl Repository {
+    /// Checks that the location can be listed. Later requests are repeated for up to `retry_for`.
+    pub(crate) async fn open(location: Location, retry_for: Duration) -> Result<Self, BackupError> {
+        Self::connect(location.clone(), retry_for.min(FIRST_CONTACT))?.list(PRUNES).await?;
+        Self::connect(location, retry_for)
+    }
+
+    /// Like [`Repository::open`], but creates missing directories, which only this user can read.
+    pub(crate) async fn open_or_create(location: Location, retry_for: Duration) -> Result<Self, BackupError> {
+        if let Location::Directory(path) = &location {
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(path.join(FILES));
+            created.map_err(|error| BackupError::Store { location: location.to_string(), cause: error.to_string() })?;
+        }
+        Self::open(location, retry_for).await
+    }
+
+    fn connect(location: Location, retry_for: Duration) -> Result<Self, BackupError> {
+        let store = match &location {
+            Location::Directory(path) if !with_path(path, path.try_exists())? => {
+                return Err(BackupError::NoDirectory(path.display().to_string()));
+            }
+            Location::Directory(path) => LocalFileSystem::new_with_prefix(path)
+                .map(|store| Box::new(store.with_fsync(true)) as Box<dyn ObjectStore>),
+            Location::S3 { bucket, prefix } => s3::connect(bucket, retry_for)
+                .map(|store| Box::new(PrefixStore::new(store, prefix.clone())) as Box<dyn ObjectStore>),
+        };
+        Ok(Self { store: store.map_err(|error| store_error(&location, &error))?, location })
+    }
+
+    pub(super) fn error(&self, error: &StoreError) -> BackupError {
+        store_error(&self.location, error)
+    }
+
+    /// Returns the names and sizes of the objects directly in a directory.
+    async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, BackupError> {
+        let listed = self.store.list(Some(&directory.into())).try_filter_map(|object| async move {
+            let name = object.location.filename().filter(|_| object.location.parts().count() == 2);
+            Ok(name.map(|name| (name.to_owned(), object.size)))
+        });
+        listed.try_collect().await.map_err(|error| self.error(&error))
+    }
+
+    pub(super) async fn get(&self, path: &Path) -> Result<Option<GetResult>, BackupError> {
+        match self.store.get(path).await {
+            Err(StoreError::NotFound { .. }) => Ok(None),
+            found => found.map(Some).map_err(|error| self.error(&error)),
+        }
+    }
+
+    pub(super) async fn put(&self, path: &Path, payload: impl Into<PutPayload>) -> Result<(), BackupError> {
+        self.store.put(path, payload.into()).await.map(drop).map_err(|error| self.error(&error))
+    }
+
+    pub(super) async fn delete(&self, path: &Path) -> Result<(), BackupError> {
+        match self.store.delete(path).await {
+            Ok(()) | Err(StoreError::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.error(&error)),
+        }
+    }
+
+    pub(crate) async fn stored(&self) -> Result<Stored, BackupError> {
+        Ok(Stored(self.list(FILES).await?.into_iter().filter(|(object, _)| checksum_of(object).is_some()).collect()))
+    }
+
+    /// Returns each prune's list of the objects that it may be deleting.
+    pub(super) async fn prune_lists(&self) -> Result<Vec<(Path, BTreeSet<String>)>, BackupError> {
+        let mut lists = Vec::new();
+        for (name, _) in self.list(PRUNES).await?.into_iter().filter(|(name, _)| is_hex(name, 32)) {
+            let path = Path::from(format!("{PRUNES}/{name}"));
+            let Some(found) = self.get(&path).await? else { continue };
+            let bytes = found.bytes().await.map_err(|error| self.error(&error))?;
+            lists.push((path, String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()));
+        }
+        Ok(lists)
+    }
+
+    pub(super) async fn unfinished(&self) -> Result<Vec<Record>, BackupError> {
+        self.records_in(UNFINISHED).await
+    }
+
+    async fn records_in(&self, directory: &str) -> Result<Vec<Record>, BackupError> {
+        Ok(self.list(directory).await?.iter().filter_map(|(file, _)| Record::parse(directory, file)).collect())
+    }
+
+    /// Reads all manifests. The unfinished ones come first, so that a backup that completes meanwhile is not missed.
+    pub(crate) async fn manifests(&self) -> Result<Vec<(Record, Result<Manifest, BackupError>)>, BackupError> {
+        let mut all = Vec::new();
+        for directory in [UNFINISHED, COMPLETE] {
+            for record in self.records_in(directory).await? {
+                match self.read(&record).await.transpose() {
+                    None => {}
+                    Some(Err(error @ BackupError::Store { .. })) => return Err(error),
+                    Some(manifest) => all.push((record, manifest)),
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    pub(super) async fn read(&self, record: &Record) -> Result<Option<Manifest>, BackupError> {
+        let Some(found) = self.get(&record.path()).await? else { return Ok(None) };
+        let manifest = match found.meta.size {
+            ..=MAX_MANIFEST_BYTES => Manifest::decode(&found.bytes().await.map_err(|error| self.error(&error))?),
+            _ => Err(ManifestError::TooLarge),
+        };
+        manifest.map(Some).map_err(|source| BackupError::Manifest { object: record.path().to_string(), source })
+    }
+
+    /// Returns the manifest of a complete backup.
+    pub(crate) async fn backup(&self, name: &str) -> Result<Manifest, BackupError> {
+        match self.read(&complete(name)?).await? {
+            Some(manifest) => Ok(manifest),
+            None if self.unfinished().await?.iter().any(|record| record.name() == name) => {
+                Err(BackupError::Unfinished(name.to_owned()))
+            }
+            None => Err(BackupError::NotFound(name.to_owned())),
+        }
+    }
+
+    pub(crate) async fn check_unused(&self, name: &str) -> Result<(), BackupError> {
+        self.get(&complete(name)?.path()).await?.map_or(Ok(()), |_| Err(BackupError::Exists(name.to_owned())))
+    }
+
+    /// Stores the manifest of a complete backup, unless another has its name.
+    pub(super) async fn publish(&self, name: &str, manifest: &Manifest) -> Result<(), BackupError> {
+        let record = complete(name)?;
+        match self.store.put_opts(&record.path(), manifest.encode().into(), PutMode::Create.into()).await {
+            Ok(_) => Ok(()),
+            // The response to an earlier attempt may have been lost.
+            Err(StoreError::AlreadyExists { .. }) => match self.read(&record).await? {
+                Some(found) if found.snapshot.id == manifest.snapshot.id => Ok(()),
+                _ => Err(BackupError::Exists(name.to_owned())),
+            },
+            // AWS_CONDITIONAL_PUT=disabled
+            Err(StoreError::NotImplemented { .. }) => {
+                self.check_unused(name).await?;
+                self.put(&record.path(), manifest.encode()).await
+            }
+            Err(error) => Err(self.error(&error)),
+        }
+    }
+}
+
+pub(super) fn complete(name: &str) -> Result<Record, BackupError> {
+    is_valid_name(name)
+        .then(|| Record::Complete { name: name.to_owned() })
+        .ok_or_else(|| BackupError::Name(name.into()))
+}
+
+fn store_error(location: &Location, error: &StoreError) -> BackupError {
+    BackupError::Store { location: location.to_string(), cause: s3::describe(error) }
+}

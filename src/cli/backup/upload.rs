@@ -1,0 +1,189 @@
+//! Copies a snapshot's files from the cluster into a repository, and makes the backup complete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::{MultipartUpload, ObjectStoreExt, PutPayload};
+
+use super::manifest::ManifestError;
+use super::repository::{complete, file_path};
+use super::{BackupError, Manifest, Meter, Part, Record, Repository};
+use crate::client::{Client, is_transient};
+use crate::kv::Error;
+use crate::kv::admin::SnapshotView;
+use crate::kv::admin::backups::{MAX_READ_BYTES, SnapshotFile};
+use crate::platform::env::Env;
+use crate::protocol::pacing::{Backoff, TokenBucket};
+use crate::protocol::snapshot;
+use crate::protocol::types::Bucket;
+
+/// Size of one upload request. S3 allows 10,000 for an object.
+const PART_BYTES: u64 = 8 << 20;
+/// Number of files in flight, each with one part in memory.
+const CONCURRENCY: usize = 4;
+/// A paced read takes at most this fraction of a second's bytes.
+const READS_PER_SECOND: u64 = 8;
+const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(2) };
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) struct Uploader<'a> {
+    repository: &'a Repository,
+    client: &'a Client,
+    env: Env,
+    retry_for: Duration,
+    read_bytes: u64,
+    /// `None` if the rate is unlimited.
+    pace: Option<Mutex<TokenBucket>>,
+    pub(crate) meter: Meter,
+}
+
+/// A file in a member's part of the snapshot.
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    id: &'a str,
+    member: &'a str,
+    file: &'a SnapshotFile,
+}
+
+impl<'a> Uploader<'a> {
+    /// `rate` is in bytes per second, and 0 is unlimited.
+    pub(crate) fn new(repository: &'a Repository, client: &'a Client, rate: u64, retry_for: Duration) -> Self {
+        let env = Env::real();
+        let read_bytes = if rate == 0 { MAX_READ_BYTES } else { (rate / READS_PER_SECOND).clamp(1, MAX_READ_BYTES) };
+        let pace = (rate > 0).then(|| Mutex::new(TokenBucket::new(rate, read_bytes, env.clock.now())));
+        Self { repository, client, env, retry_for, read_bytes, pace, meter: Meter::default() }
+    }
+
+    /// Repeats a request to the cluster while it fails for a reason that may pass.
+    async fn insist<T>(&self, request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+        let (clock, mut failures) = (&self.env.clock, 0);
+        let began = clock.now();
+        loop {
+            match request().await {
+                Err(error) if is_transient(error.code) && clock.now().since(began) < self.retry_for => {}
+                result => return result,
+            }
+            clock.sleep(BACKOFF.delay(failures, self.env.entropy.u64())).await;
+            failures += 1;
+        }
+    }
+
+    /// Fetches the lists of a snapshot's files and the buckets' settings.
+    pub(crate) async fn describe(&self, view: &SnapshotView) -> Result<Manifest, BackupError> {
+        let (client, mut parts, mut buckets, mut note) = (self.client, Vec::new(), Vec::new(), String::new());
+        for member in &view.members {
+            let part = self.insist(async || client.snapshot_part(&view.id, &member.name).await).await?;
+            parts.push(Part { member: member.name.clone(), files: part.files });
+            note = part.manifest;
+        }
+        let configured = self.insist(async || client.buckets(SETTINGS_TIMEOUT).await).await?.buckets;
+        for bucket in configured.iter().filter_map(|view| Bucket::new(&view.bucket).ok()) {
+            let details = self.insist(async || client.bucket_details(&bucket, SETTINGS_TIMEOUT).await).await?;
+            buckets.extend(Some(details).filter(|details| details.view.configured));
+        }
+        let snapshot = snapshot::Manifest::decode(note.as_bytes()).map_err(|_| ManifestError::Invalid("format"));
+        let manifest = snapshot.and_then(|snapshot| Manifest::new(snapshot, buckets, parts));
+        manifest.map_err(|source| BackupError::Manifest { object: format!("of snapshot {}", view.name), source })
+    }
+
+    /// Uploads the files that the repository lacks, and then the manifest.
+    pub(crate) async fn upload(&self, name: &str, manifest: &Manifest) -> Result<(), BackupError> {
+        let (repository, id) = (self.repository, &manifest.snapshot.id);
+        let unfinished = Record::Unfinished { name: name.to_owned(), id: id.clone() };
+        repository.put(&unfinished.path(), manifest.encode()).await?;
+        let missing = self.missing(manifest).await?;
+        self.meter.expect(missing.iter().map(|source| source.file.bytes).sum());
+        stream::iter(missing).map(Ok).try_for_each_concurrent(CONCURRENCY, |source| self.upload_file(source)).await?;
+
+        // A prune that removes the unfinished manifest after the second check finds the complete one.
+        let is_protected = async || Ok::<_, BackupError>(repository.get(&unfinished.path()).await?.is_some());
+        if !is_protected().await? || !repository.stored().await?.covers(manifest) {
+            return Err(BackupError::Abandoned(name.to_owned()));
+        }
+        repository.publish(name, manifest).await?;
+        if !is_protected().await? {
+            repository.delete(&complete(name)?.path()).await?;
+            return Err(BackupError::Abandoned(name.to_owned()));
+        }
+        for record in repository.unfinished().await?.iter().filter(|record| record.name() == name) {
+            repository.delete(&record.path()).await?;
+        }
+        Ok(())
+    }
+
+    /// A prune removes its list after its files, so the lists must be read first.
+    async fn missing<'m>(&self, manifest: &'m Manifest) -> Result<Vec<Source<'m>>, BackupError> {
+        let doomed: BTreeSet<_> = self.repository.prune_lists().await?.into_iter().flat_map(|(_, list)| list).collect();
+        let (stored, mut missing) = (self.repository.stored().await?, BTreeMap::new());
+        for Part { member, files } in &manifest.parts {
+            for file in files {
+                if !stored.copies_of(file).any(|(object, bytes)| bytes == file.bytes && !doomed.contains(object)) {
+                    missing.insert(&file.checksum, Source { id: &manifest.snapshot.id, member, file });
+                }
+            }
+        }
+        // The order of checksums spreads the reads over the members.
+        Ok(missing.into_values().collect())
+    }
+
+    /// The object appears only if its contents have the checksum in its name.
+    async fn upload_file(&self, source: Source<'_>) -> Result<(), BackupError> {
+        let (repository, path) = (self.repository, file_path(&format!("{}-{}", source.file.checksum, source.id)));
+        if source.file.bytes <= PART_BYTES {
+            return repository.put(&path, self.read_part(source, 0, &mut blake3::Hasher::new()).await?).await;
+        }
+        let mut upload = repository.store.put_multipart(&path).await.map_err(|error| repository.error(&error))?;
+        let uploaded = self.upload_parts(source, &mut *upload).await;
+        if uploaded.is_err() {
+            let _best_effort = upload.abort().await;
+        }
+        uploaded
+    }
+
+    async fn upload_parts(&self, source: Source<'_>, upload: &mut dyn MultipartUpload) -> Result<(), BackupError> {
+        let mut hasher = blake3::Hasher::new();
+        for offset in (0..source.file.bytes).step_by(PART_BYTES as usize) {
+            let part = self.read_part(source, offset, &mut hasher).await?;
+            upload.put_part(part).await.map_err(|error| self.repository.error(&error))?;
+        }
+        upload.complete().await.map(drop).map_err(|error| self.repository.error(&error))
+    }
+
+    /// Reads the part at `offset`. With the last, it checks the whole file.
+    async fn read_part(
+        &self,
+        Source { id, member, file }: Source<'_>,
+        mut offset: u64,
+        hasher: &mut blake3::Hasher,
+    ) -> Result<PutPayload, BackupError> {
+        let damaged = || BackupError::DamagedSnapshot { member: member.to_owned(), file: file.name.clone() };
+        let (end, mut pieces) = (file.bytes.min(offset + PART_BYTES), Vec::<Bytes>::new());
+        while offset < end {
+            let length = self.read_bytes.min(end - offset);
+            self.wait_for_rate(length).await;
+            let read = async || self.client.read_snapshot((id, member, &file.name), offset, length).await;
+
+            let piece =
+                Some(self.insist(read).await?).filter(|piece| piece.len() as u64 == length).ok_or_else(damaged)?;
+            hasher.update(&piece);
+            pieces.push(piece);
+            self.meter.advance(length);
+            offset += length;
+        }
+        if end == file.bytes && hasher.finalize().to_hex().as_str() != file.checksum {
+            return Err(damaged());
+        }
+        Ok(pieces.into_iter().collect())
+    }
+
+    async fn wait_for_rate(&self, bytes: u64) {
+        let Some(pace) = &self.pace else { return };
+        let take = || pace.lock().unwrap_or_else(PoisonError::into_inner).take(self.env.clock.now(), bytes);
+        while let Err(wait) = take() {
+            self.env.clock.sleep(wait).await;
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! `report.html`: one file that loads nothing from the network.
+
+use html_escape::encode_text;
+
+use super::chart::{Chart, DrawError, colour};
+use super::figures;
+use super::tables::{self, Table};
+use crate::cli::lab::results::{Engine, Results};
+
+pub(super) fn render(results: &Results, spec: &str) -> Result<String, DrawError> {
+    Ok(format!(
+        include_str!("page.html"),
+        style = include_str!("page.css"),
+        script = include_str!("page.js"),
+        name = encode_text(&results.spec.name),
+        summary = encode_text(&summary(results)),
+        limits = encode_text(&results.limits().replace('`', "")),
+        choices = choices(results),
+        tradeoff = figure(&figures::tradeoff(results))?,
+        freshness = figure(&figures::freshness(results))?,
+        availability = figure(&figures::availability(results))?,
+        staleness = figure(&figures::staleness(results))?,
+        settings = table(tables::settings(&results.settings, true), &tables::SETTING_COLUMNS),
+        faults = tables::faults(results).map(|faults| table(faults, &tables::FAULT_COLUMNS)).unwrap_or_default(),
+        spec = encode_text(spec),
+        version = encode_text(&results.quorate_version),
+    ))
+}
+
+fn summary(Results { engine, spec, complete, .. }: &Results) -> String {
+    let (nodes, delay, load) = (spec.node_count(), &spec.network.delay, &spec.workload);
+    let cluster = match engine {
+        Engine::Sim => format!("{nodes} simulated nodes with a one-way delay of {delay}"),
+        Engine::Real => format!("{nodes} real nodes with an added one-way delay of {delay}"),
+        Engine::Endpoint => "An existing cluster, without the spec's network delays".to_owned(),
+    };
+    let warning = if *complete { "" } else { " The run stopped early, so some settings are missing." };
+    format!(
+        "{cluster}. {} requests per second for {}, {} reads, {} keys, {}. Seed {}.{warning}",
+        load.rate, load.duration, load.reads, load.keys, load.distribution, spec.seed
+    )
+}
+
+fn choices(results: &Results) -> String {
+    let choices = results.settings.iter().enumerate().map(|(index, measured)| {
+        let (colour, best, setting) = (colour(index), measured.best, measured.setting);
+        format!(
+            "<label style=\"accent-color: #{colour:06x}\">\
+             <input type=\"checkbox\" value=\"{index}\" data-best=\"{best}\" checked>{setting}</label>\n"
+        )
+    });
+    choices.collect()
+}
+
+fn figure(chart: &Chart) -> Result<String, DrawError> {
+    if chart.series.iter().all(|series| series.points.is_empty()) {
+        return Ok("<p><em>This run has no samples for this chart.</em></p>".into());
+    }
+    Ok(format!("<figure>{}</figure>", chart.render()?))
+}
+
+fn table(Table { header, rows }: Table, columns: &[(&str, &str)]) -> String {
+    let mut html = format!("<div class=\"scroll\"><table>\n<tr><th>{}</th></tr>\n", header.join("</th><th>"));
+    for (setting, cells) in rows {
+        let cells: Vec<_> = cells.iter().map(encode_text).collect();
+        html += &format!("<tr data-setting=\"{setting}\"><td>{}</td></tr>\n", cells.join("</td><td>"));
+    }
+    html += "</table></div>\n<dl>\n";
+    html.extend(columns.iter().map(|(heading, meaning)| format!("<dt>{heading}</dt><dd>{meaning}</dd>\n")));
+    html + "</dl>"
+}

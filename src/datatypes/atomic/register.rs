@@ -1,0 +1,185 @@
+//! The content of a proposal: a key's value, version and history.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+
+use super::history::{History, RequestRecord, UnreadableHistory};
+use super::{Action, Applied, Change, Entry, Operation, Rejection, Version};
+use crate::datatypes::btree::{LARGE_BACKLOG, Pages};
+use crate::datatypes::redis::paged::backlog_of;
+use crate::protocol::causality::{LOCK_META, Object, Payload, ROOT_META};
+use crate::protocol::types::lock::Lock;
+use crate::protocol::types::{Stamp, Wall};
+
+/// Reserved metadata entry that holds the encoded [`History`] in base64.
+const HISTORY: &str = "\0history";
+
+/// The proposer's surroundings when it executes a batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    pub(crate) now: Wall,
+    /// The partition's GC epoch, read after the state was adopted.
+    pub(crate) gc_epoch: u64,
+    /// A further lower bound on the upper half of new versions; see [`Version::floor_after_restore`].
+    pub(crate) version_floor: u64,
+    /// Time for which the results of requests with an idempotency key are kept.
+    pub(crate) idempotency_window: Duration,
+    /// Whether an expired value stays until GC removes it, so that one wrong clock cannot end a transaction's receipt early.
+    pub(crate) keeps_expired: bool,
+}
+
+/// The state of one key.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Register {
+    pub(crate) entry: Option<Entry>,
+    pub(crate) version: Version,
+    pub(crate) lock: Option<Lock>,
+    pub(super) history: History,
+}
+
+impl Register {
+    /// Returns the state in the object's highest proposal, or the initial state if it has none.
+    pub(crate) fn of(object: &Object) -> Result<Self, UnreadableHistory> {
+        let Some(payload) = proposed_payload(object) else { return Ok(Self::default()) };
+        let encoded = payload.meta.get(HISTORY).and_then(|text| STANDARD_NO_PAD.decode(text).ok());
+        let state =
+            Self { history: History::decode(encoded.ok_or(UnreadableHistory)?.into())?, ..Self::to_read(object) };
+        if state.lock.is_some() == object.is_locked() { Ok(state) } else { Err(UnreadableHistory) }
+    }
+
+    /// Like [`Register::of`], but skips the history, which only writes need.
+    pub(crate) fn to_read(object: &Object) -> Self {
+        let Some(payload) = proposed_payload(object) else { return Self::default() };
+        let mut meta = payload.client_meta();
+        meta.extend(payload.meta.get_key_value(ROOT_META).map(|(name, root)| (name.clone(), root.clone())));
+        let entry = payload.value.clone().map(|value| Entry {
+            value,
+            content_type: payload.content_type.clone(),
+            meta,
+            written_at: payload.written_at,
+            expires_at: payload.expires_at,
+        });
+        let lock = payload.meta.get(LOCK_META).and_then(|text| Lock::decode(&STANDARD_NO_PAD.decode(text).ok()?));
+        Self {
+            entry,
+            version: Version(payload.proposed_version().unwrap_or_default()),
+            lock,
+            history: History::default(),
+        }
+    }
+
+    /// Encodes the state as a proposal under the promise with timestamp `ballot`.
+    pub(crate) fn into_proposal(self, ballot: Stamp) -> Payload {
+        let mut payload = self.entry.map_or_else(Payload::default, |entry| {
+            let Entry { value, content_type, meta, written_at, expires_at } = entry;
+            Payload { value: Some(value), content_type, meta, written_at, expires_at }
+        });
+        payload.meta.insert(HISTORY.to_owned(), STANDARD_NO_PAD.encode(self.history.encode()));
+        payload.meta.extend(self.lock.map(|lock| (LOCK_META.to_owned(), STANDARD_NO_PAD.encode(lock.encode()))));
+        payload.into_proposal(ballot, self.version.0)
+    }
+
+    /// Executes operations in order. Each comes with a hash of its route through the cluster.
+    pub(crate) fn execute_all<'a>(
+        &mut self,
+        operations: impl IntoIterator<Item = (&'a Operation, u16)>,
+        moment: Moment,
+        pages: &Pages,
+    ) -> Vec<Applied> {
+        self.history.trim(moment.now, moment.idempotency_window);
+        let (operations, mut results): (Vec<_>, Vec<Applied>) = (operations.into_iter().collect(), Vec::new());
+        for group in operations.chunk_by(|first, second| first.0.can_share_run(second.0)) {
+            let shared = (group.len() > 1).then(|| self.execute_together(group, moment, pages)).flatten();
+            match shared {
+                Some(shared) => results.extend(shared),
+                None => results
+                    .extend(group.iter().map(|(operation, route)| self.execute(operation, *route, moment, pages))),
+            }
+        }
+        // One caller is enough to flush a small backlog.
+        let (backlog, mut is_last) = (self.entry.as_ref().map_or(0, backlog_of), true);
+        for (_, applied) in
+            operations.iter().zip(&mut results).rev().filter(|((own, _), _)| matches!(own.action, Action::Redis(_)))
+        {
+            if std::mem::take(&mut is_last) || backlog >= LARGE_BACKLOG || applied.output.is_err() {
+                applied.backlog = backlog;
+            }
+        }
+        self.history.trim(moment.now, moment.idempotency_window);
+        results
+    }
+
+    /// Expiry is committed as a delete, so that a node with a slower clock cannot see the value again. A transaction relies
+    /// on the value of a key that it has locked.
+    fn expire(&mut self, moment: Moment) {
+        if !moment.keeps_expired
+            && self.lock.is_none()
+            && self.entry.as_ref().is_some_and(|entry| entry.is_expired(moment.now))
+        {
+            self.change(Change::Delete, self.next_version(moment));
+        }
+    }
+
+    fn change(&mut self, change: Change, next: Version) {
+        match change {
+            Change::Keep => {}
+            Change::Put(entry) => (self.entry, self.version) = (Some(entry), next),
+            Change::Delete => (self.entry, self.version) = (None, next),
+        }
+    }
+
+    /// Executes Redis programs as one change. Returns `None` if each has to run alone.
+    fn execute_together(&mut self, group: &[(&Operation, u16)], moment: Moment, pages: &Pages) -> Option<Vec<Applied>> {
+        self.expire(moment);
+        let operations: Vec<_> =
+            self.lock.is_none().then(|| group.iter().map(|(operation, _)| *operation).collect())?;
+        let (change, outputs) = Operation::apply_together(&operations, self.entry.as_ref(), moment.now, pages)?;
+        self.change(change, self.next_version(moment));
+        Some(outputs.into_iter().map(|output| self.result(Ok(output))).collect())
+    }
+
+    fn execute(&mut self, operation: &Operation, route: u16, moment: Moment, pages: &Pages) -> Applied {
+        self.expire(moment);
+        if let Some(request) = operation.idempotency
+            && let Some(earlier) = self.history.request(request.id)
+        {
+            return match earlier.request == request {
+                true => Applied { replayed: true, ..earlier.applied.clone() },
+                false => self.result(Err(Rejection::KeyReused)),
+            };
+        }
+        let (current, next) = (self.entry.as_ref(), self.next_version(moment));
+        let output = operation.apply_with_lock(current, [self.version, next], &mut self.lock, moment.now, pages);
+        let output = output.map(|(change, output)| {
+            self.change(change, next);
+            output
+        });
+        let applied = self.result(output);
+        if let Some(request) = operation.idempotency.filter(|_| applied.blocker().is_none()) {
+            self.history.add_request(RequestRecord { request, route, at: moment.now, applied: applied.clone() });
+        }
+        let entry = operation.returns_entry(self.version).then(|| self.entry.clone()).flatten();
+        Applied { entry, gc_epoch: operation.step().map_or(0, |_| moment.gc_epoch), ..applied }
+    }
+
+    /// Returns the version of the next change. Locking fixes it, so that a transaction knows it before it commits.
+    fn next_version(&self, moment: Moment) -> Version {
+        self.lock.map_or_else(|| self.version.next(moment.gc_epoch.max(moment.version_floor)), |lock| lock.next)
+    }
+
+    fn result(&self, output: Result<bytes::Bytes, Rejection>) -> Applied {
+        Applied { lock: self.lock.map(Box::new), ..Applied::new(output, self.version, self.entry.as_ref()) }
+    }
+
+    /// Returns the result of a read of this state.
+    pub(crate) fn into_read(self) -> Applied {
+        let result = self.result(Ok(bytes::Bytes::new()));
+        Applied { entry: self.entry, ..result }
+    }
+}
+
+fn proposed_payload(object: &Object) -> Option<&Payload> {
+    object.proposal()?.payloads.first()
+}

@@ -1,0 +1,75 @@
+//! The operations on one key or slot from which transactions are built.
+
+use bytes::Bytes;
+
+use super::{Action, Change, Entry, Rejection, Version};
+use crate::protocol::types::Wall;
+use crate::protocol::types::lock::{AttemptId, Lock};
+
+/// One step of a transaction. A result omits the entry if its version is the `known` one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Step {
+    /// Reads a key and its lock, without waiting for that.
+    Peek { known: Option<Version> },
+    /// Locks a key, and reads it. If it `yields`, it also waits for a younger transaction.
+    Lock { lock: Lock, known: Option<Version>, yields: bool },
+    /// Applies the change and unlocks the key, if the attempt has its lock.
+    Release { attempt: AttemptId, change: Change },
+    /// Raises a slot's version if that is `from`, or in any case if `from` is `None`. Keeps and reads its record.
+    Raise { from: Option<Version> },
+    /// Stores a record in a slot that has version `at`.
+    Commit { at: Version, record: Bytes },
+}
+
+impl From<Step> for Action {
+    fn from(step: Step) -> Self {
+        Self::Step(Box::new(step))
+    }
+}
+
+impl Step {
+    /// Computes the change, and updates the key's lock. `next` is the version that a change would get now.
+    pub(super) fn apply(
+        &self,
+        current: Option<&Entry>,
+        [version, next]: [Version; 2],
+        held: &mut Option<Lock>,
+        now: Wall,
+    ) -> Result<Change, Rejection> {
+        Ok(match self {
+            Self::Lock { .. } if held.is_some() => return Err(Rejection::Locked),
+            Self::Lock { lock, .. } => {
+                *held = Some(Lock { taken_at: now, next, ..*lock });
+                Change::Keep
+            }
+            Self::Release { attempt, change } => {
+                held.take_if(|held| held.attempt == *attempt).map_or(Change::Keep, |_| change.clone())
+            }
+            Self::Raise { from } if from.is_none_or(|from| from == version) => {
+                Change::Put(current.cloned().unwrap_or_default())
+            }
+            Self::Commit { at, .. } if *at != version => return Err(Rejection::ConditionFailed),
+            Self::Commit { record, .. } => Change::Put(Entry { value: record.clone(), ..Entry::default() }),
+            Self::Peek { .. } | Self::Raise { .. } => Change::Keep,
+        })
+    }
+
+    /// Returns whether the result includes an entry that has `version`.
+    pub(super) fn returns_entry(&self, version: Version) -> bool {
+        match self {
+            Self::Peek { known } | Self::Lock { known, .. } => *known != Some(version),
+            Self::Raise { .. } => true,
+            Self::Release { .. } | Self::Commit { .. } => false,
+        }
+    }
+
+    /// Returns whether the step may be sent again although it may have been applied. A second lock could follow the
+    /// release of the first, and have the write applied twice.
+    pub(crate) const fn is_repeatable(&self) -> bool {
+        !matches!(self, Self::Lock { .. } | Self::Commit { .. })
+    }
+
+    pub(crate) const fn is_on_slot(&self) -> bool {
+        matches!(self, Self::Raise { .. } | Self::Commit { .. })
+    }
+}

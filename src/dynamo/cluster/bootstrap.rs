@@ -1,0 +1,326 @@
+//! I/O for cluster bootstrap and joining: probes the seeds, stores the first layout and answers probes.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tracing::{error, info};
+
+use super::joiners::Joiners;
+use super::seeds::Seeds;
+use super::{JoinState, LayoutManager, reachability};
+use crate::dynamo::peers::{Peers, Service};
+use crate::dynamo::replica::ReplicaError;
+use crate::platform::env::{BoxFuture, Env};
+use crate::platform::transport::messages::addresses::QueryReachability;
+use crate::platform::transport::messages::layouts::{Layouts, WirePaxosReply};
+use crate::platform::transport::messages::{Probe, ProbeReply, RefusalCode, Reply, ReplyBody, Request, RequestBody};
+use crate::platform::transport::{ForeignNode, Hello};
+use crate::protocol::ring::bootstrap::{
+    Bootstrap, BootstrapParams, BootstrapStep, ProbeAnswer, ProbeResult, bootstrapped_by_mistake,
+};
+use crate::protocol::ring::{Chain, Layout, Member};
+use crate::protocol::types::Setting;
+
+/// Timeout of one probe to a seed.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Delay between rounds of seed probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Options for bootstrapping or joining a cluster.
+#[derive(Clone, Debug)]
+pub struct BootstrapOptions {
+    /// This node's member entry for the layout.
+    pub me: Member,
+    /// Parameters for creating a new cluster.
+    pub terms: BootstrapParams,
+    /// Whether to join an existing cluster automatically, instead of waiting for an operator's layout plan.
+    pub auto_join: Setting<bool>,
+}
+
+/// Service that bootstraps or joins a cluster, and handles peers' probe, layout and Paxos requests.
+#[derive(Clone)]
+pub struct ClusterService {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    env: Env,
+    peers: Peers,
+    manager: LayoutManager,
+    bootstrap: Mutex<Option<Bootstrap>>,
+    joiners: Joiners,
+    seeds: Mutex<Seeds>,
+    /// Whether a seed has answered with a layout.
+    has_found_cluster: AtomicBool,
+    options: BootstrapOptions,
+}
+
+impl std::fmt::Debug for ClusterService {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClusterService").field("me", &self.inner.options.me.name).finish_non_exhaustive()
+    }
+}
+
+impl ClusterService {
+    /// Creates the service. It is idle until [`Self::bootstrap_or_join`] is called.
+    #[must_use]
+    pub fn new(env: &Env, peers: Peers, manager: LayoutManager, options: BootstrapOptions) -> Self {
+        let (bootstrap, joiners) = (Mutex::new(None), Joiners::new(env));
+        let seeds = Mutex::new(Seeds::new(&options.terms.seeds, &options.me.peer_address));
+        peers.register(peers.clone(), reachability::serve);
+        peers.register(joiners.clone(), |joiners, caller, _: QueryReachability| async move {
+            joiners.reachability(caller.hello.store)
+        });
+        let (env, has_found_cluster) = (env.clone(), AtomicBool::new(false));
+        Self { inner: Arc::new(Inner { env, peers, manager, bootstrap, joiners, seeds, has_found_cluster, options }) }
+    }
+
+    /// Returns whether a seed has turned out to be a member of an existing cluster.
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_found_cluster(&self) -> bool {
+        self.inner.has_found_cluster.load(Ordering::Acquire)
+    }
+
+    /// Returns the register of nodes waiting to join.
+    #[must_use]
+    pub fn joiners(&self) -> &Joiners {
+        &self.inner.joiners
+    }
+
+    /// Runs until this node is a member and returns the newest layout. Returns `None` if it cannot join without
+    /// operator action.
+    pub async fn bootstrap_or_join(&self) -> Option<Layout> {
+        let inner = &self.inner;
+        let directory = match inner.manager.directory() {
+            Ok(directory) => directory,
+            Err(error) => return self.refuse_to_serve(format!("the data directory cannot be read: {error}")),
+        };
+        let BootstrapOptions { me, terms, .. } = inner.options.clone();
+        let (bootstrap, mut step) = Bootstrap::start(me, terms, directory);
+        self.with_state(|slot| *slot = Some(bootstrap));
+        loop {
+            step = match step {
+                BootstrapStep::Serve(chain) => {
+                    let layout = chain.newest().clone();
+                    if let Err(error) = inner.manager.begin(chain).await {
+                        return self.refuse_to_serve(format!("the data directory cannot be read: {error}"));
+                    }
+                    let cluster = layout.cluster();
+                    info!(%cluster, version = layout.version(), members = layout.members().len(), "this node is a member of the cluster");
+                    inner.peers.update_hello(|hello| hello.cluster = Some(cluster));
+                    self.watch_for_accidental_bootstrap(layout.clone());
+                    return Some(layout);
+                }
+                BootstrapStep::Found(chain) | BootstrapStep::Adopt(chain) => match inner.manager.flush(&chain).await {
+                    Ok(()) => self.advance(Bootstrap::on_flushed),
+                    Err(error) => return self.refuse_to_serve(format!("the layout could not be stored: {error}")),
+                },
+                BootstrapStep::Probe { round, seeds } => self.probe_seeds(round, &seeds).await,
+                BootstrapStep::Wait { why } => {
+                    if inner.manager.join_state() != JoinState::Waiting(why.clone()) {
+                        info!(why = why, "not in a cluster yet");
+                    }
+                    inner.manager.set_join_state(JoinState::Waiting(why));
+                    inner.env.clock.sleep(PROBE_INTERVAL).await;
+                    let seeds = self.seeds().advertised();
+                    self.advance(|bootstrap| bootstrap.begin_round_with(seeds))
+                }
+                BootstrapStep::Refuse { why } => return self.refuse_to_serve(why),
+            };
+        }
+    }
+
+    /// Starts a task that stops serving if this node bootstrapped alone while another cluster lists its address as a
+    /// member.
+    fn watch_for_accidental_bootstrap(&self, founded: Layout) {
+        let (this, mut foreign_nodes) = (self.clone(), self.inner.peers.watch_foreign_callers());
+        self.inner.env.tasks.spawn(async move {
+            let address = &this.inner.options.me.peer_address;
+            loop {
+                let foreign_node = foreign_nodes.borrow_and_update().clone();
+                let layout = this.inner.manager.newest().unwrap_or_else(|| founded.clone());
+                if let Some(ForeignNode { cluster, name, address: peer_address, dialled }) = foreign_node
+                    && bootstrapped_by_mistake(&layout, address, cluster, dialled.as_deref())
+                {
+                    this.refuse_to_serve(format!(
+                        "this node bootstrapped a cluster of its own ({}), but {name} at {peer_address} lists \
+                         {address} as a member of cluster {cluster}; it was probably started without seeds. To \
+                         rejoin, stop it, move its data directory away and start it with an empty one and that \
+                         cluster's node.seeds. Data written here in the meantime exists nowhere else; to read \
+                         it, start the old directory with a different node.advertise",
+                        layout.cluster()
+                    ));
+                    return;
+                }
+                if foreign_nodes.changed().await.is_err() {
+                    return;
+                }
+            }
+        });
+    }
+
+    fn refuse_to_serve(&self, reason: String) -> Option<Layout> {
+        error!(why = reason, "this node refuses to serve requests");
+        self.inner.manager.set_join_state(JoinState::Refused(reason));
+        None
+    }
+
+    fn with_state<T>(&self, change: impl FnOnce(&mut Option<Bootstrap>) -> T) -> T {
+        change(&mut self.inner.bootstrap.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn advance(&self, event: impl FnOnce(&mut Bootstrap) -> BootstrapStep) -> BootstrapStep {
+        self.with_state(|bootstrap| match bootstrap {
+            Some(bootstrap) => event(bootstrap),
+            None => BootstrapStep::Wait { why: "starting".into() },
+        })
+    }
+
+    fn seeds(&self) -> MutexGuard<'_, Seeds> {
+        self.inner.seeds.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs one probe round. It ends as soon as a seed reports this node's admission, since requests then wait for it.
+    async fn probe_seeds(&self, round: u64, seeds: &[String]) -> BootstrapStep {
+        let mut probes = FuturesUnordered::new();
+        for seed in seeds {
+            let address = self.seeds().configured(seed);
+            probes.push(async move { (seed, self.probe(&address).await, address) });
+        }
+        let mut next = BootstrapStep::Wait { why: "waiting for the seeds to answer".into() };
+        let mut members = Vec::new();
+        while let Some((seed, result, address)) = probes.next().await {
+            members.extend(matches!(result, ProbeResult::Ring(_)).then_some(address));
+            next = self.advance(|bootstrap| bootstrap.on_probe_result(round, seed, result));
+            if !matches!(next, BootstrapStep::Wait { .. }) {
+                return next;
+            }
+        }
+        // Always query the same member, so that the reported reason is stable.
+        let Some(member) = members.iter().min() else { return next };
+        self.inner.has_found_cluster.store(true, Ordering::Release);
+        let reply = self.inner.peers.send_to_address(member, &QueryReachability {}, PROBE_TIMEOUT).await;
+        match reply.ok().and_then(|reply| reply.problem) {
+            Some(problem) => BootstrapStep::Wait { why: format!("this node cannot join: {problem}") },
+            None => next,
+        }
+    }
+
+    async fn probe(&self, seed: &str) -> ProbeResult {
+        let BootstrapOptions { me: Member { weight, .. }, ref auto_join, .. } = self.inner.options;
+        let by_plan = !auto_join.get();
+        let result =
+            self.inner.peers.call_address(seed, RequestBody::Probe(Probe { weight, by_plan }), PROBE_TIMEOUT).await;
+        match &result {
+            Ok(answer) => self.seeds().reached_peer(seed, &answer.from.peer_address),
+            Err(error) if error.reached_self() => self.seeds().reached_self(seed),
+            Err(_) => {}
+        }
+        match result {
+            Ok(answer) => match answer.reply.tell {
+                Some(ReplyBody::Probed(probed)) => self.interpret_probe_reply(&answer.from, probed),
+                _ => ProbeResult::Busy,
+            },
+            Err(error) => ProbeResult::Silent(error.to_string()),
+        }
+    }
+
+    fn interpret_probe_reply(&self, from: &Hello, probed: ProbeReply) -> ProbeResult {
+        match probed.chain.map(|chain| Chain::decode(&chain)) {
+            Some(Ok(chain)) => ProbeResult::Ring(chain),
+            Some(Err(bad)) => ProbeResult::Silent(format!("its layouts cannot be decoded: {bad}")),
+            None if probed.fresh => {
+                if let Some((local, remote)) = self.inner.peers.hello().other_defaults(from) {
+                    // These settings are fixed by layout 1, so all initial members must agree on them.
+                    return ProbeResult::Silent(format!(
+                        "its [cluster] settings differ: it has {remote}; this node has {local}"
+                    ));
+                }
+                let member = Member {
+                    node: from.node,
+                    store: from.store,
+                    name: from.name.clone(),
+                    region: from.region.clone(),
+                    zone: from.zone.clone(),
+                    weight: probed.weight,
+                    peer_address: from.peer_address.clone(),
+                    client_address: from.client_address.clone(),
+                };
+                ProbeResult::Fresh { member, seeds: probed.seeds }
+            }
+            None => ProbeResult::Busy,
+        }
+    }
+}
+
+impl ClusterService {
+    fn handle_probe(&self, from: &Hello, probe: Probe) -> Reply {
+        let weight = self.inner.options.me.weight;
+        let answer =
+            self.with_state(|bootstrap| bootstrap.as_mut().map(|bootstrap| bootstrap.on_probe(&from.peer_address)));
+        let nothing = ProbeReply { fresh: false, chain: None, seeds: Vec::new(), weight };
+        Reply::new(ReplyBody::Probed(match answer {
+            Some(ProbeAnswer::Ring(chain)) => {
+                // Send the current history, which may have grown since bootstrap.
+                let snapshot = self.inner.manager.snapshot();
+                let chain = snapshot.map_or_else(|| chain.encode(), |snapshot| snapshot.chain.encode());
+                self.register_joiner(from, &probe);
+                ProbeReply { chain: Some(chain), ..nothing }
+            }
+            Some(ProbeAnswer::Fresh(seeds)) => ProbeReply { fresh: true, seeds, ..nothing },
+            Some(ProbeAnswer::Busy) | None => nothing,
+        }))
+    }
+
+    /// Records a join request, and checks in the background that the members can connect to its sender.
+    fn register_joiner(&self, from: &Hello, probe: &Probe) {
+        let Some(layout) = self.inner.manager.newest() else { return };
+        if layout.member_by_store(from.store).is_some() {
+            self.inner.joiners.forget(from.store);
+        } else if self.inner.joiners.record_probe(from, probe) {
+            let (inner, joiner) = (Arc::clone(&self.inner), from.clone());
+            self.inner.env.tasks.spawn(async move {
+                inner.joiners.record_check(&joiner, reachability::check(&inner.peers, &layout, &joiner).await);
+            });
+        }
+    }
+
+    async fn handle_layouts_request(&self, from: &Hello, request: Layouts) -> Reply {
+        if self.inner.peers.hello().cluster != from.cluster {
+            return Reply::refused(RefusalCode::NotOwner, "layouts are only sent to nodes of the same cluster");
+        }
+        Reply::new(ReplyBody::Layouts(self.inner.manager.layouts_since(request.since)))
+    }
+}
+
+impl Service for ClusterService {
+    fn serve(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
+        let this = self.clone();
+        Box::pin(async move {
+            match request.ask {
+                Some(RequestBody::Probe(probe)) => this.handle_probe(&from, probe),
+                Some(RequestBody::Layouts(request)) => this.handle_layouts_request(&from, request).await,
+                Some(RequestBody::Decide(decide)) => {
+                    // An acceptor needs the parent layout, so catch up with the proposer first.
+                    this.inner.manager.catch_up_with_sender(&from, request.head).await;
+                    paxos_reply(this.inner.manager.serve_decide(&decide).await)
+                }
+                Some(RequestBody::Renounce(abort_request)) => {
+                    this.inner.manager.catch_up_with_sender(&from, request.head).await;
+                    paxos_reply(this.inner.manager.handle_abort_request(&abort_request))
+                }
+                _ => Reply::refused(RefusalCode::Unknown, "this node does not support that request type"),
+            }
+        })
+    }
+}
+
+fn paxos_reply(decided: Result<WirePaxosReply, ReplicaError>) -> Reply {
+    match decided {
+        Ok(decided) => Reply::new(ReplyBody::Decided(decided)),
+        Err(error) => Reply::refused(error.refusal(), error.to_string()),
+    }
+}

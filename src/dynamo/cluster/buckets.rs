@@ -1,0 +1,476 @@
+//! Storage, propagation and updates of gossiped bucket settings.
+//!
+//! [`SettingsTable`] defines the merge rule. Settings are flushed before they are published or acknowledged. Each node
+//! gossips the hash of its table and fetches the table of any peer with a different hash, so idle traffic does not
+//! depend on the number of buckets.
+//!
+//! An update first reads from a majority of members, so its timestamp exceeds that of every acknowledged update
+//! regardless of clock skew. It is sent to all members and acknowledged once a majority has flushed it. Members that
+//! miss it catch up through gossip.
+//!
+//! Bounds: the table's size limit; one fetch and one flush at a time; one outstanding request per update and member,
+//! retried until the update times out.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use thiserror::Error;
+use tokio::sync::{MutexGuard, watch};
+use tracing::{debug, warn};
+
+use super::{GossipSnapshot, LayoutManager};
+use crate::dynamo::peers::Peers;
+use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::kv::admin::{BucketValues, CacheSettings, GossipedSettings, SettingsTable};
+use crate::platform::env::{BoxFuture, Env};
+use crate::platform::storage::{Keyspace, StorageError};
+use crate::platform::transport::messages::buckets::{BucketEntry, BucketTable};
+use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, RequestBody};
+use crate::platform::transport::{CallError, Hello};
+use crate::protocol::ring::buckets::BUCKETS_MAX;
+use crate::protocol::types::{Bucket, Mono, NodeId, Stamp, StoreId};
+
+const PREFIX: &[u8] = b"buckets/";
+const END: &[u8] = b"buckets0";
+/// Timeout of one settings request to a member.
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+/// Delay before retrying a failed settings update or fetch.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The settings table with its cached hash.
+#[derive(Debug, Default)]
+struct HashedTable {
+    table: SettingsTable,
+    hash: [u8; 16],
+}
+
+/// Manager of this node's copy of the gossiped bucket settings. Clones share state.
+#[derive(Clone)]
+pub struct BucketSettingsManager {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    env: Env,
+    replica: Replica,
+    peers: Peers,
+    manager: LayoutManager,
+    current: ArcSwap<HashedTable>,
+    /// Held during a flush, so updates are published in the order they reach the disk.
+    flushing: tokio::sync::Mutex<()>,
+    changes: watch::Sender<u64>,
+}
+
+/// Error from reading or updating gossiped bucket settings.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum SettingsUpdateError {
+    /// This node is not a cluster member.
+    #[error("this node has not joined a cluster or was removed from it; send the request to a member")]
+    NotServing,
+    /// No majority answered the initial read; nothing was changed.
+    #[error(
+        "cannot read the bucket settings: {answered} of {members} members answered in time, and {needed} are \
+     needed; nothing was changed; retry when more members are up"
+    )]
+    TooFew {
+        /// Number of members that answered.
+        answered: usize,
+        /// Size of a majority.
+        needed: usize,
+        /// Total number of members.
+        members: usize,
+    },
+    /// The update is stored locally, but no majority acknowledged it in time.
+    #[error(
+        "only {answered} of {members} members stored the bucket settings in time, and {needed} are needed; the \
+     update may still take effect; check the settings or retry"
+    )]
+    Unknown {
+        /// Number of members that acknowledged the update.
+        answered: usize,
+        /// Size of a majority.
+        needed: usize,
+        /// Total number of members.
+        members: usize,
+    },
+    /// The precondition on the current settings failed; nothing was changed.
+    #[error(
+        "another request changed the bucket settings concurrently; nothing was changed by this one; read them again \
+     and retry"
+    )]
+    Changed,
+    /// The local write failed.
+    #[error("cannot store the bucket settings on this node: {0}")]
+    Fault(#[from] ReplicaError),
+}
+
+/// Error from exchanging bucket settings with one member.
+#[derive(Debug, Error)]
+enum ExchangeError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("{0}")]
+    Refused(String),
+    #[error("the peer sent an unexpected reply type")]
+    UnexpectedReply,
+    #[error("the peer's settings table exceeds the maximum number of buckets")]
+    TooManyBuckets,
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+}
+
+impl std::fmt::Debug for BucketSettingsManager {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BucketKeeper").field("table", &self.inner.current.load().table).finish_non_exhaustive()
+    }
+}
+
+fn settings_key(bucket: &Bucket) -> Bytes {
+    [PREFIX, bucket.as_str().as_bytes()].concat().into()
+}
+
+impl BucketSettingsManager {
+    /// Loads the bucket settings from the data directory.
+    pub fn load(env: &Env, replica: Replica, peers: Peers, manager: LayoutManager) -> Result<Self, StorageError> {
+        let mut table = SettingsTable::default();
+        for entry in replica.storage().scan(Keyspace::Meta, Included(PREFIX), Excluded(END)) {
+            let (key, value) = entry?;
+            let bucket = std::str::from_utf8(&key[PREFIX.len()..]).ok().and_then(|name| Bucket::new(name).ok());
+            // Undecodable entries are skipped and later fetched from peers.
+            if let (Some(bucket), Some(settings)) = (bucket, GossipedSettings::decode(&value)) {
+                table.merge(&bucket, &settings);
+            }
+        }
+        let current = ArcSwap::from_pointee(HashedTable { hash: table.hash(), table });
+        let (flushing, changes) = (tokio::sync::Mutex::default(), watch::channel(0).0);
+        let inner = Inner { env: env.clone(), replica, peers, manager, current, flushing, changes };
+        Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Returns the request defaults of the bucket with this id.
+    #[must_use]
+    pub fn values(&self, bucket: &Bucket, id: u64) -> BucketValues {
+        let current = self.inner.current.load();
+        if current.table.is_empty() { BucketValues::default() } else { current.table.values(bucket, id) }
+    }
+
+    /// Returns the stored settings of the bucket with this id, if any.
+    #[must_use]
+    pub fn settings(&self, bucket: &Bucket, id: u64) -> Option<GossipedSettings> {
+        self.inner.current.load().table.get(bucket).filter(|settings| settings.id() == id).cloned()
+    }
+
+    /// Returns the table hash that this node advertises in gossip.
+    #[must_use]
+    pub fn hash(&self) -> String {
+        format!("{:032x}", u128::from_be_bytes(self.inner.current.load().hash))
+    }
+
+    pub(crate) fn table_hash(&self) -> [u8; 16] {
+        self.inner.current.load().hash
+    }
+
+    /// Merges and flushes `entries`, and prunes the settings of deleted buckets.
+    async fn merge_entries(&self, entries: Vec<(Bucket, GossipedSettings)>) -> Result<(), ReplicaError> {
+        let lock = self.inner.flushing.lock().await;
+        self.merge_entries_locked(entries, &lock).await
+    }
+
+    async fn merge_entries_locked(
+        &self,
+        entries: Vec<(Bucket, GossipedSettings)>,
+        _lock: &MutexGuard<'_, ()>,
+    ) -> Result<(), ReplicaError> {
+        let inner = &self.inner;
+        let mut table = inner.current.load().table.clone();
+        let before = table.hash();
+        let mut taken: BTreeMap<Bucket, GossipedSettings> = BTreeMap::new();
+        for (bucket, settings) in entries {
+            if table.merge(&bucket, &settings) {
+                taken.insert(bucket, settings);
+            }
+        }
+        let gone = inner.manager.newest().map_or_else(Vec::new, |layout| table.prune(&layout));
+        taken.retain(|bucket, _| table.get(bucket).is_some());
+        if table.hash() == before {
+            return Ok(());
+        }
+        if !taken.is_empty() {
+            let entries = taken.iter().map(|(bucket, settings)| (settings_key(bucket), settings.encode()));
+            inner.replica.persist_meta(entries.collect()).await?;
+        }
+        inner.current.store(Arc::new(HashedTable { hash: table.hash(), table }));
+        inner.changes.send_modify(|count| *count += 1);
+        inner.replica.delete_meta(gone.iter().map(settings_key).collect()).await
+    }
+
+    /// Merges a member's entries, and replies with the local table if the hashes differ.
+    pub(super) async fn handle_exchange(&self, from: &Hello, theirs: BucketTable) -> Reply {
+        let member = |snapshot: &super::LayoutSnapshot| {
+            snapshot.chain.live().iter().any(|layout| layout.member_by_store(from.store).is_some())
+                && !snapshot.chain.removed_stores().contains(&from.store)
+        };
+        if !self.inner.manager.borrow_snapshot().as_ref().is_some_and(|snapshot| member(snapshot)) {
+            return Reply::refused(RefusalCode::NotOwner, "bucket settings are only exchanged between cluster members");
+        }
+        let Some(entries) = decode_table(&theirs) else {
+            return Reply::refused(RefusalCode::Malformed, "the settings table exceeds the maximum number of buckets");
+        };
+        if let Err(error) = self.merge_entries(entries).await {
+            return Reply::refused(error.refusal(), error.to_string());
+        }
+        let current = self.inner.current.load();
+        Reply::new(ReplyBody::Buckets(table_reply(&current.table, current.hash, &theirs.hash)))
+    }
+
+    /// Sends `entries` to a member and merges the entries in its reply.
+    async fn exchange_with(
+        &self,
+        store: StoreId,
+        entries: Vec<(Bucket, GossipedSettings)>,
+    ) -> Result<(), ExchangeError> {
+        let hash = self.inner.current.load().hash;
+        let request = encode_table(hash, entries.iter().map(|(bucket, settings)| (bucket, settings)));
+        let call = self.inner.peers.call(store, RequestBody::Buckets(request), 0, RPC_TIMEOUT);
+        let message = match call.await.map(|reply| reply.tell) {
+            Ok(Some(ReplyBody::Buckets(message))) => message,
+            Ok(Some(ReplyBody::Refused(refused))) => return Err(ExchangeError::Refused(refused.detail)),
+            Ok(_) => return Err(ExchangeError::UnexpectedReply),
+            Err(error) => return Err(error.into()),
+        };
+        let entries = decode_table(&message).ok_or(ExchangeError::TooManyBuckets)?;
+        Ok(self.merge_entries(entries).await?)
+    }
+
+    /// Sends `entries` to all members and waits for a majority, counting this node. Returns `(answered, needed,
+    /// members)`. Requests to the other members are retried in the background until `deadline`.
+    async fn send_to_majority(
+        &self,
+        entries: &[(Bucket, GossipedSettings)],
+        deadline: Mono,
+    ) -> Result<(usize, usize, usize), SettingsUpdateError> {
+        let inner = &self.inner;
+        let snapshot =
+            inner.manager.snapshot().filter(|snapshot| snapshot.is_member()).ok_or(SettingsUpdateError::NotServing)?;
+        let stores: Vec<StoreId> = snapshot.newest().members().iter().map(|member| member.store).collect();
+        let (members, needed) = (stores.len(), stores.len() / 2 + 1);
+        let mut requests: FuturesUnordered<BoxFuture<'static, bool>> = FuturesUnordered::new();
+        for store in stores.into_iter().filter(|store| *store != snapshot.me) {
+            let (answer, answered) = tokio::sync::oneshot::channel();
+            let (this, entries) = (self.clone(), entries.to_vec());
+            // Spawned, so slow members still get the update after the caller has returned.
+            inner.env.tasks.spawn(async move {
+                let acked = loop {
+                    match this.exchange_with(store, entries.clone()).await {
+                        Ok(()) => break true,
+                        Err(reason) => {
+                            debug!(%store, why = reason.to_string(), "failed to send bucket settings to a member")
+                        }
+                    }
+                    let clock = &this.inner.env.clock;
+                    if clock.now() + RETRY_DELAY >= deadline {
+                        break false;
+                    }
+                    clock.sleep(RETRY_DELAY).await;
+                };
+                // The caller may have stopped waiting.
+                let _ = answer.send(acked);
+            });
+            requests.push(Box::pin(async move { answered.await.unwrap_or(false) }));
+        }
+        let mut answered = 1;
+        let left = deadline.since(inner.env.clock.now());
+        let counted = inner.env.timeout(left, async {
+            while answered < needed {
+                match requests.next().await {
+                    Some(acked) => answered += usize::from(acked),
+                    None => break,
+                }
+            }
+        });
+        // On timeout, the caller decides from the number of replies.
+        let _ = counted.await;
+        Ok((answered, needed, members))
+    }
+
+    /// Sends `entry` once to every live member and waits for the replies. Gossip repairs any failure.
+    async fn send_to_live_members(&self, entry: &(Bucket, GossipedSettings)) {
+        let (Some(snapshot), up) = (self.inner.manager.snapshot(), self.inner.peers.up()) else { return };
+        let live =
+            snapshot.newest().members().iter().filter(|member| member.store != snapshot.me && up.is_up(member.store));
+        let calls: Vec<_> = live.map(|member| self.exchange_with(member.store, vec![entry.clone()])).collect();
+        join_all(calls).await;
+    }
+
+    /// Reads the settings from a majority of members, so that this node has every acknowledged update.
+    pub async fn read_from_majority(&self, timeout: Duration) -> Result<(), SettingsUpdateError> {
+        let deadline = self.inner.env.clock.now() + timeout;
+        match self.send_to_majority(&[], deadline).await? {
+            (answered, needed, members) if answered < needed => {
+                Err(SettingsUpdateError::TooFew { answered, needed, members })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Updates a bucket's request defaults and waits until a majority has flushed them. Call
+    /// [`Self::read_from_majority`] first.
+    ///
+    /// The update is written even if the local values are equal, because it must supersede any earlier update that
+    /// timed out and has not arrived here yet. `precondition` checks the current settings, atomically with the local
+    /// write.
+    pub async fn change(
+        &self,
+        bucket: &Bucket,
+        id: u64,
+        values: &BucketValues,
+        precondition: impl Fn(Option<&GossipedSettings>) -> bool + Send,
+        timeout: Duration,
+    ) -> Result<(), SettingsUpdateError> {
+        self.change_with_cache(bucket, id, values, None, precondition, timeout).await
+    }
+
+    /// Works like [`Self::change`], and also sets the settings of a cache bucket.
+    pub(crate) async fn change_with_cache(
+        &self,
+        bucket: &Bucket,
+        id: u64,
+        values: &BucketValues,
+        cache: Option<&CacheSettings>,
+        precondition: impl Fn(Option<&GossipedSettings>) -> bool + Send,
+        timeout: Duration,
+    ) -> Result<(), SettingsUpdateError> {
+        let inner = &self.inner;
+        let deadline = inner.env.clock.now() + timeout;
+        let author = inner.replica.identity().node();
+        let lock = inner.flushing.lock().await;
+        let before = self.settings(bucket, id);
+        if !precondition(before.as_ref()) {
+            return Err(SettingsUpdateError::Changed);
+        }
+        let before = before.map_or(Stamp::default(), |settings| settings.stamp());
+        let stamp = Stamp::at(inner.env.clock.wall()).max(before.next());
+        let entry = (bucket.clone(), GossipedSettings::new(id, stamp, author, values).with_cache(cache));
+        self.merge_entries_locked(vec![entry.clone()], &lock).await?;
+        drop(lock);
+        if cache.is_some() {
+            // A node cannot serve a cache bucket without its settings, so a majority is not enough.
+            self.send_to_live_members(&entry).await;
+        }
+        match self.send_to_majority(&[entry], deadline).await? {
+            (answered, needed, members) if answered < needed => {
+                Err(SettingsUpdateError::Unknown { answered, needed, members })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Starts a task that fetches the table of any peer advertising a different hash. `gossip` returns the gossip
+    /// snapshot, and `news` signals changes to it.
+    pub fn start_sync(
+        &self,
+        gossip: impl Fn() -> Arc<GossipSnapshot> + Send + 'static,
+        mut news: watch::Receiver<u64>,
+    ) {
+        let this = self.clone();
+        self.inner.env.tasks.spawn(async move {
+            let (mut layouts, mut own) = (this.inner.manager.changes(), this.inner.changes.subscribe());
+            // The peer's and the local hash after the last fetch. Refetching is useless until one changes.
+            let mut settled: BTreeMap<NodeId, (String, String)> = BTreeMap::new();
+            loop {
+                layouts.mark_unchanged();
+                own.mark_unchanged();
+                news.mark_unchanged();
+                if let Err(error) = this.merge_entries(Vec::new()).await {
+                    warn!(fault = %error, "failed to prune the settings of deleted buckets");
+                }
+                let mut again = false;
+                let snapshot = gossip();
+                settled.retain(|node, _| snapshot.nodes.contains_key(node));
+                for (node, entry) in &snapshot.nodes {
+                    let (Some(theirs), Some(store)) = (entry.said.buckets.clone(), entry.said.store) else { continue };
+                    let ours = this.hash();
+                    let pair = (theirs, ours);
+                    if pair.0 == pair.1 || settled.get(node) == Some(&pair) || !this.inner.peers.up().is_up(store) {
+                        continue;
+                    }
+                    match this.exchange_with(store, Vec::new()).await {
+                        Ok(()) => drop(settled.insert(*node, (pair.0, this.hash()))),
+                        Err(reason) => {
+                            debug!(%store, why = reason.to_string(), "failed to fetch bucket settings; retrying");
+                            again = true;
+                        }
+                    }
+                }
+                let clock = &this.inner.env.clock;
+                tokio::select! {
+                    biased;
+                    changed = news.changed() => if changed.is_err() { return },
+                    _ = layouts.changed() => {}
+                    () = clock.sleep(RETRY_DELAY), if again => {}
+                }
+            }
+        });
+    }
+}
+
+/// Builds the wire message for `entries`.
+fn encode_table<'a>(
+    hash: [u8; 16],
+    entries: impl IntoIterator<Item = (&'a Bucket, &'a GossipedSettings)>,
+) -> BucketTable {
+    let entry = |(bucket, settings): (&Bucket, &GossipedSettings)| BucketEntry {
+        bucket: bucket.as_str().to_owned(),
+        settings: settings.encode(),
+    };
+    BucketTable { hash: Bytes::copy_from_slice(&hash), entries: entries.into_iter().map(entry).collect() }
+}
+
+/// Builds a reply with the whole table, or with no entries if the peer's hash matches.
+fn table_reply(table: &SettingsTable, hash: [u8; 16], theirs: &Bytes) -> BucketTable {
+    if theirs[..] == hash { encode_table(hash, None) } else { encode_table(hash, table.iter()) }
+}
+
+/// Decodes a table message, skipping invalid entries. Returns `None` if it exceeds [`BUCKETS_MAX`].
+fn decode_table(message: &BucketTable) -> Option<Vec<(Bucket, GossipedSettings)>> {
+    let entry =
+        |entry: &BucketEntry| Some((Bucket::new(&entry.bucket).ok()?, GossipedSettings::decode(&entry.settings)?));
+    (message.entries.len() <= BUCKETS_MAX).then(|| message.entries.iter().filter_map(entry).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn table_is_sent_only_if_hashes_differ_and_round_trips() {
+        let mut table = SettingsTable::default();
+        let values = BucketValues { max_siblings: Some(2), ..BucketValues::default() };
+        let settings = |stamp| GossipedSettings::new(3, Stamp(stamp), NodeId::from_bits(1), &values);
+        let (a, b) = (Bucket::new("a").unwrap(), Bucket::new("b").unwrap());
+        assert!(table.merge(&a, &settings(1)) && table.merge(&b, &settings(2)));
+        let hash = table.hash();
+        assert_eq!(table_reply(&table, hash, &Bytes::copy_from_slice(&hash)).entries, []);
+        let message = table_reply(&table, hash, &Bytes::from_static(b"another"));
+        assert_eq!(BucketTable::decode(&message.encode_to_vec()[..]).unwrap(), message);
+        assert_eq!(decode_table(&message), Some(vec![(a, settings(1)), (b, settings(2))]));
+    }
+
+    #[test]
+    fn decoding_skips_invalid_entries_and_rejects_oversized_tables() {
+        let odd = |bucket: &str| BucketEntry { bucket: bucket.into(), settings: Bytes::from_static(b"short") };
+        let table = BucketTable { hash: Bytes::new(), entries: vec![odd("a/b"), odd("b")] };
+        assert_eq!(decode_table(&table), Some(Vec::new()));
+        let much = BucketTable { hash: Bytes::new(), entries: vec![odd("b"); BUCKETS_MAX + 1] };
+        assert_eq!(decode_table(&much), None);
+    }
+}

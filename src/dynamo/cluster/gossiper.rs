@@ -1,0 +1,536 @@
+//! Runs gossip: the I/O for the protocol in `membership`.
+//!
+//! The gossiper advertises this node's [`NodeMetadata`], exchanges state with a few peers about once a second, and
+//! publishes a [`GossipSnapshot`] through an atomic pointer. Evidence that the local data directory was rolled back or
+//! copied goes to [`Peers::handle_rollback`].
+//!
+//! The gossip view's mutex is never held across an await. Gossip requests are rejected until the startup identity check
+//! has finished.
+//!
+//! Bounds: those of `membership`, and at most `FANOUT + 2` outgoing exchanges in flight.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use futures_util::future::join_all;
+use prost::Message as _;
+use thiserror::Error;
+use tokio::sync::watch;
+use tracing::{debug, error, warn};
+
+use super::node_metadata::{DiskState, LayoutHead, NodeMetadata, rounded_used_bytes};
+use super::{BucketSettingsManager, LayoutManager};
+use crate::dynamo::peers::{Peers, Service};
+use crate::dynamo::replica::{Replica, ReplicaError, WriteBlockReason};
+use crate::platform::env::{BoxFuture, Env};
+use crate::platform::metrics::Metrics;
+use crate::platform::transport::messages::gossip::{
+    BadGossip, Gossip, GossipReply, GossipReplyBody, GossipRequestBody, hash,
+};
+use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, Request, RequestBody};
+use crate::platform::transport::{CallError, Hello};
+use crate::protocol::membership::{Delta, Digest, GossipEvent, GossipView, Name, ProcessRun, Push, ViewHash, choose};
+use crate::protocol::ring::{Layout, Tracker};
+use crate::protocol::types::{NodeId, StoreId, Wall};
+
+/// Number of live peers contacted per gossip round.
+const FANOUT: usize = 3;
+/// Mean interval between rounds. Jitter of ±50% keeps nodes that started together from gossiping in lockstep.
+const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between rounds, even when layout changes trigger them.
+const MIN_GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout of one gossip request.
+const RPC_TIMEOUT: Duration = Duration::from_millis(500);
+/// Delay before retrying rollback handling while the storage threads are overloaded.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// A node's gossiped metadata and its version.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct VersionedMetadata {
+    /// The process run that published the metadata.
+    pub life: ProcessRun,
+    /// Change counter within that run.
+    pub version: u64,
+    /// The node's metadata.
+    pub said: NodeMetadata,
+}
+
+/// Immutable snapshot of every node's gossiped metadata.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct GossipSnapshot {
+    /// Hash of the gossip view; `None` before gossip starts.
+    pub hash: Option<ViewHash>,
+    /// All known nodes, including this one.
+    pub nodes: BTreeMap<NodeId, Arc<VersionedMetadata>>,
+}
+
+impl GossipSnapshot {
+    /// Returns a node's metadata, if any has been received.
+    #[must_use]
+    pub fn of(&self, node: NodeId) -> Option<&NodeMetadata> {
+        self.nodes.get(&node).map(|entry| &entry.said)
+    }
+
+    /// Builds a snapshot of `view`, sharing unchanged entries with `before`.
+    fn from_view(before: &Self, view: &GossipView) -> Self {
+        let describe = |(node, state): (NodeId, &crate::protocol::membership::GossipState)| {
+            let (life, version) = (state.process_run(), state.version());
+            let known =
+                before.nodes.get(&node).filter(|candidate| (candidate.life, candidate.version) == (life, version));
+            let entry = known.map_or_else(
+                || Arc::new(VersionedMetadata { life, version, said: NodeMetadata::read(state) }),
+                Arc::clone,
+            );
+            (node, entry)
+        };
+        Self { hash: Some(view.hash()), nodes: view.states().map(describe).collect() }
+    }
+}
+
+/// Error from an outgoing gossip exchange.
+#[derive(Debug, Error)]
+enum ExchangeError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("refused: {0}")]
+    Refused(String),
+    #[error(transparent)]
+    Bad(#[from] BadGossip),
+    #[error("the peer is not in this cluster")]
+    ForeignCluster,
+}
+
+/// The attribute with a node's admin address. It is not in [`NodeMetadata`], which cannot gain fields.
+const ADMIN_ADDRESS: &str = "admin_address";
+
+/// Service that runs gossip rounds and answers peers' gossip requests.
+#[derive(Clone)]
+pub struct Gossiper {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    env: Env,
+    replica: Replica,
+    peers: Peers,
+    manager: LayoutManager,
+    buckets: BucketSettingsManager,
+    metrics: Arc<Metrics>,
+    /// The seeds, without those that turned out to lead to this node.
+    seeds: ArcSwap<Vec<String>>,
+    started_at: Wall,
+    admin_address: OnceLock<String>,
+    view: Mutex<Option<GossipView>>,
+    snapshot: ArcSwap<GossipSnapshot>,
+    changes: watch::Sender<u64>,
+    /// Set while a detected rollback of the local data directory is being handled.
+    handling_rollback: AtomicBool,
+}
+
+impl std::fmt::Debug for Gossiper {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Gossiper").field("seeds", &self.inner.seeds).finish_non_exhaustive()
+    }
+}
+
+impl Gossiper {
+    /// Creates a gossiper that rejects gossip requests until [`Gossiper::begin`].
+    #[must_use]
+    pub fn new(
+        env: &Env,
+        replica: Replica,
+        peers: Peers,
+        manager: LayoutManager,
+        buckets: BucketSettingsManager,
+        metrics: Arc<Metrics>,
+        seeds: Vec<String>,
+    ) -> Self {
+        let (view, heard, changes) = (Mutex::default(), ArcSwap::default(), watch::channel(0).0);
+        let (env, started_at, raising) = (env.clone(), env.clock.wall(), AtomicBool::new(false));
+        Self {
+            inner: Arc::new(Inner {
+                env,
+                replica,
+                peers,
+                manager,
+                buckets,
+                metrics,
+                seeds: ArcSwap::from_pointee(seeds),
+                started_at,
+                admin_address: OnceLock::new(),
+                view,
+                snapshot: heard,
+                changes,
+                handling_rollback: raising,
+            }),
+        }
+    }
+
+    /// Starts gossip. Call once this node is a member and has passed the startup identity check.
+    pub fn begin(&self) {
+        let (this, identity) = (self.clone(), self.inner.replica.identity());
+        let run = ProcessRun { generation: identity.generation(), boot: identity.boot() };
+        let view = GossipView::new(identity.node(), run, self.inner.env.clock.now());
+        *self.inner.view.lock().unwrap_or_else(PoisonError::into_inner) = Some(view);
+        let mut layouts = self.inner.manager.changes();
+        self.inner.env.tasks.spawn(async move {
+            loop {
+                this.round().await;
+                // A change in layout state triggers the next round early.
+                let micros = u64::try_from(GOSSIP_INTERVAL.as_micros()).unwrap_or(u64::MAX);
+                let jitter = Duration::from_micros(this.inner.env.entropy.below(micros));
+                let clock = &this.inner.env.clock;
+                clock.sleep(MIN_GOSSIP_INTERVAL).await;
+                tokio::select! {
+                    biased;
+                    _ = layouts.changed() => {}
+                    () = clock.sleep(GOSSIP_INTERVAL / 2 - MIN_GOSSIP_INTERVAL + jitter) => {}
+                }
+                layouts.mark_unchanged();
+            }
+        });
+    }
+
+    /// Returns the current snapshot of all nodes' metadata.
+    #[must_use]
+    pub fn snapshot(&self) -> Arc<GossipSnapshot> {
+        self.inner.snapshot.load_full()
+    }
+
+    /// Subscribes to changes of the gossip snapshot.
+    #[must_use]
+    pub fn watch(&self) -> watch::Receiver<u64> {
+        self.inner.changes.subscribe()
+    }
+
+    /// Runs a closure on the locked view and publishes any change before unlocking. Returns `None` before gossip
+    /// starts.
+    fn with_view<T>(&self, what: impl FnOnce(&mut GossipView) -> T) -> Option<T> {
+        let mut view = self.inner.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let view = view.as_mut()?;
+        let result = what(view);
+        let before = self.inner.snapshot.load();
+        if before.hash != Some(view.hash()) {
+            self.inner.snapshot.store(Arc::new(GossipSnapshot::from_view(&before, view)));
+            self.inner.metrics.gossip.nodes.set(i64::try_from(view.states().len()).unwrap_or(i64::MAX));
+            self.inner.changes.send_modify(|count| *count += 1);
+        }
+        Some(result)
+    }
+
+    /// Tells the other members the `host:port` of this node's admin listener.
+    #[cfg(feature = "http")]
+    pub(crate) fn advertise_admin_address(&self, address: String) {
+        self.inner.admin_address.get_or_init(|| address);
+        self.advertise_metadata();
+    }
+
+    /// Returns the `host:port` of a node's admin listener, if it has told it.
+    pub(crate) fn admin_address_of(&self, node: NodeId) -> Option<String> {
+        let value = self.with_view(|view| view.get(node)?.get(&Name::new(ADMIN_ADDRESS).ok()?).cloned())??;
+        String::from_utf8(value.to_vec()).ok()
+    }
+
+    /// Writes this node's current metadata into the gossip view.
+    fn advertise_metadata(&self) {
+        let mut values = self.local_metadata().values();
+        values.extend(Name::new(ADMIN_ADDRESS).ok().zip(self.inner.admin_address.get().cloned().map(Into::into)));
+        let generation = self.inner.replica.identity().generation();
+        let _started = self.with_view(|view| {
+            // A peer's rollback check may have raised the generation. It is already flushed.
+            view.start_new_run(generation);
+            for (name, value) in values {
+                if let Err(error) = view.set(name.clone(), value) {
+                    warn!(name = name.as_str(), unset = %error, "cannot advertise a node attribute in gossip");
+                }
+            }
+        });
+    }
+
+    fn local_metadata(&self) -> NodeMetadata {
+        let Inner { replica, peers, manager, started_at, .. } = &*self.inner;
+        let (hello, health, snapshot) = (peers.hello(), replica.health(), manager.snapshot());
+        let disk = match () {
+            () if health.is_read_only() => DiskState::ReadOnly,
+            () if health.disk_space().is_below_reserve() => DiskState::DeletesOnly,
+            () => DiskState::Ok,
+        };
+        NodeMetadata {
+            name: Some(hello.name.clone()),
+            region: Some(hello.region.clone()),
+            zone: Some(hello.zone.clone()),
+            peer_address: Some(hello.peer_address.clone()),
+            client_address: Some(hello.client_address.clone()),
+            store: Some(hello.store),
+            incarnation: Some(self.inner.replica.identity().incarnation()),
+            head: snapshot.as_ref().map(|snapshot| LayoutHead::of(snapshot.newest())),
+            tracker: snapshot.as_ref().map(|snapshot| snapshot.view().own().clone()),
+            buckets: Some(self.inner.buckets.hash()),
+            protocol: Some(hello.protocol),
+            software: Some(env!("CARGO_PKG_VERSION").to_owned()),
+            used_bytes: health.disk_space().space().map(|(space, _)| rounded_used_bytes(space.free, space.total)),
+            disk: Some(disk),
+            started_at: Some(*started_at),
+        }
+    }
+
+    /// Runs one gossip round with randomly chosen peers.
+    async fn round(&self) {
+        let Inner { env, peers, manager, metrics, seeds, .. } = &*self.inner;
+        let Some(snapshot) = manager.snapshot() else { return };
+        self.advertise_metadata();
+        let layouts = snapshot.chain.live();
+        let members: BTreeSet<NodeId> = layouts.iter().flat_map(Layout::members).map(|member| member.node).collect();
+        let ended = snapshot.chain.removed_stores();
+        let _forgotten = self.with_view(|view| view.expire_non_members(members, env.clock.now()));
+        if layouts.len() > 1 {
+            // Include trackers received before this node knew the layout listing their member; gossip does not resend
+            // them.
+            self.forward_trackers(self.snapshot().nodes.values().map(|entry| &entry.said));
+        }
+        let (me, up) = (peers.hello(), peers.up());
+        let others = layouts.iter().flat_map(Layout::members);
+        let others = others.filter(|member| member.store != me.store && !ended.contains(&member.store));
+        let stores: BTreeMap<String, StoreId> = others.map(|other| (peers.address_of(other), other.store)).collect();
+        let (live, dead): (Vec<&str>, Vec<&str>) =
+            stores.keys().map(String::as_str).partition(|other| up.is_up(stores[*other]));
+        let seeds = seeds.load_full();
+        let seeds: Vec<&str> = seeds.iter().map(String::as_str).filter(|seed| *seed != me.peer_address).collect();
+        let random_below = |max| usize::try_from(env.entropy.below(max as u64)).unwrap_or(0);
+        let chosen = choose(&live, &dead, &seeds, FANOUT, random_below);
+        metrics.gossip.rounds.inc();
+        let exchanges = chosen.into_iter().map(|address| {
+            let expect = stores.get(address).copied();
+            async move {
+                if let Err(error) = self.exchange(address, expect).await {
+                    self.inner.metrics.gossip.failures.inc();
+                    debug!(address, failed = %error, "gossip exchange failed");
+                    if matches!(error, ExchangeError::Call(error) if error.reached_self()) {
+                        self.inner
+                            .seeds
+                            .rcu(|seeds| seeds.iter().filter(|seed| *seed != address).cloned().collect::<Vec<_>>());
+                    }
+                }
+            }
+        });
+        join_all(exchanges).await;
+    }
+
+    async fn exchange(&self, address: &str, expect: Option<StoreId>) -> Result<(), ExchangeError> {
+        let Inner { env, metrics, .. } = &*self.inner;
+        let Some(hash) = self.with_view(|view| view.hash()) else { return Ok(()) };
+        metrics.gossip.exchanges.inc();
+        let digest = match self.send_request(address, expect, hash.into()).await? {
+            GossipReplyBody::Same(_) => {
+                metrics.gossip.equal.inc();
+                return Ok(());
+            }
+            GossipReplyBody::Digest(digest) => Digest::try_from(&digest)?,
+            GossipReplyBody::Delta(_) => return Err(BadGossip::Nothing.into()),
+        };
+        let (random, now) = (env.entropy.u64(), env.clock.now());
+        let Some((push, events)) = self.with_view(|view| view.answer_digest(&digest, random, now)) else {
+            return Ok(());
+        };
+        self.handle_events(events);
+        let GossipReplyBody::Delta(delta) = self.send_request(address, expect, (&push).into()).await? else {
+            return Err(BadGossip::Nothing.into());
+        };
+        let delta = Delta::try_from(&delta)?;
+        self.handle_events(self.with_view(|view| view.apply(&delta, env.clock.now())).unwrap_or_default());
+        Ok(())
+    }
+
+    async fn send_request(
+        &self,
+        address: &str,
+        expect: Option<StoreId>,
+        gossip: Gossip,
+    ) -> Result<GossipReplyBody, ExchangeError> {
+        let Inner { peers, metrics, .. } = &*self.inner;
+        metrics.gossip.bytes_sent.inc_by(gossip.encoded_len() as u64);
+        let answer = peers.call_store_at(address, expect, RequestBody::Gossip(gossip), RPC_TIMEOUT).await?;
+        if answer.from.cluster != peers.hello().cluster {
+            return Err(ExchangeError::ForeignCluster);
+        }
+        match answer.reply.tell {
+            Some(ReplyBody::Gossiped(gossiped)) => {
+                metrics.gossip.bytes_received.inc_by(gossiped.encoded_len() as u64);
+                gossiped.tell.ok_or(ExchangeError::Bad(BadGossip::Nothing))
+            }
+            Some(ReplyBody::Refused(refused)) => Err(ExchangeError::Refused(refused.detail)),
+            _ => Err(BadGossip::Nothing.into()),
+        }
+    }
+
+    /// Handles one gossip message. Returns `None` before gossip starts.
+    fn handle_message(&self, gossip: &Gossip) -> Result<Option<GossipReply>, BadGossip> {
+        let Inner { env, .. } = &*self.inner;
+        let (random, now) = (env.entropy.u64(), env.clock.now());
+        match &gossip.ask {
+            Some(GossipRequestBody::Hash(bytes)) => {
+                let hash = hash(bytes)?;
+                Ok(self.with_view(|view| view.answer_hash(hash, random, now).as_ref().into()))
+            }
+            Some(GossipRequestBody::Push(push)) => {
+                let push = Push::try_from(push)?;
+                let Some((delta, events)) = self.with_view(|view| view.answer_push(&push, random, now)) else {
+                    return Ok(None);
+                };
+                self.handle_events(events);
+                Ok(Some((&delta).into()))
+            }
+            None => Err(BadGossip::Nothing),
+        }
+    }
+
+    /// Reacts to the events produced by a gossip exchange.
+    fn handle_events(&self, events: Vec<GossipEvent>) {
+        let metrics = &self.inner.metrics.gossip;
+        let mut changed = BTreeSet::new();
+        for event in events {
+            match event {
+                GossipEvent::Changed(node) => {
+                    metrics.changes.inc();
+                    changed.insert(node);
+                }
+                GossipEvent::Removed(node) => {
+                    warn!(%node, "a node was permanently removed; gossip about its id is now ignored")
+                }
+                GossipEvent::Surpassed { heard, raise_to } => self.handle_rollback(heard, raise_to),
+                GossipEvent::Twins { node, lives: [one, two] } => {
+                    metrics.twins.inc();
+                    error!(%node, one = ?one, two = ?two, "two processes are, or were, on copies of one data directory");
+                }
+                GossipEvent::Malformed(node) => {
+                    metrics.malformed.inc();
+                    warn!(%node, "ignored malformed gossip about a node");
+                }
+            }
+        }
+        let gossip = self.snapshot();
+        self.forward_trackers(changed.into_iter().filter_map(|node| gossip.of(node)));
+    }
+
+    /// Passes these nodes' layout trackers to the layout manager.
+    fn forward_trackers<'a>(&self, metadata: impl Iterator<Item = &'a NodeMetadata>) {
+        let trackers: Vec<(StoreId, Tracker)> =
+            metadata.filter_map(|metadata| Some((metadata.store?, metadata.tracker.clone()?))).collect();
+        if !trackers.is_empty() {
+            let manager = self.inner.manager.clone();
+            self.inner.env.tasks.spawn(async move { manager.merge_trackers(trackers).await });
+        }
+    }
+
+    /// Handles gossip about this node that is newer than its own state, which proves that its data directory was rolled
+    /// back or copied. The node assigns no versions until it has a new actor ID. Concurrent calls are ignored; the next
+    /// exchange repeats the evidence.
+    fn handle_rollback(&self, observed: ProcessRun, raise_to: u64) {
+        if self.inner.replica.health().is_read_only() || self.inner.handling_rollback.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        self.inner.replica.identity().block_writes(WriteBlockReason::WentBack);
+        let this = self.clone();
+        self.inner.env.tasks.spawn(async move {
+            let identity = this.inner.replica.identity();
+            loop {
+                if identity.generation() >= raise_to {
+                    identity.unblock_writes(WriteBlockReason::WentBack);
+                    break;
+                }
+                match this.inner.peers.handle_rollback(observed.generation, 0).await {
+                    Ok(()) => break,
+                    Err(ReplicaError::Overloaded) => this.inner.env.clock.sleep(RETRY_DELAY).await,
+                    Err(error) => {
+                        error!(fault = %error, "failed to start recovery after detecting a data directory rollback");
+                        break;
+                    }
+                }
+            }
+            this.advertise_metadata();
+            this.inner.handling_rollback.store(false, Ordering::Release);
+        });
+    }
+}
+
+impl Service for Gossiper {
+    fn serve(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
+        let this = self.clone();
+        Box::pin(async move {
+            let gossip = match request.ask {
+                Some(RequestBody::Gossip(gossip)) => gossip,
+                Some(RequestBody::Buckets(theirs)) => return this.inner.buckets.handle_exchange(&from, theirs).await,
+                _ => return Reply::refused(RefusalCode::Unknown, "this node does not support that request type"),
+            };
+            let metrics = &this.inner.metrics.gossip;
+            metrics.bytes_received.inc_by(gossip.encoded_len() as u64);
+            if from.cluster != this.inner.peers.hello().cluster {
+                return Reply::refused(RefusalCode::NotOwner, "gossip is only accepted from nodes of the same cluster");
+            }
+            match this.handle_message(&gossip) {
+                Ok(Some(gossiped)) => {
+                    metrics.bytes_sent.inc_by(gossiped.encoded_len() as u64);
+                    Reply::new(ReplyBody::Gossiped(gossiped))
+                }
+                Ok(None) => Reply::refused(RefusalCode::NotOwner, "this node has not started gossip yet"),
+                Err(error) => {
+                    metrics.malformed.inc();
+                    warn!(name = from.name, bad = %error, "rejected a malformed or oversized gossip message");
+                    Reply::refused(RefusalCode::Malformed, error.to_string())
+                }
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::platform::transport::frame::HEADER_LEN;
+    use crate::protocol::types::Mono;
+
+    #[test]
+    fn idle_gossip_traffic_is_independent_of_cluster_size() {
+        let now = Mono(1);
+        let mut costs = BTreeMap::new();
+        for nodes in [10u64, 100, 1000] {
+            let run_of = |node| ProcessRun { generation: 1, boot: node };
+            let mut views = [0, 1].map(|node| GossipView::new(NodeId::from_bits(node.into()), run_of(node), now));
+            let empty_digest =
+                Digest { scope: crate::protocol::membership::DigestScope::All, known: Vec::new(), removed: 0 };
+            for node in 0..nodes {
+                let mut peer_view = GossipView::new(NodeId::from_bits(node.into()), run_of(node), now);
+                let metadata = NodeMetadata { name: Some(format!("n{node}")), ..NodeMetadata::default() };
+                for (name, value) in metadata.values() {
+                    assert_eq!(peer_view.set(name.clone(), value.clone()), Ok(true));
+                    if let Some(own) = views.get_mut(usize::try_from(node).unwrap()) {
+                        assert_eq!(own.set(name, value), Ok(true));
+                    }
+                }
+                let (push, _) = peer_view.answer_digest(&empty_digest, 0, now);
+                for view in &mut views {
+                    assert!(view.apply(&push.delta, now).iter().all(|event| matches!(event, GossipEvent::Changed(_))));
+                }
+            }
+            let [asks, answers] = &views;
+            assert_eq!(asks.states().len() as u64, nodes);
+            let digest = answers.answer_hash(asks.hash(), 0, now);
+            assert_eq!(digest, None, "the views are equal");
+            let request = Request::new(RequestBody::Gossip(asks.hash().into())).encoded_len() + HEADER_LEN;
+            let reply = Reply { head: 1, ..Reply::new(ReplyBody::Gossiped(digest.as_ref().into())) };
+            // On average a node answers as many exchanges as it starts.
+            costs.insert(nodes, FANOUT * (request + reply.encoded_len() + HEADER_LEN));
+        }
+        assert_eq!(
+            costs,
+            [10, 100, 1000].map(|nodes| (nodes, IDLE_BYTES_PER_SECOND)).into(),
+            "bytes sent, per node and second"
+        );
+    }
+
+    /// Idle gossip traffic per node, as documented in `docs/performance.md`.
+    const IDLE_BYTES_PER_SECOND: usize = 192;
+}

@@ -1,0 +1,129 @@
+//! Register of empty nodes waiting to join. They probe members until a layout lists them.
+//!
+//! An entry expires a few seconds after the node's last probe, because the node has then joined or stopped. At most
+//! `MAX_JOINERS` are kept. A joiner can be admitted only while the members can connect to it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::platform::env::{Clock, Env};
+use crate::platform::transport::Hello;
+use crate::platform::transport::messages::Probe;
+use crate::platform::transport::messages::addresses::Reachability;
+use crate::protocol::ring::Member;
+use crate::protocol::types::{Mono, StoreId};
+
+/// Time after its last probe at which a joiner's entry expires.
+const FORGET_AFTER: Duration = Duration::from_secs(5);
+const MAX_JOINERS: usize = 1000;
+/// Interval between reachability checks of a joiner that passed the last one.
+const RECHECK_AFTER: Duration = Duration::from_secs(1);
+
+/// The nodes waiting to join the cluster. Clones share state.
+#[derive(Clone)]
+pub struct Joiners {
+    clock: Arc<dyn Clock>,
+    entries: Arc<Mutex<BTreeMap<StoreId, Joiner>>>,
+}
+
+/// A node waiting to join the cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Joiner {
+    /// The node's member entry for the layout.
+    pub member: Member,
+    /// Whether the node waits for an operator's layout plan instead of joining automatically.
+    pub by_plan: bool,
+    last_probe: Mono,
+    check: Check,
+}
+
+/// The state of a joiner's reachability check.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Check {
+    running: bool,
+    /// Time of the last check, if it succeeded.
+    passed_at: Option<Mono>,
+    problem: Option<String>,
+}
+
+impl std::fmt::Debug for Joiners {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Joiners").field(&self.lock_entries().len()).finish()
+    }
+}
+
+impl Joiners {
+    pub(super) fn new(env: &Env) -> Self {
+        Self { clock: Arc::clone(&env.clock), entries: Arc::default() }
+    }
+
+    /// Registers the sender of a probe if it is eligible to join. Returns whether the caller must check its
+    /// reachability and call [`Self::record_check`].
+    pub(super) fn record_probe(&self, from: &Hello, probe: &Probe) -> bool {
+        let Probe { weight, by_plan } = *probe;
+        let (now, mut applicants) = (self.clock.now(), self.lock_entries());
+        applicants.retain(|_, joiner| now.since(joiner.last_probe) < FORGET_AFTER);
+        if weight == 0
+            || from.cluster.is_some()
+            || applicants.len() >= MAX_JOINERS && !applicants.contains_key(&from.store)
+        {
+            return false;
+        }
+        let member = Member {
+            node: from.node,
+            store: from.store,
+            name: from.name.clone(),
+            region: from.region.clone(),
+            zone: from.zone.clone(),
+            weight,
+            peer_address: from.peer_address.clone(),
+            client_address: from.client_address.clone(),
+        };
+        let before = applicants.remove(&from.store).filter(|before| before.member == member);
+        let mut check = before.map(|before| before.check).unwrap_or_default();
+        let is_due = !check.running && check.passed_at.is_none_or(|at| now.since(at) >= RECHECK_AFTER);
+        check.running |= is_due;
+        applicants.insert(from.store, Joiner { member, by_plan, last_probe: now, check });
+        is_due
+    }
+
+    pub(super) fn record_check(&self, hello: &Hello, Reachability { problem }: Reachability) {
+        let mut entries = self.lock_entries();
+        if let Some(joiner) =
+            entries.get_mut(&hello.store).filter(|joiner| joiner.member.peer_address == hello.peer_address)
+        {
+            joiner.check = Check { running: false, passed_at: problem.is_none().then(|| self.clock.now()), problem };
+        }
+    }
+
+    /// Returns the result of the joiner's last reachability check.
+    pub(super) fn reachability(&self, store: StoreId) -> Reachability {
+        Reachability { problem: self.lock_entries().get(&store).and_then(|joiner| joiner.check.problem.clone()) }
+    }
+
+    /// Removes the entry of a node that has been admitted.
+    pub(super) fn forget(&self, store: StoreId) {
+        self.lock_entries().remove(&store);
+    }
+
+    /// Returns the waiting nodes that some member cannot connect to, with the reason.
+    pub(crate) fn unreachable(&self) -> Vec<(Member, String)> {
+        self.waiting().into_iter().filter_map(|joiner| Some((joiner.member, joiner.check.problem?))).collect()
+    }
+
+    /// Returns the reachable nodes currently waiting to join, ordered by store id.
+    #[must_use]
+    pub fn now(&self) -> Vec<Joiner> {
+        self.waiting().into_iter().filter(|joiner| joiner.check.passed_at.is_some()).collect()
+    }
+
+    fn waiting(&self) -> Vec<Joiner> {
+        let now = self.clock.now();
+        self.lock_entries().values().filter(|joiner| now.since(joiner.last_probe) < FORGET_AFTER).cloned().collect()
+    }
+
+    fn lock_entries(&self) -> MutexGuard<'_, BTreeMap<StoreId, Joiner>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,744 @@
+//! The layout manager: owns the layout history and all members' trackers, and publishes them as a [`LayoutSnapshot`].
+//!
+//! `ring` defines the rules. This module flushes state before using or advertising it, and holds the progress lock
+//! throughout each change on disk. The tracker therefore cannot advance between an acceptor's attestation and its
+//! flush, and no layout can arrive between deleting stale data and storing the history that required the deletion.
+//!
+//! The manager reacts to new layouts, trackers and finished transfers, and also polls four times a second.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use tokio::sync::watch;
+use tracing::{debug, error, info, warn};
+
+use super::checkpoints::{Checkpoint, FINISHED_PREFIX, RESUME_PREFIX, checkpoint_key, load_checkpoints};
+use super::in_flight::InFlightOps;
+use super::layout_snapshot::LayoutSnapshot;
+use super::{DirectoryContents, JoinState};
+use crate::dynamo::peers::Peers;
+use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::platform::env::{Env, bugs};
+use crate::platform::metrics::Metrics;
+use crate::platform::storage::{Keyspace, Storage};
+use crate::platform::transport::Hello;
+use crate::platform::transport::messages::layouts::{Layouts, LayoutsReply, WireTracker};
+use crate::platform::transport::messages::{ReplyBody, RequestBody};
+use crate::protocol::paxos::Proposals;
+use crate::protocol::ring::live::replicas_of;
+use crate::protocol::ring::sync::{FinishedTransfers, must_clear_partition, placements};
+use crate::protocol::ring::trackers::{OwnTracker, TrackerUpdate};
+use crate::protocol::ring::{Chain, ChainError, Layout, Tracker, Trackers};
+use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
+
+pub(super) const CHAIN: &[u8] = b"layout/chain";
+pub(super) const TRACKER: &[u8] = b"layout/tracker";
+const SYNC_ACK_FENCE: &[u8] = b"layout/pledged";
+
+/// Interval at which layout progress is checked in the absence of events.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Timeout for fetching layouts from a peer.
+const FETCH_TIMEOUT: Duration = Duration::from_millis(500);
+/// Retention time of the record of the last fetch from each peer.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
+
+/// This node's layout progress and the newest layout version it has accepted. Guarded by the progress lock,
+/// `Inner::progress`.
+#[derive(Debug, Default)]
+pub(super) struct LocalProgress {
+    pub(super) own: OwnTracker,
+    /// This store has promised not to `sync_ack` a layout older than this version. Accepting in Paxos raises it.
+    pub(super) sync_ack_fence: u64,
+}
+
+/// Owner of this node's layout state. Clones share state.
+#[derive(Clone)]
+pub struct LayoutManager {
+    pub(super) inner: Arc<Inner>,
+}
+
+type HistoryObserver = Box<dyn Fn(&LayoutSnapshot) + Send + Sync>;
+
+pub(super) struct Inner {
+    pub(super) env: Env,
+    pub(super) replica: Replica,
+    pub(super) peers: Peers,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) me: StoreId,
+    snapshot: ArcSwapOption<LayoutSnapshot>,
+    /// Serializes updates of the snapshot.
+    publishing: Mutex<()>,
+    pub(super) progress: tokio::sync::Mutex<LocalProgress>,
+    in_flight: InFlightOps,
+    /// Copy of `LocalProgress::sync_ack_fence` for lock-free reads.
+    sync_ack_fence: AtomicU64,
+    /// Whether Paxos voting is suspended after a rollback; cached for lock-free reads.
+    pub(super) voting_suspended: AtomicBool,
+    /// This node's running layout proposals.
+    pub(super) proposals: Mutex<Proposals>,
+    join_state: watch::Sender<JoinState>,
+    changes: watch::Sender<u64>,
+    history_observer: OnceLock<HistoryObserver>,
+    /// Time of the last layout fetch from each peer. The lock allows one fetch at a time.
+    last_fetch: tokio::sync::Mutex<BTreeMap<StoreId, Mono>>,
+}
+
+/// Error from fetching or adopting a peer's layout history.
+#[derive(Debug, thiserror::Error)]
+pub enum AdoptChainError {
+    /// The history does not extend the local one.
+    #[error(transparent)]
+    Chain(#[from] ChainError),
+    /// The history could not be flushed.
+    #[error("cannot store the layout history: {0}")]
+    Fault(#[from] ReplicaError),
+    /// The peer did not return its history.
+    #[error("{0}")]
+    Unheard(String),
+}
+
+/// Reads the stored layout history. Returns `None` if the store has never joined a cluster.
+///
+/// # Errors
+/// Fails on a storage error or if the history cannot be decoded.
+pub fn stored_chain(storage: &dyn Storage) -> Result<Option<Chain>, ReplicaError> {
+    let Some(bytes) = storage.get(Keyspace::Meta, CHAIN)? else { return Ok(None) };
+    Chain::decode(&bytes)
+        .map(Some)
+        .map_err(|error| ReplicaError::Malformed(format!("cannot decode the stored layouts: {error}")))
+}
+
+impl std::fmt::Debug for LayoutManager {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LayoutKeeper").field("standing", &*self.inner.join_state.borrow()).finish_non_exhaustive()
+    }
+}
+
+impl LayoutManager {
+    /// Creates a manager with no active layout.
+    #[must_use]
+    pub fn new(env: &Env, replica: Replica, peers: Peers, metrics: Arc<Metrics>) -> Self {
+        let inner = Inner {
+            env: env.clone(),
+            peers,
+            metrics,
+            me: replica.identity().store(),
+            replica,
+            snapshot: ArcSwapOption::empty(),
+            publishing: Mutex::default(),
+            progress: tokio::sync::Mutex::default(),
+            in_flight: InFlightOps::default(),
+            sync_ack_fence: AtomicU64::new(0),
+            voting_suspended: AtomicBool::new(false),
+            proposals: Mutex::default(),
+            join_state: watch::channel(JoinState::Starting).0,
+            changes: watch::channel(0).0,
+            history_observer: OnceLock::new(),
+            last_fetch: tokio::sync::Mutex::default(),
+        };
+        Self { inner: Arc::new(inner) }
+    }
+
+    /// Checks whether the data directory contains layouts, only data, or nothing.
+    pub fn directory(&self) -> Result<DirectoryContents, ReplicaError> {
+        use std::ops::Bound::Unbounded;
+        let storage = self.inner.replica.storage();
+        if let Some(chain) = stored_chain(&**storage)? {
+            return Ok(DirectoryContents::Ring(chain));
+        }
+        match storage.scan(Keyspace::Objects, Unbounded, Unbounded).next() {
+            None => Ok(DirectoryContents::Fresh),
+            Some(_) => Ok(DirectoryContents::DataOnly),
+        }
+    }
+
+    /// Flushes this node's initial layout history. Must finish before the history is sent to any peer.
+    pub async fn flush(&self, chain: &Chain) -> Result<(), ReplicaError> {
+        let replica = &self.inner.replica;
+        let since = replica.set_first_layout(chain.newest().version());
+        replica.persist_meta(vec![(Bytes::from_static(CHAIN), chain.encode()), since]).await
+    }
+
+    /// Activates a flushed layout history, loading the stored tracker, `sync_ack` fence and transfer checkpoints.
+    pub async fn begin(&self, chain: Chain) -> Result<(), ReplicaError> {
+        let inner = &self.inner;
+        let mut progress = inner.progress.lock().await;
+        let storage = inner.replica.storage();
+        let bad = |what: &str| ReplicaError::Malformed(format!("the stored {what} cannot be read"));
+        let own = match storage.get(Keyspace::Meta, TRACKER)? {
+            Some(bytes) => Tracker::decode(&bytes).map_err(|_| bad("tracker"))?,
+            // Layout 1 has no predecessor to sync from, so it is complete immediately.
+            None if chain.newest().version() == 1 => {
+                let tracker = Tracker { ack: 1, synced: [1].into(), sync_ack: 1 };
+                inner.replica.persist_meta(vec![(Bytes::from_static(TRACKER), tracker.encode())]).await?;
+                tracker
+            }
+            None => Tracker::default(),
+        };
+        let pledged = match storage.get(Keyspace::Meta, SYNC_ACK_FENCE)? {
+            Some(bytes) => u64::from_be_bytes(bytes.as_ref().try_into().map_err(|_| bad("sync_ack fence"))?),
+            None => 0,
+        };
+        let mut merged = FinishedTransfers::default();
+        for point in load_checkpoints(&**inner.replica.storage(), FINISHED_PREFIX)? {
+            merged.record(point.partition, point.source, point.layout);
+        }
+        let mut trackers = Trackers::default();
+        trackers.set_own(inner.me, &own);
+        *progress = LocalProgress { own: OwnTracker::stored(own), sync_ack_fence: pledged };
+        inner.sync_ack_fence.store(pledged, Ordering::Release);
+        self.publish(|_| LayoutSnapshot::new(Arc::new(chain), Arc::new(trackers), Arc::new(merged), inner.me));
+        Ok(())
+    }
+
+    /// Returns the current layout snapshot, or `None` before this node has joined a cluster.
+    #[must_use]
+    pub fn snapshot(&self) -> Option<Arc<LayoutSnapshot>> {
+        self.inner.snapshot.load_full()
+    }
+
+    /// Borrows the layout snapshot without cloning its `Arc`. Hold the guard only briefly.
+    pub fn borrow_snapshot(&self) -> arc_swap::Guard<Option<Arc<LayoutSnapshot>>> {
+        self.inner.snapshot.load()
+    }
+
+    /// Returns the member's name, or the store id if no live layout lists it.
+    #[must_use]
+    pub fn name(&self, store: StoreId) -> String {
+        self.borrow_snapshot().as_ref().map_or_else(|| store.to_string(), |snapshot| snapshot.chain.name(store))
+    }
+
+    /// Returns the newest layout, or `None` before this node has joined a cluster.
+    #[must_use]
+    pub fn newest(&self) -> Option<Layout> {
+        self.borrow_snapshot().as_ref().map(|snapshot| snapshot.newest().clone())
+    }
+
+    /// Returns the register of this node's running operations.
+    #[must_use]
+    pub fn in_flight(&self) -> &InFlightOps {
+        &self.inner.in_flight
+    }
+
+    /// Sets the join state. `Refused` is final until the process restarts.
+    pub fn set_join_state(&self, join_state: JoinState) {
+        self.inner.join_state.send_if_modified(|current| {
+            let changed = *current != join_state && !matches!(current, JoinState::Refused(_));
+            if changed {
+                *current = join_state;
+            }
+            changed
+        });
+    }
+
+    /// Returns this node's join state.
+    #[must_use]
+    pub fn join_state(&self) -> JoinState {
+        self.inner.join_state.borrow().clone()
+    }
+
+    /// Subscribes to changes of the join state.
+    #[must_use]
+    pub fn watch(&self) -> watch::Receiver<JoinState> {
+        self.inner.join_state.subscribe()
+    }
+
+    /// Subscribes to changes of the layout snapshot.
+    #[must_use]
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.inner.changes.subscribe()
+    }
+
+    /// Calls `observer` with each new layout history, just before publishing it; [`Self::changes`] can skip histories.
+    /// The observer runs under the publishing lock, so it must not update this manager. Only the first one is kept.
+    pub(crate) fn observe_history(&self, observer: impl Fn(&LayoutSnapshot) + Send + Sync + 'static) {
+        self.inner.history_observer.get_or_init(|| Box::new(observer));
+    }
+
+    /// Derives a new snapshot from the current one and publishes it.
+    fn publish(&self, next: impl FnOnce(Option<&LayoutSnapshot>) -> LayoutSnapshot) {
+        let inner = &self.inner;
+        let _lock = inner.publishing.lock().unwrap_or_else(PoisonError::into_inner);
+        let next = Arc::new(next(inner.snapshot.load().as_deref()));
+        let head = next.newest().version();
+        let same = inner.snapshot.load().as_ref().is_some_and(|before| Arc::ptr_eq(&before.chain, &next.chain));
+        if !same {
+            // Update the peers first, so that every member in the snapshot can be called.
+            inner.peers.set_members(Arc::clone(&next.chain));
+            if let Some(observer) = inner.history_observer.get() {
+                observer(&next);
+            }
+        }
+        inner.metrics.layout.newest.set(i64::try_from(head).unwrap_or(i64::MAX));
+        inner.metrics.layout.live.set(i64::try_from(next.chain.live().len()).unwrap_or(i64::MAX));
+        // The history is flushed. Update the replica first, so that users of the snapshot read under its epoch.
+        let gained = if next.chain.live().len() > 1 && next.is_member() {
+            next.view().pending_transfers(&next.merged).into_iter().map(|gain| gain.partition).collect()
+        } else {
+            BTreeSet::new()
+        };
+        inner.replica.follow_layout(head, gained);
+        inner.replica.follow_feeds(next.newest());
+        inner.snapshot.store(Some(next));
+        // Must follow the snapshot: a write registered under the new version has to see that layout.
+        inner.in_flight.on_layout_published(head);
+        inner.changes.send_modify(|count| *count += 1);
+    }
+
+    /// Atomically replaces the parts of the snapshot for which `change` returns `Some`.
+    fn update_snapshot(
+        &self,
+        change: impl FnOnce(&LayoutSnapshot) -> (Option<Chain>, Option<Trackers>, Option<FinishedTransfers>),
+    ) {
+        self.publish(|before| {
+            let Some(before) = before else { unreachable!("a layout snapshot is published before any update") };
+            let (chain, trackers, merged) = change(before);
+            LayoutSnapshot::new(
+                chain.map_or_else(|| Arc::clone(&before.chain), Arc::new),
+                trackers.map_or_else(|| Arc::clone(&before.trackers), Arc::new),
+                merged.map_or_else(|| Arc::clone(&before.merged), Arc::new),
+                before.me,
+            )
+        });
+    }
+
+    /// Merges `tracker` into this node's tracker, then flushes and publishes it. Returns whether it advanced.
+    async fn advance_tracker(&self, progress: &mut LocalProgress, tracker: &Tracker) -> Result<bool, ReplicaError> {
+        let Some(raised) = progress.own.raise(tracker).cloned() else { return Ok(false) };
+        if let Err(error) = self.inner.replica.persist_meta(vec![(Bytes::from_static(TRACKER), raised.encode())]).await
+        {
+            progress.own.not_flushed();
+            return Err(error);
+        }
+        progress.own.flushed();
+        info!(ack = raised.ack, synced = ?raised.synced, sync_ack = raised.sync_ack, "layout progress advanced");
+        let (me, advertised) = (self.inner.me, progress.own.durable().clone());
+        self.update_snapshot(|snapshot| {
+            let mut trackers = (*snapshot.trackers).clone();
+            trackers.set_own(me, &advertised);
+            (None, Some(trackers), None)
+        });
+        Ok(true)
+    }
+
+    /// Starts the tasks that advance layout changes, fetch newer layouts and recover the Paxos acceptor.
+    pub fn drive(&self) {
+        let (this, manager) = (self.clone(), self.clone());
+        self.inner.env.tasks.spawn(self.clone().run_acceptor_recovery());
+        let mut ahead = self.inner.peers.ahead();
+        self.inner.env.tasks.spawn(async move {
+            let mut changes = this.changes();
+            loop {
+                changes.mark_unchanged();
+                if let Err(error) = this.advance_layout_change().await {
+                    error!(fault = %error, "failed to store this node's layout state");
+                }
+                tokio::select! {
+                    biased;
+                    changed = changes.changed() => if changed.is_err() { return },
+                    () = this.inner.env.clock.sleep(POLL_INTERVAL) => {}
+                }
+            }
+        });
+        self.inner.env.tasks.spawn(async move {
+            loop {
+                let known = *ahead.borrow_and_update();
+                if let Some(other) = known.filter(|other| manager.newest().is_some_and(|l| l.version() < other.head))
+                    && let Err(reason) = manager.catch_up(other.store, other.head).await
+                {
+                    warn!(store = %other.store, head = other.head, why = %reason, "failed to fetch a newer layout; retrying");
+                }
+                tokio::select! {
+                    biased;
+                    changed = ahead.changed() => if changed.is_err() { return },
+                    () = manager.inner.env.clock.sleep(POLL_INTERVAL) => {}
+                }
+            }
+        });
+    }
+
+    /// Takes every step now allowed: ack a layout, report it synced, `sync_ack` it, or drop older layouts.
+    async fn advance_layout_change(&self) -> Result<(), ReplicaError> {
+        let inner = &self.inner;
+        loop {
+            let mut progress = inner.progress.lock().await;
+            let Some(snapshot) = self.snapshot() else { return Ok(()) };
+            let view = snapshot.view();
+            if let Some(version) = view.may_drop_before() {
+                let mut chain = (*snapshot.chain).clone();
+                chain.drop_before(version);
+                info!(version, "dropping older layouts: every member reads from this version or a later one");
+                self.adopt_chain(&snapshot, chain).await?;
+                progress.own.forget_before(version);
+                continue;
+            }
+            if !snapshot.is_member() {
+                return Ok(());
+            }
+            let mut by = view.own().clone();
+            if let Some(version) = view.may_ack(inner.in_flight.oldest()) {
+                by.ack = version;
+            }
+            let mut claims = view.newly_synced_versions(&snapshot.merged);
+            if inner.env.buggify.breaks(bugs::CLAIM_SYNCED_BEFORE_TRANSFER) {
+                claims.extend(snapshot.live().iter().filter(|version| !by.synced.contains(version)));
+            }
+            if !claims.is_empty() {
+                // Transferred data must be on disk before `synced` is reported, regardless of `durability`.
+                inner.replica.flush().await?;
+                by.synced.extend(&claims);
+            }
+            if let Some(version) = view.may_sync_ack(self.min_sync_ack_version(&progress, snapshot.newest())?)
+                && !self.must_deliver_hints_before_leaving(&snapshot)
+                // Withholding `sync_ack` keeps the older layout live while its owners are copied for a snapshot.
+                && !inner.replica.snapshot_in_progress()
+            {
+                by.sync_ack = version;
+            }
+            if !self.advance_tracker(&mut progress, &by).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns whether this node is leaving and still stores quorum-counted hints. The layout change waits for their
+    /// delivery, because peers reject a node that has left. No new hints arrive, since a leaving node is not a
+    /// fallback.
+    fn must_deliver_hints_before_leaving(&self, snapshot: &LayoutSnapshot) -> bool {
+        let newest = snapshot.newest();
+        let leaves = newest.leaving().any(|member| member.store == self.inner.me);
+        let waits = !self.inner.env.buggify.breaks(bugs::LEAVE_WITH_PENDING_HINTS);
+        leaves && waits && self.inner.replica.hints().quorum_counted() > 0
+    }
+
+    /// Adopts a layout history that extends the local one. The caller holds the progress lock.
+    ///
+    /// Newly assigned partitions get new ownership IDs and their stale data is deleted before the history is flushed,
+    /// so a crash in between repeats the work. Data that this node owns according to its local history is kept, even if
+    /// that history is outdated.
+    async fn adopt_chain(&self, snapshot: &LayoutSnapshot, chain: Chain) -> Result<(), ReplicaError> {
+        let inner = &self.inner;
+        let before = snapshot.newest().version();
+        let member = chain.newest().member_by_store(inner.me).is_some();
+        if member && chain.live_from() > before {
+            // Peers drop a layout only after every member has confirmed a later one, so this node has lost state.
+            error!("data directory rollback detected: peers have completed a layout that this node has no record of");
+            inner.replica.roll_back().await?;
+        }
+        let fresh: BTreeSet<PartitionId> = if chain.newest().version() > before {
+            let classes = placements(chain.live());
+            let given = |partition: &PartitionId| {
+                classes.iter().any(|bucket| is_newly_assigned(snapshot, &chain, *partition, bucket.as_ref()))
+            };
+            chain.newest().grid().partitions().filter(given).collect()
+        } else {
+            BTreeSet::new()
+        };
+        let obsolete: Vec<Bytes> = if fresh.is_empty() && chain.live_from() == snapshot.chain.live_from() {
+            Vec::new()
+        } else {
+            // Discard checkpoints of completed layouts and of partitions about to be cleared.
+            let past = |point: &Checkpoint| point.layout <= chain.live_from() || fresh.contains(&point.partition);
+            let all = load_checkpoints(&**inner.replica.storage(), FINISHED_PREFIX)?
+                .into_iter()
+                .chain(load_checkpoints(&**inner.replica.storage(), RESUME_PREFIX)?);
+            all.filter(past).map(|point| point.key).collect()
+        };
+        inner.replica.delete_meta(obsolete).await?;
+        if chain.newest().version() > before {
+            inner.replica.close_rounds(chain.newest().version()).await?;
+        }
+        if !fresh.is_empty() {
+            inner.replica.renew_ownership_ids(fresh.iter().copied().collect()).await?;
+            let (previous, next) = (Arc::new(snapshot.clone()), Arc::new(chain.clone()));
+            for partition in &fresh {
+                let (previous, next, partition) = (Arc::clone(&previous), Arc::clone(&next), *partition);
+                let filter = move |bucket: &Bucket| {
+                    is_newly_assigned(&previous, &next, partition, Some(bucket))
+                        && !majority_of_owners_removed(&previous, &next, partition, bucket)
+                };
+                inner.replica.forget(partition, Arc::new(filter)).await?;
+                if placements(snapshot.chain.live())
+                    .iter()
+                    .all(|bucket| snapshot.view().may_delete(partition, bucket.as_ref()))
+                {
+                    inner.replica.begin_ownership(partition, chain.newest().version()).await?;
+                }
+            }
+        }
+        inner.replica.persist_meta(vec![(Bytes::from_static(CHAIN), chain.encode())]).await?;
+        let (version, hash) = (chain.newest().version(), chain.newest().hash());
+        if version > before {
+            info!(version, members = chain.newest().members().len(), %hash, "adopted a newer layout");
+        }
+        self.update_snapshot(|snapshot| {
+            let (mut trackers, mut merged) = ((*snapshot.trackers).clone(), (*snapshot.merged).clone());
+            trackers.prune(&chain);
+            merged.prune(&chain, &fresh);
+            (Some(chain), Some(trackers), Some(merged))
+        });
+        if !member {
+            self.refuse_as_removed(version);
+        }
+        Ok(())
+    }
+
+    /// Stops serving because the data directory predates all live layouts. The missed changes cannot be replayed, so
+    /// the node must rejoin with an empty directory.
+    fn refuse_as_outdated(&self, newest: u64, live_from: u64) {
+        self.refuse_to_serve(format!(
+            "this node's data directory is outdated: its newest layout is {newest}, and the cluster has dropped \
+             all layouts before {live_from}. Stop the node, move the directory away and start it with an empty \
+             one; it then rejoins under the same name and gets its data from the other replicas"
+        ));
+    }
+
+    fn refuse_as_removed(&self, version: u64) {
+        let reason = format!(
+            "this node was removed from the cluster in layout {version} or earlier; stop it. To rejoin as a new \
+             node, start it with an empty directory"
+        );
+        self.refuse_to_serve(reason);
+    }
+
+    fn refuse_to_serve(&self, reason: String) {
+        if !matches!(self.join_state(), JoinState::Refused(_)) {
+            warn!(why = reason, "this node refuses to serve requests");
+        }
+        self.set_join_state(JoinState::Refused(reason));
+    }
+
+    /// Merges a peer's layout history into the local one. Returns whether anything changed.
+    pub async fn merge_chain(&self, other: &Chain) -> Result<bool, AdoptChainError> {
+        let _progress = self.inner.progress.lock().await;
+        let Some(snapshot) = self.snapshot() else { return Ok(false) };
+        let mut chain = (*snapshot.chain).clone();
+        match chain.merge(other) {
+            Ok(false) => Ok(false),
+            Ok(true) => {
+                self.adopt_chain(&snapshot, chain).await?;
+                Ok(true)
+            }
+            Err(error) => {
+                if matches!(error, ChainError::Fork { .. }) {
+                    error!(bad = %error, "rejected a conflicting layout history; find out which nodes have the wrong \
+                        layouts before making any other change");
+                }
+                // Layout changes wait for every member, so a gap means this node was removed or has an outdated data
+                // directory.
+                let ours = other.newest().cluster() == snapshot.newest().cluster();
+                let gap = matches!(error, ChainError::Gap { .. }) && other.live_from() > snapshot.newest().version();
+                if ours && other.removed_stores().contains(&self.inner.me) {
+                    self.refuse_as_removed(other.newest().version());
+                } else if ours && gap {
+                    self.refuse_as_outdated(snapshot.newest().version(), other.live_from());
+                }
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Merges received trackers. If this node's own is ahead of the local copy, the data directory was rolled back and
+    /// recovery starts.
+    pub async fn merge_trackers(&self, reported: impl IntoIterator<Item = (StoreId, Tracker)>) {
+        let mut rolled_back = None;
+        let mut news = false;
+        {
+            let Some(before) = self.snapshot() else { return };
+            let mut trackers = (*before.trackers).clone();
+            let live_from = before.chain.live_from();
+            let listed = |store| before.chain.live().iter().any(|layout| layout.member_by_store(store).is_some());
+            for (store, tracker) in reported {
+                if !listed(store) {
+                    continue;
+                }
+                match trackers.merge_received(self.inner.me, live_from, store, &tracker) {
+                    TrackerUpdate::Known => {}
+                    TrackerUpdate::News => news = true,
+                    TrackerUpdate::WentBack => rolled_back = Some(tracker),
+                }
+            }
+            if news {
+                self.publish(|current| {
+                    let Some(current) = current else { unreachable!("a layout snapshot was loaded above") };
+                    // Merge again, to keep trackers that were published concurrently.
+                    let mut both = (*current.trackers).clone();
+                    for (store, tracker) in trackers.iter().filter(|(store, _)| *store != self.inner.me) {
+                        both.merge_received(self.inner.me, current.chain.live_from(), store, tracker);
+                    }
+                    both.prune(&current.chain);
+                    LayoutSnapshot::new(
+                        Arc::clone(&current.chain),
+                        Arc::new(both),
+                        Arc::clone(&current.merged),
+                        current.me,
+                    )
+                });
+            }
+        }
+        if let Some(tracker) = rolled_back {
+            self.recover_own_tracker(&tracker).await;
+        }
+    }
+
+    /// Handles a rollback revealed by a peer's copy of this node's tracker. Marks every partition for resync and
+    /// restores the tracker, because peers have already acted on it.
+    async fn recover_own_tracker(&self, reported: &Tracker) {
+        error!(said = ?reported,
+            "data directory rollback detected: peers have seen layout progress from this node that it has no record \
+         of"
+        );
+        let mut progress = self.inner.progress.lock().await;
+        let live_from = self.borrow_snapshot().as_ref().map_or(0, |snapshot| snapshot.chain.live_from());
+        if progress.own.durable().covers(reported, live_from) {
+            return;
+        }
+        if let Err(error) = self.inner.replica.roll_back().await {
+            return error!(fault = %error, "failed to start recovery after detecting a data directory rollback");
+        }
+        if let Err(error) = self.advance_tracker(&mut progress, reported).await {
+            error!(fault = %error, "failed to restore layout progress after a data directory rollback");
+        }
+    }
+
+    /// Returns this node's `sync_ack` version and durably promises, as an acceptor would, not to `sync_ack` any layout
+    /// older than the next one. The data loss check for skipping members relies on this.
+    pub async fn fence_sync_acks(&self) -> Result<(StoreId, u64), ReplicaError> {
+        let mut progress = self.inner.progress.lock().await;
+        let Some(snapshot) = self.snapshot() else { return Ok((self.inner.me, u64::MAX)) };
+        let pledged = progress.sync_ack_fence.max(snapshot.newest().version() + 1);
+        self.inner.replica.persist_meta(vec![Self::sync_ack_fence_entry(pledged)]).await?;
+        self.set_sync_ack_fence(&mut progress, pledged);
+        Ok((self.inner.me, self.attested_sync_ack(&progress, snapshot.newest())?))
+    }
+
+    /// Sets the fence in memory. Safe before the flush, because it only restricts this node.
+    pub(super) fn set_sync_ack_fence(&self, progress: &mut LocalProgress, version: u64) {
+        progress.sync_ack_fence = version;
+        self.inner.sync_ack_fence.store(version, Ordering::Release);
+    }
+
+    /// Returns the oldest layout version for which this node may still confirm that all members are synced.
+    #[must_use]
+    pub fn sync_ack_fence(&self) -> u64 {
+        self.inner.sync_ack_fence.load(Ordering::Acquire)
+    }
+
+    /// Records finished transfers as (partition, source) pairs, flushing the transferred data with the record. Each
+    /// source must have acked `layout` or a later one before it was read.
+    ///
+    /// Returns `false` if `layout` is no longer the newest, because the data may have been deleted since.
+    pub async fn record_transfers(&self, pairs: &[(PartitionId, StoreId)], layout: u64) -> Result<bool, ReplicaError> {
+        if pairs.is_empty() {
+            return Ok(true);
+        }
+        let _progress = self.inner.progress.lock().await;
+        if self.newest().is_none_or(|newest| newest.version() != layout) {
+            return Ok(false);
+        }
+        let version = Bytes::copy_from_slice(&layout.to_be_bytes());
+        let entry = |(partition, source): &(PartitionId, StoreId)| {
+            (checkpoint_key(FINISHED_PREFIX, *partition, *source), version.clone())
+        };
+        self.inner.replica.persist_meta(pairs.iter().map(entry).collect()).await?;
+        self.update_snapshot(|snapshot| {
+            let mut merged = (*snapshot.merged).clone();
+            pairs.iter().for_each(|(partition, source)| merged.record(*partition, *source, layout));
+            (None, None, Some(merged))
+        });
+        Ok(true)
+    }
+
+    /// Returns the layouts and trackers to send to a node whose newest layout is `since`.
+    #[must_use]
+    pub fn layouts_since(&self, since: u64) -> LayoutsReply {
+        let Some(snapshot) = self.snapshot() else { return LayoutsReply::default() };
+        let trackers =
+            snapshot.trackers.iter().map(|(store, tracker)| WireTracker::new(store, tracker.encode())).collect();
+        LayoutsReply { chain: Some(snapshot.chain.since(since.max(1)).encode()), trackers }
+    }
+
+    /// Fetches and adopts a member's layouts, one fetch at a time. Skips the fetch if `head` is already known or a
+    /// concurrent call has just queried that member.
+    pub async fn catch_up(&self, from: StoreId, head: u64) -> Result<(), AdoptChainError> {
+        let since = self.inner.env.clock.now();
+        let mut last_fetch = self.inner.last_fetch.lock().await;
+        let newest = self.newest().map_or(0, |layout| layout.version());
+        if newest >= head && head > 0 || last_fetch.get(&from).is_some_and(|at| *at >= since) {
+            return Ok(());
+        }
+        last_fetch.retain(|_, at| since.since(*at) < FORGET_AFTER);
+        last_fetch.insert(from, self.inner.env.clock.now());
+        self.inner.metrics.layout.catch_ups.inc();
+        let reply =
+            self.inner.peers.call(from, RequestBody::Layouts(Layouts { since: newest }), 0, FETCH_TIMEOUT).await;
+        match reply.map(|reply| reply.tell) {
+            Ok(Some(ReplyBody::Layouts(reply))) => self.apply_layouts_reply(&reply).await,
+            Ok(Some(ReplyBody::Refused(refused))) => Err(AdoptChainError::Unheard(refused.detail)),
+            Ok(_) => Err(AdoptChainError::Unheard("the peer sent an unexpected reply type".into())),
+            Err(error) => Err(AdoptChainError::Unheard(error.to_string())),
+        }
+    }
+
+    /// Tries to fetch the sender's layouts if they are newer. Call before validating its request.
+    pub async fn catch_up_with_sender(&self, from: &Hello, head: u64) {
+        let behind = self.borrow_snapshot().as_ref().is_some_and(|snapshot| {
+            snapshot.newest().version() < head
+                && snapshot.newest().cluster() == from.cluster.unwrap_or(snapshot.newest().cluster())
+        });
+        if behind && let Err(reason) = Box::pin(self.catch_up(from.store, head)).await {
+            debug!(name = from.name, head, why = %reason, "failed to fetch newer layouts from the sender of a request");
+        }
+    }
+
+    /// Merges the layout history and trackers in a peer's reply.
+    async fn apply_layouts_reply(&self, reply: &LayoutsReply) -> Result<(), AdoptChainError> {
+        let readable = |reported: &WireTracker| {
+            Some((StoreId::from_slice(&reported.store)?, Tracker::decode(&reported.tracker).ok()?))
+        };
+        let reported: Vec<(StoreId, Tracker)> = reply.trackers.iter().filter_map(readable).collect();
+        // Check this node's own tracker first, so that a rollback is detected before it votes under the new layouts.
+        self.merge_trackers(reported.iter().filter(|(store, _)| *store == self.inner.me).cloned()).await;
+        if let Some(chain) = &reply.chain {
+            self.merge_chain(&Chain::decode(chain)?).await?;
+        }
+        self.merge_trackers(reported).await;
+        Ok(())
+    }
+
+    /// Encodes the fence as a metadata key and value.
+    pub(super) fn sync_ack_fence_entry(version: u64) -> (Bytes, Bytes) {
+        (Bytes::from_static(SYNC_ACK_FENCE), Bytes::copy_from_slice(&version.to_be_bytes()))
+    }
+}
+
+/// Returns whether `chain` assigns this node a partition that it did not own before, in either `chain` or the local
+/// history.
+fn is_newly_assigned(
+    snapshot: &LayoutSnapshot,
+    chain: &Chain,
+    partition: PartitionId,
+    bucket: Option<&Bucket>,
+) -> bool {
+    let owned = |layout: &Layout| replicas_of(layout, partition, bucket).contains(snapshot.me);
+    must_clear_partition(chain, snapshot.newest().version(), snapshot.me, partition, bucket)
+        && !snapshot.chain.live().iter().any(owned)
+}
+
+/// Returns whether a majority of the partition's owners in some live layout were permanently removed. An operator has
+/// then accepted data loss. A former owner's copy may be the last one, so it must not be deleted.
+fn majority_of_owners_removed(
+    snapshot: &LayoutSnapshot,
+    chain: &Chain,
+    partition: PartitionId,
+    bucket: &Bucket,
+) -> bool {
+    snapshot.chain.live().iter().any(|layout| {
+        let owners: Vec<StoreId> = replicas_of(layout, partition, Some(bucket)).stores().collect();
+        2 * owners.iter().filter(|owner| chain.removed_stores().contains(owner)).count() > owners.len()
+    })
+}

@@ -1,0 +1,58 @@
+//! Cluster membership at run time: bootstrap, layout changes and gossip.
+//!
+//! This module performs the I/O for the pure logic in `ring`, `paxos` and `membership`. It flushes state before
+//! advertising it.
+//!
+//! - [`ClusterService`] bootstraps or joins a cluster; [`JoinState`] explains why a node is not serving.
+//! - [`LayoutManager`] runs Paxos on the next layout and publishes a [`LayoutSnapshot`].
+//! - [`AutoLayout`] proposes the changes that need no operator.
+//! - [`InFlightOps`] tracks writes, so that a layout is acked only when none uses an older one.
+//! - [`Gossiper`] spreads node metadata, and [`BucketSettingsManager`] the bucket settings that need no consensus.
+//! - [`restore`] turns a store from a snapshot into a member of a new cluster.
+
+mod acceptor_recovery;
+mod auto_layout;
+mod bootstrap;
+mod buckets;
+mod checkpoints;
+mod compat;
+mod consensus;
+mod gossiper;
+mod in_flight;
+mod joiners;
+mod layout_manager;
+mod layout_snapshot;
+mod node_metadata;
+mod reachability;
+mod restored;
+mod seeds;
+
+pub use auto_layout::AutoLayout;
+pub use bootstrap::{BootstrapOptions, ClusterService};
+pub use buckets::{BucketSettingsManager, SettingsUpdateError};
+pub use checkpoints::resume_key;
+pub use consensus::{ProposalOutcome, ProposeError};
+pub use gossiper::{GossipSnapshot, Gossiper, VersionedMetadata};
+pub use in_flight::{InFlightGuard, InFlightOps, QuorumGuard};
+pub use joiners::{Joiner, Joiners};
+pub use layout_manager::{AdoptChainError, LayoutManager, stored_chain};
+pub use layout_snapshot::LayoutSnapshot;
+pub use node_metadata::{DiskState, LayoutHead, NodeMetadata};
+pub use restored::{RestoreStoreError, restore};
+
+pub use crate::protocol::ring::bootstrap::DirectoryContents;
+
+pub use compat::*;
+
+/// A node's progress in joining its cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum JoinState {
+    /// The node has not tried to join yet.
+    Starting,
+    /// The node is waiting to become a member, for the given reason.
+    Waiting(String),
+    /// The node refuses to serve until an operator acts, for the given reason.
+    Refused(String),
+    /// The node is a member and serves requests.
+    Serving,
+}

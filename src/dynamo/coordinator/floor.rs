@@ -1,0 +1,261 @@
+//! Session floors: the oldest version that a read may return or a write may build on (I-SESSION).
+//!
+//! If R responses do not cover the floor, the read queries every owner (`quorum::GetCore`). An owner that fails to
+//! respond may have the version, so the read retries until its deadline and then fails with 504 `session_unmet`. If all
+//! owners respond, their merged state is the result: a version that none has was garbage-collected, expired or lost. It
+//! may also exist only as a hint, so hint holders are queried too. While one of them is unreachable, only versions at
+//! or below this owner's GC watermark are treated as gone.
+//!
+//! A write first fetches a state that covers the floor, so no reader sees the write without what its writer had seen.
+//! The floor is never used as a context, because the client may not have seen every value that it covers (I-CONCUR).
+//!
+//! Emptying a bucket starts a new generation, which satisfies all earlier floors. If a floor or context comes from a
+//! generation that this node does not know yet, the operation waits for that generation.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::hint_replies::HintReplies;
+use super::object_route::ObjectRoute;
+use super::operation::{CoordinatedRead, ReadRequirements, SessionFloor, WritePlan, covers_versions};
+use super::state::{Coordinator, time_left};
+use crate::dynamo::replica::{MergeCause, MergeRequest, ReplicaError};
+use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, RepairMode};
+use crate::platform::env::bugs;
+use crate::protocol::causality::{VersionVector, decode_head, encode_object};
+use crate::protocol::gc::Epoch;
+use crate::protocol::pacing::Backoff;
+use crate::protocol::quorum::{self, Level};
+use crate::protocol::types::{Mono, ObjectId, StoreId, Trace};
+
+/// Backoff between attempts to meet a session floor.
+const RETRY_BACKOFF: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration::from_millis(250) };
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
+
+impl Coordinator {
+    /// Converts a session floor for the read state machine. Returns `None` if it is from another bucket generation.
+    pub(super) fn read_floor(
+        &self,
+        located: &ObjectRoute,
+        floor: Option<&SessionFloor>,
+    ) -> Result<Option<quorum::ReadFloor>, Error> {
+        let Some(floor) = floor.filter(|floor| floor.generation == located.generation) else { return Ok(None) };
+        let mut owners = self.read_requirement(located, Level::All)?.members().to_vec();
+        if self.inner.env.buggify.breaks(bugs::SESSION_READ_SKIPS_OWNERS) {
+            owners.clear();
+        }
+        let mut seen = floor.seen.clone();
+        // Only an owner may remove garbage-collected entries from the floor: a fallback never saw those versions.
+        if self.is_synced_owner(located) || self.inner.env.buggify.breaks(bugs::NON_OWNER_PRUNES_SESSION_TOKEN) {
+            self.inner.replica.strip_collected_dots(&located.place, &mut seen);
+        }
+        Ok(Some(quorum::ReadFloor { seen, owners }))
+    }
+
+    /// Rejects a floor or context that was issued under a newer bucket generation than this node knows.
+    pub(super) fn check_generation_known(
+        &self,
+        located: &ObjectRoute,
+        what: &str,
+        generation: Option<u64>,
+    ) -> Result<(), Error> {
+        if generation.is_none_or(|generation| generation <= located.generation) {
+            return Ok(());
+        }
+        let detail = format!(
+            "the {what} was issued after the bucket was emptied, and this node has not received that change yet; \
+         retry shortly"
+        );
+        Err(Error::refused(ErrorCode::SessionUnmet, detail))
+    }
+
+    /// Backs off after an unmet session floor and returns `true` to retry. Returns `false` for other errors, or if the
+    /// deadline is too close.
+    pub(super) async fn wait_for_floor_retry(&self, error: &Error, attempt: &mut u32, deadline: Mono) -> bool {
+        let env = &self.inner.env;
+        if error.code != ErrorCode::SessionUnmet {
+            return false;
+        }
+        let wait = RETRY_BACKOFF.delay(*attempt, env.entropy.u64()).max(MIN_RETRY_DELAY);
+        if time_left(deadline, env.clock.now()) <= wait {
+            return false;
+        }
+        *attempt += 1;
+        env.clock.sleep(wait).await;
+        true
+    }
+
+    /// Reads from the owners. If all respond and the result does not cover the session floor, also searches hints.
+    pub(super) async fn read_with_floor(
+        &self,
+        located: ObjectRoute,
+        requirements: ReadRequirements,
+        options: &ReadOptions,
+        began: Mono,
+        deadline: Mono,
+    ) -> Result<CoordinatedRead, Error> {
+        let Some(floor) = requirements.floor.clone() else {
+            return self
+                .read_from_owners(located, requirements, HintReplies::default(), options, began, deadline)
+                .await;
+        };
+        let (id, generation) = (located.id.clone(), located.generation);
+        let found =
+            self.read_from_owners(located, requirements, HintReplies::default(), options, began, deadline).await?;
+        if covers_versions(&found, &floor.seen) || self.inner.env.buggify.breaks(bugs::SESSION_READ_SKIPS_OWNERS) {
+            return Ok(found);
+        }
+        let floor = SessionFloor { generation, seen: floor.seen };
+        self.search_hints_for_floor(&id, &floor, options, began, deadline).await
+    }
+
+    /// Queries every member for hints, then reads the owners again. Used when no owner's copy covers the session floor.
+    pub(super) async fn search_hints_for_floor(
+        &self,
+        id: &ObjectId,
+        floor: &SessionFloor,
+        options: &ReadOptions,
+        began: Mono,
+        deadline: Mono,
+    ) -> Result<CoordinatedRead, Error> {
+        let located = self.locate(id)?.with_trace(options.trace.map(|trace| trace.id));
+        let holders = located.possible_hint_holders();
+        let hints = self.read_hints(&located, &holders, time_left(deadline, self.inner.env.clock.now()) / 2).await;
+        // Read the owners last: a hint that was just handed off has reached its owner by now.
+        let again = self.plan_read(&located, options, Some(floor))?;
+        let answered = hints.answered.clone();
+        let found = Box::pin(self.read_from_owners(located, again, hints, options, began, deadline)).await?;
+        self.accept_unless_hint_possible(&self.locate(id)?, &floor.seen, found, &answered)
+    }
+
+    /// Returns `found`, unless it misses part of the floor and a member that did not respond could have that part as a
+    /// hint.
+    fn accept_unless_hint_possible(
+        &self,
+        located: &ObjectRoute,
+        seen: &VersionVector,
+        found: CoordinatedRead,
+        answered: &[StoreId],
+    ) -> Result<CoordinatedRead, Error> {
+        if covers_versions(&found, seen) {
+            return Ok(found);
+        }
+        let silent: Vec<String> = located
+            .possible_hint_holders()
+            .into_iter()
+            .filter(|store| !answered.contains(store))
+            .map(|store| located.name(store))
+            .collect();
+        // Versions at or below the GC watermark count as gone: GC drains hints first, and expired values are dropped
+        // long after expiry. This misses a hint of that age on a node that was down the whole time.
+        let dropped = self.inner.replica.identity().collected(located.place.partition);
+        let missing = |dot| !found.object.as_ref().is_some_and(|object| object.context().covers(dot));
+        if silent.is_empty() || seen.iter().all(|dot| !missing(dot) || dot.stamp <= dropped) {
+            self.inner.metrics.sessions.gone.inc();
+            return Ok(found);
+        }
+        let detail = format!(
+            "no replica has the version that the session floor requires, and it may be in a hint on {}, which \
+             did not respond; retry later, or read without the floor",
+            silent.join(", ")
+        );
+        let mut error = Error::new(ErrorCode::SessionUnmet, Outcome::Unknown, detail);
+        (error.required, error.answered) = (Some(found.counted.needed), Some(found.counted.answered));
+        (error.n, error.layout) = (Some(found.counted.n), Some(found.counted.layout));
+        self.inner.metrics.sessions.unmet.inc();
+        Err(error)
+    }
+
+    /// Returns the merge of this fallback's hints for all owners. A remove in a counter, set or map affects only the
+    /// hint for `owner`, so that hint gets the result first.
+    async fn read_hints_for_floor(&self, located: &ObjectRoute, owner: StoreId) -> Result<Option<Bytes>, ReplicaError> {
+        let hinted = self.inner.replica.read_value_hints(located.place.clone(), located.rules).await?;
+        let Some((record, epoch)) = hinted else { return Ok(None) };
+        if located.kind().data_type().is_some() && !self.inner.env.buggify.breaks(bugs::FALLBACK_REMOVES_FROM_ONE_HINT)
+        {
+            self.store_local_hint(located, owner, record.clone(), Epoch(epoch), false).await?;
+        }
+        Ok(Some(record))
+    }
+
+    /// Updates the local copy (on a fallback, the local hint) to cover the session floor before a write gets its
+    /// version. Uses at most half of the remaining time.
+    pub(super) async fn meet_floor(
+        &self,
+        located: &ObjectRoute,
+        plan: &WritePlan,
+        fallback_for: Option<StoreId>,
+        deadline: Mono,
+    ) -> Result<(), Error> {
+        let Some(floor) = plan.floor.as_ref().filter(|floor| floor.generation >= located.generation) else {
+            return Ok(());
+        };
+        self.check_generation_known(located, "floor", Some(floor.generation))?;
+        let (replica, place) = (&self.inner.replica, located.place.clone());
+        let stored = match fallback_for {
+            None => replica.read(place).await,
+            Some(owner) => self.read_hints_for_floor(located, owner).await,
+        };
+        let head = stored.map_err(|fault| self.client_error(&fault))?.and_then(|record| decode_head(&record).ok());
+        let mut seen = floor.seen.clone();
+        if fallback_for.is_none() {
+            replica.strip_collected_dots(&located.place, &mut seen);
+        }
+        if head.map_or(seen.is_empty(), |head| head.context.covers_all(&seen)) {
+            self.inner.metrics.sessions.at_once.inc();
+            return Ok(());
+        }
+        let now = self.inner.env.clock.now();
+        let timeout = time_left(deadline, now) / 2;
+        let (r, repair) = (Level::One, Some(RepairMode::Off));
+        let sloppy = plan.sloppy || fallback_for.is_some();
+        let options =
+            ReadOptions { r, timeout, repair, sloppy, trace: plan.trace.map(Trace::from), ..ReadOptions::default() };
+        let again = self.locate(&located.id)?.with_trace(plan.trace);
+        let read = match sloppy {
+            false => self.coordinate_read(again, &options, Some(floor), now, now + timeout).await,
+            true => {
+                let requirements = self.plan_read(&again, &options, Some(floor))?;
+                self.read_sloppy(again, requirements, &options, now, now + timeout).await
+            }
+        };
+        // No version has been assigned, so every failure here is `NotApplied`.
+        let found = read.map_err(|error| {
+            // Errors unrelated to the floor keep their code and message.
+            if !matches!(error.code, ErrorCode::SessionUnmet | ErrorCode::ReadTimeout) {
+                return Error { outcome: Outcome::NotApplied, ..error };
+            }
+            let detail = format!(
+                "could not fetch the version that the session floor requires, so nothing was written: {}",
+                error.detail
+            );
+            Error { outcome: Outcome::NotApplied, code: ErrorCode::SessionUnmet, detail, ..error }
+        })?;
+        let Some(object) = found.object else { return Ok(()) };
+        let record = encode_object(&object);
+        let merged = match fallback_for {
+            Some(owner) => self.store_local_hint(located, owner, record, found.epoch, false).await,
+            None => {
+                let merge = MergeRequest {
+                    place: located.place.clone(),
+                    record,
+                    rules: located.rules,
+                    class: located.class,
+                    flush: false,
+                    cause: MergeCause::Repair,
+                    epoch: found.epoch,
+                };
+                replica.merge(merge).await
+            }
+        };
+        merged.map(drop).map_err(|error| match error {
+            ReplicaError::TooOld(_) => {
+                let detail = "tombstone GC advanced while fetching the version that the session floor requires, so \
+                     nothing was written; retry the request";
+                Error::refused(ErrorCode::SessionUnmet, detail)
+            }
+            fault => self.client_error(&fault),
+        })
+    }
+}

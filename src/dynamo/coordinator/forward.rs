@@ -1,0 +1,430 @@
+//! Forwards a client operation to an owner. An operation travels at most one hop.
+//!
+//! A read can always be retried at the next owner. A write is retried only if the first owner provably did not apply
+//! it. Otherwise its outcome is unknown, because two coordinators would assign two dots to one request.
+//!
+//! The consistency level is sent by name and evaluated by the receiver. A `local_` level refers to the region of the
+//! node that the client contacted, so the operation is forwarded only within that region and fails if no node there can
+//! coordinate it (I-OVERLAP).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+use super::object_route::ObjectRoute;
+use super::operation::{CoordinatedRead, CoordinatedWrite, ReadRequirements, WritePlan};
+use super::replies::{can_retry_elsewhere, is_layout_mismatch, not_applied_error};
+use super::state::{Coordinator, time_left};
+use super::withdrawal::is_withdrawn;
+use crate::dynamo::peers::{ExtensionError, Rank};
+use crate::dynamo::replica::ReplicaError;
+use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
+use crate::platform::transport::CallError;
+use crate::platform::transport::messages::expiring_write::ExpiringWrite;
+use crate::platform::transport::messages::{
+    self, ForwardedRead, ForwardedWrite, RefusalCode, Reply, ReplyBody, RequestBody, Superseding,
+};
+use crate::protocol::causality::{Supersedes, decode_object, decode_vector, digest_of_record, encode_vector};
+use crate::protocol::gc::Epoch;
+use crate::protocol::quorum::{Explain, Level};
+use crate::protocol::ring::Member;
+use crate::protocol::types::{Digest, Mono, StoreId, Wall};
+
+/// Longest wait for the layouts of an owner that has refused a forwarded request.
+const LAYOUT_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A member's distance from this node; nearer sorts first. Zones are meaningful only within a region, because regions
+/// may reuse zone names.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Distance {
+    in_another_region: bool,
+    in_another_zone: bool,
+    median_ms: Option<u128>,
+}
+
+/// Sort key for choosing the owner to forward to; the lowest is tried first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Preference {
+    /// The owner would reject the write, or may be missing values that the write should supersede.
+    is_unsuitable: bool,
+    rank: Rank,
+    /// The owner does not serve reads yet and may be missing data.
+    is_joining: bool,
+    distance: Distance,
+}
+
+impl Coordinator {
+    pub(super) fn distance(&self, member: &Member) -> Distance {
+        Distance {
+            in_another_region: member.region != self.inner.region,
+            in_another_zone: member.zone != self.inner.zone,
+            median_ms: self.inner.peers.median(member.store).map(|median| median.as_millis()),
+        }
+    }
+
+    /// Returns whether `level` means the same on `store` as on this node. `local_` levels differ between regions.
+    pub(crate) fn level_means_same_on(&self, located: &ObjectRoute, level: Level, store: StoreId) -> bool {
+        let member = located.snapshot.chain.member(store);
+        member.is_some_and(|member| level.selects_same_replicas(&self.inner.region, &member.region))
+    }
+
+    /// Returns the owners to forward to, by rank and then by distance. For a write, owners whose last heartbeat shows that they can
+    /// assign versions and have disk space come before the rest.
+    pub(super) fn forwarding_targets(
+        &self,
+        located: &ObjectRoute,
+        level: Level,
+        write: Option<&WritePlan>,
+    ) -> Vec<StoreId> {
+        let up = self.inner.peers.up();
+        let mut hosts: Vec<_> = located
+            .stores()
+            .filter(|store| self.level_means_same_on(located, level, *store))
+            .filter_map(|store| located.snapshot.chain.member(store))
+            .filter(|member| member.store != self.inner.me && up.is_up(member.store))
+            .map(|member| {
+                let accepts = |plan: &WritePlan| {
+                    up.can_coordinate_writes(member.store)
+                        && up.accepts_writes(member.store, plan.adds_value() || plan.is_blind_delete())
+                };
+                let preference = Preference {
+                    is_unsuitable: !write.is_none_or(accepts),
+                    rank: up.rank(member.store),
+                    is_joining: !located.route.reads_from(member.store),
+                    distance: self.distance(member),
+                };
+                (preference, member.store)
+            })
+            .collect();
+        // A stable sort: the order of the preference list breaks ties.
+        hosts.sort_by_key(|(preference, _)| *preference);
+        hosts.into_iter().map(|(_, store)| store).collect()
+    }
+
+    /// Forwards a read to each owner in turn until one succeeds. If an owner is silent for half of the remaining time,
+    /// the next is tried in parallel.
+    pub(super) async fn forward_read(
+        &self,
+        located: &ObjectRoute,
+        options: &ReadOptions,
+        requirements: &ReadRequirements,
+        deadline: Mono,
+    ) -> Result<CoordinatedRead, Error> {
+        let mut last = self.no_coordinator_error(located, options.r, "read");
+        let mut hosts = self.forwarding_targets(located, options.r, None).into_iter();
+        let mut requests = FuturesUnordered::new();
+        loop {
+            let rest = time_left(deadline, self.inner.env.clock.now());
+            if !rest.is_zero()
+                && let Some(host) = hosts.next()
+            {
+                requests.push(self.forward_read_to(host, located, options, requirements, rest));
+            }
+            let silence = self.inner.env.clock.sleep(rest / 2);
+            let answered = tokio::select! {
+                biased;
+                answered = requests.next() => answered,
+                () = silence, if hosts.len() > 0 && !rest.is_zero() => continue,
+            };
+            match answered {
+                None => return Err(last),
+                Some(Ok(found)) => return Ok(found),
+                Some(Err(failed)) => last = failed,
+            }
+        }
+    }
+
+    async fn forward_read_to(
+        &self,
+        host: StoreId,
+        located: &ObjectRoute,
+        options: &ReadOptions,
+        requirements: &ReadRequirements,
+        budget: Duration,
+    ) -> Result<CoordinatedRead, Error> {
+        self.inner.metrics.quorum.handovers.inc();
+        let forwarded = ForwardedRead {
+            target: located.target(),
+            level: options.r.to_string(),
+            repair: match options.repair {
+                None => "",
+                Some(RepairMode::Sync) => "sync",
+                Some(RepairMode::Async) => "async",
+                Some(RepairMode::Off) => "off",
+            }
+            .to_owned(),
+            hedge: options.hedge,
+            explain: options.explain,
+            floor: requirements.floor.as_ref().map(|floor| encode_vector(&floor.seen)),
+        };
+        let body = RequestBody::HandedRead(forwarded);
+        match self.inner.peers.traced(located.trace).call(host, body, located.version(), budget).await {
+            Ok(reply) => match reply.tell {
+                Some(ReplyBody::ReadDone(done)) => decode_read_result(done, located.generation),
+                Some(ReplyBody::Failed(failed)) => Err(error_of(&failed.error)),
+                Some(ReplyBody::Refused(refused)) => Err(self.handle_forward_refusal(located, host, &refused).await),
+                _ => Err(malformed_reply_error(Outcome::Unknown)),
+            },
+            Err(CallError::TimedOut) => {
+                let detail = format!("{} did not answer in time", located.name(host));
+                Err(Error::new(ErrorCode::ReadTimeout, Outcome::Unknown, detail))
+            }
+            Err(error) => {
+                let detail = format!("{} could not be reached: {error}", located.name(host));
+                Err(Error::new(ErrorCode::ReplicasFailed, Outcome::Unknown, detail))
+            }
+        }
+    }
+
+    pub(super) async fn forward_write(
+        &self,
+        located: &ObjectRoute,
+        plan: &WritePlan,
+        deadline: Mono,
+    ) -> Result<CoordinatedWrite, Error> {
+        let hosts = self.forwarding_targets(located, plan.w, Some(plan));
+        self.forward_write_to(located, plan, &hosts, deadline, self.no_coordinator_error(located, plan.w, "write"))
+            .await
+    }
+
+    /// Forwards a write to the first of `hosts` that accepts it. Returns the error `last` if none could be tried.
+    pub(super) async fn forward_write_to(
+        &self,
+        located: &ObjectRoute,
+        plan: &WritePlan,
+        hosts: &[StoreId],
+        deadline: Mono,
+        mut last: Error,
+    ) -> Result<CoordinatedWrite, Error> {
+        // The caller retries a withdrawn write, so a later refusal must not hide that.
+        let mut withdrawn = None;
+        for &host in hosts {
+            let budget = time_left(deadline, self.inner.env.clock.now());
+            if budget.is_zero() {
+                break;
+            }
+            self.inner.metrics.quorum.handovers.inc();
+            match self.send_write(host, located, plan, budget).await {
+                Ok(reply) => match reply.tell {
+                    Some(ReplyBody::WriteDone(done)) => {
+                        return decode_write_result(&done, located.generation, plan.return_body);
+                    }
+                    Some(ReplyBody::Failed(failed)) => {
+                        let error = error_of(&failed.error);
+                        // An owner that has just started, or is cut off, sees fewer replicas than the next one may.
+                        let may_succeed = error.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(error.code);
+                        if error.outcome != Outcome::NotApplied || !may_succeed {
+                            return Err(error);
+                        }
+                        if is_withdrawn(&error) {
+                            withdrawn = Some(error.clone());
+                        }
+                        last = error;
+                    }
+                    Some(ReplyBody::Refused(refused)) => {
+                        last = self.handle_forward_refusal(located, host, &refused).await
+                    }
+                    _ => return Err(malformed_reply_error(Outcome::Unknown)),
+                },
+                Err(error) if error.is_definitely_undelivered() => {
+                    let detail = format!("{} could not be reached: {error}", located.name(host));
+                    last = self.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail));
+                }
+                Err(error) => {
+                    self.inner.metrics.quorum.unknown_writes.inc();
+                    let detail = format!(
+                        "the write was forwarded to {}, which did not answer ({error}); it may still have been \
+                         applied",
+                        located.name(host)
+                    );
+                    return Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail));
+                }
+            }
+        }
+        Err(withdrawn.unwrap_or(last))
+    }
+
+    async fn send_write(
+        &self,
+        host: StoreId,
+        located: &ObjectRoute,
+        plan: &WritePlan,
+        budget: Duration,
+    ) -> Result<Reply, CallError> {
+        let (peers, write) = (self.inner.peers.traced(located.trace), forwarded_write_message(located, plan));
+        let Some(Wall(expires_at_ms)) = plan.payload.expires_at else {
+            return peers.call(host, RequestBody::HandedWrite(write), located.version(), budget).await;
+        };
+        peers.send(host, &ExpiringWrite { write, expires_at_ms }, budget).await.or_else(|error| match error {
+            ExtensionError::Call(failed) => Err(failed),
+            refused => Ok(Reply::refused(RefusalCode::Unknown, format!("cannot write with expires_at: {refused}"))),
+        })
+    }
+
+    pub(crate) fn no_coordinator_error(&self, located: &ObjectRoute, level: Level, what: &str) -> Error {
+        if located.stores().any(|store| store == self.inner.me)
+            && let Some(block_reason) = self.inner.replica.identity().write_block_reason()
+        {
+            return self.with_retry_after(not_applied_error(&ReplicaError::Barred(block_reason)));
+        }
+        let detail = if located.stores().all(|store| self.level_means_same_on(located, level, store)) {
+            format!("cannot coordinate the {what}: no owner of the key is available; check `quorate status`")
+        } else {
+            format!(
+                "cannot coordinate the {what}: no owner in region {:?} is available, and level {level} cannot \
+                 be served from another region",
+                self.inner.region
+            )
+        };
+        self.with_retry_after(Error::refused(ErrorCode::QuorumUnavailable, detail))
+    }
+
+    pub(crate) async fn handle_forward_refusal(
+        &self,
+        located: &ObjectRoute,
+        host: StoreId,
+        refused: &messages::RefusalReply,
+    ) -> Error {
+        if is_layout_mismatch(refused.why()) {
+            // Adopting a layout needs a flush, which may hang. The caller then gets the refusal.
+            let _ = self.inner.env.timeout(LAYOUT_SYNC_TIMEOUT, self.sync_layouts_with(host)).await;
+        }
+        let code = match refused.why() {
+            RefusalCode::ReadOnly => ErrorCode::ReadOnly,
+            RefusalCode::NoRoom => ErrorCode::DiskFull,
+            RefusalCode::HintsFull => ErrorCode::HintsFull,
+            RefusalCode::Overloaded => ErrorCode::Overloaded,
+            RefusalCode::ClockDrift => ErrorCode::ClockDrift,
+            RefusalCode::Stopping => ErrorCode::NotServing,
+            _ => ErrorCode::ReplicasFailed,
+        };
+        self.with_retry_after(Error::refused(code, format!("{}: {}", located.name(host), refused.detail)))
+    }
+}
+
+fn forwarded_write_message(located: &ObjectRoute, plan: &WritePlan) -> ForwardedWrite {
+    let (supersedes, context) = match &plan.supersedes {
+        Supersedes::Tombstones => (Superseding::Tombstones, Bytes::new()),
+        Supersedes::Seen => (Superseding::Seen, Bytes::new()),
+        Supersedes::Covered(context) => (Superseding::Covered, encode_vector(context)),
+    };
+    ForwardedWrite {
+        target: located.target(),
+        level: plan.w.to_string(),
+        durable: plan.durable,
+        payload: messages::Payload {
+            value: plan.payload.value.clone(),
+            content_type: plan.payload.content_type.clone(),
+            meta: plan.payload.meta.clone(),
+            written_at_ms: plan.payload.written_at.0,
+            ttl_ms: plan.ttl.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+        },
+        supersedes: supersedes.into(),
+        context,
+        request_id: plan.request.map(|(id, _)| Bytes::copy_from_slice(&id.0)),
+        fingerprint: plan.request.map(|(_, fingerprint)| Bytes::copy_from_slice(&fingerprint.0)),
+        return_body: plan.return_body,
+        explain: plan.explain,
+        max_siblings: plan.max_siblings,
+        max_object: plan.max_object,
+        sloppy: plan.sloppy,
+        // A floor from an older bucket generation is always met.
+        floor: plan
+            .floor
+            .as_ref()
+            .filter(|floor| floor.generation == located.generation)
+            .map(|f| encode_vector(&f.seen)),
+    }
+}
+
+pub(crate) fn counts_from_wire(counted: &messages::QuorumCounts) -> Counted {
+    Counted {
+        answered: counted.answered,
+        needed: counted.needed,
+        n: counted.n,
+        layout: counted.layout,
+        sloppy: counted.sloppy,
+    }
+}
+
+pub(crate) fn explain_of(json: &Bytes) -> Option<Explain> {
+    serde_json::from_slice(json).ok()
+}
+
+fn decode_read_result(done: messages::ReadDone, generation: u64) -> Result<CoordinatedRead, Error> {
+    let digest = done.record.as_deref().map(digest_of_record);
+    let object = match done.record.map(decode_object) {
+        None => None,
+        Some(Ok(object)) => Some(object.into()),
+        Some(Err(_)) => return Err(malformed_reply_error(Outcome::Unknown)),
+    };
+    // The reply carries no GC epoch. That is safe because the result only goes to the client and is never stored.
+    let (epoch, counted) = (Epoch::FIRST, counts_from_wire(&done.counted));
+    Ok(CoordinatedRead { object, digest, epoch, generation, counted, explain: explain_of(&done.explain) })
+}
+
+fn decode_write_result(
+    done: &messages::WriteDone,
+    generation: u64,
+    return_body: bool,
+) -> Result<CoordinatedWrite, Error> {
+    // The write was acknowledged, so its outcome is `Applied` even if the reply is malformed.
+    let object =
+        done.record.clone().map(decode_object).transpose().map_err(|_| malformed_reply_error(Outcome::Applied))?;
+    let context = decode_vector(&done.context).map_err(|_| malformed_reply_error(Outcome::Applied))?;
+    let digest = Digest::from_slice(&done.digest).ok_or_else(|| malformed_reply_error(Outcome::Applied))?;
+    Ok(CoordinatedWrite {
+        context,
+        generation,
+        object: object.filter(|_| return_body),
+        digest,
+        siblings: done.siblings,
+        alone: done.alone,
+        expires_at: done.expires_at_ms.map(Wall),
+        replayed: done.replayed,
+        counted: counts_from_wire(&done.counted),
+        explain: explain_of(&done.explain),
+    })
+}
+
+pub(crate) fn error_of(json: &Bytes) -> Error {
+    serde_json::from_slice(json).unwrap_or_else(|_| malformed_reply_error(Outcome::Unknown))
+}
+
+pub(crate) fn malformed_reply_error(outcome: Outcome) -> Error {
+    Error::new(ErrorCode::Internal, outcome, "cannot decode the reply from the owner that the request was forwarded to")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::gc::StaleEpochError;
+
+    #[test]
+    fn write_rejected_by_one_fallback_can_be_retried_on_another() {
+        let old = StaleEpochError { read: Epoch(1), sealed: Epoch(2) };
+        for error in [ReplicaError::TooOld(old), ReplicaError::HintUnreadable, ReplicaError::Syncing] {
+            let error = not_applied_error(&error);
+            assert!(error.outcome == Outcome::NotApplied && can_retry_elsewhere(error.code), "{error}");
+        }
+    }
+
+    #[test]
+    fn forwarding_prefers_same_zone_then_same_region() {
+        let near = Distance { in_another_region: false, in_another_zone: false, median_ms: Some(9) };
+        let zone = Distance { in_another_zone: true, median_ms: Some(5), ..near };
+        let region = Distance { in_another_region: true, median_ms: Some(1), ..near };
+        let rank = |distance| Preference { is_unsuitable: false, rank: Rank::Healthy, is_joining: false, distance };
+        let order = [
+            rank(near),
+            rank(zone),
+            rank(region),
+            Preference { is_joining: true, ..rank(near) },
+            Preference { rank: Rank::Degraded, ..rank(near) },
+            Preference { is_unsuitable: true, ..rank(near) },
+        ];
+        assert!(order.is_sorted(), "{order:?}");
+    }
+}

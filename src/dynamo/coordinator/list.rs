@@ -1,0 +1,597 @@
+//! Key listing: performs the I/O and runs the timers for the [`ListCore`] state machine.
+//!
+//! Listing uses the same layout as GET. Each replica checks, per partition, that it is a fully synced owner in that
+//! layout. If a page has gaps and a newer layout has become known, the page is rebuilt.
+//!
+//! With R > 1, replicas send whole objects, tombstones included, and the coordinator merges them. A key deleted on only
+//! one replica is therefore not listed. If a GC epoch was sealed between two replies, one replica may have dropped a
+//! tombstone that the other reply lacks, so the page is rebuilt. After three attempts those partitions are reported as
+//! gaps.
+//!
+//! Limits: [`MAX_CONCURRENT_PAGES`] (then 503 `overloaded`), and the caller's key and byte limits per page. Each
+//! replica's share of a page is proportional to the partitions requested from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::pending::Pending;
+use super::replies::{classify_call_error, classify_refusal, is_layout_mismatch};
+use super::route::Routes;
+use super::state::{Coordinator, Inner, time_left};
+use crate::dynamo::cluster::LayoutSnapshot;
+use crate::dynamo::replica::{Listing, LocalListQuery, ReplicaError};
+use crate::kv::{ETag, Error, ErrorCode, Outcome, expired, views};
+use crate::platform::env::bugs;
+use crate::platform::transport::messages::lists::{
+    List, ListKeysReply, ListedKey, UnlistedPartition, WirePartitionEpochs,
+};
+use crate::platform::transport::messages::{RefusalCode, RefusalReply, Reply, ReplyBody, RequestBody};
+use crate::protocol::causality::{MergeRules, Object, decode_object};
+use crate::protocol::quorum::list::{
+    Cover, Gap, KeyRangeReply, KeyRangeRequest, Keys, ListCore, ListPage, ListStep, PageBounds,
+};
+use crate::protocol::quorum::{Level, LevelError, NoVote};
+use crate::protocol::ring::BucketKind;
+use crate::protocol::ring::Grid;
+use crate::protocol::ring::validation::{LayoutRejectionReason, RequestLayouts};
+use crate::protocol::types::{Bucket, Digest, Key, Mono, PartitionId, Token, TraceId, Wall};
+
+/// Maximum number of pages that a node builds at once. Each may use twice its byte limit in memory.
+const MAX_CONCURRENT_PAGES: usize = 64;
+const MAX_REPLY_KEYS: u32 = 20_000;
+const MAX_REPLY_BYTES: u32 = 4 << 20;
+/// Minimum and maximum timeout for one list RPC. A slow replica returns a partial result, and a silent one leaves time
+/// to try another.
+const RPC_TIMEOUT_RANGE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+
+/// Delay before rebuilding a page that raced with a tombstone GC seal.
+const GC_RETRY_DELAY: Duration = Duration::from_millis(5);
+/// Attempts to build a page before partitions that raced with GC are reported as gaps.
+const MAX_ATTEMPTS: u32 = 3;
+
+/// A request for one page of keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ListPlan {
+    /// The bucket to list.
+    pub bucket: Bucket,
+    /// The prefix that keys must start with.
+    pub prefix: Bytes,
+    /// The exclusive start key; empty to start at the beginning.
+    pub after: Bytes,
+    /// Maximum number of keys.
+    pub keys: usize,
+    /// The size in bytes at which the page ends.
+    pub bytes: usize,
+    /// Whether to include the objects.
+    pub values: bool,
+    /// The consistency level, applied to each partition.
+    pub r: Level,
+    /// Timeout for the whole page.
+    pub timeout: Duration,
+    /// The request's trace ID.
+    pub trace: Option<TraceId>,
+    /// The time against which TTLs are evaluated.
+    pub now: Wall,
+}
+
+/// The metadata, and optionally the object, of a listed key.
+#[derive(Clone, Debug)]
+pub struct FoundKey {
+    /// The object's digest.
+    pub digest: Digest,
+    /// Number of visible siblings; at least one.
+    pub siblings: u32,
+    /// Number of expired siblings.
+    pub expired: u32,
+    /// The object, if requested.
+    pub object: Option<Object>,
+    /// The size counted against the page's byte limit.
+    bytes: usize,
+}
+
+/// Partitions missing from a page because too few replicas responded.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PlannedGap {
+    /// The partitions, in order.
+    pub partitions: Vec<PartitionId>,
+    /// The name and state of each replica that did not respond.
+    pub silent: Vec<(String, &'static str)>,
+}
+
+/// A page with every key from the start position to `upto`, except those in `gaps`.
+#[derive(Clone, Debug)]
+pub struct PlannedPage {
+    /// The keys, in order.
+    pub keys: Vec<(Bytes, FoundKey)>,
+    /// The key after which the next page starts, or `None` on the last page.
+    pub upto: Option<Bytes>,
+    /// The partitions that could not be listed.
+    pub gaps: Vec<PlannedGap>,
+    /// The layout version used for the read.
+    pub layout: u64,
+}
+
+/// A bucket's rules for partitioning and merging listed keys.
+struct ListRules {
+    bucket: Bucket,
+    grid: Grid,
+    merge: MergeRules,
+    now: Wall,
+    /// Whether to keep objects in the page after merging.
+    values: bool,
+    /// Whether the replies for a key come from a majority of its replicas.
+    is_majority: bool,
+    /// Whether to list a deleted key if some reply still has a value.
+    keeps_disputed: bool,
+}
+
+impl Keys for ListRules {
+    type Said = FoundKey;
+
+    fn partition_of(&self, key: &Bytes) -> PartitionId {
+        // Map an invalid key to a partition that is never requested.
+        Key::new(key.clone()).map_or(PartitionId(u32::MAX), |key| self.grid.partition(Token::of(&self.bucket, &key)))
+    }
+
+    fn join(&self, _: &Bytes, reply: Vec<FoundKey>) -> Option<FoundKey> {
+        let is_chosen = self.is_majority && reply.windows(2).all(|pair| pair[0].digest == pair[1].digest);
+        let is_kept = self.keeps_disputed && reply.iter().any(|found| found.siblings > 0);
+        let mut reply = reply.into_iter();
+        let mut joined = reply.next()?;
+        for other in reply {
+            if other.digest == joined.digest {
+                continue;
+            }
+            if let (Some(mut mine), Some(theirs)) = (joined.object.take(), &other.object) {
+                mine.merge(theirs, &self.merge);
+                joined = FoundKey::of(mine, self.now, joined.bytes.max(other.bytes));
+            }
+        }
+        // Identical copies skipped the merge, so apply the bucket's merge rules here.
+        if let Some(settled) = joined.object.as_ref().and_then(|object| object.resolved_by_lww(&self.merge)) {
+            joined = FoundKey::of(settled, self.now, joined.bytes);
+        }
+        // The version of a proposal that may not be chosen must not be used in a condition.
+        if let Some(object) =
+            joined.object.as_ref().filter(|object| is_chosen && object.is_register() && !object.has_promise())
+        {
+            joined.digest = ETag::from(object.register_version()).digest;
+        }
+        if !self.values {
+            joined.object = None;
+        }
+        (joined.siblings > 0 || is_kept).then_some(joined)
+    }
+
+    fn bytes(&self, key: &Bytes, reply: &FoundKey) -> usize {
+        key.len() + reply.bytes
+    }
+}
+
+impl FoundKey {
+    fn of(object: Object, now: Wall, bytes: usize) -> Self {
+        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let (siblings, expired) = (count(views(&object, now).len()), count(expired(&object, now)));
+        Self { digest: object.digest(), siblings, expired, object: Some(object), bytes }
+    }
+
+    /// Decodes a key from a replica's reply. Returns `None` if it is malformed.
+    fn decode(reply: ListedKey, wants_object: bool) -> Option<(Bytes, Self)> {
+        let ListedKey { key, digest, siblings, expired, record } = reply;
+        let bytes = record.as_ref().map_or(0, Bytes::len);
+        let object = record.map(decode_object).transpose().ok()?;
+        let is_well_formed = object.is_some() || !wants_object;
+        let digest = Digest::from_slice(&digest)?;
+        is_well_formed.then_some((key, Self { digest, siblings, expired, object, bytes }))
+    }
+}
+
+/// Guard that counts one page against the concurrent page limit.
+struct PageSlot(Arc<Inner>);
+
+impl Drop for PageSlot {
+    fn drop(&mut self) {
+        self.0.lists.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The result of one list request to a replica.
+struct StreamReply {
+    stream: usize,
+    reply: Result<KeyRangeReply<FoundKey>, NoVote>,
+    read: Vec<WirePartitionEpochs>,
+}
+
+/// The lowest GC epoch read and the highest epoch sealed among the replies, by partition.
+#[derive(Default)]
+struct PartitionEpochs(BTreeMap<u32, (u64, u64)>);
+
+impl PartitionEpochs {
+    fn record(&mut self, read: &[WirePartitionEpochs]) {
+        for WirePartitionEpochs { partition, epoch, sealed } in read {
+            let (least, greatest) = self.0.entry(*partition).or_insert((*epoch, *sealed));
+            (*least, *greatest) = ((*least).min(*epoch), (*greatest).max(*sealed));
+        }
+    }
+
+    /// Returns the partitions in which one reply predates another replica's GC seal.
+    fn spanning_seal(&self) -> BTreeSet<PartitionId> {
+        self.0.iter().filter(|(_, (epoch, sealed))| epoch < sealed).map(|(at, _)| PartitionId(*at)).collect()
+    }
+}
+
+impl Coordinator {
+    /// Returns one page of a bucket's keys.
+    pub async fn list(&self, plan: &ListPlan) -> Result<PlannedPage, Error> {
+        self.list_keys(plan, false).await
+    }
+
+    /// With `keeps_disputed`, also lists the deleted keys for which some replica still has a value, with no siblings.
+    pub(crate) async fn list_keys(&self, plan: &ListPlan, keeps_disputed: bool) -> Result<PlannedPage, Error> {
+        let _admitted = self.admit()?;
+        let _page = self.begin_page()?;
+        let deadline = self.inner.env.clock.now() + plan.timeout;
+        let mut again = 0;
+        loop {
+            let Some((snapshot, routes)) = self.routes() else {
+                let detail = "this node is not in a cluster yet; run `quorate status` to see what it is waiting for";
+                return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
+            };
+            if !snapshot.is_member() {
+                let detail =
+                    format!("this node was removed from the cluster by layout {}", snapshot.newest().version());
+                return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
+            }
+            let (mut page, across) = self.build_page(plan, keeps_disputed, &snapshot, &routes, deadline).await?;
+            if !across.is_empty() {
+                let clock = &self.inner.env.clock;
+                again += 1;
+                if again < MAX_ATTEMPTS && !time_left(deadline, clock.now()).is_zero() {
+                    clock.sleep(GC_RETRY_DELAY.min(time_left(deadline, clock.now()))).await;
+                    continue;
+                }
+                mark_as_gaps(&mut page, &across, snapshot.newest().grid(), &plan.bucket);
+            }
+            if !page.gaps.is_empty() && self.can_retry_in_new_layout(&snapshot, deadline) {
+                continue;
+            }
+            return Ok(self.finish_page(page, &snapshot));
+        }
+    }
+
+    fn begin_page(&self) -> Result<PageSlot, Error> {
+        let page = PageSlot(Arc::clone(&self.inner));
+        if self.inner.lists.fetch_add(1, Ordering::Relaxed) < MAX_CONCURRENT_PAGES {
+            return Ok(page);
+        }
+        self.inner.metrics.quorum.overloaded.inc();
+        let detail =
+            format!("this node is at its limit of {MAX_CONCURRENT_PAGES} concurrent list requests; retry later");
+        Err(self.with_retry_after(Error::refused(ErrorCode::Overloaded, detail)))
+    }
+
+    /// Builds a page. Also returns the partitions whose replies span a tombstone GC seal.
+    async fn build_page(
+        &self,
+        plan: &ListPlan,
+        keeps_disputed: bool,
+        snapshot: &Arc<LayoutSnapshot>,
+        routes: &Routes,
+        deadline: Mono,
+    ) -> Result<(ListPage<FoundKey>, BTreeSet<PartitionId>), Error> {
+        let to_error = |error: LevelError| Error::refused(ErrorCode::BadParameter, error.to_string());
+        if plan.r == Level::Any {
+            return Err(to_error(LevelError::AnyReads));
+        }
+        let layout = snapshot.newest();
+        let (grid, settings) = (layout.grid(), layout.settings(&plan.bucket));
+        let requirements: Result<Vec<_>, LevelError> = grid
+            .partitions()
+            .map(|partition| routes.get(partition, &plan.bucket).read_requirement(plan.r, &self.inner.region))
+            .collect();
+        let requirements = requirements.map_err(to_error)?;
+        let votes = |groups: &[crate::protocol::quorum::Group]| groups.iter().map(|group| group.need).sum::<usize>();
+        let joins = requirements.iter().any(|requirement| votes(requirement.groups()) > 1);
+        let is_majority = matches!(plan.r, Level::Quorum | Level::All) && snapshot.chain.live().len() == 1;
+        let merge = settings.kind().merge_rules(self.inner.idempotency_window);
+        let rules = ListRules {
+            bucket: plan.bucket.clone(),
+            grid,
+            merge,
+            now: plan.now,
+            values: plan.values,
+            is_majority,
+            keeps_disputed,
+        };
+        let wanted = PageBounds { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes };
+        let cover = Cover::new(self.inner.me, requirements).avoiding(self.inner.peers.up().avoided());
+        let mut core = ListCore::new(rules, wanted, cover, grid.q());
+        let (mut pending, mut under): (Pending<StreamReply>, PartitionEpochs) =
+            (Pending::new(), PartitionEpochs::default());
+        let clock = Arc::clone(&self.inner.env.clock);
+        let (mut late, mut is_late) = (clock.sleep(time_left(deadline, clock.now())), false);
+        loop {
+            let up = self.inner.peers.up();
+            let is_up = |store| store == self.inner.me || up.is_up(store);
+            match core.step(is_up, |store| snapshot.chain.member(store).map(|member| self.distance(member))) {
+                ListStep::Done(page) => {
+                    return Ok((self.check_timeouts(page, deadline, is_late)?, under.spanning_seal()));
+                }
+                ListStep::Ask(queries) => {
+                    for request in queries {
+                        let list = List {
+                            bucket: plan.bucket.as_str().to_owned(),
+                            generation: settings.generation,
+                            partitions: request.partitions.iter().map(|partition| partition.0).collect(),
+                            prefix: plan.prefix.clone(),
+                            after: request.after.clone(),
+                            now_ms: plan.now.0,
+                            keys: u32::try_from(request.keys).unwrap_or(u32::MAX).clamp(1, MAX_REPLY_KEYS),
+                            max_bytes: u32::try_from(request.bytes).unwrap_or(u32::MAX).min(MAX_REPLY_BYTES),
+                            // A linearizable key's ETag is in its record.
+                            records: plan.values || joins || settings.kind() == BucketKind::Linearizable,
+                            dead: joins,
+                        };
+                        let call = self.request_keys(request, list, plan, Arc::clone(snapshot), deadline);
+                        pending.push(Box::pin(call));
+                    }
+                }
+                ListStep::Wait => {
+                    let answered = tokio::select! {
+                        biased;
+                        answered = pending.next(), if !pending.is_empty() => answered,
+                        () = &mut late => None,
+                    };
+                    if let Some(StreamReply { read, .. }) = &answered {
+                        under.record(read);
+                    }
+                    match answered {
+                        Some(StreamReply { stream, reply: Ok(answer), .. }) => core.on_answer(stream, answer),
+                        Some(StreamReply { stream, reply: Err(reason), .. }) => core.on_failed(stream, reason),
+                        None => {
+                            is_late = true;
+                            core.on_deadline();
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Keeps a page that ran out of time from looking like the end of the listing.
+    fn check_timeouts(
+        &self,
+        mut page: ListPage<FoundKey>,
+        deadline: Mono,
+        is_late: bool,
+    ) -> Result<ListPage<FoundKey>, Error> {
+        let timed_out = || {
+            let detail = "too few replicas answered the list request in time; retry with the same cursor";
+            Error::new(ErrorCode::ReadTimeout, Outcome::Unknown, detail)
+        };
+        // A timeout is no sign of failure if the deadline shortened it, or if the replica is the local one.
+        let hurried = time_left(deadline, self.inner.env.clock.now()) < RPC_TIMEOUT_RANGE.1;
+        let mut silent = page.gaps.iter().flat_map(|gap| &gap.silent);
+        if silent.any(|(store, reason)| *reason == NoVote::TimedOut && (hurried || *store == self.inner.me)) {
+            return Err(timed_out());
+        }
+        if is_late && page.upto.is_none() && !page.gaps.is_empty() {
+            // The next page retries the replicas that timed out.
+            page.upto = Some(page.keys.last().ok_or_else(timed_out)?.0.clone());
+        }
+        Ok(page)
+    }
+
+    /// Requests keys from one replica, which may be the local one.
+    fn request_keys(
+        &self,
+        request: KeyRangeRequest,
+        list: List,
+        plan: &ListPlan,
+        snapshot: Arc<LayoutSnapshot>,
+        deadline: Mono,
+    ) -> impl Future<Output = StreamReply> + Send + use<> {
+        let (this, values, peers) = (self.clone(), plan.values, self.inner.peers.traced(plan.trace));
+        async move {
+            let KeyRangeRequest { stream, store, .. } = request;
+            let wants_objects = list.records;
+            let env = &this.inner.env;
+            let budget = (time_left(deadline, env.clock.now()) / 2).clamp(RPC_TIMEOUT_RANGE.0, RPC_TIMEOUT_RANGE.1);
+            let listed = if store == this.inner.me {
+                let own = env.timeout(budget, this.request_local_keys(&snapshot, &list, budget)).await;
+                own.unwrap_or(Err(NoVote::TimedOut))
+            } else {
+                this.inner.metrics.lists.asked.inc();
+                match peers.call(store, RequestBody::List(list), snapshot.read_version(), budget).await {
+                    Err(error) => Err(classify_call_error(&error)),
+                    Ok(reply) => match reply.tell {
+                        Some(ReplyBody::Listed(listed)) => Ok(listed),
+                        Some(ReplyBody::Refused(refused)) => {
+                            if is_layout_mismatch(refused.why()) {
+                                this.sync_layouts_with(store).await;
+                            }
+                            Err(classify_refusal(refused.why()))
+                        }
+                        _ => Err(NoVote::Failed),
+                    },
+                }
+            };
+            let read = listed.as_ref().map(|listed| listed.read.clone()).unwrap_or_default();
+            let reply = listed.and_then(|listed| {
+                let key = |reply| {
+                    let (key, mut found) = FoundKey::decode(reply, wants_objects)?;
+                    // Values count against the page's byte limit only if they are returned.
+                    found.bytes = if values { found.bytes } else { 0 };
+                    Some((key, found))
+                };
+                let keys: Option<Vec<_>> = listed.keys.into_iter().map(key).collect();
+                let from_wire =
+                    |unlisted: UnlistedPartition| (PartitionId(unlisted.partition), classify_refusal(unlisted.why()));
+                Ok(KeyRangeReply {
+                    keys: keys.ok_or(NoVote::Failed)?,
+                    whole: listed.whole,
+                    unable: listed.unable.into_iter().map(from_wire).collect(),
+                })
+            });
+            StreamReply { stream, reply, read }
+        }
+    }
+
+    /// Lists the local replica, with the same layout checks as for a peer's request.
+    async fn request_local_keys(
+        &self,
+        snapshot: &LayoutSnapshot,
+        list: &List,
+        budget: Duration,
+    ) -> Result<ListKeysReply, NoVote> {
+        let current_layouts = self.inner.layout_manager.snapshot().ok_or(NoVote::Syncing)?;
+        let counted = [snapshot.read_version()];
+        let named =
+            RequestLayouts { sender: self.inner.me, newest: current_layouts.newest().version(), counted: &counted };
+        self.scan_local_keys(&current_layouts, named, list, budget).await.map_err(|refused| match refused.tell {
+            Some(ReplyBody::Refused(refused)) => classify_refusal(refused.why()),
+            _ => NoVote::Failed,
+        })
+    }
+
+    pub(super) async fn serve_list(
+        &self,
+        snapshot: &LayoutSnapshot,
+        named: RequestLayouts<'_>,
+        request: &List,
+        budget: Duration,
+    ) -> Reply {
+        self.inner.metrics.lists.served.inc();
+        match self.scan_local_keys(snapshot, named, request, budget).await {
+            Ok(listed) => Reply::new(ReplyBody::Listed(listed)),
+            Err(refused) => refused,
+        }
+    }
+
+    /// Validates a list request and scans the local store. The error is the refusal to send.
+    async fn scan_local_keys(
+        &self,
+        snapshot: &LayoutSnapshot,
+        named: RequestLayouts<'_>,
+        request: &List,
+        budget: Duration,
+    ) -> Result<ListKeysReply, Reply> {
+        let malformed = |detail: String| Reply::refused(RefusalCode::Malformed, detail);
+        let bucket = Bucket::or_hidden(&request.bucket).map_err(|error| malformed(error.to_string()))?;
+        let layout = snapshot.newest();
+        let (grid, generation) = (layout.grid(), layout.settings(&bucket).generation);
+        if request.generation != generation {
+            let detail = format!("bucket generation mismatch: this node has generation {generation}");
+            return Err(Reply::new(ReplyBody::Refused(RefusalReply::new(RefusalCode::Layout, detail))));
+        }
+        let (mut partitions, mut unlisted) = (Vec::with_capacity(request.partitions.len()), Vec::new());
+        for &partition in &request.partitions {
+            if partition >= grid.q() || partitions.last().is_some_and(|PartitionId(last)| *last >= partition) {
+                return Err(malformed(format!(
+                    "partitions must be below {} and in ascending order, got {partition}",
+                    grid.q()
+                )));
+            }
+            match snapshot.validate_read(named, PartitionId(partition), &bucket) {
+                Ok(_) => partitions.push(PartitionId(partition)),
+                Err(refusal) => match refusal.why {
+                    LayoutRejectionReason::NotOwner => {
+                        unlisted.push(UnlistedPartition { partition, why: RefusalCode::NotOwner.into() })
+                    }
+                    LayoutRejectionReason::Syncing => {
+                        unlisted.push(UnlistedPartition { partition, why: RefusalCode::Syncing.into() })
+                    }
+                    _ => return Err(self.layout_refusal_reply(refusal)),
+                },
+            }
+        }
+        let wanted = LocalListQuery {
+            bucket,
+            generation,
+            prefix: request.prefix.clone(),
+            after: request.after.clone(),
+            now: Wall(request.now_ms),
+            keys: request.keys.clamp(1, MAX_REPLY_KEYS) as usize,
+            bytes: request.max_bytes.min(MAX_REPLY_BYTES) as usize,
+            records: request.records,
+            dead: request.dead && request.records,
+        };
+        // Leave time for the reply to reach the coordinator.
+        let deadline = self.inner.env.clock.now() + budget / 4 * 3;
+        let replica = &self.inner.replica;
+        let mut read: Vec<WirePartitionEpochs> = Vec::new();
+        if wanted.dead {
+            let under =
+                |at: &PartitionId| WirePartitionEpochs { partition: at.0, epoch: replica.epoch(*at).0, sealed: 0 };
+            read.extend(partitions.iter().map(under));
+        }
+        let listing = replica.list(&partitions, &wanted, deadline).await;
+        let listing = listing.map_err(|error| Reply::refused(error.refusal(), error.to_string()))?;
+        // Check ownership again: data removed during the scan would be missing from the listing.
+        let current_layouts = self.inner.layout_manager.snapshot();
+        let counts = |at: &PartitionId| {
+            let owned = current_layouts
+                .as_ref()
+                .is_some_and(|current_layouts| current_layouts.validate_read(named, *at, &wanted.bucket).is_ok());
+            owned && replica.counts_toward_quorum(*at)
+        };
+        let gone = partitions.iter().filter(|at| !counts(at));
+        unlisted.extend(gone.map(|at| UnlistedPartition { partition: at.0, why: RefusalCode::Syncing.into() }));
+        read.iter_mut().for_each(|under| under.sealed = replica.sealed(PartitionId(under.partition)).0);
+        let mut listed = listed_message(listing, unlisted);
+        read.retain(|under| listed.unable.iter().all(|unlisted| unlisted.partition != under.partition));
+        listed.read = read;
+        Ok(listed)
+    }
+
+    fn finish_page(&self, page: ListPage<FoundKey>, snapshot: &LayoutSnapshot) -> PlannedPage {
+        let ListPage { keys, upto, gaps } = page;
+        let mut alike: BTreeMap<Vec<(String, &'static str)>, Vec<PartitionId>> = BTreeMap::new();
+        for Gap { partition, silent } in gaps {
+            let name = |store| snapshot.chain.name(store);
+            let mut silent: Vec<_> = silent.into_iter().map(|(store, reason)| (name(store), reason.as_str())).collect();
+            silent.sort();
+            alike.entry(silent).or_default().push(partition);
+        }
+        let mut gaps: Vec<PlannedGap> =
+            alike.into_iter().map(|(silent, partitions)| PlannedGap { partitions, silent }).collect();
+        gaps.sort_by_key(|gap| gap.partitions.first().copied());
+        if self.inner.env.buggify.breaks(bugs::LIST_HIDES_GAPS) {
+            gaps.clear();
+        }
+        let lists = &self.inner.metrics.lists;
+        lists.keys.inc_by(keys.len() as u64);
+        lists.gaps.inc_by(gaps.iter().map(|gap| gap.partitions.len() as u64).sum());
+        PlannedPage { keys, upto, gaps, layout: snapshot.read_version() }
+    }
+}
+
+/// Removes the keys of the `across` partitions from the page and reports those partitions as gaps.
+fn mark_as_gaps(page: &mut ListPage<FoundKey>, across: &BTreeSet<PartitionId>, grid: Grid, bucket: &Bucket) {
+    let partition_of = |key: &Bytes| Key::new(key.clone()).map(|key| grid.partition(Token::of(bucket, &key)));
+    page.keys.retain(|(key, _)| partition_of(key).is_ok_and(|at| !across.contains(&at)));
+    let named: BTreeSet<PartitionId> = page.gaps.iter().map(|gap| gap.partition).collect();
+    let more = across.iter().filter(|at| !named.contains(at));
+    page.gaps.extend(more.map(|at| Gap { partition: *at, silent: Vec::new() }));
+}
+
+fn listed_message(listing: Listing, mut unable: Vec<UnlistedPartition>) -> ListKeysReply {
+    let Listing { keys, whole, unable: faults } = listing;
+    let to_wire = |(partition, error): (PartitionId, ReplicaError)| UnlistedPartition {
+        partition: partition.0,
+        why: error.refusal().into(),
+    };
+    unable.extend(faults.into_iter().map(to_wire));
+    let key = |(key, listed): (Bytes, crate::dynamo::replica::LocalListEntry)| ListedKey {
+        key,
+        digest: Bytes::copy_from_slice(&listed.digest.0),
+        siblings: listed.siblings,
+        expired: listed.expired,
+        record: listed.record,
+    };
+    ListKeysReply { keys: keys.into_iter().map(key).collect(), whole, unable, read: Vec::new() }
+}

@@ -1,0 +1,135 @@
+//! The inputs and results of coordinated reads and writes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::kv::{Counted, RepairMode};
+use crate::protocol::causality::{Fingerprint, Object, Payload, RequestId, Supersedes, VersionVector};
+use crate::protocol::gc::Epoch;
+use crate::protocol::quorum::{self, Explain, Level, Requirement};
+use crate::protocol::types::{Digest, TraceId, Wall};
+
+/// The versions of an object that a client session has already seen.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SessionFloor {
+    /// The bucket's generation when the floor was issued.
+    pub generation: u64,
+    /// The version vector that the session has seen.
+    pub seen: VersionVector,
+}
+
+/// The result of a coordinated read.
+#[derive(Clone, Debug)]
+pub struct CoordinatedRead {
+    /// The merged replica responses, or `None` if no replica had the object.
+    pub object: Option<Arc<Object>>,
+    /// The object's digest, if already computed.
+    pub digest: Option<Digest>,
+    /// The lowest GC epoch among the responses.
+    pub epoch: Epoch,
+    /// The bucket generation that was read.
+    pub generation: u64,
+    /// The numbers of responses required and received.
+    pub counted: Counted,
+    /// The per-replica trace, if requested or if the read was slow.
+    pub explain: Option<Explain>,
+}
+
+/// The conditions that a read must meet before it returns.
+#[derive(Clone)]
+pub(crate) struct ReadRequirements {
+    /// The replicas that must respond.
+    pub(super) votes: Requirement,
+    /// The replicas that must store the result before it is returned, under blocking read repair.
+    pub(super) hold: Requirement,
+    pub(super) repair: RepairMode,
+    /// The session floor that the result must cover.
+    pub(super) floor: Option<quorum::ReadFloor>,
+}
+
+/// Returns whether the read result covers every version in `seen`.
+pub(super) fn covers_versions(found: &CoordinatedRead, seen: &VersionVector) -> bool {
+    found.object.as_ref().map_or(seen.is_empty(), |object| object.context().covers_all(seen))
+}
+
+/// A write request that has passed all validation that does not need the stored object.
+#[derive(Clone, Debug)]
+pub struct WritePlan {
+    /// The data to store. Its expiry time applies unless `ttl` is set.
+    pub payload: Payload,
+    /// Time to live, counted from version assignment.
+    pub ttl: Option<Duration>,
+    /// The versions that the write replaces.
+    pub supersedes: Supersedes,
+    /// The bucket generation under which the context was issued, if it needs checking.
+    pub shown_under: Option<u64>,
+    /// The request's ID and fingerprint, if it has an Idempotency-Key.
+    pub request: Option<(RequestId, Fingerprint)>,
+    /// The write consistency level.
+    pub w: Level,
+    /// The session floor that the coordinator's copy must cover before the write is applied.
+    pub floor: Option<SessionFloor>,
+    /// Number of the W replicas that must have flushed to disk.
+    pub durable: u32,
+    /// Timeout for the whole write.
+    pub timeout: Duration,
+    /// Whether the response includes the resulting object.
+    pub return_body: bool,
+    /// Whether the response includes a per-replica trace.
+    pub explain: bool,
+    /// Maximum number of siblings, enforced if the write adds one.
+    pub max_siblings: u32,
+    /// Maximum size of the resulting object in bytes.
+    pub max_object: u64,
+    /// Whether fallbacks may count in place of owners.
+    pub sloppy: bool,
+    /// The request's trace ID.
+    pub trace: Option<TraceId>,
+}
+
+impl WritePlan {
+    /// Returns the expiry time of a version that is assigned at `now`. A fixed time that has passed becomes the
+    /// shortest TTL, because replicas may already have dropped everything that expired then.
+    pub(super) fn expires_at(&self, now: impl FnOnce() -> Wall) -> Option<Wall> {
+        match self.ttl {
+            Some(ttl) => Some(now() + ttl),
+            None => self.payload.expires_at.map(|at| at.max(now() + Duration::from_millis(1))),
+        }
+    }
+
+    /// Returns `true` for a put and `false` for a delete.
+    pub(super) fn adds_value(&self) -> bool {
+        self.payload.value.is_some()
+    }
+
+    /// Returns whether the write supersedes whatever its coordinator stores, as a delete without a context does.
+    pub(super) fn is_blind_delete(&self) -> bool {
+        matches!(self.supersedes, Supersedes::Seen)
+    }
+}
+
+/// The result of a coordinated write.
+#[derive(Clone, Debug)]
+pub struct CoordinatedWrite {
+    /// The resulting object, if requested.
+    pub object: Option<Object>,
+    /// The resulting version vector. Always usable as a session floor; usable as a context only if `alone` is set or
+    /// the object is returned.
+    pub context: VersionVector,
+    /// The bucket generation that was written to.
+    pub generation: u64,
+    /// The resulting object's digest.
+    pub digest: Digest,
+    /// Number of siblings after the write.
+    pub siblings: u32,
+    /// Whether the new version is the only sibling.
+    pub alone: bool,
+    /// The expiry time of the new value.
+    pub expires_at: Option<Wall>,
+    /// Whether an earlier request with the same Idempotency-Key had already applied the write.
+    pub replayed: bool,
+    /// The numbers of acks required and received.
+    pub counted: Counted,
+    /// The per-replica trace, if requested or if the write was slow.
+    pub explain: Option<Explain>,
+}

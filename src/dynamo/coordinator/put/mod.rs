@@ -1,0 +1,252 @@
+//! Coordinated writes: assigns a version locally, replicates to all owners and counts acks with `quorum::PutCore`.
+//!
+//! The storage thread reads, merges and assigns the dot. The result is sent to the other owners while the local commit
+//! is in progress. Replication runs in its own task (`replicate`), so it continues after the client disconnects or gets its
+//! response. An owner that fails or times out gets a hint, which `repair` replays later.
+
+mod catch_up;
+mod replicate;
+mod send;
+mod task;
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use self::task::WriteTask;
+use super::object_route::ObjectRoute;
+use super::operation::{CoordinatedWrite, WritePlan};
+use super::replies::not_applied_error;
+use super::state::Coordinator;
+use super::withdrawal::{self, Interrupted, Withdrawal, forward_to_healthy_owner, is_withdrawn};
+use crate::dynamo::peers::Rank;
+use crate::dynamo::replica::{Claim, ClientWriteRequest, ReplicaError};
+use crate::kv::{Error, ErrorCode, Outcome};
+use crate::protocol::causality::mergeable::Command;
+use crate::protocol::causality::{self, Payload, Supersedes, VersionVector};
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{Mono, ObjectId, StoreId};
+
+impl Coordinator {
+    /// Writes an object, locally or by forwarding to an owner.
+    pub async fn put(&self, id: &ObjectId, mut plan: WritePlan) -> Result<CoordinatedWrite, Error> {
+        let admitted = Arc::new(self.admit()?);
+        let began = self.inner.env.clock.now();
+        let deadline = began + plan.timeout;
+        // Leave part of the timeout for the write itself, and more if an Idempotency-Key requires a read first.
+        let timeout = if plan.request.is_some() { plan.timeout / 2 } else { plan.timeout / 4 * 3 };
+        let permit = self.acquire_permit(&self.inner.writes, timeout).await?;
+        let mut floor_attempts = 0;
+        loop {
+            // Register as in flight before reading the layouts; see `InFlightOps`.
+            let guard = self.inner.layout_manager.in_flight().take();
+            let located = self.locate(id)?.with_trace(plan.trace);
+            let snapshot = Arc::clone(&located.snapshot);
+            if plan.shown_under.take_if(|shown| *shown < located.generation).is_some() {
+                // The bucket was emptied after the context was issued, so the context covers nothing in it.
+                plan.supersedes = Supersedes::Covered(VersionVector::new());
+            }
+            let wrote = self.route_write(id, located, &plan, began, deadline, (Arc::clone(&admitted), guard)).await;
+            let Err(error) = wrote else { return permit.finish(wrote) };
+            if error.outcome != Outcome::NotApplied
+                || !self.can_retry_in_new_layout(&snapshot, deadline)
+                    && !Box::pin(self.wait_for_floor_retry(&error, &mut floor_attempts, deadline)).await
+                    && !Box::pin(self.wait_for_join_retry(&error, deadline)).await
+                    && !Box::pin(withdrawal::wait_for_retry(self, &error, deadline)).await
+            {
+                return permit.finish(Err(error));
+            }
+        }
+    }
+
+    async fn route_write(
+        &self,
+        id: &ObjectId,
+        located: ObjectRoute,
+        plan: &WritePlan,
+        began: Mono,
+        deadline: Mono,
+        guard: impl Send + 'static,
+    ) -> Result<CoordinatedWrite, Error> {
+        self.check_write(&located, plan)?;
+        self.check_generation_known(&located, "floor", plan.floor.as_ref().map(|floor| floor.generation))?;
+        // A write to an emptied generation would be dropped with it, even if acknowledged (I-ACK).
+        self.check_generation_known(&located, "context", plan.shown_under)?;
+        let whole = !self.inner.replica.health().is_quarantined(&located.place.stored);
+        let accepts = whole
+            && self.accepts_write(self.inner.me, plan.adds_value())
+            && !self.should_forward_blind_delete(&located, plan);
+        let mints =
+            accepts && self.is_synced_owner(&located) && self.inner.replica.identity().write_block_reason().is_none();
+        if mints && !self.should_force_forward(&located) {
+            if self.inner.peers.up().rank(self.inner.me) == Rank::Degraded
+                && let Some(wrote) = Box::pin(forward_to_healthy_owner(self, &located, plan, deadline)).await
+            {
+                return wrote;
+            }
+            let generation = located.generation;
+            let wrote = self.coordinate_write(located, plan.clone(), None, began, deadline, guard).await;
+            if !wrote.as_ref().is_err_and(is_withdrawn) {
+                return wrote;
+            }
+            let located = self.locate(id)?.with_trace(plan.trace);
+            // The bucket may have been emptied, which the caller's retry takes into account.
+            if located.generation != generation {
+                return wrote;
+            }
+            Box::pin(forward_to_healthy_owner(self, &located, plan, deadline)).await.unwrap_or(wrote)
+        } else if plan.sloppy {
+            let last = match Box::pin(self.forward_write(&located, plan, deadline)).await {
+                Err(last) => last,
+                wrote => return wrote,
+            };
+            Box::pin(self.write_via_fallback(located, plan, last, began, deadline, guard)).await
+        } else {
+            drop(guard);
+            Box::pin(self.forward_write(&located, plan, deadline)).await
+        }
+    }
+
+    /// Returns whether another owner should coordinate a delete without a context. A node that is rejecting new values
+    /// may lack some that the delete should supersede.
+    fn should_forward_blind_delete(&self, located: &ObjectRoute, plan: &WritePlan) -> bool {
+        let up = self.inner.peers.up();
+        let is_informed = |store| {
+            store != self.inner.me
+                && up.can_coordinate_writes(store)
+                && up.accepts_writes(store, true)
+                && self.level_means_same_on(located, plan.w, store)
+        };
+        plan.is_blind_delete() && !self.accepts_write(self.inner.me, true) && located.stores().any(is_informed)
+    }
+
+    /// Rejects a write with invalid parameters or too few available replicas, before anything is sent.
+    pub(super) fn check_write(&self, located: &ObjectRoute, plan: &WritePlan) -> Result<(), Error> {
+        if located.kind() == BucketKind::Linearizable
+            || located.kind().data_type() != Command::data_type_of(&plan.payload)
+        {
+            let detail = format!("the mode of bucket {} changed during the request; retry", located.id.bucket);
+            return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
+        }
+        let requirement = self.write_requirement(located, plan.w)?;
+        requirement
+            .check_durable(plan.durable as usize)
+            .map_err(|error| Error::refused(ErrorCode::BadParameter, error.to_string()))?;
+        let Err(short) = requirement.feasible(|store| self.accepts_write(store, plan.adds_value())) else {
+            return Ok(());
+        };
+        if self.check_sloppy(located, plan, &requirement)? {
+            return Ok(());
+        }
+        match requirement.feasible(|store| self.accepts_write(store, false)) {
+            Ok(()) => Err(self.disk_full_error(located, &short)),
+            Err(short) => Err(self.unavailable_error(located, &short)),
+        }
+    }
+
+    /// Coordinates a write as an owner, or as a fallback for the owner `fallback_for`. The write must have passed
+    /// [`Coordinator::check_write`].
+    pub(super) async fn coordinate_write(
+        &self,
+        located: ObjectRoute,
+        plan: WritePlan,
+        fallback_for: Option<StoreId>,
+        began: Mono,
+        deadline: Mono,
+        guard: impl Send + 'static,
+    ) -> Result<CoordinatedWrite, Error> {
+        let env = &self.inner.env;
+        let withdrawal = Withdrawal { coordinator: self, located: &located, level: plan.w };
+        withdrawal.check()?;
+        let idempotency_claim = plan.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
+        if idempotency_claim.is_some() || fallback_for.is_none() && located.kind().data_type().is_some() {
+            let caught_up = async {
+                match fallback_for {
+                    None => self.catch_up(&located, &plan, deadline).await,
+                    Some(owner) => self.fetch_hints_for_deduplication(&located, owner, deadline).await,
+                }
+            };
+            // After a timeout, version assignment reports the failure.
+            if let Err(Interrupted::Withdrawn(error)) =
+                withdrawal.wait(Box::pin(caught_up), &Claim::default(), deadline).await
+            {
+                return Err(error);
+            }
+        }
+        if plan.floor.is_some() {
+            let met = Box::pin(self.meet_floor(&located, &plan, fallback_for, deadline));
+            match withdrawal.wait(met, &Claim::default(), deadline).await {
+                Ok(met) => met?,
+                Err(Interrupted::Withdrawn(error)) => return Err(error),
+                Err(Interrupted::TimedOut) => {
+                    let detail = "timed out checking the local copy against the session floor; nothing was written";
+                    return Err(Error::new(ErrorCode::WriteTimeout, Outcome::NotApplied, detail));
+                }
+            }
+        }
+        // Expiry uses the coordinator's clock. A node whose clock is known to be wrong does not assign versions.
+        let expires_at = plan.expires_at(|| env.clock.wall());
+        let write = causality::Write {
+            payload: Payload { expires_at, ..plan.payload.clone() },
+            supersedes: plan.supersedes.clone(),
+            request: plan.request,
+        };
+        let counting = self.inner.layout_manager.in_flight().begin_quorum(located.place.partition);
+        let minting = self
+            .inner
+            .replica
+            .submit_write(ClientWriteRequest {
+                place: located.place.clone(),
+                write,
+                rules: located.rules,
+                class: located.class,
+                max_siblings: plan.max_siblings as usize,
+                max_object: usize::try_from(plan.max_object).unwrap_or(usize::MAX),
+                deadline,
+                flush: plan.durable > 0,
+                stands_for: fallback_for,
+            })
+            .map_err(|fault| self.client_error(&fault))?;
+        let (answer, answered) = oneshot::channel();
+        let (answer, refused) = (Some((answer, counting)), Vec::new());
+        if fallback_for.is_some() {
+            self.inner.metrics.quorum.stood_in.inc();
+        }
+        let coordinator = self.clone();
+        let explain_from = None;
+        let mut task = WriteTask {
+            coordinator,
+            located,
+            plan,
+            fallback_for,
+            began,
+            deadline,
+            answer,
+            idempotency_claim,
+            explain_from,
+            layout_retries: refused,
+        };
+        self.inner.env.tasks.spawn(async move {
+            task.run(minting).await;
+            drop((task, guard));
+        });
+        let answered = answered.await;
+        answered.unwrap_or_else(|_| {
+            Err(Error::new(ErrorCode::NotServing, Outcome::Unknown, "the node stopped before the write was answered"))
+        })
+    }
+
+    pub(crate) fn client_error(&self, fault: &ReplicaError) -> Error {
+        let error = not_applied_error(fault);
+        let soon = matches!(
+            fault,
+            ReplicaError::Overloaded
+                | ReplicaError::Stopping
+                | ReplicaError::Barred(_)
+                | ReplicaError::Syncing
+                | ReplicaError::Damaged
+                | ReplicaError::HintsFull
+        );
+        if soon { self.with_retry_after(error) } else { error }
+    }
+}

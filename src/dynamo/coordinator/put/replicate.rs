@@ -1,0 +1,364 @@
+//! A write's event loop: waits for its version, replicates it, counts acks and stores hints.
+
+use std::time::Duration;
+
+use tracing::debug;
+
+use super::task::{Event, WriteTask};
+use crate::dynamo::coordinator::injected_bugs;
+use crate::dynamo::coordinator::late_acks::{LateAckWait, MAX_LATE_ACK_WAIT};
+use crate::dynamo::coordinator::pending::Pending;
+use crate::dynamo::coordinator::replies::classify_replica_error;
+use crate::dynamo::coordinator::state::time_left;
+use crate::dynamo::coordinator::withdrawal::{Interrupted, Withdrawal};
+use crate::dynamo::replica::{PendingWrite, ReplicaError, VersionedWrite, WriteFailure};
+use crate::kv::{Error, ErrorCode, Outcome};
+use crate::platform::env::{BoxFuture, rare_paths};
+use crate::protocol::quorum::{Level, NoVote, PutAction, PutCore};
+use crate::protocol::types::{Mono, StoreId};
+
+/// Maximum retries to an owner that reports a layout mismatch but has no newer layout.
+const MAX_LAYOUT_RETRIES: u32 = 6;
+
+/// The timers of a write that is being replicated.
+struct Timers {
+    /// Fires halfway to the deadline of a sloppy write, when silent owners are assigned fallbacks.
+    fallback: Option<BoxFuture<'static, ()>>,
+    /// The client's deadline; after the response, the end of the wait for late acks.
+    deadline: BoxFuture<'static, ()>,
+    /// Set once the write is decided.
+    late: Option<LateAckWait>,
+    /// Whether the wait for remote acks is over, so that only the local commit is still awaited.
+    remote_wait_over: bool,
+}
+
+/// The progress of replicating a write that has its version.
+struct Replication {
+    coordinated: VersionedWrite,
+    core: PutCore,
+    pending: Pending<Event>,
+    /// The owners for which the coordinator has started to store a hint.
+    hints_started: Vec<StoreId>,
+    /// The owners for which storing the hint has finished.
+    hints_finished: Vec<StoreId>,
+}
+
+impl WriteTask {
+    /// Runs the write to completion, responding to the client as soon as it is decided.
+    pub(super) async fn run(&mut self, mut minting: PendingWrite) {
+        let Some(coordinated) = self.wait_for_version(&mut minting).await else { return };
+        let Some(mut write) = self.send_to_owners(coordinated) else { return };
+        write.pending.push(self.local_commit(minting, &write.core));
+        if self.plan.sloppy {
+            self.replace_unavailable_owners(&mut write);
+        }
+        let mut timers = self.start_timers();
+        while let Some(actions) = self.next_actions(&mut write, &mut timers).await {
+            self.perform(actions, &mut write, &mut timers);
+            self.hint_failed_owners(&mut write);
+            if self.is_done_waiting(&write, &timers) {
+                break;
+            }
+        }
+        let missed = write.core.missed().count();
+        self.coordinator.inner.metrics.quorum.missed_owners.inc_by(missed as u64);
+        self.fail_if_unanswered();
+        if missed > 0 {
+            Box::pin(self.hint_missed_owners(&write.core, &write.coordinated, &write.hints_finished)).await;
+        }
+    }
+
+    /// Waits for the local replica to assign the write's version. On failure, responds to the client and returns `None`.
+    async fn wait_for_version(&mut self, minting: &mut PendingWrite) -> Option<VersionedWrite> {
+        let env = self.coordinator.inner.env.clone();
+        let (claim, deadline) = (minting.claim(), self.deadline);
+        let withdrawal = Withdrawal { coordinator: &self.coordinator, located: &self.located, level: self.plan.w };
+        let waited = withdrawal.wait(minting.versioned_or_rejected(), &claim, deadline).await;
+        let minted = match waited {
+            Ok(minted) => minted,
+            Err(Interrupted::Withdrawn(error)) => {
+                // The client may send the write here again.
+                self.idempotency_claim = None;
+                self.respond(Err(error));
+                return None;
+            }
+            Err(Interrupted::TimedOut) if claim.take() => Err(ReplicaError::TooLate.into()),
+            Err(Interrupted::TimedOut) => {
+                let detail = "the coordinator's disk did not accept the write in time; it may still be applied";
+                self.respond(Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)));
+                // A write that gets its version late must still be replicated.
+                env.timeout(MAX_LATE_ACK_WAIT, minting.versioned_or_rejected()).await.ok()?
+            }
+        };
+        match minted {
+            Ok(coordinated) => Some(coordinated),
+            Err(failure) => {
+                self.respond(Err(match failure {
+                    WriteFailure::Replica(error) => self.coordinator.client_error(&error),
+                    WriteFailure::Rejected(rejection) => rejection.into(),
+                }));
+                None
+            }
+        }
+    }
+
+    /// Starts counting acks and sends the write to the other owners.
+    fn send_to_owners(&mut self, coordinated: VersionedWrite) -> Option<Replication> {
+        let requirement = self.coordinator.write_requirement(&self.located, self.plan.w).ok()?;
+        let (recorder, explain_from) = self.coordinator.recorder(self.plan.explain, self.began);
+        self.explain_from = explain_from;
+        let (env, me) = (&self.coordinator.inner.env, self.coordinator.inner.me);
+        // Simulation may delay the other sends, so that exactly W replicas have the write when it is acknowledged.
+        let immediate = if env.buggify.at(rare_paths::STAGGER_REPLICA_WRITES) {
+            requirement.groups().iter().map(|group| group.need).sum::<usize>().saturating_sub(1)
+        } else {
+            usize::MAX
+        };
+        let own = self.fallback_for.is_none().then_some(me);
+        let fallbacks = self.coordinator.fallbacks_for(&self.located, &self.plan);
+        let mut core = PutCore::new(requirement, self.located.stores(), self.plan.durable as usize, own, recorder)
+            .sloppy(fallbacks, self.fallback_for.map(|owner| (owner, me)));
+        let mut pending = Pending::new();
+        let now = env.clock.now();
+        let relays = self.coordinator.plan_relays(&self.located, &coordinated, time_left(self.deadline, now));
+        for (sent, action) in core.start(now).into_iter().enumerate() {
+            let PutAction::Send { to, .. } = action else { continue };
+            let sending = self.send(to, &relays, &core, &coordinated);
+            if sent < immediate {
+                pending.push(sending);
+            } else {
+                let delay = env.clock.sleep(Duration::from_micros(env.entropy.below(2_000_000)));
+                pending.push(Box::pin(async move {
+                    delay.await;
+                    sending.await
+                }));
+            }
+        }
+        Some(Replication { coordinated, core, pending, hints_started: Vec::new(), hints_finished: Vec::new() })
+    }
+
+    /// Returns a future that reports the local commit as an owner's or a fallback's ack.
+    fn local_commit(&self, minting: PendingWrite, core: &PutCore) -> BoxFuture<'static, Event> {
+        let (from, is_fallback) = (self.coordinator.inner.me, self.fallback_for.is_some());
+        let layouts = core.layouts_of(core.owner_replaced_by(from).unwrap_or(from));
+        Box::pin(async move {
+            match minting.durable().await.map_err(|error| classify_replica_error(&error)) {
+                Ok(flushed) if is_fallback => Event::FallbackAcked { from, layouts, flushed },
+                Ok(flushed) => Event::Acked { from, layouts, flushed },
+                Err(why) if is_fallback => Event::FallbackFailed { from, why, because_of_layouts: false },
+                Err(why) => Event::Failed { from, why },
+            }
+        })
+    }
+
+    /// Sends hints to fallbacks for the owners that are already known not to accept the write.
+    fn replace_unavailable_owners(&self, write: &mut Replication) {
+        let down: Vec<StoreId> = self
+            .located
+            .stores()
+            .filter(|store| !self.coordinator.accepts_write(*store, self.plan.adds_value()))
+            .collect();
+        for action in write.core.assign_fallbacks(self.coordinator.inner.env.clock.now(), &down) {
+            self.send_hint(action, &write.core, &mut write.pending, &write.coordinated);
+        }
+    }
+
+    fn start_timers(&self) -> Timers {
+        let clock = &self.coordinator.inner.env.clock;
+        Timers {
+            fallback: self.plan.sloppy.then(|| clock.sleep(time_left(self.deadline, clock.now()) / 2)),
+            deadline: clock.sleep(time_left(self.deadline, clock.now())),
+            late: None,
+            remote_wait_over: false,
+        }
+    }
+
+    /// Waits for the next event or timer and returns the resulting actions, or `None` if there is nothing left to wait for.
+    async fn next_actions(&mut self, write: &mut Replication, timers: &mut Timers) -> Option<Vec<PutAction>> {
+        let Replication { coordinated, core, pending, hints_finished, .. } = write;
+        let (clock, me) = (&self.coordinator.inner.env.clock, self.coordinator.inner.me);
+        let actions = tokio::select! {
+            biased;
+            event = pending.next() => match event? {
+                Event::Hinted(targets) => {
+                    core.record_hinted(&targets);
+                    hints_finished.extend(targets);
+                    Vec::new()
+                }
+                event => self.handle_event(event, core, pending, coordinated),
+            },
+            () = async { if let Some(timer) = &mut timers.fallback { timer.await } }, if timers.fallback.is_some() => {
+                timers.fallback = None;
+                let silent: Vec<StoreId> = core.pending_owners().filter(|owner| *owner != me).collect();
+                core.assign_fallbacks(clock.now(), &silent)
+            }
+            () = &mut timers.deadline => match &timers.late {
+                None => core.on_deadline(clock.now()).into_iter().collect(),
+                Some(_) if timers.remote_wait_over => return None,
+                Some(late) => {
+                    timers.remote_wait_over = true;
+                    timers.deadline = clock.sleep(late.local_commit_wait());
+                    Vec::new()
+                }
+            },
+        };
+        Some(actions)
+    }
+
+    fn perform(&mut self, actions: Vec<PutAction>, write: &mut Replication, timers: &mut Timers) {
+        let Replication { coordinated, core, pending, .. } = write;
+        for action in actions {
+            match action {
+                PutAction::Send { to, .. } => pending.push(self.send(to, &[], core, coordinated)),
+                PutAction::Hint { .. } => self.send_hint(action, core, pending, coordinated),
+                PutAction::Answer(_) | PutAction::Fail { .. } => {
+                    let wait = timers.late.insert(LateAckWait::begin(&self.coordinator));
+                    timers.deadline = self.coordinator.inner.env.clock.sleep(wait.timeout);
+                    self.finish(action, core, coordinated);
+                }
+            }
+        }
+    }
+
+    /// Starts storing hints for owners that have failed since the last call.
+    fn hint_failed_owners(&self, write: &mut Replication) {
+        let me = self.coordinator.inner.me;
+        let failed: Vec<StoreId> =
+            write.core.failed().filter(|owner| *owner != me && !write.hints_started.contains(owner)).collect();
+        // These hints refer to the local copy, which a fallback does not have.
+        if failed.is_empty() || self.fallback_for.is_some() {
+            return;
+        }
+        write.hints_started.extend(&failed);
+        let (place, digest) = (self.located.place.clone(), write.coordinated.digest);
+        let hint = self.coordinator.clone().store_hints(place, digest, failed.clone());
+        write.pending.push(Box::pin(async move {
+            hint.await;
+            Event::Hinted(failed)
+        }));
+    }
+
+    /// Returns whether the write is decided, no hint is being stored, and every outstanding replica is down or timed out.
+    fn is_done_waiting(&self, write: &Replication, timers: &Timers) -> bool {
+        if !write.core.is_decided() || write.hints_finished.len() != write.hints_started.len() {
+            return false;
+        }
+        let (me, up) = (self.coordinator.inner.me, self.coordinator.inner.peers.up());
+        let abandoned = |store: StoreId| store != me && (timers.remote_wait_over || !up.is_up(store));
+        write.core.pending_owners().all(abandoned) && write.core.pending_fallbacks().all(abandoned)
+    }
+
+    /// Stores hints for the owners that never acknowledged and are not in `hinted`.
+    async fn hint_missed_owners(&self, core: &PutCore, coordinated: &VersionedWrite, hinted: &[StoreId]) {
+        let me = self.coordinator.inner.me;
+        let missed: Vec<StoreId> = core.missed().filter(|owner| *owner != me && !hinted.contains(owner)).collect();
+        if self.fallback_for.is_none() {
+            return self.coordinator.clone().store_hints(self.located.place.clone(), coordinated.digest, missed).await;
+        }
+        for owner in missed.into_iter().filter(|owner| !core.is_hinted(*owner)) {
+            let (record, epoch) = (coordinated.record.clone(), coordinated.epoch);
+            if let Err(error) = self.coordinator.store_local_hint(&self.located, owner, record, epoch, false).await {
+                debug!(%owner, fault = %error, "could not store a hint for a replica; anti-entropy will repair it");
+            }
+        }
+    }
+
+    fn handle_event(
+        &mut self,
+        event: Event,
+        core: &mut PutCore,
+        pending: &mut Pending<Event>,
+        coordinated: &VersionedWrite,
+    ) -> Vec<PutAction> {
+        let now = self.coordinator.inner.env.clock.now();
+        match event {
+            Event::Acked { from, layouts, flushed } => {
+                let mut decided = core.on_ack(now, from, &layouts, flushed);
+                let buggify = &self.coordinator.inner.env.buggify;
+                if let Some((successor, layout)) = injected_bugs::wrongly_credited_owner(buggify, &self.located, from) {
+                    decided = decided.or(core.on_ack(now, successor, &[layout], flushed));
+                }
+                if core.is_partially_acked(from) {
+                    pending.push(self.sync_after_partial_ack(from));
+                }
+                decided.into_iter().collect()
+            }
+            Event::Failed { from, why } => core.on_failed(now, from, why).into_iter().collect(),
+            Event::FallbackAcked { from, layouts, flushed } => {
+                self.coordinator.inner.metrics.quorum.stand_ins.inc();
+                let mut decided = core.on_hinted(now, from, &layouts, flushed);
+                let buggify = &self.coordinator.inner.env.buggify;
+                if let Some(other) = injected_bugs::double_counted_owner(buggify, core, from) {
+                    decided = decided.or(core.on_ack(now, other, &layouts, flushed));
+                }
+                if core.is_partially_hinted(from) {
+                    let learns = self.sync_after_partial_ack(from);
+                    pending.push(Box::pin(async move {
+                        learns.await;
+                        Event::FallbackFailed { from, why: NoVote::Refused, because_of_layouts: true }
+                    }));
+                }
+                decided.into_iter().collect()
+            }
+            Event::FallbackFailed { from, why, because_of_layouts } => {
+                if because_of_layouts && let Some(actions) = self.adopt_new_layouts(now, core) {
+                    return actions;
+                }
+                core.on_hint_failed(now, from, why).into_iter().collect()
+            }
+            Event::Hinted(_) => Vec::new(),
+            Event::RetryDue { from } => {
+                pending.push(self.send(from, &[], core, coordinated));
+                Vec::new()
+            }
+            Event::LayoutMismatch { from } if core.is_decided() => {
+                core.on_failed(now, from, NoVote::Refused).into_iter().collect()
+            }
+            Event::LayoutMismatch { from } => {
+                if let Some(actions) = self.adopt_new_layouts(now, core) {
+                    return actions;
+                }
+                if let Some(wait) = self.next_layout_retry_delay(from) {
+                    let wait = self.coordinator.inner.env.clock.sleep(wait);
+                    pending.push(Box::pin(async move {
+                        wait.await;
+                        Event::RetryDue { from }
+                    }));
+                    return Vec::new();
+                }
+                core.on_failed(now, from, NoVote::Refused).into_iter().collect()
+            }
+        }
+    }
+
+    /// Switches the write to the current layouts. Returns `None` if they are unchanged or the write cannot switch.
+    fn adopt_new_layouts(&mut self, now: Mono, core: &mut PutCore) -> Option<Vec<PutAction>> {
+        if core.is_decided() || !self.coordinator.layouts_changed(&self.located.snapshot) {
+            return None;
+        }
+        let located = self.coordinator.locate(&self.located.id).ok()?.with_trace(self.plan.trace);
+        if located.generation != self.located.generation {
+            // The record contains data from before the bucket was emptied and must not enter the new generation.
+            return None;
+        }
+        // N may now be lower than the requested W. In that case, require all replicas.
+        let requirement = self.coordinator.write_requirement(&located, self.plan.w);
+        let requirement = requirement.or_else(|_| self.coordinator.write_requirement(&located, Level::All)).ok()?;
+        self.coordinator.inner.metrics.layout.retries.inc();
+        let owners: Vec<StoreId> = located.stores().collect();
+        self.located = located;
+        let fallbacks = self.coordinator.fallbacks_for(&self.located, &self.plan);
+        Some(core.on_layouts(now, requirement, owners, fallbacks))
+    }
+
+    /// Returns the backoff before retrying an owner after a layout mismatch, or `None` if the retries are used up.
+    fn next_layout_retry_delay(&mut self, store: StoreId) -> Option<Duration> {
+        let index = self.layout_retries.iter().position(|(candidate, _)| *candidate == store).unwrap_or_else(|| {
+            self.layout_retries.push((store, 0));
+            self.layout_retries.len() - 1
+        });
+        let attempt = self.layout_retries[index].1;
+        self.layout_retries[index].1 += 1;
+        (attempt < MAX_LAYOUT_RETRIES).then(|| Duration::from_millis(20 << attempt))
+    }
+}

@@ -1,0 +1,164 @@
+//! Sends a write's record to each other region once.
+//!
+//! The coordinator still calls every owner, but only one per region, the relay, gets the record. The others get its
+//! digest and fetch it from the relay. Each owner then handles an ordinary replica write and acknowledges it to the
+//! coordinator. A relay therefore never speaks for another replica, and the layout, GC and hint rules are those of a
+//! direct write. An owner that cannot get the record reports that, and the coordinator sends it directly.
+
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::object_route::ObjectRoute;
+use super::relay_buffer::{MAX_FETCH_WAIT, RelayBuffer};
+use super::service::DataService;
+use super::state::Coordinator;
+use crate::dynamo::peers::{Caller, ExtensionError, Service as _};
+use crate::dynamo::replica::VersionedWrite;
+use crate::platform::env::{BoxFuture, bugs};
+use crate::platform::transport::CallError;
+use crate::platform::transport::messages::relay::{
+    FetchRelayed, FetchRelayedReply, RelayRole, RelayedWrite, RelayedWriteReply,
+};
+use crate::platform::transport::messages::{Reply, Request, RequestBody, Write};
+use crate::protocol::causality::digest_of_record;
+use crate::protocol::types::{Digest, StoreId};
+
+/// Smaller records are sent directly, because the messages that replace them are not much smaller.
+const MIN_RELAYED_BYTES: usize = 256;
+
+/// One owner's part in relaying a write.
+pub(super) struct RelayStep {
+    pub(super) owner: StoreId,
+    role: RelayRole,
+    digest: Digest,
+    fetch_timeout: Duration,
+}
+
+impl Coordinator {
+    /// Registers the handlers through which this node relays and fetches records.
+    pub(crate) fn serve_relayed_writes(&self) {
+        self.inner.peers.register(self.clone(), Self::serve_relayed_write);
+        self.inner.peers.register(self.clone(), Self::serve_relay_fetch);
+    }
+
+    /// Chooses a relay in each other region. Owners without a step get the write directly.
+    pub(super) fn plan_relays(
+        &self,
+        located: &ObjectRoute,
+        write: &VersionedWrite,
+        time_left: Duration,
+    ) -> Vec<RelayStep> {
+        let mut steps = Vec::new();
+        if write.record.len() < MIN_RELAYED_BYTES || self.inner.env.buggify.breaks(bugs::SKIP_RELAYS) {
+            return steps;
+        }
+        // Leave most of the time for a direct send.
+        let fetch_timeout = MAX_FETCH_WAIT.min(time_left / 4);
+        let step = |owner, role| RelayStep { owner, role, digest: write.digest, fetch_timeout };
+        for region in located.regions().iter().filter(|owners| *owners.region != *self.inner.region) {
+            // Owners are in preference order, which spreads the relay's work over the region.
+            let mut owners: Vec<StoreId> =
+                region.owners.iter().copied().filter(|owner| self.can_relay(*owner)).collect();
+            owners.sort_by_key(|owner| self.inner.peers.up().rank(*owner));
+            let Some((relay, others)) = owners.split_first().filter(|(_, others)| !others.is_empty()) else { continue };
+            let fetch = RelayRole::FetchFrom(Bytes::copy_from_slice(relay.as_bytes()));
+            steps.push(step(*relay, RelayRole::ShareWith(u32::try_from(others.len()).unwrap_or(u32::MAX))));
+            steps.extend(others.iter().map(|owner| step(*owner, fetch.clone())));
+        }
+        steps
+    }
+
+    fn can_relay(&self, owner: StoreId) -> bool {
+        let peers = &self.inner.peers;
+        owner != self.inner.me && peers.up().is_up(owner) && peers.may_support::<RelayedWrite>(owner)
+    }
+
+    /// Writes to one owner as `step` directs, falling back to a direct send. Returns the owner's reply to the write.
+    pub(super) fn send_relayed(
+        &self,
+        located: &ObjectRoute,
+        step: &RelayStep,
+        write: Write,
+        budget: Duration,
+    ) -> BoxFuture<'static, Result<Reply, CallError>> {
+        let is_relay = matches!(step.role, RelayRole::ShareWith(_));
+        let message = RelayedWrite {
+            write: Write { record: if is_relay { write.record.clone() } else { Bytes::new() }, ..write.clone() },
+            digest: Bytes::copy_from_slice(&step.digest.0),
+            layout: located.version(),
+            older_layouts: located.older_versions(),
+            fetch_timeout_us: u64::try_from(step.fetch_timeout.as_micros()).unwrap_or(u64::MAX),
+            role: Some(step.role.clone()),
+        };
+        let (peers, metrics) = (self.inner.peers.traced(located.trace), self.inner.metrics.clone());
+        let (owner, skips_fallback) = (step.owner, self.inner.env.buggify.breaks(bugs::SKIP_RELAY_FALLBACK));
+        Box::pin(async move {
+            match peers.send(owner, &message, budget).await {
+                Ok(RelayedWriteReply { reply: Some(reply) }) => {
+                    if !is_relay {
+                        metrics.relay.writes.inc();
+                        metrics.relay.saved_bytes.inc_by(write.record.len() as u64);
+                    }
+                    Ok(reply)
+                }
+                // A direct send would use the same link.
+                Err(ExtensionError::Call(failed)) => Err(failed),
+                _ if skips_fallback => Err(CallError::TimedOut),
+                Ok(RelayedWriteReply { reply: None })
+                | Err(ExtensionError::Unsupported | ExtensionError::Refused(_)) => {
+                    metrics.relay.fallbacks.inc();
+                    peers.call_in(owner, RequestBody::Write(write), message.layout, message.older_layouts, budget).await
+                }
+            }
+        })
+    }
+
+    async fn serve_relayed_write(self, caller: Caller, message: RelayedWrite) -> RelayedWriteReply {
+        let Some(record) = self.share_or_fetch(&message).await else { return RelayedWriteReply { reply: None } };
+        let request = Request {
+            head: caller.newest_layout,
+            counted: message.layout,
+            also: message.older_layouts,
+            ..Request::new(RequestBody::Write(Write { record, ..message.write }))
+        };
+        let reply = DataService::new(self).serve(caller.hello, request.traced(caller.trace)).await;
+        RelayedWriteReply { reply: Some(reply) }
+    }
+
+    /// Performs this node's role in a relayed write and returns the record.
+    async fn share_or_fetch(&self, message: &RelayedWrite) -> Option<Bytes> {
+        let digest = parse_digest(&message.digest)?;
+        match message.role.as_ref()? {
+            RelayRole::ShareWith(owners) => {
+                let record = &message.write.record;
+                self.relay_buffer().share(self.inner.env.clock.now(), digest, record, *owners as usize);
+                Some(record.clone())
+            }
+            RelayRole::FetchFrom(relay) => {
+                let peers = &self.inner.peers;
+                let relay = StoreId::from_slice(relay).filter(|relay| peers.up().is_up(*relay))?;
+                let timeout = MAX_FETCH_WAIT.min(Duration::from_micros(message.fetch_timeout_us));
+                let reply = peers.send(relay, &FetchRelayed { digest: message.digest.clone() }, timeout).await.ok()?;
+                reply.record.filter(|record| digest_of_record(record) == digest)
+            }
+        }
+    }
+
+    async fn serve_relay_fetch(self, caller: Caller, fetch: FetchRelayed) -> FetchRelayedReply {
+        let Some(digest) = parse_digest(&fetch.digest) else { return FetchRelayedReply { record: None } };
+        let env = &self.inner.env;
+        let arrival = self.relay_buffer().fetch(env.clock.now(), digest);
+        let record = env.timeout(MAX_FETCH_WAIT.min(caller.budget), arrival).await;
+        FetchRelayedReply { record: record.ok().and_then(Result::ok) }
+    }
+
+    fn relay_buffer(&self) -> MutexGuard<'_, RelayBuffer> {
+        self.inner.relay_buffer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn parse_digest(bytes: &[u8]) -> Option<Digest> {
+    bytes.try_into().ok().map(Digest)
+}

@@ -1,0 +1,111 @@
+//! Classifies replica replies and errors, for quorum counting and for clients.
+
+use bytes::Bytes;
+
+use crate::dynamo::replica::ReplicaError;
+use crate::kv::{Error, ErrorCode, Outcome};
+use crate::platform::transport::CallError;
+use crate::platform::transport::messages::{CopyStatus, RefusalCode, ReplyBody};
+use crate::protocol::causality::{decode_object, digest_of_record};
+use crate::protocol::quorum::{NoVote, ReplicaReply};
+
+/// Maps a failed RPC to the reason that the replica does not count towards the quorum.
+pub(crate) fn classify_call_error(failed: &CallError) -> NoVote {
+    match failed {
+        CallError::TimedOut => NoVote::TimedOut,
+        CallError::NotSent(_) | CallError::Lost(_) => NoVote::Unreachable,
+        CallError::Rejected(_) | CallError::OtherCluster(_) | CallError::Busy(_) => NoVote::Refused,
+    }
+}
+
+/// Returns whether a refusal means that this node or the peer has outdated layouts.
+pub(crate) fn is_layout_mismatch(reason: RefusalCode) -> bool {
+    matches!(reason, RefusalCode::Layout | RefusalCode::NotOwner)
+}
+
+/// Maps a peer's refusal to the reason that it does not count towards the quorum.
+pub(crate) fn classify_refusal(reason: RefusalCode) -> NoVote {
+    match reason {
+        RefusalCode::Syncing => NoVote::Syncing,
+        RefusalCode::Damaged | RefusalCode::ReadOnly => NoVote::Failed,
+        _ => NoVote::Refused,
+    }
+}
+
+/// Maps a local replica error to the reason that it does not count towards the quorum.
+pub(crate) fn classify_replica_error(error: &ReplicaError) -> NoVote {
+    classify_refusal(error.refusal())
+}
+
+/// Converts a replica error that occurred before version assignment into a `NotApplied` client error.
+pub(super) fn not_applied_error(error: &ReplicaError) -> Error {
+    let code = match error {
+        // `TooOld` refers to the local hint that the write would merge with, so another node may accept the write.
+        ReplicaError::Damaged | ReplicaError::HintUnreadable | ReplicaError::Syncing | ReplicaError::TooOld(_) => {
+            ErrorCode::ReplicasFailed
+        }
+        ReplicaError::ReadOnly(_) => ErrorCode::ReadOnly,
+        ReplicaError::NoRoom => ErrorCode::DiskFull,
+        ReplicaError::HintsFull => ErrorCode::HintsFull,
+        ReplicaError::Overloaded => ErrorCode::Overloaded,
+        ReplicaError::Stopping => ErrorCode::NotServing,
+        ReplicaError::Barred(crate::dynamo::replica::WriteBlockReason::ClockDrift) => ErrorCode::ClockDrift,
+        ReplicaError::Barred(crate::dynamo::replica::WriteBlockReason::DiskFailed) => ErrorCode::ReadOnly,
+        ReplicaError::Barred(_) => ErrorCode::NotServing,
+        ReplicaError::TooLate => ErrorCode::WriteTimeout,
+        ReplicaError::Malformed(_) => ErrorCode::Internal,
+        ReplicaError::EndOfTime => ErrorCode::BadContext,
+        ReplicaError::IdempotencyReused => ErrorCode::IdempotencyReused,
+        ReplicaError::TooManySiblings { .. } => ErrorCode::TooManySiblings,
+        ReplicaError::ObjectTooLarge { .. } => ErrorCode::ObjectTooLarge,
+    };
+    let detail = match error {
+        ReplicaError::TooManySiblings { siblings } => format!(
+            "the object has reached its limit with {siblings} siblings, and a write without a context would add \
+             another; read the key and send its context to replace them"
+        ),
+        other => other.to_string(),
+    };
+    Error::new(code, Outcome::NotApplied, detail)
+}
+
+pub(super) fn reply_of_read(found: Result<Option<Bytes>, ReplicaError>) -> ReplicaReply {
+    match found {
+        Ok(Some(record)) => reply_of_record(record),
+        Ok(None) => ReplicaReply::Nothing,
+        Err(error) => ReplicaReply::NoVote(classify_replica_error(&error)),
+    }
+}
+
+fn reply_of_record(record: Bytes) -> ReplicaReply {
+    let digest = digest_of_record(&record);
+    decode_object(record).map_or(ReplicaReply::NoVote(NoVote::Failed), |object| ReplicaReply::Record(object, digest))
+}
+
+pub(super) fn reply_of_body(body: Option<ReplyBody>) -> ReplicaReply {
+    match body {
+        Some(ReplyBody::Copy(copy)) => match (copy.held(), copy.record) {
+            (CopyStatus::Same, _) => ReplicaReply::Same,
+            (CopyStatus::Object, Some(record)) => reply_of_record(record),
+            (CopyStatus::Nothing, _) => ReplicaReply::Nothing,
+            _ => ReplicaReply::NoVote(NoVote::Failed),
+        },
+        Some(ReplyBody::Refused(refused)) => ReplicaReply::NoVote(classify_refusal(refused.why())),
+        _ => ReplicaReply::NoVote(NoVote::Failed),
+    }
+}
+
+/// Returns whether another owner or a fallback might accept a write that failed with `code`.
+pub(crate) fn can_retry_elsewhere(code: ErrorCode) -> bool {
+    matches!(
+        code,
+        ErrorCode::NotServing
+            | ErrorCode::Overloaded
+            | ErrorCode::ClockDrift
+            | ErrorCode::ReadOnly
+            | ErrorCode::DiskFull
+            | ErrorCode::HintsFull
+            | ErrorCode::ReplicasFailed
+            | ErrorCode::SessionUnmet
+    )
+}

@@ -1,0 +1,119 @@
+//! Dispatches data RPCs from peers to their handlers.
+
+mod forwarded;
+mod partitions;
+mod replica;
+mod validation;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+pub(crate) use self::forwarded::{counted_message, explain_json};
+use self::validation::{malformed, refusal_reply, replica_error_reply};
+use super::state::{Coordinator, Inner};
+use crate::dynamo::cluster::LayoutSnapshot;
+use crate::dynamo::peers::Service;
+use crate::dynamo::repair::{execute_gc_step, handle_snapshot_request};
+use crate::platform::env::BoxFuture;
+use crate::platform::transport::Hello;
+use crate::platform::transport::messages::{
+    MAX_WRITES_PER_REQUEST, RefusalCode, Reply, ReplyBody, Request, RequestBody, WriteBatchReply, WriteOutcome,
+};
+use crate::protocol::ring::validation::RequestLayouts;
+use crate::protocol::types::TraceId;
+
+/// The handler for data RPCs from peers.
+#[derive(Clone, Debug)]
+pub struct DataService(Coordinator);
+
+impl DataService {
+    /// Creates a handler backed by the node's coordinator.
+    #[must_use]
+    pub const fn new(coordinator: Coordinator) -> Self {
+        Self(coordinator)
+    }
+}
+
+impl Service for DataService {
+    fn serve(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
+        let this = self.0.clone();
+        Box::pin(async move {
+            let (budget, trace) = (Duration::from_micros(request.budget_us), request.trace());
+            // If the sender has a newer layout, fetch it first.
+            this.inner.layout_manager.catch_up_with_sender(&from, request.head).await;
+            // Register as in flight before reading the layouts; see `InFlightOps`.
+            let _guard =
+                matches!(request.ask, Some(RequestBody::Write(_) | RequestBody::Writes(_) | RequestBody::Keep(_)))
+                    .then(|| this.inner.layout_manager.in_flight().take());
+            let snapshot = match this.check_sender(&from) {
+                Ok(snapshot) => snapshot,
+                Err(refused) => return refusal_reply(refused),
+            };
+            let counted: Vec<u64> = std::iter::once(request.counted).chain(request.also).collect();
+            let named = RequestLayouts { sender: from.store, newest: request.head, counted: &counted };
+            match request.ask {
+                Some(RequestBody::Read(read)) => this.serve_read(&snapshot, named, read).await,
+                Some(RequestBody::Write(write)) => this.serve_write(&snapshot, named, write).await,
+                // Boxed, because every read and write would otherwise allocate and copy the state of these requests.
+                other => Box::pin(this.serve_other(&from, &snapshot, named, other, budget, trace)).await,
+            }
+        })
+    }
+}
+
+impl Coordinator {
+    /// Serves any request but a single replica read or write.
+    async fn serve_other(
+        &self,
+        from: &Hello,
+        snapshot: &LayoutSnapshot,
+        named: RequestLayouts<'_>,
+        body: Option<RequestBody>,
+        budget: Duration,
+        trace: Option<TraceId>,
+    ) -> Reply {
+        match body {
+            Some(RequestBody::Writes(several)) if several.writes.len() > MAX_WRITES_PER_REQUEST => malformed(format!(
+                "the request has {} writes; the limit is {MAX_WRITES_PER_REQUEST}",
+                several.writes.len()
+            )),
+            Some(RequestBody::Writes(several)) => {
+                // Run concurrently so that the storage threads can batch them.
+                let each = several.writes.into_iter().map(|write| self.serve_write(snapshot, named, write));
+                let each = join_all(each).await.into_iter().map(|reply| WriteOutcome::of(reply.tell)).collect();
+                Reply::new(ReplyBody::WrittenEach(WriteBatchReply { each }))
+            }
+            Some(RequestBody::Keep(keep)) => self.serve_store_hint(snapshot, named, keep).await,
+            Some(RequestBody::ReadKept(read)) => self.serve_read_hints(snapshot, read).await,
+            Some(RequestBody::Fetch(_)) if named.newest < snapshot.newest().version() => {
+                self.layout_refusal_reply(snapshot.view().reject_outdated())
+            }
+            Some(RequestBody::Fetch(fetch)) => self.serve_fetch(snapshot, fetch).await,
+            Some(RequestBody::Settle(settle)) => self.serve_quorum_barrier(settle, budget).await,
+            Some(RequestBody::ListDigests(list)) => self.serve_digests(list).await,
+            Some(RequestBody::CompareRoots(_) | RequestBody::Descend(_)) if snapshot.agreed_layout(named).is_none() => {
+                self.layout_refusal_reply(snapshot.view().reject_outdated())
+            }
+            Some(RequestBody::CompareRoots(request)) => self.serve_compare_roots(&request).await,
+            Some(RequestBody::Descend(request)) => self.serve_descend(&request).await,
+            Some(RequestBody::Collect(request)) => {
+                // Peers that are up have already been queried about this node's previous run.
+                let up = self.inner.peers.up();
+                match execute_gc_step(&self.inner.replica, snapshot, |store| up.is_up(store), request).await {
+                    Ok(reply) => Reply::new(ReplyBody::Collected(reply)),
+                    Err(error) => replica_error_reply(&error),
+                }
+            }
+            Some(RequestBody::Snapshot(request)) => {
+                let Inner { env, replica, layout_manager, .. } = &*self.inner;
+                Reply::new(ReplyBody::Snapshot(handle_snapshot_request(env, replica, layout_manager, request).await))
+            }
+            Some(RequestBody::List(request)) => self.serve_list(snapshot, named, &request, budget).await,
+            Some(RequestBody::HandedRead(read)) => self.serve_forwarded_read(from, read, budget, trace).await,
+            Some(RequestBody::HandedWrite(write)) => self.serve_forwarded_write(from, write, None, budget, trace).await,
+            _ => Reply::refused(RefusalCode::Unknown, "this node does not support the request type"),
+        }
+    }
+}

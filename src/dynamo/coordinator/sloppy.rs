@@ -1,0 +1,302 @@
+//! Sloppy quorums: fallback nodes count in place of owners that are down.
+//!
+//! **Writes.** The coordinator sends hints to fallbacks immediately for down owners, and later for owners that fail or
+//! are silent for half of the timeout (`put`). If no owner can coordinate, the first available fallback does, applying
+//! the write to its local hint (`replica::hints`). A fallback cannot see the stored object, so it rejects a delete
+//! without a context, which would otherwise succeed and delete nothing.
+//!
+//! **Reads** merge the hints from all fallbacks with the owners' copies. A fallback that responds counts in place of a
+//! down owner. Reads assign no version, so the node that the client contacted coordinates them.
+//!
+//! When heartbeats show that hint storage is nearly full, writes fail with 503 `hints_full` before anything is sent.
+//! The threshold leaves space for the largest object, so few writes are rejected after getting a version.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::hint_replies::HintReplies;
+use super::object_route::ObjectRoute;
+use super::operation::{CoordinatedRead, CoordinatedWrite, ReadRequirements, SessionFloor, WritePlan, covers_versions};
+use super::replies::{can_retry_elsewhere, classify_call_error, reply_of_body, reply_of_read};
+use super::state::{Coordinator, time_left};
+use crate::dynamo::replica::{ReplicaError, ValueHintRequest};
+use crate::kv::{Error, ErrorCode, Outcome, ReadOptions};
+use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody, RequestBody};
+use crate::protocol::causality::encode_object;
+use crate::protocol::gc::Epoch;
+use crate::protocol::quorum::{Fallbacks, NoVote, ReplicaReply, Requirement};
+use crate::protocol::types::{Mono, StoreId};
+
+impl Coordinator {
+    /// Returns whether `store` is believed to be able to accept a hint.
+    pub(super) fn can_be_fallback(&self, store: StoreId, grows: bool) -> bool {
+        if store != self.inner.me {
+            return self.inner.peers.up().can_be_fallback(store, grows);
+        }
+        self.accepts_write(store, grows) && !self.inner.replica.hints().is_full()
+    }
+
+    /// Returns the fallbacks available for a write; empty for a strict quorum.
+    pub(super) fn fallbacks_for(&self, located: &ObjectRoute, plan: &WritePlan) -> Fallbacks {
+        if !plan.sloppy {
+            return Fallbacks::default();
+        }
+        located.fallbacks().only(|store| self.can_be_fallback(store, plan.adds_value()))
+    }
+
+    /// Returns whether fallbacks can complete the quorum of a write that has too few available owners.
+    pub(super) fn check_sloppy(
+        &self,
+        located: &ObjectRoute,
+        plan: &WritePlan,
+        requirement: &Requirement,
+    ) -> Result<bool, Error> {
+        if !plan.sloppy {
+            return Ok(false);
+        }
+        let accepts = |store| self.accepts_write(store, plan.adds_value());
+        let down: Vec<StoreId> = requirement.members().iter().copied().filter(|store| !accepts(*store)).collect();
+        let enough = |mut fallbacks: Fallbacks| {
+            let assignments = fallbacks.take_for_all(requirement, &down);
+            requirement.feasible(|store| accepts(store) || assignments.iter().any(|(owner, _)| *owner == store)).is_ok()
+        };
+        if enough(self.fallbacks_for(located, plan)) {
+            return Ok(true);
+        }
+        let up = self.inner.peers.up();
+        let has_room =
+            |store| if store == self.inner.me { accepts(store) } else { up.accepts_writes(store, plan.adds_value()) };
+        if enough(located.fallbacks().only(has_room)) {
+            return Err(self.hints_full());
+        }
+        Ok(false)
+    }
+
+    pub(super) fn hints_full(&self) -> Error {
+        let detail = "hint storage on the fallback nodes is full; bring the down owners back or raise \
+         `node.hints.max_bytes`; nothing was sent";
+        self.with_retry_after(Error::refused(ErrorCode::HintsFull, detail))
+    }
+
+    /// Has a fallback coordinate a write that no owner accepted. `last` is the last owner's error.
+    pub(super) async fn write_via_fallback(
+        &self,
+        located: ObjectRoute,
+        plan: &WritePlan,
+        mut last: Error,
+        began: Mono,
+        deadline: Mono,
+        guard: impl Send + 'static,
+    ) -> Result<CoordinatedWrite, Error> {
+        let unreached = last.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(last.code);
+        if !plan.sloppy || last.outcome != Outcome::NotApplied || !unreached {
+            return Err(last);
+        }
+        let fallbacks = located.fallbacks();
+        if fallbacks.stores().any(|store| store == self.inner.me) {
+            match self.choose_hint_target(&located, plan, Some(&last)) {
+                Ok(owner) => {
+                    let (this, plan) = (located.clone(), plan.clone());
+                    match self.coordinate_write(this, plan, Some(owner), began, deadline, guard).await {
+                        // The local hint may be damaged or predate a GC seal. Another fallback may succeed.
+                        Err(error) if error.outcome == Outcome::NotApplied && can_retry_elsewhere(error.code) => {
+                            last = error
+                        }
+                        wrote => return wrote,
+                    }
+                }
+                Err(error) if plan.is_blind_delete() => return Err(error),
+                Err(_) => drop(guard),
+            }
+        } else {
+            drop(guard);
+        }
+        let up = self.inner.peers.up();
+        let accepts = |store: &StoreId| {
+            *store != self.inner.me
+                && up.can_coordinate_writes(*store)
+                && up.can_be_fallback(*store, plan.adds_value())
+                && self.level_means_same_on(&located, plan.w, *store)
+        };
+        let mut hosts: Vec<StoreId> = fallbacks.stores().filter(accepts).collect();
+        hosts.sort_by_key(|store| up.rank(*store));
+        if plan.is_blind_delete() && !hosts.is_empty() {
+            return Err(self.context_required_error(Some(&last)));
+        }
+        self.forward_write_to(&located, plan, &hosts, deadline, last).await
+    }
+
+    /// Builds the error for a delete without a context on a fallback. `last` is the last owner's error, if any.
+    fn context_required_error(&self, last: Option<&Error>) -> Error {
+        let (code, reason) = match last {
+            Some(last) => (last.code, &*last.detail),
+            None => (ErrorCode::QuorumUnavailable, "this node owns no copy of the object"),
+        };
+        let detail = format!(
+            "{reason}; a fallback node cannot determine which values this write replaces, so send the context from \
+             an earlier read; nothing was done"
+        );
+        self.with_retry_after(Error::refused(code, detail))
+    }
+
+    /// Chooses the owner that this node replaces when it coordinates as a fallback, preferring one that is down. `last`
+    /// is the last owner's error, if any.
+    pub(super) fn choose_hint_target(
+        &self,
+        located: &ObjectRoute,
+        plan: &WritePlan,
+        last: Option<&Error>,
+    ) -> Result<StoreId, Error> {
+        if plan.is_blind_delete() {
+            return Err(self.context_required_error(last));
+        }
+        if let Some(block_reason) = self.inner.replica.identity().write_block_reason() {
+            return Err(self.client_error(&ReplicaError::Barred(block_reason)));
+        }
+        if self.inner.replica.hints().is_full() {
+            return Err(self.hints_full());
+        }
+        let requirement = self.write_requirement(located, plan.w)?;
+        let (up, mut down): (Vec<StoreId>, Vec<StoreId>) =
+            requirement.members().iter().copied().partition(|store| self.accepts_write(*store, plan.adds_value()));
+        // Prefer owners that count in the most layouts, as the availability check did.
+        down.sort_by_key(|store| std::cmp::Reverse(requirement.layouts_of(*store).len()));
+        let owner = located.fallbacks().owner_for(self.inner.me, down.into_iter().chain(up));
+        owner.ok_or_else(|| {
+            let detail = "this node is not a fallback for the key";
+            self.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail))
+        })
+    }
+
+    /// Reads the object's hints from all fallbacks that are up, waiting at most `timeout` for each.
+    pub(super) async fn read_fallback_hints(&self, located: &ObjectRoute, timeout: Duration) -> HintReplies {
+        let fallbacks: Vec<StoreId> = located.fallbacks().stores().collect();
+        self.read_hints(located, &fallbacks, timeout).await
+    }
+
+    /// Reads the object's hints from those of the given nodes that are up.
+    pub(super) async fn read_hints(
+        &self,
+        located: &ObjectRoute,
+        holders: &[StoreId],
+        timeout: Duration,
+    ) -> HintReplies {
+        let up = self.inner.peers.up();
+        let me = self.inner.me;
+        let fallbacks: Vec<StoreId> =
+            holders.iter().copied().filter(|store| *store == me || up.is_up(*store)).collect();
+        let requests = fallbacks.iter().map(|store| self.read_hints_from(located, *store, timeout));
+        let replies = join_all(requests).await;
+        let mut hints = HintReplies::default();
+        for (store, (reply, epoch)) in fallbacks.into_iter().zip(replies) {
+            hints.epoch = hints.epoch.min(epoch);
+            match &reply {
+                ReplicaReply::NoVote(_) => continue,
+                ReplicaReply::Object(object) | ReplicaReply::Record(object, _) => {
+                    let clashes = hints.add(object, &located.rules);
+                    self.inner.metrics.replica.dot_clashes.inc_by(clashes);
+                }
+                ReplicaReply::Same | ReplicaReply::Nothing => {}
+            }
+            hints.answered.push(store);
+            hints.each.push((store, reply, epoch));
+        }
+        hints
+    }
+
+    /// Reads one node's hints for the object, with their lowest GC epoch.
+    async fn read_hints_from(&self, located: &ObjectRoute, store: StoreId, timeout: Duration) -> (ReplicaReply, Epoch) {
+        let nothing = Epoch(u64::MAX);
+        if store == self.inner.me {
+            let found = self.inner.replica.read_value_hints(located.place.clone(), located.rules).await;
+            let epoch = found.as_ref().ok().and_then(|kept| kept.as_ref()).map_or(nothing, |(_, epoch)| Epoch(*epoch));
+            return (reply_of_read(found.map(|kept| kept.map(|(record, _)| record))), epoch);
+        }
+        let read = Read { target: located.target(), have: None, to_mend: false };
+        match self
+            .inner
+            .peers
+            .traced(located.trace)
+            .call(store, RequestBody::ReadKept(read), located.version(), timeout)
+            .await
+        {
+            Ok(reply) => match reply.tell {
+                Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Same => {
+                    (ReplicaReply::NoVote(NoVote::Failed), nothing)
+                }
+                Some(ReplyBody::Copy(copy)) => {
+                    let epoch = if copy.held() == CopyStatus::Object { Epoch(copy.epoch) } else { nothing };
+                    (reply_of_body(Some(ReplyBody::Copy(copy))), epoch)
+                }
+                body => (reply_of_body(body), nothing),
+            },
+            Err(error) => (ReplicaReply::NoVote(classify_call_error(&error)), nothing),
+        }
+    }
+
+    /// Reads with a sloppy quorum: merges in the fallbacks' hints and counts fallbacks in place of down owners.
+    pub(super) async fn read_sloppy(
+        &self,
+        located: ObjectRoute,
+        requirements: ReadRequirements,
+        options: &ReadOptions,
+        began: Mono,
+        deadline: Mono,
+    ) -> Result<CoordinatedRead, Error> {
+        let half = time_left(deadline, self.inner.env.clock.now()) / 2;
+        let hints = self.read_fallback_hints(&located, half).await;
+        let up = self.inner.peers.up();
+        let me = self.inner.me;
+        let votes = &requirements.votes;
+        // An owner that is up but still syncing is queried anyway; its reply shows whether it counts.
+        let down: Vec<StoreId> =
+            votes.members().iter().copied().filter(|owner| *owner != me && !up.is_up(*owner)).collect();
+        let mut free = located.fallbacks().only(|store| hints.answered.contains(&store));
+        let assignments = free.take_for_all(votes, &down);
+        let counted = votes.with_fallbacks(&assignments);
+        let is_reachable = |store| store == me || up.is_up(store) || hints.answered.contains(&store);
+        if let Err(short) = counted.feasible(is_reachable) {
+            return Err(self.unavailable_error(&located, &short));
+        }
+        self.inner.metrics.quorum.sloppy_reads.inc();
+        let fallback_count = u32::try_from(assignments.len()).unwrap_or(u32::MAX);
+        let (floor, id, generation) = (requirements.floor.clone(), located.id.clone(), located.generation);
+        let requirements = ReadRequirements { votes: counted, ..requirements };
+        let mut found = self.read_from_owners(located, requirements, hints, options, began, deadline).await?;
+        found.counted.sloppy = fallback_count;
+        match floor {
+            Some(floor) if !covers_versions(&found, &floor.seen) => {
+                let floor = SessionFloor { generation, seen: floor.seen };
+                Box::pin(self.search_hints_for_floor(&id, &floor, options, began, deadline)).await
+            }
+            _ => Ok(found),
+        }
+    }
+
+    /// Copies other fallbacks' hints before coordinating a write with an Idempotency-Key as a fallback, to detect
+    /// duplicates.
+    pub(super) async fn fetch_hints_for_deduplication(&self, located: &ObjectRoute, owner: StoreId, deadline: Mono) {
+        let half = time_left(deadline, self.inner.env.clock.now()) / 2;
+        let hints = self.read_fallback_hints(located, half).await;
+        let Some(object) = hints.object else { return };
+        // Deduplication is best effort, as it is among owners.
+        let _ = self.store_local_hint(located, owner, encode_object(&object), hints.epoch, false).await;
+    }
+
+    /// Stores a record on this node as a hint for `owner`.
+    pub(super) async fn store_local_hint(
+        &self,
+        located: &ObjectRoute,
+        owner: StoreId,
+        record: Bytes,
+        Epoch(epoch): Epoch,
+        flush: bool,
+    ) -> Result<bool, ReplicaError> {
+        let (place, rules) = (located.place.clone(), located.rules);
+        let sealed = self.inner.replica.highest_known_sealed(place.partition);
+        let request = ValueHintRequest { place, owner, record, epoch, sealed, rules, flush, since: None };
+        self.inner.replica.store_value_hint(request).await
+    }
+}

@@ -1,0 +1,67 @@
+//! Checks whether a read that has been answered missed a newer version.
+//!
+//! The check compares versions and only reads. Repairing here would change the staleness that it measures.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::object_route::ObjectRoute;
+use super::operation::CoordinatedRead;
+use super::replies::reply_of_body;
+use super::state::Coordinator;
+use crate::platform::transport::messages::{Read, RequestBody};
+use crate::protocol::causality::{Dot, MergeRules, Object};
+use crate::protocol::quorum::{Level, ReplicaReply, Requirement};
+use crate::protocol::types::{ObjectId, StoreId, Wall};
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Coordinator {
+    /// Returns whether a read at `r` can miss a write at `w`, or at its own level: whether R + min(R, W) <= N.
+    pub(crate) fn is_weak_read(&self, id: &ObjectId, r: Level, w: Level) -> bool {
+        let Ok(located) = self.locate(id) else { return false };
+        let size = |requirement: Requirement| -> usize {
+            requirement.groups().iter().filter(|group| group.layout == located.version()).map(|group| group.need).sum()
+        };
+        let [r, w] = [r, w].map(|level| self.write_requirement(&located, level).map_or(1, size));
+        r + r.min(w) <= located.regions().iter().map(|region| region.owners.len()).sum()
+    }
+
+    /// Compares a read's result with the other replicas in the background, and counts the outcome under `level`.
+    pub(crate) fn check_staleness(&self, id: &ObjectId, level: Level, read: &CoordinatedRead) {
+        let Some(located) = self.locate(id).ok().filter(|located| located.generation == read.generation) else {
+            return;
+        };
+        let (this, answer) = (self.clone(), read.object.clone());
+        self.inner.env.tasks.spawn(async move {
+            let have = answer.as_ref().map(|object| Bytes::copy_from_slice(&object.digest().0));
+            let others = located.stores().filter(|store| *store != this.inner.me && located.route.reads_from(*store));
+            let replies = join_all(others.map(|store| this.query_copy(&located, store, have.clone()))).await;
+            let (nothing, now) = (Object::new(), this.inner.env.clock.wall());
+            let answer = answer.as_deref().unwrap_or(&nothing);
+            let is_newer = |reply: &ReplicaReply| {
+                matches!(reply, ReplicaReply::Record(copy, _) if changes_answer(answer, copy, &located.rules, now))
+            };
+            let incomplete = replies.iter().any(|reply| matches!(reply, ReplicaReply::NoVote(_)));
+            this.inner.metrics.staleness.record(level, replies.iter().any(is_newer), incomplete);
+        });
+    }
+
+    async fn query_copy(&self, located: &ObjectRoute, store: StoreId, have: Option<Bytes>) -> ReplicaReply {
+        let read = RequestBody::Read(Read { target: located.target(), have, to_mend: false });
+        let reply = self.inner.peers.call(store, read, located.snapshot.read_version(), QUERY_TIMEOUT).await;
+        reply_of_body(reply.ok().and_then(|reply| reply.tell))
+    }
+}
+
+/// Returns whether the client would have seen other values had the read included `copy`.
+fn changes_answer(answer: &Object, copy: &Object, rules: &MergeRules, now: Wall) -> bool {
+    let visible = |object: &Object| -> Vec<Dot> {
+        object.siblings().iter().filter(|sibling| sibling.is_live(now)).map(|sibling| sibling.dot).collect()
+    };
+    let mut merged = answer.clone();
+    merged.merge(copy, rules);
+    visible(&merged) != visible(answer)
+}

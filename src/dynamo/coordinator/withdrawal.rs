@@ -1,0 +1,125 @@
+//! Takes back a write that waits for a stalled local disk, so that another owner can coordinate it.
+//!
+//! A write and its waiting caller race for one [`Claim`]. If the caller wins, the write never gets a dot or a place in a
+//! proposal, so sending it elsewhere cannot apply it twice. A node withdraws a write only while another owner reports a
+//! much quicker disk.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use super::object_route::ObjectRoute;
+use super::operation::{CoordinatedWrite, WritePlan};
+use super::replies::can_retry_elsewhere;
+use super::state::{Coordinator, time_left};
+use crate::dynamo::peers::Rank;
+use crate::dynamo::replica::Claim;
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
+use crate::platform::env::unstable;
+use crate::protocol::membership::degradation::Rules;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Mono, StoreId};
+
+/// Interval at which a waiting write checks the disk.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause before a write that every owner has withdrawn is routed again.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The reason that a wait ended without a result.
+pub(crate) enum Interrupted {
+    /// The write will not be applied here.
+    Withdrawn(Error),
+    TimedOut,
+}
+
+/// A write at `level` that this node is about to coordinate, or has queued.
+#[derive(Clone, Copy)]
+pub(crate) struct Withdrawal<'a> {
+    pub(crate) coordinator: &'a Coordinator,
+    pub(crate) located: &'a ObjectRoute,
+    pub(crate) level: Level,
+}
+
+impl Withdrawal<'_> {
+    /// Fails if the write would wait for a stalled disk, and another owner would not.
+    pub(crate) fn check(self) -> Result<(), Error> {
+        let Self { coordinator, located, level } = self;
+        let inner = &coordinator.inner;
+        let age = inner.replica.batch_age(located.place.partition);
+        if !Rules::DEFAULT.is_slow(age, Duration::ZERO) || inner.env.buggify.breaks(unstable::NEVER_WITHDRAW) {
+            return Ok(());
+        }
+        let up = inner.peers.up();
+        let can_take_over = |owner: StoreId| {
+            up.rank(owner) == Rank::Healthy
+                && up.can_coordinate_writes(owner)
+                && up.accepts_writes(owner, true)
+                && up.get(owner).is_some_and(|peer| !peer.mood.in_doubt)
+                && located.route.reads_from(owner)
+                && coordinator.level_means_same_on(located, level, owner)
+                && inner.peers.degradation().lock().has_quicker_disk(owner, age)
+        };
+        if !located.stores().any(|owner| owner != inner.me && can_take_over(owner)) {
+            return Ok(());
+        }
+        let (name, millis) = (located.name(inner.me), age.as_millis());
+        let detail = format!("the disk of {name} has been stalled for {millis} ms, so nothing was written; retry");
+        let error = Error::refused(ErrorCode::Overloaded, detail).with_reason(ErrorReason::DiskStalled);
+        Err(Error { retry_after: Some(RETRY_DELAY), ..error })
+    }
+
+    /// Waits for the `result` of a queued write until `deadline`, unless it can be withdrawn first.
+    pub(crate) async fn wait<T>(
+        self,
+        result: impl Future<Output = T>,
+        claim: &Claim,
+        deadline: Mono,
+    ) -> Result<T, Interrupted> {
+        let (env, mut result) = (&self.coordinator.inner.env, pin!(result));
+        loop {
+            let left = time_left(deadline, env.clock.now());
+            match env.timeout(left.min(CHECK_INTERVAL), &mut result).await {
+                Ok(result) => return Ok(result),
+                Err(_) if left <= CHECK_INTERVAL => return Err(Interrupted::TimedOut),
+                Err(_) => {}
+            }
+            if let Err(error) = self.check()
+                && (env.buggify.breaks(unstable::WITHDRAW_WITHOUT_CLAIM) || claim.take())
+            {
+                return Err(Interrupted::Withdrawn(error));
+            }
+        }
+    }
+}
+
+pub(crate) fn is_withdrawn(error: &Error) -> bool {
+    error.reason() == Some(ErrorReason::DiskStalled)
+}
+
+/// Waits briefly and returns `true` if `error` is a withdrawal and time remains. When all disks stall at once, every
+/// owner withdraws until it has the others' reports.
+pub(crate) async fn wait_for_retry(coordinator: &Coordinator, error: &Error, deadline: Mono) -> bool {
+    let clock = &coordinator.inner.env.clock;
+    let retries = is_withdrawn(error) && time_left(deadline, clock.now()) > RETRY_DELAY;
+    if retries {
+        clock.sleep(RETRY_DELAY).await;
+    }
+    retries
+}
+
+/// Has a healthy owner coordinate a write that this owner would be slow to. Returns `None` if none could.
+pub(super) async fn forward_to_healthy_owner(
+    coordinator: &Coordinator,
+    located: &ObjectRoute,
+    plan: &WritePlan,
+    deadline: Mono,
+) -> Option<Result<CoordinatedWrite, Error>> {
+    let (mut hosts, up) = (coordinator.forwarding_targets(located, plan.w, Some(plan)), coordinator.inner.peers.up());
+    hosts.retain(|host| up.rank(*host) == Rank::Healthy);
+    let no_host = Error::refused(ErrorCode::QuorumUnavailable, "no other owner is healthy");
+    let wrote = coordinator.forward_write_to(located, plan, &hosts, deadline, no_host).await;
+    let was_refused = |error: &Error| {
+        error.outcome == Outcome::NotApplied
+            && (error.code == ErrorCode::QuorumUnavailable || can_retry_elsewhere(error.code))
+    };
+    Some(wrote).filter(|wrote| !wrote.as_ref().is_err_and(was_refused))
+}

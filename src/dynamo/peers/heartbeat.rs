@@ -1,0 +1,203 @@
+//! Heartbeats: one task per member feeds the failure detector, and one further task marks silent members down and
+//! samples for degradation.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tracing::{info, warn};
+
+use super::{HEARTBEAT_EVERY, PeerFlags, PeerStatus, Peers};
+use crate::platform::transport::messages::{RefusalCode, ReplyBody, Request, RequestBody};
+use crate::platform::transport::{CallError, CallResponse, Hello};
+use crate::protocol::causality::ClockSample;
+use crate::protocol::types::{Mono, StoreId, Wall};
+
+/// Heartbeat timeout. Short enough that two consecutive losses do not mark a healthy member down.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Retry delay when the outgoing queue is full. Kept short so that local load does not make the peer look down.
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(25);
+
+/// Reason why a member is down before the first heartbeat has succeeded or failed.
+pub(super) const NO_REPLY_YET: &str = "no heartbeat reply received yet";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DownCause {
+    /// Its heartbeats time out. Its process may only be stalled.
+    Unresponsive,
+    /// A heartbeat failed or was refused.
+    Failed,
+}
+
+impl Peers {
+    /// Returns whether this process was paused or overloaded for half a second, until less than `within` ago.
+    pub(crate) fn has_stalled(&self, within: Duration) -> bool {
+        self.detector().has_stalled(self.inner.env.clock.now(), within)
+    }
+
+    pub(super) fn down_causes(&self) -> MutexGuard<'_, BTreeMap<StoreId, DownCause>> {
+        self.inner.down_causes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Starts the heartbeat task for one member.
+pub(super) fn start(peers: &Peers, store: StoreId, address: String) {
+    peers.detector().watch(store, peers.inner.env.clock.now());
+    let peers = peers.clone();
+    let tasks = peers.inner.env.tasks.clone();
+    tasks.spawn(async move {
+        let clock = peers.inner.env.clock.clone();
+        // Runs until the member is removed or its address changes, which starts a new task.
+        while peers.is_heartbeat_target(store, &address) {
+            let sent = clock.now();
+            let beat = peers.build_heartbeat(store);
+            let sent_wall = Wall(beat.wall_ms);
+            let request = Request { head: peers.newest_layout_version(), ..Request::new(RequestBody::Heartbeat(beat)) };
+            peers.degradation().lock().on_heartbeat_sent(store, sent);
+            let answer = peers.inner.transport.call(&address, Some(store), request, HEARTBEAT_TIMEOUT).await;
+            let now = clock.now();
+            let mut every = HEARTBEAT_EVERY;
+            if !peers.is_heartbeat_target(store, &address) {
+                return;
+            }
+            peers.degradation().lock().on_heartbeat_ended(store, now);
+            match answer {
+                Ok(answer) => on_heartbeat_reply(&peers, store, &answer, (sent, sent_wall), now).await,
+                // A full local queue is no evidence about the peer.
+                Err(CallError::Busy(_)) => every = BUSY_RETRY_DELAY,
+                Err(error) => {
+                    peers.inner.metrics.peers.heartbeat_misses.inc();
+                    explain_unreached(&peers, store, &error.to_string());
+                    peers.inner.clocks.lock().unwrap_or_else(PoisonError::into_inner).forget(store);
+                    // Only a fast failure counts as a refused connection. Timeouts are left to the phi detector.
+                    if error.is_definitely_undelivered() && now.since(sent) < HEARTBEAT_TIMEOUT {
+                        let mut detector = peers.detector();
+                        detector.connection_failed(store);
+                        mark_down(&peers, store, DownCause::Failed, &error.to_string());
+                    }
+                }
+            }
+            // Send the next heartbeat immediately after a timeout or when a peer has just joined.
+            let mut peer_joined = std::pin::pin!(peers.inner.peer_joined.notified());
+            peer_joined.as_mut().enable();
+            tokio::select! {
+                biased;
+                () = &mut peer_joined => {}
+                () = clock.sleep(every.saturating_sub(now.since(sent))) => {}
+            }
+        }
+    });
+}
+
+/// Starts the task that marks members down once their phi reaches the threshold, and samples for degradation.
+pub(super) fn start_failure_detection(peers: &Peers) {
+    let peers = peers.clone();
+    let tasks = peers.inner.env.tasks.clone();
+    tasks.spawn(async move {
+        loop {
+            let due = peers.inner.env.clock.now() + HEARTBEAT_EVERY;
+            peers.inner.env.clock.sleep(HEARTBEAT_EVERY).await;
+            let now = peers.inner.env.clock.now();
+            peers.degradation().sample(&peers, now.since(due));
+            let mut detector = peers.detector();
+            for store in detector.detect_failures(now) {
+                mark_down(&peers, store, DownCause::Unresponsive, "it does not answer heartbeats");
+            }
+        }
+    });
+}
+
+/// Publishes why a member has not answered since this node started, and logs the first reason.
+fn explain_unreached(peers: &Peers, store: StoreId, reason: &str) {
+    let up = peers.up();
+    if !up.get(store).is_some_and(|status| status.hello.is_none() && status.why != reason) {
+        return;
+    }
+    if peers.down_causes().insert(store, DownCause::Failed).is_none() {
+        info!(%store, why = reason, "cannot reach a member yet");
+    }
+    peers.update_up_set(|up| {
+        if let Some(peer) = up.peers.get_mut(&store).filter(|peer| !peer.up) {
+            reason.clone_into(&mut peer.why);
+        }
+    });
+}
+
+/// Publishes that a member is down. The caller holds the failure detector's lock.
+fn mark_down(peers: &Peers, store: StoreId, cause: DownCause, reason: &str) {
+    if !peers.up().is_up(store) {
+        return;
+    }
+    let now = peers.inner.env.clock.now();
+    peers.down_causes().insert(store, cause);
+    peers.inner.metrics.peers.went_down.inc();
+    warn!(%store, why = reason, "a member is down");
+    peers.update_up_set(|up| {
+        if let Some(peer) = up.peers.get_mut(&store) {
+            *peer = PeerStatus { up: false, since: now, why: reason.to_owned(), ..peer.clone() };
+        }
+    });
+}
+
+/// Updates the member's clock reading and status from a heartbeat reply.
+async fn on_heartbeat_reply(
+    peers: &Peers,
+    store: StoreId,
+    answer: &CallResponse,
+    (sent, sent_wall): (Mono, Wall),
+    now: Mono,
+) {
+    if let Some(ReplyBody::Refused(refused)) = &answer.reply.tell
+        && refused.why() == RefusalCode::Ended
+    {
+        // The member knows this store at another address.
+        peers.record_refusal(store, true);
+        explain_unreached(peers, store, &refused.detail);
+    }
+    let Some(ReplyBody::Alive(beat)) = &answer.reply.tell else { return };
+    peers.record_peer_layout_version(store, answer.reply.head);
+    peers.inner.round_trips.lock().unwrap_or_else(PoisonError::into_inner).insert(store, now.since(sent));
+    peers.inner.seen.record_heartbeat(store, answer.from.boot, now);
+    {
+        let reading = ClockSample::new(sent_wall, now.since(sent), Wall(beat.wall_ms));
+        peers.inner.clocks.lock().unwrap_or_else(PoisonError::into_inner).record(store, reading);
+    }
+    peers.degradation().on_reply(peers, store, answer.from.boot, beat.state);
+    let mood = PeerFlags::from_bits(beat.state);
+    let up = peers.up();
+    let before = up.get(store);
+    let same_process =
+        before.is_some_and(|peer| peer.hello.as_ref().is_some_and(|hello| hello.boot == answer.from.boot));
+    let was_up = before.is_some_and(|peer| peer.up);
+    if !(was_up && same_process) {
+        // A returning peer may have evidence that this node's data directory was rolled back.
+        if !super::identity_check::check_identity_with(peers, store).await {
+            return;
+        }
+        info!(%store, name = answer.from.name, "a member is up");
+        if let Some((local, remote)) = peers.hello().other_defaults(&answer.from) {
+            warn!(%store, name = answer.from.name, here = local, there = remote, "[cluster] settings differ");
+        }
+    }
+    // Re-read the clock: the rollback check's replies are also signs of life.
+    let now = peers.inner.env.clock.now();
+    let mut detector = peers.detector();
+    detector.heartbeat(store, now);
+    // The peer may have been marked down during the rollback check.
+    let run_of = |hello: &Hello| (hello.generation, hello.incarnation);
+    let same_run =
+        |peer: &PeerStatus| peer.hello.as_ref().is_some_and(|candidate| run_of(candidate) == run_of(&answer.from));
+    if same_process && peers.up().get(store).is_some_and(|peer| peer.up && peer.mood == mood && same_run(peer)) {
+        return;
+    }
+    peers.inner.has_reached_cluster.store(true, Ordering::Release);
+    let since = if was_up { before.map_or(now, |peer| peer.since) } else { now };
+    let status = PeerStatus { up: true, since, mood, hello: Some(answer.from.clone()), why: String::new() };
+    peers.update_up_set(|up| {
+        // The entry is missing if the member was removed in the meantime.
+        if let Some(peer) = up.peers.get_mut(&store) {
+            *peer = status.clone();
+        }
+    });
+}

@@ -1,0 +1,220 @@
+//! The identity check: asks peers what they have recorded about this store, to detect a rolled-back or copied data
+//! directory (I-MINT).
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tracing::{error, warn};
+
+use super::Peers;
+use crate::dynamo::replica::{ReplicaError, WriteBlockReason};
+use crate::platform::transport::CallError;
+use crate::platform::transport::messages::{LastRunReply, LastRunRequest, RefusalCode, ReplyBody, RequestBody};
+use crate::protocol::causality::{PeerRunRecord, PreviousRun, StartupDecision, on_start};
+use crate::protocol::types::StoreId;
+
+/// Time a starting node waits for its peers before continuing under a new incarnation.
+pub const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// One peer's record of this store.
+#[derive(Clone, Copy, Debug)]
+struct PeerRecord {
+    memory: PeerRunRecord,
+    progress: u64,
+    /// Whether the peer has durably recorded the current process run.
+    is_recorded: bool,
+}
+
+impl From<&LastRunReply> for PeerRecord {
+    fn from(reply: &LastRunReply) -> Self {
+        let memory = PeerRunRecord { latest: reply.known.then_some((reply.generation, reply.boot)), alive: false };
+        Self { memory, progress: reply.progress, is_recorded: reply.kept }
+    }
+}
+
+enum CheckReply {
+    Remembers(PeerRecord),
+    /// The peer rejects this node's identity.
+    Refuses(String),
+    /// The peer is not, or not yet, a member.
+    NotMember,
+    /// No reply, or one from another cluster, which has no authority here.
+    NoAnswer,
+}
+
+impl CheckReply {
+    fn into_record(self) -> Option<PeerRecord> {
+        if let Self::Remembers(remembered) = self { Some(remembered) } else { None }
+    }
+}
+
+async fn query_peer(peers: &Peers, store: StoreId, remember: bool) -> CheckReply {
+    match peers.call(store, RequestBody::Recall(LastRunRequest { remember }), 0, IDENTITY_CHECK_TIMEOUT).await {
+        Ok(reply) => match reply.tell {
+            Some(ReplyBody::Recalled(record)) => CheckReply::Remembers(PeerRecord::from(&record)),
+            Some(ReplyBody::Refused(refused)) if refused.why() == RefusalCode::Ended => {
+                CheckReply::Refuses(refused.detail)
+            }
+            Some(ReplyBody::Refused(refused)) if refused.why() == RefusalCode::NotOwner => CheckReply::NotMember,
+            _ => CheckReply::NoAnswer,
+        },
+        Err(CallError::Rejected(reason)) if rejects_untargeted_call(peers, store).await => CheckReply::Refuses(reason),
+        Err(_) => CheckReply::NoAnswer,
+    }
+}
+
+/// Distinguishes a member that rejects this node from a different store at its address, such as a wiped node waiting to
+/// join. The latter accepts a call that expects no particular store id.
+async fn rejects_untargeted_call(peers: &Peers, store: StoreId) -> bool {
+    let Some(chain) = peers.inner.chain.load_full() else { return false };
+    let Some(member) = super::member_of(&chain, store) else { return false };
+    let call = peers
+        .call_address(
+            &peers.address_of(member),
+            RequestBody::Recall(LastRunRequest { remember: false }),
+            IDENTITY_CHECK_TIMEOUT,
+        )
+        .await;
+    matches!(call, Err(CallError::Rejected(_)))
+}
+
+/// Returns whether the peer has seen a run or progress of this store that the data directory has no record of.
+fn proves_rollback(peers: &Peers, run: PreviousRun, remembered: PeerRecord) -> bool {
+    let identity = peers.inner.replica.identity();
+    let PeerRecord { memory, progress: seen, .. } = remembered;
+    // Compare a record of the current run with current progress, and one of an earlier run with the progress stored at
+    // startup.
+    let mine = memory.latest == Some((identity.generation(), identity.boot()));
+    let progress = if mine { identity.progress() } else { identity.known_progress() };
+    on_start(run, &[memory]) == StartupDecision::RolledBack
+        || seen > progress
+        || memory.latest.is_some_and(|(generation, boot)| identity.is_foreign_run(generation, boot))
+}
+
+/// Returns whether a peer's record shows a later state of this store than the data directory has.
+pub(super) fn is_outdated_by(peers: &Peers, record: &LastRunReply) -> bool {
+    proves_rollback(peers, current_run(peers), record.into())
+}
+
+/// Describes the current process run, for comparison with a peer's record.
+fn current_run(peers: &Peers) -> PreviousRun {
+    let identity = peers.inner.replica.identity();
+    PreviousRun { ended_clean: true, generation: identity.generation(), boot: identity.boot() }
+}
+
+impl Peers {
+    /// Runs the startup identity check, which chooses the incarnation under which this node assigns versions.
+    ///
+    /// Queries all members in parallel for up to [`IDENTITY_CHECK_TIMEOUT`], then has those that answered record this
+    /// run. The previous incarnation is kept only if a majority of the other members answer and record the run, and
+    /// none contradicts it (`docs/decisions/0013`).
+    ///
+    /// Returns a reason if the node must not serve because another process has its store id. An earlier rejection,
+    /// passed as `refused`, stands until some member accepts this node; silence does not clear it.
+    pub async fn check_identity(
+        &self,
+        members: &[StoreId],
+        refused: Option<String>,
+    ) -> Result<Option<String>, ReplicaError> {
+        let response = join_all(members.iter().map(|store| query_peer(self, *store, false))).await;
+        let (mut answers, mut answered, mut refusal) = (Vec::new(), Vec::new(), refused);
+        for (response, store) in response.into_iter().zip(members) {
+            match response {
+                CheckReply::Remembers(remembered) => {
+                    answers.push(remembered);
+                    answered.push(*store);
+                }
+                CheckReply::Refuses(reason) => refusal = Some(reason),
+                CheckReply::NotMember | CheckReply::NoAnswer => {}
+            }
+        }
+        // One member's acceptance outweighs another's rejection.
+        if answers.is_empty() && refusal.is_some() {
+            return Ok(refusal);
+        }
+        let identity = self.inner.replica.identity();
+        let last = identity.previous_run();
+        let peer_records: Vec<PeerRunRecord> = answers.iter().map(|remembered| remembered.memory).collect();
+        let mut start = if answers.iter().any(|record| proves_rollback(self, last, *record)) {
+            StartupDecision::RolledBack
+        } else {
+            on_start(last, &peer_records)
+        };
+        if start == StartupDecision::RolledBack {
+            self.handle_rollback_evidence(&answers).await?;
+        }
+        let remembered = join_all(answered.iter().map(|store| query_peer(self, *store, true))).await;
+        let remembered: Vec<PeerRecord> = remembered.into_iter().filter_map(CheckReply::into_record).collect();
+        // A process started concurrently on a copy may have been recorded first.
+        let run = current_run(self);
+        if remembered.iter().any(|record| proves_rollback(self, run, *record)) {
+            self.handle_rollback_evidence(&remembered).await?;
+            start = StartupDecision::RolledBack;
+        }
+        // Majorities intersect, so some responder knows the last run that kept its incarnation.
+        let majority = members.len() / 2 + 1;
+        let kept = remembered.iter().filter(|record| record.is_recorded).count();
+        if start == StartupDecision::SameIncarnation && answers.len().min(kept) < majority {
+            start = StartupDecision::NewIncarnation;
+        }
+        identity.apply_startup_decision(start)?;
+        let incarnation = identity.incarnation();
+        self.update_hello(|hello| hello.incarnation = incarnation);
+        identity.unblock_writes(WriteBlockReason::Starting);
+        Ok(None)
+    }
+
+    async fn handle_rollback_evidence(&self, answers: &[PeerRecord]) -> Result<(), ReplicaError> {
+        let newest = answers.iter().filter_map(|record| record.memory.latest).map(|(generation, _)| generation).max();
+        let furthest = answers.iter().map(|record| record.progress).max();
+        self.handle_rollback(newest.unwrap_or(0), furthest.unwrap_or(0)).await
+    }
+
+    /// Recovers from a rolled-back or copied data directory, which peers have seen at `generation` and `progress`.
+    /// Advances past both under a new incarnation and marks every partition for resync.
+    pub async fn handle_rollback(&self, generation: u64, progress: u64) -> Result<(), ReplicaError> {
+        warn!(
+            "a peer has seen a newer state of this data directory, so it was rolled back or copied; resyncing \
+             every partition from the other replicas"
+        );
+        let identity = self.inner.replica.identity();
+        // Assign no versions until the actor ID has changed. On failure the block stays until the rollback is detected
+        // again.
+        identity.block_writes(WriteBlockReason::WentBack);
+        self.inner.replica.roll_back().await?;
+        identity.catch_up(generation, progress)?;
+        let (generation, incarnation) = (identity.generation(), identity.incarnation());
+        self.update_hello(|hello| (hello.generation, hello.incarnation) = (generation, incarnation));
+        identity.unblock_writes(WriteBlockReason::WentBack);
+        Ok(())
+    }
+}
+
+/// Runs the identity check against a member that has just become reachable. Its record is evaluated before it is
+/// overwritten, since it may prove a rollback. Returns whether the member may be marked up.
+pub(super) async fn check_identity_with(peers: &Peers, store: StoreId) -> bool {
+    match query_peer(peers, store, false).await {
+        CheckReply::NoAnswer => false,
+        CheckReply::NotMember => {
+            peers.inner.still_joining.lock().unwrap_or_else(PoisonError::into_inner).insert(store);
+            false
+        }
+        CheckReply::Refuses(reason) => {
+            error!(why = reason, "a member rejects this node's identity");
+            peers.record_refusal(store, true);
+            false
+        }
+        CheckReply::Remembers(remembered) => {
+            peers.record_refusal(store, false);
+            if proves_rollback(peers, current_run(peers), remembered)
+                && let Err(error) = peers.handle_rollback_evidence(&[remembered]).await
+            {
+                error!(fault = %error, "failed to start recovery after detecting a data directory rollback");
+                return false;
+            }
+            // A peer with a failed disk cannot record the run, but still counts as up.
+            matches!(query_peer(peers, store, true).await, CheckReply::Remembers(_))
+        }
+    }
+}

@@ -1,0 +1,817 @@
+//! Communication with other nodes: RPCs, heartbeats, liveness and dispatch of inbound requests.
+//!
+//! Liveness affects routing, never ownership. It is based only on this node's own heartbeat round trips, because
+//! indirect reports hide asymmetric link failures (scylla#8488). The [`FailureDetector`] sets the timeout. A refused
+//! connection marks a peer down immediately. After a local stall, peers get a fresh timeout.
+//!
+//! Peer status is published as an [`UpSet`] through an atomic pointer. Inbound requests go to services registered by
+//! `node`, so this module does not depend on them.
+//!
+//! Bounds: one heartbeat task, one latency window and 128 heartbeat intervals per member. The transport limits requests
+//! in flight.
+
+mod addresses;
+mod clocks;
+mod compat;
+mod degradation;
+mod extensions;
+mod heartbeat;
+mod identity_check;
+mod observed_stores;
+mod recognition;
+mod relocation;
+pub mod trace;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use tokio::sync::{Notify, watch};
+
+use crate::dynamo::replica::{Replica, WriteBlockReason};
+use crate::platform::env::{BoxFuture, Env};
+use crate::platform::metrics::Metrics;
+use crate::platform::storage::StorageError;
+use crate::platform::transport::messages::{
+    Heartbeat, LastRunReply, RefusalCode, Reply, ReplyBody, Request, RequestBody, extension,
+};
+use crate::platform::transport::{CallError, ForeignNode, Handler, Hello, Transport};
+use crate::protocol::membership::degradation::{Cause, Verdict};
+use crate::protocol::membership::{FailureDetector, PhiRules};
+use crate::protocol::pacing::LatencyWindow;
+use crate::protocol::ring::{Chain, Member};
+use crate::protocol::types::{Mono, StoreId, TraceId, Wall};
+
+pub(crate) use degradation::Rank;
+pub(crate) use extensions::{Caller, ExtensionError};
+pub use identity_check::IDENTITY_CHECK_TIMEOUT;
+pub use observed_stores::{ObservedStores, PREFIX as SEEN, StoreObservation};
+pub(crate) use relocation::{CopyDetected, MoveAnnouncer};
+
+pub use compat::*;
+
+/// Interval between heartbeats to each member.
+pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);
+
+/// Status flags that a node sends with every heartbeat.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PeerFlags {
+    /// The node cannot coordinate writes.
+    pub mints_not: bool,
+    /// The node's disk has failed or is full.
+    pub read_only: bool,
+    /// The node is shutting down and accepts no new work.
+    pub draining: bool,
+    /// The node has no seeds other than itself, so it would bootstrap a separate cluster if wiped.
+    pub seedless: bool,
+    /// Free disk space has reached the reserve, so new values are rejected.
+    pub deletes_only: bool,
+    /// Some of the node's partitions need recovery.
+    pub in_doubt: bool,
+    /// Some of the node's background workers are paused.
+    pub pauses: bool,
+    /// The node cannot vote on the next layout until its Paxos acceptor has recovered from a rollback.
+    pub silent: bool,
+    /// The node is serving clients, so background work should yield.
+    pub busy: bool,
+    /// The node's hint storage is full, so it cannot act as a fallback.
+    pub hints_full: bool,
+    /// The node stores hints for the recipient of this heartbeat.
+    pub owes: bool,
+    /// Other nodes have hints to deliver to the node.
+    pub catching_up: bool,
+}
+
+impl PeerFlags {
+    fn bits(self) -> u32 {
+        u32::from(self.mints_not)
+            | u32::from(self.read_only) << 1
+            | u32::from(self.draining) << 2
+            | u32::from(self.seedless) << 3
+            | u32::from(self.deletes_only) << 4
+            | u32::from(self.in_doubt) << 5
+            | u32::from(self.pauses) << 6
+            | u32::from(self.silent) << 7
+            | u32::from(self.busy) << 8
+            | u32::from(self.hints_full) << 9
+            | u32::from(self.owes) << 10
+            | u32::from(self.catching_up) << 11
+    }
+
+    fn from_bits(bits: u32) -> Self {
+        Self {
+            mints_not: bits & 1 != 0,
+            read_only: bits & 2 != 0,
+            draining: bits & 4 != 0,
+            seedless: bits & 8 != 0,
+            deletes_only: bits & 16 != 0,
+            in_doubt: bits & 32 != 0,
+            pauses: bits & 64 != 0,
+            silent: bits & 128 != 0,
+            busy: bits & 256 != 0,
+            hints_full: bits & 512 != 0,
+            owes: bits & 1024 != 0,
+            catching_up: bits & 2048 != 0,
+        }
+    }
+}
+
+/// A member's status as observed by this node.
+#[derive(Clone, PartialEq, Debug)]
+pub struct PeerStatus {
+    /// Whether the member is considered up and is sent requests.
+    pub up: bool,
+    /// Time at which `up` last changed, on the local monotonic clock.
+    pub since: Mono,
+    /// The flags from the member's last heartbeat.
+    pub mood: PeerFlags,
+    /// The member's handshake identity at its last reply.
+    pub hello: Option<Arc<Hello>>,
+    /// Human-readable reason why the member is down.
+    pub why: String,
+}
+
+/// A member that knows a newer layout than this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PeerWithNewerLayout {
+    /// The member.
+    pub store: StoreId,
+    /// The newest layout's version.
+    pub head: u64,
+}
+
+/// Immutable snapshot of all members' liveness and flags.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct UpSet {
+    peers: BTreeMap<StoreId, PeerStatus>,
+    /// The members that are not healthy, which may include this node.
+    verdicts: BTreeMap<StoreId, Verdict>,
+}
+
+impl UpSet {
+    /// Returns whether the member is considered up. A node always considers itself up.
+    #[must_use]
+    pub fn is_up(&self, store: StoreId) -> bool {
+        self.peers.get(&store).is_some_and(|peer| peer.up)
+    }
+
+    /// Returns whether the member is up and can coordinate writes.
+    #[must_use]
+    pub fn can_coordinate_writes(&self, store: StoreId) -> bool {
+        self.peers.get(&store).is_some_and(|peer| peer.up && !peer.mood.mints_not && !peer.mood.draining)
+    }
+
+    /// Returns whether the member is up and can store a write. `grows` is true if the write adds a value.
+    #[must_use]
+    pub fn accepts_writes(&self, store: StoreId, grows: bool) -> bool {
+        let accepts = |flags: PeerFlags| !(flags.read_only || grows && flags.deletes_only);
+        self.peers.get(&store).is_some_and(|peer| peer.up && accepts(peer.mood))
+    }
+
+    /// Returns whether the member is up and can store a hint as a fallback. `grows` is true if the write adds a value.
+    #[must_use]
+    pub fn can_be_fallback(&self, store: StoreId, grows: bool) -> bool {
+        self.accepts_writes(store, grows)
+            && self.get(store).is_some_and(|peer| !peer.mood.hints_full && !peer.mood.draining)
+    }
+
+    /// Returns a member's status.
+    #[must_use]
+    pub fn get(&self, store: StoreId) -> Option<&PeerStatus> {
+        self.peers.get(&store)
+    }
+}
+
+/// Handler for a group of peer request types.
+pub trait Service: Send + Sync + 'static {
+    /// Answers one request.
+    fn serve(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply>;
+}
+
+/// Handle for calling other nodes and observing their status.
+#[derive(Clone)]
+pub struct Peers {
+    inner: Arc<Inner>,
+    /// Trace id attached to requests sent through this handle.
+    trace: Option<TraceId>,
+}
+
+struct Inner {
+    env: Env,
+    transport: Arc<dyn Transport>,
+    replica: Replica,
+    hello: ArcSwap<Hello>,
+    hello_update_lock: Mutex<()>,
+    chain: ArcSwapOption<Chain>,
+    /// Address of each member that has a heartbeat task.
+    heartbeat_targets: Mutex<BTreeMap<StoreId, String>>,
+    /// Whether heartbeats have started, which happens after the startup identity check.
+    watching: AtomicBool,
+    /// The member that knows the newest layout, where that is newer than this node's.
+    ahead: watch::Sender<Option<PeerWithNewerLayout>>,
+    up: ArcSwap<UpSet>,
+    changes: watch::Sender<u64>,
+    /// Held while its results are applied to `up`, to keep the two consistent.
+    detector: Mutex<FailureDetector>,
+    degradation: degradation::Degradation,
+    latencies: Mutex<BTreeMap<StoreId, LatencyWindow>>,
+    /// Duration of the latest answered heartbeat to each member.
+    round_trips: Mutex<BTreeMap<StoreId, Duration>>,
+    /// Extension messages that a member did not support, with the boot nonce of that process.
+    unsupported: Mutex<BTreeMap<(StoreId, &'static str), u64>>,
+    /// The cause for which each member was last found down. Not in [`PeerStatus`], whose fields are released.
+    down_causes: Mutex<BTreeMap<StoreId, heartbeat::DownCause>>,
+    clocks: Mutex<clocks::Clocks>,
+    seen: ObservedStores,
+    addresses: addresses::AddressBook,
+    /// Whether any peer has been up since this process started, or there has been none to reach.
+    has_reached_cluster: AtomicBool,
+    flags: ArcSwap<PeerFlags>,
+    recognition: Mutex<recognition::Recognition>,
+    /// Members that reject this node's identity.
+    refusing: Mutex<BTreeSet<StoreId>>,
+    /// Members that had not finished joining when last queried. A heartbeat from one shows that it has joined, and
+    /// triggers a retry.
+    still_joining: Mutex<BTreeSet<StoreId>>,
+    peer_joined: Notify,
+    /// The most recent caller from another cluster.
+    foreign_caller: watch::Sender<Option<ForeignNode>>,
+    metrics: Arc<Metrics>,
+    services: ArcSwapOption<Services>,
+    extensions: ArcSwap<extensions::Registry>,
+}
+
+/// The handlers to which inbound requests are dispatched.
+#[derive(Clone)]
+pub struct Services {
+    /// Handler for bootstrap, layout and Paxos requests.
+    pub cluster: Arc<dyn Service>,
+    /// Handler for gossip and bucket settings.
+    pub gossip: Arc<dyn Service>,
+    /// Handler for all data requests.
+    pub data: Arc<dyn Service>,
+}
+
+impl std::fmt::Debug for Peers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Peers").field("hello", &self.hello()).finish_non_exhaustive()
+    }
+}
+
+impl Peers {
+    /// Creates the handle for the node identified by `hello`. Nothing is sent or served before [`Peers::open`].
+    pub fn new(
+        env: &Env,
+        transport: Arc<dyn Transport>,
+        replica: Replica,
+        hello: Hello,
+        metrics: Arc<Metrics>,
+        max_clock_drift: Duration,
+    ) -> Result<Self, StorageError> {
+        let seen = ObservedStores::load(&replica)?;
+        let addresses = addresses::AddressBook::load(&replica)?;
+        let inner = Inner {
+            env: env.clone(),
+            transport,
+            replica,
+            hello: ArcSwap::from_pointee(hello),
+            hello_update_lock: Mutex::default(),
+            chain: ArcSwapOption::empty(),
+            heartbeat_targets: Mutex::default(),
+            watching: AtomicBool::new(false),
+            ahead: watch::channel(None).0,
+            up: ArcSwap::default(),
+            changes: watch::channel(0).0,
+            detector: Mutex::new(FailureDetector::new(PhiRules { every: HEARTBEAT_EVERY, ..PhiRules::default() })),
+            degradation: degradation::Degradation::new(),
+            latencies: Mutex::default(),
+            round_trips: Mutex::default(),
+            unsupported: Mutex::default(),
+            down_causes: Mutex::default(),
+            clocks: Mutex::new(clocks::Clocks::new(max_clock_drift)),
+            seen,
+            addresses,
+            has_reached_cluster: AtomicBool::new(false),
+            flags: ArcSwap::default(),
+            recognition: Mutex::default(),
+            metrics,
+            refusing: Mutex::default(),
+            still_joining: Mutex::default(),
+            peer_joined: Notify::new(),
+            foreign_caller: watch::channel(None).0,
+            services: ArcSwapOption::empty(),
+            extensions: ArcSwap::default(),
+        };
+        Ok(Self { inner: Arc::new(inner), trace: None })
+    }
+
+    /// Registers the request handlers and starts listening.
+    pub fn open(&self, services: Services) {
+        self.register(self.clone(), Self::serve_move);
+        self.inner.services.store(Some(Arc::new(services)));
+        self.serve();
+    }
+
+    /// Drops the request handlers. Further requests are rejected.
+    pub fn close(&self) {
+        self.inner.services.store(None);
+        self.inner.extensions.store(Arc::default());
+    }
+
+    /// Returns the identity that this node presents in handshakes.
+    #[must_use]
+    pub fn hello(&self) -> Arc<Hello> {
+        self.inner.hello.load_full()
+    }
+
+    /// Updates the handshake identity, after joining a cluster or changing incarnation or generation.
+    pub fn update_hello(&self, change: impl FnOnce(&mut Hello)) {
+        let _one_at_a_time = self.inner.hello_update_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hello = (*self.hello()).clone();
+        change(&mut hello);
+        self.inner.hello.store(Arc::new(hello));
+        self.serve();
+    }
+
+    fn serve(&self) {
+        self.inner.transport.serve((*self.hello()).clone(), Arc::new(self.clone()));
+    }
+
+    /// Sets the callable peers to the members of the live layouts, and starts or stops heartbeats accordingly.
+    pub fn set_members(&self, chain: Arc<Chain>) {
+        self.inner.chain.store(Some(chain));
+        if self.inner.watching.load(Ordering::Acquire) {
+            self.update_heartbeat_targets();
+        }
+    }
+
+    /// Starts heartbeats, failure detection and clock checks. Call after the startup identity check.
+    pub fn watch_members(&self) {
+        if self.inner.chain.load().is_none() || self.inner.watching.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let (me, since, hello) = (self.hello().store, self.inner.env.clock.now(), Some(self.hello()));
+        self.update_up_set(|up| {
+            let (mood, hello) = (PeerFlags::default(), hello.clone());
+            up.peers.insert(me, PeerStatus { up: true, since, mood, hello, why: String::new() });
+        });
+        self.update_heartbeat_targets();
+        heartbeat::start_failure_detection(self);
+        clocks::start(self);
+    }
+
+    /// Starts heartbeats to new members and discards the state of removed ones.
+    fn update_heartbeat_targets(&self) {
+        let mut beating = self.inner.heartbeat_targets.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(chain) = self.inner.chain.load_full() else { return };
+        let me = self.hello().store;
+        let members: BTreeMap<StoreId, String> =
+            members_of(&chain).map(|member| (member.store, self.address_of(member))).collect();
+        let since = self.inner.env.clock.now();
+        if members.len() == 1 {
+            self.inner.has_reached_cluster.store(true, Ordering::Release);
+        }
+        self.update_up_set(|up| {
+            up.peers.retain(|store, _| *store == me || members.contains_key(store));
+            for store in members.keys().filter(|store| **store != me) {
+                let (mood, hello) = (PeerFlags::default(), None);
+                let unknown = || PeerStatus { up: false, since, mood, hello, why: heartbeat::NO_REPLY_YET.into() };
+                up.peers.entry(*store).or_insert_with(unknown);
+            }
+        });
+        let gone: Vec<StoreId> = beating.keys().copied().filter(|store| !members.contains_key(store)).collect();
+        for store in gone {
+            beating.remove(&store);
+            self.detector().forget(store);
+            self.degradation().lock().forget(store);
+            self.down_causes().remove(&store);
+            self.inner.round_trips.lock().unwrap_or_else(PoisonError::into_inner).remove(&store);
+            self.inner
+                .unsupported
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .retain(|(candidate, _), _| *candidate != store);
+            self.inner.clocks.lock().unwrap_or_else(PoisonError::into_inner).forget(store);
+            self.inner.latencies.lock().unwrap_or_else(PoisonError::into_inner).remove(&store);
+        }
+        for (store, address) in members.into_iter().filter(|(store, _)| *store != me) {
+            if beating.get(&store) != Some(&address) {
+                beating.insert(store, address.clone());
+                heartbeat::start(self, store, address);
+            }
+        }
+    }
+
+    /// Returns whether the member should still get heartbeats at `address`.
+    fn is_heartbeat_target(&self, store: StoreId, address: &str) -> bool {
+        let beating = self.inner.heartbeat_targets.lock().unwrap_or_else(PoisonError::into_inner);
+        beating.get(&store).is_some_and(|candidate| candidate == address)
+    }
+
+    /// Returns the members of the live layouts, also before heartbeats have started.
+    pub(crate) fn members(&self) -> Vec<StoreId> {
+        self.inner.chain.load().iter().flat_map(|chain| members_of(chain)).map(|member| member.store).collect()
+    }
+
+    /// Returns the newest known layout version, or 0 if there is none.
+    fn newest_layout_version(&self) -> u64 {
+        self.inner.chain.load().as_ref().map_or(0, |chain| chain.newest().version())
+    }
+
+    /// Subscribes to reports of members that know a newer layout than this node.
+    #[must_use]
+    pub fn ahead(&self) -> watch::Receiver<Option<PeerWithNewerLayout>> {
+        self.inner.ahead.subscribe()
+    }
+
+    /// Notifies subscribers if a peer reports a layout version newer than the local one.
+    fn record_peer_layout_version(&self, from: StoreId, head: u64) {
+        if head <= self.newest_layout_version() {
+            return;
+        }
+        self.inner.ahead.send_if_modified(|candidate| {
+            let news = candidate
+                .is_none_or(|candidate| candidate.head < head || candidate.head == head && candidate.store != from);
+            if news {
+                *candidate = Some(PeerWithNewerLayout { store: from, head });
+            }
+            news
+        });
+    }
+
+    /// Returns the current snapshot of member liveness.
+    #[must_use]
+    pub fn up(&self) -> Arc<UpSet> {
+        self.inner.up.load_full()
+    }
+
+    /// Returns whether this process has been in contact with another member, or has been the only one.
+    pub(crate) fn has_reached_cluster(&self) -> bool {
+        self.inner.has_reached_cluster.load(Ordering::Acquire)
+    }
+
+    /// Returns the member's phi accrual suspicion level, or `None` if it is not monitored.
+    #[must_use]
+    pub fn phi(&self, store: StoreId) -> Option<f64> {
+        self.detector().phi(store, self.inner.env.clock.now())
+    }
+
+    fn detector(&self) -> MutexGuard<'_, FailureDetector> {
+        self.inner.detector.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn degradation(&self) -> &degradation::Degradation {
+        &self.inner.degradation
+    }
+
+    /// Returns the reason that this node is degraded, if it is.
+    pub(crate) fn own_degradation(&self) -> Option<Cause> {
+        self.inner.up.load().degradation(self.inner.hello.load().store)
+    }
+
+    /// Subscribes to changes in member status.
+    #[must_use]
+    pub fn watch(&self) -> watch::Receiver<u64> {
+        self.inner.changes.subscribe()
+    }
+
+    /// Subscribes to rejected calls from nodes of other clusters.
+    #[must_use]
+    pub fn watch_foreign_callers(&self) -> watch::Receiver<Option<ForeignNode>> {
+        self.inner.foreign_caller.subscribe()
+    }
+
+    /// Returns this node's record of other stores' generations and progress.
+    #[must_use]
+    pub fn seen(&self) -> &ObservedStores {
+        &self.inner.seen
+    }
+
+    /// Sets the status flags sent in this node's heartbeats.
+    pub fn set_flags(&self, flags: PeerFlags) {
+        self.inner.flags.store(Arc::new(flags));
+    }
+
+    /// Returns whether this node or any live member is serving clients.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        self.inner.flags.load().busy || self.up().peers.values().any(|peer| peer.up && peer.mood.busy)
+    }
+
+    /// Returns whether a live member has hints to deliver to this node.
+    #[must_use]
+    pub fn has_incoming_hints(&self) -> bool {
+        self.up().peers.values().any(|peer| peer.up && peer.mood.owes)
+    }
+
+    /// Returns the local clock's offset from the members' median in milliseconds, and whether it exceeds the drift
+    /// limit.
+    #[must_use]
+    pub fn clock_offset(&self) -> Option<(i64, bool)> {
+        self.inner.clocks.lock().unwrap_or_else(PoisonError::into_inner).median_offset()
+    }
+
+    /// Returns the wall-clock time. A clock known to be wrong is corrected by its offset from the peers, so that it
+    /// does not expire values early or late.
+    pub(crate) fn corrected_wall_time(&self) -> Wall {
+        let wall = self.inner.env.clock.wall();
+        match self.clock_offset() {
+            Some((ahead_ms, true)) => Wall(wall.0.saturating_add_signed(-ahead_ms)),
+            _ => wall,
+        }
+    }
+
+    /// Returns the duration of the latest answered heartbeat to a member.
+    pub(crate) fn round_trip(&self, store: StoreId) -> Option<Duration> {
+        self.inner.round_trips.lock().unwrap_or_else(PoisonError::into_inner).get(&store).copied()
+    }
+
+    /// Returns the 95th percentile of a member's recent RPC latencies.
+    #[must_use]
+    pub fn p95(&self, store: StoreId) -> Option<Duration> {
+        let latencies = self.inner.latencies.lock().unwrap_or_else(PoisonError::into_inner);
+        latencies.get(&store).and_then(LatencyWindow::p95)
+    }
+
+    /// Returns the median of a member's recent RPC latencies.
+    #[must_use]
+    pub fn median(&self, store: StoreId) -> Option<Duration> {
+        let latencies = self.inner.latencies.lock().unwrap_or_else(PoisonError::into_inner);
+        latencies.get(&store).and_then(LatencyWindow::median)
+    }
+
+    /// Sends a request to `address` without checking the receiver's store id. Used for bootstrap and identity checks.
+    pub fn call_address(
+        &self,
+        address: &str,
+        body: RequestBody,
+        budget: Duration,
+    ) -> BoxFuture<'static, Result<crate::platform::transport::CallResponse, CallError>> {
+        self.call_store_at(address, None, body, budget)
+    }
+
+    /// Sends a request to `address`, requiring store id `expect` if given. The reply counts toward neither a quorum nor
+    /// latency statistics.
+    pub fn call_store_at(
+        &self,
+        address: &str,
+        expect: Option<StoreId>,
+        body: RequestBody,
+        budget: Duration,
+    ) -> BoxFuture<'static, Result<crate::platform::transport::CallResponse, CallError>> {
+        self.inner.transport.call(address, expect, Request::new(body), budget)
+    }
+
+    /// Returns a handle that attaches `trace` to its requests.
+    #[must_use]
+    pub fn traced(&self, trace: Option<TraceId>) -> Self {
+        Self { inner: Arc::clone(&self.inner), trace }
+    }
+
+    /// Sends a request to a member, for a quorum in layout version `counted`.
+    ///
+    /// The request is sent on the first poll. Spawn the future if it must not be cancelled.
+    pub fn call(
+        &self,
+        store: StoreId,
+        body: RequestBody,
+        counted: u64,
+        budget: Duration,
+    ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<> {
+        self.call_in(store, body, counted, Vec::new(), budget)
+    }
+
+    /// Sends a request to a member, for quorums in layout version `counted` and the versions in `also`.
+    pub fn call_in(
+        &self,
+        store: StoreId,
+        body: RequestBody,
+        counted: u64,
+        also: Vec<u64>,
+        budget: Duration,
+    ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<> {
+        // Barriers, listings and extensions can take long on the peer, so they would distort the latency estimate.
+        let waits =
+            matches!(body, RequestBody::Settle(_) | RequestBody::List(_)) || extension::name_of(&body).is_some();
+        let is_replica_call = matches!(body, RequestBody::Read(_) | RequestBody::Write(_));
+        let this = self.clone();
+        async move {
+            let called = {
+                let chain = this.inner.chain.load();
+                let Some(chain) = chain.as_ref() else {
+                    return Err(CallError::NotSent("this node has not joined a cluster yet".into()));
+                };
+                let Some(member) = member_of(chain, store) else {
+                    return Err(CallError::NotSent("the target node is not a member".into()));
+                };
+                let budget_us = u64::try_from(budget.as_micros()).unwrap_or(u64::MAX);
+                let head = chain.newest().version();
+                let request = Request { head, counted, also, budget_us, ..Request::new(body) }.traced(this.trace);
+                this.inner.metrics.transport.calls.inc();
+                this.inner.transport.call(this.inner.addresses.moves().address_of(member), Some(store), request, budget)
+            };
+            let sent = this.inner.env.clock.now();
+            let timed = is_replica_call.then(|| degradation::TimedCall::start(&this, store, sent));
+            let answer = called.await;
+            drop(timed);
+            let now = this.inner.env.clock.now();
+            if answer.is_err() {
+                this.inner.metrics.transport.call_failures.inc();
+            }
+            answer.map(|answer| {
+                if !waits {
+                    this.record_latency(store, now.since(sent));
+                }
+                this.record_peer_layout_version(store, answer.reply.head);
+                answer.reply
+            })
+        }
+    }
+
+    fn record_latency(&self, store: StoreId, took: Duration) {
+        let mut latencies = self.inner.latencies.lock().unwrap_or_else(PoisonError::into_inner);
+        latencies.entry(store).or_default().record(took);
+    }
+
+    /// Updates the liveness snapshot and notifies subscribers.
+    fn update_up_set(&self, change: impl Fn(&mut UpSet)) {
+        self.inner.up.rcu(|up| {
+            let mut up = (**up).clone();
+            change(&mut up);
+            up
+        });
+        let up = self.up().peers.values().filter(|peer| peer.up).count();
+        self.inner.metrics.peers.up.set(i64::try_from(up).unwrap_or(i64::MAX));
+        self.inner.changes.send_modify(|count| *count += 1);
+    }
+}
+
+impl Handler for Peers {
+    fn admit(&self, peer: &Hello) -> Result<(), String> {
+        let me = self.hello();
+        if peer.store == me.store {
+            return Err(format!(
+                "store {} belongs to the node at {}, and the data directory of {} is a copy of it; empty that \
+                 directory and restart to join as a new node",
+                peer.store, me.peer_address, peer.peer_address
+            ));
+        }
+        let Some(chain) = self.inner.chain.load_full() else { return Ok(()) };
+        let Some(member) = member_of(&chain, peer.store) else { return Ok(()) };
+        let address = self.address_of(member);
+        if address != peer.peer_address {
+            // A member that has moved may connect, but only to announce its address.
+            let may_announce = relocation::claims_to_be(member, peer);
+            return if may_announce { Ok(()) } else { Err(relocation::wrong_address_message(member, &address, peer)) };
+        }
+        if let Some(status) = self.up().get(peer.store)
+            && let Some(known) = &status.hello
+            && status.up
+            && known.boot != peer.boot
+            && self.inner.seen.responded_recently(peer.store, known.boot, self.inner.env.clock.now())
+        {
+            return Err(format!("another process is already running with store id {} of {}", peer.store, member.name));
+        }
+        Ok(())
+    }
+
+    fn lists(&self, address: &str) -> bool {
+        let chain = self.inner.chain.load();
+        chain.as_ref().is_some_and(|chain| members_of(chain).any(|member| self.address_of(member) == address))
+    }
+
+    fn overhear(&self, foreign_node: &ForeignNode) {
+        self.inner.foreign_caller.send_replace(Some(foreign_node.clone()));
+    }
+
+    fn handle(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
+        if let Some(member) = self.inner.chain.load().as_ref().and_then(|chain| member_of(chain, from.store)) {
+            if let Some(refusal) = self.refuse_unrecorded_address(member, &from, &request) {
+                return Box::pin(std::future::ready(refusal));
+            }
+            self.record_peer_layout_version(from.store, request.head);
+        }
+        let Some(services) = self.inner.services.load_full() else {
+            return Box::pin(async { Reply::refused(RefusalCode::Stopping, "this node is stopping") });
+        };
+        let traced = request.trace().filter(|_| trace::is_on());
+        let served = traced.map(|trace| trace::RequestSpan::to_peer(&self.inner.env, trace, &from, &request));
+        let reply: BoxFuture<'static, Reply> = match &request.ask {
+            Some(RequestBody::Heartbeat(theirs)) => {
+                let (this, progress) = (self.clone(), theirs.progress);
+                let beat = self.build_heartbeat(from.store);
+                let (flags, now) = (PeerFlags::from_bits(beat.state), self.inner.env.clock.now());
+                self.recognition().on_heartbeat(from.store, from.boot, flags, now);
+                if this.inner.still_joining.lock().unwrap_or_else(PoisonError::into_inner).remove(&from.store) {
+                    this.inner.peer_joined.notify_waiters();
+                }
+                if this.inner.seen.is_new_progress(&from, progress) {
+                    // Flush in the background, so that a slow disk does not make this node look down.
+                    let tasks = this.inner.env.tasks.clone();
+                    tasks.spawn(async move {
+                        // Disk failures are reported elsewhere, and the next heartbeat repeats the value.
+                        let _ = this.inner.seen.record_progress(&this.inner.replica, &from, progress).await;
+                    });
+                }
+                Box::pin(async move { Reply::new(ReplyBody::Alive(beat)) })
+            }
+            // A non-member must not answer: a node on a copied directory would take the reply as a member's approval of
+            // its identity.
+            Some(RequestBody::Recall(_)) if !self.is_member() => {
+                Box::pin(async { Reply::refused(RefusalCode::NotOwner, "this process is not a member of the cluster") })
+            }
+            Some(RequestBody::Recall(recall)) => {
+                let (this, remember) = (self.clone(), recall.remember);
+                self.recognition().on_identity_check(from.store, from.boot, remember);
+                Box::pin(async move { this.handle_identity_check(&from, remember).await })
+            }
+            Some(
+                RequestBody::Probe(_) | RequestBody::Layouts(_) | RequestBody::Decide(_) | RequestBody::Renounce(_),
+            ) => services.cluster.serve(from, request),
+            Some(RequestBody::Gossip(_) | RequestBody::Buckets(_)) => services.gossip.serve(from, request),
+            Some(_) => self.serve_extension(&from, &request).unwrap_or_else(|| services.data.serve(from, request)),
+            None => {
+                Box::pin(async { Reply::refused(RefusalCode::Unknown, "this node does not support that request type") })
+            }
+        };
+        let this = self.clone();
+        let answer = async move {
+            let mut reply = reply.await;
+            // Read the version last, since handling the request may have fetched newer layouts.
+            reply.head = this.newest_layout_version();
+            reply
+        };
+        match served {
+            None => Box::pin(answer),
+            Some(served) => Box::pin(served.run(answer)),
+        }
+    }
+}
+
+/// Returns the members of the live layouts, newest layout first, excluding removed stores.
+fn members_of(chain: &Chain) -> impl Iterator<Item = &Member> {
+    let live = chain.live().iter().rev().flat_map(|layout| layout.members());
+    let mut seen = BTreeSet::new();
+    live.filter(move |member| !chain.removed_stores().contains(&member.store) && seen.insert(member.store))
+}
+
+/// Looks up a member in the newest live layout that lists it. Returns `None` for a removed store.
+fn member_of(chain: &Chain, store: StoreId) -> Option<&Member> {
+    let newest = chain.newest();
+    if let Some(index) = newest.member_by_store(store) {
+        return Some(newest.member(index));
+    }
+    members_of(chain).find(|member| member.store == store)
+}
+
+impl Peers {
+    fn is_member(&self) -> bool {
+        let me = self.hello().store;
+        self.inner.chain.load().as_ref().is_some_and(|chain| member_of(chain, me).is_some())
+    }
+
+    fn build_heartbeat(&self, to: StoreId) -> Heartbeat {
+        let owes = self.inner.replica.hints().waiting(to).is_some();
+        let report = self.degradation().lock().report_for(to);
+        Heartbeat {
+            wall_ms: self.inner.env.clock.wall().0,
+            state: PeerFlags { owes, ..**self.inner.flags.load() }.bits() | report.bits(),
+            progress: self.inner.replica.identity().progress(),
+        }
+    }
+
+    /// Records whether a member rejects this node's identity. While one does and no peer is up, this node neither votes
+    /// nor assigns versions.
+    fn record_refusal(&self, store: StoreId, refuses: bool) {
+        let mut refusing = self.inner.refusing.lock().unwrap_or_else(PoisonError::into_inner);
+        if refuses {
+            refusing.insert(store);
+        } else {
+            refusing.clear();
+        }
+        let me = self.hello().store;
+        let alone = !self.up().peers.iter().any(|(other, peer)| peer.up && *other != me);
+        let identity = self.inner.replica.identity();
+        if !refusing.is_empty() && alone {
+            identity.block_writes(WriteBlockReason::Impostor);
+        } else {
+            identity.unblock_writes(WriteBlockReason::Impostor);
+        }
+    }
+
+    /// Replies with the last recorded run of the caller's store. If `remember` is set, also records its current run.
+    async fn handle_identity_check(&self, from: &Hello, remember: bool) -> Reply {
+        let before = self.last_run_of(from.store);
+        let noted = remember && self.inner.seen.record_run(&self.inner.replica, from).await.is_ok();
+        let now = self.inner.seen.get(from.store).unwrap_or_default();
+        let kept = noted && (now.generation, now.boot) == (from.generation, from.boot);
+        Reply::new(ReplyBody::Recalled(LastRunReply { kept, ..before }))
+    }
+
+    fn last_run_of(&self, store: StoreId) -> LastRunReply {
+        let StoreObservation { generation, boot, progress } = self.inner.seen.get(store).unwrap_or_default();
+        LastRunReply { known: generation > 0, generation, boot, progress, kept: false }
+    }
+}

@@ -1,0 +1,142 @@
+//! Durable record of each peer store's newest generation, boot nonce and progress counter.
+//!
+//! Peers query it to detect that their data directory was rolled back or copied (I-MINT). The evidence is a newer
+//! generation, the same generation with another boot nonce, or higher progress. A run is flushed before it is
+//! confirmed; progress lags by up to one heartbeat.
+//!
+//! Bound: one entry per store that was ever a member.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::platform::storage::{Keyspace, StorageError};
+use crate::platform::transport::Hello;
+use crate::protocol::types::{Mono, StoreId};
+
+/// Metadata key prefix of the records of peer stores.
+pub const PREFIX: &[u8] = b"seen/";
+/// Time after a heartbeat reply during which its process is assumed to be running.
+const ALIVE_WINDOW: Duration = Duration::from_millis(600);
+
+/// The newest observed state of one peer store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct StoreObservation {
+    /// The newest generation.
+    pub generation: u64,
+    /// The boot nonce of that generation.
+    pub boot: u64,
+    /// The highest progress counter.
+    pub progress: u64,
+}
+
+/// The newest observed state of every peer store, used for rollback detection.
+#[derive(Debug, Default)]
+pub struct ObservedStores {
+    observations: Mutex<BTreeMap<StoreId, StoreObservation>>,
+    answered: Mutex<BTreeMap<StoreId, (u64, Mono)>>,
+    /// Held during a flush, so memory and disk are updated in the same order.
+    flushing: tokio::sync::Mutex<()>,
+}
+
+impl ObservedStores {
+    /// Loads the stored observations.
+    pub(super) fn load(replica: &Replica) -> Result<Self, StorageError> {
+        let mut known = BTreeMap::new();
+        for entry in replica.storage().scan(Keyspace::Meta, Included(PREFIX), Excluded(b"seen0")) {
+            let (key, value) = entry?;
+            let store = StoreId::from_slice(&key[PREFIX.len()..]);
+            let number = |index: usize| value.get(index..index + 8)?.try_into().ok().map(u64::from_be_bytes);
+            if let (Some(store), Some(generation), Some(boot), Some(progress)) =
+                (store, number(0), number(8), number(16))
+            {
+                known.insert(store, StoreObservation { generation, boot, progress });
+            }
+        }
+        Ok(Self { observations: Mutex::new(known), ..Self::default() })
+    }
+
+    /// Returns the newest observation of a store.
+    #[must_use]
+    pub fn get(&self, store: StoreId) -> Option<StoreObservation> {
+        self.observations.lock().unwrap_or_else(PoisonError::into_inner).get(&store).copied()
+    }
+
+    /// Durably records a store's current run if its generation is the newest seen.
+    pub(super) async fn record_run(&self, replica: &Replica, hello: &Hello) -> Result<(), ReplicaError> {
+        let Hello { store, generation, boot, .. } = *hello;
+        // Do not wait for another flush, which may hang.
+        if self.get(store).is_some_and(|recorded| recorded.generation >= generation) {
+            return Ok(());
+        }
+        self.change(replica, store, |observation| {
+            if generation > observation.generation {
+                (observation.generation, observation.boot) = (generation, boot);
+            }
+        })
+        .await
+    }
+
+    /// Returns whether `progress` belongs to the recorded run and exceeds the recorded value.
+    pub(super) fn is_new_progress(&self, hello: &Hello, progress: u64) -> bool {
+        let observation = self.get(hello.store).unwrap_or_default();
+        (observation.generation, observation.boot) == (hello.generation, hello.boot) && progress > observation.progress
+    }
+
+    /// Durably records a store's progress. Skipped while another flush runs, since the next heartbeat repeats the
+    /// value.
+    pub(super) async fn record_progress(
+        &self,
+        replica: &Replica,
+        hello: &Hello,
+        progress: u64,
+    ) -> Result<(), ReplicaError> {
+        if self.flushing.try_lock().is_err() {
+            return Ok(());
+        }
+        let (generation, boot) = (hello.generation, hello.boot);
+        self.change(replica, hello.store, |observation| {
+            if (observation.generation, observation.boot) == (generation, boot) {
+                observation.progress = observation.progress.max(progress);
+            }
+        })
+        .await
+    }
+
+    /// Updates an observation on disk, then in memory.
+    async fn change(
+        &self,
+        replica: &Replica,
+        store: StoreId,
+        change: impl Fn(&mut StoreObservation),
+    ) -> Result<(), ReplicaError> {
+        let _flushing = self.flushing.lock().await;
+        let before = self.get(store).unwrap_or_default();
+        let mut after = before;
+        change(&mut after);
+        if after == before {
+            return Ok(());
+        }
+        let mut value = BytesMut::with_capacity(24);
+        [after.generation, after.boot, after.progress].into_iter().for_each(|number| value.put_u64(number));
+        let key = Bytes::from([PREFIX, &store.as_bytes()[..]].concat());
+        replica.persist_meta(vec![(key, value.freeze())]).await?;
+        change(self.observations.lock().unwrap_or_else(PoisonError::into_inner).entry(store).or_default());
+        Ok(())
+    }
+
+    /// Records a heartbeat reply from the process with nonce `boot`.
+    pub(super) fn record_heartbeat(&self, store: StoreId, boot: u64, now: Mono) {
+        self.answered.lock().unwrap_or_else(PoisonError::into_inner).insert(store, (boot, now));
+    }
+
+    /// Returns whether the process with nonce `boot` answered a heartbeat within `ALIVE_WINDOW`.
+    pub(super) fn responded_recently(&self, store: StoreId, boot: u64, now: Mono) -> bool {
+        let answered = self.answered.lock().unwrap_or_else(PoisonError::into_inner);
+        answered.get(&store).is_some_and(|(candidate, at)| *candidate == boot && now.since(*at) < ALIVE_WINDOW)
+    }
+}

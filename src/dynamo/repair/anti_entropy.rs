@@ -1,0 +1,733 @@
+//! Anti-entropy: two replicas compare Merkle trees and exchange the objects that differ.
+//!
+//! In each pair of members, the one with the smaller store ID compares their shared partitions: once per interval and
+//! soon after either comes up. A node also compares on request, and for partitions in which it dropped hints. A
+//! scheduled comparison waits, for a limited time, until hints for either node are delivered. A round exchanges many
+//! roots in one message, descends into differing trees (see `merkle`), then sends objects both ways through the normal
+//! write path. It runs only while one layout is live; transfers cover layout changes.
+//!
+//! Limits: one round works at a time, with up to 128 partitions per request, 16 objects in flight, and a byte rate. It
+//! rests after each request and its repairs (see `pacer`). An unfinished round is retried in one to two minutes. The
+//! worker backs off when a storage queue is full. Degraded peers are compared last.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use tokio::sync::{Mutex as Turn, MutexGuard as TurnGuard};
+use tracing::{debug, info, warn};
+
+use super::error::RepairError;
+use super::gc::Reaper;
+use super::marks::Marks;
+use super::pacer::Priority;
+use super::rate::RateLimiter;
+use super::recovery::merge_into;
+use super::worker::{Worker, WorkerRegistry};
+use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
+use crate::dynamo::peers::{Peers, Rank};
+use crate::dynamo::replica::{MergeCause, Place, Replica, ReplicaError, name_of};
+use crate::platform::env::Env;
+use crate::platform::metrics::Metrics;
+use crate::platform::transport::messages::gc::GcRequest;
+use crate::platform::transport::messages::merkle::{CompareRoots, Descend};
+use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody, RequestBody, Target, Write};
+use crate::protocol::causality::digest_of_record;
+use crate::protocol::gc::Epoch;
+use crate::protocol::merkle::{
+    CompareParams, Difference, Exchange, FingerprintWidth, MerkleReadResult as Surveyed, Root, Roots, RootsReply, Walk,
+};
+use crate::protocol::ring::live::replicas_of;
+use crate::protocol::ring::{BucketSettings, Layout};
+use crate::protocol::types::{Bucket, Mono, PartitionId, Setting, StoreId};
+
+/// Timeout of one request. The peer may have to scan all keys of many partitions.
+const RPC_TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_CONCURRENT_EXCHANGES: usize = 16;
+const TRIES: u32 = 3;
+/// Interval between checks for due comparisons.
+const TICK: Duration = Duration::from_secs(1);
+const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
+const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// Partitions compared per request. Reduced after failures, down to [`MIN_PARTITIONS`].
+const PARTITIONS: usize = 128;
+const MIN_PARTITIONS: usize = 4;
+/// Minimum delay before retrying an unfinished round. Jitter adds up to the same again.
+const RETRY: Duration = Duration::from_secs(60);
+/// Minimum delay before comparing after either node comes up. Jitter adds up to the same again.
+const DELAY_AFTER_NODE_UP: Duration = Duration::from_secs(10);
+/// Maximum time that a due comparison waits for hint delivery.
+const MAX_HINT_WAIT: Duration = Duration::from_secs(600);
+
+/// Statistics of an anti-entropy round.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Repaired {
+    /// Number of (partition, peer) pairs compared.
+    pub compared: u64,
+    /// Number of compared pairs that differed.
+    pub differed: u64,
+    /// Number of keys that differed.
+    pub keys: u64,
+    /// Number of keys repaired; zero in a dry run.
+    pub repaired: u64,
+    /// Number of keys whose repair was refused or got no reply. Keys that no longer needed repair count neither here
+    /// nor in `repaired`.
+    pub failed: u64,
+    /// Bytes of records that were exchanged.
+    pub bytes: u64,
+    /// Number of (partition, peer) pairs whose comparison did not finish.
+    pub unfinished: u64,
+}
+
+impl Repaired {
+    /// Adds the counts of `other` to these.
+    pub fn add(&mut self, other: Self) {
+        self.compared += other.compared;
+        self.differed += other.differed;
+        self.keys += other.keys;
+        self.repaired += other.repaired;
+        self.failed += other.failed;
+        self.bytes += other.bytes;
+        self.unfinished += other.unfinished;
+    }
+}
+
+/// The data and peers that an anti-entropy repair covers.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Scope {
+    /// Restricts the repair to one bucket.
+    pub bucket: Option<Bucket>,
+    /// Restricts the repair to one partition.
+    pub partition: Option<PartitionId>,
+    /// Whether to count differences without repairing them.
+    pub dry_run: bool,
+    /// Whether to skip peers with a smaller store ID, so that a cluster-wide repair compares each pair once.
+    pub once: bool,
+}
+
+impl Scope {
+    fn includes_key(&self, stored: &Bytes) -> bool {
+        let Some(bucket) = &self.bucket else { return true };
+        name_of(stored).is_some_and(|(id, _)| id.bucket == *bucket)
+    }
+
+    /// Restricts two members' shared partitions to this scope.
+    fn restrict(&self, layout: &Layout, shared: SharedPartitions) -> SharedPartitions {
+        let class = self.bucket.as_ref().map(|bucket| layout.class_of(layout.settings(bucket)));
+        let mut requested = SharedPartitions::new();
+        for (mut classes, mut partitions) in shared {
+            classes.retain(|candidate| class.is_none_or(|class| class == *candidate));
+            partitions.retain(|partition| self.partition.is_none_or(|only| only == *partition));
+            if !classes.is_empty() && !partitions.is_empty() {
+                requested.entry(classes).or_default().extend(partitions);
+            }
+        }
+        requested
+    }
+}
+
+/// A callback that receives a repair's statistics so far.
+type ProgressFn<'a> = &'a (dyn Fn(&Repaired) + Send + Sync);
+
+/// A cloneable handle to the anti-entropy worker.
+#[derive(Clone)]
+pub struct AntiEntropy {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    env: Env,
+    replica: Replica,
+    peers: Peers,
+    layout_manager: LayoutManager,
+    metrics: Arc<Metrics>,
+    window: Duration,
+    interval: Setting<Duration>,
+    rate: RateLimiter,
+    worker: Worker,
+    reaper: Reaper,
+    /// Held by the round that is working.
+    round_lock: Turn<()>,
+    due: Mutex<BTreeMap<StoreId, PeerSchedule>>,
+    marks: Mutex<Marks>,
+}
+
+/// A round's permission to work, which it gives up while it rests.
+struct RoundPermit<'a> {
+    inner: &'a Inner,
+    guard: Option<TurnGuard<'a, ()>>,
+    step_began: Mono,
+}
+
+impl<'a> RoundPermit<'a> {
+    async fn acquire(inner: &'a Inner) -> Self {
+        let guard = Some(inner.round_lock.lock().await);
+        Self { inner, guard, step_began: inner.env.clock.now() }
+    }
+
+    /// Rests after the previous step, and waits while the worker is paused.
+    async fn next_step(&mut self) {
+        let Inner { env, worker, round_lock, .. } = self.inner;
+        if let Some(rest) = worker.rest_due(Priority::High, env.clock.now().since(self.step_began)) {
+            drop(self.guard.take());
+            env.clock.sleep(rest).await;
+            self.guard = Some(round_lock.lock().await);
+        }
+        worker.wait_if_paused().await;
+        self.step_began = env.clock.now();
+    }
+}
+
+/// The comparison schedule for one peer.
+#[derive(Clone, Copy, Debug)]
+struct PeerSchedule {
+    at: Mono,
+    /// Time at which the peer came up, or `None` if it is down.
+    up_since: Option<Mono>,
+    /// Time at which the pending comparison was first postponed.
+    postponed_since: Option<Mono>,
+}
+
+impl std::fmt::Debug for AntiEntropy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AntiEntropy").field("interval", &self.inner.interval).finish_non_exhaustive()
+    }
+}
+
+/// The partitions that two members share, grouped by the placement classes that both replicate.
+type SharedPartitions = BTreeMap<Vec<u16>, Vec<PartitionId>>;
+
+impl AntiEntropy {
+    /// Starts the worker. It compares each pair once per `interval` and moves at most `rate` bytes per second (0 is
+    /// unlimited).
+    #[must_use]
+    #[allow(clippy::too_many_arguments, reason = "the worker's dependencies and settings")]
+    pub fn start(
+        env: &Env,
+        replica: Replica,
+        peers: Peers,
+        layout_manager: LayoutManager,
+        metrics: Arc<Metrics>,
+        window: Duration,
+        interval: Duration,
+        rate: u64,
+        reaper: Reaper,
+        registry: &WorkerRegistry,
+    ) -> Self {
+        let description = "Compares Merkle trees with the other replicas and repairs differences.";
+        let worker = registry.register("anti-entropy", description, Some(rate));
+        let (rate, interval) = (RateLimiter::new(env, &worker, |rate| rate.max(1 << 20)), interval.into());
+        let (round_lock, due, marks) = (Turn::new(()), Mutex::default(), Mutex::default());
+        let env = env.clone();
+        let inner = Inner {
+            env,
+            replica,
+            peers,
+            layout_manager,
+            metrics,
+            window,
+            interval,
+            rate,
+            worker,
+            reaper,
+            round_lock,
+            due,
+            marks,
+        };
+        let this = Self { inner: Arc::new(inner) };
+        this.inner.env.tasks.spawn(this.clone().run());
+        this
+    }
+
+    async fn run(self) {
+        let worker = &self.inner.worker;
+        let mut signal = worker.run_signal();
+        loop {
+            let triggered = worker.wait_for_next_run(&mut signal, TICK).await;
+            let Some(snapshot) = self.stable_layout() else { continue };
+            if triggered {
+                self.repair(Scope::default()).await;
+            }
+            self.repair_marked_partition(&snapshot).await;
+            for peer in self.healthy_first(self.due_now(&snapshot)) {
+                let (done, _) = self.round(peer, &Scope::default(), &|_| {}).await;
+                if done.keys > 0 {
+                    info!(%peer, ?done, "anti-entropy found differences between replicas");
+                }
+                if done.unfinished > 0 {
+                    let Inner { env, interval, .. } = &*self.inner;
+                    let retry =
+                        RETRY.min(interval.get()) + Duration::from_micros(env.entropy.below(RETRY.as_micros() as u64));
+                    if let Some(schedule) = self.due().get_mut(&peer) {
+                        schedule.at = schedule.at.min(env.clock.now() + retry);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Repairs one partition that is marked for anti-entropy and whose replicas are all up.
+    async fn repair_marked_partition(&self, snapshot: &LayoutSnapshot) {
+        let (up, now) = (self.inner.peers.up(), self.inner.env.clock.now());
+        let marked = self.marks().due_partitions(&self.inner.replica.hints().marked(), now);
+        let mut marked = marked.into_iter();
+        let all_up = |partition: PartitionId| {
+            let mut owners = replicas_of(snapshot.newest(), partition, None).stores().collect::<Vec<_>>().into_iter();
+            owners.all(|owner| owner == snapshot.me || up.is_up(owner))
+        };
+        let Some((partition, mark_count)) = marked.find(|(partition, _)| all_up(*partition)) else { return };
+        self.marks().compared(partition);
+        let done = self.repair(Scope { partition: Some(partition), ..Scope::default() }).await;
+        if done.unfinished == 0
+            && let Err(error) = self.inner.replica.clear_mark_if_unchanged(partition, mark_count).await
+        {
+            debug!(%partition, fault = %error, "cannot clear the anti-entropy mark; the partition will be compared again");
+        }
+    }
+
+    /// Sets the interval between comparisons of each pair of nodes.
+    pub fn set_interval(&self, interval: Duration) {
+        self.inner.interval.set(interval);
+    }
+
+    /// Runs anti-entropy with the other replicas immediately.
+    pub async fn repair(&self, scope: Scope) -> Repaired {
+        self.repair_with_progress(&scope, &|_| {}).await.0
+    }
+
+    /// Like [`AntiEntropy::repair`], but reports progress to a callback and also returns the last error.
+    pub async fn repair_with_progress(&self, scope: &Scope, on_progress: ProgressFn<'_>) -> (Repaired, Option<String>) {
+        let (mut done, mut reason) = (Repaired::default(), None);
+        let Some(snapshot) = self.stable_layout() else {
+            return (Repaired { unfinished: 1, ..done }, Some(RepairError::LayoutChanging.to_string()));
+        };
+        let peers = self.healthy_first(self.peers_in_scope(&snapshot, scope).collect());
+        for peer in peers {
+            let before = done;
+            let so_far = |round: &Repaired| {
+                let mut sum = before;
+                sum.add(*round);
+                on_progress(&sum);
+            };
+            let (round, last_error) = self.round(peer, scope, &so_far).await;
+            done.add(round);
+            reason = last_error.or(reason);
+        }
+        (done, reason)
+    }
+
+    /// Returns the number of (partition, peer) pairs that a repair would compare, or `None` during a layout change.
+    #[must_use]
+    pub fn pairs(&self, scope: &Scope) -> Option<u64> {
+        let snapshot = self.stable_layout()?;
+        let partitions_for = |peer| {
+            scope.restrict(snapshot.newest(), shared_partitions(snapshot.newest(), snapshot.me, peer)).into_values()
+        };
+        Some(
+            self.peers_in_scope(&snapshot, scope)
+                .flat_map(partitions_for)
+                .map(|partitions| partitions.len() as u64)
+                .sum(),
+        )
+    }
+
+    fn peers_in_scope<'a>(&self, snapshot: &'a LayoutSnapshot, scope: &'a Scope) -> impl Iterator<Item = StoreId> + 'a {
+        other_members(snapshot).filter(|peer| !scope.once || snapshot.me < *peer)
+    }
+
+    /// Moves degraded peers to the end, so that they do not delay the rounds with the others.
+    fn healthy_first(&self, mut peers: Vec<StoreId>) -> Vec<StoreId> {
+        let up = self.inner.peers.up();
+        peers.sort_by_key(|peer| up.rank(*peer) == Rank::Degraded);
+        peers
+    }
+
+    /// Returns the layout state if exactly one layout is live and this node is a member.
+    fn stable_layout(&self) -> Option<Arc<LayoutSnapshot>> {
+        self.inner.layout_manager.snapshot().filter(|snapshot| snapshot.chain.live().len() == 1 && snapshot.is_member())
+    }
+
+    fn marks(&self) -> MutexGuard<'_, Marks> {
+        self.inner.marks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn due(&self) -> MutexGuard<'_, BTreeMap<StoreId, PeerSchedule>> {
+        self.inner.due.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the peers due for a comparison, and schedules their next one.
+    fn due_now(&self, snapshot: &LayoutSnapshot) -> Vec<StoreId> {
+        let Inner { env, peers, interval, .. } = &*self.inner;
+        let interval = interval.get();
+        let (now, up) = (env.clock.now(), peers.up());
+        let within = |time: Duration| Duration::from_micros(env.entropy.below(time.as_micros() as u64 + 1));
+        let mine: BTreeSet<StoreId> = other_members(snapshot).filter(|peer| snapshot.me < *peer).collect();
+        let mut all = self.due();
+        all.retain(|peer, _| mine.contains(peer));
+        let mut due = Vec::new();
+        let (timeout, owed) = (MAX_HINT_WAIT.min(interval / 2), peers.has_incoming_hints());
+        for peer in mine {
+            let up_since = up.get(peer).filter(|status| status.up).map(|status| status.since);
+            let soon = now + DELAY_AFTER_NODE_UP.min(interval / 2) + within(DELAY_AFTER_NODE_UP.min(interval / 2));
+            let schedule = all.entry(peer).or_insert(PeerSchedule { at: soon, up_since, postponed_since: None });
+            if up_since.is_some() && schedule.up_since != up_since {
+                // Let a returning peer receive its hints first, even if it is overdue. The delay is bounded so that a
+                // flapping peer is still compared.
+                let since = *schedule.postponed_since.get_or_insert(now);
+                schedule.at = if now < since + timeout { soon } else { schedule.at.min(soon) };
+            }
+            schedule.up_since = up_since;
+            // The interval may have been shortened since this was scheduled.
+            schedule.at = schedule.at.min(now + interval);
+            if up_since.is_some() && schedule.at <= now {
+                let missing = owed
+                    || up.get(peer).is_some_and(|status| status.mood.catching_up)
+                    || self.inner.replica.hints().waiting(peer).is_some();
+                if missing && now < *schedule.postponed_since.get_or_insert(now) + timeout {
+                    continue;
+                }
+                schedule.postponed_since = None;
+                schedule.at = now + interval * 3 / 4 + within(interval / 4);
+                due.push(peer);
+            }
+        }
+        due
+    }
+
+    /// Runs one anti-entropy round with `peer`. Returns its statistics and last error.
+    async fn round(&self, peer: StoreId, scope: &Scope, on_progress: ProgressFn<'_>) -> (Repaired, Option<String>) {
+        let mut permit = RoundPermit::acquire(&self.inner).await;
+        let (mut done, mut last_error) = (Repaired::default(), None);
+        let Some(snapshot) = self.stable_layout() else {
+            return (Repaired { unfinished: 1, ..done }, Some(RepairError::LayoutChanging.to_string()));
+        };
+        let _run = self.inner.worker.begin();
+        for (classes, partitions) in
+            scope.restrict(snapshot.newest(), shared_partitions(snapshot.newest(), snapshot.me, peer))
+        {
+            let mut unfinished: BTreeSet<PartitionId> = partitions.iter().copied().collect();
+            // Finish sealed GC rounds first, or tombstones that the peers have dropped would show as differences.
+            for partition in self.inner.replica.unfinished_rounds() {
+                if unfinished.contains(&partition) {
+                    self.inner.reaper.finish(&snapshot, partition).await;
+                }
+            }
+            if let Err(reason) = self
+                .compare(&mut permit, &snapshot, peer, classes, scope, &mut unfinished, &mut done, on_progress)
+                .await
+            {
+                debug!(%peer, why = %reason, "an anti-entropy comparison ended early");
+                let reason = format!("cannot compare with {}: {reason}", snapshot.chain.name(peer));
+                self.inner.worker.record_error(reason.clone());
+                last_error = Some(reason);
+            }
+            done.unfinished += unfinished.len() as u64;
+        }
+        let metrics = &self.inner.metrics.repair;
+        metrics.rounds.inc();
+        metrics.compared.inc_by(done.compared);
+        metrics.differed.inc_by(done.differed);
+        metrics.repaired.inc_by(done.repaired);
+        metrics.bytes.inc_by(done.bytes);
+        (done, last_error)
+    }
+
+    /// Compares and repairs the partitions in `unfinished` for `classes`, removing each from the set once done.
+    #[allow(clippy::too_many_arguments, reason = "the comparison's inputs and progress outputs")]
+    async fn compare(
+        &self,
+        permit: &mut RoundPermit<'_>,
+        snapshot: &LayoutSnapshot,
+        peer: StoreId,
+        classes: Vec<u16>,
+        scope: &Scope,
+        unfinished: &mut BTreeSet<PartitionId>,
+        done: &mut Repaired,
+        on_progress: ProgressFn<'_>,
+    ) -> Result<(), RepairError> {
+        let Inner { env, replica, .. } = &*self.inner;
+        let width = if scope.dry_run { FingerprintWidth::Full } else { FingerprintWidth::Short };
+        let mut params = CompareParams { salt: env.entropy.u64(), width, first: replica.first_hour(), classes };
+        let partitions: Vec<PartitionId> = unfinished.iter().copied().collect();
+        let mut at_once = PARTITIONS;
+        for some in partitions.chunks(PARTITIONS) {
+            self.inner.worker.progress((partitions.len() - unfinished.len()) as u64, partitions.len() as u64);
+            permit.next_step().await;
+            let (same, differ) = self.compare_roots(snapshot, peer, &mut params, some).await?;
+            done.compared += (same.len() + differ.len()) as u64;
+            done.differed += differ.len() as u64;
+            unfinished.retain(|partition| !same.contains(partition));
+            on_progress(done);
+            let mut left = &differ[..];
+            while !left.is_empty() {
+                let (batch, later) = left.split_at(at_once.min(left.len()));
+                let mut walk = Walk::new(params.clone(), batch.iter().copied());
+                match self.walk(permit, snapshot, peer, &mut walk, scope, done).await {
+                    Ok(()) => {
+                        on_progress(done);
+                        let ended = |partition: &PartitionId| {
+                            batch.contains(partition) && !walk.unfinished().contains(partition)
+                        };
+                        unfinished.retain(|partition| !ended(partition));
+                        left = later;
+                    }
+                    // The request may have timed out because it covered too many partitions.
+                    Err(_) if at_once > MIN_PARTITIONS => at_once = (at_once / 4).max(MIN_PARTITIONS),
+                    Err(reason) => return Err(reason),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the partitions whose Merkle roots match and those whose roots differ. Omits any that either side cannot
+    /// compare.
+    async fn compare_roots(
+        &self,
+        snapshot: &LayoutSnapshot,
+        peer: StoreId,
+        params: &mut CompareParams,
+        partitions: &[PartitionId],
+    ) -> Result<(Vec<PartitionId>, Vec<PartitionId>), RepairError> {
+        let (mut same, mut differ) = (Vec::new(), Vec::new());
+        for _ in 0..TRIES {
+            // Unsynced partitions are omitted; recovery handles them first.
+            let trees = self.retry_if_overloaded(|| self.inner.replica.trees(partitions, params)).await?;
+            let roots: Vec<(PartitionId, Root)> = trees.iter().map(|(at, tree)| (*at, tree.root())).collect();
+            let Some(request) = Roots::of(params, &roots).into_iter().next() else { return Ok((same, differ)) };
+            let body = RequestBody::CompareRoots(CompareRoots::from(&request));
+            let ReplyBody::RootsCompared(reply) = self.call_peer(snapshot, peer, body).await? else {
+                return Err(RepairError::UnexpectedReply);
+            };
+            match reply.read() {
+                // The peer has entered a later expiry hour, which changes the roots. Retry with its hour.
+                Some(RootsReply::Later(first)) if first > params.first => params.first = first,
+                Some(RootsReply::Compared { differ: theirs, cannot }) => {
+                    let compared = roots.into_iter().map(|(partition, _)| partition).filter(|at| !cannot.contains(at));
+                    (differ, same) = compared.partition(|partition| theirs.contains(partition));
+                    return Ok((same, differ));
+                }
+                _ => return Err(RepairError::InvalidReply("malformed Merkle root comparison".into())),
+            }
+        }
+        Err(RepairError::ExpiryHourMismatch)
+    }
+
+    async fn walk(
+        &self,
+        permit: &mut RoundPermit<'_>,
+        snapshot: &LayoutSnapshot,
+        peer: StoreId,
+        walk: &mut Walk,
+        scope: &Scope,
+        done: &mut Repaired,
+    ) -> Result<(), RepairError> {
+        let Inner { replica, .. } = &*self.inner;
+        loop {
+            permit.next_step().await;
+            self.check_layout_unchanged(snapshot)?;
+            let wanted = walk.next_reads(replica.first_hour());
+            if wanted.is_empty() {
+                return Ok(());
+            }
+            let mut read: BTreeMap<PartitionId, Surveyed> = BTreeMap::new();
+            for item in wanted {
+                let partition = item.partition;
+                match self.retry_if_overloaded(|| replica.merkle_scan(item.clone(), walk.params())).await {
+                    Ok(Some(found)) => drop(read.insert(partition, found)),
+                    Ok(None) => {}
+                    // Continue with the other partitions; this one stays unfinished.
+                    Err(reason) => {
+                        warn!(%partition, why = %reason, "cannot read local data; anti-entropy skips this partition")
+                    }
+                }
+            }
+            let Some(request) = walk.build_request(&read) else { continue };
+            drop(read);
+            let ReplyBody::Descended(reply) =
+                self.call_peer(snapshot, peer, RequestBody::Descend(Descend::from(&request))).await?
+            else {
+                return Err(RepairError::UnexpectedReply);
+            };
+            let reply = reply.read().ok_or_else(|| RepairError::InvalidReply("malformed Merkle tree nodes".into()))?;
+            let mut found = walk.handle_reply(reply).map_err(|error| RepairError::InvalidReply(error.to_string()))?;
+            found.retain(|difference| scope.includes_key(&difference.stored));
+            done.keys += found.len() as u64;
+            if !scope.dry_run {
+                self.exchange_all(snapshot, peer, found, done).await;
+            }
+        }
+    }
+
+    /// Fails unless the layout that the comparison began under is still the only live one.
+    fn check_layout_unchanged(&self, snapshot: &LayoutSnapshot) -> Result<(), RepairError> {
+        let stable_version = self.stable_layout().map(|layouts| layouts.newest().version());
+        if stable_version == Some(snapshot.newest().version()) { Ok(()) } else { Err(RepairError::LayoutChanging) }
+    }
+
+    async fn exchange_all(
+        &self,
+        snapshot: &LayoutSnapshot,
+        peer: StoreId,
+        found: Vec<Difference>,
+        done: &mut Repaired,
+    ) {
+        let partitions: BTreeSet<PartitionId> = found.iter().map(|difference| difference.partition).collect();
+        join_all(partitions.into_iter().map(|partition| self.exchange_gc_epochs(snapshot, peer, partition))).await;
+        let exchanges = found.into_iter().map(|difference| self.exchange(snapshot, peer, difference));
+        let mut running = futures_util::stream::iter(exchanges).buffer_unordered(MAX_CONCURRENT_EXCHANGES);
+        while let Some(exchanged) = running.next().await {
+            match exchanged {
+                Ok(None) => {}
+                Ok(Some(bytes)) => {
+                    done.repaired += 1;
+                    done.bytes += bytes;
+                }
+                Err(reason) => {
+                    done.failed += 1;
+                    self.inner.metrics.repair.failures.inc();
+                    debug!(%peer, why = %reason, "anti-entropy could not repair a key");
+                }
+            }
+        }
+    }
+
+    /// Exchanges sealed GC epochs with the peer, so that a rolled-back replica resyncs instead of spreading deleted
+    /// data.
+    async fn exchange_gc_epochs(&self, snapshot: &LayoutSnapshot, peer: StoreId, partition: PartitionId) {
+        let replica = &self.inner.replica;
+        let request = GcRequest::status_query(partition.0, replica.sealed(partition));
+        if let Ok(ReplyBody::Collected(status)) = self.call_peer(snapshot, peer, RequestBody::Collect(request)).await
+            && replica.missed_sealed_epoch(partition, Epoch(status.sealed))
+            && let Err(error) = replica.flag_rollback(partition).await
+        {
+            debug!(%partition, fault = %error, "cannot flag a rollback; the next comparison will detect it again");
+        }
+    }
+
+    /// Repairs one key on both replicas. Returns the bytes exchanged, or `None` if nothing was needed, for example
+    /// after a purge or ownership change.
+    async fn exchange(
+        &self,
+        snapshot: &LayoutSnapshot,
+        peer: StoreId,
+        difference: Difference,
+    ) -> Result<Option<u64>, RepairError> {
+        let Inner { replica, layout_manager, .. } = &*self.inner;
+        let layout = snapshot.newest();
+        let (id, generation) = name_of(&difference.stored).ok_or(RepairError::MalformedKey)?;
+        let place = Place::of(layout.grid(), &id, generation);
+        let settings = layout.settings(&id.bucket);
+        let owns = |store| layout.member_by_store(store).is_some_and(|at| layout.owns(at, place.partition, settings));
+        if place.stored != difference.stored || place.partition != difference.partition {
+            return Err(RepairError::InvalidReply("the key belongs to another partition".into()));
+        }
+        if generation != settings.generation || !owns(snapshot.me) || !owns(peer) {
+            return Ok(None);
+        }
+        let target = Target { bucket: id.bucket.as_str().to_owned(), generation, key: id.key.as_bytes().clone() };
+        let (mut bytes, mut sent, mut refused) = (None, None, None);
+        // Take the GC epoch before reading the record.
+        let epoch = replica.epoch(place.partition).0;
+        // Send the local copy first. If the peer was merely stale, the following read needs only a digest match.
+        if difference.exchange != Exchange::Fetch
+            && let Some(record) = self.retry_if_overloaded(|| replica.read_for_recovery(place.clone())).await?
+        {
+            let size = record.len() as u64;
+            (bytes, sent) = (Some(size), Some(Bytes::copy_from_slice(&digest_of_record(&record).0)));
+            self.inner.rate.pace(size).await;
+            // Register as in flight before checking the layout, but after the rate limit, because the guard delays
+            // layout acknowledgements.
+            let _guard = layout_manager.in_flight().take();
+            self.check_layout_unchanged(snapshot)?;
+            let write = Write { target: target.clone(), record, epoch, flush: false, repair: true };
+            // Still fetch the peer's copy if it cannot accept writes.
+            refused = match self.call_peer(snapshot, peer, RequestBody::Write(write)).await {
+                Ok(ReplyBody::Written(_)) => None,
+                Ok(_) => Some(RepairError::UnexpectedReply),
+                Err(reason) => Some(reason),
+            };
+        }
+        if difference.exchange != Exchange::Send {
+            let read = Read { target: target.clone(), have: sent, to_mend: true };
+            let ReplyBody::Copy(copy) = self.call_peer(snapshot, peer, RequestBody::Read(read)).await? else {
+                return Err(RepairError::UnexpectedReply);
+            };
+            if let (CopyStatus::Object, Some(record)) = (copy.held(), copy.record) {
+                let size = record.len() as u64;
+                bytes = Some(bytes.unwrap_or(0) + size);
+                self.inner.rate.pace(size).await;
+                let _guard = layout_manager.in_flight().take();
+                self.check_layout_unchanged(snapshot)?;
+                self.merge(layout, target, record, Epoch(copy.epoch)).await?;
+            }
+        }
+        refused.map_or(Ok(bytes), Err)
+    }
+
+    async fn merge(&self, layout: &Layout, target: Target, record: Bytes, epoch: Epoch) -> Result<(), RepairError> {
+        let Inner { replica, window, .. } = &*self.inner;
+        let state = || (record.clone(), epoch);
+        self.retry_if_overloaded(|| merge_into(replica, layout, *window, target.clone(), state(), MergeCause::Repair))
+            .await
+    }
+
+    async fn call_peer(
+        &self,
+        snapshot: &LayoutSnapshot,
+        peer: StoreId,
+        body: RequestBody,
+    ) -> Result<ReplyBody, RepairError> {
+        let reply = self.inner.peers.call(peer, body, snapshot.newest().version(), RPC_TIMEOUT).await;
+        match reply?.tell {
+            Some(ReplyBody::Refused(refused)) => Err(RepairError::Refused(refused.detail)),
+            Some(body) => Ok(body),
+            None => Err(RepairError::UnexpectedReply),
+        }
+    }
+
+    /// Retries `job` while the storage queue is full, up to a timeout.
+    async fn retry_if_overloaded<T, F: Future<Output = Result<T, ReplicaError>>>(
+        &self,
+        job: impl Fn() -> F,
+    ) -> Result<T, RepairError> {
+        let clock = &self.inner.env.clock;
+        let until = clock.now() + OVERLOAD_TIMEOUT;
+        loop {
+            match job().await {
+                Err(ReplicaError::Overloaded) if clock.now() < until => clock.sleep(OVERLOAD_BACKOFF).await,
+                done => return Ok(done?),
+            }
+        }
+    }
+}
+
+fn other_members(snapshot: &LayoutSnapshot) -> impl Iterator<Item = StoreId> + '_ {
+    snapshot.newest().members().iter().map(|member| member.store).filter(|store| *store != snapshot.me)
+}
+
+/// Returns the partitions that both members replicate.
+fn shared_partitions(layout: &Layout, me: StoreId, peer: StoreId) -> SharedPartitions {
+    let (Some(mine), Some(theirs)) = (layout.member_by_store(me), layout.member_by_store(peer)) else {
+        return SharedPartitions::new();
+    };
+    let spec = layout.spec();
+    let configured = spec.buckets.values();
+    let classes: BTreeMap<u16, &BucketSettings> =
+        configured.chain([&spec.default_bucket]).map(|settings| (layout.class_of(settings), settings)).collect();
+    let mut shared = SharedPartitions::new();
+    for partition in layout.partitions_of(me) {
+        let both = |settings: &BucketSettings| {
+            layout.owns(mine, partition, settings) && layout.owns(theirs, partition, settings)
+        };
+        let classes: Vec<u16> =
+            classes.iter().filter(|(_, settings)| both(settings)).map(|(class, _)| *class).collect();
+        if !classes.is_empty() {
+            shared.entry(classes).or_default().push(partition);
+        }
+    }
+    shared
+}

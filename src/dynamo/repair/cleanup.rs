@@ -1,0 +1,308 @@
+//! Cleanup of data that this node no longer owns in any live layout.
+//!
+//! Before deleting, the node compares keys and digests with the current replicas. An object is safe to delete if one
+//! replica has the same version, or once it has been sent to all and a majority has merged it. The node then takes a
+//! new ownership ID, because it is about to lose its own dots (I-MINT). It deletes only the compared objects, and only
+//! if they are unchanged and still not owned.
+//!
+//! Cleanup waits until one layout is live, and handles one partition and `LIST` keys at a time, with a rest after
+//! each page (see `pacer`). It runs every few seconds while data remains, and otherwise once a minute.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tracing::{debug, info, warn};
+
+use super::error::RepairError;
+use super::pacer::Priority;
+use super::worker::{Worker, WorkerRegistry};
+use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
+use crate::dynamo::peers::Peers;
+use crate::dynamo::replica::{Place, Replica, name_of};
+use crate::platform::env::Env;
+use crate::platform::storage::Keyspace;
+use crate::platform::transport::messages::layouts::ListDigests;
+use crate::platform::transport::messages::{RefusalCode, ReplyBody, RequestBody, Target, Write};
+use crate::protocol::ring::live::replicas_of;
+use crate::protocol::ring::sync::placements;
+use crate::protocol::types::{Bucket, Digest, PartitionId, StoreId};
+
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of keys compared per page.
+const LIST: usize = 500;
+/// Interval between rounds while data awaits cleanup.
+const ROUND: Duration = Duration::from_secs(2);
+/// Interval between rounds when no data awaits cleanup.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+
+struct CleanupWorker {
+    env: Env,
+    replica: Replica,
+    peers: Peers,
+    layout_manager: LayoutManager,
+    worker: Worker,
+}
+
+/// Starts the worker that deletes data this node no longer owns.
+pub fn start(env: &Env, replica: Replica, peers: Peers, layout_manager: LayoutManager, registry: &WorkerRegistry) {
+    let description = "Deletes data this node no longer owns, once the current replicas have it.";
+    let worker = registry.register("leftovers", description, None);
+    let leftovers = CleanupWorker { env: env.clone(), replica, peers, layout_manager, worker };
+    env.tasks.spawn(leftovers.run());
+}
+
+impl CleanupWorker {
+    async fn run(self) {
+        let (mut changes, mut signal) = (self.layout_manager.changes(), self.worker.run_signal());
+        let (mut cleared, mut last_scan) = (0, self.env.clock.now());
+        loop {
+            self.worker.wait_if_paused().await;
+            changes.mark_unchanged();
+            if self.env.clock.now().since(last_scan) >= IDLE_INTERVAL {
+                // Rescan periodically, in case data arrived late.
+                cleared = 0;
+            }
+            let snapshot = self
+                .layout_manager
+                .snapshot()
+                .filter(|snapshot| is_layout_stable(snapshot) && snapshot.newest().version() != cleared);
+            let mut left = false;
+            if let Some(snapshot) = snapshot {
+                last_scan = self.env.clock.now();
+                let _run = self.worker.begin();
+                match self.round(&snapshot).await {
+                    Ok(()) => cleared = snapshot.newest().version(),
+                    Err(reason) => {
+                        debug!(why = %reason, "cleanup is incomplete; will retry");
+                        self.worker.record_error(reason.to_string());
+                        left = true;
+                    }
+                }
+            }
+            let rescan = self.env.clock.sleep(if left { ROUND } else { IDLE_INTERVAL });
+            tokio::select! {
+                biased;
+                () = rescan => {}
+                () = signal.triggered() => cleared = 0,
+                changed = changes.changed(), if !left => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// Cleans up all partitions with data that is no longer owned. Fails if any must be retried. Stops at a newer
+    /// layout, which gets its own round.
+    async fn round(&self, snapshot: &LayoutSnapshot) -> Result<(), RepairError> {
+        if self.replica.snapshot_in_progress() {
+            return Err(RepairError::SnapshotInProgress);
+        }
+        let classes = placements(snapshot.chain.live());
+        let view = snapshot.view();
+        let (mut kept, mut partitions, mut objects) = (None, 0_u32, 0);
+        let grid = snapshot.newest().grid();
+        for partition in grid.partitions() {
+            self.worker.progress(u64::from(partition.0), u64::from(grid.q()));
+            self.worker.wait_if_paused().await;
+            if self.is_superseded(snapshot) {
+                break;
+            }
+            if classes.iter().any(|bucket| view.may_delete(partition, bucket.as_ref())) {
+                match self.clean_partition(snapshot, partition).await {
+                    Ok(0) => {}
+                    Ok(deleted) => (partitions, objects) = (partitions + 1, objects + deleted),
+                    Err(reason) => kept = Some(reason),
+                }
+            }
+        }
+        if objects > 0 {
+            info!(partitions, objects, "deleted data this node no longer owns");
+        }
+        kept.map_or(Ok(()), Err)
+    }
+
+    fn is_superseded(&self, snapshot: &LayoutSnapshot) -> bool {
+        self.layout_manager.newest().is_none_or(|newest| newest.version() != snapshot.newest().version())
+    }
+
+    async fn clean_partition(&self, snapshot: &LayoutSnapshot, partition: PartitionId) -> Result<u64, RepairError> {
+        let (mut after, mut deleted, mut started, mut changed) = (Bytes::new(), 0, false, false);
+        loop {
+            let began = self.env.clock.now();
+            let page = self.replica.digests(partition, after.clone(), Bytes::new(), LIST).await?;
+            let is_empty = page.entries.is_empty();
+            let left = unowned_entries(snapshot, partition, page.entries);
+            if !left.is_empty() {
+                let covered = self.ensure_replicated(snapshot, partition, &after, left).await?;
+                let sure = covered.len() as u64;
+                if !started {
+                    self.replica.renew_ownership_ids(vec![partition]).await?;
+                    started = true;
+                }
+                let (layout_manager, replica) = (self.layout_manager.clone(), self.replica.clone());
+                let spared = move |bucket: &Bucket| {
+                    replica.snapshot_in_progress()
+                        || layout_manager.snapshot().is_none_or(|now| {
+                            !is_layout_stable(&now) || !now.view().may_delete(partition, Some(bucket))
+                        })
+                };
+                let done = self.replica.delete_if_unchanged(partition, covered, Arc::new(spared));
+                let done = done.await?;
+                changed |= done < sure;
+                deleted += done;
+            }
+            if !is_empty {
+                self.worker.rest(Priority::Low, self.env.clock.now().since(began)).await;
+            }
+            match page.next {
+                Some(_) if self.is_superseded(snapshot) => return Ok(deleted),
+                Some(next) => after = next,
+                None if changed => return Err(RepairError::ChangedDuringCleanup),
+                None => return Ok(deleted),
+            }
+        }
+    }
+
+    /// Ensures that the current replicas have these objects, and returns those that are safe to delete. Unreadable
+    /// objects are kept.
+    async fn ensure_replicated(
+        &self,
+        snapshot: &LayoutSnapshot,
+        partition: PartitionId,
+        after: &Bytes,
+        left: Vec<(Bytes, Digest)>,
+    ) -> Result<Vec<(Bytes, Digest)>, RepairError> {
+        let mut covered = Vec::with_capacity(left.len());
+        let mut by_bucket: BTreeMap<Bucket, BTreeMap<Bytes, Digest>> = BTreeMap::new();
+        for (stored, digest) in left {
+            let Some((id, generation)) = name_of(&stored) else { continue };
+            // Objects of a purged or deleted bucket need no handoff.
+            if generation < snapshot.newest().settings(&id.bucket).generation {
+                covered.push((stored, digest));
+            } else {
+                by_bucket.entry(id.bucket).or_default().insert(stored, digest);
+            }
+        }
+        // Buckets with the same replicas share their listings.
+        let mut by_owners: BTreeMap<Vec<StoreId>, BTreeMap<Bytes, Digest>> = BTreeMap::new();
+        for (bucket, objects) in by_bucket {
+            let owners = replicas_of(snapshot.newest(), partition, Some(&bucket)).stores().collect();
+            by_owners.entry(owners).or_default().extend(objects);
+        }
+        for (owners, mut unmatched) in by_owners {
+            // One replica usually has every object, so the others need not be listed.
+            let (up, mut sources) = (self.peers.up(), owners.clone());
+            sources.sort_by_key(|source| up.rank(*source));
+            for source in sources {
+                let Some(to) = unmatched.keys().next_back().cloned() else { break };
+                let matched = self.matching_objects(snapshot, source, partition, after, &to, &unmatched).await;
+                for stored in matched.unwrap_or_default() {
+                    covered.extend(unmatched.remove_entry(&stored));
+                }
+            }
+            covered.extend(self.hand_off(snapshot, partition, &owners, unmatched).await?);
+        }
+        Ok(covered)
+    }
+
+    /// Sends objects to all their replicas, and returns those that are then safe to delete.
+    async fn hand_off(
+        &self,
+        snapshot: &LayoutSnapshot,
+        partition: PartitionId,
+        owners: &[StoreId],
+        objects: BTreeMap<Bytes, Digest>,
+    ) -> Result<Vec<(Bytes, Digest)>, RepairError> {
+        let mut covered = Vec::new();
+        for (stored, digest) in objects {
+            let Some((id, generation)) = name_of(&stored) else { continue };
+            let place = Place::of(snapshot.newest().grid(), &id, generation);
+            // Take the GC epoch before reading the record.
+            let epoch = self.replica.unowned_epoch(partition).0;
+            let record = self.replica.storage().get(Keyspace::Objects, &place.stored);
+            let record = match record {
+                Ok(Some(record)) => record,
+                Ok(None) => continue,
+                Err(error) => {
+                    warn!(%partition, failed = %error, "cleanup keeps an unreadable object whose version no current replica \
+                        has");
+                    continue;
+                }
+            };
+            let target = Target { bucket: id.bucket.as_str().to_owned(), generation, key: id.key.as_bytes().clone() };
+            let write = Write { target, record, epoch, flush: true, repair: true };
+            let version = snapshot.newest().version();
+            let sent = owners
+                .iter()
+                .map(|owner| self.peers.call(*owner, RequestBody::Write(write.clone()), version, RPC_TIMEOUT));
+            let response: Vec<ReplyBody> =
+                join_all(sent).await.into_iter().filter_map(|reply| reply.ok()?.tell).collect();
+            // GC waits for cleanup, so data older than a sealed epoch was already handed off and has reappeared through
+            // a rollback.
+            if response
+                .iter()
+                .any(|response| matches!(response, ReplyBody::Refused(refused) if refused.why() == RefusalCode::Sealed))
+            {
+                covered.push((stored, digest));
+                continue;
+            }
+            let took = |response: &&ReplyBody| matches!(response, ReplyBody::Written(written) if written.layouts.contains(&version));
+            let merged = response.iter().filter(took).count();
+            if merged < owners.len() / 2 + 1 {
+                return Err(RepairError::NoMajority { merged, owners: owners.len() });
+            }
+            covered.push((stored, digest));
+        }
+        Ok(covered)
+    }
+
+    /// Returns the `wanted` keys in `(after, to]` that a replica has with the same digest, or `None` on failure.
+    async fn matching_objects(
+        &self,
+        snapshot: &LayoutSnapshot,
+        owner: StoreId,
+        partition: PartitionId,
+        after: &Bytes,
+        to: &Bytes,
+        wanted: &BTreeMap<Bytes, Digest>,
+    ) -> Option<Vec<Bytes>> {
+        let (mut matched, mut after) = (Vec::new(), after.clone());
+        loop {
+            let most = u32::try_from(2 * LIST).unwrap_or(u32::MAX);
+            let list = ListDigests { partition: partition.0, after, to: to.clone(), most };
+            let version = snapshot.newest().version();
+            let reply = self.peers.call(owner, RequestBody::ListDigests(list), version, RPC_TIMEOUT).await.ok()?;
+            let Some(ReplyBody::Digests(digests)) = reply.tell else { return None };
+            for item in digests.entries {
+                if Digest::from_slice(&item.digest).is_some_and(|digest| wanted.get(&item.stored) == Some(&digest)) {
+                    matched.push(item.stored);
+                }
+            }
+            match digests.next {
+                Some(next) => after = next,
+                None => return Some(matched),
+            }
+        }
+    }
+}
+
+/// Keeps the entries of the buckets that this node no longer owns in a partition.
+fn unowned_entries(
+    snapshot: &LayoutSnapshot,
+    partition: PartitionId,
+    mut entries: Vec<(Bytes, Digest)>,
+) -> Vec<(Bytes, Digest)> {
+    let mut unowned: BTreeMap<Bucket, bool> = BTreeMap::new();
+    entries.retain(|(stored, _)| {
+        name_of(stored).is_some_and(|(id, _)| {
+            *unowned.entry(id.bucket).or_insert_with_key(|bucket| snapshot.view().may_delete(partition, Some(bucket)))
+        })
+    });
+    entries
+}
+
+/// Returns whether exactly one layout is live and this node is a member.
+fn is_layout_stable(snapshot: &LayoutSnapshot) -> bool {
+    snapshot.chain.live().len() == 1 && snapshot.is_member()
+}

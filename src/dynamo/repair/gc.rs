@@ -1,0 +1,844 @@
+//! The tombstone GC worker: coordinates the rounds that remove tombstones from all replicas (see `collect`).
+//!
+//! For each bucket and partition, the first live replica coordinates; buckets in other regions have other replicas.
+//! After new deletes it scans the index for tombstones older than the grace period (`linger`, and at least the
+//! idempotency window, because request IDs are removed with the object). It then takes all replicas through mark,
+//! drain, seal and drop. Keys that differ between replicas wait for anti-entropy.
+//!
+//! A round starts only if one layout is live, all replicas and possible hint holders are up, and all other members have
+//! confirmed (once per layout) that they store none of the partition. A node that blocks GC is reported.
+//!
+//! Rounds that all replicas have marked are finished first, whichever node began them. During a layout change any
+//! replica finishes or discards its sealed rounds, because transfers wait for them.
+//!
+//! Limits: four partitions at a time, one round in each, and 256 keys or a few MiB per round. A partition is rescanned
+//! after a quarter of `linger`, or within a minute if it has eligible tombstones, in chunks of 1,024 index entries, 64
+//! records or 4 MiB. The worker rests after each partition for the time of its scan (see `pacer`).
+
+mod step;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use tracing::{debug, info};
+
+pub use step::execute_gc_step;
+
+use super::pacer::Priority;
+use super::worker::{Worker, WorkerRegistry};
+use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
+use crate::dynamo::peers::Peers;
+use crate::dynamo::replica::{BucketFn, GcCandidates, Replica, ReplicaError, UNUSED};
+use crate::platform::env::{Env, bugs};
+use crate::platform::metrics::Metrics;
+use crate::platform::transport::messages::gc::{GcReply, GcRequest, GcRequestStep};
+use crate::platform::transport::messages::{ReplyBody, RequestBody};
+use crate::protocol::gc::{
+    Epoch, GcCandidate, GcDriver, GcPlan, GcRound, GcRoundId, GcStage, GcStatus, GcStep, MAX_GC_ROUNDS,
+    MAX_KEYS_PER_ROUND, plan,
+};
+use crate::protocol::ring::Layout;
+use crate::protocol::ring::live::{replicas_of, settings_of};
+use crate::protocol::ring::sync::placements;
+use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId, Wall};
+
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_CONCURRENT_PARTITIONS: usize = 4;
+const MAX_PASS_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval between passes while a round is unfinished.
+const UNFINISHED_PASS_INTERVAL: Duration = Duration::from_secs(2);
+/// Record bytes per round; the last scan chunk may exceed it. Needed because rounds include expired values, and each
+/// replica processes a round in one storage job.
+const MAX_ROUND_BYTES: u64 = 4 << 20;
+/// Maximum times the GC coordinator replans a partition in one call.
+const MAX_ATTEMPTS: usize = 8;
+
+/// Configuration of tombstone GC.
+#[derive(Clone, Copy, Debug)]
+pub struct ReaperOptions {
+    /// The GC grace period: the minimum age of a tombstone before removal.
+    pub linger: Duration,
+    /// Period in which a client may retry a write.
+    pub idempotency_window: Duration,
+    /// Maximum clock difference between nodes.
+    pub max_clock_drift: Duration,
+}
+
+/// The tombstones awaiting GC in one partition.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct GcBacklog {
+    /// Number of tombstones not yet collected.
+    pub deletions: u64,
+    /// Number of those tombstones that are past the grace period.
+    pub ripe: u64,
+    /// The node that blocks GC, if any.
+    pub held_up: Option<GcBlockingNode>,
+}
+
+/// A node that blocks tombstone GC, and the reason.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GcBlockingNode {
+    /// The blocking node's store ID.
+    pub by: StoreId,
+    /// A human-readable reason.
+    pub why: String,
+}
+
+/// State that the GC worker keeps between passes.
+#[derive(Debug, Default)]
+struct PassState {
+    /// The layout version that this state applies to.
+    layout: u64,
+    /// For each member, the partitions that it has confirmed it neither stores nor accepts.
+    confirmed_empty: BTreeMap<StoreId, BTreeSet<PartitionId>>,
+    backlog: BTreeMap<PartitionId, GcBacklog>,
+    /// The time of each partition's next scan.
+    due: BTreeMap<PartitionId, Mono>,
+    /// Dropped rounds whose dot filter awaits another coordinator's next round, and since when.
+    awaiting_next_round: BTreeMap<PartitionId, (GcRoundId, Mono)>,
+}
+
+/// A cloneable handle to the tombstone GC worker.
+#[derive(Clone)]
+pub struct Reaper {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    env: Env,
+    replica: Replica,
+    peers: Peers,
+    layout_manager: LayoutManager,
+    metrics: Arc<Metrics>,
+    grace_period: Duration,
+    worker: Worker,
+    memory: Mutex<PassState>,
+    /// Partitions with GC work in progress.
+    busy: Mutex<BTreeSet<PartitionId>>,
+}
+
+impl std::fmt::Debug for Reaper {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Reaper").field("linger", &self.inner.grace_period).finish_non_exhaustive()
+    }
+}
+
+impl Reaper {
+    /// Starts the tombstone GC worker.
+    #[must_use]
+    pub fn start(
+        env: &Env,
+        replica: Replica,
+        peers: Peers,
+        layout_manager: LayoutManager,
+        metrics: Arc<Metrics>,
+        options: ReaperOptions,
+        registry: &WorkerRegistry,
+    ) -> Self {
+        let description = "Garbage-collects tombstones once every replica has confirmed them.";
+        let worker = registry.register("collection", description, None);
+        let ReaperOptions { linger, idempotency_window, max_clock_drift } = options;
+        let linger = linger.max(idempotency_window).max(max_clock_drift);
+        let (env, memory, busy) = (env.clone(), Mutex::default(), Mutex::default());
+        let inner = Inner { env, replica, peers, layout_manager, metrics, grace_period: linger, worker, memory, busy };
+        let this = Self { inner: Arc::new(inner) };
+        this.inner.env.tasks.spawn(this.clone().run());
+        this
+    }
+
+    /// Returns the effective GC grace period.
+    #[must_use]
+    pub fn grace_period(&self) -> Duration {
+        self.inner.grace_period
+    }
+
+    /// Returns the GC backlog of the partitions this node coordinates, as of their last scans.
+    #[must_use]
+    pub fn backlog(&self) -> BTreeMap<PartitionId, GcBacklog> {
+        self.lock_state().backlog.clone()
+    }
+
+    fn lock_state(&self) -> MutexGuard<'_, PassState> {
+        self.inner.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn run(self) {
+        let Inner { env, replica, worker, .. } = &*self.inner;
+        let mut signal = worker.run_signal();
+        loop {
+            let unfinished = !replica.unfinished_rounds().is_empty();
+            let pause = if unfinished { UNFINISHED_PASS_INTERVAL } else { self.pass_interval() };
+            // Jitter keeps nodes from running at the same time.
+            let jitter = env.entropy.below(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX).max(1));
+            let triggered = worker.wait_for_next_run(&mut signal, pause / 2 + Duration::from_millis(jitter)).await;
+            let Some(snapshot) = self.inner.layout_manager.snapshot().filter(|snapshot| snapshot.is_member()) else {
+                continue;
+            };
+            self.pass(&snapshot, triggered).await;
+        }
+    }
+
+    fn pass_interval(&self) -> Duration {
+        (self.inner.grace_period / 4).min(MAX_PASS_INTERVAL)
+    }
+
+    async fn pass(&self, snapshot: &LayoutSnapshot, triggered: bool) {
+        let Inner { env, replica, worker, .. } = &*self.inner;
+        for partition in replica.unfinished_rounds() {
+            worker.wait_if_paused().await;
+            self.finish(snapshot, partition).await;
+        }
+        let [layout] = snapshot.chain.live() else { return };
+        let up = self.inner.peers.up();
+        let is_up = |store: StoreId| store == snapshot.me || up.is_up(store);
+        let buckets = placements(std::slice::from_ref(layout));
+        let drives = |at: &PartitionId| {
+            buckets.iter().any(|bucket| gc_coordinator(layout, *at, bucket.as_ref(), is_up) == Some(snapshot.me))
+        };
+        let mut mine: BTreeSet<PartitionId> = layout.grid().partitions().filter(drives).collect();
+        let now = env.clock.now();
+        let left = self.orphaned_partitions(snapshot.me, layout, &mine, now);
+        mine.extend(left.into_iter().filter(|at| owners(layout, *at).into_iter().all(is_up)));
+        let due: Vec<PartitionId> = {
+            let mut memory = self.lock_state();
+            if memory.layout != layout.version() {
+                *memory = PassState { layout: layout.version(), ..PassState::default() };
+            }
+            memory.backlog.retain(|at, _| mine.contains(at));
+            let due = |at: &PartitionId| triggered || memory.due.get(at).is_none_or(|due| *due <= now);
+            mine.into_iter().filter(|at| self.has_work(*at) && due(at)).collect()
+        };
+        if due.is_empty() {
+            return self.update_gauges();
+        }
+        let (_run, total) = (worker.begin(), due.len() as u64);
+        let collected: u64 = futures_util::stream::iter(due.into_iter().enumerate())
+            .map(async |(done, partition)| {
+                worker.wait_if_paused().await;
+                worker.progress(done as u64, total);
+                self.process_partition(snapshot, layout, partition).await
+            })
+            .buffer_unordered(MAX_CONCURRENT_PARTITIONS)
+            .fold(0, async |sum, some| sum + some)
+            .await;
+        if collected > 0 {
+            info!(collected, "garbage-collected tombstones on all replicas");
+        }
+        self.update_gauges();
+    }
+
+    /// Returns the partitions whose coordinator has left a dropped round's dot filter active for a whole grace period.
+    /// It has probably lost the round, so this node takes over; otherwise the replicas would differ forever.
+    fn orphaned_partitions(
+        &self,
+        me: StoreId,
+        layout: &Layout,
+        mine: &BTreeSet<PartitionId>,
+        now: Mono,
+    ) -> Vec<PartitionId> {
+        let replica = &self.inner.replica;
+        let round = |at: PartitionId| {
+            let left = !mine.contains(&at) && replica.still_filters_dots(at) && owners(layout, at).contains(&me);
+            let rounds = if left { replica.rounds(at).rounds } else { BTreeMap::new() };
+            rounds.into_iter().find(|(_, stage)| *stage == GcStage::Dropped).map(|(id, _)| (at, id))
+        };
+        let left: BTreeMap<PartitionId, GcRoundId> = layout.grid().partitions().filter_map(round).collect();
+        let mut memory = self.lock_state();
+        // A newer round shows that the coordinator is active.
+        memory.awaiting_next_round.retain(|at, (id, _)| left.get(at) == Some(id));
+        let mut since = |at: PartitionId, id: GcRoundId| memory.awaiting_next_round.entry(at).or_insert((id, now)).1;
+        left.into_iter()
+            .filter(|(at, id)| now.since(since(*at, *id)) > self.inner.grace_period)
+            .map(|(at, _)| at)
+            .collect()
+    }
+
+    /// Returns whether the partition may need a GC scan or round.
+    fn has_work(&self, partition: PartitionId) -> bool {
+        let replica = &self.inner.replica;
+        replica.may_hold_deletions(partition) || replica.still_filters_dots(partition)
+    }
+
+    fn update_gauges(&self) {
+        let memory = self.lock_state();
+        let sum: u64 = memory.backlog.values().map(|waits| waits.deletions).sum();
+        let held_up = memory.backlog.values().filter(|waits| waits.held_up.is_some()).count();
+        let metrics = &self.inner.metrics.collect;
+        metrics.waiting.set(i64::try_from(sum).unwrap_or(i64::MAX));
+        metrics.held_up.set(i64::try_from(held_up).unwrap_or(i64::MAX));
+    }
+
+    /// Runs GC on one partition and schedules its next scan. Returns the number of tombstones removed.
+    async fn process_partition(&self, snapshot: &LayoutSnapshot, layout: &Layout, partition: PartitionId) -> u64 {
+        let Some(claim) = self.try_claim(partition) else { return 0 };
+        let Inner { env, worker, .. } = &*self.inner;
+        let (mut waits, mut collected, mut scan_time) = (GcBacklog::default(), 0, Duration::ZERO);
+        let ended = self.collect(snapshot, layout, partition, &mut waits, &mut collected, &mut scan_time).await;
+        if let Err(GcError::HeldUp(held_up)) = &ended {
+            debug!(%partition, by = %held_up.by, why = held_up.why, "tombstone GC is blocked by a node");
+            waits.held_up = Some(held_up.clone());
+        }
+        if let Err(GcError::Here(fault)) = &ended {
+            debug!(%partition, %fault, "tombstone GC failed on this node");
+            worker.record_error(format!("partition {partition}: {fault}"));
+            waits.held_up = Some(GcBlockingNode { by: snapshot.me, why: fault.to_string() });
+        }
+        if waits.deletions > 0 || ended.is_err() {
+            self.inner.replica.request_gc_scan(partition);
+        }
+        // Retry soon if eligible work remains. Recent tombstones can wait longer.
+        let replica = &self.inner.replica;
+        let soon = waits.ripe > 0 || ended.is_err() && (waits.deletions > 0 || replica.still_filters_dots(partition));
+        let pause = if soon { self.pass_interval() } else { self.inner.grace_period / 4 };
+        {
+            let mut memory = self.lock_state();
+            memory.due.insert(partition, env.clock.now() + pause);
+            match waits == GcBacklog::default() {
+                true => drop(memory.backlog.remove(&partition)),
+                false => drop(memory.backlog.insert(partition, waits)),
+            }
+        }
+        drop(claim);
+        worker.rest(Priority::High, scan_time).await;
+        collected
+    }
+
+    /// Claims a partition for GC work, unless it is already claimed.
+    fn try_claim(&self, partition: PartitionId) -> Option<PartitionClaim<'_>> {
+        PartitionClaim::acquire(&self.inner.busy, partition)
+    }
+
+    /// Scans a partition for eligible tombstones and collects them in rounds.
+    async fn collect(
+        &self,
+        snapshot: &LayoutSnapshot,
+        layout: &Layout,
+        partition: PartitionId,
+        waits: &mut GcBacklog,
+        collected: &mut u64,
+        scan_time: &mut Duration,
+    ) -> Result<(), GcError> {
+        let Inner { env, replica, grace_period: linger, .. } = &*self.inner;
+        // A wrong clock could make any tombstone look old enough.
+        if !replica.identity().is_clock_confirmed() {
+            let why = "its clock has not been confirmed against the other members".to_owned();
+            return Err(GcError::HeldUp(GcBlockingNode { by: snapshot.me, why }));
+        }
+        let linger = u64::try_from(linger.as_millis()).unwrap_or(u64::MAX);
+        let before = Wall(env.clock.wall().0.saturating_sub(linger));
+        // Scan only the buckets that this node coordinates.
+        let (me, up, scan_layout) = (snapshot.me, self.inner.peers.up(), layout.clone());
+        let owners = owners(layout, partition);
+        let all_up = owners.iter().all(|store| *store == me || up.is_up(*store));
+        let mine: BucketFn<bool> = Arc::new(move |bucket| {
+            gc_coordinator(&scan_layout, partition, Some(bucket), |store| store == me || up.is_up(store)) == Some(me)
+        });
+        // Tolerate one unused entry per other replica, since their next writes would add it back. With a replica down
+        // no round can finish, so only count tombstones and skip the pruning reads.
+        let few = all_up.then(|| UNUSED.max(owners.len().saturating_sub(1)));
+        let (mut after, mut stopped) = (Bytes::new(), None);
+        replica.begin_gc_scan(partition);
+        loop {
+            let (mut listed, mut next, mut bytes) = (Vec::new(), None, 0);
+            while listed.len() < MAX_KEYS_PER_ROUND && bytes < MAX_ROUND_BYTES {
+                let (mine, began) = (Arc::clone(&mine), env.clock.now());
+                let found = replica.deletions(partition, after.clone(), before, few, mine).await?;
+                let GcCandidates { ripe, young, others, bytes: some, next: resume_at } = found;
+                bytes += some;
+                if others {
+                    // Keep the partition flagged for a later scan.
+                    replica.request_gc_scan(partition);
+                }
+                let deletions = ripe.iter().filter(|listed| listed.digest.is_some()).count() as u64;
+                waits.deletions += young + deletions;
+                waits.ripe += deletions;
+                listed.extend(ripe);
+                next = resume_at;
+                *scan_time += env.clock.now().since(began);
+                match &next {
+                    Some(resume_at) => after = resume_at.clone(),
+                    None => break,
+                }
+            }
+            if stopped.is_none() && (!listed.is_empty() || replica.still_filters_dots(partition)) {
+                for some in chunks(listed) {
+                    match self.run_round(snapshot, layout, partition, some).await {
+                        Ok(gone) => {
+                            waits.deletions = waits.deletions.saturating_sub(gone);
+                            waits.ripe = waits.ripe.saturating_sub(gone);
+                            *collected += gone;
+                        }
+                        // Keep scanning, so that the backlog count is complete.
+                        Err(reason) => stopped = Some(reason),
+                    }
+                    if stopped.is_some() {
+                        break;
+                    }
+                }
+            }
+            if next.is_none() {
+                return stopped.map_or(Ok(()), Err);
+            }
+        }
+    }
+
+    /// Finishes pending rounds, then runs one for `listed`. Returns the number of tombstones removed.
+    async fn run_round(
+        &self,
+        snapshot: &LayoutSnapshot,
+        layout: &Layout,
+        partition: PartitionId,
+        mut listed: Vec<GcCandidate>,
+    ) -> Result<u64, GcError> {
+        let Inner { env, replica, metrics, .. } = &*self.inner;
+        let owners = owners(layout, partition);
+        let holders = holders_of_hints(snapshot, layout, partition, &owners);
+        self.all_up(snapshot, &holders)?;
+        self.check_no_stray_copies(snapshot, layout, partition, &owners, &holders).await?;
+        let empty = listed.is_empty();
+        for _ in 0..MAX_ATTEMPTS {
+            let replicas = self.statuses(snapshot, partition, &owners).await?;
+            for id in abandoned_rounds(replicas.current.values()) {
+                self.forget(snapshot, partition, &replicas, id, true).await?;
+            }
+            let Some((epoch, after)) =
+                self.resolve_pending_round(snapshot, layout, partition, &replicas, &holders).await?
+            else {
+                continue;
+            };
+            if listed.is_empty() && !(empty && replica.still_filters_dots(partition)) {
+                return Ok(0);
+            }
+            let round = GcRound::new(epoch, env.entropy.u64(), std::mem::take(&mut listed), after);
+            let mark = GcRequest::mark(partition.0, replicas.sealed, &round);
+            let mut drive = GcDriver::begin(round.id(), owners.clone(), holders.clone());
+            let marked = self.mark(snapshot, &mut drive, mark).await;
+            if !matches!(&marked, Ok(differs) if differs.is_empty()) {
+                // Abandon the round, which this node has not marked. Replicas that miss this are cleaned up once
+                // abandoned rounds accumulate.
+                let _ = self.forget(snapshot, partition, &replicas, round.id(), true).await;
+            }
+            let differs = marked?;
+            if differs.is_empty() {
+                self.drive(snapshot, partition, replicas.sealed, drive).await?;
+                metrics.collect.rounds.inc();
+                return Ok(round.deletions());
+            }
+            // Retry without the keys that differ between replicas.
+            listed = round.candidates().to_vec();
+            listed.retain(|listed| !differs.contains(&listed.stored));
+        }
+        Ok(0)
+    }
+
+    /// Sends the mark step to all replicas and returns the keys on which any disagrees.
+    async fn mark(
+        &self,
+        snapshot: &LayoutSnapshot,
+        drive: &mut GcDriver,
+        mark: GcRequest,
+    ) -> Result<BTreeSet<Bytes>, GcError> {
+        let mut differs = BTreeSet::new();
+        // Mark locally last, so that a peer's refusal leaves nothing to undo here.
+        let (mine, others): (Vec<StoreId>, Vec<StoreId>) =
+            drive.pending_stores().iter().copied().partition(|owner| *owner == snapshot.me);
+        for some in [others, mine] {
+            if !differs.is_empty() {
+                break;
+            }
+            let requests = some.iter().map(|owner| self.request_step(snapshot, *owner, mark.clone()));
+            for (owner, response) in some.iter().zip(join_all(requests).await) {
+                let response = response?;
+                if response.done {
+                    drive.done(*owner, GcStep::Mark);
+                } else if response.differs.is_empty() {
+                    return Err(GcError::HeldUp(GcBlockingNode { by: *owner, why: response.detail }));
+                }
+                differs.extend(response.differs);
+            }
+        }
+        Ok(differs)
+    }
+
+    /// Runs the remaining steps of a GC round.
+    async fn drive(
+        &self,
+        snapshot: &LayoutSnapshot,
+        partition: PartitionId,
+        sealed: Epoch,
+        mut drive: GcDriver,
+    ) -> Result<(), GcError> {
+        while let Some(step) = drive.step() {
+            let wire_step = match step {
+                GcStep::Mark => GcRequestStep::Mark,
+                GcStep::Drain => GcRequestStep::Drain,
+                GcStep::Seal => GcRequestStep::Seal,
+                GcStep::Drop => GcRequestStep::Drop,
+            };
+            if step == GcStep::Drain && self.inner.env.buggify.breaks(bugs::SEAL_WITHOUT_HINT_DRAIN) {
+                drive.pending_stores().clone().into_iter().for_each(|store| drive.done(store, step));
+                continue;
+            }
+            let request = GcRequest::of_round(partition.0, sealed, wire_step, drive.round());
+            let some: Vec<StoreId> = drive.pending_stores().iter().copied().collect();
+            let response =
+                join_all(some.iter().map(|store| self.request_step(snapshot, *store, request.clone()))).await;
+            for (store, response) in some.into_iter().zip(response) {
+                let response = response?;
+                if !response.done {
+                    return Err(GcError::HeldUp(GcBlockingNode { by: store, why: response.detail }));
+                }
+                drive.done(store, step);
+            }
+        }
+        Ok(())
+    }
+
+    async fn forget(
+        &self,
+        snapshot: &LayoutSnapshot,
+        partition: PartitionId,
+        owners: &ReplicaStatuses,
+        id: GcRoundId,
+        given_up: bool,
+    ) -> Result<(), GcError> {
+        let request =
+            GcRequest { given_up, ..GcRequest::of_round(partition.0, owners.sealed, GcRequestStep::Forget, id) };
+        let response =
+            join_all(owners.current.keys().map(|owner| self.request_step(snapshot, *owner, request.clone()))).await;
+        response.into_iter().try_for_each(|response| response.map(drop))
+    }
+
+    /// Requests the GC status of all replicas, which also lets them detect a rollback.
+    async fn statuses(
+        &self,
+        snapshot: &LayoutSnapshot,
+        partition: PartitionId,
+        owners: &BTreeSet<StoreId>,
+    ) -> Result<ReplicaStatuses, GcError> {
+        let mut all = ReplicaStatuses { sealed: self.inner.replica.sealed(partition), ..ReplicaStatuses::default() };
+        // Repeat if a higher sealed epoch turns up, so that rolled-back replicas notice.
+        for _ in 0..2 {
+            let (sealed, before) = (all.sealed, std::mem::take(&mut all.current));
+            let request = GcRequest::status_query(partition.0, sealed);
+            let targets = owners.iter().filter(|owner| before.get(owner).is_none_or(|status| status.sealed < sealed));
+            let targets: Vec<StoreId> = targets.copied().collect();
+            let response =
+                join_all(targets.iter().map(|owner| self.request_step(snapshot, *owner, request.clone()))).await;
+            all.current = before;
+            for (owner, response) in targets.into_iter().zip(response) {
+                let nonsense = || GcBlockingNode { by: owner, why: "it sent a malformed GC status".into() };
+                let response = response?;
+                let status = response.status().ok_or_else(|| GcError::HeldUp(nonsense()))?;
+                all.sealed = all.sealed.max(status.sealed);
+                all.current.insert(owner, status);
+                if response.behind {
+                    all.rolled_back.insert(owner);
+                }
+            }
+            if all.sealed == sealed {
+                break;
+            }
+        }
+        all.current.retain(|owner, _| !all.rolled_back.contains(owner));
+        Ok(all)
+    }
+
+    /// Finishes or discards one pending round and returns `None`. If none is pending, returns the epoch and
+    /// predecessors of a new round.
+    async fn resolve_pending_round(
+        &self,
+        snapshot: &LayoutSnapshot,
+        layout: &Layout,
+        partition: PartitionId,
+        owners: &ReplicaStatuses,
+        holders: &BTreeSet<StoreId>,
+    ) -> Result<Option<(Epoch, Vec<GcRoundId>)>, GcError> {
+        let statuses: Vec<GcStatus> = owners.current.values().cloned().collect();
+        let is_sealed = |id: GcRoundId| {
+            statuses.iter().any(|status| status.rounds.get(&id).is_some_and(|stage| *stage > GcStage::Marked))
+        };
+        match plan(&statuses, layout.version()) {
+            GcPlan::Finish(id) if is_sealed(id) => {
+                // Rolled-back replicas marked this round too and will discard their data, so finish without them.
+                let left = owners.current.keys().copied().collect();
+                self.drive(snapshot, partition, owners.sealed, GcDriver::finish(id, left)).await.map(|()| None)
+            }
+            GcPlan::Finish(id) if owners.rolled_back.is_empty() => {
+                let drive = GcDriver::resume(id, owners.current.keys().copied().collect(), holders.clone());
+                self.drive(snapshot, partition, owners.sealed, drive).await.map(|()| None)
+            }
+            GcPlan::Finish(id) | GcPlan::Forget(id) => {
+                self.forget(snapshot, partition, owners, id, false).await.map(|()| None)
+            }
+            GcPlan::Exhausted if statuses.iter().any(|status| status.epoch.layout() > layout.version()) => {
+                let why = "a replica already has a newer layout, so no GC round can start under this one".to_owned();
+                Err(GcError::HeldUp(GcBlockingNode { by: snapshot.me, why }))
+            }
+            GcPlan::Exhausted => {
+                let why = "this layout has used all its GC epochs; commit a new layout to resume GC".to_owned();
+                Err(GcError::HeldUp(GcBlockingNode { by: snapshot.me, why }))
+            }
+            GcPlan::Begin { epoch, after } => {
+                match owners.rolled_back.first() {
+                    None => Ok(Some((epoch, after))),
+                    Some(by) => {
+                        let why = "its data directory was rolled back to before a GC round, and it is resyncing the partition".to_owned();
+                        Err(GcError::HeldUp(GcBlockingNode { by: *by, why }))
+                    }
+                }
+            }
+        }
+    }
+
+    /// Finishes or discards the partition's sealed rounds without starting a new one. Gives up for now if a replica is
+    /// unreachable.
+    pub(super) async fn finish(&self, snapshot: &LayoutSnapshot, partition: PartitionId) {
+        let Some(_busy) = self.try_claim(partition) else { return };
+        for _ in 0..MAX_ATTEMPTS {
+            let unfinished = self.inner.replica.rounds(partition).rounds;
+            let Some(id) = unfinished.iter().find(|(_, stage)| **stage == GcStage::Sealed).map(|(id, _)| *id) else {
+                return;
+            };
+            let live = snapshot.chain.live();
+            // Use the round's layout, or else the oldest live one, whose new replicas had to wait for the round.
+            let layout = live.iter().find(|layout| layout.version() == id.epoch.layout()).unwrap_or(&live[0]);
+            let mut owners = owners(layout, partition);
+            owners.retain(|owner| !snapshot.chain.removed_stores().contains(owner));
+            let holders = holders_of_hints(snapshot, layout, partition, &owners);
+            let result = match self.statuses(snapshot, partition, &owners).await {
+                Ok(owners) => self.resolve_pending_round(snapshot, layout, partition, &owners, &holders).await,
+                Err(error) => Err(error),
+            };
+            match result {
+                Ok(None) => {}
+                // A replica that can no longer mark the round has not reported that yet.
+                Ok(Some(_)) => return,
+                Err(error) => return debug!(%partition, stopped = %error, "cannot finish a GC round yet"),
+            }
+        }
+    }
+
+    fn all_up(&self, snapshot: &LayoutSnapshot, all: &BTreeSet<StoreId>) -> Result<(), GcError> {
+        let up = self.inner.peers.up();
+        let down = all.iter().find(|store| **store != snapshot.me && !up.is_up(**store));
+        down.map_or(Ok(()), |by| Err(GcError::HeldUp(GcBlockingNode { by: *by, why: "it is down".into() })))
+    }
+
+    /// Checks that former replicas have deleted the partition and former fallbacks have delivered their hints. After
+    /// GC, the replicas would reject that data.
+    async fn check_no_stray_copies(
+        &self,
+        snapshot: &LayoutSnapshot,
+        layout: &Layout,
+        partition: PartitionId,
+        owners: &BTreeSet<StoreId>,
+        holders: &BTreeSet<StoreId>,
+    ) -> Result<(), GcError> {
+        let others: Vec<StoreId> = {
+            let memory = self.lock_state();
+            let clear =
+                |store: &StoreId| memory.confirmed_empty.get(store).is_some_and(|clear| clear.contains(&partition));
+            let members = layout.members().iter().map(|member| member.store);
+            members.filter(|store| !owners.contains(store) && !clear(store)).collect()
+        };
+        let requests = others
+            .iter()
+            .map(|store| self.request_step(snapshot, *store, GcRequest::status_query(partition.0, Epoch::FIRST)));
+        for (store, response) in others.iter().zip(join_all(requests).await) {
+            let response = response?;
+            let reason = match () {
+                () if response.leftover => "it is a former replica of the partition and has not deleted its copy yet",
+                () if response.keeps && !holders.contains(store) => {
+                    "it is a former fallback that still has hints for the partition, or may accept some under \
+                     an older layout"
+                }
+                () => "",
+            };
+            if !reason.is_empty() {
+                return Err(GcError::HeldUp(GcBlockingNode { by: *store, why: reason.to_owned() }));
+            }
+            self.lock_state().confirmed_empty.entry(*store).or_default().insert(partition);
+        }
+        Ok(())
+    }
+
+    async fn request_step(
+        &self,
+        snapshot: &LayoutSnapshot,
+        store: StoreId,
+        request: GcRequest,
+    ) -> Result<GcReply, GcError> {
+        let Inner { replica, peers, .. } = &*self.inner;
+        if store == snapshot.me {
+            let up = peers.up();
+            return Ok(execute_gc_step(replica, snapshot, |store| up.is_up(store), request).await?);
+        }
+        let why = match peers.call(store, RequestBody::Collect(request), snapshot.newest().version(), RPC_TIMEOUT).await
+        {
+            Ok(reply) => match reply.tell {
+                Some(ReplyBody::Collected(response)) => return Ok(response),
+                Some(ReplyBody::Refused(refused)) => refused.detail,
+                _ => "it sent an unexpected reply".to_owned(),
+            },
+            Err(error) => error.to_string(),
+        };
+        Err(GcError::HeldUp(GcBlockingNode { by: store, why }))
+    }
+}
+
+/// The GC statuses reported by a partition's replicas.
+#[derive(Default)]
+struct ReplicaStatuses {
+    current: BTreeMap<StoreId, GcStatus>,
+    rolled_back: BTreeSet<StoreId>,
+    /// The highest epoch that any replica has sealed.
+    sealed: Epoch,
+}
+
+/// The reason a GC round cannot continue.
+#[derive(Debug, thiserror::Error)]
+enum GcError {
+    #[error("blocked by {}: {}", .0.by, .0.why)]
+    HeldUp(GcBlockingNode),
+    #[error(transparent)]
+    Here(#[from] ReplicaError),
+}
+
+/// Guard that releases a partition's GC claim when dropped.
+struct PartitionClaim<'a> {
+    partition: PartitionId,
+    busy: &'a Mutex<BTreeSet<PartitionId>>,
+}
+
+impl<'a> PartitionClaim<'a> {
+    fn acquire(busy: &'a Mutex<BTreeSet<PartitionId>>, partition: PartitionId) -> Option<Self> {
+        let free = busy.lock().unwrap_or_else(PoisonError::into_inner).insert(partition);
+        // Build the guard only on success: dropping one releases the claim.
+        free.then(|| Self { partition, busy })
+    }
+}
+
+impl Drop for PartitionClaim<'_> {
+    fn drop(&mut self) {
+        self.busy.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.partition);
+    }
+}
+
+/// Returns the unsealed rounds that only some replicas marked, once any replica has reached half of its round limit.
+fn abandoned_rounds<'a>(statuses: impl Iterator<Item = &'a GcStatus> + Clone) -> BTreeSet<GcRoundId> {
+    if statuses.clone().all(|status| status.rounds.len() < MAX_GC_ROUNDS / 2) {
+        return BTreeSet::new();
+    }
+    let owners = statuses.clone().count();
+    let mut marks: BTreeMap<GcRoundId, Vec<GcStage>> = BTreeMap::new();
+    for (id, stage) in statuses.flat_map(|status| &status.rounds) {
+        marks.entry(*id).or_default().push(*stage);
+    }
+    let is_given_up =
+        |stages: &[GcStage]| stages.len() < owners && stages.iter().all(|stage| *stage == GcStage::Marked);
+    marks.into_iter().filter(|(_, stages)| is_given_up(stages)).map(|(id, _)| id).collect()
+}
+
+/// Splits GC entries into round-sized chunks. Empty input yields one empty chunk.
+fn chunks(mut listed: Vec<GcCandidate>) -> Vec<Vec<GcCandidate>> {
+    let mut chunks = Vec::new();
+    while listed.len() > MAX_KEYS_PER_ROUND {
+        let rest = listed.split_off(MAX_KEYS_PER_ROUND);
+        chunks.push(std::mem::replace(&mut listed, rest));
+    }
+    chunks.push(listed);
+    chunks
+}
+
+/// Returns the replicas of a partition across all buckets.
+fn owners(layout: &Layout, partition: PartitionId) -> BTreeSet<StoreId> {
+    let buckets = placements(std::slice::from_ref(layout));
+    buckets
+        .iter()
+        .flat_map(|bucket| replicas_of(layout, partition, bucket.as_ref()).stores().collect::<Vec<_>>())
+        .collect()
+}
+
+/// Returns the GC coordinator of a bucket in a partition: its first live replica, so that the backlog is counted even
+/// while others are down.
+fn gc_coordinator(
+    layout: &Layout,
+    partition: PartitionId,
+    bucket: Option<&Bucket>,
+    is_up: impl Fn(StoreId) -> bool,
+) -> Option<StoreId> {
+    replicas_of(layout, partition, bucket).stores().find(|store| is_up(*store))
+}
+
+/// Returns the nodes that may store hints for a partition: its replicas and their fallbacks.
+fn holders_of_hints(
+    snapshot: &LayoutSnapshot,
+    layout: &Layout,
+    partition: PartitionId,
+    owners: &BTreeSet<StoreId>,
+) -> BTreeSet<StoreId> {
+    let mut holders = owners.clone();
+    for bucket in placements(std::slice::from_ref(layout)) {
+        let settings = settings_of(layout, bucket.as_ref());
+        holders.extend(snapshot.chain.fallback_stores(partition, settings).map(|(_, store)| store));
+    }
+    holders
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::types::Digest;
+
+    fn id(number: u64) -> GcRoundId {
+        GcRoundId { epoch: Epoch(number), nonce: 0, listed: Digest([0; 16]) }
+    }
+
+    #[test]
+    fn failed_claim_does_not_release_the_partition() {
+        let busy = Mutex::default();
+        let claim = || PartitionClaim::acquire(&busy, PartitionId(7));
+        let holder = claim().unwrap();
+        assert!(claim().is_none());
+        assert!(claim().is_none(), "the failed attempt released the claim");
+        drop(holder);
+        assert!(claim().is_some());
+    }
+
+    #[test]
+    fn abandoned_rounds_are_discarded_once_they_accumulate() {
+        let status_with = |marked: std::ops::Range<u64>| GcStatus {
+            rounds: marked.map(|number| (id(number), GcStage::Marked)).collect(),
+            ..GcStatus::default()
+        };
+        assert_eq!(abandoned_rounds([status_with(0..7), status_with(0..0)].iter()), BTreeSet::new());
+        let mut many = status_with(0..9);
+        many.rounds.insert(id(3), GcStage::Sealed);
+        assert_eq!(
+            abandoned_rounds([many, status_with(0..2)].iter()),
+            (4..9).chain([2]).map(id).collect(),
+            "all replicas marked rounds 0 and 1"
+        );
+    }
+
+    #[test]
+    fn entries_split_into_full_rounds_and_at_least_one() {
+        let listed = |count: usize| {
+            let one = |n: usize| GcCandidate {
+                stored: n.to_be_bytes().to_vec().into(),
+                digest: Some(Digest([0; 16])),
+                dots: Vec::new(),
+            };
+            (0..count).map(one).collect::<Vec<_>>()
+        };
+        let sizes = |count| chunks(listed(count)).iter().map(Vec::len).collect::<Vec<_>>();
+        assert_eq!(sizes(0), [0]);
+        assert_eq!(sizes(MAX_KEYS_PER_ROUND), [MAX_KEYS_PER_ROUND]);
+        assert_eq!(sizes(2 * MAX_KEYS_PER_ROUND + 1), [MAX_KEYS_PER_ROUND, MAX_KEYS_PER_ROUND, 1]);
+    }
+}

@@ -1,0 +1,824 @@
+//! Hinted handoff: delivers missed writes to replicas that are back up.
+//!
+//! One task per target reads the hints (`replica::hints`), reads each object *after* its hint, and sends it as a normal
+//! write in all live layouts. The hint is removed only if its revision is unchanged, so a concurrent write is never
+//! mistaken for delivered.
+//!
+//! If the target no longer owns the object in any live layout, the object goes to the current replicas, whether or not
+//! the target is up. Any that fail get their own hint. Removed nodes get none, even if a live layout lists them, or two
+//! of them would pass a hint back and forth forever.
+//!
+//! A value hint may be the only copy of a write. During a layout change it therefore goes to all replicas in all live
+//! layouts, including this node. A quorum-counted hint is removed only after its recipients have flushed it.
+//!
+//! Each target has its own adaptive window, so a slow target or a failing key blocks no other. Delivery starts after a
+//! random delay, so that a returning node is not flooded by all its peers at once.
+//!
+//! Limits: `WINDOW` objects in flight and `PAGE` hints buffered per target, [`HINTS_CARRIED`] bytes of value hints
+//! overall (but always one per target), and a shared byte rate. Reference hints older than the hint window are dropped
+//! and their partitions marked for anti-entropy.
+
+mod bundles;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
+use tracing::{debug, info};
+
+use bundles::{Bundles, Destination};
+
+use super::rate::RateLimiter;
+use super::worker::{Worker, WorkerRegistry};
+use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
+use crate::dynamo::peers::{Peers, Rank};
+use crate::dynamo::replica::{
+    Hint, HintEnd, HintPage, MergeCause, MergeRequest, Place, Replica, ReplicaError, ValueHintRequest, name_of,
+};
+use crate::platform::env::{Env, bugs};
+use crate::platform::metrics::{HintDropReason, Metrics};
+use crate::platform::transport::messages::{RefusalCode, ReplyBody, Target, Write};
+use crate::protocol::causality::{MergeRules, decode_object, digest_of_record, encode_object};
+use crate::protocol::gc::Epoch;
+use crate::protocol::pacing::{AdaptiveWindow, Backoff};
+use crate::protocol::ring::live::replicas_of;
+use crate::protocol::types::{Mono, ObjectId, PartitionId, Setting, StoreId, Wall};
+
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum objects in flight per target.
+const WINDOW: usize = 256;
+/// Number of hints read per page.
+const PAGE: usize = 256;
+/// Consecutive key failures after which the whole round backs off.
+const MAX_CONSECUTIVE_FAILURES: u32 = 64;
+/// Maximum burst of the rate limiter, in bytes.
+const BURST: u64 = 1 << 20;
+/// Maximum random delay before delivery to a target that has come up.
+const MAX_START_DELAY: Duration = Duration::from_secs(1);
+/// Interval between checks of a down target, and between delivery rounds.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between scans for expired hints.
+const SWEEP_EVERY: Duration = Duration::from_secs(60);
+/// Maximum time after a layout change in which earlier requests may still create hints.
+const LATE_HINT_DELAY: Duration = Duration::from_secs(60);
+/// Backoff after a failed round.
+const RETRY_BACKOFF: Backoff = Backoff { base: Duration::from_millis(200), cap: Duration::from_secs(20) };
+/// Retry delay when a storage queue is full.
+const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_OVERLOAD_RETRIES: u32 = 50;
+
+/// Configuration of hinted handoff.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HintOptions {
+    /// Maximum age of a reference hint.
+    pub window: Duration,
+    /// Retention of request IDs, measured by the object's timestamps. Must be the same on all nodes.
+    pub idempotency_window: Duration,
+    /// Maximum bytes sent per second; 0 is unlimited.
+    pub rate: u64,
+}
+
+/// The state of hint delivery to one target.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum HandoffStage {
+    /// The target is down.
+    #[default]
+    Waiting,
+    /// The target is up, and delivery starts after a short random delay.
+    Starting,
+    /// Hints are being sent.
+    Replaying,
+    /// Delivery failed and will be retried.
+    BackingOff,
+    /// The target is no longer a member, so its hints go to the current replicas.
+    Replaced,
+    /// The worker is paused.
+    Paused,
+}
+
+impl HandoffStage {
+    /// Returns the name used in the API.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::Starting => "starting",
+            Self::Replaying => "replaying",
+            Self::BackingOff => "backing_off",
+            Self::Replaced => "replaced",
+            Self::Paused => "paused",
+        }
+    }
+}
+
+/// Progress of hint delivery to one target.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Replaying {
+    /// The current delivery state.
+    pub stage: HandoffStage,
+    /// Hints delivered since the target last had none pending.
+    pub replayed: u64,
+    /// The most recent delivery error.
+    pub trouble: Option<String>,
+}
+
+/// A cloneable handle to the hinted handoff worker.
+#[derive(Clone)]
+pub struct Hints {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    env: Env,
+    replica: Replica,
+    peers: Peers,
+    layout_manager: LayoutManager,
+    metrics: Arc<Metrics>,
+    window: Setting<Duration>,
+    idempotency_window: Duration,
+    rate: RateLimiter,
+    worker: Worker,
+    /// Targets that have a delivery task.
+    targets: Mutex<BTreeMap<StoreId, Replaying>>,
+    /// Limits the number of objects in memory across all targets.
+    permits: Semaphore,
+    /// Bytes of value hints in flight. Tracked separately, because they are loaded before a permit is taken.
+    bytes_in_flight: AtomicU64,
+}
+
+const MAX_OBJECTS_IN_FLIGHT: usize = 32;
+/// Maximum objects in flight to a degraded target while hints are being delivered to another.
+const DEGRADED_WINDOW: usize = MAX_OBJECTS_IN_FLIGHT / 4;
+/// Total bytes of in-flight value hints at which further sends wait.
+pub const HINTS_CARRIED: u64 = 4 << 20;
+
+/// Guard that counts a value hint's bytes as in flight.
+struct InFlightBytes<'a>(&'a AtomicU64, u64);
+
+impl<'a> InFlightBytes<'a> {
+    fn new(all: &'a AtomicU64, hint: &Hint) -> Self {
+        let bytes = hint.kept.as_ref().map_or(0, |kept| kept.record.len() as u64);
+        all.fetch_add(bytes, Ordering::Relaxed);
+        Self(all, bytes)
+    }
+}
+
+impl Drop for InFlightBytes<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+/// Schedule for redirecting the hints of a down target that no longer owns their keys.
+#[derive(Default)]
+struct RedirectState {
+    /// The live layout versions at the last check.
+    live: Vec<u64>,
+    /// Scans remaining; the next is due at `at`.
+    scans_left: u32,
+    at: Mono,
+    attempt: u32,
+}
+
+/// A failure to deliver a hint.
+#[derive(Debug)]
+enum DeliveryError {
+    /// Only this key failed.
+    Key(String),
+    /// Delivery to the target is currently impossible.
+    Owner(String),
+}
+
+/// The reason a delivery round stopped early or delivered nothing.
+#[derive(Debug, thiserror::Error)]
+enum RoundError {
+    #[error("{0} hints cannot be read")]
+    Unreadable(u64),
+    #[error("hints cannot be read: {0}")]
+    Scan(ReplicaError),
+    #[error("{0}")]
+    Delivery(String),
+    #[error("the worker was paused")]
+    Paused,
+    #[error("the target is down")]
+    TargetDown,
+}
+
+impl std::fmt::Debug for Hints {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Hints").field(&*self.targets()).finish()
+    }
+}
+
+impl Hints {
+    /// Starts the hinted handoff worker.
+    #[must_use]
+    pub fn start(
+        env: &Env,
+        replica: Replica,
+        peers: Peers,
+        layout_manager: LayoutManager,
+        metrics: Arc<Metrics>,
+        options: HintOptions,
+        registry: &WorkerRegistry,
+    ) -> Self {
+        let HintOptions { window, idempotency_window, rate } = options;
+        let worker = registry.register("hints", "Delivers missed writes to replicas that are back up.", Some(rate));
+        let rate = RateLimiter::new(env, &worker, |rate| rate.min(BURST));
+        let targets = Mutex::default();
+        let permits = Semaphore::new(MAX_OBJECTS_IN_FLIGHT);
+        let inner = Inner {
+            env: env.clone(),
+            replica,
+            peers,
+            layout_manager,
+            metrics,
+            window: window.into(),
+            idempotency_window,
+            rate,
+            worker,
+            targets,
+            permits,
+            bytes_in_flight: AtomicU64::new(0),
+        };
+        let this = Self { inner: Arc::new(inner) };
+        env.tasks.spawn(this.clone().run());
+        this
+    }
+
+    /// Sets the maximum age of reference hints.
+    pub fn set_window(&self, window: Duration) {
+        self.inner.window.set(window);
+    }
+
+    fn targets(&self) -> MutexGuard<'_, BTreeMap<StoreId, Replaying>> {
+        self.inner.targets.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the delivery progress by target.
+    #[must_use]
+    pub fn now(&self) -> BTreeMap<StoreId, Replaying> {
+        self.targets().clone()
+    }
+
+    /// Returns the bytes of value hints in flight.
+    #[must_use]
+    pub fn bytes_in_flight(&self) -> u64 {
+        self.inner.bytes_in_flight.load(Ordering::Relaxed)
+    }
+
+    /// Keeps a delivery task running for each target with pending hints.
+    async fn run(self) {
+        let Inner { env, replica, .. } = &*self.inner;
+        let mut changes = replica.hints().watch();
+        loop {
+            changes.mark_unchanged();
+            {
+                // The lock ensures that an exiting task has either deregistered or will see the new hints.
+                let mut targets = self.targets();
+                for target in replica.hints().targets().into_keys() {
+                    targets.entry(target).or_insert_with(|| {
+                        env.tasks.spawn(self.clone().replay(target));
+                        Replaying::default()
+                    });
+                }
+            }
+            // The replica outlives this task, so the sender is never gone while it waits.
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn update_status(&self, target: StoreId, change: impl FnOnce(&mut Replaying)) {
+        if let Some(replaying) = self.targets().get_mut(&target) {
+            change(replaying);
+        }
+    }
+
+    /// Deregisters the target's task and returns true if it has no pending hints.
+    fn finish_if_drained(&self, target: StoreId) -> bool {
+        let mut targets = self.targets();
+        let finished = self.inner.replica.hints().waiting(target).is_none();
+        if finished && let Some(Replaying { replayed: 1.., .. }) = targets.remove(&target) {
+            debug!(%target, "delivered all hints for the target");
+        }
+        finished
+    }
+
+    async fn replay(self, target: StoreId) {
+        let Inner { env, peers, worker, .. } = &*self.inner;
+        let (mut window, mut attempt, mut started, mut swept) = (AdaptiveWindow::new(WINDOW), 0, false, None);
+        let (mut at, mut redirect) = (Bytes::new(), RedirectState::default());
+        let mut bundles = Bundles::new(peers, RPC_TIMEOUT);
+        let (mut changes, mut signal) = (peers.watch(), worker.run_signal());
+        while !self.finish_if_drained(target) {
+            if worker.is_paused() {
+                self.update_status(target, |replaying| replaying.stage = HandoffStage::Paused);
+                worker.wait_if_paused().await;
+            }
+            changes.mark_unchanged();
+            self.drop_expired_hints(target, &mut swept).await;
+            let Some(replaced) = self.delivery_mode(target) else {
+                started = false;
+                self.redirect_hints(&bundles, target, &mut window, &mut redirect).await;
+                self.update_status(target, |replaying| replaying.stage = HandoffStage::Waiting);
+                tokio::select! {
+                    biased;
+                    _ = changes.changed() => {}
+                    () = env.clock.sleep(POLL_INTERVAL) => {}
+                }
+                continue;
+            };
+            if !started {
+                started = true;
+                bundles = Bundles::new(peers, RPC_TIMEOUT);
+                self.update_status(target, |replaying| replaying.stage = HandoffStage::Starting);
+                info!(%target, waiting = ?self.inner.replica.hints().waiting(target), "starting hint delivery");
+                let micros = u64::try_from(MAX_START_DELAY.as_micros()).unwrap_or(u64::MAX);
+                env.clock.sleep(Duration::from_micros(env.entropy.below(micros))).await;
+                continue;
+            }
+            let stage = if replaced { HandoffStage::Replaced } else { HandoffStage::Replaying };
+            self.update_status(target, |replaying| replaying.stage = stage);
+            let round = {
+                let _run = worker.begin();
+                self.round(&bundles, target, &mut window, &mut at, false).await
+            };
+            match round {
+                Ok(()) => {
+                    attempt = 0;
+                    if self.finish_if_drained(target) {
+                        return;
+                    }
+                    // New or undeliverable hints remain. Pause to avoid a busy loop.
+                    env.clock.sleep(POLL_INTERVAL).await;
+                }
+                // In-flight sends have finished. Resume from `at` after the pause.
+                Err(_) if worker.is_paused() => {}
+                Err(reason) => {
+                    debug!(%target, why = %reason, "hint delivery failed; will retry");
+                    worker.record_error(format!(
+                        "cannot deliver hints to {}: {reason}",
+                        self.inner.layout_manager.name(target)
+                    ));
+                    self.inner.metrics.hints.failures.inc();
+                    self.update_status(target, |replaying| {
+                        (replaying.stage, replaying.trouble) = (HandoffStage::BackingOff, Some(reason.to_string()));
+                    });
+                    worker.wait_for_next_run(&mut signal, RETRY_BACKOFF.delay(attempt, env.entropy.u64())).await;
+                    attempt += 1;
+                }
+            }
+        }
+    }
+
+    /// Returns `Some(false)` if the target is up, `Some(true)` if it has left and its hints must be redirected, and
+    /// `None` if delivery must wait.
+    fn delivery_mode(&self, target: StoreId) -> Option<bool> {
+        if self.inner.env.buggify.breaks(bugs::SKIP_HINT_REPLAY) {
+            return None;
+        }
+        let snapshot = self.inner.layout_manager.snapshot()?;
+        let member = |layout: &crate::protocol::ring::Layout| layout.member_by_store(target).is_some();
+        let gone = snapshot.chain.removed_stores().contains(&target) || !snapshot.chain.live().iter().any(member);
+        if gone { Some(true) } else { self.inner.peers.up().is_up(target).then_some(false) }
+    }
+
+    /// Redirects a down target's hints for keys it no longer owns, and drops those of purged buckets. Runs after each
+    /// layout change and once more for late hints.
+    async fn redirect_hints(
+        &self,
+        bundles: &Bundles,
+        target: StoreId,
+        window: &mut AdaptiveWindow,
+        redirect: &mut RedirectState,
+    ) {
+        let Inner { env, layout_manager, worker, metrics, .. } = &*self.inner;
+        let breaks = |rule| env.buggify.breaks(rule);
+        if breaks(bugs::SKIP_HINT_REPLAY) || breaks(bugs::KEEP_HINTS_FOR_FORMER_OWNER) {
+            return;
+        }
+        let Some(snapshot) = layout_manager.snapshot() else { return };
+        let (now, live) = (env.clock.now(), snapshot.live());
+        if redirect.live != live {
+            *redirect = RedirectState { live, scans_left: 2, at: now, attempt: 0 };
+        }
+        if redirect.scans_left == 0 || now < redirect.at {
+            return;
+        }
+        let _run = worker.begin();
+        match self.round(bundles, target, window, &mut Bytes::new(), true).await {
+            Ok(()) => {
+                (redirect.scans_left, redirect.at, redirect.attempt) =
+                    (redirect.scans_left - 1, now + LATE_HINT_DELAY, 0)
+            }
+            Err(reason) => {
+                debug!(%target, why = %reason, "cannot redirect hints to the current replicas; will retry");
+                worker.record_error(format!("cannot redirect the hints for {}: {reason}", snapshot.chain.name(target)));
+                metrics.hints.failures.inc();
+                self.update_status(target, |replaying| replaying.trouble = Some(reason.to_string()));
+                redirect.at = now + RETRY_BACKOFF.delay(redirect.attempt, env.entropy.u64());
+                redirect.attempt += 1;
+            }
+        }
+    }
+
+    /// Returns whether the target no longer owns the key in any live layout, or the bucket was purged.
+    fn is_misdirected(&self, target: StoreId, stored: &Bytes) -> bool {
+        let (Some(snapshot), Some((id, generation))) = (self.inner.layout_manager.snapshot(), name_of(stored)) else {
+            return false;
+        };
+        let newest = snapshot.newest();
+        let partition = newest.partition(id.token());
+        generation < newest.settings(&id.bucket).generation
+            || layouts_owning(&snapshot, partition, &id, target).is_empty()
+    }
+
+    /// Delivers the target's hints after key `at`, or only the misdirected ones. If it stops early, sets `at` to the
+    /// resume position so that failing keys do not block later ones.
+    async fn round(
+        &self,
+        bundles: &Bundles,
+        target: StoreId,
+        window: &mut AdaptiveWindow,
+        at: &mut Bytes,
+        redirect: bool,
+    ) -> Result<(), RoundError> {
+        let (mut after, mut last, mut unsent, mut consecutive) = (std::mem::take(at), false, None, 0);
+        let (mut ended, mut failed) = (0_u64, None);
+        let mut queue: VecDeque<(Bytes, Hint)> = VecDeque::new();
+        let (mut sending, mut calls) = (FuturesUnordered::new(), FuturesUnordered::new());
+        loop {
+            let size = window.size().min(self.max_window(target));
+            // Refill only when half the window is free, so that reads, remote merges and removals are batched.
+            let can_refill = sending.len() <= size / 2;
+            while can_refill
+                && sending.len() < size
+                && unsent.is_none()
+                && (sending.is_empty() || self.bytes_in_flight() < HINTS_CARRIED)
+            {
+                let Some((stored, hint)) = queue.pop_front() else {
+                    if last {
+                        break;
+                    }
+                    match self.page(target, &after).await {
+                        Ok(page) => {
+                            let should_send =
+                                |(stored, _): &(Bytes, Hint)| !redirect || self.is_misdirected(target, stored);
+                            queue.extend(page.entries.into_iter().filter(should_send));
+                            if page.unreadable > 0 {
+                                failed = Some(RoundError::Unreadable(page.unreadable));
+                            }
+                            (last, after) = (page.next.is_none(), page.next.unwrap_or_default());
+                        }
+                        // Still wait for the in-flight sends.
+                        Err(error) => unsent = Some(RoundError::Scan(error)),
+                    }
+                    continue;
+                };
+                let carried = InFlightBytes::new(&self.inner.bytes_in_flight, &hint);
+                sending.push(self.send_one(bundles, target, stored, hint, carried));
+            }
+            let Some(sent) = bundles.drive(&mut sending, &mut calls).await else { break };
+            match sent {
+                Ok(took) => {
+                    (consecutive, ended) = (0, ended + 1);
+                    took.into_iter().for_each(|took| window.on_answer(took));
+                }
+                Err(DeliveryError::Key(reason)) => {
+                    consecutive += 1;
+                    if consecutive >= MAX_CONSECUTIVE_FAILURES {
+                        unsent.get_or_insert(RoundError::Delivery(reason.clone()));
+                    }
+                    self.inner.metrics.hints.failures.inc();
+                    failed = Some(RoundError::Delivery(reason.clone()));
+                    self.update_status(target, |replaying| replaying.trouble = Some(reason));
+                }
+                Err(DeliveryError::Owner(reason)) => {
+                    window.on_failure();
+                    unsent.get_or_insert(RoundError::Delivery(reason));
+                }
+            }
+            if unsent.is_none() && self.inner.worker.is_paused() {
+                unsent = Some(RoundError::Paused);
+            }
+            if unsent.is_none() && !redirect && self.delivery_mode(target).is_none() {
+                unsent = Some(RoundError::TargetDown);
+            }
+        }
+        if unsent.is_some() {
+            *at = after;
+        }
+        // Report key failures if nothing succeeded, so that the caller backs off.
+        unsent.or(failed.filter(|_| ended == 0)).map_or(Ok(()), Err)
+    }
+
+    /// Returns the limit of a target's window, which keeps a degraded target from taking all the shared permits.
+    fn max_window(&self, target: StoreId) -> usize {
+        let competes = |(other, delivery): (&StoreId, &Replaying)| {
+            *other != target && matches!(delivery.stage, HandoffStage::Replaying | HandoffStage::Replaced)
+        };
+        let is_degraded = self.inner.peers.up().rank(target) == Rank::Degraded;
+        if is_degraded && self.targets().iter().any(competes) { DEGRADED_WINDOW } else { WINDOW }
+    }
+
+    async fn page(&self, target: StoreId, after: &Bytes) -> Result<HintPage, ReplicaError> {
+        self.retry_if_overloaded(|| self.inner.replica.hints_of(target, after.clone(), PAGE)).await
+    }
+
+    /// Retries `job` a limited number of times while the storage queue is full.
+    async fn retry_if_overloaded<T, F: Future<Output = Result<T, ReplicaError>>>(
+        &self,
+        job: impl Fn() -> F,
+    ) -> Result<T, ReplicaError> {
+        for _ in 0..MAX_OVERLOAD_RETRIES {
+            match job().await {
+                Err(ReplicaError::Overloaded) => self.inner.env.clock.sleep(OVERLOAD_BACKOFF).await,
+                done => return done,
+            }
+        }
+        Err(ReplicaError::Overloaded)
+    }
+
+    /// Delivers, redirects or drops one hint. Returns the target's latency after a direct delivery.
+    async fn send_one(
+        &self,
+        bundles: &Bundles,
+        target: StoreId,
+        stored: Bytes,
+        hint: Hint,
+        _carried: InFlightBytes<'_>,
+    ) -> Result<Option<Duration>, DeliveryError> {
+        let Inner { env, replica, layout_manager, metrics, .. } = &*self.inner;
+        let local_error =
+            |error: ReplicaError| DeliveryError::Key(format!("cannot access a hinted key on this node: {error}"));
+        let end = async |reason: HintEnd| {
+            let ended =
+                self.retry_if_overloaded(|| replica.remove_hint(target, stored.clone(), hint.revision, reason)).await;
+            ended.map_err(local_error)
+        };
+        if hint.kept.is_some() && replica.snapshot_in_progress() {
+            return Err(DeliveryError::Owner("a snapshot is in progress".into()));
+        }
+        if self.is_too_old(&hint) {
+            return end(HintEnd::Dropped(HintDropReason::TooOld)).await.map(|()| None);
+        }
+        let Some((id, generation)) = name_of(&stored) else {
+            return end(HintEnd::Dropped(HintDropReason::Gone)).await.map(|()| None);
+        };
+        let Some(layout) = layout_manager.newest() else {
+            return Err(DeliveryError::Owner("this node is not in a cluster".into()));
+        };
+        let settings = layout.settings(&id.bucket);
+        if generation < settings.generation {
+            return end(HintEnd::Dropped(HintDropReason::Purged)).await.map(|()| None);
+        }
+        let place = Place::of(layout.grid(), &id, generation);
+        let partition = place.partition;
+        // Hold the permit from loading the object until it is sent.
+        let Ok(_guard) = self.inner.permits.acquire().await else { return Ok(None) };
+        // Take the GC epoch before reading. Data that is no longer owned keeps its recorded epoch, regardless of newer
+        // layouts.
+        let owns = layout_manager
+            .snapshot()
+            .is_some_and(|snapshot| !layouts_owning(&snapshot, partition, &id, snapshot.me).is_empty());
+        let whole = owns || env.buggify.breaks(bugs::REPLAY_UNOWNED_DATA_AT_CURRENT_EPOCH);
+        let read = if whole { replica.epoch(partition).0 } else { replica.unowned_epoch(partition).0 };
+        let own = match &hint {
+            Hint { kept: Some(_), refers: false, .. } => None,
+            Hint { kept: Some(_), .. } if env.buggify.breaks(bugs::REPLAY_OMITS_LOCAL_OBJECT) => None,
+            _ => self.retry_if_overloaded(|| replica.read_for_recovery(place.clone())).await.map_err(local_error)?,
+        };
+        let rules = settings.kind().merge_rules(self.inner.idempotency_window);
+        // A merged object has the lower of the two epochs.
+        let epoch = match (&hint.kept, &own) {
+            (Some(kept), None) => kept.epoch,
+            (kept, _) => kept.as_ref().map_or(read, |kept| kept.epoch.min(read)),
+        };
+        let found = match (hint.kept.as_ref().map(|kept| kept.record.clone()), own) {
+            (Some(kept), Some(own)) => Some(merge_records(kept, own, &rules)?),
+            (kept, own) => kept.or(own),
+        };
+        let Some(record) = found else {
+            return end(HintEnd::Dropped(HintDropReason::Gone)).await.map(|()| None);
+        };
+        self.inner.rate.pace(record.len() as u64).await;
+        // Register as in flight before reading the layouts.
+        let guard = layout_manager.in_flight().take();
+        let Some(snapshot) = layout_manager.snapshot() else {
+            return Err(DeliveryError::Owner("this node is not in a cluster".into()));
+        };
+        if generation < snapshot.newest().settings(&id.bucket).generation {
+            // The bucket was purged during the wait.
+            return end(HintEnd::Dropped(HintDropReason::Purged)).await.map(|()| None);
+        }
+        let target_of = Target { bucket: id.bucket.as_str().to_owned(), generation, key: id.key.as_bytes().clone() };
+        let flush = hint.owed && !env.buggify.breaks(bugs::REPLAY_SKIPS_FLUSH);
+        let write = Write { target: target_of, record: record.clone(), epoch, flush, repair: true };
+        let sent = env.clock.now();
+        let owns = !layouts_owning(&snapshot, partition, &id, target).is_empty();
+        let took = if hint.kept.is_some() && (!owns || snapshot.chain.live().len() > 1) {
+            for owner in self.broadcast_value_hint(bundles, &snapshot, &place, &id, target, &write).await? {
+                let (place, record, epoch) = (place.clone(), record.clone(), write.epoch);
+                let (sealed, since) = (replica.highest_known_sealed(partition), Some(hint.since));
+                let keep = ValueHintRequest { place, owner, record, epoch, sealed, rules, flush, since };
+                self.retry_if_overloaded(|| replica.store_value_hint(keep.clone())).await.map_err(local_store_error)?;
+            }
+            None
+        } else if !owns {
+            let missed = self.send_to_owners(bundles, &snapshot, partition, &id, target, &write).await;
+            if !missed.is_empty() {
+                let digest = digest_of_record(&record);
+                let leave =
+                    || replica.store_reference_hints_since(place.clone(), digest, missed.clone(), Some(hint.since));
+                self.retry_if_overloaded(leave).await.map_err(local_error)?;
+            }
+            None
+        } else {
+            self.send(bundles, &snapshot, partition, &id, target, write).await?;
+            metrics.hints.bytes.inc_by(record.len() as u64);
+            Some(env.clock.now().since(sent))
+        };
+        // Keep the guard until the hint is removed, since delivery covered only these layouts.
+        end(HintEnd::Replayed).await?;
+        drop(guard);
+        self.update_status(target, |replaying| replaying.replayed += 1);
+        Ok(took)
+    }
+
+    /// Sends a value hint to all replicas in all live layouts. Fails if `target` is still a replica and does not accept
+    /// it. Returns the other replicas that failed and need their own hint.
+    async fn broadcast_value_hint(
+        &self,
+        bundles: &Bundles,
+        snapshot: &LayoutSnapshot,
+        place: &Place,
+        id: &ObjectId,
+        target: StoreId,
+        write: &Write,
+    ) -> Result<Vec<StoreId>, DeliveryError> {
+        let replica = &self.inner.replica;
+        let settings = snapshot.newest().settings(&id.bucket);
+        let (class, rules) =
+            (snapshot.newest().class_of(settings), settings.kind().merge_rules(self.inner.idempotency_window));
+        if !layouts_owning(snapshot, place.partition, id, snapshot.me).is_empty() {
+            let (record, flush, cause) = (write.record.clone(), write.flush, MergeCause::Repair);
+            let epoch = Epoch(write.epoch);
+            let merge = MergeRequest { place: place.clone(), record, rules, class, flush, cause, epoch };
+            self.retry_if_overloaded(|| replica.merge(merge.clone())).await.map_err(local_store_error)?;
+        }
+        let owns = !layouts_owning(snapshot, place.partition, id, target).is_empty();
+        if owns {
+            self.send(bundles, snapshot, place.partition, id, target, write.clone()).await?;
+        }
+        Ok(self.send_to_owners(bundles, snapshot, place.partition, id, target, write).await)
+    }
+
+    /// Sends an object to its replicas in all live layouts, except this node, `target` and removed nodes. Returns those
+    /// that failed.
+    async fn send_to_owners(
+        &self,
+        bundles: &Bundles,
+        snapshot: &LayoutSnapshot,
+        partition: PartitionId,
+        id: &ObjectId,
+        target: StoreId,
+        write: &Write,
+    ) -> Vec<StoreId> {
+        let live = snapshot.chain.live().iter();
+        let owners =
+            live.flat_map(|layout| replicas_of(layout, partition, Some(&id.bucket)).stores().collect::<Vec<_>>());
+        let all = self.inner.env.buggify.breaks(bugs::HINT_REMOVED_STORES);
+        let ended = |owner: &StoreId| !all && snapshot.chain.removed_stores().contains(owner);
+        let mut owners: Vec<StoreId> =
+            owners.filter(|owner| *owner != snapshot.me && *owner != target && !ended(owner)).collect();
+        owners.sort_unstable();
+        owners.dedup();
+        let sends = owners.iter().map(|owner| self.send(bundles, snapshot, partition, id, *owner, write.clone()));
+        let sent = join_all(sends).await;
+        owners.into_iter().zip(sent).filter(|(_, sent)| sent.is_err()).map(|(owner, _)| owner).collect()
+    }
+
+    /// Sends an object to a replica, which must accept it in every live layout in which it owns it.
+    async fn send(
+        &self,
+        bundles: &Bundles,
+        snapshot: &LayoutSnapshot,
+        partition: PartitionId,
+        id: &ObjectId,
+        to: StoreId,
+        write: Write,
+    ) -> Result<(), DeliveryError> {
+        let (layout_manager, flush) = (&self.inner.layout_manager, write.flush);
+        let mut layouts = snapshot.live();
+        layouts.reverse();
+        let is_layout_mismatch = match bundles.send(Destination { to, layouts }, write).await {
+            Ok(Some(ReplyBody::Written(written))) if flush && !written.flushed => {
+                return Err(DeliveryError::Key("the target accepted the write but did not flush it".into()));
+            }
+            Ok(Some(ReplyBody::Written(written))) => {
+                if layouts_owning(snapshot, partition, id, to).iter().all(|version| written.layouts.contains(version)) {
+                    return Ok(());
+                }
+                "the target has dropped a layout that is still live on this node".to_owned()
+            }
+            Ok(Some(ReplyBody::Refused(refused))) => match refused.why() {
+                RefusalCode::Layout | RefusalCode::NotOwner => refused.detail,
+                // These affect only this key. The next round reads it again, under a newer GC epoch if need be.
+                RefusalCode::Syncing | RefusalCode::Damaged | RefusalCode::Malformed | RefusalCode::Sealed => {
+                    return Err(DeliveryError::Key(refused.detail));
+                }
+                _ => return Err(DeliveryError::Owner(refused.detail)),
+            },
+            Ok(_) => return Err(DeliveryError::Key("the target sent an unexpected reply".into())),
+            Err(error) => return Err(DeliveryError::Owner(error.to_string())),
+        };
+        // Exchange layouts with the target, since either node may be out of date.
+        if let Err(reason) = layout_manager.catch_up(to, 0).await {
+            debug!(%to, why = %reason, "cannot fetch layouts from the replica that refused a hint");
+        }
+        Err(DeliveryError::Key(is_layout_mismatch))
+    }
+
+    /// Returns whether a reference hint has outlived the hint window. Always false while the clock is unconfirmed.
+    fn is_too_old(&self, hint: &Hint) -> bool {
+        let Inner { env, replica, window, .. } = &*self.inner;
+        !hint.owed && hint.since + window.get() < env.clock.wall() && replica.identity().is_clock_confirmed()
+    }
+
+    /// Drops a target's expired hints, whether or not it is up.
+    async fn drop_expired_hints(&self, target: StoreId, swept: &mut Option<Mono>) {
+        let Inner { env, replica, window, .. } = &*self.inner;
+        let now = env.clock.now();
+        let oldest = replica.hints().waiting(target).map_or(Wall(u64::MAX), |waiting| waiting.oldest);
+        let revision = crate::protocol::types::Digest([0; 16]);
+        let some = Hint { owed: false, revision, since: oldest, kept: None, refers: true };
+        let swept_recently = swept.is_some_and(|last| now.since(last) < SWEEP_EVERY.min(window.get() / 4));
+        if swept_recently || oldest == Wall(u64::MAX) || !self.is_too_old(&some) {
+            return;
+        }
+        *swept = Some(now);
+        let mut after = Bytes::new();
+        loop {
+            // What fails is tried again with the next sweep.
+            let Ok(page) = self.page(target, &after).await else { return };
+            for (stored, hint) in page.entries.into_iter().filter(|(_, hint)| self.is_too_old(hint)) {
+                let reason = HintEnd::Dropped(HintDropReason::TooOld);
+                let ended = self
+                    .retry_if_overloaded(|| replica.remove_hint(target, stored.clone(), hint.revision, reason))
+                    .await;
+                if ended.is_err() {
+                    return;
+                }
+            }
+            match page.next {
+                Some(next) => after = next,
+                None => return,
+            }
+        }
+    }
+}
+
+/// Waits up to `timeout` for all hints created by `until` to be removed (a sync point), including any since merged
+/// with newer ones. Returns the remaining counts by target.
+pub async fn wait_for(env: &Env, replica: &Replica, until: Wall, timeout: Duration) -> BTreeMap<StoreId, u64> {
+    let give_up = env.clock.now() + timeout;
+    loop {
+        let targets = replica.hints().targets().into_keys();
+        let left = targets.map(|target| (target, replica.hints().count_created_until(target, until)));
+        let left: BTreeMap<StoreId, u64> = left.filter(|(_, count)| *count > 0).collect();
+        let now = env.clock.now();
+        if left.is_empty() || now >= give_up {
+            return left;
+        }
+        env.clock.sleep(OVERLOAD_BACKOFF.min(give_up.since(now))).await;
+    }
+}
+
+fn local_store_error(error: ReplicaError) -> DeliveryError {
+    DeliveryError::Key(format!("cannot store a hinted object on this node: {error}"))
+}
+
+/// Merges a value hint's record with this node's own copy.
+fn merge_records(kept: Bytes, own: Bytes, rules: &MergeRules) -> Result<Bytes, DeliveryError> {
+    let damaged = |_| DeliveryError::Key("the hinted object is damaged on this node".to_owned());
+    let (mut object, own) = (decode_object(kept).map_err(damaged)?, decode_object(own).map_err(damaged)?);
+    object.merge(&own, rules);
+    Ok(encode_object(&object))
+}
+
+/// Returns the live layout versions in which `store` owns the object.
+fn layouts_owning(snapshot: &LayoutSnapshot, partition: PartitionId, id: &ObjectId, store: StoreId) -> Vec<u64> {
+    if snapshot.chain.removed_stores().contains(&store) {
+        return Vec::new();
+    }
+    let owns =
+        |layout: &&crate::protocol::ring::Layout| replicas_of(layout, partition, Some(&id.bucket)).contains(store);
+    snapshot.chain.live().iter().filter(owns).map(crate::protocol::ring::Layout::version).collect()
+}

@@ -1,0 +1,198 @@
+//! The worker that deletes old generations of purged or deleted buckets, and moves objects to the right Merkle tree
+//! after a bucket's N changes.
+//!
+//! Neither is urgent: old generations are never read and writes to them are rejected, and a write reclassifies its own
+//! bucket. The worker deletes 256 objects at a time and rests after each chunk (see `pacer`).
+//!
+//! It starts once this node has acknowledged the layout, so no write under an older one is in flight. Reads do not
+//! delay that, but check the newest layout before read repair. Progress is stored as one entry per finished bucket, so
+//! a restart repeats the current bucket.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tracing::{info, warn};
+
+use super::pacer::Priority;
+use super::worker::{Worker, WorkerRegistry};
+use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::replica::{Replica, ReplicaError};
+use crate::platform::env::Env;
+use crate::platform::metrics::Metrics;
+use crate::platform::storage::{Keyspace, StorageError};
+use crate::protocol::ring::Layout;
+use crate::protocol::types::Bucket;
+
+const PREFIX: &[u8] = b"purged/";
+const END: &[u8] = b"purged0";
+/// Retry delay when a storage queue is full, and initial backoff after a failed round.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The generation and placement class that a bucket's stored data has been brought to.
+type PurgeState = (u64, u16);
+
+struct Purger {
+    env: Env,
+    replica: Replica,
+    layout_manager: LayoutManager,
+    metrics: Arc<Metrics>,
+    worker: Worker,
+    done: BTreeMap<Bucket, PurgeState>,
+    /// The last layout version fully processed. Avoids a recheck, which costs one job per partition.
+    completed_layout: u64,
+}
+
+/// Starts the bucket purge worker.
+pub fn start(
+    env: &Env,
+    replica: Replica,
+    layout_manager: LayoutManager,
+    metrics: Arc<Metrics>,
+    registry: &WorkerRegistry,
+) -> Result<(), StorageError> {
+    let mut done = BTreeMap::new();
+    for entry in replica.storage().scan(Keyspace::Meta, Included(PREFIX), Excluded(END)) {
+        let (key, value) = entry?;
+        let bucket = std::str::from_utf8(&key[PREFIX.len()..]).ok().and_then(|name| Bucket::new(name).ok());
+        let generation = value.first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
+        let class = value.last_chunk().map(|bytes| u16::from_be_bytes(*bytes));
+        // A bucket with a malformed entry is processed again.
+        if let (Some(bucket), Some(generation), Some(class)) = (bucket, generation, class) {
+            done.insert(bucket, (generation, class));
+        }
+    }
+    let description = "Deletes the data of purged buckets, and updates Merkle trees after a bucket's n changes.";
+    let worker = registry.register("purging", description, None);
+    let purger = Purger { env: env.clone(), replica, layout_manager, metrics, worker, done, completed_layout: 0 };
+    env.tasks.spawn(purger.run());
+    Ok(())
+}
+
+impl Purger {
+    async fn run(mut self) {
+        let (mut changes, mut again, mut signal) =
+            (self.layout_manager.changes(), RETRY_DELAY, self.worker.run_signal());
+        loop {
+            self.worker.wait_if_paused().await;
+            changes.mark_unchanged();
+            if let Err(error) = self.round().await {
+                self.worker.record_error(error.to_string());
+                warn!(fault = %error, "cannot delete the data of purged buckets; will retry");
+                self.worker.wait_for_next_run(&mut signal, again).await;
+                again = (2 * again).min(MAX_RETRY_DELAY);
+                continue;
+            }
+            again = RETRY_DELAY;
+            tokio::select! {
+                biased;
+                changed = changes.changed() => if changed.is_err() { return },
+                // A manual run forces a recheck.
+                () = signal.triggered() => self.completed_layout = 0,
+            }
+        }
+    }
+
+    /// Returns the buckets that need work under `layout`. Also checks finished ones: if N changed and changed back,
+    /// writes may have left them under the interim class.
+    async fn pending_buckets(&self, layout: &Layout) -> Result<Vec<(Bucket, PurgeState)>, ReplicaError> {
+        let untouched = (layout.spec().default_bucket.generation, 0);
+        let buckets = layout.spec().buckets.iter();
+        let wanted: Vec<(Bucket, PurgeState)> = buckets
+            .map(|(bucket, settings)| (bucket.clone(), (settings.generation, layout.class_of(settings))))
+            .collect();
+        let mut classes: BTreeMap<Bucket, u16> = BTreeMap::new();
+        for (bucket, (_, class)) in &wanted {
+            classes.insert(bucket.clone(), *class);
+            classes.extend(layout.settings(bucket).has_transactions().then(|| (bucket.hidden(), *class)));
+        }
+        let classes = Arc::new(classes);
+        let mut elsewhere = BTreeSet::new();
+        for partition in layout.grid().partitions().filter(|_| !classes.is_empty()) {
+            let hung = self.retry_if_overloaded(|| self.replica.misclassified_buckets(partition, Arc::clone(&classes)));
+            elsewhere.extend(hung.await?.into_iter().map(|bucket| bucket.parent().unwrap_or(bucket)));
+        }
+        let is_due = |(bucket, wanted): &(Bucket, PurgeState)| {
+            self.done.get(bucket).unwrap_or(&untouched) != wanted || elsewhere.contains(bucket)
+        };
+        Ok(wanted.into_iter().filter(is_due).collect())
+    }
+
+    async fn round(&mut self) -> Result<(), ReplicaError> {
+        let Some(snapshot) = self.layout_manager.snapshot() else { return Ok(()) };
+        let layout = snapshot.newest();
+        if snapshot.view().own().ack < layout.version() || self.completed_layout == layout.version() {
+            return Ok(());
+        }
+        let due = self.pending_buckets(layout).await?;
+        let left = &self.metrics.replica.purging;
+        left.set(i64::try_from(due.len()).unwrap_or(i64::MAX));
+        let (_run, total) = ((!due.is_empty()).then(|| self.worker.begin()), due.len() as u64);
+        for (done, (bucket, wanted)) in (0..).zip(due) {
+            self.worker.progress(done, total);
+            let mut dropped = self.purge_bucket(layout, &bucket, wanted).await?;
+            // A deleted bucket no longer says whether it had transactions.
+            if wanted.0 > 1 || layout.settings(&bucket).has_transactions() {
+                dropped += self.purge_bucket(layout, &bucket.hidden(), wanted).await?;
+            }
+            let key = Bytes::from([PREFIX, bucket.as_str().as_bytes()].concat());
+            let value = [&wanted.0.to_be_bytes()[..], &wanted.1.to_be_bytes()].concat();
+            self.replica.persist_meta(vec![(key, value.into())]).await?;
+            if dropped > 0 {
+                info!(%bucket, dropped, generation = wanted.0, "deleted a purged bucket's old data");
+            }
+            self.done.insert(bucket, wanted);
+            self.metrics.replica.purging.dec();
+        }
+        self.completed_layout = layout.version();
+        Ok(())
+    }
+
+    async fn purge_bucket(
+        &self,
+        layout: &Layout,
+        bucket: &Bucket,
+        (generation, class): PurgeState,
+    ) -> Result<u64, ReplicaError> {
+        let mut dropped = 0;
+        for partition in layout.grid().partitions() {
+            self.worker.wait_if_paused().await;
+            while self.replica.snapshot_in_progress() {
+                self.env.clock.sleep(RETRY_DELAY).await;
+            }
+            loop {
+                let began = self.env.clock.now();
+                let (some, all) =
+                    self.retry_if_overloaded(|| self.replica.drop_before(partition, bucket, generation)).await?;
+                dropped += some;
+                self.metrics.replica.purged.inc_by(some);
+                if some > 0 {
+                    self.worker.rest(Priority::Low, self.env.clock.now().since(began)).await;
+                }
+                if all {
+                    break;
+                }
+            }
+            if bucket.parent().is_none() || layout.settings(bucket).has_transactions() {
+                self.retry_if_overloaded(|| self.replica.reclassify(partition, bucket, class)).await?;
+            }
+        }
+        Ok(dropped)
+    }
+
+    /// Retries `job` while the storage queue is full.
+    async fn retry_if_overloaded<T, F: Future<Output = Result<T, ReplicaError>>>(
+        &self,
+        job: impl Fn() -> F,
+    ) -> Result<T, ReplicaError> {
+        loop {
+            match job().await {
+                Err(ReplicaError::Overloaded) => self.env.clock.sleep(RETRY_DELAY).await,
+                done => return done,
+            }
+        }
+    }
+}

@@ -1,0 +1,438 @@
+//! Coordinates cluster snapshots ([`crate::protocol::snapshot`]), and lists and removes them.
+//!
+//! Any member can coordinate. It takes all members through the steps, polling each until it is done, and aborts
+//! everywhere if one fails. A snapshot is therefore complete on all members or removed. The coordinator waits a limited
+//! time for a layout change or another snapshot to finish.
+//!
+//! A backup's snapshot leaves out the members that are down or keep failing (`attendance`). Those cannot be paused, so the
+//! coordinator ends their transactions before the round, and checks after the copies that they have begun no other.
+//!
+//! Each member takes part in one snapshot at a time. Polling backs off to once per second.
+
+mod attendance;
+mod error;
+mod participant;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tracing::{info, warn};
+
+use attendance::Attendance;
+pub(crate) use attendance::Required;
+use error::{AttemptError, RequestError};
+pub use participant::{GIVES_UP_AFTER, handle_snapshot_request};
+use participant::{clear_unfinished, moves_data};
+
+use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
+use crate::dynamo::peers::Peers;
+use crate::dynamo::replica::Replica;
+use crate::dynamo::replica::snapshot::{SlotAccess, SlotVersions};
+use crate::kv::wire::date;
+use crate::platform::env::Env;
+use crate::platform::metrics::Metrics;
+use crate::platform::transport::messages::snapshot::{SnapshotRequestStep, SnapshotStepReply, SnapshotStepRequest};
+use crate::platform::transport::messages::{ReplyBody, RequestBody};
+use crate::protocol::pacing::Backoff;
+use crate::protocol::ring::{Layout, Member};
+use crate::protocol::snapshot::{FORMAT, Manifest, MemberCopy, SnapshotDriver, SnapshotRoundId, SnapshotStep};
+use crate::protocol::types::{Mono, StoreId};
+
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// Initial and maximum interval between polls. Both must be far below [`GIVES_UP_AFTER`].
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which a member may be unreachable. Must be below [`GIVES_UP_AFTER`].
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time until all stores are copied, during which data removal is suspended.
+const COPY_TIMEOUT: Duration = Duration::from_secs(600);
+/// Maximum wait for a layout change or another snapshot.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Jittered backoff for concurrent snapshots that each claimed some members and both aborted.
+const CONFLICT_BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(8) };
+
+/// A cloneable handle for creating, listing and removing cluster snapshots.
+#[derive(Clone)]
+pub struct Snapshots {
+    env: Env,
+    replica: Replica,
+    peers: Peers,
+    layout_manager: LayoutManager,
+    metrics: Arc<Metrics>,
+}
+
+impl std::fmt::Debug for Snapshots {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Snapshots").finish_non_exhaustive()
+    }
+}
+
+/// Progress of a cluster snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SnapshotRoundProgress {
+    /// The current step, or the condition that delays the start.
+    pub step: Result<SnapshotStep, SnapshotWaitReason>,
+    /// Number of members that have finished the step.
+    pub done: u64,
+    /// Total number of members.
+    pub members: u64,
+}
+
+/// A condition that delays the start of a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SnapshotWaitReason {
+    /// A layout change is in progress.
+    OneLayout,
+    /// Another snapshot is in progress.
+    Another,
+}
+
+/// The snapshots stored on the cluster's members.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct StoredSnapshots {
+    /// Each snapshot's manifest and the names of the members that have their part.
+    pub snapshots: Vec<(Manifest, BTreeSet<String>)>,
+    /// Names of the members that could not be queried, with the errors.
+    pub unheard: Vec<(String, String)>,
+}
+
+impl Snapshots {
+    /// Creates the handle, and removes incomplete store copies in the background.
+    #[must_use]
+    pub fn start(
+        env: &Env,
+        replica: Replica,
+        peers: Peers,
+        layout_manager: LayoutManager,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let background = replica.clone();
+        env.tasks.spawn(async move {
+            if let Err(error) = clear_unfinished(&background).await {
+                warn!(failed = %error, "cannot remove an incomplete snapshot");
+            }
+        });
+        Self { env: env.clone(), replica, peers, layout_manager, metrics }
+    }
+
+    /// Takes a snapshot that includes all writes acknowledged before the call, and reports progress to a callback.
+    ///
+    /// # Errors
+    /// Fails if a member is down, refuses or has a full disk, or during a layout change. Partial copies are removed;
+    /// unreachable members remove theirs after a timeout.
+    pub async fn make(
+        &self,
+        name: &str,
+        report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
+    ) -> Result<Manifest, String> {
+        self.make_with(name, Required::All, report_progress).await
+    }
+
+    /// Like [`Snapshots::make`], but may leave out members. The manifest lists only those that took part.
+    pub(crate) async fn make_with(
+        &self,
+        name: &str,
+        required: Required,
+        report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
+    ) -> Result<Manifest, String> {
+        let mut attendance = Attendance::new(required);
+        let began = date::rfc3339(self.env.clock.wall());
+        let (until, mut tries) = (self.env.clock.now() + START_TIMEOUT, 0);
+        let made = loop {
+            match self.round(name, began.clone(), &attendance, report_progress).await {
+                Ok(manifest) => break Ok(manifest),
+                Err(AttemptError::Busy { .. }) if self.env.clock.now() < until => {
+                    report_progress(SnapshotRoundProgress {
+                        step: Err(SnapshotWaitReason::Another),
+                        done: 0,
+                        members: 0,
+                    });
+                    self.env.clock.sleep(CONFLICT_BACKOFF.delay(tries, self.env.entropy.u64())).await;
+                    tries += 1;
+                }
+                Err(error) if attendance.retries_after(&error) => {
+                    warn!(name, why = %error, "an attempt at a backup's snapshot failed; will retry");
+                    self.env.clock.sleep(MAX_POLL_INTERVAL).await;
+                }
+                Err(error) => break Err(error.to_string()),
+            }
+        };
+        match &made {
+            Ok(manifest) => {
+                let new_bytes: u64 = manifest.members.iter().map(|member| member.new_bytes).sum();
+                info!(name, members = manifest.members.len(), new_bytes, "created a cluster snapshot");
+                self.metrics.snapshots.made.inc();
+                // A backup deletes its snapshot, so it must not hide that scheduled ones fail.
+                if required == Required::All {
+                    let now = i64::try_from(self.env.clock.wall().0 / 1000).unwrap_or(i64::MAX);
+                    self.metrics.snapshots.last.set(now);
+                }
+            }
+            Err(reason) => {
+                warn!(name, why = reason, "the snapshot failed");
+                self.metrics.snapshots.failed.inc();
+            }
+        }
+        made
+    }
+
+    async fn round(
+        &self,
+        name: &str,
+        began: String,
+        attendance: &Attendance,
+        report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
+    ) -> Result<Manifest, AttemptError> {
+        let layouts = self.wait_for_stable_layout(attendance, report_progress).await?;
+        let layout = layouts.newest();
+        let up = self.peers.up();
+        let absent = attendance.absent(layout, |store| store == layouts.me || up.is_up(store))?;
+        let round = SnapshotRoundId(self.env.entropy.u128());
+        let mut manifest = Manifest {
+            format: FORMAT,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            id: participant::id_of(round),
+            name: name.to_owned(),
+            began,
+            cluster: layout.cluster().to_string(),
+            cluster_name: layout.spec().cluster_name.clone(),
+            layout: layout.version(),
+            newest: layout.version(),
+            ..Manifest::default()
+        };
+        manifest.set_layout_bytes(&layout.encode());
+        let done = self.drive(&layouts, &absent, round, &mut manifest, report_progress).await;
+        if done.is_err() {
+            let abandoned = SnapshotStepRequest::of_round(SnapshotRequestStep::GiveUp, round, name, layout.version());
+            // Members that miss the abort time out by themselves.
+            join_all(
+                layout.members().iter().map(|member| self.request_step(&layouts, member.store, abandoned.clone())),
+            )
+            .await;
+        }
+        done.map(|()| manifest)
+    }
+
+    /// Waits until no data is moving. A snapshot of all members also waits until only one layout is live.
+    async fn wait_for_stable_layout(
+        &self,
+        attendance: &Attendance,
+        report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
+    ) -> Result<Arc<LayoutSnapshot>, AttemptError> {
+        let until = self.env.clock.now() + START_TIMEOUT;
+        loop {
+            let layouts = self.layout_manager.snapshot().filter(|layouts| layouts.is_member());
+            let layouts = layouts.ok_or(AttemptError::NotMember)?;
+            if !moves_data(&layouts) && (layouts.chain.live().len() == 1 || !attendance.needs_all()) {
+                return Ok(layouts);
+            }
+            if self.env.clock.now() >= until {
+                let waits = layouts.view().pending_steps();
+                let names = waits.iter().filter_map(|(store, _)| member(&layouts, *store)).map(|member| &*member.name);
+                return Err(AttemptError::LayoutChanging { waiting_for: names.map(str::to_owned).collect() });
+            }
+            report_progress(SnapshotRoundProgress {
+                step: Err(SnapshotWaitReason::OneLayout),
+                done: 0,
+                members: layouts.newest().members().len() as u64,
+            });
+            self.env.clock.sleep(MAX_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn slots_of(
+        &self,
+        layout: &Layout,
+        absent: &BTreeSet<StoreId>,
+        access: SlotAccess,
+    ) -> Result<SlotVersions, AttemptError> {
+        match self.replica.running_transactions().filter(|_| !absent.is_empty()) {
+            Some(transactions) => {
+                transactions.slots_of(layout, absent, access).await.ok_or(AttemptError::SlotsUnreadable)
+            }
+            None => Ok(SlotVersions::new()),
+        }
+    }
+
+    /// Checks that no absent member has begun a transaction since its slots were `reset`. It would have changed a slot.
+    async fn check_idle(
+        &self,
+        layout: &Layout,
+        absent: &BTreeSet<StoreId>,
+        reset: &SlotVersions,
+    ) -> Result<(), AttemptError> {
+        let now = self.slots_of(layout, absent, SlotAccess::Read).await?;
+        let changed = now.iter().find(|(slot, version)| reset.get(slot) != Some(version));
+        match changed.and_then(|((_, slot), _)| layout.member_by_store(slot.store)) {
+            Some(index) => Err(AttemptError::AbsentMemberActive(layout.member(index).name.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Takes the members that are not `absent` through the snapshot steps and records their results in the manifest.
+    async fn drive(
+        &self,
+        layouts: &LayoutSnapshot,
+        absent: &BTreeSet<StoreId>,
+        round: SnapshotRoundId,
+        manifest: &mut Manifest,
+        report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
+    ) -> Result<(), AttemptError> {
+        let layout = layouts.newest();
+        let members: Vec<Member> =
+            layout.members().iter().filter(|member| !absent.contains(&member.store)).cloned().collect();
+        let mut reset = Some(self.slots_of(layout, absent, SlotAccess::Reset).await?);
+        let mut drive = SnapshotDriver::new(members.iter().map(|member| member.store).collect());
+        let (mut unreachable_since, mut openings): (BTreeMap<StoreId, Mono>, BTreeMap<StoreId, u64>) =
+            Default::default();
+        let (mut poll_interval, began) = (MIN_POLL_INTERVAL, self.env.clock.now());
+        while let Some(step) = drive.step() {
+            if step <= SnapshotStep::Copy && self.env.clock.now().since(began) >= COPY_TIMEOUT {
+                let slow = members.iter().filter(|member| drive.pending_stores().contains(&member.store));
+                let members = slow.map(|member| member.name.clone()).collect();
+                return Err(AttemptError::CopyTimeout { members, timeout: COPY_TIMEOUT });
+            }
+            let done = members.len() - drive.pending_stores().len();
+            report_progress(SnapshotRoundProgress { step: Ok(step), done: done as u64, members: members.len() as u64 });
+            let request = SnapshotStepRequest::of_round(step.into(), round, &manifest.name, manifest.layout);
+            // Poll finished members too, so that they do not time out.
+            let targets = || {
+                members
+                    .iter()
+                    .filter(|member| step != SnapshotStep::Finish || drive.pending_stores().contains(&member.store))
+            };
+            let requests = targets().map(|member| {
+                let own = Manifest { member: member.name.clone(), ..manifest.clone() };
+                let manifest =
+                    if step == SnapshotStep::Finish { own.encode().into() } else { request.manifest.clone() };
+                let opening = match step {
+                    SnapshotStep::Open => self.env.entropy.u64(),
+                    _ => openings.get(&member.store).copied().unwrap_or_default(),
+                };
+                self.request_step(layouts, member.store, SnapshotStepRequest { manifest, opening, ..request.clone() })
+            });
+            let response = join_all(requests).await;
+            let targets: Vec<&Member> = targets().collect();
+            // All copies are made, and these requests have ended the members' pause.
+            if let Some(reset) = reset.take_if(|_| step == SnapshotStep::Weigh) {
+                self.check_idle(layout, absent, &reset).await?;
+            }
+            for (member, response) in targets.into_iter().zip(response) {
+                match response {
+                    Ok(SnapshotStepReply { done: true, newest, bytes, new_bytes, opening, .. }) => {
+                        if step == SnapshotStep::Open {
+                            openings.insert(member.store, opening);
+                        }
+                        if step == SnapshotStep::Copy {
+                            manifest.newest = manifest.newest.max(newest);
+                        }
+                        // Record each member once. The step may advance within this loop, which refills `waits`.
+                        let first = drive.step() == Some(step) && drive.pending_stores().contains(&member.store);
+                        if step == SnapshotStep::Weigh && first {
+                            let (name, store) = (member.name.clone(), member.store.to_string());
+                            manifest.members.push(MemberCopy { name, store, bytes, new_bytes });
+                            manifest.members.sort_by(|one, other| one.name.cmp(&other.name));
+                        }
+                        unreachable_since.remove(&member.store);
+                        drive.done(member.store, step);
+                    }
+                    Ok(SnapshotStepReply { working: true, .. }) => drop(unreachable_since.remove(&member.store)),
+                    Ok(SnapshotStepReply { busy: true, detail, .. }) => {
+                        return Err(AttemptError::Busy { member: member.name.clone(), detail });
+                    }
+                    Ok(SnapshotStepReply { detail, .. }) => {
+                        return Err(AttemptError::StepFailed { member: member.name.clone(), detail });
+                    }
+                    Err(error) => {
+                        let now = self.env.clock.now();
+                        if now.since(*unreachable_since.entry(member.store).or_insert(now)) >= UNREACHABLE_TIMEOUT {
+                            return Err(AttemptError::Unreachable { member: member.name.clone(), error });
+                        }
+                    }
+                }
+            }
+            if drive.step() == Some(step) {
+                self.env.clock.sleep(poll_interval).await;
+                poll_interval = (2 * poll_interval).min(MAX_POLL_INTERVAL);
+            } else {
+                poll_interval = MIN_POLL_INTERVAL;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the snapshots stored on all members.
+    pub async fn list(&self) -> Result<StoredSnapshots, String> {
+        let layouts = self.layout_manager.snapshot().ok_or("this node is not in a cluster")?;
+        let members = layouts.newest().members();
+        let response = join_all(
+            members.iter().map(|member| self.request_step(&layouts, member.store, SnapshotStepRequest::default())),
+        )
+        .await;
+        let mut kept = StoredSnapshots::default();
+        let mut by_id: BTreeMap<String, (Manifest, BTreeSet<String>)> = BTreeMap::new();
+        for (member, response) in members.iter().zip(response) {
+            match response {
+                Ok(SnapshotStepReply { done: true, manifests, .. }) => {
+                    for manifest in manifests.iter().filter_map(|bytes| Manifest::decode(bytes).ok()) {
+                        let (_, holders) = by_id.entry(manifest.id.clone()).or_insert((manifest, BTreeSet::new()));
+                        holders.insert(member.name.clone());
+                    }
+                }
+                Ok(SnapshotStepReply { detail, .. }) => kept.unheard.push((member.name.clone(), detail)),
+                Err(error) => kept.unheard.push((member.name.clone(), error.to_string())),
+            }
+        }
+        kept.snapshots = by_id.into_values().collect();
+        kept.snapshots.sort_by(|(one, _), (other, _)| (&one.began, &one.name).cmp(&(&other.began, &other.name)));
+        Ok(kept)
+    }
+
+    /// Removes the named snapshot from all members.
+    ///
+    /// # Errors
+    /// Lists the members that failed, with reasons. The others have removed it.
+    pub async fn remove(&self, name: &str) -> Result<(), String> {
+        let layouts = self.layout_manager.snapshot().ok_or("this node is not in a cluster")?;
+        let request = SnapshotStepRequest {
+            step: SnapshotRequestStep::Remove.into(),
+            name: name.to_owned(),
+            ..SnapshotStepRequest::default()
+        };
+        let members = layouts.newest().members();
+        let response =
+            join_all(members.iter().map(|member| self.request_step(&layouts, member.store, request.clone()))).await;
+        let reason = |(member, response): (&Member, Result<SnapshotStepReply, RequestError>)| match response {
+            Ok(SnapshotStepReply { done: true, .. }) => None,
+            Ok(SnapshotStepReply { detail, .. }) => Some(format!("{}: {detail}", member.name)),
+            Err(error) => Some(format!("{}: {error}", member.name)),
+        };
+        let failed: Vec<String> = members.iter().zip(response).filter_map(reason).collect();
+        if failed.is_empty() { Ok(()) } else { Err(failed.join("; ")) }
+    }
+
+    async fn request_step(
+        &self,
+        layouts: &LayoutSnapshot,
+        store: StoreId,
+        request: SnapshotStepRequest,
+    ) -> Result<SnapshotStepReply, RequestError> {
+        if store == layouts.me {
+            return Ok(handle_snapshot_request(&self.env, &self.replica, &self.layout_manager, request).await);
+        }
+        let reply =
+            self.peers.call(store, RequestBody::Snapshot(request), layouts.newest().version(), RPC_TIMEOUT).await?;
+        match reply.tell {
+            Some(ReplyBody::Snapshot(response)) => Ok(response),
+            Some(ReplyBody::Refused(refused)) => Err(RequestError::Refused(refused.detail)),
+            _ => Err(RequestError::UnexpectedReply),
+        }
+    }
+}
+
+fn member(layouts: &LayoutSnapshot, store: StoreId) -> Option<&Member> {
+    let layout = layouts.newest();
+    layout.member_by_store(store).map(|index| layout.member(index))
+}

@@ -1,0 +1,84 @@
+//! Errors of the snapshot coordinator and its participants.
+
+use std::time::Duration;
+
+use crate::dynamo::replica::ReplicaError;
+use crate::platform::storage::StorageError;
+use crate::platform::transport::CallError;
+use crate::protocol::ring::NoMajority;
+use crate::protocol::types::Bucket;
+
+/// A failed attempt to snapshot the cluster.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AttemptError {
+    #[error("this node is not a member of a cluster")]
+    NotMember,
+    #[error("{0} is down, and a snapshot needs every member; start it and retry")]
+    MemberDown(String),
+    #[error(
+        "cannot take a snapshot during a layout change{}; retry when it has finished (`quorate layout show`)",
+        waiting_clause(.waiting_for)
+    )]
+    LayoutChanging { waiting_for: Vec<String> },
+    #[error(
+        "{}: copying the store took longer than {timeout:?}; check that `node.snapshots.dir` is on the same file \
+         system as the data directory",
+        .members.join(", ")
+    )]
+    CopyTimeout { members: Vec<String>, timeout: Duration },
+    #[error("too many members cannot take part ({}): {lack}", .reasons.join("; "))]
+    TooManyAbsent { reasons: Vec<String>, lack: NoMajority },
+    #[error("{0} cannot take part, but runs transactions, which the snapshot could tear; repair or stop it")]
+    AbsentMemberActive(String),
+    #[error("cannot end the transactions of the members that are down, because too few replicas responded")]
+    SlotsUnreadable,
+    /// The member is busy with another snapshot, so a retry may succeed.
+    #[error("{member}: {detail}")]
+    Busy { member: String, detail: String },
+    #[error("{member}: {detail}")]
+    StepFailed { member: String, detail: String },
+    #[error("{member} is not responding: {error}")]
+    Unreachable { member: String, error: RequestError },
+}
+
+fn waiting_clause(members: &[String]) -> String {
+    if members.is_empty() { String::new() } else { format!(", which is waiting for {}", members.join(", ")) }
+}
+
+/// A request to a member that got no snapshot reply.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RequestError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("{0}")]
+    Refused(String),
+    #[error("unexpected reply; the node may run an older Quorate version")]
+    UnexpectedReply,
+}
+
+/// A snapshot step that failed on this node.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StepError {
+    #[error("the node is not in a cluster")]
+    NotInCluster,
+    #[error("a layout change is in progress; retry when it has finished (`quorate layout show`)")]
+    LayoutChanging,
+    #[error("the node is read-only after a disk failure; check the disk and restart it")]
+    ReadOnly,
+    #[error("the node has unsynced partitions; retry when they have recovered (`quorate status`)")]
+    Unsynced,
+    #[error("free disk space is below `node.disk_reserve`; free up space and retry")]
+    DiskFull,
+    #[error("a snapshot named {0} already exists; remove it or choose another name")]
+    NameTaken(String),
+    #[error("the layout changed during the snapshot; retry")]
+    LayoutChanged,
+    #[error("bucket {0} was purged or deleted during the snapshot; retry")]
+    BucketEmptied(Bucket),
+    #[error("running transactions did not finish; check `quorate status` and retry")]
+    Transactions,
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}

@@ -1,0 +1,519 @@
+//! Transfers: copies each partition gained in a layout change from *every* replica in the older live layouts.
+//!
+//! `ring::sync` determines what is missing. This worker copies it page by page and persists checkpoints, so a restart
+//! resumes. A source is read only after it has acknowledged the layout, as its pages confirm; its later writes arrive
+//! by normal replication. When nothing is missing, the layout manager claims the layout
+//! ([`View::may_claim`](crate::protocol::ring::View)).
+//!
+//! Each page carries the source's sealed GC epoch. A node that detects its own rollback from it discards its copy
+//! first, because importing the GC state would hide the rollback. Pages are checksummed in transit, and records go
+//! through the normal merge path.
+//!
+//! Flushes dominate the cost of small partitions. There is one per non-final page and one per group of finished
+//! transfers; each persists progress together with the data merged before it.
+//!
+//! Limits: four transfers at a time, each with one 1 MiB page and 64 merges in flight, and a shared byte rate. A
+//! transfer rests after each page (see `pacer`). A failed transfer waits for the next round, and low disk space ends
+//! the round. Degraded sources are read last.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::StreamExt;
+use tracing::{debug, info};
+
+use super::failures::Failures;
+use super::pacer::Priority;
+use super::rate::RateLimiter;
+use super::recovery::merge_into;
+use super::worker::{Worker, WorkerRegistry};
+use crate::dynamo::cluster::{LayoutManager, resume_key};
+use crate::dynamo::peers::{Peers, Rank};
+use crate::dynamo::replica::{MergeCause, Replica, ReplicaError};
+use crate::platform::env::{Env, bugs};
+use crate::platform::metrics::Metrics;
+use crate::platform::storage::Keyspace;
+use crate::platform::transport::messages::{Fetch, Page, PageEntry, ReplyBody, RequestBody};
+use crate::protocol::gc::{Epoch, GcStateTransfer};
+use crate::protocol::ring::sync::PendingTransfer;
+use crate::protocol::types::{Mono, PartitionId, StoreId};
+
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+const PAGE: u32 = 1 << 20;
+const MAX_CONCURRENT_TRANSFERS: usize = 4;
+/// Maximum merges in flight per transfer.
+const MERGES: usize = 64;
+const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
+/// Maximum interval between rounds while transfers remain.
+const ROUND: Duration = Duration::from_millis(500);
+/// Delay after a round that ran out of disk space.
+const LOW_DISK_DELAY: Duration = Duration::from_secs(5);
+
+/// Progress of the partition transfers for the newest layout.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Progress {
+    /// The layout version that the transfers are for.
+    pub layout: u64,
+    /// Total number of (partition, source) transfers.
+    pub total: u64,
+    /// Number of finished transfers.
+    pub done: u64,
+    /// Objects merged.
+    pub objects: u64,
+    /// Total size of the merged records.
+    pub bytes: u64,
+    /// Start time of the transfers; `None` once all have finished.
+    pub began: Option<Mono>,
+    /// The most recent transfer error.
+    pub trouble: Option<String>,
+}
+
+/// A cloneable handle to the partition transfer worker.
+#[derive(Clone)]
+pub struct Transfers {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    env: Env,
+    replica: Replica,
+    peers: Peers,
+    layout_manager: LayoutManager,
+    metrics: Arc<Metrics>,
+    window: Duration,
+    rate: RateLimiter,
+    worker: Worker,
+    progress: Mutex<Progress>,
+}
+
+/// The reason a transfer stopped.
+#[derive(Debug)]
+enum TransferError {
+    /// The source has not acknowledged the layout, or a newer layout exists.
+    NotYet,
+    /// Free disk space is too far below the reserve.
+    NoRoom,
+    Failed(String),
+}
+
+impl std::fmt::Debug for Transfers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Transfers").field(&*self.progress()).finish()
+    }
+}
+
+impl Transfers {
+    /// Starts the transfer worker, limited to `rate` bytes per second (0 is unlimited).
+    #[must_use]
+    #[allow(clippy::too_many_arguments, reason = "the worker's dependencies and settings")]
+    pub fn start(
+        env: &Env,
+        replica: Replica,
+        peers: Peers,
+        layout_manager: LayoutManager,
+        metrics: Arc<Metrics>,
+        window: Duration,
+        rate: u64,
+        registry: &WorkerRegistry,
+    ) -> Self {
+        let description = "Copies partitions gained in a layout change from their previous replicas.";
+        let worker = registry.register("transfers", description, Some(rate));
+        let rate = RateLimiter::new(env, &worker, |rate| rate.max(u64::from(PAGE)));
+        let progress = Mutex::default();
+        let inner = Inner { env: env.clone(), replica, peers, layout_manager, metrics, window, rate, worker, progress };
+        let this = Self { inner: Arc::new(inner) };
+        env.tasks.spawn(this.clone().run());
+        this
+    }
+
+    /// Returns the current transfer progress.
+    #[must_use]
+    pub fn now(&self) -> Progress {
+        self.progress().clone()
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.inner.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn run(self) {
+        let Inner { env, layout_manager, worker, .. } = &*self.inner;
+        let (mut changes, mut signal, mut run) = (layout_manager.changes(), worker.run_signal(), None);
+        loop {
+            worker.wait_if_paused().await;
+            changes.mark_unchanged();
+            if run.is_none() && self.has_pending_transfers() {
+                run = Some(worker.begin());
+            }
+            let retry_delay = self.round().await;
+            if retry_delay.is_none() {
+                run = None;
+            }
+            // With no transfers left, only a layout change brings new work.
+            let retry_delay = retry_delay.unwrap_or(Duration::from_secs(60));
+            tokio::select! {
+                biased;
+                changed = changes.changed() => if changed.is_err() { return },
+                () = signal.triggered() => {}
+                () = env.clock.sleep(retry_delay) => {}
+            }
+        }
+    }
+
+    fn has_pending_transfers(&self) -> bool {
+        let snapshot = self.inner.layout_manager.snapshot().filter(|snapshot| snapshot.is_member());
+        snapshot.is_some_and(|snapshot| !snapshot.view().pending_transfers(&snapshot.merged).is_empty())
+    }
+
+    /// Runs all transfers whose sources are ready. Returns the delay until the next round, or `None` if none was
+    /// pending.
+    async fn round(&self) -> Option<Duration> {
+        let Inner { layout_manager, metrics, env, .. } = &*self.inner;
+        let snapshot = layout_manager.snapshot().filter(|snapshot| snapshot.is_member())?;
+        let (view, layout) = (snapshot.view(), snapshot.newest().version());
+        let gains = view.pending_transfers(&snapshot.merged);
+        metrics.layout.gains_left.set(i64::try_from(gains.len()).unwrap_or(i64::MAX));
+        let left: u64 = gains.iter().map(|gain| gain.sources.len() as u64).sum();
+        {
+            let mut progress = self.progress();
+            if progress.layout != layout {
+                *progress = Progress { layout, total: left, began: Some(env.clock.now()), ..Progress::default() };
+            }
+            progress.total = progress.total.max(left);
+            progress.done = progress.total - left;
+            if left > 0 {
+                self.inner.worker.progress(progress.done, progress.total);
+            }
+        }
+        if gains.is_empty() {
+            let mut progress = self.progress();
+            if progress.began.take().is_some() && progress.total > 0 {
+                let Progress { layout, objects, bytes, .. } = *progress;
+                info!(layout, objects, bytes, "finished all partition transfers for the layout");
+            }
+            return None;
+        }
+        let ready = |source: &StoreId| {
+            self.is_source_ready(snapshot.trackers.of(*source).ack, layout) && self.inner.peers.up().is_up(*source)
+        };
+        let jobs = schedule_transfers(&gains).into_iter().filter(|(_, source)| ready(source));
+        let mut jobs: VecDeque<(PartitionId, StoreId)> = jobs.collect();
+        // Choose each job when a slot is free, because a source can become degraded during the round.
+        let jobs = std::iter::from_fn(move || {
+            let up = self.inner.peers.up();
+            take_next_transfer(&mut jobs, |source| up.rank(source) == Rank::Degraded)
+        });
+        let mut running = futures_util::stream::iter(jobs.map(|(partition, source)| {
+            let this = self.clone();
+            async move { (partition, source, this.copy(partition, source, layout).await) }
+        }))
+        .buffer_unordered(MAX_CONCURRENT_TRANSFERS)
+        .ready_chunks(MAX_CONCURRENT_TRANSFERS);
+        let (mut failures, mut again) = (Failures::default(), ROUND);
+        while let Some(ended) = running.next().await {
+            let mut whole = Vec::new();
+            for (partition, source, ended) in ended {
+                match ended {
+                    Ok(resumable) => whole.push((partition, source, resumable)),
+                    Err(error) => {
+                        if matches!(error, TransferError::NoRoom) {
+                            again = LOW_DISK_DELAY;
+                        }
+                        self.record_failure(partition, source, layout, error, &mut failures);
+                    }
+                }
+            }
+            self.record_completed(whole, layout, &mut failures).await;
+            // The remaining transfers would also lack space, or are for an outdated layout.
+            if again == LOW_DISK_DELAY || layout_manager.newest().is_none_or(|newest| newest.version() != layout) {
+                break;
+            }
+        }
+        failures.log("partition transfers failed; will retry");
+        Some(again)
+    }
+
+    /// Durably records finished transfers and deletes their checkpoints. Each flag indicates whether a checkpoint
+    /// exists.
+    async fn record_completed(&self, whole: Vec<(PartitionId, StoreId, bool)>, layout: u64, failures: &mut Failures) {
+        let Inner { replica, layout_manager, metrics, .. } = &*self.inner;
+        let pairs: Vec<(PartitionId, StoreId)> =
+            whole.iter().map(|(partition, source, _)| (*partition, *source)).collect();
+        let resumable = whole.iter().filter(|(.., resumable)| *resumable);
+        let points = resumable.map(|(partition, source, _)| resume_key(*partition, *source)).collect();
+        let remembered = match layout_manager.record_transfers(&pairs, layout).await {
+            Ok(true) => replica.delete_meta(points).await,
+            Ok(false) => {
+                let stopped = |(at, from)| self.record_failure(at, from, layout, TransferError::NotYet, failures);
+                return pairs.into_iter().for_each(stopped);
+            }
+            Err(error) => Err(error),
+        };
+        for (partition, source) in pairs {
+            match &remembered {
+                Ok(()) => {
+                    let mut progress = self.progress();
+                    progress.done += 1;
+                    self.inner.worker.progress(progress.done, progress.total);
+                    drop(progress);
+                    metrics.layout.transfers.inc();
+                    debug!(%partition, %source, layout, "finished a partition transfer");
+                }
+                Err(error) => {
+                    let stopped =
+                        TransferError::Failed(format!("transfer from {}: {error}", layout_manager.name(source)));
+                    self.record_failure(partition, source, layout, stopped, failures);
+                }
+            }
+        }
+    }
+
+    fn record_failure(
+        &self,
+        partition: PartitionId,
+        source: StoreId,
+        layout: u64,
+        stopped: TransferError,
+        failures: &mut Failures,
+    ) {
+        let reason = match stopped {
+            TransferError::NotYet => {
+                debug!(%partition, %source, layout, "transfer postponed: the source is not ready or the layout changed");
+                return;
+            }
+            TransferError::NoRoom => ReplicaError::NoRoom.to_string(),
+            TransferError::Failed(reason) => reason,
+        };
+        self.inner.metrics.layout.transfer_failures.inc();
+        self.inner.worker.record_error(reason.clone());
+        self.progress().trouble = Some(reason.clone());
+        failures.add(partition, reason);
+    }
+
+    /// Returns whether a source has acknowledged `layout` and may be copied from.
+    fn is_source_ready(&self, acked: u64, layout: u64) -> bool {
+        acked >= layout || self.inner.env.buggify.breaks(bugs::TRANSFER_BEFORE_LAYOUT_ACK)
+    }
+
+    /// Copies a partition from one source, saving checkpoints but not completion. Returns whether a checkpoint is left
+    /// to delete.
+    async fn copy(&self, partition: PartitionId, source: StoreId, layout: u64) -> Result<bool, TransferError> {
+        let Inner { replica, peers, layout_manager, env, .. } = &*self.inner;
+        let failed =
+            |reason: String| TransferError::Failed(format!("transfer from {}: {reason}", layout_manager.name(source)));
+        // Resume from this layout's checkpoint, if any.
+        let mut after = self
+            .load_checkpoint(&resume_key(partition, source))
+            .filter(|(_, candidate)| *candidate == layout)
+            .map(|(after, _)| after)
+            .unwrap_or_default();
+        loop {
+            // Pause before taking the guard, so that a paused worker does not delay newer layouts.
+            self.inner.worker.wait_if_paused().await;
+            let began = env.clock.now();
+            // Register as in flight, which delays acknowledging newer layouts.
+            let guard = layout_manager.in_flight().take();
+            if layout_manager.newest().is_none_or(|newest| newest.version() != layout) {
+                // A newer layout may need different transfers.
+                return Err(TransferError::NotYet);
+            }
+            let (held, scanned_bytes) = match replica.inventory(partition, after.clone(), PAGE as usize).await {
+                Ok((inventory, bytes)) => (inventory.encode(), bytes as u64),
+                Err(ReplicaError::Overloaded) => {
+                    drop(guard);
+                    env.clock.sleep(OVERLOAD_BACKOFF).await;
+                    continue;
+                }
+                Err(error) => return Err(failed(error.to_string())),
+            };
+            let fetch = Fetch { partition: partition.0, after: after.clone(), max_bytes: PAGE, held };
+            let page = match peers
+                .call(source, RequestBody::Fetch(fetch), layout, RPC_TIMEOUT)
+                .await
+                .map(|reply| reply.tell)
+            {
+                Ok(Some(ReplyBody::Page(page))) => page,
+                Ok(Some(ReplyBody::Refused(refused))) => return Err(failed(refused.detail)),
+                Ok(_) => return Err(failed("the source sent an unexpected reply".into())),
+                Err(reason) => return Err(failed(reason.to_string())),
+            };
+            let bytes: u64 = page.entries.iter().map(|entry| entry.record.len() as u64).sum();
+            let next = self.apply_page(partition, source, layout, after.is_empty(), page).await;
+            drop(guard);
+            let worked = env.clock.now().since(began);
+            // Throttle after releasing the guard. Charge for every page, including the last (often the only one) and
+            // failed ones, and for inventory objects, which both sides read.
+            self.inner.rate.pace(bytes + scanned_bytes).await;
+            self.inner.worker.rest(Priority::High, worked).await;
+            let Some(next) = next? else { return Ok(!after.is_empty()) };
+            after = next;
+        }
+    }
+
+    /// Merges one page, saves a checkpoint and returns the key to resume after.
+    async fn apply_page(
+        &self,
+        partition: PartitionId,
+        source: StoreId,
+        layout: u64,
+        is_first: bool,
+        page: Page,
+    ) -> Result<Option<Bytes>, TransferError> {
+        let Inner { replica, metrics, env, .. } = &*self.inner;
+        let failed = |reason: String| {
+            TransferError::Failed(format!("transfer from {}: {reason}", self.inner.layout_manager.name(source)))
+        };
+        let Page { entries, next, unreadable, acked, epoch, sealed, lesson } = page;
+        if !self.is_source_ready(acked, layout) {
+            return Err(TransferError::NotYet);
+        }
+        // Check before importing the GC state, which would hide a rollback. Recovery must discard the local copy first.
+        if replica.missed_sealed_epoch(partition, Epoch(sealed))
+            && !env.buggify.breaks(bugs::STALE_REPLICA_ADOPTS_GC_STATE)
+        {
+            replica.flag_rollback(partition).await.map_err(|error| failed(error.to_string()))?;
+            return Err(failed(
+                "this data directory was rolled back to before a tombstone GC round and must resync first".into(),
+            ));
+        }
+        if !unreadable.is_empty() {
+            // The unreadable keys may contain acknowledged writes, so the source must recover first.
+            return Err(failed(format!(
+                "the source cannot read {} of its keys and must recover them first",
+                unreadable.len()
+            )));
+        }
+        if is_first {
+            let Some(transfer) = lesson else {
+                let reason = "the source must first finish a tombstone GC round or resync the partition";
+                return Err(failed(reason.into()));
+            };
+            let transfer = GcStateTransfer::decode(transfer).map_err(|error| failed(error.to_string()))?;
+            if !env.buggify.breaks(bugs::NEW_OWNER_SKIPS_GC_STATE) {
+                replica.import_gc_state(partition, transfer).await.map_err(|error| failed(error.to_string()))?;
+            }
+        }
+        let (objects, bytes) = (entries.len() as u64, entries.iter().map(|entry| entry.record.len() as u64).sum());
+        self.merge_all(entries, Epoch(epoch)).await.map_err(|error| match error {
+            ReplicaError::NoRoom => TransferError::NoRoom,
+            other => failed(other.to_string()),
+        })?;
+        metrics.layout.transferred_objects.inc_by(objects);
+        metrics.layout.transferred_bytes.inc_by(bytes);
+        {
+            let mut progress = self.progress();
+            progress.objects += objects;
+            progress.bytes += bytes;
+        }
+        if let Some(next) = &next {
+            let point = (resume_key(partition, source), encode_checkpoint(layout, next));
+            replica.persist_meta(vec![point]).await.map_err(|error| failed(error.to_string()))?;
+        }
+        Ok(next)
+    }
+
+    async fn merge_all(&self, entries: Vec<PageEntry>, epoch: Epoch) -> Result<(), ReplicaError> {
+        let Inner { replica, layout_manager, window, env, .. } = &*self.inner;
+        let layout =
+            layout_manager.newest().ok_or_else(|| ReplicaError::Malformed("this node is not in a cluster".into()))?;
+        let merges = entries.into_iter().map(|PageEntry { target, record }| {
+            let layout = layout.clone();
+            async move {
+                loop {
+                    let (target, record) = (target.clone(), record.clone());
+                    match merge_into(replica, &layout, *window, target, (record, epoch), MergeCause::Repair).await {
+                        // Yield to client requests.
+                        Err(ReplicaError::Overloaded) => env.clock.sleep(OVERLOAD_BACKOFF).await,
+                        merged => return merged,
+                    }
+                }
+            }
+        });
+        let mut merging = futures_util::stream::iter(merges).buffer_unordered(MERGES);
+        while let Some(merged) = merging.next().await {
+            // A quarantined key fails the page too; it is retried after recovery.
+            merged?;
+        }
+        Ok(())
+    }
+
+    /// Loads a transfer's resume key and the layout version it is for.
+    fn load_checkpoint(&self, resume: &Bytes) -> Option<(Bytes, u64)> {
+        let value = self.inner.replica.storage().get(Keyspace::Meta, resume).ok()??;
+        let (layout, after) = value.split_at_checked(8)?;
+        Some((Bytes::copy_from_slice(after), u64::from_be_bytes(layout.try_into().ok()?)))
+    }
+
+    /// Returns the partitions that still await transfer, by source.
+    #[must_use]
+    pub fn missing(&self) -> BTreeMap<StoreId, BTreeSet<PartitionId>> {
+        let Some(snapshot) = self.inner.layout_manager.snapshot() else { return BTreeMap::new() };
+        let mut missing: BTreeMap<StoreId, BTreeSet<PartitionId>> = BTreeMap::new();
+        for gain in snapshot.view().pending_transfers(&snapshot.merged) {
+            for source in gain.sources {
+                missing.entry(source).or_default().insert(gain.partition);
+            }
+        }
+        missing
+    }
+}
+
+/// Orders transfers so that a partition's sources are read one after another, and later ones send only differences.
+/// Rotates the first source to spread the load.
+fn schedule_transfers(gains: &[PendingTransfer]) -> Vec<(PartitionId, StoreId)> {
+    let max = gains.iter().map(|gain| gain.sources.len()).max().unwrap_or_default();
+    let transfers_in_round = |round: usize| {
+        gains.iter().enumerate().filter(move |(_, gain)| round < gain.sources.len()).filter_map(move |(at, gain)| {
+            let source = gain.sources.iter().nth((at + round) % gain.sources.len())?;
+            Some((gain.partition, *source))
+        })
+    };
+    (0..max).flat_map(transfers_in_round).collect()
+}
+
+/// Removes the first transfer whose source is not degraded, or else the first of all.
+fn take_next_transfer(
+    jobs: &mut VecDeque<(PartitionId, StoreId)>,
+    is_degraded: impl Fn(StoreId) -> bool,
+) -> Option<(PartitionId, StoreId)> {
+    let at = jobs.iter().position(|(_, source)| !is_degraded(*source)).unwrap_or(0);
+    jobs.remove(at)
+}
+
+fn encode_checkpoint(layout: u64, after: &Bytes) -> Bytes {
+    let mut point = BytesMut::with_capacity(8 + after.len());
+    point.put_u64(layout);
+    point.put_slice(after);
+    point.freeze()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn degraded_source_is_read_last() {
+        let job = |(partition, source)| (PartitionId(partition), StoreId::from_bits(source));
+        let mut jobs = VecDeque::from([(0, 1), (1, 2), (2, 1), (3, 3)].map(job));
+        let order = std::iter::from_fn(|| take_next_transfer(&mut jobs, |source| source == StoreId::from_bits(1)));
+        assert_eq!(order.collect::<Vec<_>>(), [(1, 2), (3, 3), (0, 1), (2, 1)].map(job));
+    }
+
+    #[test]
+    fn schedule_covers_each_source_once_and_interleaves_partitions() {
+        let stores = |from: u128, to: u128| (from..to).map(StoreId::from_bits).collect::<BTreeSet<StoreId>>();
+        let gain = |partition, sources| PendingTransfer { partition: PartitionId(partition), sources };
+        let gains = [gain(0, stores(1, 4)), gain(1, stores(1, 4)), gain(2, stores(2, 4)), gain(3, stores(3, 4))];
+        let jobs = schedule_transfers(&gains);
+        let wanted: BTreeSet<(PartitionId, StoreId)> =
+            gains.iter().flat_map(|gain| gain.sources.iter().map(|source| (gain.partition, *source))).collect();
+        assert_eq!(jobs.len(), wanted.len());
+        assert_eq!(jobs.iter().copied().collect::<BTreeSet<_>>(), wanted);
+        assert!(jobs.windows(2).all(|two| two[0].0 != two[1].0), "{jobs:?}");
+        let first: BTreeSet<StoreId> = jobs[..4].iter().map(|(_, source)| *source).collect();
+        assert!(first.len() > 1, "all begin with one source: {jobs:?}");
+        assert!(schedule_transfers(&[]).is_empty());
+    }
+}

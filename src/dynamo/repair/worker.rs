@@ -1,0 +1,339 @@
+//! Named background workers that an operator can inspect, pause and trigger.
+//!
+//! A worker reports its progress and checks for a pause at *safe points*, where it holds no guard or lock and has no
+//! partial work. A pause therefore takes effect after a short delay and only postpones work. It does not survive a
+//! restart.
+//!
+//! Triggering a worker ends its current sleep. A paused worker remembers the trigger. Only each worker's last error is
+//! kept.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::pacer::{Pacer, Priority};
+use crate::dynamo::peers::Peers;
+use crate::platform::env::{Clock, Env};
+use crate::protocol::membership::degradation::Cause;
+use crate::protocol::types::{Setting, Wall};
+
+/// A cloneable registry of a node's background workers.
+#[derive(Clone)]
+pub struct WorkerRegistry {
+    clock: Arc<dyn Clock>,
+    pacer: Arc<Pacer>,
+    workers: Arc<Mutex<Vec<Worker>>>,
+}
+
+impl std::fmt::Debug for WorkerRegistry {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.all()).finish()
+    }
+}
+
+impl WorkerRegistry {
+    /// Creates an empty registry, whose workers run at full speed.
+    #[must_use]
+    pub fn new(env: &Env) -> Self {
+        Self::paced_by(env, Pacer::new(env, || false))
+    }
+
+    /// Creates an empty registry, whose workers yield while this node's disk is degraded or any member serves clients.
+    /// Any member counts, because a step also loads the peers, and nodes may share a machine.
+    pub(crate) fn yielding(env: &Env, peers: Peers) -> Self {
+        let should_yield = move || peers.is_busy() || matches!(peers.own_degradation(), Some(Cause::SlowDisk));
+        Self::paced_by(env, Pacer::new(env, should_yield))
+    }
+
+    fn paced_by(env: &Env, pacer: Pacer) -> Self {
+        Self { clock: Arc::clone(&env.clock), pacer: Arc::new(pacer), workers: Arc::default() }
+    }
+
+    /// Registers a worker with a one-sentence description and, if it supports one, a rate limit in bytes per second (0
+    /// is unlimited).
+    pub(super) fn register(&self, name: &'static str, about: &'static str, rate: Option<u64>) -> Worker {
+        let (clock, orders, log) = (Arc::clone(&self.clock), watch::Sender::default(), Mutex::default());
+        let (rate, pacer) = (rate.map(Setting::from), Arc::clone(&self.pacer));
+        let inner = Inner { name, description: about, rate, clock, pacer, control: orders, log };
+        let worker = Worker { inner: Arc::new(inner) };
+        self.workers.lock().unwrap_or_else(PoisonError::into_inner).push(worker.clone());
+        worker
+    }
+
+    /// Returns all workers in registration order.
+    #[must_use]
+    pub fn all(&self) -> Vec<Worker> {
+        self.workers.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Looks up a worker by name.
+    #[must_use]
+    pub fn named(&self, name: &str) -> Option<Worker> {
+        self.all().into_iter().find(|worker| worker.name() == name)
+    }
+}
+
+/// An operator's commands to a worker.
+#[derive(Clone, Copy, Debug, Default)]
+struct WorkerControl {
+    paused: bool,
+    /// Number of manual triggers so far.
+    runs: u64,
+}
+
+/// The activity and last error of a background worker.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct WorkerStatus {
+    /// Number of runs in progress.
+    pub running: u32,
+    /// Completed and total units of work, if known.
+    pub progress: Option<(u64, u64)>,
+    /// Runs that have ended since the node started.
+    pub runs: u64,
+    /// End time of the last run.
+    pub ended: Option<Wall>,
+    /// The last error and its time.
+    pub error: Option<(String, Wall)>,
+}
+
+/// A cloneable handle for observing and controlling a background worker.
+#[derive(Clone)]
+pub struct Worker {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    name: &'static str,
+    description: &'static str,
+    rate: Option<Setting<u64>>,
+    clock: Arc<dyn Clock>,
+    pacer: Arc<Pacer>,
+    control: watch::Sender<WorkerControl>,
+    log: Mutex<WorkerStatus>,
+}
+
+impl std::fmt::Debug for Worker {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut worker = f.debug_struct("Worker");
+        worker.field("name", &self.name()).field("paused", &self.is_paused()).field("log", &self.log()).finish()
+    }
+}
+
+impl Worker {
+    /// Returns the worker's name.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        self.inner.name
+    }
+
+    /// Returns a one-sentence description of the worker.
+    #[must_use]
+    pub fn description(&self) -> &'static str {
+        self.inner.description
+    }
+
+    /// Returns the rate limit in bytes per second (0 is unlimited), or `None` if the worker does not support one.
+    #[must_use]
+    pub fn rate(&self) -> Option<u64> {
+        self.inner.rate.as_ref().map(Setting::get)
+    }
+
+    /// Sets the rate limit in bytes per second, if the worker supports one.
+    pub fn set_rate(&self, rate: u64) {
+        if let Some(budget) = &self.inner.rate {
+            budget.set(rate);
+        }
+    }
+
+    /// Returns the worker's current status.
+    #[must_use]
+    pub fn log(&self) -> WorkerStatus {
+        self.lock().clone()
+    }
+
+    /// Returns whether a pause has been requested.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.inner.control.borrow().paused
+    }
+
+    /// Returns `paused`, `running` or `idle`.
+    #[must_use]
+    pub fn state(&self) -> &'static str {
+        match (self.is_paused(), self.lock().running) {
+            (true, _) => "paused",
+            (false, 0) => "idle",
+            (false, _) => "running",
+        }
+    }
+
+    /// Pauses the worker at its next safe point, until [`Worker::resume`] or a node restart.
+    pub fn pause(&self) {
+        self.inner.control.send_modify(|orders| orders.paused = true);
+    }
+
+    /// Resumes a paused worker.
+    pub fn resume(&self) {
+        self.inner.control.send_modify(|orders| orders.paused = false);
+    }
+
+    /// Triggers a run now or, if the worker is paused, when it resumes.
+    pub fn run(&self) {
+        self.inner.control.send_modify(|orders| orders.runs += 1);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, WorkerStatus> {
+        self.inner.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits while the worker is paused. Call only at a safe point.
+    pub(super) async fn wait_if_paused(&self) {
+        if self.is_paused() {
+            // Cannot fail, because the worker owns the sender.
+            let _ = self.inner.control.subscribe().wait_for(|orders| !orders.paused).await;
+        }
+    }
+
+    /// Yields to clients after a step that took `worked`. Call only at a safe point.
+    pub(super) async fn rest(&self, priority: Priority, worked: Duration) {
+        self.inner.pacer.rest(priority, worked).await;
+    }
+
+    /// Like [`Worker::rest`], but returns the time to sleep, for a caller that must release a lock first.
+    pub(super) fn rest_due(&self, priority: Priority, worked: Duration) -> Option<Duration> {
+        self.inner.pacer.charge(priority, worked)
+    }
+
+    /// Subscribes to manual triggers. Each loop of a worker needs its own signal.
+    pub(super) fn run_signal(&self) -> RunSignal {
+        let orders = self.inner.control.subscribe();
+        let seen_runs = orders.borrow().runs;
+        RunSignal { orders, seen_runs }
+    }
+
+    /// Sleeps for `time` or until triggered, then waits out any pause. Returns whether the worker was triggered.
+    pub(super) async fn wait_for_next_run(&self, signal: &mut RunSignal, time: Duration) -> bool {
+        let triggered = tokio::select! {
+            biased;
+            () = signal.triggered() => true,
+            () = self.inner.clock.sleep(time) => false,
+        };
+        self.wait_if_paused().await;
+        triggered
+    }
+
+    /// Marks the worker as running until the returned guard is dropped.
+    pub(super) fn begin(&self) -> RunGuard {
+        let mut log = self.lock();
+        log.running += 1;
+        log.progress = None;
+        drop(log);
+        RunGuard { worker: self.clone() }
+    }
+
+    /// Reports the progress of the current run.
+    pub(super) fn progress(&self, done: u64, total: u64) {
+        self.lock().progress = Some((done, total));
+    }
+
+    /// Records the worker's latest error.
+    pub(super) fn record_error(&self, reason: impl Into<String>) {
+        self.lock().error = Some((reason.into(), self.inner.clock.wall()));
+    }
+}
+
+/// A receiver of a worker's manual triggers.
+pub(super) struct RunSignal {
+    orders: watch::Receiver<WorkerControl>,
+    seen_runs: u64,
+}
+
+impl RunSignal {
+    /// Waits for a trigger. All triggers since the last call count as one.
+    pub(super) async fn triggered(&mut self) {
+        let seen_runs = self.seen_runs;
+        match self.orders.wait_for(|orders| orders.runs != seen_runs).await.map(|orders| orders.runs) {
+            Ok(runs) => self.seen_runs = runs,
+            // The worker was dropped, so no trigger can arrive.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+/// Guard that records the end of a worker run when dropped.
+pub(super) struct RunGuard {
+    worker: Worker,
+}
+
+impl Drop for RunGuard {
+    fn drop(&mut self) {
+        let wall = self.worker.inner.clock.wall();
+        let mut log = self.worker.lock();
+        log.running -= 1;
+        log.runs += 1;
+        log.ended = Some(wall);
+        if log.running == 0 {
+            log.progress = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn worker() -> Worker {
+        WorkerRegistry::new(&Env::real()).register("digger", "Digs.", Some(7))
+    }
+
+    #[tokio::test]
+    async fn paused_worker_waits_at_safe_points_until_resumed() {
+        let worker = worker();
+        assert!(worker.wait_if_paused().now_or_never().is_some());
+        let run = worker.begin();
+        worker.progress(1, 3);
+        assert_eq!((worker.state(), worker.log().progress), ("running", Some((1, 3))));
+        worker.pause();
+        assert_eq!(worker.state(), "paused", "paused takes precedence over running");
+        let mut waits = std::pin::pin!(worker.wait_if_paused());
+        assert!(waits.as_mut().now_or_never().is_none());
+        worker.resume();
+        waits.await;
+        worker.record_error("broke");
+        drop(run);
+        let log = worker.log();
+        assert_eq!((worker.state(), log.runs, log.running, log.progress), ("idle", 1, 0, None));
+        assert!(log.ended.is_some() && log.error.is_some_and(|(reason, _)| reason == "broke"));
+    }
+
+    #[tokio::test]
+    async fn trigger_ends_sleep_and_is_deferred_while_paused() {
+        let (worker, long) = (worker(), Duration::from_secs(3600));
+        let (mut signal, mut other) = (worker.run_signal(), worker.run_signal());
+        assert!(worker.wait_for_next_run(&mut signal, long).now_or_never().is_none(), "not triggered yet");
+        worker.run();
+        worker.run();
+        assert!(worker.wait_for_next_run(&mut signal, long).await, "triggered");
+        assert!(worker.wait_for_next_run(&mut signal, long).now_or_never().is_none(), "two triggers count as one");
+        assert!(worker.wait_for_next_run(&mut other, long).await, "each signal receives the trigger");
+        worker.pause();
+        worker.run();
+        let mut rests = std::pin::pin!(worker.wait_for_next_run(&mut signal, long));
+        assert!(rests.as_mut().now_or_never().is_none(), "it is paused");
+        worker.resume();
+        assert!(rests.await);
+    }
+
+    #[test]
+    fn registry_finds_workers_by_name() {
+        let registry = WorkerRegistry::new(&Env::real());
+        registry.register("one", "Is the first.", None);
+        registry.register("two", "Is the second.", Some(0));
+        assert_eq!(registry.named("two").and_then(|worker| worker.rate()), Some(0));
+        assert!(registry.named("three").is_none());
+        assert_eq!(registry.all().iter().map(Worker::name).collect::<Vec<_>>(), ["one", "two"]);
+    }
+}

@@ -1,0 +1,227 @@
+//! The disk space reserve. Below it the node rejects new values from clients and peers. Reads and deletes continue, and
+//! compaction has the space it needs to reclaim deleted data.
+//!
+//! Repairs may use half of the reserve; otherwise reads that need read repair would fail. Recovery of a damaged key
+//! replaces existing data and is always accepted. So is an object with no new values, such as a delete that carries
+//! surviving siblings.
+//!
+//! Free space is measured periodically. Between measurements, writes are charged to a conservative budget so that a
+//! fast writer cannot exhaust the reserve.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use tracing::{info, warn};
+
+use super::MergeCause;
+use crate::platform::storage::Space;
+use crate::protocol::causality::Object;
+use crate::protocol::types::Setting;
+
+/// The amount of disk space to keep free.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reserve {
+    /// This share of the file system, in percent.
+    Percent(u8),
+    /// This many bytes.
+    Bytes(u64),
+}
+
+impl Default for Reserve {
+    fn default() -> Self {
+        Self::Percent(5)
+    }
+}
+
+impl fmt::Display for Reserve {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Percent(share) => write!(f, "{share}%"),
+            Self::Bytes(bytes) => write!(f, "{bytes}B"),
+        }
+    }
+}
+
+impl Reserve {
+    /// Returns the reserve in bytes for a file system of `total` bytes.
+    #[must_use]
+    pub fn of(self, total: u64) -> u64 {
+        match self {
+            Self::Percent(share) => u64::try_from(u128::from(total) * u128::from(share) / 100).unwrap_or(u64::MAX),
+            Self::Bytes(bytes) => bytes,
+        }
+    }
+}
+
+/// Tracker of free disk space relative to the reserve.
+#[derive(Debug)]
+pub struct DiskSpaceTracker {
+    reserve: Setting<Reserve>,
+    last: Mutex<Option<Space>>,
+    short: AtomicBool,
+    below_half_reserve: AtomicBool,
+    /// Record bytes that may be written before the next measurement.
+    left: AtomicU64,
+}
+
+/// Initial disk bytes per record byte: one in the write-ahead log and one in an SST file.
+const WRITE_AMPLIFICATION: u64 = 2;
+
+impl DiskSpaceTracker {
+    pub(super) fn new(reserve: Reserve) -> Self {
+        let (last, left) = (Mutex::default(), AtomicU64::new(u64::MAX));
+        let (short, scarce) = (AtomicBool::new(false), AtomicBool::new(false));
+        Self { reserve: reserve.into(), last, short, below_half_reserve: scarce, left }
+    }
+
+    /// Sets the reserve, effective from the next measurement.
+    pub fn set_reserve(&self, reserve: Reserve) {
+        self.reserve.set(reserve);
+    }
+
+    /// Records a free-space measurement. `None` disables the reserve.
+    pub(super) fn record_measurement(&self, space: Option<Space>) {
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = space;
+        // Hysteresis of 5% of the reserve prevents flapping.
+        let was_short = self.is_below_reserve();
+        let kept = |space: Space| self.reserve.get().of(space.total);
+        let edge = |space: Space| if was_short { kept(space) + kept(space) / 20 } else { kept(space) };
+        let short = space.is_some_and(|space| space.free < edge(space));
+        self.below_half_reserve.store(space.is_some_and(|space| space.free < kept(space) / 2), Ordering::Release);
+        let left = space.map_or(u64::MAX, |space| {
+            space.free.saturating_sub(self.reserve.get().of(space.total)) / WRITE_AMPLIFICATION
+        });
+        self.left.store(left, Ordering::Release);
+        self.short.store(short, Ordering::Release);
+        let Space { free, total } = space.unwrap_or(Space { free: 0, total: 0 });
+        let reserve = self.reserve.get().of(total);
+        match (was_short, short) {
+            (false, true) => {
+                warn!(
+                    free,
+                    total, reserve, "free disk space is below the reserve; rejecting new values until space is freed"
+                );
+            }
+            (true, false) => {
+                info!(free, total, reserve, "free disk space is above the reserve again; accepting new values")
+            }
+            _ => {}
+        }
+    }
+
+    /// Charges a written record to the budget that lasts until the next measurement.
+    pub(super) fn charge(&self, bytes: usize) {
+        let bytes = bytes as u64;
+        let before =
+            self.left.fetch_update(Ordering::AcqRel, Ordering::Acquire, |left| Some(left.saturating_sub(bytes)));
+        if before.is_ok_and(|left| left < bytes) {
+            // This may be pessimistic; the next measurement corrects it.
+            if !self.short.swap(true, Ordering::AcqRel) {
+                warn!(
+                    "recent writes may have reached the disk reserve; rejecting new values until free space is \
+                     measured again"
+                );
+            }
+        }
+    }
+
+    /// Returns whether free space is below the reserve, so that new values are rejected.
+    #[must_use]
+    pub fn is_below_reserve(&self) -> bool {
+        self.short.load(Ordering::Acquire)
+    }
+
+    /// Returns the last measurement and the reserve in bytes, if the store can measure its space.
+    #[must_use]
+    pub fn space(&self) -> Option<(Space, u64)> {
+        let space = (*self.last.lock().unwrap_or_else(PoisonError::into_inner))?;
+        Some((space, self.reserve.get().of(space.total)))
+    }
+
+    /// Returns whether there is enough space to merge `incoming` into `local`.
+    pub(super) fn admits(&self, local: &Object, incoming: &Object, cause: MergeCause) -> bool {
+        let free = match cause {
+            MergeCause::Written => !self.is_below_reserve(),
+            MergeCause::Repair | MergeCause::Anew => !self.below_half_reserve.load(Ordering::Acquire),
+            MergeCause::Mend => true,
+        };
+        free || incoming.siblings().iter().all(|sibling| {
+            sibling.is_tombstone()
+                || sibling.is_head()
+                || local.context().covers(sibling.dot)
+                || sibling.payloads.iter().all(|payload| local.admits_on_full_disk(payload))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::causality::{self, MergeRules, Payload, Supersedes};
+    use crate::protocol::types::{ActorId, Stamp};
+
+    fn one_value() -> Object {
+        let payload = Payload { value: Some("v".into()), ..Payload::default() };
+        let write = causality::Write { payload, supersedes: Supersedes::Seen, request: None };
+        causality::write(&Object::new(), write, ActorId(1), Stamp(1), Stamp(0), &MergeRules::default()).object
+    }
+
+    #[test]
+    fn low_space_state_follows_the_reserve_with_hysteresis() {
+        let tracker = DiskSpaceTracker::new(Reserve::Percent(5));
+        let percent = [(6, false), (5, false), (4, true), (0, true)];
+        let edge = [(5_000, true), (5_249, true), (5_250, false), (5_000, false), (4_999, true)];
+        let steps = percent.map(|(free, short)| (free * 1_000, short)).into_iter();
+        for (free, short) in steps.chain(edge) {
+            let space = Space { free, total: 100_000 };
+            tracker.record_measurement(Some(space));
+            assert_eq!((tracker.is_below_reserve(), tracker.space()), (short, Some((space, 5_000))), "{free}");
+        }
+        tracker.record_measurement(Some(Space { free: 0, total: 100 }));
+        tracker.record_measurement(None);
+        assert!(!tracker.is_below_reserve() && tracker.space().is_none());
+    }
+
+    #[test]
+    fn a_fast_writer_is_stopped_before_the_next_measurement() {
+        let tracker = DiskSpaceTracker::new(Reserve::Bytes(100));
+        tracker.charge(usize::MAX);
+        assert!(!tracker.is_below_reserve(), "nothing was measured yet");
+        tracker.record_measurement(Some(Space { free: 120, total: 1000 }));
+        tracker.charge(10);
+        assert!(!tracker.is_below_reserve());
+        tracker.charge(1);
+        assert!(tracker.is_below_reserve());
+        tracker.record_measurement(Some(Space { free: 104, total: 1000 }));
+        assert!(tracker.is_below_reserve());
+        tracker.record_measurement(Some(Space { free: 110, total: 1000 }));
+        assert!(!tracker.is_below_reserve());
+        tracker.record_measurement(None);
+        tracker.charge(usize::MAX);
+        assert!(!tracker.is_below_reserve(), "no reserve applies without a measurement");
+    }
+
+    #[test]
+    fn repair_may_use_half_the_reserve_and_recovery_all_of_it() {
+        let tracker = DiskSpaceTracker::new(Reserve::Bytes(100));
+        let (local, incoming) = (Object::new(), one_value());
+        let admitted = |free| {
+            tracker.record_measurement(Some(Space { free, total: 1000 }));
+            [MergeCause::Written, MergeCause::Repair, MergeCause::Mend]
+                .map(|cause| tracker.admits(&local, &incoming, cause))
+        };
+        assert_eq!(admitted(100), [true; 3]);
+        assert_eq!(admitted(99), [false, true, true]);
+        assert_eq!(admitted(50), [false, true, true]);
+        assert_eq!(admitted(49), [false, false, true]);
+        assert!(tracker.admits(&incoming, &incoming, MergeCause::Written), "it brings nothing new");
+    }
+
+    #[test]
+    fn a_reserve_is_a_share_or_a_size() {
+        assert_eq!(Reserve::Percent(5).of(u64::MAX), u64::MAX / 20);
+        assert_eq!((Reserve::Percent(0).of(100), Reserve::Bytes(7).of(100)), (0, 7));
+        assert_eq!(format!("{} {}", Reserve::Percent(5), Reserve::Bytes(7)), "5% 7B");
+    }
+}

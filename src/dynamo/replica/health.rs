@@ -1,0 +1,238 @@
+//! Tracks local data that must not count toward quorums: unsynced partitions and quarantined keys.
+//!
+//! Reads of either fail rather than report "not found", until `repair::recovery` has merged the data of every other
+//! replica. Unsynced flags are persisted. Quarantine is not, because the next read finds the damage again. Scrub finds
+//! a missing record by its index entry, and a pass that left damage unrepaired starts over after a restart.
+//!
+//! Only a record that cannot be read or decoded is quarantined. One that decodes is served even if its index entry
+//! disagrees (see `replica::scrub`), and recovery merges into it rather than replacing it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::disk_space::{DiskSpaceTracker, Reserve};
+use super::identity::partition_key;
+use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::protocol::types::PartitionId;
+
+const UNSYNCED: &[u8] = b"unsynced/";
+/// Stored flag value of an unsynced partition.
+const FLAG_UNSYNCED: u8 = 1;
+/// Stored flag value of a rolled-back partition, which has also lost its GC promises to other nodes.
+const FLAG_ROLLED_BACK: u8 = 2;
+
+/// Returns the metadata entry that flags a partition as unsynced.
+pub(super) fn unsynced_entry(partition: PartitionId) -> (Vec<u8>, Vec<u8>) {
+    (partition_key(UNSYNCED, partition), vec![FLAG_UNSYNCED])
+}
+
+/// Health of the local store: unsynced partitions, quarantined keys, read-only state and disk space.
+#[derive(Debug)]
+pub struct Health {
+    problems: Mutex<HealthProblems>,
+    /// Number of unsynced partitions plus quarantined keys. Lets the healthy case skip the lock.
+    count: AtomicUsize,
+    /// Serializes changes to the unsynced flags, keeping disk and memory consistent.
+    marking: Mutex<()>,
+    read_only: AtomicBool,
+    disk_space: DiskSpaceTracker,
+    changes: watch::Sender<u64>,
+}
+
+#[derive(Debug, Default)]
+struct HealthProblems {
+    /// Unsynced partitions, each with the sequence number of its latest flagging.
+    unsynced: BTreeMap<PartitionId, u64>,
+    /// The unsynced partitions that were rolled back.
+    rolled_back: BTreeSet<PartitionId>,
+    marks: u64,
+    quarantined: BTreeMap<Bytes, PartitionId>,
+}
+
+impl Health {
+    /// Loads the unsynced flags and measures free disk space.
+    pub(super) fn open(storage: &dyn Storage, reserve: Reserve) -> Result<Self, StorageError> {
+        use std::ops::Bound::{Excluded, Included};
+        let (mut unsynced, mut forgetful) = (BTreeMap::new(), BTreeSet::new());
+        for entry in storage.scan(Keyspace::Meta, Included(UNSYNCED), Excluded(b"unsynced0")) {
+            let (key, value) = entry?;
+            if let Ok(partition) = key[UNSYNCED.len()..].try_into() {
+                let partition = PartitionId(u32::from_be_bytes(partition));
+                unsynced.insert(partition, 0);
+                if value.first() == Some(&FLAG_ROLLED_BACK) {
+                    forgetful.insert(partition);
+                }
+            }
+        }
+        let count = AtomicUsize::new(unsynced.len());
+        let problems = Mutex::new(HealthProblems { unsynced, rolled_back: forgetful, ..HealthProblems::default() });
+        let (marking, read_only, changes) = (Mutex::new(()), AtomicBool::new(false), watch::channel(0).0);
+        let tracker = DiskSpaceTracker::new(reserve);
+        tracker.record_measurement(storage.space());
+        Ok(Self { problems, count, marking, read_only, disk_space: tracker, changes })
+    }
+
+    /// Returns whether no partition is unsynced and no key is quarantined. Takes no lock.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.count.load(Ordering::Acquire) == 0
+    }
+
+    /// Whether the partition has been completely synced.
+    #[must_use]
+    pub fn is_synced(&self, partition: PartitionId) -> bool {
+        self.is_healthy() || !self.lock_problems().unsynced.contains_key(&partition)
+    }
+
+    /// Whether the key is quarantined.
+    #[must_use]
+    pub fn is_quarantined(&self, stored: &Bytes) -> bool {
+        !self.is_healthy() && self.lock_problems().quarantined.contains_key(stored)
+    }
+
+    /// Whether any key of the partition is quarantined.
+    #[must_use]
+    pub fn is_damaged(&self, partition: PartitionId) -> bool {
+        !self.is_healthy() && self.lock_problems().quarantined.values().any(|at| *at == partition)
+    }
+
+    /// Returns whether a failed commit has made the node read-only until restart.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.read_only.load(Ordering::Acquire)
+    }
+
+    /// Returns the disk space tracker.
+    #[must_use]
+    pub fn disk_space(&self) -> &DiskSpaceTracker {
+        &self.disk_space
+    }
+
+    /// Returns the partitions that await a resync.
+    #[must_use]
+    pub fn unsynced(&self) -> Vec<PartitionId> {
+        self.lock_problems().unsynced.keys().copied().collect()
+    }
+
+    /// Returns a token that changes each time the partition is flagged unsynced, or `None` if it is synced.
+    #[must_use]
+    pub fn resync_token(&self, partition: PartitionId) -> Option<u64> {
+        self.lock_problems().unsynced.get(&partition).copied()
+    }
+
+    /// Returns whether the partition was rolled back and has not yet recovered. It may have lost its promise to reject
+    /// data read before a tombstone GC round.
+    #[must_use]
+    pub fn is_rolled_back(&self, partition: PartitionId) -> bool {
+        !self.is_healthy() && self.lock_problems().rolled_back.contains(&partition)
+    }
+
+    /// Returns the quarantined keys with their partitions.
+    #[must_use]
+    pub fn quarantined(&self) -> Vec<(PartitionId, Bytes)> {
+        self.lock_problems().quarantined.iter().map(|(stored, partition)| (*partition, stored.clone())).collect()
+    }
+
+    /// Subscribes to changes of the unsynced and quarantined sets.
+    #[must_use]
+    pub fn watch(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    pub(super) fn latch_read_only(&self) -> bool {
+        !self.read_only.swap(true, Ordering::AcqRel)
+    }
+
+    /// Durably marks partitions as unsynced, and stores `extra` in the same batch.
+    pub(super) fn mark_unsynced(
+        &self,
+        storage: &dyn Storage,
+        partitions: &[PartitionId],
+        extra: Batch,
+    ) -> Result<(), StorageError> {
+        self.mark(storage, partitions, extra, false)
+    }
+
+    /// Durably marks partitions as unsynced and rolled back, in one batch with `extra`.
+    pub(super) fn mark_rolled_back(
+        &self,
+        storage: &dyn Storage,
+        partitions: &[PartitionId],
+        extra: Batch,
+    ) -> Result<(), StorageError> {
+        self.mark(storage, partitions, extra, true)
+    }
+
+    fn mark(
+        &self,
+        storage: &dyn Storage,
+        partitions: &[PartitionId],
+        mut extra: Batch,
+        rolled_back: bool,
+    ) -> Result<(), StorageError> {
+        let _marking = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        // Update memory first, so that the partitions stop serving even if the commit fails.
+        self.change(|problems| {
+            problems.marks += 1;
+            problems.unsynced.extend(partitions.iter().map(|partition| (*partition, problems.marks)));
+            if rolled_back {
+                problems.rolled_back.extend(partitions);
+            }
+        });
+        for partition in partitions {
+            let mark = if self.is_rolled_back(*partition) { FLAG_ROLLED_BACK } else { FLAG_UNSYNCED };
+            extra.put(Keyspace::Meta, partition_key(UNSYNCED, *partition), vec![mark]);
+        }
+        storage.commit(extra, Durability::Flush).map(|_| ())
+    }
+
+    /// Flushes the merged data and durably marks a partition as synced. Returns false if it was flagged again after the
+    /// token `resync_token` was taken, because the resync may then be incomplete.
+    pub(super) fn mark_synced(
+        &self,
+        storage: &dyn Storage,
+        partition: PartitionId,
+        resync_token: u64,
+    ) -> Result<bool, StorageError> {
+        let _marking = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.resync_token(partition).is_some_and(|last| last != resync_token) {
+            return Ok(false);
+        }
+        let mut batch = Batch::new();
+        batch.delete(Keyspace::Meta, partition_key(UNSYNCED, partition));
+        storage.flush()?;
+        storage.commit(batch, Durability::Flush)?;
+        self.change(|problems| {
+            problems.unsynced.remove(&partition);
+            problems.rolled_back.remove(&partition);
+        });
+        Ok(true)
+    }
+
+    /// Quarantines a key. Returns false if it was already quarantined.
+    pub(super) fn quarantine(&self, partition: PartitionId, stored: Bytes) -> bool {
+        self.change(|problems| problems.quarantined.insert(stored, partition).is_none())
+    }
+
+    /// Ends the quarantine of keys that have been recovered or deleted.
+    pub(super) fn release(&self, stored: &[Bytes]) {
+        self.change(|problems| problems.quarantined.retain(|local, _| !stored.contains(local)));
+    }
+
+    fn lock_problems(&self) -> MutexGuard<'_, HealthProblems> {
+        self.problems.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut HealthProblems) -> T) -> T {
+        let mut problems = self.lock_problems();
+        let result = change(&mut problems);
+        self.count.store(problems.unsynced.len() + problems.quarantined.len(), Ordering::Release);
+        drop(problems);
+        self.changes.send_modify(|count| *count += 1);
+        result
+    }
+}

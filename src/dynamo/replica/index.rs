@@ -1,0 +1,172 @@
+//! The key index: per-object metadata that is readable without the value.
+//!
+//! The top four bits of the sibling count are flags that let listings and tombstone GC skip reading the object. Version
+//! 1 entries have no flags, so their objects are always read.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::protocol::causality::{Horizon, Object, Sibling};
+use crate::protocol::merkle::hour_of;
+use crate::protocol::types::Digest;
+
+/// GC flag: all siblings are tombstones or values that will expire.
+const GC_CANDIDATE: u32 = 1 << 31;
+/// Listing flag: all siblings are tombstones.
+const ALL_TOMBSTONES: u32 = 1 << 30;
+/// Listing flag: the object has a value, and no sibling expires.
+const NEVER_EXPIRES: u32 = 1 << 29;
+/// GC flag: the version vector has more than [`UNUSED`] unused entries.
+const NEEDS_PRUNING: u32 = 1 << 28;
+const COUNT_MASK: u32 = NEEDS_PRUNING - 1;
+
+/// Number of unused version-vector entries tolerated before pruning. The other replicas of a healthy cluster account
+/// for this many, and their next writes would add them back.
+pub const UNUSED: usize = 4;
+
+/// An object's visibility in a key listing, according to its index entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ListVisibility {
+    /// Hidden, because all siblings are tombstones.
+    Dead,
+    /// Visible with this many siblings, none of which expires.
+    Lasts(u32),
+    /// Time-dependent or unknown, so the object must be read.
+    Read,
+}
+
+/// Packs an object's sibling count with its listing and GC flags.
+fn pack_count_and_flags(object: &Object) -> u32 {
+    let payloads = || object.siblings().iter().flat_map(|sibling| &sibling.payloads);
+    let count = u32::try_from(payloads().count()).unwrap_or(COUNT_MASK).min(COUNT_MASK);
+    let shown = match () {
+        () if payloads().all(crate::protocol::causality::Payload::is_tombstone) => ALL_TOMBSTONES,
+        () if payloads().all(|payload| payload.expires_at.is_none()) => NEVER_EXPIRES,
+        () => 0,
+    };
+    let deletion = if needs_tombstone_gc(object) { GC_CANDIDATE } else { 0 };
+    count | shown | deletion | if needs_pruning(object) { NEEDS_PRUNING } else { 0 }
+}
+
+/// Decodes the digest and listing visibility from an index entry.
+pub(super) fn index_visibility(entry: &[u8]) -> Option<(Digest, ListVisibility)> {
+    let (digest, _) = index_digest(entry)?;
+    let word = u32::from_be_bytes(entry[17..21].try_into().ok()?);
+    let shown = match word & (ALL_TOMBSTONES | NEVER_EXPIRES) {
+        ALL_TOMBSTONES => ListVisibility::Dead,
+        NEVER_EXPIRES => ListVisibility::Lasts(word & COUNT_MASK),
+        _ => ListVisibility::Read,
+    };
+    Some((digest, shown))
+}
+
+/// Encodes an index entry: version (u8) | digest (16) | [`pack_count_and_flags`] (u32) | maximum expiry time (u64), big
+/// endian.
+pub(super) fn index_entry(digest: &Digest, object: &Object) -> Bytes {
+    let mut entry = BytesMut::with_capacity(29);
+    entry.put_u8(2);
+    entry.put_slice(&digest.0);
+    entry.put_u32(pack_count_and_flags(object));
+    entry.put_u64(object.horizon().0);
+    entry.freeze()
+}
+
+/// Returns whether the object will need tombstone GC. Values in an object that expires as a whole do not.
+pub(super) fn needs_tombstone_gc(object: &Object) -> bool {
+    let expires = |sibling: &Sibling| sibling.payloads.iter().all(|payload| payload.expires_at.is_some());
+    let lasts = object.horizon() == Horizon::INFINITE;
+    object.siblings().iter().all(|sibling| sibling.is_tombstone() || lasts && expires(sibling))
+        && !object.has_promise()
+        && !object.is_locked()
+}
+
+/// Returns whether the version vector has more than [`UNUSED`] unused entries.
+pub(super) fn needs_pruning(object: &Object) -> bool {
+    object.context().len() > UNUSED && object.unused_entries().count() > UNUSED
+}
+
+/// The GC flags of an index entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct GcFlags {
+    /// See [`needs_tombstone_gc`].
+    pub(super) deletion: bool,
+    /// See [`needs_pruning`].
+    pub(super) crowded: bool,
+}
+
+/// Decodes an index entry's GC flags, or `None` if neither is set. A version 1 entry counts as having both.
+pub(super) fn gc_flags(entry: &[u8]) -> Option<GcFlags> {
+    let word = match entry {
+        [2, rest @ ..] if rest.len() == 28 => u32::from_be_bytes(*rest[16..].first_chunk()?),
+        _ => GC_CANDIDATE | NEEDS_PRUNING,
+    };
+    let found = GcFlags { deletion: word & GC_CANDIDATE != 0, crowded: word & NEEDS_PRUNING != 0 };
+    (found.deletion || found.crowded).then_some(found)
+}
+
+/// Decodes the digest and expiry hour from an index entry.
+pub(super) fn index_digest(entry: &[u8]) -> Option<(Digest, u32)> {
+    match entry {
+        [1 | 2, rest @ ..] if rest.len() == 28 => {
+            let horizon = u64::from_be_bytes(rest[20..].try_into().ok()?);
+            Some((Digest::from_slice(&rest[..16])?, hour_of(Horizon(horizon))))
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::causality::{MergeRules, NodeClock, Payload, Supersedes, Write, write};
+    use crate::protocol::types::{ActorId, Stamp, Wall};
+
+    fn object(values: &[(Option<&'static str>, Option<u64>)]) -> Object {
+        let mut clock = NodeClock::starting_after(Stamp(1));
+        values.iter().zip(1..).fold(Object::new(), |base, ((value, expires), at)| {
+            let payload = Payload { value: value.map(Into::into), expires_at: expires.map(Wall), ..Payload::default() };
+            let supersedes = Supersedes::Covered(Default::default());
+            let reading = clock.next(Wall(at));
+            let put = Write { payload, supersedes, request: None };
+            write(&base, put, ActorId(at), reading, Stamp(0), &MergeRules::default()).object
+        })
+    }
+
+    #[test]
+    fn locked_key_without_a_value_is_not_collected() {
+        for is_locked in [false, true] {
+            let meta = is_locked
+                .then(|| (crate::protocol::causality::LOCK_META.to_owned(), String::new()))
+                .into_iter()
+                .collect();
+            let payload = Payload { meta, ..Payload::default() }.into_proposal(Stamp(1), 0);
+            let put = Write { payload, supersedes: Supersedes::Covered(Default::default()), request: None };
+            let object = write(&Object::new(), put, ActorId(1), Stamp(2), Stamp(0), &MergeRules::default()).object;
+            assert_eq!(needs_tombstone_gc(&object), !is_locked);
+        }
+    }
+
+    #[test]
+    fn index_entry_encodes_list_visibility() {
+        let shown = |values| {
+            let object = object(values);
+            let entry = index_entry(&Digest([7; 16]), &object);
+            assert_eq!(index_digest(&entry), Some((Digest([7; 16]), hour_of(object.horizon()))));
+            index_visibility(&entry).unwrap()
+        };
+        assert_eq!(shown(&[(Some("a"), None)]), (Digest([7; 16]), ListVisibility::Lasts(1)));
+        assert_eq!(shown(&[(Some("a"), None), (None, None)]).1, ListVisibility::Lasts(2));
+        assert_eq!(shown(&[(None, None)]).1, ListVisibility::Dead);
+        assert_eq!(shown(&[(Some("a"), None), (Some("b"), Some(9))]).1, ListVisibility::Read);
+    }
+
+    #[test]
+    fn version_1_entry_requires_reading_the_object() {
+        let mut entry = vec![1];
+        entry.extend([7; 16]);
+        entry.extend([0, 0, 0, 3]);
+        entry.extend(Horizon::INFINITE.0.to_be_bytes());
+        assert_eq!(gc_flags(&entry), Some(GcFlags { deletion: true, crowded: true }));
+        assert_eq!(index_visibility(&entry), Some((Digest([7; 16]), ListVisibility::Read)));
+        assert_eq!(index_visibility(&entry[1..]), None);
+    }
+}

@@ -1,0 +1,470 @@
+//! This node's local data: the single read path, the single write path, and version (dot) assignment.
+//!
+//! [`Replica`] is the async interface. Behind it, shards that each own whole partitions do the synchronous storage work
+//! on their own threads (inline in simulation). This module enforces I-ACK (no write is acknowledged before it has the
+//! configured durability) and I-MINT (see `identity`), and never reports unreadable data as "not found" (see `health`).
+//!
+//! Ownership is in `cluster`, quorums in `coordinator`, and recovery in `repair`.
+
+mod activity;
+mod audit;
+mod bucket_names;
+mod change_log;
+mod claim;
+mod class;
+mod clock_status;
+mod compare;
+mod compat;
+#[cfg(feature = "backup")]
+pub(crate) mod copied;
+mod delete;
+mod disk_space;
+mod error;
+mod expiry;
+mod gc;
+mod health;
+mod hints;
+mod identity;
+mod index;
+mod list;
+mod maintenance;
+mod mergeable;
+mod observer;
+mod page;
+mod place;
+mod read;
+mod readers;
+mod recent;
+mod register;
+mod replies;
+mod restored;
+mod runner;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+pub(crate) mod salvage;
+mod scrub;
+mod shard;
+pub(crate) mod snapshot;
+#[cfg(test)]
+mod tests;
+
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
+
+pub use audit::{Audit, audit};
+pub(crate) use claim::Claim;
+pub use delete::{BucketFn, DigestPage};
+pub use disk_space::{DiskSpaceTracker, Reserve};
+pub use error::ReplicaError;
+pub use gc::GcCandidates;
+pub use health::Health;
+pub use hints::{Hint, HintEnd, HintPage, HintStats, HintedObject, TargetHintStats, ValueHintRequest};
+pub use identity::{Identity, Opened, Renewal, WriteBlockReason};
+pub use index::UNUSED;
+pub use list::{Listing, LocalListEntry, LocalListQuery};
+pub(crate) use mergeable::WriteFailure;
+pub(crate) use observer::{Change, CommitObserver};
+pub use page::{InvalidInventory, Inventory, PartitionPage};
+pub use place::{Place, name_of, range_of};
+pub(crate) use read::DigestRead;
+pub(crate) use register::{Phase, Vote};
+pub use restored::{clear_meta, copied_from, restore};
+pub use scrub::{Leaves, Scrubbed};
+pub use shard::{ClientWriteRequest, MergeCause, MergeRequest, VersionedWrite};
+
+use crate::platform::env::{Blocking, Buggify, Clock, Env, rare_paths};
+use crate::platform::metrics::Metrics;
+use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::protocol::types::PartitionId;
+use activity::Activity;
+use readers::Readers;
+use replies::ReplySender;
+use runner::{run_inline, run_on_thread};
+use shard::{Op, QUEUE, Shard};
+
+pub use compat::*;
+
+/// Each reader has one disk read in flight.
+const READERS_PER_SHARD: usize = 4;
+const MACHINE_BOOT: &[u8] = b"replica/machine-boot";
+const DURABILITY: &[u8] = b"replica/durability";
+
+/// Configuration of a [`Replica`].
+#[derive(Clone, Debug)]
+pub struct ReplicaOptions {
+    /// Durability a write must reach before it is acknowledged.
+    pub durability: Durability,
+    /// Number of storage threads.
+    pub threads: usize,
+    /// Number of partitions in the ring.
+    pub partitions: u32,
+    /// The kernel's boot ID. A change means that the machine rebooted and unflushed writes may be lost.
+    pub machine_boot: String,
+    /// Disk space to keep free.
+    pub reserve: Reserve,
+    /// Maximum clock difference between nodes that expiry tolerates.
+    pub max_clock_drift: Duration,
+    /// Period in which a client may retry a write. Expired objects are kept this long so that retries are recognized.
+    pub idempotency_window: Duration,
+    /// Maximum total size of stored hints.
+    pub max_hint_bytes: u64,
+    /// Maximum object size, including bucket and key. This much hint capacity must be free for the node to act as a
+    /// fallback.
+    pub max_object: u64,
+}
+
+/// This node's copy of the partitions it owns.
+#[derive(Clone)]
+pub struct Replica {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    storage: Arc<dyn Storage>,
+    identity: Arc<Identity>,
+    health: Arc<Health>,
+    hints: Arc<HintStats>,
+    gc_states: Arc<gc::GcStates>,
+    snapshotting: Arc<snapshot::Snapshotting>,
+    observers: observer::Observers,
+    change_logs: Arc<change_log::ChangeLogs>,
+    next_keys: Arc<list::NextKeys>,
+    metrics: Arc<Metrics>,
+    queues: Vec<mpsc::Sender<Op>>,
+    /// The timing of each shard, in the order of `queues`.
+    shard_activity: Vec<Arc<Activity>>,
+    readers: Readers,
+    /// Number of digest reads that missed the caches.
+    digest_misses: AtomicU32,
+    buggify: Buggify,
+    clock: Arc<dyn Clock>,
+    expiry_grace: Duration,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+    blocking: Blocking,
+}
+
+/// An in-flight local write. Yields the versioned object to replicate, then signals local durability.
+#[derive(Debug)]
+pub struct PendingWrite {
+    early: oneshot::Receiver<Result<VersionedWrite, WriteFailure>>,
+    done: oneshot::Receiver<Result<bool, ReplicaError>>,
+    claim: Claim,
+}
+
+impl PendingWrite {
+    /// Waits until the write has been assigned its dot. Call once, before [`Self::durable`].
+    pub async fn versioned(&mut self) -> Result<VersionedWrite, ReplicaError> {
+        Ok(self.versioned_or_rejected().await?)
+    }
+
+    pub(crate) async fn versioned_or_rejected(&mut self) -> Result<VersionedWrite, WriteFailure> {
+        (&mut self.early).await.unwrap_or(Err(ReplicaError::Stopping.into()))
+    }
+
+    /// Returns the claim that withdraws the write, if it is taken before the write has its dot.
+    pub(crate) fn claim(&self) -> Claim {
+        self.claim.clone()
+    }
+
+    /// Waits for the local commit and returns whether it was flushed.
+    pub async fn durable(self) -> Result<bool, ReplicaError> {
+        self.done.await.unwrap_or(Err(ReplicaError::Stopping))
+    }
+}
+
+impl std::fmt::Debug for Replica {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Replica").field("identity", &self.inner.identity).finish_non_exhaustive()
+    }
+}
+
+impl Replica {
+    /// Starts the shards on a store whose identity has been opened.
+    pub fn start(
+        env: &Env,
+        storage: Arc<dyn Storage>,
+        identity: Arc<Identity>,
+        metrics: &Arc<Metrics>,
+        options: &ReplicaOptions,
+    ) -> Result<Self, StorageError> {
+        let health = Arc::new(Health::open(&*storage, options.reserve)?);
+        check_power_loss(&*storage, &health, &identity, options)?;
+        let recorded = class::load_classes(&*storage)?;
+        let hints = Arc::new(hints::open(&*storage, options)?);
+        metrics.hints.unreadable.inc_by(hints.unreadable());
+        let books = Arc::new(gc::GcStates::open(&*storage, options.partitions)?);
+        let snapshotting = Arc::<snapshot::Snapshotting>::default();
+        let observers = observer::Observers::default();
+        let next_keys = Arc::new(list::NextKeys::new(options.partitions));
+        let change_logs = Arc::new(change_log::ChangeLogs::open(&*storage, env.clock.wall(), options.max_clock_drift)?);
+        let (mut queues, mut shard_activity) = (Vec::new(), Vec::new());
+        let mut threads = Vec::new();
+        let mut readers = Readers::default();
+        let spawn_error = |error| StorageError::Io(format!("cannot start a storage thread: {error}"));
+        for index in 0..options.threads.max(1) {
+            let (queue, ops) = mpsc::channel(QUEUE);
+            let mut shard = Shard::new(
+                Arc::clone(&storage),
+                Arc::clone(&identity),
+                Arc::clone(&health),
+                Arc::clone(&hints),
+                Arc::clone(metrics),
+                env.clone(),
+                options,
+            );
+            shard.classes = class::Classes::new(recorded.clone());
+            shard.gc_states = Arc::clone(&books);
+            shard.snapshotting = Arc::clone(&snapshotting);
+            shard.observers = observers.clone();
+            shard.change_logs = Arc::clone(&change_logs);
+            shard.next_keys = Arc::clone(&next_keys);
+            let activity = Activity::new(&env.clock);
+            shard_activity.push(Arc::clone(&activity));
+            match env.blocking {
+                Blocking::Inline => env.tasks.spawn(run_inline(shard, ops, activity)),
+                Blocking::Threads => {
+                    shard.replies = ReplySender::through_runtime();
+                    for _ in 0..READERS_PER_SHARD {
+                        let reader =
+                            readers.add(Arc::clone(&storage), shard.replies.clone(), Activity::new(&env.clock));
+                        threads.push(reader.map_err(spawn_error)?);
+                    }
+                    let thread = std::thread::Builder::new().name(format!("storage-{index}"));
+                    let thread = thread.spawn(move || run_on_thread(shard, ops, &activity));
+                    threads.push(thread.map_err(spawn_error)?);
+                }
+            }
+            queues.push(queue);
+        }
+        let threads = Mutex::new(threads);
+        Ok(Self {
+            inner: Arc::new(Inner {
+                storage,
+                identity,
+                health,
+                hints,
+                gc_states: books,
+                snapshotting,
+                observers,
+                change_logs,
+                next_keys,
+                metrics: Arc::clone(metrics),
+                queues,
+                shard_activity,
+                readers,
+                digest_misses: AtomicU32::new(0),
+                buggify: env.buggify.clone(),
+                clock: Arc::clone(&env.clock),
+                expiry_grace: options.max_clock_drift.max(options.idempotency_window),
+                threads,
+                blocking: env.blocking,
+            }),
+        })
+    }
+
+    /// Reports all later commits to `observer`. Observers are never removed.
+    pub(crate) fn observe_commits(&self, observer: impl CommitObserver + 'static) {
+        self.inner.observers.add(observer);
+    }
+
+    /// Completes once the batches that are already prepared are committed. Observers were asked about those earlier, so
+    /// one that starts to observe a bucket may not get them.
+    pub(crate) async fn wait_for_prepared_commits(&self) -> Result<(), ReplicaError> {
+        let shards = (0..self.inner.queues.len() as u32).map(|shard| self.run(PartitionId(shard), |_| ()));
+        futures_util::future::join_all(shards).await.into_iter().collect()
+    }
+
+    /// Returns the store's identity.
+    #[must_use]
+    pub fn identity(&self) -> &Arc<Identity> {
+        &self.inner.identity
+    }
+
+    /// Returns the health state, which tracks unsynced partitions and quarantined keys.
+    #[must_use]
+    pub fn health(&self) -> &Arc<Health> {
+        &self.inner.health
+    }
+
+    /// Returns the underlying store.
+    #[must_use]
+    pub fn storage(&self) -> &Arc<dyn Storage> {
+        &self.inner.storage
+    }
+
+    /// Refreshes the free disk space. Runs on a storage thread because a failing disk can block the call.
+    pub async fn measure(&self) {
+        if self.inner.blocking == Blocking::Threads {
+            // Skip this measurement if the queue is full or closed.
+            let _ = self
+                .run(PartitionId(0), |shard| shard.health.disk_space().record_measurement(shard.storage.space()))
+                .await;
+        } else {
+            self.inner.health.disk_space().record_measurement(self.inner.storage.space());
+        }
+    }
+
+    /// Merges an object into the local copy, waits for the commit and returns whether it was flushed.
+    pub async fn merge(&self, request: MergeRequest) -> Result<bool, ReplicaError> {
+        self.inject_overload()?;
+        let (answer, answered) = oneshot::channel();
+        self.send(request.place.partition, Op::Merge { request, answer })?;
+        answered.await.unwrap_or(Err(ReplicaError::Stopping))
+    }
+
+    /// Queues a client write to be assigned a dot and committed. It proceeds even if the returned handle is dropped.
+    pub fn submit_write(&self, request: ClientWriteRequest) -> Result<PendingWrite, ReplicaError> {
+        self.inject_overload()?;
+        let ((early, early_answer), (done, done_answer)) = (oneshot::channel(), oneshot::channel());
+        let (request, claim) = (Box::new(request), Claim::default());
+        self.send(request.place.partition, Op::Mint { request, claim: claim.clone(), early, done })?;
+        Ok(PendingWrite { early: early_answer, done: done_answer, claim })
+    }
+
+    /// Quarantines a key whose record could not be decoded.
+    pub async fn quarantine_key(&self, place: Place) {
+        // Ignore the error: a stopped shard serves no reads.
+        let _ = self.run(place.partition, move |shard| shard.quarantine(&place, "its record cannot be decoded")).await;
+    }
+
+    /// Marks a partition as synced. The caller must have merged every other replica's data, all read after it obtained
+    /// the token `resync_token` ([`Health::doubt`]). Returns false if the partition was marked unsynced again since.
+    pub async fn mark_synced(&self, partition: PartitionId, resync_token: u64) -> Result<bool, ReplicaError> {
+        self.run(partition, move |shard| {
+            shard
+                .health
+                .mark_synced(&*shard.storage, partition, resync_token)
+                .map_err(|error| ReplicaError::ReadOnly(error.to_string()))
+        })
+        .await?
+    }
+
+    /// Handles a peer's proof that this data directory was rolled back or cloned: marks all partitions unsynced and
+    /// starts a new incarnation.
+    pub async fn roll_back(&self) -> Result<(), ReplicaError> {
+        self.inner.metrics.replica.rollback_proofs.inc();
+        self.run(PartitionId(0), |shard| {
+            shard.roll_back().map_err(|failed| {
+                // Go read-only: writing under the old incarnation could reuse dots.
+                shard.enter_read_only(&failed);
+                ReplicaError::ReadOnly(failed.to_string())
+            })
+        })
+        .await?
+    }
+
+    /// Starts a new incarnation. Runs on a storage thread, because a hung disk must not block the runtime.
+    pub(crate) async fn renew_incarnation(&self, reason: Renewal) -> Result<(), ReplicaError> {
+        Ok(self.run(PartitionId(0), move |shard| shard.identity.renew(reason)).await??)
+    }
+
+    /// Durably writes node state, such as layouts and peer records, to [`Keyspace::Meta`].
+    pub async fn persist_meta(&self, entries: Vec<(Bytes, Bytes)>) -> Result<(), ReplicaError> {
+        self.run(PartitionId(0), move |shard| {
+            let mut batch = Batch::new();
+            for (key, value) in entries {
+                batch.put(Keyspace::Meta, key, value);
+            }
+            shard.storage.commit(batch, Durability::Flush).map(|_| ()).map_err(|error| {
+                shard.enter_read_only(&error);
+                ReplicaError::ReadOnly(error.to_string())
+            })
+        })
+        .await?
+    }
+
+    /// Returns the number of operations queued for the storage and reader threads.
+    #[must_use]
+    pub fn queued(&self) -> usize {
+        self.inner.queues.iter().map(|queue| queue.max_capacity() - queue.capacity()).sum::<usize>()
+            + self.inner.readers.queued()
+    }
+
+    /// Drains the queues and stops the storage threads. If `clean` is set and no commit has failed, also flushes and
+    /// writes the clean-shutdown marker, which lets the next start keep its incarnation.
+    pub async fn shutdown(&self, clean: bool) -> Result<(), StorageError> {
+        self.inner.readers.stop().await;
+        for queue in &self.inner.queues {
+            // Queued after all pending work. Fails only if the shard has already stopped.
+            let _ = queue.send(Op::Stop).await;
+            queue.closed().await;
+        }
+        let threads = std::mem::take(&mut *self.inner.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        for thread in threads {
+            // The panic hook has already reported any panic.
+            let _ = thread.join();
+        }
+        if clean && !self.inner.health.is_read_only() {
+            self.inner.storage.flush()?;
+            self.inner.identity.mark_clean()?;
+            self.flush_buffers();
+            Ok(())
+        } else {
+            self.inner.identity.block_writes(WriteBlockReason::Stopping);
+            Ok(())
+        }
+    }
+
+    /// Simulates a full storage queue when fault injection is enabled.
+    fn inject_overload(&self) -> Result<(), ReplicaError> {
+        if self.inner.buggify.at(rare_paths::STORAGE_QUEUE_FULL) { Err(ReplicaError::Overloaded) } else { Ok(()) }
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        partition: PartitionId,
+        job: impl FnOnce(&Shard) -> T + Send + 'static,
+    ) -> Result<T, ReplicaError> {
+        let (answer, answered) = oneshot::channel();
+        self.send(partition, Op::Run(Box::new(move |shard| drop(answer.send(job(shard))))))?;
+        answered.await.map_err(|_| ReplicaError::Stopping)
+    }
+
+    /// Runs a job that only reads on a reader thread, or in simulation on the partition's shard.
+    async fn run_read<T: Send + 'static>(
+        &self,
+        partition: PartitionId,
+        job: impl FnOnce(&dyn Storage) -> T + Send + 'static,
+    ) -> Result<T, ReplicaError> {
+        match self.inner.blocking {
+            Blocking::Inline => self.run(partition, |shard| job(&*shard.storage)).await,
+            Blocking::Threads => self.inner.readers.run(partition, job).await.ok_or(ReplicaError::Overloaded),
+        }
+    }
+
+    fn send(&self, partition: PartitionId, op: Op) -> Result<(), ReplicaError> {
+        let queue = &self.inner.queues[partition.0 as usize % self.inner.queues.len()];
+        queue.try_send(op).map_err(|refused| match refused {
+            mpsc::error::TrySendError::Full(_) => {
+                self.inner.metrics.replica.overloaded.inc();
+                ReplicaError::Overloaded
+            }
+            mpsc::error::TrySendError::Closed(_) => ReplicaError::Stopping,
+        })
+    }
+}
+
+/// Marks all partitions unsynced if a reboot may have lost writes acknowledged under `durability = "os"`. The previous
+/// run's setting decides. The flags are committed atomically with the new boot ID, so a crash cannot skip the check.
+fn check_power_loss(
+    storage: &dyn Storage,
+    health: &Health,
+    identity: &Identity,
+    options: &ReplicaOptions,
+) -> Result<(), StorageError> {
+    let opened = identity.opened();
+    let unflushed = storage.get(Keyspace::Meta, DURABILITY)?.is_some_and(|last| last[..] == *b"os");
+    let boot = storage.get(Keyspace::Meta, MACHINE_BOOT)?;
+    let restarted = boot.is_none_or(|last| last != options.machine_boot.as_bytes());
+    let doubtful = !opened.new && !opened.clean && unflushed && restarted;
+    let partitions: Vec<PartitionId> = (0..options.partitions).filter(|_| doubtful).map(PartitionId).collect();
+    let mut batch = Batch::new();
+    batch.put(Keyspace::Meta, MACHINE_BOOT, options.machine_boot.clone().into_bytes());
+    let durability: &[u8] = if options.durability == Durability::Os { b"os" } else { b"flush" };
+    batch.put(Keyspace::Meta, DURABILITY, durability.to_vec());
+    health.mark_unsynced(storage, &partitions, batch)
+}

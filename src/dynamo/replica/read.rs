@@ -1,0 +1,155 @@
+//! Point reads: from memory on the caller's thread if possible, and otherwise from disk on another thread.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::index::{ListVisibility, index_visibility};
+use super::shard::Op;
+use super::{Place, Replica, ReplicaError};
+use crate::platform::env::rare_paths;
+use crate::platform::storage::Keyspace;
+use crate::protocol::causality::{Horizon, horizon_of_record};
+use crate::protocol::types::{Digest, PartitionId, Wall};
+
+/// Record size from which an index lookup is cheaper than hashing the record.
+const LARGE_RECORD: usize = 8 << 10;
+/// One in this many digest reads of uncached records loads the record, so that popular ones reach the cache.
+const LOAD_EVERY: u32 = 16;
+
+/// The result of a digest read.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum DigestRead {
+    /// The key index shows that the local record has the coordinator's digest.
+    Matches,
+    /// The local record, which the caller has to compare.
+    Loaded(Option<Bytes>),
+}
+
+impl Replica {
+    /// Reads a record for a quorum read. `None` is an authoritative "not found".
+    pub async fn read(&self, place: Place) -> Result<Option<Bytes>, ReplicaError> {
+        if !self.can_serve_key(&place) {
+            return Err(ReplicaError::Syncing);
+        }
+        let partition = place.partition;
+        self.finish_read(partition, self.read_for_recovery(place).await?)
+    }
+
+    /// Rejects a record if its partition started to resync during the read, since a resync can empty it first.
+    fn finish_read(&self, partition: PartitionId, record: Option<Bytes>) -> Result<Option<Bytes>, ReplicaError> {
+        if self.can_serve_partition(partition) { Ok(self.hide_if_expired(record)) } else { Err(ReplicaError::Syncing) }
+    }
+
+    /// Hides a record whose maximum expiry time and grace period have passed, to agree with replicas that have already
+    /// removed it.
+    pub(super) fn hide_if_expired(&self, record: Option<Bytes>) -> Option<Bytes> {
+        let horizon = horizon_of_record(record.as_deref()?);
+        match horizon {
+            None | Some(Horizon::INFINITE) => record,
+            Some(horizon) => record.filter(|_| {
+                !self.inner.identity.is_clock_confirmed() || !horizon.is_past(self.now(), self.inner.expiry_grace)
+            }),
+        }
+    }
+
+    pub(super) fn now(&self) -> Wall {
+        self.inner.clock.wall()
+    }
+
+    /// Returns whether reads of this key count toward a quorum: the startup rollback check has passed and the partition
+    /// is synced.
+    pub(super) fn can_serve_key(&self, place: &Place) -> bool {
+        self.can_serve_partition(place.partition)
+    }
+
+    pub(super) fn can_serve_partition(&self, partition: PartitionId) -> bool {
+        self.inner.identity.may_vote() && self.inner.health.is_synced(partition)
+    }
+
+    /// Returns the result of [`Replica::read`] if it is available without disk I/O or a storage thread.
+    #[must_use]
+    pub fn read_cached(&self, place: &Place) -> Option<Result<Option<Bytes>, ReplicaError>> {
+        if !self.can_serve_key(place) {
+            return Some(Err(ReplicaError::Syncing));
+        }
+        self.cached(place).map(|found| Ok(self.hide_if_expired(found)))
+    }
+
+    /// Like [`Replica::read`], but does not search the caches again after [`Replica::read_cached`] has missed.
+    pub(crate) async fn read_after_miss(&self, place: Place) -> Result<Option<Bytes>, ReplicaError> {
+        if !self.can_serve_key(&place) {
+            return Err(ReplicaError::Syncing);
+        }
+        let partition = place.partition;
+        self.finish_read(partition, self.read_uncached(place).await?)
+    }
+
+    fn cached(&self, place: &Place) -> Option<Option<Bytes>> {
+        if self.inner.health.is_quarantined(&place.stored) || self.inner.buggify.at(rare_paths::RECORD_CACHE_MISS) {
+            return None;
+        }
+        let found = self.inner.storage.get_cached(Keyspace::Objects, &place.stored)?.ok()?;
+        Some(found.and_then(|record| self.inner.gc_states.filter_outgoing(place.partition, &place.stored, record)))
+    }
+
+    /// Returns whether neither quarantine nor tombstone GC changes what a read of this key returns.
+    fn is_served_as_stored(&self, place: &Place) -> bool {
+        !self.inner.health.is_quarantined(&place.stored) && !self.inner.gc_states.filters_dots(place.partition)
+    }
+
+    /// Reads a record for another replica's recovery, even from an unsynced partition. Must not count toward a quorum.
+    pub async fn read_for_recovery(&self, place: Place) -> Result<Option<Bytes>, ReplicaError> {
+        if let Some(found) = self.cached(&place) {
+            return Ok(found);
+        }
+        self.read_uncached(place).await
+    }
+
+    /// Reads a record that may need disk I/O.
+    async fn read_uncached(&self, place: Place) -> Result<Option<Bytes>, ReplicaError> {
+        self.inject_overload()?;
+        // Check before and after, because a quarantine or GC round can begin or end during the read.
+        if self.is_served_as_stored(&place)
+            && let Some(found) = self.inner.readers.get(Keyspace::Objects, &place).await
+            && self.is_served_as_stored(&place)
+        {
+            return Ok(found);
+        }
+        // Only the partition's storage thread may quarantine an unreadable key.
+        let (answer, answered) = oneshot::channel();
+        self.send(place.partition, Op::Read { place, answer })?;
+        answered.await.unwrap_or(Err(ReplicaError::Stopping))
+    }
+
+    /// Like [`Replica::read`], but avoids loading or hashing a record whose digest is `expected`.
+    pub(crate) async fn read_unless_digest(&self, place: Place, expected: Digest) -> Result<DigestRead, ReplicaError> {
+        let cached = self.read_cached(&place).transpose()?;
+        let use_index = match &cached {
+            Some(record) => record.as_ref().is_some_and(|record| record.len() >= LARGE_RECORD),
+            None => !self.inner.digest_misses.fetch_add(1, Ordering::Relaxed).is_multiple_of(LOAD_EVERY),
+        };
+        if use_index && self.indexed_digest(&place).await == Some(expected) {
+            return Ok(DigestRead::Matches);
+        }
+        Ok(DigestRead::Loaded(match cached {
+            Some(record) => record,
+            None => self.read_after_miss(place).await?,
+        }))
+    }
+
+    /// Returns the digest in the key index, unless expiry, tombstone GC or quarantine could make a read return anything
+    /// but the stored record.
+    async fn indexed_digest(&self, place: &Place) -> Option<Digest> {
+        if !self.is_served_as_stored(place) {
+            return None;
+        }
+        let entry = match self.inner.storage.get_cached(Keyspace::Index, &place.stored) {
+            Some(entry) => entry.ok()?,
+            None => self.inner.readers.get(Keyspace::Index, place).await?,
+        };
+        let (digest, ListVisibility::Lasts(_)) = index_visibility(&entry?)? else { return None };
+        (self.is_served_as_stored(place) && self.can_serve_key(place)).then_some(digest)
+    }
+}

@@ -1,0 +1,90 @@
+//! The loops that feed a shard from its queue: on a storage thread, or inline in simulation.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::activity::Activity;
+use super::health::Health;
+use super::identity::{Identity, WriteBlockReason};
+use super::shard::{BATCH, Op, Shard};
+use crate::platform::env::rare_paths;
+
+/// Guard that makes the replica read-only and prevents a clean-shutdown marker if a storage thread panics. The thread
+/// may have sent out a dot that it never committed.
+struct PanicGuard {
+    health: Arc<Health>,
+    identity: Arc<Identity>,
+}
+
+impl Drop for PanicGuard {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.health.latch_read_only();
+            self.identity.block_writes(WriteBlockReason::DiskFailed);
+        }
+    }
+}
+
+pub(super) fn run_on_thread(mut shard: Shard, mut queue: mpsc::Receiver<Op>, activity: &Activity) {
+    let mut ops = Vec::with_capacity(BATCH);
+    while queue.blocking_recv_many(&mut ops, BATCH) > 0 {
+        let stop = ops.iter().any(|op| matches!(op, Op::Stop));
+        let (health, identity) = (Arc::clone(&shard.health), Arc::clone(&shard.identity));
+        let guard = PanicGuard { health, identity };
+        while !ops.is_empty() {
+            let _running = activity.begin();
+            let prepared = shard.prepare(next_batch(&mut ops));
+            let (_, finished) = shard.commit(prepared);
+            shard.send_commit_replies(finished);
+        }
+        drop(guard);
+        if stop {
+            return;
+        }
+    }
+}
+
+pub(super) async fn run_inline(mut shard: Shard, mut queue: mpsc::Receiver<Op>, activity: Arc<Activity>) {
+    let mut ops = Vec::with_capacity(BATCH);
+    loop {
+        let max = if shard.env.buggify.at(rare_paths::SINGLE_OPERATION_BATCH) { 1 } else { BATCH };
+        if queue.recv_many(&mut ops, max).await == 0 {
+            return;
+        }
+        let stop = ops.iter().any(|op| matches!(op, Op::Stop));
+        while !ops.is_empty() {
+            let _running = activity.begin();
+            let read_time = shard.storage.simulated_read_time();
+            if !read_time.is_zero() {
+                shard.env.clock.sleep(read_time).await;
+            }
+            let prepared = shard.prepare(next_batch(&mut ops));
+            if shard.env.buggify.at(rare_paths::DELAY_LOCAL_COMMIT) {
+                // Let other replicas see the dot while a crash could still lose it here.
+                shard.env.clock.sleep(std::time::Duration::from_micros(shard.env.entropy.below(20_000))).await;
+            }
+            let flush_time = shard.storage.simulated_flush_time();
+            if !flush_time.is_zero() && prepared.needs_flush() {
+                shard.env.clock.sleep(flush_time).await;
+            }
+            let (stall, finished) = shard.commit(prepared);
+            if !stall.is_zero() {
+                shard.env.clock.sleep(stall).await;
+            }
+            shard.send_commit_replies(finished);
+        }
+        if stop {
+            return;
+        }
+    }
+}
+
+/// Splits off the next batch of operations. An `Op::Run` job is always alone in its batch, so that it sees all earlier
+/// writes on disk and no pending write can restore data it deletes.
+fn next_batch(ops: &mut Vec<Op>) -> Vec<Op> {
+    let is_job = |op: &Op| matches!(op, Op::Run(_));
+    let end = if ops.first().is_some_and(is_job) { 1 } else { ops.iter().position(is_job).unwrap_or(ops.len()) };
+    let rest = ops.split_off(end);
+    std::mem::replace(ops, rest)
+}

@@ -1,0 +1,855 @@
+//! A shard: the partitions of one storage thread, and the single write path into them.
+//!
+//! Client writes, replication, read repair, recovery, transfers and anti-entropy all end here. A shard processes its
+//! queued operations in order and commits their objects, index entries, Merkle deltas, change log records and hints in
+//! *one* batch. This gives per-key atomicity without locks, and group commit.
+//!
+//! `prepare` assigns dots and releases the results, so that replication overlaps with `commit`. Writes are acknowledged
+//! only after the commit. A crash in between leaves other replicas with a dot that this node lost, which is why an
+//! unclean shutdown forces a new incarnation (I-MINT).
+//!
+//! `QUEUE` bounds the queue; when it is full, writes are rejected before they get a dot. `BATCH` bounds a batch.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tracing::error;
+
+use super::change_log::{Appended, ChangeLogs};
+use super::class::{Classes, bucket_prefix_of};
+use super::gc::GcStates;
+use super::health::Health;
+use super::hints::{HintOp, HintStats, HintWork};
+use super::identity::{Identity, Renewal, WriteBlockReason};
+use super::index::{index_digest, index_entry, needs_pruning, needs_tombstone_gc};
+use super::observer::{Observers, Reports};
+use super::place::{self, Place};
+use super::recent::RecentWrites;
+use super::register::{Added, Phase, Vote};
+use super::replies::ReplySender;
+use super::snapshot::Snapshotting;
+use super::{Claim, ReplicaError, ReplicaOptions, WriteFailure};
+use crate::platform::env::{Env, bugs};
+use crate::platform::metrics::Metrics;
+use crate::platform::storage::{Batch, Committed, Durability, Keyspace, Storage, StorageError};
+use crate::protocol::causality::mergeable::{Command, Writer};
+use crate::protocol::causality::{
+    self, Fingerprint, MergeRules, NodeClock, Object, decode_object, digest_of_record, encode_object, rollback_proof,
+};
+use crate::protocol::gc::{Epoch, GcState};
+use crate::protocol::merkle::{hour_of, leaf_element};
+use crate::protocol::types::{Digest, Mono, PartitionId, Stamp, StoreId};
+
+/// Maximum queued operations per shard.
+pub(super) const QUEUE: usize = 4096;
+/// Maximum operations per batch.
+pub(super) const BATCH: usize = 256;
+
+/// A client write that this node is to assign a version (dot) and store.
+#[derive(Clone, Debug)]
+pub struct ClientWriteRequest {
+    /// The object's storage location.
+    pub place: Place,
+    /// The new value and the versions it supersedes.
+    pub write: causality::Write,
+    /// The bucket's merge rules.
+    pub rules: MergeRules,
+    /// Placement class of the bucket ([`Layout::class_of`](crate::protocol::ring::Layout::class_of)).
+    pub class: u16,
+    /// Sibling limit, enforced only if the write increases the count.
+    pub max_siblings: usize,
+    /// Maximum size of the resulting record in bytes.
+    pub max_object: usize,
+    /// Time after which the write is rejected if it has not started.
+    pub deadline: Mono,
+    /// Whether to flush before replying, regardless of the node's durability setting.
+    pub flush: bool,
+    /// The replica that this node is a fallback for, or `None` if this node is itself a replica.
+    pub stands_for: Option<StoreId>,
+}
+
+/// A write that has its dot and can be replicated, but may not be locally durable yet.
+#[derive(Clone, Debug)]
+pub struct VersionedWrite {
+    /// The whole resulting object.
+    pub object: Object,
+    /// The encoded object.
+    pub record: Bytes,
+    /// The digest of `record`.
+    pub digest: Digest,
+    /// The dot of the new sibling.
+    pub dot: causality::Dot,
+    /// Whether this was an idempotent retry, so that no new dot was assigned.
+    pub replayed: bool,
+    /// The partition's GC epoch at the time of the write.
+    pub epoch: Epoch,
+}
+
+/// The origin of a merge, which determines its disk-space and GC-epoch checks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MergeCause {
+    /// Replication of a new write.
+    Written,
+    /// An earlier write that this replica missed, from read repair or a partition sync.
+    Repair,
+    /// A full resync, after this node has queried every replica's sealed GC epoch.
+    Anew,
+    /// Recovery of a quarantined key from the merged state of all other replicas. Ends the quarantine.
+    Mend,
+}
+
+/// A request to merge an object into the local store.
+#[derive(Clone, Debug)]
+pub struct MergeRequest {
+    /// The object's storage location.
+    pub place: Place,
+    /// The encoded object.
+    pub record: Bytes,
+    /// The bucket's merge rules.
+    pub rules: MergeRules,
+    /// Placement class of the bucket ([`Layout::class_of`](crate::protocol::ring::Layout::class_of)).
+    pub class: u16,
+    /// Whether to flush before replying, regardless of the node's durability setting.
+    pub flush: bool,
+    /// The origin of the object.
+    pub cause: MergeCause,
+    /// The GC epoch obtained before the object was read; the lowest one if several copies were merged.
+    pub epoch: Epoch,
+}
+
+/// The result of a commit: whether it was flushed.
+pub(super) type Merged = Result<bool, ReplicaError>;
+
+pub(super) enum Op {
+    Read {
+        place: Place,
+        answer: oneshot::Sender<Result<Option<Bytes>, ReplicaError>>,
+    },
+    Merge {
+        request: MergeRequest,
+        answer: oneshot::Sender<Merged>,
+    },
+    Mint {
+        request: Box<ClientWriteRequest>,
+        claim: Claim,
+        early: oneshot::Sender<Result<VersionedWrite, WriteFailure>>,
+        done: oneshot::Sender<Merged>,
+    },
+    AddToRegister {
+        request: Box<ClientWriteRequest>,
+        phase: Phase,
+        early: oneshot::Sender<Added>,
+        done: oneshot::Sender<Merged>,
+    },
+    Vote {
+        request: Box<MergeRequest>,
+        dot: causality::Dot,
+        vote: oneshot::Sender<Vote>,
+        answer: oneshot::Sender<Merged>,
+    },
+    /// Flushes the store, even if the batch changes nothing.
+    Flush {
+        answer: oneshot::Sender<Merged>,
+    },
+    Hint(HintOp),
+    Run(Box<dyn FnOnce(&Shard) + Send>),
+    /// Stops the shard after the current batch.
+    Stop,
+}
+
+/// One key's state within a batch.
+pub(super) struct Loaded {
+    pub(super) object: Object,
+    /// The stored object's digest and expiry hour, if there is one.
+    stored: Option<(Digest, u32)>,
+    /// The pending change, if any.
+    dirty: Option<Dirty>,
+    /// Whether the key's current Merkle contribution is unknown, so that its leaf must be rebuilt.
+    unknown: bool,
+}
+
+struct Dirty {
+    /// The new record and its digest, or `None` to delete the key.
+    record: Option<(Bytes, Digest)>,
+    partition: PartitionId,
+    class: u16,
+    leaf: u8,
+}
+
+/// A batch that is ready to be committed.
+pub(super) struct Prepared {
+    batch: Batch,
+    durability: Durability,
+    /// Whether an empty batch needs a flush too.
+    always_flushes: bool,
+    waiting: Vec<oneshot::Sender<Merged>>,
+    /// Keys whose quarantine ends with this commit.
+    mended: Vec<Bytes>,
+    hints: HintWork,
+    changes: Reports,
+    logged: Appended,
+}
+
+impl Prepared {
+    pub(super) fn needs_flush(&self) -> bool {
+        self.durability == Durability::Flush && (self.always_flushes || !self.batch.is_empty())
+    }
+}
+
+pub(super) struct Shard {
+    pub(super) storage: Arc<dyn Storage>,
+    pub(super) identity: Arc<Identity>,
+    pub(super) health: Arc<Health>,
+    pub(super) hints: Arc<HintStats>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) env: Env,
+    pub(super) durability: Durability,
+    /// Number of partitions in the ring.
+    pub(super) partitions: u32,
+    pub(super) classes: Classes,
+    pub(super) gc_states: Arc<GcStates>,
+    pub(super) snapshotting: Arc<Snapshotting>,
+    /// Maximum clock difference between nodes.
+    pub(super) drift: Duration,
+    pub(super) replies: ReplySender,
+    pub(super) observers: Observers,
+    pub(super) change_logs: Arc<ChangeLogs>,
+    pub(super) next_keys: Arc<super::list::NextKeys>,
+    recent: Mutex<RecentWrites>,
+    clock: NodeClock,
+    era: u64,
+}
+
+impl Shard {
+    pub(super) fn new(
+        storage: Arc<dyn Storage>,
+        identity: Arc<Identity>,
+        health: Arc<Health>,
+        hints: Arc<HintStats>,
+        metrics: Arc<Metrics>,
+        env: Env,
+        options: &ReplicaOptions,
+    ) -> Self {
+        // A placeholder: the first write sees a different `era` and restarts the clock from the stored lease.
+        let clock = NodeClock::starting_after(Stamp(0));
+        let (classes, recent) = (Classes::default(), Mutex::default());
+        let ReplicaOptions { durability, partitions, max_clock_drift: drift, .. } = *options;
+        Self {
+            storage,
+            identity,
+            health,
+            hints,
+            metrics,
+            env,
+            durability,
+            partitions,
+            classes,
+            gc_states: Arc::default(),
+            snapshotting: Arc::default(),
+            drift,
+            replies: ReplySender::default(),
+            observers: Observers::default(),
+            change_logs: Arc::default(),
+            next_keys: Arc::default(),
+            recent,
+            clock,
+            era: u64::MAX,
+        }
+    }
+
+    /// Executes operations in memory and builds their batch. Immediately sends read results, errors and newly versioned
+    /// writes.
+    pub(super) fn prepare(&mut self, ops: impl IntoIterator<Item = Op>) -> Prepared {
+        let mut loaded: BTreeMap<Bytes, Loaded> = BTreeMap::new();
+        let mut waiting = Vec::new();
+        let (mut versioned, mut added) = (Vec::new(), Vec::new());
+        let mut mended = Vec::new();
+        let mut hints = HintWork::default();
+        // A batch with only reference hints needs no flush.
+        let (mut data, mut flush, mut always_flushes) = (false, false, false);
+        let mut await_commit = |answer, has_data: bool, needs_flush: bool| {
+            data |= has_data;
+            flush |= needs_flush;
+            waiting.push(answer);
+        };
+        for op in ops {
+            match op {
+                Op::Read { place, answer } => {
+                    // The reader may have stopped waiting.
+                    let _ = answer.send(self.read_to_send(&place));
+                }
+                Op::Run(job) => job(self),
+                Op::Stop => {}
+                Op::Flush { answer } => match self.check_writable() {
+                    Ok(()) => {
+                        always_flushes = true;
+                        await_commit(answer, true, true);
+                    }
+                    Err(error) => drop(answer.send(Err(error))),
+                },
+                Op::Hint(op) => {
+                    let (retains, flush) = op.durability_needs();
+                    if let Some(answer) = self.apply_hint_op(&mut hints, op) {
+                        await_commit(answer, retains, flush);
+                    }
+                }
+                Op::Merge { request, answer } => match self.merge(&mut loaded, &request) {
+                    Ok(()) => {
+                        if request.cause == MergeCause::Mend {
+                            mended.push(request.place.stored.clone());
+                        }
+                        await_commit(answer, true, request.flush);
+                    }
+                    Err(error) => drop(answer.send(Err(error))),
+                },
+                Op::Mint { request, claim, early, done } => {
+                    match self.apply_client_write(&mut loaded, &mut hints, &request, &claim) {
+                        Ok(coordinated) => {
+                            versioned.push((early, Ok(coordinated)));
+                            await_commit(done, true, request.flush);
+                        }
+                        Err(error) => drop(early.send(Err(error))),
+                    }
+                }
+                Op::AddToRegister { request, phase, early, done } => {
+                    let result = self.add_to_register(&mut loaded, &request, phase);
+                    if matches!(result, Ok(Some(_))) {
+                        await_commit(done, true, request.flush);
+                    }
+                    added.push((early, result));
+                }
+                Op::Vote { request, dot, vote, answer } => match self.merge_and_vote(&mut loaded, &request, dot) {
+                    Ok(result) => {
+                        let _ = vote.send(result);
+                        await_commit(answer, true, request.flush);
+                    }
+                    Err(error) => drop(answer.send(Err(error))),
+                },
+            }
+        }
+        self.replies.send(versioned);
+        self.replies.send(added);
+        let changed = loaded.iter().filter(|(_, entry)| entry.is_dirty());
+        let changes = self.observers.reports(changed.clone().map(|(stored, entry)| (stored, &entry.object)));
+        // A batch that no caller waits for is not committed.
+        let changed = changed.map(|(stored, _)| stored).filter(|_| !waiting.is_empty());
+        let mut batch = Batch::new();
+        let logged = self.change_logs.append(changed, || self.env.clock.wall(), &mut batch);
+        let mut batch = self.batch_of(loaded, batch);
+        hints.write(&mut batch);
+        let durability = match (data, flush) {
+            (false, _) => Durability::Os,
+            (true, true) => Durability::Flush,
+            (true, false) => self.durability,
+        };
+        Prepared { batch, durability, always_flushes, waiting, mended, hints, changes, logged }
+    }
+
+    /// Commits a prepared batch. Returns a simulated disk delay and the replies to send after it.
+    pub(super) fn commit(&self, prepared: Prepared) -> (std::time::Duration, CommitReplies) {
+        let Prepared { batch, durability, always_flushes, waiting, mended, hints, changes, logged } = prepared;
+        if waiting.is_empty() {
+            return (std::time::Duration::ZERO, CommitReplies { waiting, result: Ok(true) });
+        }
+        self.metrics.replica.commits.inc();
+        self.metrics.replica.commit_objects.observe(waiting.len() as f64);
+        let nothing_new = batch.is_empty();
+        let began = self.env.clock.now();
+        if !nothing_new && let Err(error) = self.identity.advance_progress() {
+            self.enter_read_only(&error);
+            return (
+                std::time::Duration::ZERO,
+                CommitReplies { waiting, result: Err(ReplicaError::from_commit(&error)) },
+            );
+        }
+        let committed = match durability {
+            // An earlier commit of the same data may still be unflushed.
+            Durability::Flush if nothing_new && (always_flushes || self.durability == Durability::Os) => {
+                self.storage.flush()
+            }
+            _ if nothing_new => Ok(Committed::default()),
+            _ => self.storage.commit(batch, durability),
+        };
+        match committed {
+            Ok(committed) => {
+                let replica = &self.metrics.replica;
+                replica.commit_seconds.observe(self.env.clock.now().since(began).as_secs_f64());
+                if durability == Durability::Flush {
+                    replica.flushes.inc();
+                }
+                if !mended.is_empty() {
+                    self.health.release(&mended);
+                }
+                self.hints_committed(hints);
+                changes.send();
+                logged.publish(&self.env.buggify);
+                (committed.stall, CommitReplies { waiting, result: Ok(durability == Durability::Flush) })
+            }
+            Err(error) => {
+                self.enter_read_only(&error);
+                (std::time::Duration::ZERO, CommitReplies { waiting, result: Err(ReplicaError::from_commit(&error)) })
+            }
+        }
+    }
+
+    /// Sends a commit's result to all waiting callers.
+    pub(super) fn send_commit_replies(&self, CommitReplies { waiting, result }: CommitReplies) {
+        self.replies.send(waiting.into_iter().map(|caller| (caller, result.clone())).collect());
+    }
+
+    pub(super) fn enter_read_only(&self, failed: &StorageError) {
+        if self.health.latch_read_only() {
+            self.metrics.replica.commit_failures.inc();
+            self.metrics.replica.read_only.set(1);
+            self.identity.block_writes(WriteBlockReason::DiskFailed);
+            error!(%failed, "a commit failed and this node is now read-only; check the disk, then restart the node");
+        }
+    }
+
+    /// Reads a record, and quarantines the key if the read fails.
+    pub(super) fn read(&self, place: &Place) -> Result<Option<Bytes>, ReplicaError> {
+        if self.health.is_quarantined(&place.stored) {
+            return Err(ReplicaError::Damaged);
+        }
+        self.storage.get(Keyspace::Objects, &place.stored).map_err(|error| self.quarantine(place, &error.to_string()))
+    }
+
+    /// Reads a record and removes garbage-collected dots from it.
+    pub(super) fn read_to_send(&self, place: &Place) -> Result<Option<Bytes>, ReplicaError> {
+        let found = self.read(place)?;
+        Ok(found.and_then(|record| self.gc_states.filter_outgoing(place.partition, &place.stored, record)))
+    }
+
+    /// Quarantines a key and renews the partition's ownership ID, because dots stored only in that record may be lost
+    /// (I-MINT).
+    pub(super) fn quarantine(&self, place: &Place, reason: &str) -> ReplicaError {
+        if self.add_to_quarantine(place, reason) {
+            self.renew_ownership_id(place.partition);
+        }
+        ReplicaError::Damaged
+    }
+
+    /// Quarantines a key. If this returns true (newly quarantined), call [`Shard::renew_ownership_id`] before the next
+    /// write.
+    pub(super) fn add_to_quarantine(&self, place: &Place, reason: &str) -> bool {
+        let new = self.health.quarantine(place.partition, place.stored.clone());
+        if new {
+            self.metrics.replica.quarantines.inc();
+            error!(partition = %place.partition, why = reason, "a stored object cannot be read; it is quarantined until recovered from the other replicas");
+        }
+        new
+    }
+
+    /// Gives a partition a new ownership ID after keys were quarantined.
+    pub(super) fn renew_ownership_id(&self, partition: PartitionId) {
+        if !self.env.buggify.breaks(bugs::QUARANTINE_KEEPS_ACTOR)
+            && let Err(error) = self.identity.renew_ownership_id(partition)
+        {
+            self.enter_read_only(&error);
+        }
+    }
+
+    pub(super) fn load<'a>(
+        &self,
+        loaded: &'a mut BTreeMap<Bytes, Loaded>,
+        place: &Place,
+    ) -> Result<&'a mut Loaded, ReplicaError> {
+        use std::collections::btree_map::Entry;
+        match loaded.entry(place.stored.clone()) {
+            Entry::Occupied(entry) => Ok(entry.into_mut()),
+            Entry::Vacant(entry) => {
+                let found = match self.read(place)? {
+                    None => Loaded { object: Object::new(), stored: None, dirty: None, unknown: false },
+                    Some(record) => {
+                        let digest = digest_of_record(&record);
+                        let object =
+                            decode_object(record).map_err(|error| self.quarantine(place, &error.to_string()))?;
+                        let hour = hour_of(object.horizon());
+                        Loaded { object, stored: Some((digest, hour)), dirty: None, unknown: false }
+                    }
+                };
+                Ok(entry.insert(found))
+            }
+        }
+    }
+
+    /// Loads a quarantined key's object if it is readable after all, or else an empty object. The error may have been
+    /// transient, and this may be the only copy of an acknowledged write.
+    fn load_for_recovery(&self, place: &Place) -> Loaded {
+        let entry = self.storage.get(Keyspace::Index, &place.stored);
+        let indexed = entry.as_ref().ok().and_then(Option::as_ref).and_then(|entry| index_digest(entry));
+        let record = self.storage.get(Keyspace::Objects, &place.stored);
+        let lost = !matches!(record, Ok(None));
+        if let Ok(Some(record)) = record {
+            let digest = digest_of_record(&record);
+            if let Ok(object) = decode_object(record) {
+                let actual = (digest, hour_of(object.horizon()));
+                // If index and record disagree, the leaf could reflect either, so rebuild it.
+                let unknown = indexed.is_some_and(|indexed| indexed != actual);
+                return Loaded { object, stored: (!unknown).then_some(actual), dirty: None, unknown };
+            }
+        }
+        // The index entry gives the old Merkle contribution. Without it, rebuild the leaf.
+        let unknown = indexed.is_none() && !matches!((entry, lost), (Ok(None), false));
+        Loaded { object: Object::new(), stored: indexed, dirty: None, unknown }
+    }
+
+    fn recent(&self) -> MutexGuard<'_, RecentWrites> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the key was written so recently that replication may still be in flight.
+    pub(super) fn was_written_recently(&self, now: Mono, stored: &[u8]) -> bool {
+        self.recent().has(now, stored)
+    }
+
+    pub(super) fn check_writable(&self) -> Result<(), ReplicaError> {
+        if self.health.is_read_only() {
+            return Err(ReplicaError::ReadOnly("an earlier commit failed".into()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn reject_for_disk_space(&self) -> ReplicaError {
+        self.metrics.replica.no_room.inc();
+        ReplicaError::NoRoom
+    }
+
+    /// Triggers rollback handling if `incoming` contains a dot of this node's actor that the local store has never
+    /// seen.
+    fn check_rollback(
+        &self,
+        place: &Place,
+        local: &Object,
+        incoming: &causality::VersionVector,
+    ) -> Result<(), ReplicaError> {
+        // Check this before looking up the actor, because the incarnation may change in between.
+        if !self.identity.stores_all_own_dots() {
+            return Ok(());
+        }
+        let (actor, floor) = self.identity.actor(place.partition);
+        if rollback_proof(local, floor, actor, incoming).is_none()
+            || self.env.buggify.breaks(bugs::IGNORE_ROLLBACK_PROOF)
+        {
+            return Ok(());
+        }
+        self.metrics.replica.rollback_proofs.inc();
+        self.roll_back().map_err(|failed| {
+            self.enter_read_only(&failed);
+            ReplicaError::from_commit(&failed)
+        })
+    }
+
+    /// Marks all partitions as rolled back and starts a new incarnation.
+    pub(super) fn roll_back(&self) -> Result<(), StorageError> {
+        let all: Vec<PartitionId> = (0..self.partitions).map(PartitionId).collect();
+        let mut extra = Batch::new();
+        super::delete::set_rollback_flag(&mut extra);
+        self.health.mark_rolled_back(&*self.storage, &all, extra)?;
+        self.identity.renew(Renewal::RolledBack)
+    }
+
+    pub(super) fn merge(
+        &self,
+        loaded: &mut BTreeMap<Bytes, Loaded>,
+        request: &MergeRequest,
+    ) -> Result<(), ReplicaError> {
+        self.check_writable()?;
+        let place = &request.place;
+        let incoming =
+            decode_object(request.record.clone()).map_err(|error| ReplicaError::Malformed(error.to_string()))?;
+        let (incoming, whole) = self.filter_incoming(place, request.epoch, request.cause, incoming)?;
+        let is_recovery = request.cause == MergeCause::Mend;
+        let first = is_recovery && !loaded.contains_key(&place.stored);
+        if first {
+            let found = self.load_for_recovery(place);
+            // Check before exposing the object to the rest of the batch, so that a failure leaves the key quarantined.
+            self.check_rollback(place, &found.object, incoming.context())?;
+            loaded.insert(place.stored.clone(), found);
+        }
+        let entry = self.load(loaded, place)?;
+        if !first {
+            self.check_rollback(place, &entry.object, incoming.context())?;
+        }
+        if !self.health.disk_space().admits(&entry.object, &incoming, request.cause) {
+            return Err(self.reject_for_disk_space());
+        }
+        let merged = entry.object.merge(&incoming, &request.rules);
+        self.count_dot_collisions(place.partition, &merged);
+        if is_recovery && entry.object.is_empty() {
+            let (partition, class, leaf) = (place.partition, request.class, place.leaf);
+            entry.dirty = Some(Dirty { record: None, partition, class, leaf });
+        } else if merged.changed || (is_recovery && entry.dirty.is_none()) {
+            let record =
+                if whole && entry.object == incoming { request.record.clone() } else { encode_object(&entry.object) };
+            self.health.disk_space().charge(record.len());
+            entry.set_dirty(digest_of_record(&record), record, place, request.class);
+        }
+        Ok(())
+    }
+
+    /// Counts and logs dots that appeared with two different values.
+    pub(super) fn count_dot_collisions(&self, partition: PartitionId, merged: &causality::Merged) {
+        if merged.clashes > 0 {
+            self.metrics.replica.dot_clashes.inc_by(merged.clashes as u64);
+            error!(%partition, "one dot has two different values, so two nodes are writing under the same actor ID; both values \
+             are kept; check for a cloned data directory");
+        }
+    }
+
+    fn apply_client_write(
+        &mut self,
+        loaded: &mut BTreeMap<Bytes, Loaded>,
+        hints: &mut HintWork,
+        request: &ClientWriteRequest,
+        claim: &Claim,
+    ) -> Result<VersionedWrite, WriteFailure> {
+        self.check_can_start(request)?;
+        let take_claim = || if claim.take() { Ok(()) } else { Err(ReplicaError::TooLate) };
+        if let Some(owner) = request.stands_for {
+            take_claim()?;
+            return self.write_as_fallback(hints, request, owner);
+        }
+        let entry = self.load_for_write(loaded, request)?;
+        let minted = self.assign_version(&entry.object, request, None, Stamp::default())?;
+        // The steps above can wait for the disk. They change no object, and the dot has not left this thread.
+        take_claim()?;
+        if !minted.replayed {
+            self.store_write(entry, &minted, request);
+        }
+        Ok(minted)
+    }
+
+    pub(super) fn check_can_start(&self, request: &ClientWriteRequest) -> Result<(), ReplicaError> {
+        self.check_writable()?;
+        if self.env.clock.now() >= request.deadline { Err(ReplicaError::TooLate) } else { Ok(()) }
+    }
+
+    /// Loads the object that an owner's write builds on, unless the partition is unsynced or proves to be rolled back.
+    pub(super) fn load_for_write<'a>(
+        &self,
+        loaded: &'a mut BTreeMap<Bytes, Loaded>,
+        request: &ClientWriteRequest,
+    ) -> Result<&'a mut Loaded, ReplicaError> {
+        let ClientWriteRequest { place, write, .. } = request;
+        if !self.health.is_synced(place.partition) {
+            return Err(ReplicaError::Syncing);
+        }
+        if let causality::Supersedes::Covered(context) = &write.supersedes {
+            let entry = self.load(loaded, place)?;
+            self.check_rollback(place, &entry.object, context)?;
+            if !self.health.is_synced(place.partition) {
+                return Err(ReplicaError::Syncing);
+            }
+        }
+        self.load(loaded, place)
+    }
+
+    pub(super) fn store_write(&self, entry: &mut Loaded, write: &VersionedWrite, request: &ClientWriteRequest) {
+        entry.object = write.object.clone();
+        entry.set_dirty(write.digest, write.record.clone(), &request.place, request.class);
+        self.health.disk_space().charge(write.record.len());
+    }
+
+    /// Assigns a dot with a timestamp above `above` to a write, and applies it to `local`. `on_hint` is the hint's
+    /// ownership ID if this node is a fallback.
+    pub(super) fn assign_version(
+        &mut self,
+        local: &Object,
+        request: &ClientWriteRequest,
+        on_hint: Option<u64>,
+        above: Stamp,
+    ) -> Result<VersionedWrite, WriteFailure> {
+        let ClientWriteRequest { place, write, rules, max_siblings, max_object, .. } = request;
+        let epoch = self.epoch(place.partition);
+        if let Some((id, fingerprint)) = write.request {
+            // Allow for the clock drift of the node that handled the original request.
+            let window = rules.idempotency_window + self.drift;
+            if let Some(found) = local.recent().find(id, self.env.clock.wall(), window) {
+                return Ok(replay(local, found, fingerprint, epoch)?);
+            }
+        }
+        if write.payload.value.is_some()
+            && self.health.disk_space().is_below_reserve()
+            && !local.admits_on_full_disk(&write.payload)
+        {
+            return Err(self.reject_for_disk_space().into());
+        }
+        // Check for write blocks before advancing the clock: an issued dot must be committed.
+        let mut minter = self.identity.dot_source(place.partition).map_err(ReplicaError::Barred)?;
+        if minter.era != self.era {
+            self.era = minter.era;
+            self.clock = NodeClock::starting_after(minter.clock_base);
+        }
+        let wall = self.env.clock.wall();
+        let reading = self.clock.next(wall);
+        if minter.lease.needs_renewal(reading, wall) {
+            minter.lease = self.identity.extend_lease(minter.era, reading, wall).map_err(|failed| {
+                self.enter_read_only(&failed);
+                ReplicaError::from_commit(&failed)
+            })?;
+        }
+        if !minter.lease.covers(reading) {
+            // The clock was reset concurrently. The next write will use the new one.
+            return Err(ReplicaError::Barred(WriteBlockReason::ClockDrift).into());
+        }
+        let actor = on_hint.map_or(minter.actor, |tenure| self.identity.hint_actor(place.partition, tenure));
+        if let Some(command) = Command::of(&write.payload) {
+            let command = command.map_err(|invalid| WriteFailure::Rejected(invalid.into()))?;
+            let (stamp, idempotency_window) = (reading.max(minter.floor.next()), rules.idempotency_window + self.drift);
+            return self.apply_update(local, request, &command, Writer { actor, stamp, now: wall, idempotency_window });
+        }
+        // Expired values are invisible to readers, so do not keep them as siblings.
+        let shed = local.without_expired(wall, self.drift).filter(|_| self.identity.is_clock_confirmed());
+        let base = shed.as_ref().unwrap_or(local);
+        let (mut write, mut floor) = (write.clone(), minter.floor.max(above));
+        if let causality::Supersedes::Covered(context) = &mut write.supersedes {
+            // The new timestamp must exceed the client's whole context. The GC watermark covers collected dots only on
+            // nodes that dropped them, not on those that imported the GC state.
+            floor = floor.max(context.greatest_stamp().unwrap_or_default());
+            // A collected dot would look like an unseen write and stop the object from ever expiring.
+            self.gc_states.strip_context(place, context);
+        }
+        let minted = causality::write(base, write, actor, reading, floor, rules);
+        if minted.dot.stamp == Stamp(u64::MAX) {
+            return Err(ReplicaError::EndOfTime.into());
+        }
+        // An old context may contain entries that have since been pruned.
+        let (object, _) = self.gc_states.strip_collected(place, minted.object, GcState::strip_outgoing);
+        let siblings = object.siblings().len();
+        if siblings > *max_siblings && siblings > local.siblings().len() {
+            return Err(ReplicaError::TooManySiblings { siblings: local.siblings().len() }.into());
+        }
+        let record = encode_object(&object);
+        if record.len() > *max_object && siblings > 1 {
+            return Err(ReplicaError::ObjectTooLarge { bytes: record.len(), most: *max_object }.into());
+        }
+        let digest = digest_of_record(&record);
+        self.metrics.replica.minted.inc();
+        Ok(VersionedWrite { object, record, digest, dot: minted.dot, replayed: false, epoch })
+    }
+
+    /// Moves buckets between Merkle trees if a write has a new placement class. Returns false in the common case that
+    /// everything uses the default class.
+    fn reclassify_buckets(&self, loaded: &BTreeMap<Bytes, Loaded>, batch: &mut Batch) -> bool {
+        let dirty = loaded.iter().filter_map(|(stored, entry)| Some((stored, entry.dirty.as_ref()?.class)));
+        if self.classes.is_empty() && dirty.clone().all(|(_, class)| class == 0) {
+            return false;
+        }
+        // Move each bucket at most once per batch; the last class wins.
+        let wanted: BTreeMap<Bytes, u16> = dirty.map(|(stored, class)| (bucket_prefix_of(stored), class)).collect();
+        for (front, class) in wanted {
+            self.classes.reclassify(&*self.storage, self.grid(), &front, class, batch);
+        }
+        true
+    }
+
+    /// Extends `batch` with the object, index entry and Merkle delta of each changed key.
+    pub(super) fn batch_of(&self, loaded: BTreeMap<Bytes, Loaded>, mut batch: Batch) -> Batch {
+        let hung = self.reclassify_buckets(&loaded, &mut batch);
+        let mut unknown: BTreeMap<PartitionId, BTreeSet<Bytes>> = BTreeMap::new();
+        for (stored, entry) in loaded.iter().filter(|(_, entry)| entry.unknown) {
+            if let Some(Dirty { partition, .. }) = entry.dirty {
+                unknown.entry(partition).or_default().insert(stored.clone());
+            }
+        }
+        for (partition, keys) in unknown {
+            self.rebuild_leaves_without(partition, &keys, &mut batch);
+        }
+        let now = self.env.clock.now();
+        for (stored, entry) in loaded {
+            let Some(Dirty { record, partition, leaf, .. }) = entry.dirty else { continue };
+            self.recent().record_write(now, &stored);
+            let class = if hung { self.classes.of(&bucket_prefix_of(&stored)) } else { 0 };
+            let leaf_at = |hour| place::leaf_key(partition, class, hour, leaf);
+            let before = entry.stored.map(|(digest, hour)| (hour, leaf_element(&stored, &digest)));
+            let horizon = entry.object.horizon();
+            let after = record.as_ref().map(|(_, digest)| (hour_of(horizon), leaf_element(&stored, digest)));
+            match (before, after) {
+                (Some((hour, old)), Some((same, new))) if hour == same => {
+                    batch.add(Keyspace::Merkle, leaf_at(hour), new.wrapping_sub(old));
+                }
+                (before, after) => {
+                    if let Some((hour, old)) = before {
+                        batch.add(Keyspace::Merkle, leaf_at(hour), old.wrapping_neg());
+                    }
+                    if let Some((hour, new)) = after {
+                        batch.add(Keyspace::Merkle, leaf_at(hour), new);
+                    }
+                }
+            }
+            match record {
+                Some((record, digest)) => {
+                    if needs_tombstone_gc(&entry.object) || needs_pruning(&entry.object) {
+                        self.gc_states.flag_candidates(partition);
+                    }
+                    self.next_keys.forget(partition, &stored);
+                    batch.put(Keyspace::Index, stored.clone(), index_entry(&digest, &entry.object));
+                    self.metrics.replica.bytes_written.inc_by(record.len() as u64);
+                    batch.put(Keyspace::Objects, stored, record);
+                }
+                None => {
+                    batch.delete(Keyspace::Index, stored.clone());
+                    batch.delete(Keyspace::Objects, stored);
+                }
+            }
+        }
+        batch
+    }
+}
+
+/// Returns the original outcome of an idempotent retry, or an error if the request differs.
+fn replay(
+    object: &Object,
+    found: &causality::RecentRequest,
+    fingerprint: Fingerprint,
+    epoch: Epoch,
+) -> Result<VersionedWrite, ReplicaError> {
+    if found.fingerprint != fingerprint {
+        return Err(ReplicaError::IdempotencyReused);
+    }
+    let record = encode_object(object);
+    let digest = digest_of_record(&record);
+    Ok(VersionedWrite { object: object.clone(), record, digest, dot: found.dot, replayed: true, epoch })
+}
+
+impl Loaded {
+    /// Replaces the object, or deletes it if empty. Returns the new record size.
+    pub(super) fn put(&mut self, object: Object, place: &Place, class: u16) -> usize {
+        self.object = object;
+        if self.object.is_empty() {
+            let (partition, leaf) = (place.partition, place.leaf);
+            self.dirty = Some(Dirty { record: None, partition, class, leaf });
+            0
+        } else {
+            let record = encode_object(&self.object);
+            let bytes = record.len();
+            self.set_dirty(digest_of_record(&record), record, place, class);
+            bytes
+        }
+    }
+
+    pub(super) fn is_dirty(&self) -> bool {
+        self.dirty.is_some()
+    }
+
+    fn set_dirty(&mut self, digest: Digest, record: Bytes, place: &Place, class: u16) {
+        self.dirty =
+            Some(Dirty { record: Some((record, digest)), partition: place.partition, class, leaf: place.leaf });
+    }
+}
+
+/// The replies to send after a commit.
+pub(super) struct CommitReplies {
+    waiting: Vec<oneshot::Sender<Merged>>,
+    result: Merged,
+}
+
+impl ReplicaError {
+    fn from_commit(failed: &StorageError) -> Self {
+        Self::ReadOnly(failed.to_string())
+    }
+}

@@ -1,0 +1,108 @@
+//! Linearizable reads that write nothing new, which any synced owner can serve.
+
+use std::sync::Arc;
+
+use super::Proposer;
+use super::votes::{Candidate, VoteCollector};
+use super::{AtomicPlan, AtomicResult};
+use crate::datatypes::atomic::{Applied, Register};
+use crate::dynamo::coordinator::CoordinatedRead;
+use crate::dynamo::coordinator::hint_replies::HintReplies;
+use crate::dynamo::coordinator::object_route::ObjectRoute;
+use crate::dynamo::coordinator::time_left;
+use crate::kv::{ReadOptions, RepairMode};
+use crate::platform::env::{bugs, unstable};
+use crate::protocol::causality::encode_object;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Mono, ObjectId, Stamp, Trace};
+
+impl Proposer {
+    /// Returns the highest proposal among a majority, once it is known to be chosen. Otherwise the proposer has to serve
+    /// the read, and the error is the timestamp that its ballot must not be below.
+    pub(super) async fn read_without_proposer(
+        &self,
+        id: &ObjectId,
+        plan: &AtomicPlan,
+        deadline: Mono,
+    ) -> Result<AtomicResult, Stamp> {
+        let (env, any_ballot) = (&self.inner.env, Stamp::default());
+        let located = self.locate_register(id, plan.trace).map_err(|_| any_ballot)?;
+        if !self.coordinator().is_synced_owner(&located) {
+            return Err(any_ballot);
+        }
+        let _counting = self.inner.layout_manager.in_flight().begin_quorum(located.place.partition);
+        // Leave time for the proposer.
+        let began = env.clock.now();
+        let deadline = began + time_left(deadline, began) / 4 * 3;
+        let gc_epoch = self.inner.replica.epoch(located.place.partition);
+        let (found, divergent) = self.read_majority(&located, plan, began, deadline).await.ok_or(any_ballot)?;
+        let is_peek = plan.operation.step().is_some();
+        if is_peek && gc_epoch != self.inner.replica.epoch(located.place.partition) {
+            return Err(any_ballot);
+        }
+        let result_of = |state: Register| {
+            let read = state.into_read();
+            let entry = read.entry.filter(|_| plan.operation.returns_entry(read.version));
+            Applied { entry, gc_epoch: if is_peek { gc_epoch.0 } else { 0 }, ..read }
+        };
+        let CoordinatedRead { object, epoch, mut counted, explain, .. } = found;
+        let Some((object, highest)) = object.as_deref().and_then(|object| Some((object, object.highest()?))) else {
+            return Ok(AtomicResult::new(result_of(Register::default()), counted, explain));
+        };
+        if highest.is_promise() {
+            return Err(highest.dot.stamp);
+        }
+        let state = Register::to_read(object);
+        // The lock's transaction may be committed, and another client may have read one of its other writes.
+        if object.is_locked() && !is_peek && !env.buggify.breaks(unstable::READ_PASSES_LOCK) {
+            return Err(any_ballot);
+        }
+        let may_have_expired = |expires_at| expires_at <= env.clock.wall() || !self.has_trusted_clock();
+        if state.entry.as_ref().and_then(|entry| entry.expires_at).is_some_and(may_have_expired) {
+            if env.buggify.breaks(bugs::READ_HIDES_EXPIRED) {
+                return Ok(AtomicResult::new(result_of(Register::default()), counted, explain));
+            }
+            return Err(any_ballot);
+        }
+        // Equal replies from the only live layout are votes already.
+        if (divergent || located.route.live.len() > 1) && !env.buggify.breaks(bugs::READ_SKIPS_VOTES) {
+            self.inner.metrics.atomic.read_votes.inc();
+            let requirement = self.votes_needed(&located, plan.level).map_err(|_| any_ballot)?;
+            let (record, is_locked) = (encode_object(object), object.is_locked());
+            let candidate = Candidate { record, dot: highest.dot, epoch, flush: false, is_locked };
+            let mut votes = VoteCollector::new(self, &Arc::new(located), requirement, candidate, None);
+            Box::pin(votes.collect(deadline)).await.map_err(|_| any_ballot)?;
+            counted = votes.counted();
+        }
+        Ok(AtomicResult::new(result_of(state), counted, explain))
+    }
+
+    /// Performs a digest read without repair. Also returns whether the replies differed.
+    async fn read_majority(
+        &self,
+        located: &ObjectRoute,
+        plan: &AtomicPlan,
+        began: Mono,
+        deadline: Mono,
+    ) -> Option<(CoordinatedRead, bool)> {
+        let options = ReadOptions {
+            // The requested level may be no majority in an older layout.
+            r: if located.route.live.len() > 1 { Level::Quorum } else { plan.level },
+            timeout: time_left(deadline, began),
+            repair: Some(RepairMode::Off),
+            explain: plan.explain,
+            trace: plan.trace.map(Trace::from),
+            ..ReadOptions::default()
+        };
+        let requirements = self.coordinator().plan_read(located, &options, None).ok()?;
+        self.coordinator().check_read_available(located, &requirements).ok()?;
+        self.coordinator()
+            .compare_owners(located.clone(), requirements, HintReplies::default(), &options, began, deadline)
+            .await
+            .ok()
+    }
+
+    fn has_trusted_clock(&self) -> bool {
+        !matches!(self.inner.peers.clock_offset(), Some((_, true)))
+    }
+}

@@ -1,0 +1,246 @@
+//! Sends an operation to the key's proposer. An operation travels at most one hop.
+
+use std::sync::Arc;
+
+use super::Proposer;
+use super::messages::{ForwardedOperation, OperationReply};
+use super::{AtomicPlan, AtomicResult};
+use crate::datatypes::atomic::Step;
+use crate::dynamo::coordinator::forward::{counts_from_wire, error_of, explain_of, malformed_reply_error};
+use crate::dynamo::coordinator::object_route::ObjectRoute;
+use crate::dynamo::coordinator::replies::can_retry_elsewhere;
+use crate::dynamo::coordinator::service::{counted_message, explain_json};
+use crate::dynamo::coordinator::time_left;
+use crate::dynamo::coordinator::withdrawal::{self, is_withdrawn};
+use crate::dynamo::peers::{Caller, ExtensionError};
+use crate::kv::{Error, ErrorCode, Outcome};
+use crate::platform::env::rare_paths;
+use crate::platform::transport::messages::{RefusalCode, RefusalReply};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Mono, ObjectId, Stamp, StoreId, Wall};
+
+impl Proposer {
+    pub(super) async fn route_operation(
+        &self,
+        id: &ObjectId,
+        plan: &AtomicPlan,
+        min_ballot: Stamp,
+        deadline: Mono,
+    ) -> Result<AtomicResult, Error> {
+        // The first failure after which the operation may have been applied.
+        let mut uncertain = None;
+        let error = loop {
+            let located = match self.locate_register(id, plan.trace) {
+                Ok(located) => located,
+                Err(error) => break error,
+            };
+            let snapshot = Arc::clone(&located.snapshot);
+            let error = match self.try_proposers(&located, plan, min_ballot, deadline, &mut uncertain).await {
+                Ok(result) => return Ok(AtomicResult { uncertain: uncertain.map(Box::new), ..result }),
+                Err(error) => error,
+            };
+            if uncertain.is_some() && !is_repeatable(plan)
+                || !self.coordinator().can_retry_in_new_layout(&snapshot, deadline)
+                    && !self.coordinator().wait_for_join_retry(&error, deadline).await
+                    && !withdrawal::wait_for_retry(self.coordinator(), &error, deadline).await
+            {
+                break error;
+            }
+        };
+        if plan.operation.is_read() {
+            return Err(as_read_error(error));
+        }
+        if uncertain.is_some() {
+            self.inner.metrics.quorum.unknown_writes.inc();
+        }
+        Err(uncertain.unwrap_or(error))
+    }
+
+    async fn try_proposers(
+        &self,
+        located: &ObjectRoute,
+        plan: &AtomicPlan,
+        min_ballot: Stamp,
+        deadline: Mono,
+        uncertain: &mut Option<Error>,
+    ) -> Result<AtomicResult, Error> {
+        let requirement = self.votes_needed(located, plan.level)?;
+        let to_error =
+            |error: crate::protocol::quorum::LevelError| Error::refused(ErrorCode::BadParameter, error.to_string());
+        requirement.check_durable(plan.durable as usize).map_err(to_error)?;
+        let (proposers, mut last) = (self.proposers(located), None);
+        for (index, &proposer) in proposers.iter().enumerate() {
+            let now = self.inner.env.clock.now();
+            if now >= deadline && last.is_some() {
+                break;
+            }
+            self.check_not_stale(plan)?;
+            // These can be tried elsewhere at any time, so a silent proposer gets only half of the timeout.
+            let can_move = plan.operation.is_read() || plan.operation.step().is_some_and(Step::is_repeatable);
+            let has_next = can_move && index + 1 < proposers.len();
+            let deadline = if has_next { now + time_left(deadline, now) / 2 } else { deadline };
+            let result = match proposer == self.inner.me {
+                true => self.propose(located, plan.clone(), proposer, min_ballot, deadline).await,
+                false => self.forward_operation(proposer, located, plan, min_ballot, deadline).await,
+            };
+            let Err(error) = result else { return result };
+            let tries_next = if error.outcome == Outcome::NotApplied {
+                // A proposer that has just started may not see its peers as up yet.
+                can_retry_elsewhere(error.code)
+                    || error.code == ErrorCode::QuorumUnavailable
+                    || plan.operation.is_read()
+            } else {
+                uncertain.get_or_insert_with(|| error.clone());
+                is_repeatable(plan)
+            };
+            if !tries_next {
+                return Err(error);
+            }
+            // The caller retries a withdrawn operation, so a later refusal must not hide that.
+            last = last.filter(is_withdrawn).or(Some(error));
+        }
+        Err(last.unwrap_or_else(|| self.coordinator().no_coordinator_error(located, Level::Quorum, "request")))
+    }
+
+    /// Returns the owners that are up, in the order of the layout. Degraded ones come later, and
+    /// those that would refuse last.
+    fn proposers(&self, located: &ObjectRoute) -> Vec<StoreId> {
+        let (me, up) = (self.inner.me, self.inner.peers.up());
+        let mut owners = Vec::with_capacity(located.route.stores.len());
+        let regions = located.route.live.iter().rev().flat_map(|layout| &layout.regions);
+        for &owner in regions.flat_map(|region| region.owners.iter().take(region.n)) {
+            if !owners.contains(&owner) && (owner == me || up.is_up(owner)) {
+                owners.push(owner);
+            }
+        }
+        if !owners.is_empty() && self.inner.env.buggify.at(rare_paths::RIVAL_PROPOSER) {
+            let turns = self.inner.env.entropy.below(owners.len() as u64);
+            owners.rotate_left(usize::try_from(turns).unwrap_or(0));
+        }
+        let can_coordinate = |owner| match owner == me {
+            true => self.inner.replica.identity().write_block_reason().is_none(),
+            false => up.can_coordinate_writes(owner),
+        };
+        let is_suitable = |owner| can_coordinate(owner) && self.coordinator().accepts_write(owner, true);
+        owners.sort_by_key(|owner| (!is_suitable(*owner), up.rank(*owner), !located.route.reads_from(*owner)));
+        owners
+    }
+
+    async fn forward_operation(
+        &self,
+        proposer: StoreId,
+        located: &ObjectRoute,
+        plan: &AtomicPlan,
+        min_ballot: Stamp,
+        deadline: Mono,
+    ) -> Result<AtomicResult, Error> {
+        self.inner.metrics.quorum.handovers.inc();
+        // The proposer would evaluate a regional level in its own region. Such a level is at least a majority here.
+        let level = if self.coordinator().level_means_same_on(located, plan.level, proposer) {
+            plan.level
+        } else {
+            Level::Quorum
+        };
+        let budget = time_left(deadline, self.inner.env.clock.now());
+        let message = ForwardedOperation {
+            target: located.target(),
+            operation: plan.operation.clone().into(),
+            level: level.to_string(),
+            flush: plan.durable > 0,
+            explain: plan.explain,
+            min_ballot: min_ballot.0,
+            needs_proposal: self.coordinator().is_synced_owner(located),
+            abandoned_at_ms: plan.operation.idempotency.map(|_| (self.inner.env.clock.wall() + budget).0),
+        };
+        let reply = match self.inner.peers.traced(plan.trace).send(proposer, &message, budget).await {
+            Ok(reply) => reply,
+            Err(ExtensionError::Call(error)) if !error.is_definitely_undelivered() => {
+                let detail = format!(
+                    "the request was forwarded to {}, which did not answer ({error}); it may still have been applied",
+                    located.name(proposer)
+                );
+                return Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail));
+            }
+            Err(error) => {
+                let detail = format!("{} did not take the request: {error}", located.name(proposer));
+                return Err(self.coordinator().with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail)));
+            }
+        };
+        if let Some(refusal) = &reply.refusal {
+            return Err(self.coordinator().handle_forward_refusal(located, proposer, refusal).await);
+        }
+        if let Some(error) = &reply.error {
+            return Err(error_of(error));
+        }
+        let applied = reply.applied.and_then(|applied| applied.parse());
+        let applied = applied.ok_or_else(|| malformed_reply_error(Outcome::Unknown))?;
+        Ok(AtomicResult::new(applied, counts_from_wire(&reply.counted), explain_of(&reply.explain)))
+    }
+
+    pub(super) async fn serve_operation(self, caller: Caller, message: ForwardedOperation) -> OperationReply {
+        let nothing = OperationReply::default();
+        match self.propose_forwarded(caller, message).await {
+            Err(refusal) => OperationReply { refusal: Some(refusal), ..nothing },
+            Ok(Err(error)) => {
+                OperationReply { error: Some(serde_json::to_vec(&error).unwrap_or_default().into()), ..nothing }
+            }
+            Ok(Ok(AtomicResult { applied, counted, explain, .. })) => OperationReply {
+                applied: Some(applied.into()),
+                counted: counted_message(counted),
+                explain: explain_json(explain.as_ref()),
+                ..nothing
+            },
+        }
+    }
+
+    async fn propose_forwarded(
+        &self,
+        caller: Caller,
+        message: ForwardedOperation,
+    ) -> Result<Result<AtomicResult, Error>, RefusalReply> {
+        let deadline = self.inner.env.clock.now() + caller.budget;
+        self.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
+        self.coordinator().check_sender(&caller.hello)?;
+        // After a pause, the history may no longer hold the retry that another proposer has applied.
+        if message.abandoned_at_ms.is_some_and(|at| Wall(at) < self.inner.env.clock.wall()) {
+            let detail = "by this node's clock, the request arrived after its deadline";
+            return Err(RefusalReply::new(RefusalCode::ClockDrift, detail));
+        }
+        let located = self.coordinator().locate_as_owner(message.target)?;
+        let unknown = || RefusalReply::new(RefusalCode::Unknown, "this node does not know the operation; upgrade it");
+        let plan = AtomicPlan {
+            operation: message.operation.parse().ok_or_else(unknown)?,
+            level: message.level.parse().map_err(|_| unknown())?,
+            durable: message.flush.into(),
+            timeout: caller.budget,
+            explain: message.explain,
+            trace: caller.trace,
+        };
+        let _admitted = match self.coordinator().admit() {
+            Ok(admitted) => admitted,
+            Err(error) => return Ok(Err(error)),
+        };
+        let mut min_ballot = Stamp(message.min_ballot);
+        if plan.operation.is_read() && !message.needs_proposal {
+            match Box::pin(self.read_without_proposer(&located.id, &plan, deadline)).await {
+                Ok(result) => return Ok(Ok(result)),
+                Err(promise) => min_ballot = promise,
+            }
+        }
+        Ok(self.propose(&located, plan, caller.hello.store, min_ballot, deadline).await)
+    }
+}
+
+/// Returns whether the operation may be sent again although it may have been applied.
+fn is_repeatable(plan: &AtomicPlan) -> bool {
+    let operation = &plan.operation;
+    operation.is_read() || operation.idempotency.is_some() || operation.step().is_some_and(Step::is_repeatable)
+}
+
+fn as_read_error(error: Error) -> Error {
+    if error.code != ErrorCode::WriteTimeout {
+        return error;
+    }
+    let detail = "no majority of the replicas confirmed the key's value in time; retry, or read with r=one".to_owned();
+    Error { code: ErrorCode::ReadTimeout, outcome: Outcome::Unknown, detail, ..error }
+}

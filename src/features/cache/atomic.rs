@@ -1,0 +1,285 @@
+//! Atomic operations in a cache bucket without a source.
+//!
+//! The key's first reachable owner in the client's region applies them one at a time, and delivers each result like a
+//! put. Nothing fences a former first owner, so they are atomic only while all nodes choose the same one.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::catalog::{CacheBucket, Source, Target};
+use super::entry::record_of;
+use super::invalidate::{Delivery, Required, owner_wait};
+use super::messages::{ApplyOperation, CacheRecord, RelayOperation, RelayReply, store_to_wire};
+use super::revalidate::REVALIDATION_WAIT;
+use super::shared_runs::SharedRuns;
+use super::state::Cache;
+use super::table::MAX_REQUESTS;
+use super::write::NO_REQUEST;
+use crate::datatypes::atomic::{Action, Applied, Change, Entry, Operation, Rejection, Step, Version};
+use crate::datatypes::btree::Pages;
+use crate::datatypes::redis::ValueType;
+use crate::dynamo::peers::{Caller, ExtensionError, Rank};
+use crate::features::atomic::messages::OperationReply;
+use crate::kv::atomic::not_atomic_error;
+use crate::kv::{Counted, Error, ErrorCode, Outcome, Value};
+use crate::platform::env::compute::compute;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::lock::Lock;
+use crate::protocol::types::{Key, Mono, ObjectId, StoreId, Wall};
+
+impl Cache {
+    pub(crate) async fn apply_operation(
+        self: &Arc<Self>,
+        bucket: &Arc<CacheBucket>,
+        key: &Key,
+        operation: &Operation,
+        (level, timeout): (Level, Duration),
+    ) -> Result<(Applied, Counted), Error> {
+        if bucket.source != Source::Callers {
+            return Err(not_atomic_error(&ObjectId::new(bucket.name.clone(), key.clone())));
+        }
+        let (target, deadline) = (Target::new(bucket, key), self.env.clock.now() + timeout);
+        let mut owners = self.ranked_owners(&target);
+        owners.retain(|owner| !self.contacts.is_unreachable(*owner));
+        for owner in owners {
+            let applied = match owner == self.me {
+                true => Some(self.apply_here(&target, operation, level, deadline).await?),
+                false => self.apply_at(owner, &target, operation, level, deadline).await?,
+            };
+            if let Some(applied) = applied {
+                return Ok((applied, bucket.counted(target.partition, 1)));
+            }
+        }
+        let detail = "no owner of the key in this region is available; retry, or check `quorate status`";
+        Err(Error::refused(ErrorCode::QuorumUnavailable, detail))
+    }
+
+    /// Forwards an operation. Returns `None` if `owner` provably did not apply it, and the next one may.
+    async fn apply_at(
+        &self,
+        owner: StoreId,
+        target: &Target,
+        operation: &Operation,
+        level: Level,
+        deadline: Mono,
+    ) -> Result<Option<Applied>, Error> {
+        let message =
+            ApplyOperation { key: target.to_wire(), operation: operation.clone().into(), level: level.to_string() };
+        match self.send_operation(owner, target, message, deadline).await {
+            Ok(OperationReply { error: Some(error), .. }) => {
+                let error: Error = serde_json::from_slice(&error).unwrap_or_else(unanswered_error);
+                // Such an owner refuses every node until it has stored the layout, so all choose the same next one.
+                let misses_layout = error.code == ErrorCode::NotServing && !self.peers.up().has_working_disk(owner);
+                if misses_layout && error.outcome == Outcome::NotApplied { Ok(None) } else { Err(error) }
+            }
+            Ok(reply) => {
+                reply.applied.and_then(|applied| applied.parse()).map(Some).ok_or_else(|| unanswered_error("bad reply"))
+            }
+            Err(ExtensionError::Call(error)) if error.is_definitely_undelivered() || operation.is_read() => Ok(None),
+            Err(ExtensionError::Call(error)) => Err(unanswered_error(error)),
+            Err(refused) => Err(Error::refused(ErrorCode::ReplicasFailed, format!("the key's first owner: {refused}"))),
+        }
+    }
+
+    /// Sends an operation to `owner`, through another owner if only this node finds it slow. Choosing another first owner
+    /// instead would give the key two.
+    async fn send_operation(
+        &self,
+        owner: StoreId,
+        target: &Target,
+        operation: ApplyOperation,
+        deadline: Mono,
+    ) -> Result<OperationReply, ExtensionError> {
+        let (up, time_left) = (self.peers.up(), || deadline.since(self.env.clock.now()));
+        let is_healthy = |other: &StoreId| *other != self.me && up.rank(*other) == Rank::Healthy;
+        if up.may_have_bad_link(owner)
+            && let Some(relay) = self.local_owners(target).find(is_healthy)
+        {
+            let message = RelayOperation { owner: store_to_wire(owner), operation: operation.clone() };
+            match self.peers.send(relay, &message, time_left()).await {
+                Ok(RelayReply { reply: Some(reply) }) => return Ok(reply),
+                Err(ExtensionError::Call(error)) if !error.is_definitely_undelivered() => return Err(error.into()),
+                _ => {}
+            }
+        }
+        self.peers.send(owner, &operation, time_left()).await
+    }
+
+    pub(super) async fn handle_relay(self: Arc<Self>, caller: Caller, message: RelayOperation) -> RelayReply {
+        let Some(owner) = StoreId::from_slice(&message.owner) else { return RelayReply::default() };
+        let reply = match self.peers.send(owner, &message.operation, caller.budget).await {
+            Err(ExtensionError::Call(error)) if !error.is_definitely_undelivered() => {
+                Some(error_reply(&unanswered_error(error)))
+            }
+            reply => reply.ok(),
+        };
+        RelayReply { reply }
+    }
+
+    pub(super) async fn handle_operation(self: Arc<Self>, caller: Caller, message: ApplyOperation) -> OperationReply {
+        let target = self.shared_target(&message.key).filter(|target| target.bucket.is_owner(target.partition));
+        let result = match (target, message.operation.parse(), message.level.parse()) {
+            (Some(target), Some(operation), Ok(level)) => {
+                self.apply_here(&target, &operation, level, self.env.clock.now() + caller.budget).await
+            }
+            _ => Err(Error::refused(ErrorCode::NotServing, "the cache's owners or settings are changing; retry")),
+        };
+        match result {
+            Ok(applied) => OperationReply { applied: Some(applied.into()), ..OperationReply::default() },
+            Err(error) => error_reply(&error),
+        }
+    }
+
+    async fn apply_here(
+        self: &Arc<Self>,
+        target: &Target,
+        operation: &Operation,
+        level: Level,
+        deadline: Mono,
+    ) -> Result<Applied, Error> {
+        if operation.step().is_some_and(Step::is_on_slot) {
+            return Ok(self.transactions.apply_to_slot(id_of(target), operation, self.env.clock.wall()));
+        }
+        let required = Required::new(target, &self.region, level)?;
+        // A blind write needs only a higher version than the other owners' copies of a key that is missing here.
+        let skips_owners = matches!(&operation.action, Action::Redis(program) if program.only_overwrites())
+            && self.table.peek(target).is_none()
+            && self.local_owners(target).all(|owner| owner == self.me || self.contacts.follows_clock_of(owner));
+        if !skips_owners {
+            // This leaves time for the delivery, and for the way back over a slow link.
+            let max_wait = REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 8);
+            Box::pin(self.revalidate(target, None, deadline, max_wait)).await;
+        }
+        let stored = || self.table.peek(target).and_then(|entry| entry_of(&entry.record));
+        let is_heavy = matches!(operation.action, Action::Redis(_)) && operation.is_heavy(stored().as_ref());
+        let is_hot = operation.can_share_run(operation)
+            && self.table.peek(target).is_some_and(|entry| is_collection(&entry.record));
+        if is_hot
+            && self.env.clock.now() < deadline
+            && let Some(result) =
+                Box::pin(SharedRuns::apply(self, (id_of(target), target), operation, (level, deadline))).await
+        {
+            return result;
+        }
+        let now = self.env.clock.now();
+        if now >= deadline {
+            return Err(Error::refused(ErrorCode::WriteTimeout, "timed out waiting for the key's other owners"));
+        }
+        let apply = |current: Option<&Entry>, version, lock: &mut _, wall| {
+            operation.apply_with_lock(current, [version, Version::default()], lock, wall, &Pages::default())
+        };
+        let (applied, delivery) =
+            compute(is_heavy, || self.execute(target, operation, deadline.since(now), apply)).await?;
+        if let Some(mut delivery) = delivery {
+            self.confirm(target, &mut delivery, &required, (now + owner_wait(deadline.since(now)), deadline)).await?;
+        }
+        Ok(applied)
+    }
+
+    /// Has `apply` compute the operation's effect on the local entry, and starts delivering the change, if there is one.
+    pub(super) fn execute(
+        self: &Arc<Self>,
+        target: &Target,
+        operation: &Operation,
+        timeout: Duration,
+        apply: impl FnOnce(Option<&Entry>, Version, &mut Option<Lock>, Wall) -> Result<(Change, Bytes), Rejection>,
+    ) -> Result<(Applied, Option<Delivery>), Error> {
+        let stripe = &self.operation_locks[target.token.0 as usize % self.operation_locks.len()];
+        let _one_at_a_time = stripe.lock().unwrap_or_else(PoisonError::into_inner);
+        let (now, wall) = (self.env.clock.now(), self.env.clock.wall());
+        let stored = self.table.peek_as_use(target);
+        let nothing = CacheRecord::default();
+        let record = stored.as_ref().map_or(&nothing, |entry| &entry.record);
+        let current = entry_of(record).filter(|_| stored.as_ref().is_some_and(|entry| entry.is_fresh(now)));
+        let current = current.filter(|entry| !entry.is_expired(wall));
+        let unchanged = |output| result_of(output, record, current.as_ref());
+
+        let request = operation.idempotency.map(|request| request.id ^ u64::from(request.fingerprint));
+        match request.and_then(|request| record.requests.iter().position(|known| *known == request)) {
+            None => {}
+            Some(0) => {
+                let sum = current.as_ref().filter(|_| matches!(operation.action, Action::Increment(..)));
+                let output = sum.map(|entry| entry.value.clone()).unwrap_or_default();
+                return Ok((Applied { replayed: true, ..unchanged(Ok(output)) }, None));
+            }
+            Some(_) => {
+                let detail = "this request was already applied, but the cache no longer has its result; read the key";
+                return Err(Error::new(ErrorCode::IdempotencyReused, Outcome::Applied, detail));
+            }
+        }
+        let (id, version) = (id_of(target), unchanged(Ok(Bytes::new())).version);
+        let before = self.transactions.lock_of(&id);
+        let mut lock = before;
+        let changed = apply(current.as_ref(), version, &mut lock, wall);
+        if lock != before {
+            self.transactions.set_lock(id, lock);
+        }
+        let unchanged = |output| Applied { lock: lock.map(Box::new), ..unchanged(output) };
+        let (entry, output) = match changed {
+            Ok((Change::Put(entry), output)) => (Some(entry).filter(|entry| !entry.is_expired(wall)), output),
+            Ok((Change::Delete, output)) => (None, output),
+            Ok((Change::Keep, output)) => {
+                let entry = current.clone().filter(|_| operation.returns_entry(version));
+                return Ok((Applied { entry, ..unchanged(Ok(output)) }, None));
+            }
+            Err(rejection) => return Ok((unchanged(Err(rejection)), None)),
+        };
+        let version = self.contacts.tick().max(record.version.saturating_add(1));
+        let earlier = record.requests.iter().copied().filter(|id| *id != NO_REQUEST);
+        let requests = std::iter::once(request.unwrap_or(NO_REQUEST)).chain(earlier).take(MAX_REQUESTS).collect();
+        let value = entry.clone().map(|entry| record_for(&target.bucket, entry, wall)).unwrap_or_default();
+        let change = CacheRecord { version, written: version, requests, ..value };
+        self.table.check_size(target, &change)?;
+        let delivery = self.deliver(target, &change, target.bucket.all_owners(target.partition), timeout);
+        Ok((result_of(Ok(output), &change, entry.as_ref()), Some(delivery)))
+    }
+}
+
+/// Returns whether the record has a collection whose encoding costs more than sharing it.
+fn is_collection(record: &CacheRecord) -> bool {
+    const MIN_BYTES: usize = 2 << 10;
+    record.value.as_ref().is_some_and(|value| value.len() >= MIN_BYTES)
+        && ValueType::of(record.content_type.as_deref()) != ValueType::String
+}
+
+fn id_of(target: &Target) -> ObjectId {
+    ObjectId::new(target.bucket.name.clone(), target.key.clone())
+}
+
+fn unanswered_error(cause: impl std::fmt::Display) -> Error {
+    let detail = format!("the key's first owner did not answer ({cause}); a write may still have been applied");
+    Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)
+}
+
+fn error_reply(error: &Error) -> OperationReply {
+    OperationReply { error: Some(serde_json::to_vec(error).unwrap_or_default().into()), ..OperationReply::default() }
+}
+
+/// Returns a record's value. Its expiry comes from the write time, because the record's age is rounded down, and would
+/// keep a frequently changed key alive.
+fn entry_of(record: &CacheRecord) -> Option<Entry> {
+    let written_at = Wall(record.written_at);
+    Some(Entry {
+        value: record.value.clone()?,
+        content_type: record.content_type.clone(),
+        meta: record.meta.clone(),
+        written_at,
+        expires_at: (!record.has_implicit_ttl).then(|| written_at + Duration::from_millis(record.ttl_ms)),
+    })
+}
+
+/// Builds the record for an entry. One without an expiry is kept for the bucket's TTL.
+fn record_for(bucket: &CacheBucket, entry: Entry, now: Wall) -> CacheRecord {
+    let Entry { value, content_type, meta, expires_at, .. } = entry;
+    let ttl = expires_at.map_or(bucket.ttl, |at| Duration::from_millis(at.0.saturating_sub(now.0)));
+    let record = record_of(Some(Value { bytes: value, content_type, meta }), now);
+    CacheRecord { has_implicit_ttl: expires_at.is_none(), ..bucket.with_lifetimes(record, ttl) }
+}
+
+/// Builds a result. The version is the content hash that reads return as the ETag.
+fn result_of(output: Result<Bytes, Rejection>, record: &CacheRecord, entry: Option<&Entry>) -> Applied {
+    let digest = record.digest[..].try_into().ok().filter(|_| entry.is_some());
+    Applied::new(output, Version(digest.map_or(0, u128::from_be_bytes)), entry)
+}

@@ -1,0 +1,186 @@
+//! The cache buckets that the layout and the gossiped settings define.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::entry::millis;
+use super::messages::{CacheKey, CacheRecord};
+use super::settings::DEFAULT_TTL;
+use crate::dynamo::cluster::{BucketSettingsManager, LayoutSnapshot};
+use crate::kv::Counted;
+use crate::kv::admin::CacheSettings;
+use crate::platform::env::Entropy;
+use crate::protocol::ring::{BucketSettings, Layout};
+use crate::protocol::types::{Bucket, Key, PartitionId, StoreId, Token};
+
+/// The place from which a cache bucket loads missing keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Source {
+    /// The bucket's gossiped settings have not arrived. Requests are rejected, because it may have a backing bucket.
+    Unknown,
+    /// Callers supply the values, by writing them or through loaders.
+    Callers,
+    /// An HTTP server, given as a URL template.
+    Origin(String),
+    Backing(Bucket),
+}
+
+/// An immutable view of one cache bucket.
+pub(crate) struct CacheBucket {
+    pub(crate) source: Source,
+    pub(crate) settings: CacheSettings,
+    pub(super) name: Bucket,
+    /// Prefix of the bucket's keys in memory. A purge or a new source changes it, which hides all earlier entries.
+    pub(super) namespace: u64,
+    pub(super) ttl: Duration,
+    placement: BucketSettings,
+    snapshot: Arc<LayoutSnapshot>,
+    region: String,
+}
+
+impl CacheBucket {
+    fn new(name: &Bucket, snapshot: &Arc<LayoutSnapshot>, manager: &BucketSettingsManager, region: &str) -> Self {
+        let placement = snapshot.newest().settings(name).clone();
+        let gossiped = manager.settings(name, placement.gossip_id());
+        let settings = gossiped.as_ref().and_then(|gossiped| gossiped.cache());
+        let source = match &settings {
+            Some(CacheSettings { backing: Some(name), .. }) => {
+                Bucket::new(name).map_or(Source::Unknown, Source::Backing)
+            }
+            Some(CacheSettings { origin: Some(template), .. }) => Source::Origin(template.clone()),
+            Some(_) => Source::Callers,
+            None => Source::Unknown,
+        };
+        Self {
+            name: name.clone(),
+            namespace: namespace(name, &source, snapshot.newest()),
+            ttl: gossiped.and_then(|gossiped| gossiped.values().ttl).unwrap_or(DEFAULT_TTL),
+            settings: settings.unwrap_or_default(),
+            source,
+            placement,
+            snapshot: Arc::clone(snapshot),
+            region: region.to_owned(),
+        }
+    }
+
+    pub(crate) fn layout(&self) -> &Layout {
+        self.snapshot.newest()
+    }
+
+    pub(crate) fn backing(&self) -> Option<&Bucket> {
+        match &self.source {
+            Source::Backing(backing) => Some(backing),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn load_timeout(&self) -> Duration {
+        Duration::from_millis(self.settings.origin_timeout_ms)
+    }
+
+    /// Iterates over the nodes in `region` that may keep a copy, first owner first.
+    pub(super) fn owners(&self, region: &str, partition: PartitionId) -> impl ExactSizeIterator<Item = StoreId> {
+        let owners = self.layout().owners_in(region, partition, self.placement.n_in(region));
+        owners.iter().map(|index| self.layout().member(*index).store)
+    }
+
+    pub(super) fn all_owners(&self, partition: PartitionId) -> impl Iterator<Item = StoreId> {
+        self.layout().regions().flat_map(move |region| self.owners(region, partition))
+    }
+
+    /// Iterates over the replicas of a key in the backing bucket.
+    pub(super) fn replicas(&self, key: &Key) -> impl Iterator<Item = StoreId> {
+        let layout = self.layout();
+        let owners_of = |backing| layout.owners(layout.partition(Token::of(backing, key)), layout.settings(backing));
+        let owners = self.backing().map(owners_of).into_iter().flatten();
+        owners.flat_map(|(_, owners)| owners).map(|index| layout.member(*index).store)
+    }
+
+    /// Returns whether this node may keep a copy. Only owners receive invalidations.
+    pub(super) fn is_owner(&self, partition: PartitionId) -> bool {
+        self.owners(&self.region, partition).any(|store| store == self.snapshot.me)
+    }
+
+    pub(super) fn counted(&self, partition: PartitionId, answered: u32) -> Counted {
+        let n = u32::try_from(self.owners(&self.region, partition).len()).unwrap_or(u32::MAX);
+        Counted { answered, needed: 0, n, layout: self.layout().version(), sloppy: 0 }
+    }
+
+    /// Gives `record` this time to live and the bucket's stale windows. An absence is never served stale.
+    pub(super) fn with_lifetimes(&self, record: CacheRecord, ttl: Duration) -> CacheRecord {
+        let CacheSettings { stale_while_revalidate_ms, stale_if_error_ms, negative_ttl_ms, .. } = self.settings;
+        match record.value {
+            Some(_) => CacheRecord { ttl_ms: millis(ttl), stale_while_revalidate_ms, stale_if_error_ms, ..record },
+            None => CacheRecord { ttl_ms: negative_ttl_ms.min(millis(ttl)), ..record },
+        }
+    }
+
+    /// Returns a random time to take off a time to live, so that keys loaded together do not expire together.
+    pub(super) fn jitter_ms(&self, ttl_ms: u64, entropy: &Entropy) -> u64 {
+        entropy.below(ttl_ms.saturating_mul(self.settings.ttl_jitter.min(100).into()) / 100 + 1)
+    }
+}
+
+fn namespace(name: &Bucket, source: &Source, layout: &Layout) -> u64 {
+    let source = match source {
+        Source::Unknown => "unknown".to_owned(),
+        Source::Callers => String::new(),
+        Source::Origin(template) => template.clone(),
+        Source::Backing(backing) => format!("{backing} {}", layout.settings(backing).generation),
+    };
+    let text = format!("{name} {} {source}", layout.settings(name).generation);
+    let mut prefix = [0; 8];
+    prefix.copy_from_slice(&blake3::hash(text.as_bytes()).as_bytes()[..8]);
+    u64::from_be_bytes(prefix)
+}
+
+/// A key in a cache bucket, with its position on the ring.
+#[derive(Clone)]
+pub(super) struct Target {
+    pub(super) bucket: Arc<CacheBucket>,
+    pub(super) key: Key,
+    pub(super) token: Token,
+    pub(super) partition: PartitionId,
+}
+
+impl Target {
+    pub(super) fn new(bucket: &Arc<CacheBucket>, key: &Key) -> Self {
+        let token = Token::of(&bucket.name, key);
+        Self { bucket: Arc::clone(bucket), key: key.clone(), token, partition: bucket.layout().partition(token) }
+    }
+
+    pub(super) fn to_wire(&self) -> CacheKey {
+        let Self { bucket, key, .. } = self;
+        CacheKey { bucket: bucket.name.to_string(), key: key.as_bytes().clone(), namespace: bucket.namespace }
+    }
+}
+
+/// All cache buckets, as of one layout version and one state of the gossiped settings.
+#[derive(Default)]
+pub(super) struct Catalog {
+    pub(super) version: CatalogVersion,
+    pub(super) buckets: BTreeMap<Bucket, Arc<CacheBucket>>,
+    pub(super) by_backing: BTreeMap<Bucket, Vec<Arc<CacheBucket>>>,
+}
+
+/// The layout version and the hash of the gossiped settings.
+pub(super) type CatalogVersion = (u64, [u8; 16]);
+
+impl Catalog {
+    pub(super) fn new(snapshot: &Arc<LayoutSnapshot>, manager: &BucketSettingsManager, region: &str) -> Self {
+        let mut catalog = Self { version: Self::version_of(snapshot, manager), ..Self::default() };
+        for (name, _) in snapshot.newest().spec().buckets.iter().filter(|(_, settings)| settings.kind().is_cache()) {
+            let bucket = Arc::new(CacheBucket::new(name, snapshot, manager, region));
+            if let Some(backing) = bucket.backing() {
+                catalog.by_backing.entry(backing.clone()).or_default().push(Arc::clone(&bucket));
+            }
+            catalog.buckets.insert(name.clone(), bucket);
+        }
+        catalog
+    }
+
+    pub(super) fn version_of(snapshot: &LayoutSnapshot, manager: &BucketSettingsManager) -> CatalogVersion {
+        (snapshot.newest().version(), manager.table_hash())
+    }
+}

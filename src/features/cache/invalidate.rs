@@ -1,0 +1,216 @@
+//! Delivery of a change to a key's owners, and the accounting of those that miss it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::oneshot;
+
+use super::catalog::Target;
+use super::contact::CONTACT_TIME;
+use super::messages::{CacheRecord, Invalidate, store_to_wire};
+use super::state::Cache;
+use super::table::ChangeFrom;
+use crate::kv::{Error, ErrorCode, Outcome};
+use crate::platform::env::bugs;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Mono, StoreId};
+
+/// Longest wait for an owner that the write's level does not require. By then a stalled owner's entries are suspect.
+const OWNER_WAIT: Duration = CONTACT_TIME.saturating_add(Duration::from_millis(250));
+
+/// Returns how long a write with this timeout waits for an owner that its level does not require.
+pub(super) fn owner_wait(timeout: Duration) -> Duration {
+    OWNER_WAIT.min(timeout / 3)
+}
+
+/// A change on its way to a key's owners. Delivery continues if this is dropped.
+pub(super) struct Delivery {
+    pub(super) confirmed: BTreeSet<StoreId>,
+    marker: CacheRecord,
+    pending: Vec<(StoreId, oneshot::Receiver<()>)>,
+}
+
+/// The owners that must confirm a write: `needed` of each group.
+#[derive(Default)]
+pub(super) struct Required(Vec<Group>);
+
+struct Group {
+    region: String,
+    owners: Vec<StoreId>,
+    needed: usize,
+}
+
+impl Required {
+    /// Translates a level. `quorum`, the default, requires nothing, so that a cache stays writable when owners are down.
+    pub(super) fn new(target: &Target, home: &str, level: Level) -> Result<Self, Error> {
+        if level == Level::Quorum {
+            return Ok(Self::default());
+        }
+        let group = |region: &str| {
+            let owners: Vec<_> = target.bucket.owners(region, target.partition).collect();
+            let needed = match level {
+                Level::All => owners.len(),
+                Level::EachQuorum => owners.len().min(owners.len() / 2 + 1),
+                Level::LocalOne => 1,
+                Level::Any => 0,
+                _ if region == home => level.number().unwrap_or(0),
+                _ => 0,
+            };
+            Group { region: region.to_owned(), needed, owners }
+        };
+        let is_global = matches!(level, Level::All | Level::EachQuorum);
+        let regions = target.bucket.layout().regions().filter(|region| is_global || *region == home);
+        let groups: Vec<_> = regions.map(group).collect();
+        match groups.iter().find(|group| group.needed > group.owners.len()) {
+            Some(Group { region, owners, needed }) => Err(Error::refused(
+                ErrorCode::BadParameter,
+                format!("w={level} requires {needed} owners, but the key has {} in region {region}", owners.len()),
+            )),
+            None => Ok(Self(groups)),
+        }
+    }
+
+    pub(super) fn in_region(&self, region: &str) -> u32 {
+        let group = self.0.iter().find(|group| group.region == region);
+        group.and_then(|group| group.needed.try_into().ok()).unwrap_or(0)
+    }
+
+    /// Describes the first region with too few owners that satisfy `counts`.
+    pub(super) fn shortfall(&self, counts: impl Fn(StoreId) -> bool) -> Option<String> {
+        self.0.iter().find_map(|Group { region, owners, needed }| {
+            let count = owners.iter().filter(|owner| counts(**owner)).count();
+            (count < *needed).then(|| format!("{count} of the {needed} required cache owners in region {region}"))
+        })
+    }
+}
+
+impl Cache {
+    /// Applies a change here and sends it to the other `owners`. Those in other regions get a marker for a value.
+    pub(super) fn deliver(
+        self: &Arc<Self>,
+        target: &Target,
+        change: &CacheRecord,
+        owners: impl IntoIterator<Item = StoreId>,
+        timeout: Duration,
+    ) -> Delivery {
+        let (unreachable, reachable): (Vec<_>, Vec<_>) =
+            owners.into_iter().partition(|owner| self.contacts.is_unreachable(*owner));
+        for owner in &unreachable {
+            self.metrics.cache.lost_invalidations.inc();
+            self.record_miss(target, change, *owner);
+        }
+        let missed_by: Vec<_> = unreachable.into_iter().map(store_to_wire).collect();
+        let mut delivery = Delivery { confirmed: BTreeSet::new(), marker: change.to_marker(), pending: Vec::new() };
+        for owner in reachable {
+            if owner == self.me {
+                delivery.confirmed.extend(self.apply(target, change.clone(), ChangeFrom::ThisRegion).then_some(owner));
+                continue;
+            }
+            let is_local = self.local_owners(target).any(|local| local == owner);
+            let replacement = Some(if is_local { change.clone() } else { change.to_marker() });
+            let message = Invalidate { key: target.to_wire(), replacement, relay: false, missed_by: missed_by.clone() };
+            let mut call = self.peers.send(owner, &message, timeout.max(CONTACT_TIME));
+            let (this, target, marker) = (Arc::clone(self), target.clone(), change.to_marker());
+            let (confirm, confirmation) = oneshot::channel();
+            delivery.pending.push((owner, confirmation));
+            self.env.tasks.spawn(async move {
+                let prompt = this.env.timeout(CONTACT_TIME, &mut call).await;
+                if !matches!(prompt, Ok(Ok(1..))) {
+                    this.metrics.cache.lost_invalidations.inc();
+                    this.record_miss(&target, &marker, owner);
+                }
+                let reply = match prompt {
+                    Ok(reply) => reply,
+                    Err(_) => call.await,
+                };
+                if reply.is_ok_and(|kept| kept > 0) {
+                    // The writer may not be waiting.
+                    let _ = confirm.send(());
+                }
+            });
+        }
+        delivery
+    }
+
+    /// Waits until the `required` owners have confirmed, and for the others in this region until `optional_deadline`,
+    /// unless they report being slow.
+    pub(super) async fn confirm(
+        &self,
+        target: &Target,
+        delivery: &mut Delivery,
+        required: &Required,
+        (optional_deadline, deadline): (Mono, Mono),
+    ) -> Result<(), Error> {
+        let mut optional: BTreeSet<_> = delivery.pending.iter().map(|(owner, _)| *owner).collect();
+        optional.retain(|owner| self.local_owners(target).any(|local| local == *owner));
+        if self.env.buggify.breaks(bugs::CACHE_WRITE_SKIPS_WAIT) {
+            optional.clear();
+        }
+        let mut replies: FuturesUnordered<_> =
+            delivery.pending.drain(..).map(|(owner, reply)| async move { (owner, reply.await.is_ok()) }).collect();
+        loop {
+            let shortfall = required.shortfall(|owner| delivery.confirmed.contains(&owner));
+            // Without any confirmation, a slow owner may be the only one that can keep the write.
+            let is_excused = |owner: &StoreId| !self.is_awaited(*owner) && !delivery.confirmed.is_empty();
+            if shortfall.is_none() && optional.iter().all(is_excused) {
+                optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.marker, owner));
+                return Ok(());
+            }
+            let until = if shortfall.is_some() { deadline } else { optional_deadline };
+            let Ok(Some((owner, has_confirmed))) =
+                self.env.timeout(until.since(self.env.clock.now()), replies.next()).await
+            else {
+                // Counted before the client is answered, so that its next read through this node carries the count.
+                optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.marker, owner));
+                let shortfall = shortfall.filter(|_| !self.env.buggify.breaks(bugs::CACHE_IGNORES_WRITE_LEVEL));
+                return shortfall.map_or(Ok(()), |shortfall| {
+                    let detail = format!("only {shortfall} confirmed the write; retry, or use a lower w");
+                    Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail))
+                });
+            };
+            optional.remove(&owner);
+            delivery.confirmed.extend(has_confirmed.then_some(owner));
+        }
+    }
+
+    /// Applies a change from a peer. Returns whether this node now has that change or a newer one.
+    pub(super) fn receive(
+        &self,
+        target: &Target,
+        change: CacheRecord,
+        missed_by: &[Vec<u8>],
+        from: ChangeFrom,
+    ) -> bool {
+        // The sender may die, or stay cut off from these owners, before it reports the miss.
+        if !self.env.buggify.breaks(bugs::CACHE_MISS_STAYS_WITH_WRITER) {
+            let owners = missed_by.iter().filter_map(|owner| StoreId::from_slice(owner));
+            owners.for_each(|owner| self.record_miss(target, &change, owner));
+        }
+        self.apply(target, change, from)
+    }
+
+    fn apply(&self, target: &Target, change: CacheRecord, from: ChangeFrom) -> bool {
+        self.contacts.observe_clock(change.version);
+        self.metrics.cache.invalidations.inc();
+        let now = self.env.clock.now();
+        if target.bucket.backing().is_none() {
+            let is_kept = self.table.apply(target, change, from, now);
+            self.report_change(target);
+            return is_kept;
+        }
+        self.table.invalidate(target, now, |entry| self.next_marker(target, entry, change));
+        // Also if the entry has the change already, because the load that fetched it may have reported nothing.
+        self.report_change(target);
+        true
+    }
+
+    fn record_miss(&self, target: &Target, change: &CacheRecord, owner: StoreId) {
+        if change.written != 0 && !self.env.buggify.breaks(bugs::CACHE_FORGETS_MISSED_WRITES) {
+            self.missed_writes().record(owner, target.token, change.written);
+        }
+        self.contacts.count_miss(owner);
+    }
+}

@@ -1,0 +1,122 @@
+//! Listing of the keys that a region has cached.
+//!
+//! Memory is a hash table, so each node scans all its entries for every page. The coordinator merges the replies, and a
+//! key's newest record decides whether it is listed. Entries on unreachable nodes are omitted, as they are from reads.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::catalog::CacheBucket;
+use super::messages::{CachedKey, ListCached, ListCachedReply};
+use super::state::Cache;
+use crate::dynamo::peers::Caller;
+use crate::kv::keyspace::{KeyRange, Keys};
+use crate::kv::{Error, ErrorCode, MAX_PAGE_KEYS};
+use crate::protocol::types::Bucket;
+
+/// Number of entries that a scan visits before it lets other tasks run.
+const ENTRIES_PER_YIELD: usize = 4096;
+
+impl Cache {
+    /// Returns one page of the keys that have a fresh value in this region.
+    pub(crate) async fn list(&self, bucket: &CacheBucket, range: &KeyRange, timeout: Duration) -> Result<Keys, Error> {
+        let request = &ListCached {
+            bucket: bucket.name.to_string(),
+            namespace: bucket.namespace,
+            prefix: range.prefix.clone(),
+            after: range.after.clone(),
+            limit: range.limit as u64,
+        };
+        let members = bucket.layout().members().iter();
+        let members = members.filter(|member| member.region == self.region);
+        let replies = members.filter(|member| !self.contacts.is_unreachable(member.store)).map(|member| async move {
+            if member.store == self.me {
+                return Ok(self.list_here(request).await);
+            }
+            match self.peers.send(member.store, request, timeout).await {
+                Ok(reply) => Ok(reply),
+                Err(error) if error.is_refused() => Ok(ListCachedReply::default()),
+                Err(error) => {
+                    let detail = format!("{} did not list its cached keys: {error}", member.name);
+                    Err(Error::refused(ErrorCode::ReplicasFailed, detail))
+                }
+            }
+        });
+        Ok(merge(join_all(replies).await.into_iter().collect::<Result<_, _>>()?))
+    }
+
+    pub(super) async fn handle_list(self: Arc<Self>, _: Caller, request: ListCached) -> ListCachedReply {
+        self.list_here(&request).await
+    }
+
+    /// Returns this node's first keys in the range, including those that it knows to have no value.
+    async fn list_here(&self, request: &ListCached) -> ListCachedReply {
+        let Some(bucket) = Bucket::new(&request.bucket).ok().and_then(|name| self.bucket(&name)) else {
+            return ListCachedReply::default();
+        };
+        let limit = usize::try_from(request.limit).unwrap_or(usize::MAX).clamp(1, MAX_PAGE_KEYS);
+        let (now, mut first, mut has_more) = (self.env.clock.now(), BTreeMap::new(), false);
+        for (index, (key, entry)) in self.table.memory.iter().enumerate() {
+            if (index + 1) % ENTRIES_PER_YIELD == 0 {
+                tokio::task::yield_now().await;
+            }
+            let is_in_range = key.1.starts_with(&request.prefix) && *key.1 > *request.after;
+            if key.0 != request.namespace || !is_in_range || !bucket.is_owner(entry.partition) {
+                continue;
+            }
+            if !has_more || first.last_key_value().is_some_and(|(last, _)| key.1 < *last) {
+                first.insert(key.1, entry);
+            }
+            if first.len() > limit {
+                first.pop_last();
+                has_more = true;
+            }
+        }
+        let keys = first.into_iter().map(|(key, entry)| CachedKey {
+            key: key.into(),
+            version: entry.record.version,
+            has_value: entry.record.value.is_some() && entry.is_fresh(now),
+        });
+        ListCachedReply { keys: keys.collect(), has_more }
+    }
+}
+
+/// Merges the replies up to the last key that all of them cover.
+fn merge(replies: Vec<ListCachedReply>) -> Keys {
+    let partial = replies.iter().filter(|reply| reply.has_more);
+    let resume_after = partial.filter_map(|reply| reply.keys.last()).map(|last| last.key.clone()).min();
+    let mut newest: BTreeMap<Bytes, (u64, bool)> = BTreeMap::new();
+    for CachedKey { key, version, has_value } in replies.into_iter().flat_map(|reply| reply.keys) {
+        if resume_after.as_ref().is_none_or(|last| key <= *last) {
+            // An absence supersedes a value of the same version.
+            let known = newest.entry(key).or_default();
+            *known = (version, !has_value).max(*known);
+        }
+    }
+    let present = newest.into_iter().filter(|(_, (_, is_absent))| !is_absent);
+    Keys { keys: present.map(|(key, _)| key).collect(), resume_after }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reply(keys: &[(&'static str, u64, bool)], has_more: bool) -> ListCachedReply {
+        let keys = keys.iter().map(|&(key, version, has_value)| CachedKey { key: key.into(), version, has_value });
+        ListCachedReply { keys: keys.collect(), has_more }
+    }
+
+    #[test]
+    fn newest_record_decides_and_the_page_ends_with_the_shortest_partial_reply() {
+        let page = merge(vec![
+            reply(&[("a", 1, true), ("b", 1, false), ("c", 1, true)], true),
+            reply(&[("a", 2, false), ("b", 2, true), ("d", 1, true)], false),
+        ]);
+        assert_eq!(page.keys, ["b", "c"]);
+        assert_eq!(page.resume_after, Some("c".into()));
+    }
+}

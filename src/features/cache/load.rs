@@ -1,0 +1,212 @@
+//! Lookups and loads at the node that acts as a key's first owner.
+
+use std::sync::Arc;
+
+use tracing::debug;
+
+use super::backing;
+use super::catalog::{CacheBucket, Source, Target};
+use super::entry::{Entry, record_of};
+use super::messages::{CacheRecord, LookupOutcome, UpdateLease};
+use super::origin::{LoadError, OriginRequest};
+use super::revalidate::REVALIDATION_WAIT;
+use super::settings::ttl_required;
+use super::state::{Cache, PEER_TIMEOUT};
+use super::table::{Finished, Found, Load, Step};
+use crate::kv::cache::{LEASE_TIME, Lease, LeaseUpdate};
+use crate::kv::{Error, ErrorCode};
+use crate::platform::env::bugs;
+use crate::protocol::types::{Key, Mono, StoreId};
+
+impl Cache {
+    /// Looks up a key on this node, waiting for its load until `deadline`. A caller with a loader passes a `lease` ID.
+    /// The node `lacking` has just reported that it has no entry.
+    pub(super) async fn lookup_here(
+        self: &Arc<Self>,
+        target: &Target,
+        lease: Option<u64>,
+        lacking: Option<StoreId>,
+        deadline: Mono,
+    ) -> Result<Found, Error> {
+        if target.bucket.backing().is_some() {
+            return Box::pin(self.lookup_backed(target, deadline)).await;
+        }
+        self.lookup_or_load(target, lease, lacking, deadline).await
+    }
+
+    /// Reloads a suspect entry. A node that is cut off from the store keeps serving it.
+    async fn lookup_backed(self: &Arc<Self>, target: &Target, deadline: Mono) -> Result<Found, Error> {
+        let (now, started) = (self.env.clock.now(), self.contacts.tick());
+        let suspect = self.table.peek(target).filter(|entry| entry.is_suspect(&self.contacts, now));
+        if let Some(entry) = suspect.filter(|entry| entry.is_usable_on_error(now)) {
+            self.metrics.cache.revalidations.inc();
+            let result =
+                self.lookup_or_load(target, None, None, now + REVALIDATION_WAIT.min(deadline.since(now) / 2)).await;
+            if result.as_ref().is_ok_and(|found| found.outcome != LookupOutcome::Pending) {
+                return result;
+            }
+            if target.bucket.replicas(&target.key).any(|replica| self.contacts.is_out_of_contact(replica)) {
+                entry.mark_provisional(started, self.env.clock.now());
+            }
+        }
+        self.lookup_or_load(target, None, None, deadline).await
+    }
+
+    async fn lookup_or_load(
+        self: &Arc<Self>,
+        target: &Target,
+        lease: Option<u64>,
+        mut lacking: Option<StoreId>,
+        deadline: Mono,
+    ) -> Result<Found, Error> {
+        let has_source = target.bucket.source != Source::Callers;
+        loop {
+            if target.bucket.backing().is_none() {
+                self.revalidate(target, lacking.take(), deadline, REVALIDATION_WAIT).await;
+                // Contact may have changed again, and a suspect entry must not be mistaken for a miss.
+                let now = self.env.clock.now();
+                if now < deadline && self.table.peek(target).is_some() && self.table.needs_peers(target, now) {
+                    continue;
+                }
+            }
+            let now = self.env.clock.now();
+            let load_id = if has_source { Some(self.env.entropy.u64()) } else { lease };
+            let (mut result, until) = match self.table.next_step(target, load_id, now)? {
+                Step::Serve(found) => return Ok(found),
+                Step::Wait(result, expires) => (result, expires.min(deadline)),
+                Step::Load(load, previous) => {
+                    self.metrics.cache.loads.inc();
+                    if !has_source {
+                        let stale = previous.filter(|entry| entry.is_usable_on_error(now));
+                        return Ok(Found::new(LookupOutcome::Leased, stale));
+                    }
+                    let result = load.result.subscribe();
+                    // Spawned, so that the load survives the cancellation of the read that started it.
+                    self.env.tasks.spawn(Arc::clone(self).run_load(target.clone(), load));
+                    if let Some(stale) = previous.filter(|entry| entry.is_usable_during_load(now)) {
+                        return Ok(Found::new(LookupOutcome::Stale, stale));
+                    }
+                    (result, deadline)
+                }
+            };
+            let loaded = async { result.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()) };
+            if let Ok(Some(result)) = self.env.timeout(until.since(now), loaded).await {
+                return result;
+            }
+            if self.env.clock.now() >= deadline {
+                return Ok(Found::new(LookupOutcome::Pending, None));
+            }
+        }
+    }
+
+    /// Substitutes this node's stale entry, if it is still usable, for a load that failed or has not finished.
+    pub(super) fn or_stale(&self, target: &Target, result: Result<Found, Error>) -> Result<Found, Error> {
+        if result.as_ref().is_ok_and(|found| found.outcome != LookupOutcome::Pending) {
+            return result;
+        }
+        let now = self.env.clock.now();
+        match self.table.get(&target.bucket, target.key.as_bytes(), now) {
+            Some(entry) if entry.is_usable_on_error(now) => Ok(Found::new(LookupOutcome::Stale, entry)),
+            _ => result,
+        }
+    }
+
+    async fn run_load(self: Arc<Self>, target: Target, load: Arc<Load>) {
+        let started = self.env.clock.now();
+        let loaded = self.fetch(&target, self.table.peek(&target).as_deref()).await;
+        let now = self.env.clock.now();
+        self.metrics.cache.load_seconds.observe(now.since(started).as_secs_f64());
+        let (record, error) = match loaded {
+            Ok(record) => (Some(self.with_jitter(&target, record)), None),
+            Err(LoadError { error, withdraws }) => {
+                debug!(bucket = %target.bucket.name, %error, "cannot load a key into the cache");
+                self.metrics.cache.load_failures.inc();
+                (withdraws.then(CacheRecord::default), Some(error))
+            }
+        };
+        if let Some(finished) = self.table.finish(&target, load.id, record.clone(), error.clone()) {
+            if finished.supersedes.is_some() {
+                self.report_change(&target);
+            }
+            return self.invalidate_copies(&target, finished);
+        }
+        // The waiting reads began before the invalidation, so they may still have this value. Making them load again
+        // would starve the readers of a frequently written key.
+        let once = Entry::new(record.unwrap_or_default(), target.partition, 0, now);
+        load.result.send_replace(Some(error.map_or(Ok(Found::new(LookupOutcome::LoadedOnce, once)), Err)));
+    }
+
+    /// Drops the other owners' copies of a value that a load has replaced, which they could otherwise serve as stale.
+    fn invalidate_copies(self: &Arc<Self>, target: &Target, finished: Finished) {
+        if let Some(marker) = finished.supersedes
+            && target.bucket.backing().is_none()
+            && !self.env.buggify.breaks(bugs::CACHE_LOAD_KEEPS_COPIES)
+        {
+            self.deliver(target, &marker, self.local_owners(target).filter(|owner| *owner != self.me), PEER_TIMEOUT);
+        }
+    }
+
+    async fn fetch(&self, target: &Target, previous: Option<&Entry>) -> Result<CacheRecord, LoadError> {
+        let host = self.host.get().ok_or_else(|| Error::refused(ErrorCode::NotServing, "this node is starting"))?;
+        let Source::Origin(template) = &target.bucket.source else {
+            let previous = previous.filter(|_| !self.env.buggify.breaks(bugs::LOAD_IGNORES_AWAITED_WRITES));
+            return Ok(backing::load(&**host, target, previous, &*self.env.clock).await?);
+        };
+        let request = OriginRequest {
+            target,
+            template,
+            previous: previous.map(|entry| &entry.record),
+            options: &host.options(),
+            max_bytes: host.max_value(&target.bucket.name),
+        };
+        self.origins.fetch(&self.env, &request).await
+    }
+
+    fn with_jitter(&self, target: &Target, mut record: CacheRecord) -> CacheRecord {
+        let fresh_for = record.ttl_ms.saturating_sub(record.age_ms);
+        record.ttl_ms -= target.bucket.jitter_ms(fresh_for, &self.env.entropy);
+        record
+    }
+
+    /// Delivers a loader's report to the node that granted its lease.
+    pub(crate) async fn update_lease(
+        self: &Arc<Self>,
+        bucket: &Arc<CacheBucket>,
+        key: &Key,
+        lease: Lease,
+        update: LeaseUpdate,
+    ) -> Result<(), Error> {
+        let (target, renew) = (Target::new(bucket, key), update == LeaseUpdate::Renew);
+        let loaded = match update {
+            LeaseUpdate::Fill(value, ttl) => {
+                Some((Some(value), ttl.within(Some(bucket.ttl)).ok_or_else(ttl_required)?))
+            }
+            LeaseUpdate::Absent => Some((None, bucket.ttl)),
+            LeaseUpdate::Renew | LeaseUpdate::Release => None,
+        };
+        let record = loaded.map(|(value, ttl)| bucket.with_lifetimes(record_of(value, self.env.clock.wall()), ttl));
+        let message = UpdateLease { key: target.to_wire(), lease: lease.load, renew, record };
+        if lease.grantor == self.me {
+            self.update_lease_here(&target, message);
+        } else if let Err(error) = self.peers.send(lease.grantor, &message, LEASE_TIME).await {
+            debug!(%error, "cannot reach the node that granted a cache lease");
+        }
+        Ok(())
+    }
+
+    pub(super) fn update_lease_here(self: &Arc<Self>, target: &Target, message: UpdateLease) {
+        let now = self.env.clock.now();
+        if message.renew {
+            return self.table.renew(target, message.lease, now);
+        }
+        let record = message.record.map(|record| self.with_jitter(target, record));
+        let has_failed = record.is_none();
+        if let Some(finished) = self.table.finish(target, message.lease, record, None) {
+            self.metrics.cache.load_failures.inc_by(has_failed.into());
+            if !has_failed {
+                self.report_change(target);
+            }
+            self.invalidate_copies(target, finished);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Handlers for the cache messages of peers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::mpsc;
+
+use super::announce::{Announcer, MAX_ANNOUNCEMENTS};
+use super::backing::CacheHost;
+use super::catalog::Target;
+use super::invalidate::Required;
+use super::messages::{
+    CacheKey, Invalidate, Lookup, LookupReply, Ping, Probe, ProbeReply, Status, UpdateLease, store_to_wire,
+};
+use super::state::{Cache, PEER_TIMEOUT};
+use super::table::ChangeFrom;
+use crate::dynamo::peers::{Caller, ExtensionError};
+use crate::dynamo::replica::Replica;
+use crate::kv::{Error, ErrorCode};
+use crate::protocol::ring::Layout;
+use crate::protocol::types::{Bucket, Key, StoreId};
+
+impl Cache {
+    /// Connects the cache to its node and starts serving peers.
+    pub(crate) fn serve(self: &Arc<Self>, replica: &Replica, host: impl CacheHost + 'static) {
+        self.host.get_or_init(|| Box::new(host));
+        self.peers.register((), |(), _, _: Ping| async {});
+        self.peers.register(Arc::clone(self), Self::handle_lookup);
+        self.peers.register(Arc::clone(self), Self::handle_lease);
+        self.peers.register(Arc::clone(self), Self::handle_invalidate);
+        self.peers.register(Arc::clone(self), Self::handle_status);
+        self.peers.register(Arc::clone(self), Self::handle_probe);
+        self.peers.register(Arc::clone(self), Self::handle_operation);
+        self.peers.register(Arc::clone(self), Self::handle_relay);
+        self.peers.register(Arc::clone(self), Self::handle_list);
+        let (queue, changes) = mpsc::channel(MAX_ANNOUNCEMENTS);
+        replica.observe_commits(Announcer { cache: Arc::downgrade(self), queue });
+        self.env.tasks.spawn(Arc::clone(self).run_announcements(changes));
+        self.env.tasks.spawn(Arc::clone(self).run_status_exchanges());
+    }
+
+    /// Fails if a live member predates cache buckets, and would therefore treat one as a store.
+    pub(crate) async fn check_members(&self, layout: &Layout) -> Result<(), Error> {
+        let members: Vec<_> =
+            layout.members().iter().filter(|member| member.store != self.me && self.is_up(member.store)).collect();
+        let pings: Vec<_> =
+            members.iter().map(|member| self.peers.send(member.store, &Ping {}, PEER_TIMEOUT)).collect();
+        match join_all(pings).await.iter().position(|reply| *reply == Err(ExtensionError::Unsupported)) {
+            Some(old) => {
+                let detail = format!("{} does not support cache buckets; upgrade every node first", members[old].name);
+                Err(Error::refused(ErrorCode::NotYet, detail))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn target(&self, key: &CacheKey) -> Option<Target> {
+        Some(Target::new(&self.bucket(&Bucket::new(&key.bucket).ok()?)?, &Key::new(key.key.clone()).ok()?))
+    }
+
+    /// Returns the target if the sender has the same generation and source of the bucket.
+    pub(super) fn shared_target(&self, key: &CacheKey) -> Option<Target> {
+        self.target(key).filter(|target| target.bucket.namespace == key.namespace)
+    }
+
+    async fn handle_status(self: Arc<Self>, caller: Caller, status: Status) -> Status {
+        self.contacts.on_message(caller.hello.store, Some(&status));
+        self.status_for(caller.hello.store)
+    }
+
+    async fn handle_probe(self: Arc<Self>, _: Caller, message: Probe) -> ProbeReply {
+        let target = self.shared_target(&message.key);
+        target.map(|target| self.probe_here(&target, message.values_after)).unwrap_or_default()
+    }
+
+    async fn handle_lookup(self: Arc<Self>, caller: Caller, message: Lookup) -> LookupReply {
+        self.contacts.on_message(caller.hello.store, message.status.as_ref());
+        let Some(target) = self.shared_target(&message.key) else { return LookupReply::default() };
+        let deadline = self.env.clock.now() + Duration::from_millis(message.wait_ms);
+        let lacking = message.lacks_entry.then_some(caller.hello.store);
+        let mut out_of_contact: Vec<_> = self.out_of_contact(&target).collect();
+        let result = self.or_stale(&target, self.lookup_here(&target, message.lease, lacking, deadline).await);
+        out_of_contact.extend(self.out_of_contact(&target));
+        out_of_contact.sort();
+        out_of_contact.dedup();
+        let reply = match result {
+            Ok(found) => LookupReply {
+                outcome: found.outcome.into(),
+                is_provisional: found.entry.as_ref().is_some_and(|entry| entry.is_provisional()),
+                record: found.entry.map(|entry| entry.to_wire(self.env.clock.now())),
+                ..LookupReply::default()
+            },
+            Err(error) if error.code == ErrorCode::NotServing => LookupReply::default(),
+            Err(error) => LookupReply {
+                error: serde_json::to_string(&error).ok(),
+                record: self
+                    .table
+                    .peek(&target)
+                    .filter(|entry| entry.record.is_marker())
+                    .map(|entry| entry.record.clone()),
+                ..LookupReply::default()
+            },
+        };
+        LookupReply { out_of_contact: out_of_contact.into_iter().map(store_to_wire).collect(), ..reply }
+    }
+
+    async fn handle_lease(self: Arc<Self>, _: Caller, message: UpdateLease) {
+        if let Some(target) = self.shared_target(&message.key) {
+            self.update_lease_here(&target, message);
+        }
+    }
+
+    fn out_of_contact<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = StoreId> + 'a {
+        self.local_owners(target).filter(|owner| self.contacts.is_out_of_contact(*owner))
+    }
+
+    async fn handle_invalidate(self: Arc<Self>, caller: Caller, message: Invalidate) -> u32 {
+        let Some(target) = self.target(&message.key) else { return 0 };
+        let mut change = message.replacement.unwrap_or_default();
+        let is_same_bucket = target.bucket.namespace == message.key.namespace;
+        if !is_same_bucket {
+            change = change.to_marker();
+            change.backing = None;
+        }
+        if change.version == 0 && target.bucket.backing().is_none() {
+            // Release 0.2.0 assigns no versions.
+            change.version = self.contacts.tick();
+            change.written = change.version;
+        }
+        if message.relay {
+            let mut delivery = self.deliver(&target, &change, self.local_owners(&target), PEER_TIMEOUT);
+            let deadline = self.env.clock.now() + caller.budget / 2;
+            // Cannot fail, because no owner is required.
+            let _ = self.confirm(&target, &mut delivery, &Required::default(), (deadline, deadline)).await;
+            return u32::try_from(delivery.confirmed.len()).unwrap_or(u32::MAX);
+        }
+        let from = if caller.hello.region == self.region { ChangeFrom::ThisRegion } else { ChangeFrom::OtherRegion };
+        u32::from(self.receive(&target, change, &message.missed_by, from) && is_same_bucket)
+    }
+}

@@ -1,0 +1,189 @@
+//! The state that all cache operations on a node share, and its periodic maintenance.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, Guard};
+use tokio::sync::{Notify, Semaphore};
+
+use super::backing::CacheHost;
+use super::catalog::{CacheBucket, Catalog, CatalogVersion, Source, Target};
+use super::contact::Contacts;
+use super::missed::MissedWrites;
+use super::options::CacheOptions;
+use super::origin::Origins;
+use super::table::Table;
+use crate::dynamo::cluster::{BucketSettingsManager, LayoutManager};
+use crate::dynamo::peers::Peers;
+use crate::platform::env::{Env, bugs};
+use crate::platform::metrics::Metrics;
+use crate::protocol::types::{Bucket, Mono, StoreId};
+
+/// Interval between scans that free expired entries.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// Maximum number of reads waiting at other nodes. It leaves half of a peer connection's capacity for replication.
+const MAX_FORWARDED_READS: usize = 1024;
+/// Maximum number of keys being compared with other nodes at once. Further readers wait.
+const MAX_REVALIDATIONS: usize = 256;
+/// Longest wait for a peer's response before treating it as unreachable.
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A node's part of all cache buckets.
+pub(crate) struct Cache {
+    pub(super) origins: Origins,
+    pub(super) env: Env,
+    pub(super) peers: Peers,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) me: StoreId,
+    pub(super) region: String,
+    pub(super) boot: u64,
+    pub(super) table: Table,
+    pub(super) contacts: Arc<Contacts>,
+    pub(super) catalog_changed: Notify,
+    pub(super) revalidations: Semaphore,
+    missed_writes: Mutex<MissedWrites>,
+    pub(super) forwarded_reads: Semaphore,
+    /// Orders the atomic operations on the keys of one stripe.
+    pub(super) operation_locks: [Mutex<()>; 256],
+    pub(super) shared_runs: super::shared_runs::SharedRuns,
+    pub(super) transactions: super::locks::TransactionState,
+    pub(super) host: OnceLock<Box<dyn CacheHost>>,
+    layouts: LayoutManager,
+    settings: BucketSettingsManager,
+    catalog: ArcSwap<Catalog>,
+    last_sweep: Mutex<(CatalogVersion, Mono)>,
+}
+
+impl Cache {
+    pub(crate) fn new(
+        env: &Env,
+        peers: &Peers,
+        layouts: &LayoutManager,
+        settings: &BucketSettingsManager,
+        metrics: &Arc<Metrics>,
+        options: &CacheOptions,
+    ) -> Arc<Self> {
+        let (hello, contacts) = (peers.hello(), Arc::new(Contacts::new(env)));
+        metrics.cache.capacity.set(gauge_value(options.size));
+        Arc::new(Self {
+            origins: Origins::default(),
+            env: env.clone(),
+            peers: peers.clone(),
+            metrics: Arc::clone(metrics),
+            me: hello.store,
+            region: hello.region.clone(),
+            boot: hello.boot,
+            table: Table::new(env, &contacts, metrics, options.size),
+            contacts,
+            catalog_changed: Notify::new(),
+            revalidations: Semaphore::new(MAX_REVALIDATIONS),
+            missed_writes: Mutex::default(),
+            forwarded_reads: Semaphore::new(MAX_FORWARDED_READS),
+            shared_runs: super::shared_runs::SharedRuns::default(),
+            operation_locks: std::array::from_fn(|_| Mutex::default()),
+            transactions: super::locks::TransactionState::default(),
+            host: OnceLock::new(),
+            layouts: layouts.clone(),
+            settings: settings.clone(),
+            catalog: ArcSwap::default(),
+            last_sweep: Mutex::default(),
+        })
+    }
+
+    /// Returns the current catalog, rebuilding it if the layout or the settings have changed.
+    pub(super) fn catalog(&self) -> Guard<Arc<Catalog>> {
+        let catalog = self.catalog.load();
+        match self.layouts.borrow_snapshot().as_ref() {
+            Some(snapshot) if catalog.version != Catalog::version_of(snapshot, &self.settings) => {
+                let rebuilt = Arc::new(Catalog::new(snapshot, &self.settings, &self.region));
+                if catalog.version.0 != rebuilt.version.0 {
+                    // This node gets no invalidations for keys while it does not own them.
+                    self.contacts.suspect_all_unless(bugs::CACHE_IGNORES_LAYOUT_CHANGE);
+                }
+                self.catalog.store(Arc::clone(&rebuilt));
+                if !(catalog.buckets.is_empty() && rebuilt.buckets.is_empty()) {
+                    self.catalog_changed.notify_one();
+                }
+                Guard::from_inner(rebuilt)
+            }
+            _ => catalog,
+        }
+    }
+
+    /// Returns the cache bucket with this name, or `None` for a store bucket.
+    pub(crate) fn bucket(&self, name: &Bucket) -> Option<Arc<CacheBucket>> {
+        self.catalog().buckets.get(name).cloned()
+    }
+
+    /// Returns the name of a cache bucket that is backed by `store`, if there is one.
+    pub(crate) fn cache_of(&self, store: &Bucket) -> Option<Bucket> {
+        Some(self.catalog().by_backing.get(store)?.first()?.name.clone())
+    }
+
+    /// Returns whether `bucket` is a cache or backs one.
+    pub(crate) fn involves(&self, bucket: &Bucket) -> bool {
+        let catalog = self.catalog();
+        catalog.buckets.contains_key(bucket) || catalog.by_backing.contains_key(bucket)
+    }
+
+    pub(crate) fn has_origin(&self, name: &Bucket) -> bool {
+        self.catalog().buckets.get(name).is_some_and(|bucket| matches!(bucket.source, Source::Origin(_)))
+    }
+
+    /// Returns a value that changes whenever all entries of a cache bucket are hidden or become suspect.
+    pub(crate) fn validity_of(&self, name: &Bucket) -> Option<(u64, u64)> {
+        Some((self.bucket(name)?.namespace, self.contacts.suspect_before(self.env.clock.now())))
+    }
+
+    pub(super) fn report_change(&self, target: &Target) {
+        if let Some(host) = self.host.get().filter(|_| !self.env.buggify.breaks(bugs::WATCH_SKIPS_CACHE_CHANGES)) {
+            host.report_change(&target.bucket.name, &target.key);
+        }
+    }
+
+    pub(super) fn is_up(&self, store: StoreId) -> bool {
+        store == self.me || self.peers.up().is_up(store)
+    }
+
+    pub(super) fn local_owners<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = StoreId> + 'a {
+        target.bucket.owners(&self.region, target.partition)
+    }
+
+    /// Returns the region's owners in the order in which requests use them. A slow disk does not matter to a cache.
+    pub(super) fn ranked_owners(&self, target: &Target) -> Vec<StoreId> {
+        let (mut owners, up): (Vec<_>, _) = (self.local_owners(target).collect(), self.peers.up());
+        owners.sort_by_key(|owner| up.reports_slow_process(*owner));
+        owners
+    }
+
+    /// Returns whether requests wait for an owner that their level does not require.
+    pub(super) fn is_awaited(&self, owner: StoreId) -> bool {
+        owner == self.me || !self.peers.up().reports_slow_process(owner)
+    }
+
+    pub(super) fn missed_writes(&self) -> MutexGuard<'_, MissedWrites> {
+        self.missed_writes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Updates the gauges, and frees lapsed leases and entries that are expired, purged or no longer owned.
+    pub(crate) fn maintain(&self) {
+        let (now, catalog, memory) = (self.env.clock.now(), self.catalog(), &self.table.memory);
+        self.table.drop_lapsed_leases(now);
+        let mut last_sweep = self.last_sweep.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_sweep.0 != catalog.version || now.since(last_sweep.1) >= SWEEP_INTERVAL {
+            *last_sweep = (catalog.version, now);
+            let live: BTreeMap<_, _> = catalog.buckets.values().map(|bucket| (bucket.namespace, bucket)).collect();
+            memory.retain(|key, entry| {
+                entry.is_worth_keeping(now) && live.get(&key.0).is_some_and(|bucket| bucket.is_owner(entry.partition))
+            });
+        }
+        self.metrics.cache.bytes.set(gauge_value(memory.weight()));
+        self.metrics.cache.entries.set(gauge_value(memory.len()));
+        self.metrics.cache.running_loads.set(gauge_value(self.table.running_loads()));
+    }
+}
+
+fn gauge_value(count: impl TryInto<i64>) -> i64 {
+    count.try_into().unwrap_or(i64::MAX)
+}

@@ -1,0 +1,119 @@
+//! Puts and deletes in a cache bucket that has no backing bucket.
+//!
+//! The coordinator first probes the region's owners, so that its version exceeds theirs and a retry is recognized
+//! before any owner applies it. It then delivers the change to every owner.
+
+use std::sync::Arc;
+
+use super::catalog::{CacheBucket, Target};
+use super::entry::{answer_of, record_of};
+use super::invalidate::{Required, owner_wait};
+use super::messages::CacheRecord;
+use super::settings::ttl_required;
+use super::state::Cache;
+use super::table::MAX_REQUESTS;
+use crate::kv::{ETag, Error, ErrorCode, Lifetime, Outcome, Value, WriteAnswer, WriteOptions, request_of};
+use crate::platform::env::bugs;
+use crate::protocol::types::{Digest, Key, ObjectId};
+
+/// Stands for a write without an idempotency key in [`CacheRecord::requests`].
+pub(super) const NO_REQUEST: u64 = 0;
+
+/// Hashes an idempotency key together with its write.
+fn request_hash(target: &Target, idempotency_key: &[u8], value: Option<&Value>) -> u64 {
+    let id = ObjectId::new(target.bucket.name.clone(), target.key.clone());
+    let (request, fingerprint) = request_of(idempotency_key, &id, value, Lifetime::default(), None);
+    (u128::from_le_bytes(request.0) ^ u128::from_le_bytes(fingerprint.0)) as u64
+}
+
+impl Cache {
+    pub(crate) async fn write(
+        self: &Arc<Self>,
+        bucket: &Arc<CacheBucket>,
+        key: &Key,
+        value: Option<Value>,
+        options: &WriteOptions,
+    ) -> Result<WriteAnswer, Error> {
+        let (target, began, wall) = (Target::new(bucket, key), self.env.clock.now(), self.env.clock.wall());
+        let ttl = options.ttl.within(Some(bucket.ttl)).ok_or_else(ttl_required)?;
+        let request = options.idempotency_key.as_ref().map(|key| request_hash(&target, key, value.as_ref()));
+        let record = value.map(|value| bucket.with_lifetimes(record_of(Some(value), wall), ttl)).unwrap_or_default();
+        self.table.check_size(&target, &record)?;
+        let required = Required::new(&target, &self.region, options.w)?;
+        if let Some(shortfall) = required.shortfall(|owner| !self.contacts.is_unreachable(owner))
+            && !self.env.buggify.breaks(bugs::CACHE_IGNORES_WRITE_LEVEL)
+        {
+            let detail = format!("only {shortfall} are reachable; retry, or use a lower w");
+            return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
+        }
+
+        let (change, replayed) = self.assign_version(&target, record.clone(), request, options).await?;
+        // The owners may have changed during the probe.
+        let current = self.bucket(&bucket.name).filter(|current| current.namespace == bucket.namespace);
+        let bucket = current.as_ref().unwrap_or(bucket);
+        let target = Target::new(bucket, key);
+        let required = Required::new(&target, &self.region, options.w)?;
+        let mut delivery = self.deliver(&target, &change, bucket.all_owners(target.partition), options.timeout);
+        // An owner that used up the wait during the probe gets only as long as the others need.
+        let wait = owner_wait(options.timeout);
+        let optional_deadline = (began + wait).max(self.env.clock.now() + wait / 4);
+        self.confirm(&target, &mut delivery, &required, (optional_deadline, began + options.timeout)).await?;
+
+        let confirmed = self.local_owners(&target).filter(|owner| delivery.confirmed.contains(owner)).count();
+        let mut counted = bucket.counted(target.partition, u32::try_from(confirmed).unwrap_or(u32::MAX));
+        counted.needed = required.in_region(&self.region);
+        let read = answer_of(&record, wall + ttl, counted);
+        Ok(WriteAnswer {
+            context: Some(read.context),
+            floor: read.floor,
+            etag: read.etag.unwrap_or(ETag { digest: Digest([0; 16]), expired: 0 }),
+            sibling_count: 1,
+            siblings: options.return_body.then_some(read.siblings),
+            expires_at: record.value.is_some().then_some(wall + ttl),
+            replayed,
+            counted: read.counted,
+            explain: None,
+        })
+    }
+
+    /// Returns the change to deliver, and whether the request is a retry. For a retry the change is the key's newest
+    /// record, because the first attempt may not have reached enough owners.
+    async fn assign_version(
+        &self,
+        target: &Target,
+        record: CacheRecord,
+        request: Option<u64>,
+        options: &WriteOptions,
+    ) -> Result<(CacheRecord, bool), Error> {
+        // Read before the probe, so that a coordinator that stalls in it does not overtake later writes.
+        let started = self.contacts.tick();
+        let wait = owner_wait(options.timeout);
+        let owners: Vec<_> = self.local_owners(target).filter(|owner| self.is_awaited(*owner)).collect();
+        let mut records = self.probe(target, owners, u64::MAX, wait).await.records;
+        let is_retry = request.is_some_and(|id| records.iter().any(|(_, known)| known.requests.contains(&id)))
+            && !self.env.buggify.breaks(bugs::CACHE_APPLIES_RETRY);
+        if is_retry {
+            let newest = records.last().map_or(0, |(_, newest)| newest.version);
+            let holders = records.iter().map(|(owner, _)| *owner).collect::<Vec<_>>();
+            let fetched = self.probe(target, holders, newest.saturating_sub(1), wait).await.records.pop();
+            let fetched = fetched.map(|(_, record)| record).filter(|record| record.version >= newest);
+            let detail = "an owner that has this write's first attempt stopped responding; retry";
+            let fetched = fetched.ok_or_else(|| Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail))?;
+            // A marker of this very put means that the first attempt went to another region, or was not kept.
+            if !(fetched.is_marker() && record.value.is_some() && fetched.requests.first() == request.as_ref()) {
+                return Ok((fetched, true));
+            }
+        }
+        if self.env.buggify.breaks(bugs::CACHE_WRITE_IGNORES_VERSIONS) {
+            records.clear();
+        }
+        let version = started.max(records.last().map_or(0, |(_, newest)| newest.version.saturating_add(1)));
+        let mut requests = vec![request.unwrap_or(NO_REQUEST)];
+        for id in records.iter().rev().flat_map(|(_, known)| &known.requests) {
+            if requests.len() < MAX_REQUESTS && *id != NO_REQUEST && !requests.contains(id) {
+                requests.push(*id);
+            }
+        }
+        Ok((CacheRecord { version, written: version, requests, ..record }, is_retry))
+    }
+}

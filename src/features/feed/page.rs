@@ -1,0 +1,250 @@
+//! Builds one page of a change feed: finds changed keys in the logs or the initial scan, and reads their states.
+
+use std::collections::BTreeSet;
+use std::future::ready;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+
+use super::cursor::{Cursor, LogCursor, hash_of};
+use super::round::{CursorExpiry, Placement, Round};
+use super::state::{FeedHost, Feeds};
+use super::waiters::Head;
+use crate::datatypes::atomic::{Action, Operation, Version};
+use crate::dynamo::coordinator::ListPlan;
+use crate::features::atomic::AtomicPlan;
+use crate::kv::{Change, ChangeOptions, ETag, Error, ErrorCode, ErrorReason, LIST_BYTES, ReadOptions, RepairMode};
+use crate::platform::env::bugs;
+use crate::platform::transport::messages::changes::{LogPage, LogPosition, LogStart, LogStatus, ReadLog};
+use crate::protocol::quorum::Level;
+use crate::protocol::ring::{BucketKind, FeedId, drops_majority};
+use crate::protocol::types::{Key, Mono, ObjectId, StoreId};
+
+/// Maximum keys that one page reads at once.
+const CONCURRENT_READS: usize = 32;
+/// Longest time for which a round waits for a member that is considered up.
+const MAX_LOG_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a degraded member, if the healthy ones are a majority of every partition's owners.
+const DEGRADED_LOG_TIMEOUT: Duration = Duration::from_millis(20);
+/// Entries to request from a log in addition to its expected share of a page.
+const SPARE_ENTRIES: usize = 16;
+
+/// The result of one attempt at a page.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) changes: Vec<Change>,
+    pub(super) more: bool,
+    /// The head of each log that was read.
+    pub(super) heads: Vec<Head>,
+}
+
+pub(super) enum Failure {
+    /// The members disagree about the newest layout, which they soon resolve.
+    LayoutMismatch,
+    Failed(Error),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl From<CursorExpiry> for Failure {
+    fn from(cause: CursorExpiry) -> Self {
+        let detail = format!("the cursor has expired: {cause}; discard the copy and start again without a cursor");
+        Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::CursorExpired).into()
+    }
+}
+
+pub(super) struct PageBuilder<'a> {
+    pub(super) feeds: &'a Feeds,
+    pub(super) host: &'a dyn FeedHost,
+    pub(super) placement: Placement<'a>,
+    pub(super) feed: FeedId,
+    pub(super) options: &'a ChangeOptions,
+    pub(super) deadline: Mono,
+}
+
+impl PageBuilder<'_> {
+    /// Creates a cursor at the end of every log. With `scan`, the existing keys come first.
+    pub(super) async fn start(&self, scan: bool) -> Result<Cursor, Failure> {
+        let Self { feeds, placement, .. } = self;
+        let (newest, buggify) = (placement.snapshot.newest(), &feeds.env.buggify);
+        let is_shrinking =
+            placement.snapshot.chain.live().iter().any(|old| drops_majority(old, newest, placement.bucket));
+        if is_shrinking && !buggify.breaks(bugs::FEED_STARTS_DURING_SHRINK) {
+            let detail =
+                format!("{} is dropping most of its replicas; retry after the layout change", placement.bucket);
+            return Err(Error::refused(ErrorCode::QuorumUnavailable, detail).into());
+        }
+        let mut cursor = Cursor::default();
+        (cursor.cluster, cursor.feed) = (newest.cluster().bits() as u64, self.feed);
+        (cursor.layout, cursor.collected_before) = (newest.version(), newest.version());
+        cursor.removed_stores = placement.snapshot.chain.removed_stores().len() as u64;
+        cursor.scan = scan.then(Bytes::new);
+        let margin = 2 * feeds.max_clock_drift.as_millis() as u64;
+        let by_time = LogPosition { offset: 0, time: feeds.peers.corrected_wall_time().0.saturating_sub(margin) };
+        let pages = self.read_logs(|store| {
+            // The scan reads the old owners, so it cannot replace deferred entries.
+            let is_deferred = scan
+                && !buggify.breaks(bugs::FEED_SCAN_SKIPS_DEFERRED)
+                && placement.partitions().any(|partition| placement.is_deferred(store, partition));
+            ReadLog {
+                start: if is_deferred { LogStart::Oldest } else { LogStart::Newest }.into(),
+                ..ReadLog::default()
+            }
+        });
+        let pages = pages.await;
+        let start_of = |(store, page): (StoreId, &LogPage)| {
+            let mut log = cursor.log(store);
+            log.position = if page.status() == LogStatus::Read { page.end } else { by_time };
+            log
+        };
+        let logs: Vec<LogCursor> = placement.members().zip(&pages).map(start_of).collect();
+        let round = Round::new(*placement, buggify, &cursor, pages)?;
+        if !round.check(&cursor)? {
+            return Err(self.unavailable(round.has_layout_mismatch));
+        }
+        cursor.logs = logs.into_iter().filter(|log| !log.is_at_start()).collect();
+        Ok(cursor)
+    }
+
+    /// Reads the next changes and moves the cursor past them. After an error the cursor is unchanged.
+    pub(super) async fn next(&self, cursor: &mut Cursor) -> Result<Progress, Failure> {
+        match cursor.scan.clone() {
+            Some(after) => Ok(self.scan(cursor, after).await?),
+            None => self.follow(cursor).await,
+        }
+    }
+
+    async fn scan(&self, cursor: &mut Cursor, after: Bytes) -> Result<Progress, Failure> {
+        let plan = ListPlan {
+            bucket: self.placement.bucket.clone(),
+            prefix: self.options.prefix.clone(),
+            after,
+            keys: self.options.limit,
+            bytes: LIST_BYTES,
+            values: false,
+            r: Level::Quorum,
+            timeout: self.time_left() / 2,
+            trace: self.options.trace.map(|trace| trace.id),
+            now: self.feeds.peers.corrected_wall_time(),
+        };
+        // A listing repairs nothing, so a tombstone in it may yet be lost with its only replica.
+        let keeps_disputed = !self.feeds.env.buggify.breaks(bugs::FEED_SCAN_TRUSTS_TOMBSTONE);
+        let page = self.feeds.proposer.coordinator().list_keys(&plan, keeps_disputed).await?;
+        if !page.gaps.is_empty() {
+            return Err(self.unavailable(false));
+        }
+        let keys: Vec<Key> = page.keys.into_iter().filter_map(|(key, _)| Key::new(key).ok()).collect();
+        let (count, changes) = self.read_keys(&keys, cursor).await?;
+        cursor.scan = if count < keys.len() { Some(keys[count - 1].as_bytes().clone()) } else { page.upto };
+        Ok(Progress { changes, more: true, heads: Vec::new() })
+    }
+
+    async fn follow(&self, cursor: &mut Cursor) -> Result<Progress, Failure> {
+        let Self { feeds, placement, options, .. } = self;
+        let (newest, buggify) = (placement.snapshot.newest(), &feeds.env.buggify);
+        let replicas = newest.settings(placement.bucket).effective_n(newest);
+        let share = (2 * options.limit * replicas / newest.members().len() + SPARE_ENTRIES).min(options.limit);
+        let pages = self.read_logs(|store| {
+            let log = cursor.log(store);
+            let skips = log.is_at_start() && cursor.layout < newest.version();
+            let skips = skips && buggify.breaks(bugs::FEED_SKIPS_NEW_LOG);
+            ReadLog {
+                start: if skips { LogStart::Newest } else { LogStart::After }.into(),
+                after: log.position,
+                prefix: options.prefix.clone(),
+                max_entries: share as u32,
+                missed_gc_since: cursor.collected_before,
+                ..ReadLog::default()
+            }
+        });
+        let round = Round::new(*placement, buggify, cursor, pages.await)?;
+        let (has_majority, keys, heads) = (round.check(cursor)?, round.keys(options.limit), round.heads());
+        if !has_majority && keys.is_empty() {
+            return Err(self.unavailable(round.has_layout_mismatch));
+        }
+        let (count, changes) = self.read_keys(&keys, cursor).await?;
+        let read: BTreeSet<&Bytes> = keys[..count].iter().map(Key::as_bytes).collect();
+        let more = round.advance(cursor, &read) || !has_majority;
+        Ok(Progress { changes, more, heads })
+    }
+
+    async fn read_logs(&self, request_for: impl Fn(StoreId) -> ReadLog) -> Vec<LogPage> {
+        let (logs, timeout) = (&self.feeds.logs, (self.time_left() / 2).min(MAX_LOG_TIMEOUT));
+        let dispensable = logs.dispensable_members(self.placement);
+        let read = |store| {
+            let timeout = if dispensable.contains(&store) { timeout.min(DEGRADED_LOG_TIMEOUT) } else { timeout };
+            logs.read(store, ReadLog { feed: self.feed, ..request_for(store) }, timeout)
+        };
+        join_all(self.placement.members().map(read)).await
+    }
+
+    /// Reads keys in order, until a read fails or the page is out of space or time. Returns the number read, which is at
+    /// least one of any, and the states that the cursor has not just reported.
+    async fn read_keys(&self, keys: &[Key], cursor: &mut Cursor) -> Result<(usize, Vec<Change>), Error> {
+        let has_time = |(index, _): &(usize, Key)| ready(*index == 0 || self.time_left() > self.options.timeout / 4);
+        let keys = futures_util::stream::iter(keys.iter().cloned().enumerate()).take_while(has_time);
+        let mut reads = keys.map(|(_, key)| Box::pin(self.read_key(key))).buffered(CONCURRENT_READS);
+        let (mut count, mut bytes, mut changes) = (0, 0, Vec::new());
+        while bytes < LIST_BYTES {
+            let (change, state) = match reads.next().await {
+                Some(Ok(read)) => read,
+                Some(Err(error)) if count == 0 => return Err(error),
+                Some(Err(_)) | None => break,
+            };
+            count += 1;
+            let hash =
+                |state: ETag| hash_of(&[change.key.as_bytes(), &state.digest.0, &(state.expired as u64).to_be_bytes()]);
+            if state.is_none_or(|state| cursor.remember(hash(state))) {
+                bytes += change.size();
+                changes.push(change);
+            }
+        }
+        Ok((count, changes))
+    }
+
+    /// Reads a key at quorum. Also returns a tag that no other state of the key has, if there is one.
+    async fn read_key(&self, key: Key) -> Result<(Change, Option<ETag>), Error> {
+        let (id, timeout, trace) =
+            (ObjectId::new(self.placement.bucket.clone(), key), self.time_left(), self.options.trace);
+        let kind = self.placement.snapshot.newest().settings(&id.bucket).kind();
+        let (answer, state) = if kind == BucketKind::Linearizable {
+            let (operation, trace) = (Operation::new(Action::Read), trace.map(|trace| trace.id));
+            let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace };
+            // A locked key is reported with its current value. The release logs the key again.
+            let mut read = self.feeds.proposer.apply(&id, plan).await?;
+            if self.options.values {
+                read.applied = self.host.assemble(&id, read.applied, self.time_left()).await?;
+            }
+            let version = Some(read.applied.version).filter(|version| *version != Version::default());
+            (read.applied.into_read_answer(read.counted, None), version.map(ETag::from))
+        } else {
+            let is_weak = self.feeds.env.buggify.breaks(bugs::FEED_READS_ONE_REPLICA);
+            let r = if is_weak { Level::One } else { Level::Quorum };
+            let options = ReadOptions { r, repair: Some(RepairMode::Sync), timeout, trace, ..ReadOptions::default() };
+            let answer = self.host.read_key(&id, &options).await?;
+            let state = answer.etag;
+            (answer, state)
+        };
+        Ok((Change::of_read(id.key, answer, self.options.values), state))
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline.since(self.feeds.env.clock.now())
+    }
+
+    fn unavailable(&self, has_layout_mismatch: bool) -> Failure {
+        let bucket = self.placement.bucket;
+        let detail = format!("too few replicas of {bucket} responded to read its changes; retry with the same cursor");
+        if has_layout_mismatch {
+            Failure::LayoutMismatch
+        } else {
+            Error::refused(ErrorCode::QuorumUnavailable, detail).into()
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! One round of reading every member's log: which keys to report, how far the cursor moves, and whether it has expired.
+//!
+//! This is the pure part of I-FEED. `docs/internals/changes.md` numbers the rules.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
+
+use bytes::Bytes;
+
+use super::cursor::{Cursor, LogCursor};
+use super::waiters::Head;
+use crate::dynamo::cluster::LayoutSnapshot;
+use crate::platform::env::{Buggify, bugs};
+use crate::platform::transport::messages::changes::{LogPage, LogPosition, LogStatus};
+use crate::protocol::ring::Layout;
+use crate::protocol::ring::live::replicas_of;
+use crate::protocol::types::{Bucket, Key, PartitionId, StoreId, Token};
+
+/// The cause of an expired cursor.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(super) enum CursorExpiry {
+    #[error(
+        "the bucket was purged or deleted, its feed has been disabled since, or it lost most of its replicas at once"
+    )]
+    FeedEnded,
+    #[error("it is from another cluster, or from before a snapshot restore")]
+    OtherCluster,
+    #[error("a node has deleted later changes (see node.changes.retention and node.changes.max_bytes)")]
+    Trimmed,
+    #[error("too many of the replicas that logged later changes were replaced or rolled back")]
+    LogsLost,
+}
+
+/// The placement of one bucket under one node's layouts.
+#[derive(Clone, Copy)]
+pub(super) struct Placement<'a> {
+    pub(super) snapshot: &'a LayoutSnapshot,
+    pub(super) bucket: &'a Bucket,
+}
+
+impl Placement<'_> {
+    pub(super) fn members(&self) -> impl Iterator<Item = StoreId> {
+        self.snapshot.newest().members().iter().map(|member| member.store)
+    }
+
+    pub(super) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.snapshot.newest().grid().partitions()
+    }
+
+    fn owners_in(&self, layout: &Layout, partition: PartitionId) -> Vec<StoreId> {
+        replicas_of(layout, partition, Some(self.bucket)).stores().collect()
+    }
+
+    /// Returns the owners that reads use.
+    pub(super) fn owners(&self, partition: PartitionId) -> Vec<StoreId> {
+        let layout = self.snapshot.chain.get(self.snapshot.read_version());
+        self.owners_in(layout.unwrap_or(self.snapshot.newest()), partition)
+    }
+
+    /// Returns whether `store` has entries that must wait for the layout change, because a read could use only owners
+    /// that are giving up the partition.
+    pub(super) fn is_deferred(&self, store: StoreId, partition: PartitionId) -> bool {
+        let Some((newest, older @ [_, ..])) = self.snapshot.chain.live().split_last() else { return false };
+        let new = self.owners_in(newest, partition);
+        let is_bypassed = |layout| {
+            let old = self.owners_in(layout, partition);
+            let staying = old.iter().filter(|owner| new.contains(owner)).count();
+            old.len() - staying > old.len() / 2 && !old.contains(&store)
+        };
+        new.contains(&store) && older.iter().any(is_bypassed)
+    }
+}
+
+/// One member's part of a round.
+struct Source {
+    store: StoreId,
+    cursor: LogCursor,
+    /// `None` if the member did not reply, or uses another layout.
+    page: Option<LogPage>,
+    /// Number of entries before the first deferred one.
+    ready_entries: usize,
+}
+
+impl Source {
+    fn has_more(&self) -> bool {
+        self.page.as_ref().is_some_and(|page| self.ready_entries == page.entries.len() && page.end.offset < page.head)
+    }
+}
+
+pub(super) struct Round<'a> {
+    placement: Placement<'a>,
+    buggify: &'a Buggify,
+    sources: Vec<Source>,
+    /// Whether some member is in another layout, so that repeating the round may soon give more replies.
+    pub(super) has_layout_mismatch: bool,
+}
+
+impl<'a> Round<'a> {
+    /// Takes one page for each member, in order.
+    pub(super) fn new(
+        placement: Placement<'a>,
+        buggify: &'a Buggify,
+        cursor: &Cursor,
+        pages: Vec<LogPage>,
+    ) -> Result<Self, CursorExpiry> {
+        let mut round = Self { placement, buggify, sources: Vec::new(), has_layout_mismatch: false };
+        let newest = placement.snapshot.newest();
+        for (store, page) in placement.members().zip(pages) {
+            if page.status() == LogStatus::Trimmed {
+                return Err(CursorExpiry::Trimmed);
+            }
+            let is_ahead = page.newest_layout > newest.version();
+            round.has_layout_mismatch |= is_ahead || page.status() == LogStatus::UnknownFeed;
+            let page = Some(page).filter(|page| page.status() == LogStatus::Read && !is_ahead);
+            let is_deferred = |key: &Bytes| {
+                let partition = |key| newest.partition(Token::of(placement.bucket, &key));
+                placement.snapshot.chain.live().len() > 1
+                    && !buggify.breaks(bugs::FEED_READS_NEW_OWNER_EARLY)
+                    && Key::new(key.clone()).is_ok_and(|key| placement.is_deferred(store, partition(key)))
+            };
+            let entries = page.as_ref().map_or(&[][..], |page| &page.entries);
+            let ready_entries = entries.iter().take_while(|entry| !is_deferred(&entry.key)).count();
+            let mut cursor = cursor.log(store);
+            cursor.is_broken |= page.as_ref().is_some_and(|page| page.rewound);
+            cursor.is_broken |= entries.iter().any(|entry| entry.key.is_empty());
+            round.sources.push(Source { store, cursor, page, ready_entries });
+        }
+        Ok(round)
+    }
+
+    /// Returns whether enough members replied to conclude that the consumer has caught up.
+    pub(super) fn check(&self, cursor: &Cursor) -> Result<bool, CursorExpiry> {
+        let may_lack_logs = cursor.removed_stores != self.placement.snapshot.chain.removed_stores().len() as u64
+            || self.sources.iter().any(|source| source.cursor.is_broken);
+        if !may_lack_logs && self.sources.iter().all(|source| source.page.is_some()) {
+            return Ok(true);
+        }
+        let mut has_majority = true;
+        for partition in self.placement.partitions() {
+            let owners = self.placement.owners(partition);
+            let members = self.sources.iter().filter(|source| owners.contains(&source.store));
+            has_majority &= members.clone().filter(|source| source.page.is_some()).count() > owners.len() / 2;
+            if !may_lack_logs || self.buggify.breaks(bugs::FEED_IGNORES_LOST_LOGS) {
+                continue;
+            }
+            // A witness has logged every delete that the partition has collected since the consumer caught up.
+            let intact = members.clone().filter(|source| !source.cursor.is_broken);
+            let is_witness = |page: &LogPage| page.missed_gc.binary_search(&partition.0).is_err();
+            let may_be_witnessed = intact.clone().any(|source| source.page.as_ref().is_none_or(is_witness));
+            if !may_be_witnessed || members.count() - intact.clone().count() > owners.len() / 2 {
+                return Err(CursorExpiry::LogsLost);
+            }
+            has_majority &= intact.filter_map(|source| source.page.as_ref()).any(is_witness);
+        }
+        Ok(has_majority)
+    }
+
+    /// Returns up to `limit` keys. The logs are merged by time, so that a write's entries usually fall in one page.
+    pub(super) fn keys(&self, limit: usize) -> Vec<Key> {
+        let entry = |source: usize, index: usize| {
+            let Source { page, ready_entries, .. } = &self.sources[source];
+            let entry = page.as_ref()?.entries[..*ready_entries].get(index)?;
+            Some(Reverse((entry.position.time, source, index, &entry.key)))
+        };
+        let mut next: BinaryHeap<_> = (0..self.sources.len()).filter_map(|source| entry(source, 0)).collect();
+        let (mut keys, mut seen) = (Vec::new(), BTreeSet::new());
+        while keys.len() < limit
+            && let Some(Reverse((_, source, index, key))) = next.pop()
+        {
+            keys.extend(Key::new(key.clone()).ok().filter(|_| seen.insert(key)));
+            match entry(source, index + 1) {
+                Some(following) => next.push(following),
+                None if self.sources[source].has_more() && !keys.is_empty() => break,
+                None => {}
+            }
+        }
+        keys
+    }
+
+    /// Returns the head of each log that was read.
+    pub(super) fn heads(&self) -> Vec<Head> {
+        let head = |source: &Source| {
+            let page = source.page.as_ref()?;
+            // The cursor stays before deferred entries.
+            let reaches_head = source.ready_entries == page.entries.len() && page.end.offset == page.head;
+            let run = if reaches_head { page.run } else { 0 };
+            Some(Head { store: source.store, position: LogPosition { offset: page.head, ..page.end }, run })
+        };
+        self.sources.iter().filter_map(head).collect()
+    }
+
+    /// Moves the cursor past the entries of the keys that were `read` after the logs. Returns whether more are ready.
+    pub(super) fn advance(self, cursor: &mut Cursor, read: &BTreeSet<&Bytes>) -> bool {
+        let snapshot = self.placement.snapshot;
+        let (mut more, mut is_caught_up, mut reached_layout) = (false, true, u64::MAX);
+        cursor.logs.clear();
+        for source in &self.sources {
+            let mut log = source.cursor;
+            let (mut is_at_head, mut layout) = (false, 0);
+            if let Some(page) = &source.page {
+                let ready_entries = page.entries[..source.ready_entries].iter();
+                let done = ready_entries.take_while(|entry| entry.key.is_empty() || read.contains(&entry.key)).count();
+                (log.position, layout) = match page.entries.get(done) {
+                    Some(next) => (page.entries[..done].last().map_or(log.position, |last| last.position), next.layout),
+                    None => (page.end, page.end_layout),
+                };
+                more |= done < source.ready_entries || source.has_more();
+                is_at_head = done == page.entries.len() && page.end.offset == page.head;
+            }
+            is_caught_up &= is_at_head && layout > 0;
+            reached_layout = reached_layout.min(layout);
+            cursor.logs.push(log);
+        }
+        if is_caught_up {
+            cursor.logs.iter_mut().for_each(|log| log.is_broken = false);
+        }
+        cursor.logs.retain(|log| !log.is_at_start());
+        cursor.layout = snapshot.newest().version();
+        cursor.collected_before = cursor.collected_before.max(reached_layout);
+        if cursor.collected_before >= cursor.layout {
+            cursor.removed_stores = snapshot.chain.removed_stores().len() as u64;
+        }
+        more
+    }
+}

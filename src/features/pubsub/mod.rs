@@ -1,0 +1,136 @@
+//! Publish and subscribe across nodes, in memory. The guarantee is I-PUBSUB in `docs/internals/queues.md`.
+//!
+//! Each node keeps its own subscribers in `topics`. A publisher's node sends every message to all members, through an
+//! `outbox` for each. The `inbox` delivers what arrives, and disconnects the subscribers that may have missed something.
+
+mod inbox;
+mod messages;
+mod outbox;
+mod topics;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::sync::Notify;
+
+use self::inbox::Sender;
+use self::messages::{CheckOutbox, CountSubscribers, SubscriberCounts};
+use self::outbox::Outbox;
+use self::topics::Topics;
+use crate::dynamo::peers::Peers;
+use crate::kv::Error;
+use crate::kv::notifications::{PubSub, Published, Selection, Subscriber, Topic, TopicKind};
+use crate::platform::env::compute::compute;
+use crate::platform::env::{BoxFuture, Env};
+use crate::platform::metrics::Metrics;
+use crate::protocol::types::StoreId;
+
+const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The kinds of topics, by their number in peer messages.
+const KINDS: [TopicKind; 3] = [TopicKind::Channel, TopicKind::Pattern, TopicKind::ShardChannel];
+
+/// A node's part in publish and subscribe.
+pub(crate) struct Broker {
+    env: Env,
+    peers: Peers,
+    metrics: Arc<Metrics>,
+    me: StoreId,
+    topics: Mutex<Topics>,
+    outboxes: Mutex<BTreeMap<StoreId, Outbox>>,
+    senders: Mutex<BTreeMap<StoreId, Sender>>,
+    subscribed: Notify,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Broker {
+    pub(crate) fn start(env: &Env, peers: &Peers, metrics: &Arc<Metrics>) -> Arc<Self> {
+        let this = Arc::new(Self {
+            env: env.clone(),
+            peers: peers.clone(),
+            metrics: Arc::clone(metrics),
+            me: peers.hello().store,
+            topics: Mutex::default(),
+            outboxes: Mutex::default(),
+            senders: Mutex::default(),
+            subscribed: Notify::new(),
+        });
+        peers.register(Arc::clone(&this), |this, caller, batch| async move { this.receive(caller.hello.store, batch) });
+        peers.register(Arc::clone(&this), |this, caller, _: CheckOutbox| async move {
+            this.outbox_state(caller.hello.store)
+        });
+        peers.register(Arc::clone(&this), |this, _, request| async move { this.count_here(&request).await });
+        env.tasks.spawn(Arc::clone(&this).check_senders());
+        this
+    }
+
+    fn other_members(&self) -> Vec<StoreId> {
+        self.peers.members().into_iter().filter(|member| *member != self.me).collect()
+    }
+
+    async fn count_here(&self, CountSubscribers { kind, pattern, names }: &CountSubscribers) -> SubscriberCounts {
+        let Some(&kind) = KINDS.get(*kind as usize) else { return SubscriberCounts::default() };
+        let counts = match pattern {
+            Some(pattern) => {
+                let all = lock(&self.topics).counts(kind);
+                compute(all.len() > 1000, || topics::matching(all, pattern)).await
+            }
+            None => lock(&self.topics).counts_of(kind, names),
+        };
+        let (names, counts) = counts.into_iter().unzip();
+        SubscriberCounts { names, counts }
+    }
+}
+
+impl PubSub for Broker {
+    fn subscribe(&self, subscriber: Arc<dyn Subscriber>, topic: &Topic) -> Result<(), Error> {
+        let mut topics = lock(&self.topics);
+        if topics.is_empty() {
+            self.subscribed.notify_one();
+        }
+        topics.add(subscriber, topic, self.env.clock.now())?;
+        self.metrics.redis.subscriptions.inc();
+        Ok(())
+    }
+
+    fn unsubscribe(&self, subscriber: i64, topic: &Topic) {
+        self.metrics.redis.subscriptions.dec_by(lock(&self.topics).remove(subscriber, topic).into());
+    }
+
+    fn publish(self: Arc<Self>, message: Published) -> BoxFuture<'static, u64> {
+        Box::pin(async move {
+            self.metrics.redis.published.inc();
+            let here = lock(&self.topics).deliver(&message);
+            let deliveries = self.other_members().into_iter().map(|member| self.send(member, &message));
+            here + join_all(deliveries).await.into_iter().sum::<u64>()
+        })
+    }
+
+    fn census(&self, kind: TopicKind, selection: Selection) -> BoxFuture<'_, BTreeMap<Bytes, u64>> {
+        Box::pin(async move {
+            let (pattern, names) = match selection {
+                Selection::Matching(pattern) => (Some(pattern), Vec::new()),
+                Selection::Named(names) => (None, names),
+            };
+            let kind = KINDS.iter().position(|known| *known == kind).unwrap_or(0) as u32;
+            let (request, mut members) = (CountSubscribers { kind, pattern, names }, self.other_members());
+            members.retain(|member| self.peers.up().is_up(*member));
+            let replies =
+                join_all(members.into_iter().map(|member| self.peers.send(member, &request, CENSUS_TIMEOUT))).await;
+            let (here, mut total) = (self.count_here(&request).await, BTreeMap::new());
+            for SubscriberCounts { names, counts } in replies.into_iter().flatten().chain([here]) {
+                names.into_iter().zip(counts).for_each(|(name, count)| *total.entry(name).or_default() += count);
+            }
+            total
+        })
+    }
+
+    fn local_topics(&self, kind: TopicKind) -> usize {
+        lock(&self.topics).len(kind)
+    }
+}

@@ -1,0 +1,232 @@
+//! Ends the attempts that no client waits for: in the background, and before a snapshot.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use tracing::debug;
+
+use super::Transactor;
+use super::registers::{Registers, concurrently};
+use super::slots::{Slot, SlotState};
+use crate::datatypes::atomic::Step;
+use crate::dynamo::coordinator::ListPlan;
+use crate::dynamo::replica::snapshot::{RunningTransactions, SlotAccess, SlotVersions};
+use crate::kv::{Error, ErrorCode, LIST_BYTES};
+use crate::platform::env::{BoxFuture, unstable};
+use crate::protocol::quorum::Level;
+use crate::protocol::ring::{BucketKind, Layout};
+use crate::protocol::types::lock::SlotId;
+use crate::protocol::types::{Bucket, Mono, ObjectId, StoreId};
+
+/// Interval between sweeps, and the time for which a lock must be unchanged before one examines it.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Time for settling one lock or cleaning one slot.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after its last use at which a slot is emptied.
+const IDLE_TIME: Duration = Duration::from_secs(5);
+/// Time for which a snapshot waits for transactions.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(20);
+const SNAPSHOT_POLL: Duration = Duration::from_millis(10);
+
+struct Recovery(Arc<Transactor>);
+
+pub(super) fn start(transactor: &Arc<Transactor>) {
+    let recovery = Arc::new(Recovery(Arc::clone(transactor)));
+    let weak = Arc::downgrade(&recovery);
+    transactor.replica.register_transactions(weak);
+    transactor.env.tasks.spawn(async move {
+        let mut searched = BTreeSet::new();
+        loop {
+            recovery.0.env.clock.sleep(INTERVAL).await;
+            recovery.sweep(&mut searched).await;
+        }
+    });
+}
+
+impl Recovery {
+    fn registers(&self, bucket: &Bucket) -> Registers {
+        Registers::new(&self.0, bucket.clone(), TIMEOUT)
+    }
+
+    /// `searched` has the buckets whose slots were listed, with the number of members that the cluster had lost then.
+    async fn sweep(&self, searched: &mut BTreeSet<(Bucket, usize)>) {
+        let Some(layouts) = self.0.layouts.snapshot() else { return };
+        let now = self.0.env.clock.now();
+        let unchanged_since = Mono(now.0.saturating_sub(INTERVAL.as_micros() as u64));
+        let locks = self.0.proposer.seen_locks().before(unchanged_since);
+        let settle = |id: ObjectId| async move {
+            match self.settle_if_overdue(&id).await {
+                Ok(true) => self.0.proposer.seen_locks().forget(&id, unchanged_since),
+                Ok(false) => {}
+                Err(error) => debug!(%id, %error, "cannot settle a lock; will retry"),
+            }
+        };
+        concurrently(locks.into_iter().map(settle).collect()).count().await;
+
+        let removed = layouts.chain.removed_stores().len();
+        searched.retain(|(_, then)| *then == removed);
+        for bucket in layouts.newest().buckets_with_transactions() {
+            if !searched.contains(&(bucket.clone(), removed)) && self.find_slots(bucket).await.is_ok() {
+                searched.insert((bucket.clone(), removed));
+            }
+        }
+        self.clean(|state| state.needs_reset() || state.used_at.is_some_and(|at| now.since(at) >= IDLE_TIME)).await;
+    }
+
+    fn may_have_locks(&self, bucket: &Bucket) -> bool {
+        let is_marked = self.0.layouts.newest().is_some_and(|layout| layout.settings(bucket).has_transactions());
+        is_marked || self.0.cache.bucket(bucket).is_some()
+    }
+
+    /// Returns whether the key is unlocked afterwards.
+    async fn settle_if_overdue(&self, id: &ObjectId) -> Result<bool, Error> {
+        let bucket = id.bucket.parent().unwrap_or_else(|| id.bucket.clone());
+        if !self.may_have_locks(&bucket) {
+            return Ok(true);
+        }
+        let registers = self.registers(&bucket);
+        let Some(lock) = registers.step(id, Step::Peek { known: None }).await?.lock else { return Ok(true) };
+        if !registers.is_overdue(&lock, self.0.env.clock.now()) {
+            return Ok(false);
+        }
+        registers.settle(id, lock.attempt).await.map(|()| true)
+    }
+
+    /// Lists a bucket's slots, and returns whether that list is complete.
+    async fn list_slots(&self, bucket: &Bucket) -> Result<(Vec<SlotId>, bool), Error> {
+        let (mut slots, mut after) = (Vec::new(), Some(Bytes::new()));
+        while let Some(from) = after {
+            let plan = ListPlan {
+                bucket: bucket.hidden(),
+                prefix: SlotId::PREFIX.into(),
+                after: from,
+                keys: 1000,
+                bytes: LIST_BYTES,
+                values: false,
+                r: Level::Quorum,
+                timeout: TIMEOUT,
+                trace: None,
+                now: self.0.env.clock.wall(),
+            };
+            let page = self.0.proposer.coordinator().list(&plan).await?;
+            slots.extend(page.keys.iter().filter_map(|(key, _)| SlotId::from_key(key)));
+            if !page.gaps.is_empty() {
+                return Ok((slots, false));
+            }
+            after = page.upto;
+        }
+        Ok((slots, true))
+    }
+
+    /// Resets the slots of former members, and marks those that an earlier process has used.
+    async fn find_slots(&self, bucket: &Bucket) -> Result<(), Error> {
+        let Some(layouts) = self.0.layouts.snapshot() else { return Ok(()) };
+        let (chain, me) = (&layouts.chain, self.0.replica.identity().store());
+        let (slots, is_complete) = self.list_slots(bucket).await?;
+        for id in slots {
+            if id.store == me {
+                let pool = self.0.pools.of(bucket);
+                let mut idle = pool.idle();
+                for (_, state) in idle.iter_mut().filter(|(index, state)| *index == id.index && state.free_at.is_none())
+                {
+                    state.used_at = Some(self.0.env.clock.now());
+                }
+            } else if chain.removed_stores().contains(&id.store) {
+                Slot::orphan(id).empty(&self.registers(bucket)).await?;
+            } else if chain.member(id.store).is_none() {
+                // The store is from before a restore, or has just joined and needs its record to learn an outcome.
+                Slot::orphan(id).reset(&self.registers(bucket)).await?;
+            }
+        }
+        if is_complete { Ok(()) } else { Err(incomplete_list()) }
+    }
+
+    /// Covers every linearizable bucket, because another node may have marked one since `layout`.
+    async fn access_slots(
+        &self,
+        layout: &Layout,
+        stores: &BTreeSet<StoreId>,
+        access: SlotAccess,
+    ) -> Result<SlotVersions, Error> {
+        let mut versions = SlotVersions::new();
+        for (bucket, settings) in &layout.spec().buckets {
+            if settings.kind() != BucketKind::Linearizable {
+                continue;
+            }
+            let (slots, true) = self.list_slots(bucket).await? else { return Err(incomplete_list()) };
+            let registers = &self.registers(bucket);
+            let version_of = |id: SlotId| async move {
+                let version = match access {
+                    SlotAccess::Reset => Slot::orphan(id).reset(registers).await?,
+                    SlotAccess::Read => {
+                        registers.insist(&registers.slot(id), Step::Peek { known: None }).await?.version
+                    }
+                };
+                Ok::<_, Error>(((bucket.clone(), id), version))
+            };
+            let steps: Vec<_> = slots.into_iter().filter(|id| stores.contains(&id.store)).map(version_of).collect();
+            for found in concurrently(steps).collect::<Vec<_>>().await {
+                versions.extend([found?]);
+            }
+        }
+        Ok(versions)
+    }
+
+    /// Empties the idle slots whose state is `due`. One that fails stays due.
+    async fn clean(&self, due: impl Fn(&SlotState) -> bool) {
+        self.0.pools.all().retain(|bucket, pool| self.may_have_locks(bucket) || Arc::strong_count(pool) > 1);
+        let pools = self.0.pools.all().clone();
+        for (bucket, pool) in pools {
+            let registers = &self.registers(&bucket);
+            let slots = std::iter::from_fn(|| Slot::try_take(registers, &pool, &due));
+            let empty = |mut slot: Slot| async move { drop(slot.empty(registers).await) };
+            let emptying: Vec<_> = slots.map(empty).collect();
+            concurrently(emptying).count().await;
+        }
+    }
+
+    async fn finish_for_snapshot(&self) -> Result<(), Error> {
+        let Some(layout) = self.0.layouts.newest() else { return Ok(()) };
+        let buckets: Vec<_> = layout.buckets_with_transactions().collect();
+        for bucket in &buckets {
+            self.find_slots(bucket).await?;
+        }
+        // A snapshot holds no caches.
+        let is_quiet =
+            || self.0.pools.all().iter().all(|(name, pool)| self.0.cache.bucket(name).is_some() || pool.is_quiet());
+        while !is_quiet() {
+            self.clean(SlotState::needs_reset).await;
+            self.0.env.clock.sleep(SNAPSHOT_POLL).await;
+        }
+        Ok(())
+    }
+}
+
+impl RunningTransactions for Recovery {
+    fn finish(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            let env = &self.0.env;
+            env.buggify.breaks(unstable::COMMIT_DURING_SNAPSHOT)
+                || matches!(env.timeout(SNAPSHOT_WAIT, self.finish_for_snapshot()).await, Ok(Ok(())))
+        })
+    }
+
+    fn slots_of<'a>(
+        &'a self,
+        layout: &'a Layout,
+        stores: &'a BTreeSet<StoreId>,
+        access: SlotAccess,
+    ) -> BoxFuture<'a, Option<SlotVersions>> {
+        Box::pin(async move {
+            let versions = self.0.env.timeout(SNAPSHOT_WAIT, self.access_slots(layout, stores, access)).await.ok()?;
+            versions.inspect_err(|error| debug!(%error, "cannot access the slots of absent members")).ok()
+        })
+    }
+}
+
+fn incomplete_list() -> Error {
+    Error::refused(ErrorCode::QuorumUnavailable, "too few replicas responded to list the slots")
+}

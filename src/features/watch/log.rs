@@ -1,0 +1,152 @@
+//! A bounded log of changed keys. Readers keep their own positions, so a slow one costs the writer nothing.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::messages::{ChangedKeys, LogPosition};
+use crate::platform::env::{Env, bugs};
+
+/// Estimated bytes of a key's slot and allocation.
+const KEY_OVERHEAD: usize = 64;
+/// Size at which a reply ends.
+const PAGE_BYTES: usize = 256 << 10;
+
+struct Keys {
+    /// The sequence number of the oldest key.
+    first: u64,
+    keys: VecDeque<Bytes>,
+    bytes: usize,
+}
+
+impl Keys {
+    fn end(&self) -> u64 {
+        self.first + self.keys.len() as u64
+    }
+
+    fn trim(&mut self, max_bytes: usize) {
+        while self.bytes > max_bytes
+            && let Some(oldest) = self.keys.pop_front()
+        {
+            self.first += 1;
+            self.bytes -= KEY_OVERHEAD + oldest.len();
+        }
+    }
+}
+
+/// The recently changed keys of one bucket.
+pub(super) struct KeyLog {
+    /// Distinguishes this log from those of other nodes, process runs and periods of watching.
+    id: u64,
+    keys: watch::Sender<Keys>,
+    env: Env,
+}
+
+impl KeyLog {
+    pub(super) fn new(env: &Env) -> Self {
+        let keys = watch::Sender::new(Keys { first: 0, keys: VecDeque::new(), bytes: 0 });
+        Self { id: env.entropy.u64(), keys, env: env.clone() }
+    }
+
+    /// Appends keys, and drops the oldest beyond `max_bytes`.
+    pub(super) fn append(&self, keys: &[Bytes], max_bytes: usize) {
+        self.keys.send_modify(|log| {
+            for key in keys {
+                // A slice would keep its whole network buffer alive.
+                log.keys.push_back(Bytes::copy_from_slice(key));
+                log.bytes += KEY_OVERHEAD + key.len();
+            }
+            log.trim(max_bytes);
+        });
+    }
+
+    /// Drops the oldest keys beyond `max_bytes`, and returns the size of the rest.
+    pub(super) fn trim(&self, max_bytes: usize) -> usize {
+        self.keys.send_if_modified(|log| {
+            log.trim(max_bytes);
+            log.keys.shrink_to(max_bytes / KEY_OVERHEAD);
+            false
+        });
+        self.keys.borrow().bytes
+    }
+
+    /// Skips a sequence number, so that every reader gets a reset.
+    pub(super) fn reset(&self) {
+        self.keys.send_modify(|log| *log = Keys { first: log.end() + 1, keys: VecDeque::new(), bytes: 0 });
+    }
+
+    /// Returns the keys after a position, waiting up to `wait` if there are none.
+    pub(super) async fn poll(&self, after: Option<LogPosition>, wait: Duration) -> ChangedKeys {
+        let mut appended = self.keys.subscribe();
+        if after == Some(LogPosition { log: self.id, next: appended.borrow_and_update().end() }) {
+            // The log is read whether or not the wait has expired.
+            let _ = self.env.timeout(wait, appended.changed()).await;
+        }
+        self.read(after)
+    }
+
+    fn read(&self, after: Option<LogPosition>) -> ChangedKeys {
+        let (log, breaks) = (self.keys.borrow(), |bug| self.env.buggify.breaks(bug));
+        let at = |next| Some(LogPosition { log: self.id, next });
+        let next = match after {
+            Some(after) if after.log != self.id && !breaks(bugs::WATCH_IGNORES_LOG_ID) => None,
+            Some(after) if breaks(bugs::WATCH_HIDES_GAP) => Some(after.next.clamp(log.first, log.end())),
+            after => after.map(|after| after.next).filter(|next| (log.first..=log.end()).contains(next)),
+        };
+        let Some(mut next) = next else {
+            return ChangedKeys { position: at(log.end()), reset: true, keys: Vec::new() };
+        };
+        let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+        for key in log.keys.range((next - log.first) as usize..) {
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+            keys.insert(key.clone());
+            bytes += KEY_OVERHEAD + key.len();
+            next += 1;
+        }
+        ChangedKeys { position: at(next), reset: false, keys: keys.into_iter().collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn numbered(numbers: std::ops::Range<usize>) -> Vec<Bytes> {
+        numbers.map(|number| format!("{number:08}").into()).collect()
+    }
+
+    #[test]
+    fn reader_gets_every_key_in_pages() {
+        let (log, keys) = (KeyLog::new(&Env::real()), numbered(0..10_000));
+        let (mut position, mut pages) = (log.read(None).position, Vec::new());
+        log.append(&keys, usize::MAX);
+        for _ in 0..4 {
+            let page = log.read(position);
+            assert!(!page.reset);
+            position = page.position;
+            pages.push(page.keys);
+        }
+        assert_eq!(pages.concat(), keys);
+        assert!(!pages[2].is_empty() && pages[3].is_empty());
+    }
+
+    #[test]
+    fn overflow_reset_and_foreign_positions_are_reported() {
+        let (log, max_bytes) = (KeyLog::new(&Env::real()), 10 * (KEY_OVERHEAD + 8));
+        let start = log.read(None).position;
+        log.append(&numbered(0..10), max_bytes);
+        assert_eq!(log.read(start).keys.len(), 10);
+        log.append(&numbered(10..11), max_bytes);
+        let ChangedKeys { position, reset, .. } = log.read(start);
+        assert!(reset && !log.read(position).reset);
+        assert_eq!(log.trim(usize::MAX), max_bytes);
+        let changed = |change: fn(LogPosition) -> LogPosition| log.read(position.map(change)).reset;
+        assert!(changed(|at| LogPosition { log: !at.log, ..at }) && changed(|at| LogPosition { next: u64::MAX, ..at }));
+        log.reset();
+        assert!(log.read(position).reset);
+    }
+}

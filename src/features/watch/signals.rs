@@ -1,0 +1,37 @@
+//! Signals for the blocking commands of a client protocol. Their number is limited by that of the connections.
+
+use std::sync::Arc;
+
+use super::state::Watches;
+use super::subscription::KeyListener;
+use super::wait::POLL_INTERVAL;
+use crate::kv::Error;
+use crate::kv::notifications::{KeySignal, KeySignals};
+use crate::platform::env::{BoxFuture, Env};
+use crate::protocol::types::ObjectId;
+
+struct Signal {
+    listener: KeyListener,
+    env: Env,
+}
+
+impl KeySignals for Watches {
+    fn listen(self: Arc<Self>, id: &ObjectId) -> Result<Box<dyn KeySignal>, Error> {
+        Ok(Box::new(Signal { listener: self.subscribe(&id.bucket)?.listen(&id.key), env: self.env.clone() }))
+    }
+}
+
+impl KeySignal for Signal {
+    fn clear(&mut self) {
+        self.listener.clear();
+    }
+
+    fn changed(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            match self.listener.subscription.has_silent_member() {
+                true => drop(self.env.timeout(POLL_INTERVAL, self.listener.changed()).await),
+                false => self.listener.changed().await,
+            }
+        })
+    }
+}

@@ -1,0 +1,128 @@
+//! The state that all watches on a node share, and its periodic maintenance.
+
+use std::sync::Arc;
+
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::messages::{ChangedKeys, PollKeys};
+use super::registry::{MAX_BUCKETS, Registry};
+use super::source::{CommitReporter, Source};
+use super::subscription::Subscription;
+use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::peers::Peers;
+use crate::dynamo::replica::Replica;
+use crate::features::cache::Cache;
+use crate::kv::{Error, ErrorCode};
+use crate::platform::env::Env;
+use crate::platform::metrics::Metrics;
+use crate::protocol::types::{Bucket, StoreId};
+
+/// Maximum number of key waits and near cache requests on a node: half of the default limit on connections.
+const MAX_WAITING: usize = 2048;
+/// Maximum number of near cache requests waiting at other nodes, where they take the capacity of peer connections.
+const MAX_FORWARDED: usize = 512;
+
+/// A node's part in key waits and near cache invalidation.
+pub(crate) struct Watches {
+    pub(super) env: Env,
+    pub(super) peers: Peers,
+    pub(super) layouts: LayoutManager,
+    pub(super) replica: Replica,
+    pub(super) cache: Arc<Cache>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) me: StoreId,
+    pub(super) sources: Registry<Source>,
+    pub(super) subscriptions: Registry<Subscription>,
+    pub(super) forwarded: Semaphore,
+    waiting: Semaphore,
+}
+
+impl Watches {
+    /// Starts observing the replica and serving peers.
+    pub(crate) fn start(
+        env: &Env,
+        peers: &Peers,
+        layouts: &LayoutManager,
+        replica: &Replica,
+        cache: &Arc<Cache>,
+        metrics: &Arc<Metrics>,
+    ) -> Arc<Self> {
+        let this = Arc::new(Self {
+            env: env.clone(),
+            peers: peers.clone(),
+            layouts: layouts.clone(),
+            replica: replica.clone(),
+            cache: Arc::clone(cache),
+            metrics: Arc::clone(metrics),
+            me: peers.hello().store,
+            sources: Registry::new(),
+            subscriptions: Registry::new(),
+            forwarded: Semaphore::new(MAX_FORWARDED),
+            waiting: Semaphore::new(MAX_WAITING),
+        });
+        replica
+            .observe_commits(CommitReporter { watches: Arc::downgrade(&this), sources: Arc::clone(&this.sources.len) });
+        peers.register(Arc::clone(&this), |this, _, request| async move { this.serve(&request).await });
+        this
+    }
+
+    /// Answers a poll of a peer, or of this node.
+    pub(super) async fn serve(self: &Arc<Self>, request: &PollKeys) -> ChangedKeys {
+        let Ok(bucket) = Bucket::new(&request.bucket) else { return ChangedKeys::default() };
+        let wait = std::time::Duration::from_millis(request.wait_ms);
+        match request.merged {
+            true => self.poll_subscription(&bucket, request.after, wait).await.unwrap_or_default(),
+            false => self.poll_source(&bucket, request.after, wait).await.unwrap_or_default(),
+        }
+    }
+
+    /// Counts a waiting request, and subscribes to its bucket.
+    pub(super) fn admit(self: &Arc<Self>, bucket: &Bucket) -> Result<(Admitted<'_>, Arc<Subscription>), Error> {
+        let permit = self.waiting.try_acquire().map_err(|_| self.refuse(MAX_WAITING, "waiting requests"))?;
+        let subscription = self.subscribe(bucket)?;
+        self.metrics.watch.waiting.inc();
+        Ok((Admitted { _permit: permit, gauge: &self.metrics.watch.waiting }, subscription))
+    }
+
+    pub(super) fn subscribe(self: &Arc<Self>, bucket: &Bucket) -> Result<Arc<Subscription>, Error> {
+        let subscription = self.subscriptions.open(bucket, self.env.clock.now(), || Subscription::start(self, bucket));
+        subscription.ok_or_else(|| self.refuse(MAX_BUCKETS, "watched buckets"))
+    }
+
+    fn refuse(&self, limit: usize, what: &str) -> Error {
+        self.metrics.watch.rejected.inc();
+        Error::refused(
+            ErrorCode::Overloaded,
+            format!("this node already has {limit} {what}; retry, or use another node"),
+        )
+    }
+
+    /// Wakes every waiting request, so that it notices that the node is draining.
+    pub(crate) fn interrupt(&self) {
+        self.subscriptions.for_each(|subscription| subscription.reset());
+    }
+
+    /// Frees the state of buckets that are no longer watched, and updates the gauges.
+    pub(crate) fn maintain(&self) {
+        let (Self { sources, subscriptions, .. }, now, mut bytes) = (self, self.env.clock.now(), 0);
+        sources.drop_idle(now);
+        subscriptions.drop_idle(now);
+        sources.for_each(|source| bytes += source.log.trim(sources.max_log_bytes()));
+        subscriptions.for_each(|subscription| bytes += subscription.log.trim(subscriptions.max_log_bytes()));
+        self.metrics.watch.log_bytes.set(bytes as i64);
+        self.metrics.watch.buckets.set(subscriptions.len() as i64);
+    }
+}
+
+/// Guard that counts one waiting request.
+pub(super) struct Admitted<'a> {
+    _permit: SemaphorePermit<'a>,
+    gauge: &'a Gauge,
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        self.gauge.dec();
+    }
+}

@@ -1,0 +1,43 @@
+//! The handles from which the views are built.
+
+use std::sync::Arc;
+
+use crate::dynamo::cluster::{Gossiper, LayoutManager};
+use crate::dynamo::peers::Peers;
+use crate::dynamo::replica::Replica;
+use crate::features::cache::Cache;
+use crate::platform::env::Env;
+
+/// The source of one node's views of the cluster.
+pub(crate) struct Inspector {
+    pub(super) env: Env,
+    pub(super) replica: Replica,
+    pub(super) peers: Peers,
+    pub(super) layout_manager: LayoutManager,
+    pub(super) gossiper: Gossiper,
+    pub(super) cache: Arc<Cache>,
+    /// This node's region.
+    pub(super) region: String,
+}
+
+impl Inspector {
+    pub(crate) fn new(
+        env: &Env,
+        replica: &Replica,
+        peers: &Peers,
+        layout_manager: &LayoutManager,
+        gossiper: &Gossiper,
+        cache: &Arc<Cache>,
+        region: &str,
+    ) -> Self {
+        Self {
+            env: env.clone(),
+            replica: replica.clone(),
+            peers: peers.clone(),
+            layout_manager: layout_manager.clone(),
+            gossiper: gossiper.clone(),
+            cache: Arc::clone(cache),
+            region: region.to_owned(),
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Reads each owner's copy of an object, without a quorum, a merge or read repair.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::inspector::Inspector;
+use crate::dynamo::replica::Place;
+use crate::kv::admin::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};
+use crate::kv::wire::EnvelopeSibling;
+use crate::kv::{Error, ErrorCode, SiblingView, views};
+use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody, RequestBody, Target};
+use crate::protocol::causality::decode_object;
+use crate::protocol::ring::{Layout, Member};
+use crate::protocol::types::ObjectId;
+
+const MAX_SIBLINGS: usize = 16;
+const MAX_VALUE_BYTES: usize = 1024;
+
+impl Inspector {
+    /// Reads each owner's copy, waiting at most `timeout`.
+    pub(crate) async fn replicas(&self, id: ObjectId, timeout: Duration) -> Result<ReplicasView, Error> {
+        let Some(layout) = self.layout_manager.newest() else {
+            return Err(Error::refused(ErrorCode::NotServing, "this node is not in a cluster yet"));
+        };
+        if self.cache.bucket(&id.bucket).is_some() {
+            let detail = format!("bucket {} is a cache, which stores no replicas", id.bucket);
+            return Err(Error::refused(ErrorCode::BadParameter, detail));
+        }
+        let (partition, settings) = (layout.partition(id.token()), layout.settings(&id.bucket));
+        let owners = layout.preference_list(&self.region, partition, settings);
+        let copies = owners.into_iter().map(|owner| self.copy_of(layout.member(owner), &layout, &id, timeout));
+        Ok(ReplicasView { replicas: join_all(copies).await })
+    }
+
+    async fn copy_of(&self, owner: &Member, layout: &Layout, id: &ObjectId, timeout: Duration) -> ReplicaCopy {
+        let record = self.env.timeout(timeout, self.fetch_record(owner, layout, id, timeout)).await;
+        let object = record
+            .unwrap_or(Err(CopyState::Unreachable))
+            .and_then(|record| decode_object(record).map_err(|_| CopyState::Failed));
+        let siblings =
+            object.as_ref().map_or_else(|_| Vec::new(), |object| views(object, self.peers.corrected_wall_time()));
+        ReplicaCopy {
+            node: owner.name.clone(),
+            region: owner.region.clone(),
+            zone: owner.zone.clone(),
+            state: match &object {
+                Ok(_) if siblings.is_empty() => CopyState::Deleted,
+                Ok(_) => CopyState::Value,
+                Err(state) => *state,
+            },
+            digest: object.ok().map(|object| object.digest().to_string()),
+            sibling_count: siblings.len(),
+            siblings: siblings.into_iter().take(MAX_SIBLINGS).map(preview).collect(),
+        }
+    }
+
+    /// Fetches the record as recovery does, so that an owner that is still syncing also shows what it has.
+    async fn fetch_record(
+        &self,
+        owner: &Member,
+        layout: &Layout,
+        id: &ObjectId,
+        timeout: Duration,
+    ) -> Result<Bytes, CopyState> {
+        let generation = layout.settings(&id.bucket).generation;
+        if owner.store == self.replica.identity().store() {
+            let record = self.replica.read_for_recovery(Place::of(layout.grid(), id, generation)).await;
+            return record.map_err(|_| CopyState::Failed)?.ok_or(CopyState::Missing);
+        }
+        if !self.peers.up().is_up(owner.store) {
+            return Err(CopyState::Unreachable);
+        }
+        let target = Target { bucket: id.bucket.to_string(), generation, key: id.key.as_bytes().clone() };
+        let read = RequestBody::Read(Read { target, have: None, to_mend: true });
+        let reply = self.peers.call(owner.store, read, 0, timeout).await.map_err(|_| CopyState::Unreachable)?;
+        match reply.tell {
+            Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Nothing => Err(CopyState::Missing),
+            Some(ReplyBody::Copy(copy)) => copy.record.ok_or(CopyState::Failed),
+            _ => Err(CopyState::Failed),
+        }
+    }
+}
+
+fn preview(mut sibling: SiblingView) -> SiblingPreview {
+    let size = sibling.value.as_ref().map_or(0, |value| value.bytes.len());
+    if let Some(value) = &mut sibling.value {
+        // Cut text at a character boundary, so that it remains text.
+        let end =
+            str::from_utf8(&value.bytes).map_or(MAX_VALUE_BYTES, |text| text.floor_char_boundary(MAX_VALUE_BYTES));
+        value.bytes.truncate(end);
+    }
+    SiblingPreview { sibling: EnvelopeSibling::from(&sibling), size }
+}

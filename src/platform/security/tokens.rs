@@ -1,0 +1,231 @@
+//! Bearer tokens and their rights. The token file has one line per token, and `#` starts a comment:
+//!
+//! ```text
+//! shop blake3:9f2c... read:carts read:eu.* write:carts
+//! ```
+//!
+//! Secrets are 256 random bits, so a fast, unsalted hash protects them, and a lookup's timing reveals nothing useful.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::Path;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use thiserror::Error;
+
+use super::file::{self, FileError};
+use crate::protocol::types::Bucket;
+
+/// Start of every generated secret, which lets secret scanners recognise it.
+pub(crate) const SECRET_PREFIX: &str = "qrt_";
+const HASH_PREFIX: &str = "blake3:";
+const MAX_NAME_BYTES: usize = 64;
+
+/// A right on a bucket. No right implies another.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Right {
+    Read,
+    Write,
+    Manage,
+}
+
+impl Right {
+    pub(crate) const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Manage];
+
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Manage => "manage",
+        }
+    }
+}
+
+/// A bucket name, or a prefix followed by `*`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct BucketPattern(String);
+
+impl BucketPattern {
+    fn matches(&self, bucket: &str) -> bool {
+        self.0.strip_suffix('*').map_or(self.0 == bucket, |prefix| bucket.starts_with(prefix))
+    }
+}
+
+impl FromStr for BucketPattern {
+    type Err = TokenError;
+
+    fn from_str(text: &str) -> Result<Self, TokenError> {
+        let valid = text == "*" || Bucket::new(text.strip_suffix('*').unwrap_or(text)).is_ok();
+        valid.then(|| Self(text.to_owned())).ok_or(TokenError::Pattern)
+    }
+}
+
+/// One permission of a token.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Grant {
+    Buckets(Right, BucketPattern),
+    /// Read-only use of the admin API, including metrics.
+    Monitor,
+    /// Full use of the admin API.
+    Admin,
+}
+
+impl FromStr for Grant {
+    type Err = TokenError;
+
+    fn from_str(text: &str) -> Result<Self, TokenError> {
+        match text.split_once(':') {
+            Some((name, pattern)) => {
+                let right = Right::ALL.into_iter().find(|right| name.eq_ignore_ascii_case(right.as_str()));
+                Ok(Self::Buckets(right.ok_or(TokenError::Right)?, pattern.parse()?))
+            }
+            None if text.eq_ignore_ascii_case("monitor") => Ok(Self::Monitor),
+            None if text.eq_ignore_ascii_case("admin") => Ok(Self::Admin),
+            None => Err(TokenError::Right),
+        }
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Buckets(right, pattern) => write!(f, "{}:{}", right.as_str(), pattern.0),
+            Self::Monitor => f.write_str("monitor"),
+            Self::Admin => f.write_str("admin"),
+        }
+    }
+}
+
+/// An invalid token definition. Messages never quote the input, which could be a secret pasted by mistake.
+#[derive(PartialEq, Eq, Debug, Error)]
+pub(crate) enum TokenError {
+    #[error("a token name must be 1 to {MAX_NAME_BYTES} characters from A-Z a-z 0-9 . _ - @")]
+    Name,
+    #[error("expected NAME {HASH_PREFIX}HASH RIGHT...; this file holds hashes, written by `quorate token create`")]
+    Hash,
+    #[error("a right must be read:BUCKET, write:BUCKET, manage:BUCKET, monitor or admin")]
+    Right,
+    #[error("expected a bucket name, a prefix such as eu.*, or * for all buckets")]
+    Pattern,
+    #[error("an earlier line has the same name or hash")]
+    Duplicate,
+}
+
+/// An invalid line of the token file.
+#[derive(PartialEq, Eq, Debug, Error)]
+#[error("line {0}: {1}")]
+pub(crate) struct LineError(usize, TokenError);
+
+/// A named token. It displays as its line in the token file.
+#[derive(Debug)]
+pub(crate) struct Token {
+    pub(crate) name: String,
+    hash: blake3::Hash,
+    pub(crate) grants: BTreeSet<Grant>,
+}
+
+impl Token {
+    pub(crate) fn new(name: &str, hash: blake3::Hash, grants: BTreeSet<Grant>) -> Result<Self, TokenError> {
+        let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
+        let valid = plain && (1..=MAX_NAME_BYTES).contains(&name.len());
+        valid.then(|| Self { name: name.to_owned(), hash, grants }).ok_or(TokenError::Name)
+    }
+
+    /// Parses a line of the token file. Returns `None` for a blank line or a comment.
+    fn parse(line: &str) -> Result<Option<Self>, TokenError> {
+        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+        let Some(name) = words.next() else { return Ok(None) };
+        let hash = words.next().and_then(|word| word.strip_prefix(HASH_PREFIX)?.parse().ok());
+        Self::new(name, hash.ok_or(TokenError::Hash)?, words.map(str::parse).collect::<Result<_, _>>()?).map(Some)
+    }
+
+    pub(crate) fn allows(&self, right: Right, bucket: &str) -> bool {
+        let covers =
+            |grant: &Grant| matches!(grant, Grant::Buckets(granted, on) if *granted == right && on.matches(bucket));
+        self.grants.iter().any(covers)
+    }
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {HASH_PREFIX}{}", self.name, self.hash)?;
+        self.grants.iter().try_for_each(|grant| write!(f, " {grant}"))
+    }
+}
+
+/// The contents of a token file, indexed by hash.
+#[derive(Debug, Default)]
+pub(crate) struct Tokens(BTreeMap<[u8; 32], Arc<Token>>);
+
+impl Tokens {
+    pub(crate) fn load(path: &Path) -> Result<Self, FileError> {
+        Self::parse(&file::read(path)?).map_err(|error| FileError::new(path, error))
+    }
+
+    pub(crate) fn parse(text: &str) -> Result<Self, LineError> {
+        let (mut tokens, mut names) = (BTreeMap::new(), BTreeSet::new());
+        for (number, line) in (1..).zip(text.lines()) {
+            let Some(token) = Token::parse(line).map_err(|error| LineError(number, error))? else { continue };
+            if !names.insert(token.name.clone()) || tokens.insert(*token.hash.as_bytes(), Arc::new(token)).is_some() {
+                return Err(LineError(number, TokenError::Duplicate));
+            }
+        }
+        Ok(Self(tokens))
+    }
+
+    /// Returns the token that has this secret.
+    pub(crate) fn find(&self, secret: &[u8]) -> Option<&Arc<Token>> {
+        self.0.get(blake3::hash(secret).as_bytes())
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Token> {
+        self.0.values().map(|token| &**token)
+    }
+
+    /// Returns a non-zero checksum that ignores order, spacing and comments.
+    pub(crate) fn checksum(&self) -> u32 {
+        let lines: Vec<String> = self.iter().map(Token::to_string).collect();
+        crc32fast::hash(lines.join("\n").as_bytes()).max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(name: &str, rights: &str) -> String {
+        format!("{name} blake3:{} {rights}\n", blake3::hash(name.as_bytes()))
+    }
+
+    #[test]
+    fn rights_apply_to_exact_names_and_prefixes() {
+        let tokens = Tokens::parse(&line("shop", "read:carts write:eu.* # manage:*")).unwrap();
+        let rights = |bucket| Right::ALL.map(|right| tokens.find(b"shop").unwrap().allows(right, bucket));
+        assert_eq!(rights("carts"), [true, false, false]);
+        assert_eq!(rights("eu.carts"), [false, true, false]);
+        assert_eq!(["carts2", "Carts", "eu"].map(rights), [[false; 3]; 3]);
+        assert!(tokens.find(b"other").is_none());
+    }
+
+    #[test]
+    fn invalid_lines_are_reported_by_number() {
+        for (second, error) in [
+            ("qrt_secret".to_owned(), TokenError::Hash),
+            (line("b", "reed:x"), TokenError::Right),
+            (line("b", "read:"), TokenError::Pattern),
+            (line("b", "read:*x"), TokenError::Pattern),
+            (line("a", "monitor"), TokenError::Duplicate),
+        ] {
+            assert_eq!(Tokens::parse(&(line("a", "admin") + &second)).unwrap_err(), LineError(2, error));
+        }
+    }
+
+    #[test]
+    fn checksum_depends_on_rights_but_not_on_order() {
+        let checksum = |lines: [String; 2]| Tokens::parse(&lines.concat()).unwrap().checksum();
+        let original = checksum([line("a", "admin read:x"), line("b", "monitor")]);
+        assert_eq!(original, checksum([line("b", "monitor"), line("a", "read:x  admin")]));
+        assert_ne!(original, checksum([line("a", "admin read:y"), line("b", "monitor")]));
+    }
+}

@@ -1,0 +1,337 @@
+//! A row cache in front of a store. RocksDB caches only blocks, so even a hit there costs a search in every SST file.
+//!
+//! **The cache never returns a stale record.** A key is marked from before its commit begins until after it has been
+//! evicted, and reads of a marked key bypass the cache. As a result:
+//! - a read during a commit never returns an older value than the store has already returned;
+//! - a read that fetched the old value before the commit cannot insert it afterwards, because eviction removed its
+//!   placeholder.
+//!
+//! `tests/models/records.rs` checks every interleaving and shows that each step is necessary.
+//!
+//! After a failed commit its keys stay marked, so the now read-only store serves them. Only `get_cached` fills the
+//! cache, so writes and transfers do not evict hot records. On-disk corruption of a cached record is detected after
+//! eviction, or by a scan.
+
+use std::hash::{BuildHasher, DefaultHasher, Hasher};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quick_cache::sync::{Cache, DefaultLifecycle, GuardResult};
+use quick_cache::{OptionsBuilder, Weighter};
+
+use super::{
+    Batch, Change, Committed, Copies, Durability, EngineStats, Entry, Keyspace, Maintenance, Space, Storage,
+    StorageError,
+};
+use crate::platform::metrics::Metrics;
+
+/// Number of counters of in-flight commits. Each key hashes to one.
+const MARKS: usize = 4096;
+/// Number of cache shards, each with its own lock and capacity. A record larger than a shard is not cached.
+const CACHE_SHARDS: usize = 8;
+/// Bytes used by a cache entry in addition to its key and value.
+const OVERHEAD: usize = 160;
+
+/// A store wrapper that caches recently read records.
+pub struct RecordCache {
+    store: Arc<dyn Storage>,
+    cache: Cache<Bytes, Bytes, Size, Seeded, DefaultLifecycle<Bytes, Bytes>>,
+    marks: Box<[AtomicU32]>,
+    metrics: Arc<Metrics>,
+}
+
+impl std::fmt::Debug for RecordCache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RecordCache").field("bytes", &self.cache.weight()).finish_non_exhaustive()
+    }
+}
+
+impl RecordCache {
+    /// Wraps `store` in a cache of at most `bytes`. `seed` must be secret, so that clients cannot choose colliding
+    /// keys.
+    #[must_use]
+    pub fn new(store: Arc<dyn Storage>, bytes: usize, seed: u64, metrics: &Arc<Metrics>) -> Self {
+        let mut options = OptionsBuilder::new();
+        options.shards(CACHE_SHARDS).weight_capacity(bytes as u64).estimated_items_capacity(bytes / 1024);
+        let options = options.build().expect("both required cache capacities are set");
+        let cache = Cache::with_options(options, Size, Seeded(seed), DefaultLifecycle::default());
+        let marks = (0..MARKS).map(|_| AtomicU32::new(0)).collect();
+        Self { store, cache, marks, metrics: Arc::clone(metrics) }
+    }
+
+    fn mark(&self, key: &[u8]) -> &AtomicU32 {
+        &self.marks[crc32fast::hash(key) as usize % MARKS]
+    }
+
+    /// Returns whether an in-flight commit may change `key`, in which case reads must bypass the cache.
+    fn is_marked(&self, key: &[u8]) -> bool {
+        self.mark(key).load(Ordering::SeqCst) > 0
+    }
+
+    /// Returns the object keys that a batch changes.
+    fn changed_keys(batch: &Batch) -> Vec<Bytes> {
+        let object = |change: &Change| match change {
+            Change::Put(Keyspace::Objects, key, _)
+            | Change::Delete(Keyspace::Objects, key)
+            | Change::Add(Keyspace::Objects, key, _) => Some(key.clone()),
+            _ => None,
+        };
+        batch.changes().iter().filter_map(object).collect()
+    }
+}
+
+impl Storage for RecordCache {
+    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        if keyspace == Keyspace::Objects
+            && !self.is_marked(key)
+            && let Some(kept) = self.cache.get(key)
+        {
+            return Ok(Some(kept));
+        }
+        self.store.get(keyspace, key)
+    }
+
+    fn multi_get(&self, keyspace: Keyspace, keys: &[Bytes]) -> Vec<Result<Option<Bytes>, StorageError>> {
+        self.store.multi_get(keyspace, keys)
+    }
+
+    fn get_cached(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, StorageError>> {
+        if keyspace != Keyspace::Objects || self.is_marked(key) {
+            return self.store.get_cached(keyspace, key);
+        }
+        if let Some(kept) = self.cache.get(key) {
+            self.metrics.replica.cache_hits.inc();
+            return Some(Ok(Some(kept)));
+        }
+        self.metrics.replica.cache_misses.inc();
+        // Copy the key: it may be a slice that would keep a whole message buffer alive.
+        match self.cache.get_value_or_guard(&Bytes::copy_from_slice(key), Some(Duration::ZERO)) {
+            GuardResult::Value(kept) => Some(Ok(Some(kept))),
+            // Another reader is already loading this key.
+            GuardResult::Timeout => self.store.get_cached(keyspace, key),
+            GuardResult::Guard(place) => {
+                let found = self.store.get_cached(keyspace, key)?;
+                if let Ok(Some(record)) = &found {
+                    // Fails if a commit removed the placeholder in the meantime.
+                    let _ = place.insert(record.clone());
+                }
+                Some(found)
+            }
+        }
+    }
+
+    fn scan<'a>(
+        &'a self,
+        keyspace: Keyspace,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        self.store.scan(keyspace, from, to)
+    }
+
+    fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
+        let changed = Self::changed_keys(&batch);
+        for key in &changed {
+            self.mark(key).fetch_add(1, Ordering::SeqCst);
+        }
+        let committed = self.store.commit(batch, durability)?;
+        for key in &changed {
+            self.cache.remove(key);
+            self.mark(key).fetch_sub(1, Ordering::SeqCst);
+        }
+        Ok(committed)
+    }
+
+    fn flush(&self) -> Result<Committed, StorageError> {
+        self.store.flush()
+    }
+
+    fn space(&self) -> Option<Space> {
+        self.store.space()
+    }
+
+    fn sizes(&self, keyspace: Keyspace, ranges: &[(Bytes, Bytes)]) -> Option<Vec<u64>> {
+        self.store.sizes(keyspace, ranges)
+    }
+
+    fn figures(&self) -> Option<EngineStats> {
+        self.store.figures()
+    }
+
+    fn directory_id(&self) -> Option<Bytes> {
+        self.store.directory_id()
+    }
+
+    fn copies(&self) -> Option<&dyn Copies> {
+        self.store.copies()
+    }
+
+    fn maintenance(&self) -> Option<&dyn Maintenance> {
+        self.store.maintenance()
+    }
+
+    fn simulated_read_time(&self) -> Duration {
+        self.store.simulated_read_time()
+    }
+
+    fn simulated_flush_time(&self) -> Duration {
+        self.store.simulated_flush_time()
+    }
+}
+
+/// Cache weigher that estimates an entry's memory use.
+#[derive(Clone, Copy, Debug)]
+struct Size;
+
+impl Weighter<Bytes, Bytes> for Size {
+    fn weight(&self, key: &Bytes, value: &Bytes) -> u64 {
+        (key.len() + value.len() + OVERHEAD) as u64
+    }
+}
+
+/// A seeded hasher whose output clients cannot predict.
+#[derive(Clone, Copy, Debug)]
+struct Seeded(u64);
+
+impl BuildHasher for Seeded {
+    type Hasher = DefaultHasher;
+
+    fn build_hasher(&self) -> DefaultHasher {
+        let mut hasher = DefaultHasher::new();
+        hasher.write_u64(self.0);
+        hasher
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, AtomicU64};
+
+    use super::*;
+    use crate::platform::env::Entropy;
+    use crate::platform::storage::memory::{Faults, MemoryDisk};
+
+    const KEY: &[u8] = b"key";
+
+    fn cache_over(disk: &MemoryDisk, bytes: usize) -> (Arc<RecordCache>, Arc<Metrics>) {
+        let metrics = Arc::new(Metrics::new());
+        (Arc::new(RecordCache::new(Arc::new(disk.open().unwrap()), bytes, 7, &metrics)), metrics)
+    }
+
+    fn disk() -> MemoryDisk {
+        MemoryDisk::new(Arc::new(Entropy::seeded(1)))
+    }
+
+    fn put(cache: &RecordCache, key: &'static [u8], value: Vec<u8>) -> Result<Committed, StorageError> {
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Objects, key, value);
+        cache.commit(batch, Durability::Flush)
+    }
+
+    fn read(cache: &RecordCache, key: &[u8]) -> Option<Bytes> {
+        cache.get_cached(Keyspace::Objects, key)?.unwrap()
+    }
+
+    #[test]
+    fn record_stays_cached_until_a_commit_changes_it() {
+        let (cache, metrics) = cache_over(&disk(), 1 << 20);
+        put(&cache, KEY, b"one".to_vec()).unwrap();
+        assert_eq!(read(&cache, KEY).as_deref(), Some(&b"one"[..]));
+        assert_eq!(metrics.replica.cache_hits.get(), 0, "writes do not fill the cache");
+        assert_eq!(read(&cache, KEY).as_deref(), Some(&b"one"[..]));
+        assert_eq!(cache.get(Keyspace::Objects, KEY).unwrap().as_deref(), Some(&b"one"[..]));
+        assert_eq!(metrics.replica.cache_hits.get(), 1, "lookups by the write path are not counted");
+        put(&cache, KEY, b"two".to_vec()).unwrap();
+        assert_eq!(read(&cache, KEY).as_deref(), Some(&b"two"[..]));
+        let mut batch = Batch::new();
+        batch.delete(Keyspace::Objects, KEY);
+        cache.commit(batch, Durability::Os).unwrap();
+        assert_eq!(read(&cache, KEY), None);
+        assert_eq!(metrics.replica.cache_hits.get(), 1);
+    }
+
+    #[test]
+    fn only_the_objects_keyspace_is_cached() {
+        let (cache, metrics) = cache_over(&disk(), 1 << 20);
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Index, KEY, &b"entry"[..]);
+        cache.commit(batch, Durability::Flush).unwrap();
+        for _ in 0..2 {
+            assert!(cache.get_cached(Keyspace::Index, KEY).is_some());
+            assert!(cache.get_cached(Keyspace::Objects, KEY).unwrap().unwrap().is_none());
+        }
+        assert_eq!(metrics.replica.cache_hits.get(), 0);
+    }
+
+    #[test]
+    fn cache_stays_within_capacity() {
+        let (cache, _) = cache_over(&disk(), 64 << 10);
+        for round in 0..1000_u32 {
+            let mut batch = Batch::new();
+            let key = Bytes::copy_from_slice(&round.to_be_bytes());
+            batch.put(Keyspace::Objects, key.clone(), vec![0; 1000]);
+            cache.commit(batch, Durability::Os).unwrap();
+            assert!(read(&cache, &key).is_some());
+            assert!(cache.cache.weight() <= 64 << 10, "{} bytes", cache.cache.weight());
+        }
+        assert!(cache.cache.weight() > 32 << 10, "{} bytes", cache.cache.weight());
+        put(&cache, b"large", vec![0; 60 << 10]).unwrap();
+        assert_eq!(
+            read(&cache, b"large").map(|record| record.len()),
+            Some(60 << 10),
+            "a record too large to cache is still readable"
+        );
+    }
+
+    #[test]
+    fn keys_of_a_failed_commit_bypass_the_cache() {
+        let disk = disk();
+        let (cache, metrics) = cache_over(&disk, 1 << 20);
+        put(&cache, KEY, b"one".to_vec()).unwrap();
+        assert!(read(&cache, KEY).is_some());
+        disk.set_faults(Faults { flush_error: 1.0, ..Faults::default() });
+        assert!(put(&cache, KEY, b"two".to_vec()).is_err());
+        for _ in 0..3 {
+            assert_eq!(read(&cache, KEY).as_deref(), Some(&b"one"[..]), "a failed commit is not readable");
+        }
+        assert_eq!(metrics.replica.cache_hits.get(), 0);
+    }
+
+    /// Runs the real implementation on threads, complementing the exhaustive model.
+    #[test]
+    fn concurrent_reads_are_monotonic() {
+        const KEYS: [&[u8]; 4] = [b"a", b"b", b"c", b"d"];
+        let (cache, metrics) = cache_over(&disk(), 8 << 10);
+        let (known, done) = ([const { AtomicU64::new(0) }; KEYS.len()], AtomicBool::new(false));
+        std::thread::scope(|scope| {
+            for reader in 0..3 {
+                let (cache, known, done) = (&cache, &known, &done);
+                scope.spawn(move || {
+                    let mut at = reader;
+                    while !done.load(Ordering::Acquire) {
+                        at = (at + 1) % KEYS.len();
+                        let since = known[at].load(Ordering::SeqCst);
+                        let found = read(cache, KEYS[at]);
+                        let found = found.map_or(0, |record| u64::from_be_bytes(record[..8].try_into().unwrap()));
+                        assert!(found >= since, "{since} was known, {found} was read");
+                        known[at].fetch_max(found, Ordering::SeqCst);
+                    }
+                });
+            }
+            for round in 1..=2_000_000_u64 {
+                if round > 20_000 && metrics.replica.cache_hits.get() > 0 {
+                    // Stop only after a cache hit, because the readers may start late.
+                    break;
+                }
+                let at = usize::try_from(round).unwrap() % KEYS.len();
+                put(&cache, KEYS[at], round.to_be_bytes().to_vec()).unwrap();
+                known[at].fetch_max(round, Ordering::SeqCst);
+            }
+            done.store(true, Ordering::Release);
+        });
+        assert!(metrics.replica.cache_hits.get() > 0, "the test never hit the cache");
+    }
+}

@@ -1,0 +1,441 @@
+//! Peer handshake: exchanges identities and verifies that both nodes know the cluster secret.
+//!
+//! ```text
+//! dialler                                 listener
+//!    | Hello (identity, fresh nonce)  ----->  | protocol, settings, not myself
+//!    | <-----  Hello (identity, fresh nonce)  |
+//!    | Proof  ----------------------------->  | checks it, then the cluster, asks Handler::admit
+//!    | <-----------------------------  Proof  |
+//!    | checks it, then the cluster, asks Handler::admit; requests may follow
+//! ```
+//! Either side may abort with `Refused` and a human-readable reason.
+//!
+//! A proof is a BLAKE3 hash, keyed from the secret, of the prover's role and the exact bytes of both hellos. The secret
+//! is never sent and a hello cannot be altered in transit. The nonces prevent replay, and the role prevents reflection.
+//! The dialler proves first, so merely connecting yields nothing for offline guessing. The handshake authenticates
+//! connection setup and encrypts nothing; only TLS protects against an on-path attacker.
+//!
+//! Cluster IDs are compared after the proof. A node that bootstrapped its own cluster by mistake stops when a
+//! [`ForeignNode`] calls it, and an unauthenticated caller must not be able to trigger that.
+//!
+//! **Rotation.** The first secret signs and all secrets verify. Add the new secret second on every node, then swap the
+//! two, then remove the old one. **Without a secret** the same code runs with a fixed key, so nodes trust any process
+//! that can reach the port.
+//!
+//! This module does no I/O. The caller supplies nonces and frames, and [`Handshake::receive`] returns the next step.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use thiserror::Error;
+
+use super::frame::{FrameKind, UNAUTHENTICATED_CAP};
+use super::{ForeignNode, Hello};
+use crate::protocol::types::secret::{FORMS, accepted_forms};
+use crate::protocol::types::{ClusterId, Incarnation, NodeId, StoreId};
+
+pub use crate::platform::transport::compat::handshake_aliases::*;
+
+/// First bytes of every hello.
+pub const MAGIC: &[u8; 8] = b"quorate\0";
+/// Maximum number of bytes kept of a peer's refusal text.
+const MAX_REFUSAL: usize = 512;
+const KEY_CONTEXT: &str = "quorate 2026-11 peer handshake v1";
+const NO_SECRET: &[u8] = b"";
+
+/// Random 256-bit value that is unique to one connection.
+pub type Nonce = [u8; 32];
+
+/// Keys derived from the cluster secrets. The first signs proofs, and all are accepted for verification.
+#[derive(Clone)]
+pub struct Secrets(Vec<[u8; 32]>);
+
+impl Secrets {
+    /// Derives keys from `secrets`. An empty list selects the fixed key shared by all nodes without a secret.
+    #[must_use]
+    pub fn new(secrets: &[&[u8]]) -> Self {
+        let given = if secrets.is_empty() { &[NO_SECRET][..] } else { secrets };
+        Self(accepted_forms(given).iter().map(|secret| blake3::derive_key(KEY_CONTEXT, secret)).collect())
+    }
+
+    /// Returns whether every secret in `self` is also in `others`.
+    #[must_use]
+    pub fn is_subset_of(&self, others: &Self) -> bool {
+        self.0.iter().all(|key| others.0.contains(key))
+    }
+}
+
+impl Default for Secrets {
+    fn default() -> Self {
+        Self::new(&[])
+    }
+}
+
+impl fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Secrets({} not shown)", self.0.len() / FORMS)
+    }
+}
+
+/// Reason a peer handshake failed.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum HandshakeError {
+    /// The other end does not speak the peer protocol.
+    #[error("not the Quorate peer protocol (wrong magic bytes); check that the address is a peer port")]
+    Magic,
+    /// A handshake frame could not be decoded.
+    #[error("malformed handshake: cannot decode {0}")]
+    Malformed(&'static str),
+    /// The frame type is not valid at this stage of the handshake.
+    #[error("unexpected frame of kind {0} in the handshake")]
+    Unexpected(u8),
+    /// This node's hello exceeds the handshake frame limit.
+    #[error(
+        "this node's name, labels and addresses are too long for a handshake ({0} bytes, limit \
+         {UNAUTHENTICATED_CAP}); shorten them"
+    )]
+    OwnHelloTooLong(usize),
+    /// The two nodes' protocol version ranges do not overlap.
+    #[error("no common protocol version: {0:?} here, {1:?} there; upgrade the older node")]
+    Protocol((u16, u16), (u16, u16)),
+    /// The nodes belong to different clusters.
+    #[error(
+        "node belongs to another cluster: expected {mine}, got {} ({:?} at {:?}). A seed is wrong or an address \
+         was reused; check node.seeds and node.advertise. To join a different cluster, a node needs an empty \
+         data directory",
+        .stranger.cluster, .stranger.name, .stranger.address
+    )]
+    OtherCluster {
+        /// This node's cluster.
+        mine: ClusterId,
+        /// The peer from the other cluster.
+        stranger: ForeignNode,
+    },
+    /// The nodes have incompatible `[cluster]` settings.
+    #[error(
+        "[cluster] settings differ: fingerprint {mine:016x} on this node, {theirs:016x} on {name:?}; they must \
+         be equal on all nodes"
+    )]
+    OtherSettings {
+        /// This node's settings fingerprint.
+        mine: u64,
+        /// The peer's settings fingerprint.
+        theirs: u64,
+        /// The peer's name.
+        name: String,
+    },
+    /// The node connected to itself.
+    #[error("connected to self: the address leads back to this node")]
+    Myself,
+    /// Another process with this node's id.
+    #[error("the process at {address:?} has this node's id {node}; check whether a data directory was copied")]
+    SameNode {
+        /// The duplicated node ID.
+        node: NodeId,
+        /// The peer's address.
+        address: String,
+    },
+    /// The peer's proof matches none of this node's secrets.
+    #[error("wrong cluster secret")]
+    WrongSecret,
+    /// The peer refused the connection.
+    #[error("{0}")]
+    Refused(String),
+    /// The peer refused the connection and belongs to another cluster.
+    #[error("{0}")]
+    RefusedElsewhere(String),
+}
+
+impl HandshakeError {
+    /// Builds an error from a peer's refusal, truncating it and replacing control characters. `elsewhere` means that
+    /// the peer belongs to another cluster.
+    fn refused_by_peer(text: &[u8], elsewhere: bool) -> Self {
+        let text = String::from_utf8_lossy(&text[..text.len().min(MAX_REFUSAL)]);
+        let text = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+        if elsewhere { Self::RefusedElsewhere(text) } else { Self::Refused(text) }
+    }
+}
+
+/// Side of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Role {
+    /// The side that opened the connection.
+    Dialler,
+    /// The side that accepted the connection.
+    Listener,
+}
+
+/// Action to take after receiving a handshake frame.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum HandshakeStep {
+    /// Send this frame and wait for the next one.
+    Send(FrameKind, Bytes),
+    /// The peer is authenticated. Call [`super::Handler::admit`] and, if it succeeds, send `welcome` if present. The
+    /// connection is then open.
+    Verified {
+        /// The peer's identity.
+        peer: Arc<Hello>,
+        /// The negotiated protocol version.
+        protocol: u16,
+        /// The proof that the dialler waits for.
+        welcome: Option<Bytes>,
+    },
+}
+
+/// State machine for one side of a handshake.
+#[derive(Debug)]
+pub struct Handshake {
+    role: Role,
+    me: Arc<Hello>,
+    secrets: Arc<Secrets>,
+    nonce: Nonce,
+    mine: Bytes,
+    theirs: Option<PeerHello>,
+}
+
+#[derive(Debug)]
+struct PeerHello {
+    bytes: Bytes,
+    hello: Arc<Hello>,
+    /// Address the peer dialled, if its layout lists a member there.
+    dialled: Option<String>,
+    protocol: u16,
+}
+
+impl Handshake {
+    /// Starts a handshake. The dialler sends [`Handshake::hello`] first; the listener waits for it.
+    pub fn new(role: Role, me: Arc<Hello>, secrets: Arc<Secrets>, nonce: Nonce) -> Result<Self, HandshakeError> {
+        let mine = encode_hello(&me, &nonce);
+        Self { role, me, secrets, nonce, mine, theirs: None }.check_hello_size()
+    }
+
+    /// Records in the hello that this node's layout lists a member at `dialled`, the address being called.
+    pub fn to_member(mut self, dialled: &str) -> Result<Self, HandshakeError> {
+        self.mine = encode(&self.me, &self.nonce, Some(dialled));
+        self.check_hello_size()
+    }
+
+    fn check_hello_size(self) -> Result<Self, HandshakeError> {
+        let len = self.mine.len();
+        if len > UNAUTHENTICATED_CAP { Err(HandshakeError::OwnHelloTooLong(len)) } else { Ok(self) }
+    }
+
+    /// Returns the body of this side's [`FrameKind::Hello`] frame.
+    #[must_use]
+    pub fn hello(&self) -> Bytes {
+        self.mine.clone()
+    }
+
+    /// Processes the peer's next frame.
+    pub fn receive(&mut self, kind: u8, body: &Bytes) -> Result<HandshakeStep, HandshakeError> {
+        match (FrameKind::of(kind), self.theirs.take()) {
+            (Some(FrameKind::Refused), theirs) => {
+                let elsewhere = theirs.is_some_and(|theirs| check_same_cluster(&self.me, &theirs.hello, None).is_err());
+                Err(HandshakeError::refused_by_peer(body, elsewhere))
+            }
+            (Some(FrameKind::Hello), None) => {
+                let (hello, _, dialled) = decode(body)?;
+                let protocol = self.validate_peer(&hello)?;
+                self.theirs = Some(PeerHello { bytes: body.clone(), hello: Arc::new(hello), dialled, protocol });
+                Ok(match self.role {
+                    Role::Dialler => HandshakeStep::Send(FrameKind::Proof, self.prove(body)),
+                    Role::Listener => HandshakeStep::Send(FrameKind::Hello, self.hello()),
+                })
+            }
+            (Some(FrameKind::Proof), Some(PeerHello { bytes, hello: peer, dialled, protocol })) => {
+                self.verify(&bytes, body)?;
+                check_same_cluster(&self.me, &peer, dialled)?;
+                check_same_settings(&self.me, &peer)?;
+                let welcome = (self.role == Role::Listener).then(|| self.prove(&bytes));
+                Ok(HandshakeStep::Verified { peer, protocol, welcome })
+            }
+            _ => Err(HandshakeError::Unexpected(kind)),
+        }
+    }
+
+    /// Negotiates the protocol version and rejects a peer that has this node's ID.
+    fn validate_peer(&self, peer: &Hello) -> Result<u16, HandshakeError> {
+        let me = &*self.me;
+        let protocol = me.protocol.1.min(peer.protocol.1);
+        if protocol < me.protocol.0.max(peer.protocol.0) {
+            return Err(HandshakeError::Protocol(me.protocol, peer.protocol));
+        }
+        if peer.node == me.node && peer.boot == me.boot {
+            return Err(HandshakeError::Myself);
+        }
+        if peer.node == me.node {
+            let address = peer.peer_address.clone();
+            return Err(HandshakeError::SameNode { node: me.node, address });
+        }
+        Ok(protocol)
+    }
+
+    fn prove(&self, theirs: &[u8]) -> Bytes {
+        // `Secrets` is never empty.
+        let key = self.secrets.0.first().copied().unwrap_or_default();
+        Bytes::copy_from_slice(self.proof(&key, self.role, theirs).as_bytes())
+    }
+
+    fn verify(&self, theirs: &[u8], proof: &[u8]) -> Result<(), HandshakeError> {
+        let proof: [u8; 32] =
+            proof.try_into().map_err(|_| HandshakeError::Malformed("the proof (expected 32 bytes)"))?;
+        let other = match self.role {
+            Role::Dialler => Role::Listener,
+            Role::Listener => Role::Dialler,
+        };
+        // `blake3::Hash` compares in constant time.
+        let is_authentic =
+            self.secrets.0.iter().any(|key| self.proof(key, other, theirs) == blake3::Hash::from_bytes(proof));
+        if is_authentic { Ok(()) } else { Err(HandshakeError::WrongSecret) }
+    }
+
+    /// Computes the proof of `prover` under `key`. Both sides get the same result.
+    fn proof(&self, key: &[u8; 32], prover: Role, theirs: &[u8]) -> blake3::Hash {
+        let (dialler, listener) = match self.role {
+            Role::Dialler => (&self.mine[..], theirs),
+            Role::Listener => (theirs, &self.mine[..]),
+        };
+        let mut hasher = blake3::Hasher::new_keyed(key);
+        hasher.update(&[match prover {
+            Role::Dialler => 1,
+            Role::Listener => 2,
+        }]);
+        for hello in [dialler, listener] {
+            hasher.update(&(hello.len() as u64).to_be_bytes());
+            hasher.update(hello);
+        }
+        hasher.finalize()
+    }
+}
+
+/// Checks that the safety-critical settings match. Runs last, because any other error is more informative.
+fn check_same_settings(me: &Hello, peer: &Hello) -> Result<(), HandshakeError> {
+    if me.settings != 0 && peer.settings != 0 && me.settings != peer.settings {
+        let name = peer.name.clone();
+        return Err(HandshakeError::OtherSettings { mine: me.settings, theirs: peer.settings, name });
+    }
+    Ok(())
+}
+
+/// Rejects a peer from another cluster. `dialled` is the called address reported in the peer's hello.
+pub fn check_same_cluster(me: &Hello, peer: &Hello, dialled: Option<String>) -> Result<(), HandshakeError> {
+    match (me.cluster, peer.cluster) {
+        (Some(mine), Some(cluster)) if mine != cluster => {
+            let (name, address) = (peer.name.clone(), peer.peer_address.clone());
+            Err(HandshakeError::OtherCluster { mine, stranger: ForeignNode { cluster, name, address, dialled } })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A hello on the wire, after [`MAGIC`].
+#[derive(Clone, PartialEq, Message)]
+struct WireHello {
+    #[prost(uint32, tag = "1")]
+    protocol_min: u32,
+    #[prost(uint32, tag = "2")]
+    protocol_max: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    nonce: Bytes,
+    #[prost(bytes = "bytes", tag = "4")]
+    node: Bytes,
+    #[prost(bytes = "bytes", tag = "5")]
+    store: Bytes,
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    cluster: Option<Bytes>,
+    #[prost(bytes = "bytes", tag = "7")]
+    incarnation: Bytes,
+    #[prost(uint64, tag = "8")]
+    generation: u64,
+    #[prost(fixed64, tag = "9")]
+    boot: u64,
+    #[prost(string, tag = "10")]
+    name: String,
+    #[prost(string, tag = "11")]
+    region: String,
+    #[prost(string, tag = "12")]
+    zone: String,
+    #[prost(string, tag = "13")]
+    peer_address: String,
+    #[prost(string, tag = "14")]
+    client_address: String,
+    #[prost(fixed64, tag = "15")]
+    settings: u64,
+    #[prost(string, optional, tag = "16")]
+    dialled: Option<String>,
+    #[prost(string, tag = "17")]
+    defaults: String,
+}
+
+/// Encodes the body of a [`FrameKind::Hello`] frame.
+#[must_use]
+pub fn encode_hello(hello: &Hello, nonce: &Nonce) -> Bytes {
+    encode(hello, nonce, None)
+}
+
+fn encode(hello: &Hello, nonce: &Nonce, dialled: Option<&str>) -> Bytes {
+    let wire = WireHello {
+        protocol_min: hello.protocol.0.into(),
+        protocol_max: hello.protocol.1.into(),
+        nonce: Bytes::copy_from_slice(nonce),
+        node: Bytes::copy_from_slice(hello.node.as_bytes()),
+        store: Bytes::copy_from_slice(hello.store.as_bytes()),
+        cluster: hello.cluster.map(|cluster| Bytes::copy_from_slice(cluster.as_bytes())),
+        incarnation: Bytes::copy_from_slice(&hello.incarnation.0.to_be_bytes()),
+        generation: hello.generation,
+        boot: hello.boot,
+        name: hello.name.clone(),
+        region: hello.region.clone(),
+        zone: hello.zone.clone(),
+        peer_address: hello.peer_address.clone(),
+        client_address: hello.client_address.clone(),
+        settings: hello.settings,
+        dialled: dialled.map(str::to_owned),
+        defaults: hello.defaults.clone(),
+    };
+    let mut out = MAGIC.to_vec();
+    wire.encode(&mut out).expect("encoding into a Vec cannot fail");
+    out.into()
+}
+
+/// Decodes the body of a [`FrameKind::Hello`] frame.
+pub fn decode_hello(body: &Bytes) -> Result<(Hello, Nonce), HandshakeError> {
+    decode(body).map(|(hello, nonce, _)| (hello, nonce))
+}
+
+fn decode(body: &Bytes) -> Result<(Hello, Nonce, Option<String>), HandshakeError> {
+    use HandshakeError::Malformed;
+    if !body.starts_with(MAGIC) {
+        return Err(HandshakeError::Magic);
+    }
+    let wire = WireHello::decode(body.slice(MAGIC.len()..)).map_err(|_| Malformed("the hello"))?;
+    let version = |number: u32| u16::try_from(number).map_err(|_| Malformed("a protocol version"));
+    let incarnation = wire.incarnation[..].try_into().map_err(|_| Malformed("the incarnation"))?;
+    let hello = Hello {
+        node: NodeId::from_slice(&wire.node).ok_or(Malformed("the node id"))?,
+        store: StoreId::from_slice(&wire.store).ok_or(Malformed("the store id"))?,
+        cluster: match wire.cluster {
+            Some(bytes) => Some(ClusterId::from_slice(&bytes).ok_or(Malformed("the cluster id"))?),
+            None => None,
+        },
+        incarnation: Incarnation(u128::from_be_bytes(incarnation)),
+        generation: wire.generation,
+        boot: wire.boot,
+        name: wire.name,
+        region: wire.region,
+        zone: wire.zone,
+        peer_address: wire.peer_address,
+        client_address: wire.client_address,
+        protocol: (version(wire.protocol_min)?, version(wire.protocol_max)?),
+        settings: wire.settings,
+        defaults: wire.defaults,
+    };
+    let nonce = wire.nonce[..].try_into().map_err(|_| Malformed("the nonce"))?;
+    Ok((hello, nonce, wire.dialled))
+}
+
+#[cfg(test)]
+#[path = "handshake_tests.rs"]
+mod tests;

@@ -1,0 +1,103 @@
+//! Messages for listing a bucket's keys.
+
+use bytes::Bytes;
+use prost::Message;
+
+pub use crate::platform::transport::compat::messages_lists_aliases::*;
+
+/// Request for a page of a bucket's keys from one replica.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct List {
+    /// The bucket's name.
+    #[prost(string, tag = "1")]
+    pub bucket: String,
+    /// The bucket's generation.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// Partitions to scan.
+    #[prost(uint32, repeated, tag = "3")]
+    pub partitions: Vec<u32>,
+    /// Prefix that the keys must have.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub prefix: Bytes,
+    /// Key to resume after; empty for the first page.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub after: Bytes,
+    /// Time against which expiry is evaluated, in milliseconds.
+    #[prost(uint64, tag = "6")]
+    pub now_ms: u64,
+    /// Approximate limit on the number of keys.
+    #[prost(uint32, tag = "7")]
+    pub keys: u32,
+    /// Approximate limit on the reply size in bytes. It never excludes the first key.
+    #[prost(uint32, tag = "8")]
+    pub max_bytes: u32,
+    /// Whether to include the object records.
+    #[prost(bool, tag = "9")]
+    pub records: bool,
+    /// Whether to include deleted keys, which are needed to merge listings from several owners.
+    #[prost(bool, tag = "10")]
+    pub dead: bool,
+}
+
+/// One replica's page of a key listing.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ListKeysReply {
+    /// The keys, in order.
+    #[prost(message, repeated, tag = "1")]
+    pub keys: Vec<ListedKey>,
+    /// Last key up to which the listing is complete, or `None` if the scan reached the end.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub whole: Option<Bytes>,
+    /// Partitions that the replica could not list. None of their keys are included.
+    #[prost(message, repeated, tag = "3")]
+    pub unable: Vec<UnlistedPartition>,
+    /// GC epochs of each listed partition, sent if the listing will be merged with others.
+    #[prost(message, repeated, tag = "4")]
+    pub read: Vec<WirePartitionEpochs>,
+}
+
+/// GC epochs observed while listing a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct WirePartitionEpochs {
+    /// Partition number.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// GC epoch, sampled before the scan.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// Sealed GC epoch, sampled after the scan.
+    #[prost(uint64, tag = "3")]
+    pub sealed: u64,
+}
+
+/// One key of a list.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ListedKey {
+    /// The key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: Bytes,
+    /// The object's digest.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub digest: Bytes,
+    /// Number of siblings visible to clients, possibly 0.
+    #[prost(uint32, tag = "3")]
+    pub siblings: u32,
+    /// Number of expired siblings.
+    #[prost(uint32, tag = "4")]
+    pub expired: u32,
+    /// Object record, if requested.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub record: Option<Bytes>,
+}
+
+/// Partition that a replica could not list.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct UnlistedPartition {
+    /// Partition number.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// Reason code.
+    #[prost(enumeration = "super::Refusal", tag = "2")]
+    pub why: i32,
+}

@@ -1,0 +1,184 @@
+//! Node-to-node RPC.
+//!
+//! A transport carries [`messages`] and identifies each peer by its [`Hello`], which the handshake authenticates. For
+//! every failed call it reports whether the peer may have received the request. The coordinator relies on this to
+//! report outcomes accurately (I-HONEST) and to decide whether it may retry on another owner.
+//!
+//! [`tcp`] is the production transport, `sim` has the simulated one, and [`faults`] wraps either.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thiserror::Error;
+
+use crate::platform::env::BoxFuture;
+use crate::protocol::types::{ClusterId, Incarnation, NodeId, StoreId};
+
+mod compat;
+pub mod counters;
+pub mod faults;
+pub mod frame;
+pub mod handshake;
+pub mod messages;
+pub mod tcp;
+
+use handshake::Secrets;
+use messages::{Reply, Request};
+
+pub use compat::*;
+
+/// Identity that a node presents when a connection opens. Within a process run, it changes only at cluster bootstrap or
+/// with a new incarnation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Hello {
+    /// The node.
+    pub node: NodeId,
+    /// ID of the contents of the node's data directory.
+    pub store: StoreId,
+    /// The node's cluster, or `None` if it has not joined one.
+    pub cluster: Option<ClusterId>,
+    /// Incarnation under which the node assigns versions.
+    pub incarnation: Incarnation,
+    /// Number of starts from this data directory. A decrease means that it was rolled back or copied.
+    pub generation: u64,
+    /// Random nonce of this run. Two nonces for one generation reveal a copied data directory.
+    pub boot: u64,
+    /// Human-readable node name, unique in the cluster.
+    pub name: String,
+    /// Region label.
+    pub region: String,
+    /// Zone label.
+    pub zone: String,
+    /// Address for peer connections, as `host:port`.
+    pub peer_address: String,
+    /// Address for client connections, as `host:port`.
+    pub client_address: String,
+    /// Oldest and newest supported protocol version.
+    pub protocol: (u16, u16),
+    /// Fingerprint of the `[cluster]` settings that must match for safety, or 0 to skip the check.
+    pub settings: u64,
+    /// Remaining `[cluster]` settings as display text, or empty to skip the comparison.
+    pub defaults: String,
+}
+
+impl Hello {
+    /// Returns this node's and the peer's non-critical `[cluster]` settings if both are present and they differ.
+    #[must_use]
+    pub fn other_defaults<'a>(&'a self, peer: &'a Self) -> Option<(&'a str, &'a str)> {
+        let (local, remote) = (self.defaults.as_str(), peer.defaults.as_str());
+        (local != remote && !local.is_empty() && !remote.is_empty()).then_some((local, remote))
+    }
+}
+
+/// Failure of a peer call. The variant shows whether the peer may have received the request.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum CallError {
+    /// The request was never written to an established connection, so the peer cannot have received it.
+    #[error("not sent: {0}")]
+    NotSent(String),
+    /// The request was not sent because a local limit was reached. This implies nothing about the peer's health.
+    #[error("not sent: {0}")]
+    Busy(String),
+    /// No usable reply arrived. The peer may have executed the request, or may still do so.
+    #[error("no answer: {0}")]
+    Lost(String),
+    /// The deadline passed. The peer may have executed the request, or may still do so.
+    #[error("no answer in time")]
+    TimedOut,
+    /// One side rejected the other (wrong secret, store ID or protocol version). The request was not sent.
+    #[error("refused: {0}")]
+    Rejected(String),
+    /// A node of another cluster refused the connection, which implies nothing about this node's own membership. The
+    /// request was not sent.
+    #[error("refused: {0}")]
+    OtherCluster(String),
+}
+
+impl CallError {
+    /// Returns whether the called address leads back to this node. A handshake refusal carries only its text.
+    pub(crate) fn reached_self(&self) -> bool {
+        matches!(self, Self::Rejected(text) if text.ends_with(&handshake::HandshakeError::Myself.to_string()))
+    }
+
+    /// Returns whether the peer definitely did not receive the request.
+    #[must_use]
+    pub const fn is_definitely_undelivered(&self) -> bool {
+        matches!(self, Self::NotSent(_) | Self::Busy(_) | Self::Rejected(_) | Self::OtherCluster(_))
+    }
+}
+
+/// A reply together with its sender's identity.
+#[derive(Clone, PartialEq, Debug)]
+pub struct CallResponse {
+    /// The node that answered.
+    pub from: Arc<Hello>,
+    /// The peer's reply.
+    pub reply: Reply,
+}
+
+/// Node of another cluster that authenticated with the cluster secret and was then refused.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ForeignNode {
+    /// The foreign node's cluster.
+    pub cluster: ClusterId,
+    /// The foreign node's name.
+    pub name: String,
+    /// The foreign node's peer address.
+    pub address: String,
+    /// Address it dialled, if its layout lists a member there, meaning that it mistook this node for that member.
+    pub dialled: Option<String>,
+}
+
+/// Receiver of incoming connections and requests. `node` registers it, so lower modules do not depend on the services.
+pub trait Handler: Send + Sync + 'static {
+    /// Decides whether to accept a connection with `peer`. The error gives the reason and the remedy.
+    fn admit(&self, peer: &Hello) -> Result<(), String>;
+
+    /// Returns whether the current layout has a member at `address`. The handshake reports this to the called node.
+    fn lists(&self, address: &str) -> bool {
+        let _ = address;
+        false
+    }
+
+    /// Reports that a node of another cluster connected and was refused.
+    fn overhear(&self, foreign_node: &ForeignNode) {
+        let _ = foreign_node;
+    }
+
+    /// Handles one request, concurrently with others on the same connection.
+    fn handle(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply>;
+}
+
+/// RPC transport between nodes.
+pub trait Transport: Send + Sync + 'static {
+    /// Sets this node's identity and request handler, and starts accepting connections. Call it again when bootstrap or
+    /// a new incarnation changes the [`Hello`]; existing connections are then replaced. Does nothing after
+    /// [`Transport::shutdown`].
+    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>);
+
+    /// Sends `request` to the node at `address` and waits for its reply for at most `deadline`.
+    ///
+    /// If `expect` is set and the node at `address` has a different store ID, the call fails with
+    /// [`CallError::Rejected`] without being sent.
+    fn call(
+        &self,
+        address: &str,
+        expect: Option<StoreId>,
+        request: Request,
+        deadline: Duration,
+    ) -> BoxFuture<'static, Result<CallResponse, CallError>>;
+
+    /// Replaces the cluster secrets. Connections are reopened only if a secret was removed. Transports without
+    /// authentication ignore this.
+    fn set_secrets(&self, secrets: Secrets) {
+        let _ = secrets;
+    }
+
+    /// Returns the transport's counters.
+    fn stats(&self) -> counters::Stats {
+        counters::Stats::default()
+    }
+
+    /// Closes all connections and stops listening. In-flight requests fail with [`CallError::Lost`].
+    fn shutdown(&self) -> BoxFuture<'static, ()>;
+}

@@ -1,0 +1,315 @@
+//! Versioned objects and their merge rule.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Dot, RecentRequests, VersionVector};
+use crate::protocol::types::{Stamp, Wall};
+
+/// Value and metadata stored by one write. It is a tombstone if `value` is `None`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct Payload {
+    /// The value; none for a delete.
+    pub value: Option<Bytes>,
+    /// The value's media type.
+    pub content_type: Option<String>,
+    /// The user's own metadata.
+    pub meta: BTreeMap<String, String>,
+    /// The coordinator's wall clock at the write. For display only.
+    pub written_at: Wall,
+    /// Expiry time, or `None` if the value never expires.
+    pub expires_at: Option<Wall>,
+}
+
+impl Payload {
+    /// Returns whether the payload is a tombstone.
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        self.value.is_none()
+    }
+
+    /// Returns whether the payload has expired at `now`.
+    #[must_use]
+    pub fn is_expired(&self, now: Wall) -> bool {
+        self.expires_at.is_some_and(|at| at <= now)
+    }
+}
+
+/// One current version of an object: a dot and its payload.
+///
+/// `payloads` is a sorted set that normally has one element. More mean that a bug gave two writes the same dot. Merging
+/// keeps both so that no data is lost, and the clash is counted and logged.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Sibling {
+    /// Dot that identifies the write.
+    pub dot: Dot,
+    /// Payloads stored under the dot. Never empty.
+    pub payloads: Vec<Payload>,
+}
+
+impl Sibling {
+    /// Creates a sibling with one payload.
+    #[must_use]
+    pub fn new(dot: Dot, payload: Payload) -> Self {
+        Self { dot, payloads: vec![payload] }
+    }
+
+    /// Adds the payloads that another state has for the same dot. Returns whether they differed.
+    pub(super) fn merge_payloads(&mut self, duplicate: &Self) -> bool {
+        if self.payloads == duplicate.payloads {
+            return false;
+        }
+        self.payloads.extend_from_slice(&duplicate.payloads);
+        self.payloads.sort();
+        self.payloads.dedup();
+        true
+    }
+
+    /// Returns whether every payload is a tombstone.
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        self.payloads.iter().all(Payload::is_tombstone)
+    }
+
+    /// Returns whether some payload is neither deleted nor expired at `now`.
+    #[must_use]
+    pub fn is_live(&self, now: Wall) -> bool {
+        self.payloads.iter().any(|payload| !payload.is_tombstone() && !payload.is_expired(now))
+    }
+}
+
+/// Maximum expiry time of all versions that an object's context has ever covered. Merging takes the maximum. Only after
+/// this time may a replica drop the object without a GC round.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct Horizon(pub u64);
+
+impl Horizon {
+    /// Horizon of an object that was never written.
+    pub const NOTHING: Self = Self(0);
+    /// Horizon of an object that covers a version that never expires, or whose expiry the coordinator did not know.
+    pub const INFINITE: Self = Self(u64::MAX);
+
+    /// Returns the horizon of one payload. Tombstones never expire; only GC removes them.
+    #[must_use]
+    pub fn of(payload: &Payload) -> Self {
+        payload.expires_at.map_or(Self::INFINITE, |at| Self(at.0))
+    }
+
+    /// Returns whether the horizon has passed on every clock within `drift` of `now`. A replica may then drop the
+    /// object without coordination (modelled in `tests/models/expiry.rs`).
+    #[must_use]
+    pub fn is_past(self, now: Wall, drift: Duration) -> bool {
+        let drift = u64::try_from(drift.as_millis()).unwrap_or(u64::MAX);
+        self != Self::NOTHING && self.0.saturating_add(drift) <= now.0 && self != Self::INFINITE
+    }
+}
+
+/// Merge settings of a bucket. They must be the same on all replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MergeRules {
+    /// Keep only the sibling with the greatest (stamp, actor).
+    pub last_write_wins: bool,
+    /// Time for which request IDs are kept, measured from the object's newest timestamp.
+    pub idempotency_window: Duration,
+}
+
+impl Default for MergeRules {
+    fn default() -> Self {
+        Self { last_write_wins: false, idempotency_window: Duration::from_secs(600) }
+    }
+}
+
+/// Outcome of a merge.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Merged {
+    /// Whether the target object changed.
+    pub changed: bool,
+    /// Number of dots with conflicting payloads. A non-zero value indicates a bug.
+    pub clashes: usize,
+}
+
+/// Versioned state of one key: a dotted causal container.
+///
+/// Invariants: siblings are sorted by dot, their dots are unique, and the context covers each of them.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Object {
+    pub(super) context: VersionVector,
+    pub(super) siblings: Vec<Sibling>,
+    pub(super) horizon: Horizon,
+    pub(super) recent: RecentRequests,
+}
+
+impl Object {
+    /// Creates an object with no siblings and an empty context.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self {
+            context: VersionVector::new(),
+            siblings: Vec::new(),
+            horizon: Horizon::NOTHING,
+            recent: RecentRequests::new(),
+        }
+    }
+
+    /// Returns the version vector of all writes that this state has seen.
+    #[must_use]
+    pub const fn context(&self) -> &VersionVector {
+        &self.context
+    }
+
+    /// Returns the current siblings, including tombstones, sorted by dot.
+    #[must_use]
+    pub fn siblings(&self) -> &[Sibling] {
+        &self.siblings
+    }
+
+    /// Returns the maximum expiry time of the versions that the context covers.
+    #[must_use]
+    pub const fn horizon(&self) -> Horizon {
+        self.horizon
+    }
+
+    /// Returns the recent writes that carried an Idempotency-Key.
+    #[must_use]
+    pub const fn recent(&self) -> &RecentRequests {
+        &self.recent
+    }
+
+    /// Returns whether the object has no siblings and an empty context.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.context.is_empty() && self.siblings.is_empty()
+    }
+
+    /// Returns whether some sibling is neither deleted nor expired at `now`.
+    #[must_use]
+    pub fn is_live(&self, now: Wall) -> bool {
+        self.siblings.iter().any(|sibling| sibling.is_live(now))
+    }
+
+    /// Returns the newest timestamp in the context.
+    #[must_use]
+    pub fn greatest_stamp(&self) -> Option<Stamp> {
+        self.context.greatest_stamp()
+    }
+
+    /// Returns the context if the object has exactly one value or tombstone. Responses that show a single sibling
+    /// (HEAD, `resolve=latest`) use this to avoid covering siblings that the client did not see.
+    #[must_use]
+    pub fn context_if_single_sibling(&self) -> Option<&VersionVector> {
+        matches!(self.siblings(), [only] if only.payloads.len() == 1).then_some(&self.context)
+    }
+
+    /// Returns a copy without the values that have expired on every clock within `drift` of `now`, or `None` if there
+    /// are none. The context and horizon are kept. Use it only as the base of a write; other objects keep their expired
+    /// siblings, as does a linearizable key until a delete is chosen.
+    #[must_use]
+    pub fn without_expired(&self, now: Wall, drift: Duration) -> Option<Self> {
+        let gone = |payload: &Payload| {
+            !payload.is_tombstone() && payload.expires_at.is_some_and(|at| Horizon(at.0).is_past(now, drift))
+        };
+        let gone = |sibling: &Sibling| sibling.payloads.iter().all(gone);
+        (self.siblings.iter().any(gone) && !self.is_register()).then(|| {
+            let mut left = self.clone();
+            left.siblings.retain(|sibling| !gone(sibling));
+            left
+        })
+    }
+
+    /// Returns the context entries whose actor has no current sibling. They serve only to suppress superseded versions.
+    pub fn unused_entries(&self) -> impl Iterator<Item = Dot> + '_ {
+        self.context
+            .iter()
+            .filter(|entry| self.siblings.binary_search_by_key(&entry.actor, |sibling| sibling.dot.actor).is_err())
+    }
+
+    /// Returns a copy without the siblings in `gone` and those `entries` that no remaining sibling needs, or `None` if
+    /// nothing changes. Removing the last sibling also clears the context, which is safe only after GC has confirmed
+    /// the deletion on every owner.
+    #[must_use]
+    pub fn without(&self, gone: &[Dot], entries: &[Dot]) -> Option<Self> {
+        let (mut left, gone) = (Self { siblings: Vec::new(), ..self.clone() }, BTreeSet::from_iter(gone));
+        left.siblings.extend(self.siblings.iter().filter(|sibling| !gone.contains(&sibling.dot)).cloned());
+        if left.siblings.is_empty() && !self.siblings.is_empty() {
+            return Some(Self::new());
+        }
+        let retired: Vec<Dot> = left.unused_entries().filter(|entry| entries.contains(entry)).collect();
+        left.context.remove_entries(&retired);
+        (left.siblings.len() < self.siblings.len() || !retired.is_empty()).then_some(left)
+    }
+
+    /// Merges `other` into this object. I-ACK, I-CONCUR and I-CONVERGE depend on this function.
+    pub fn merge(&mut self, other: &Self, rules: &MergeRules) -> Merged {
+        if self == other {
+            return Merged::default();
+        }
+        let (merged, clashes) = self.merged(other, rules);
+        let changed = merged != *self;
+        *self = merged;
+        Merged { changed, clashes }
+    }
+
+    fn merged(&self, other: &Self, rules: &MergeRules) -> (Self, usize) {
+        let mut clashes = 0;
+        let mut siblings = Vec::with_capacity(self.siblings.len().max(other.siblings.len()));
+        let (mut mine, mut theirs) = (self.siblings.iter().peekable(), other.siblings.iter().peekable());
+        loop {
+            let order = match (mine.peek(), theirs.peek()) {
+                (None, None) => break,
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(a), Some(b)) => a.dot.cmp(&b.dot),
+            };
+            match order {
+                Ordering::Less => siblings.extend(mine.next().filter(|only| !other.context.covers(only.dot)).cloned()),
+                Ordering::Greater => {
+                    siblings.extend(theirs.next().filter(|only| !self.context.covers(only.dot)).cloned());
+                }
+                Ordering::Equal => {
+                    let (both, duplicate) = (mine.next().cloned(), theirs.next());
+                    siblings.extend(both.zip(duplicate).map(|(mut both, duplicate)| {
+                        clashes += usize::from(both.merge_payloads(duplicate));
+                        both
+                    }));
+                }
+            }
+        }
+        let mut merged = Self {
+            context: self.context.clone(),
+            siblings,
+            horizon: self.horizon.max(other.horizon),
+            recent: self.recent.clone(),
+        };
+        merged.context.join(&other.context);
+        merged.recent.join(&other.recent);
+        merged.apply_rules(rules);
+        (merged, clashes)
+    }
+
+    /// Returns a copy reduced to its last-write-wins sibling, or `None` if the rules change nothing. Identical replicas
+    /// are never merged, so siblings from before a bucket became `lww` stay on disk until the next write.
+    #[must_use]
+    pub fn resolved_by_lww(&self, rules: &MergeRules) -> Option<Self> {
+        (rules.last_write_wins && self.siblings.len() > 1).then(|| {
+            let mut settled = self.clone();
+            settled.apply_rules(rules);
+            settled
+        })
+    }
+
+    /// Drops the siblings that lose by rank or last-write-wins, and trims the recent request IDs. Runs after every write
+    /// and merge.
+    pub(super) fn apply_rules(&mut self, rules: &MergeRules) {
+        self.drop_outranked();
+        if rules.last_write_wins && self.siblings.len() > 1 {
+            let last = self.siblings.iter().map(|s| (s.dot.stamp, s.dot.actor)).max();
+            self.siblings.retain(|s| Some((s.dot.stamp, s.dot.actor)) == last);
+        }
+        if let Some(greatest) = self.greatest_stamp() {
+            self.recent.trim(greatest, rules.idempotency_window);
+        }
+    }
+}

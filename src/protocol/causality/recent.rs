@@ -1,0 +1,89 @@
+//! Recent request IDs, used to deduplicate writes retried with the same Idempotency-Key.
+//!
+//! The IDs are stored in the object and merged by union. Trimming depends only on the object, never on a clock, so
+//! replicas stay identical. An idle object therefore keeps IDs beyond the window, and lookups filter by the current
+//! time.
+
+use std::time::Duration;
+
+use super::Dot;
+use crate::protocol::types::{ActorId, Stamp, Wall};
+
+/// Maximum number of request IDs per object.
+pub const RECENT_MAX: usize = 64;
+
+/// Hash of (Idempotency-Key, bucket, key).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct RequestId(pub [u8; 16]);
+
+/// Hash of a request's method, body, content type, metadata, TTL and context.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Fingerprint(pub [u8; 16]);
+
+/// A write that carried an Idempotency-Key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct RecentRequest {
+    /// Dot assigned to the write.
+    pub dot: Dot,
+    /// Hash that identifies the request.
+    pub id: RequestId,
+    /// Hash of the request's contents.
+    pub fingerprint: Fingerprint,
+}
+
+/// Returns the key that sorts requests oldest first.
+fn order(recent: &RecentRequest) -> (Stamp, ActorId, RequestId, Fingerprint) {
+    (recent.dot.stamp, recent.dot.actor, recent.id, recent.fingerprint)
+}
+
+/// The recent requests of one object, newest last.
+#[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
+pub struct RecentRequests(Vec<RecentRequest>);
+
+impl RecentRequests {
+    /// Creates an empty set.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self(Vec::new())
+    }
+
+    /// Returns the requests, sorted by timestamp, actor and ID.
+    #[must_use]
+    pub fn as_slice(&self) -> &[RecentRequest] {
+        &self.0
+    }
+
+    /// Finds the request with this ID, if it is at most `window` older than `now`. If two nodes both applied it,
+    /// returns the earlier write.
+    #[must_use]
+    pub fn find(&self, id: RequestId, now: Wall, window: Duration) -> Option<&RecentRequest> {
+        self.0.iter().find(|recent| recent.id == id && recent.dot.stamp.wall() + window >= now)
+    }
+
+    /// Wraps a list of requests, or returns `None` unless it is strictly sorted, oldest first.
+    pub(super) fn from_sorted(sorted: Vec<RecentRequest>) -> Option<Self> {
+        sorted.is_sorted_by(|a, b| order(a) < order(b)).then_some(Self(sorted))
+    }
+
+    /// Adds a request. Call [`RecentRequests::trim`] afterwards.
+    pub fn add(&mut self, recent: RecentRequest) {
+        if let Err(at) = self.0.binary_search_by_key(&order(&recent), order) {
+            self.0.insert(at, recent);
+        }
+    }
+
+    /// Adds all requests from `other`. Call [`RecentRequests::trim`] afterwards.
+    pub fn join(&mut self, other: &Self) {
+        other.0.iter().for_each(|recent| self.add(*recent));
+    }
+
+    /// Removes requests more than `window` older than the object's `greatest` timestamp, and keeps at most the newest
+    /// [`RECENT_MAX`].
+    pub fn trim(&mut self, greatest: Stamp, window: Duration) {
+        let window = u64::try_from(window.as_millis()).unwrap_or(u64::MAX);
+        let oldest = greatest.wall().0.saturating_sub(window);
+        self.0.retain(|recent| recent.dot.stamp.wall().0 >= oldest);
+        let surplus = self.0.len().saturating_sub(RECENT_MAX);
+        self.0.drain(..surplus);
+    }
+}

@@ -1,0 +1,153 @@
+//! Chooses the replicas to query for each partition of a key listing.
+
+use std::collections::BTreeMap;
+
+use crate::protocol::quorum::{NoVote, Requirement};
+use crate::protocol::types::{PartitionId, StoreId};
+
+/// A partition that could not be listed because too few replicas responded.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Gap {
+    /// The missing partition.
+    pub partition: PartitionId,
+    /// The replicas that did not respond, each with the reason.
+    pub silent: Vec<(StoreId, NoVote)>,
+}
+
+#[derive(Clone, Debug)]
+struct PartitionCover {
+    requirement: Requirement,
+    queried: Vec<StoreId>,
+    failed: Vec<(StoreId, NoVote)>,
+    is_gap: bool,
+}
+
+impl PartitionCover {
+    /// Returns whether `store` is untried and belongs to a group that needs more replicas.
+    fn needs_replica(&self, store: StoreId) -> bool {
+        let open = !self.queried.contains(&store) && !self.failed.iter().any(|(failed, _)| *failed == store);
+        open && self.requirement.groups().iter().any(|group| {
+            group.members.contains(&store)
+                && group.members.iter().filter(|member| self.queried.contains(member)).count() < group.need
+        })
+    }
+
+    fn is_met(&self) -> bool {
+        self.requirement
+            .groups()
+            .iter()
+            .all(|group| group.members.iter().filter(|member| self.queried.contains(member)).count() >= group.need)
+    }
+}
+
+/// A greedy assignment of partitions to as few replicas as possible, preferring the local node.
+#[derive(Clone, Debug)]
+pub struct Cover {
+    me: StoreId,
+    rows: Vec<PartitionCover>,
+    /// The stores that get only the partitions that the others cannot cover.
+    avoided: Vec<StoreId>,
+}
+
+impl Cover {
+    /// Creates an empty assignment. `requirements` has one entry per partition, in partition order.
+    #[must_use]
+    pub fn new(me: StoreId, requirements: impl IntoIterator<Item = Requirement>) -> Self {
+        let row = |requirement| PartitionCover { requirement, queried: Vec::new(), failed: Vec::new(), is_gap: false };
+        Self { me, rows: requirements.into_iter().map(row).collect(), avoided: Vec::new() }
+    }
+
+    /// Uses `stores`, which may include the local one, only for partitions that need them.
+    pub(crate) fn avoiding(self, stores: impl IntoIterator<Item = StoreId>) -> Self {
+        Self { avoided: stores.into_iter().collect(), ..self }
+    }
+
+    /// Assigns more replicas to `partitions` until each has a quorum, and returns the new assignments. Only stores that
+    /// are `up` are used, and the lowest `rank` breaks ties. A partition with too few replicas left becomes a gap and
+    /// is not assigned again.
+    ///
+    /// # Panics
+    /// If there is no such partition.
+    pub fn assign<R: Ord>(
+        &mut self,
+        partitions: &[PartitionId],
+        up: impl Fn(StoreId) -> bool,
+        rank: impl Fn(StoreId) -> R,
+    ) -> Vec<(StoreId, Vec<PartitionId>)> {
+        let mut left: Vec<PartitionId> = Vec::with_capacity(partitions.len());
+        for &partition in partitions {
+            let row = &mut self.rows[partition.0 as usize];
+            for &member in row.requirement.members() {
+                let open = !row.queried.contains(&member) && !row.failed.iter().any(|(failed, _)| *failed == member);
+                if open && !up(member) {
+                    row.failed.push((member, NoVote::Unreachable));
+                }
+            }
+            let failed = |store: &StoreId| row.failed.iter().any(|(failed, _)| failed == store);
+            let short = row
+                .requirement
+                .groups()
+                .iter()
+                .any(|group| group.members.iter().filter(|member| !failed(member)).count() < group.need);
+            row.is_gap |= short;
+            if !row.is_gap {
+                left.push(partition);
+            }
+        }
+        let mut queried: BTreeMap<StoreId, Vec<PartitionId>> = BTreeMap::new();
+        let mut next = if self.avoided.contains(&self.me) { self.best_candidate(&left, &rank) } else { Some(self.me) };
+        while let Some(store) = next {
+            let wants = |partition: &&PartitionId| self.rows[partition.0 as usize].needs_replica(store);
+            let group: Vec<PartitionId> = left.iter().filter(wants).copied().collect();
+            group.iter().for_each(|partition| self.rows[partition.0 as usize].queried.push(store));
+            if !group.is_empty() {
+                queried.insert(store, group);
+            }
+            left.retain(|partition| !self.rows[partition.0 as usize].is_met());
+            next = self.best_candidate(&left, &rank);
+        }
+        queried.into_iter().collect()
+    }
+
+    /// Returns the store that can serve the most of the remaining partitions.
+    fn best_candidate<R: Ord>(&self, left: &[PartitionId], rank: impl Fn(StoreId) -> R) -> Option<StoreId> {
+        let mut wide: BTreeMap<StoreId, usize> = BTreeMap::new();
+        for row in left.iter().map(|partition| &self.rows[partition.0 as usize]) {
+            for &member in row.requirement.members().iter().filter(|member| row.needs_replica(**member)) {
+                *wide.entry(member).or_default() += 1;
+            }
+        }
+        let order = |&(store, count): &(StoreId, usize)| {
+            (self.avoided.contains(&store), std::cmp::Reverse(count), rank(store), store)
+        };
+        wide.into_iter().min_by_key(order).map(|(store, _)| store)
+    }
+
+    /// Records that `store` failed to list a partition.
+    ///
+    /// # Panics
+    /// If there is no such partition.
+    pub fn fail(&mut self, partition: PartitionId, store: StoreId, reason: NoVote) {
+        let row = &mut self.rows[partition.0 as usize];
+        row.queried.retain(|queried| *queried != store);
+        if !row.failed.iter().any(|(failed, _)| *failed == store) {
+            row.failed.push((store, reason));
+        }
+    }
+
+    /// Returns whether too few replicas are left to list a partition.
+    ///
+    /// # Panics
+    /// If there is no such partition.
+    #[must_use]
+    pub fn is_gap(&self, partition: PartitionId) -> bool {
+        self.rows[partition.0 as usize].is_gap
+    }
+
+    /// Returns the partitions that cannot be listed.
+    #[must_use]
+    pub fn gaps(&self) -> Vec<Gap> {
+        let gaps = self.rows.iter().zip(0..).filter(|(row, _)| row.is_gap);
+        gaps.map(|(row, at)| Gap { partition: PartitionId(at), silent: row.failed.clone() }).collect()
+    }
+}

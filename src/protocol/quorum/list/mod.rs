@@ -1,0 +1,19 @@
+//! Key listing: chooses replicas and merges their replies into one ordered page.
+//!
+//! Keys are placed by hash, so an ordered listing needs every partition. A [`Cover`] assigns partitions to replicas and
+//! reassigns them after failures, and a [`Merge`] combines the replies. Two rules prevent silent omissions:
+//! - A truncated reply reports the key up to which it is complete. The page ends at the lowest such bound unless more
+//!   is fetched.
+//! - A partition with too few responses is reported as a gap, with reasons, and none of its keys is on the page.
+
+mod core;
+mod cover;
+mod merge;
+#[cfg(test)]
+mod tests;
+
+pub use core::{KeyRangeReply, KeyRangeRequest, Keys, ListCore, ListPage, ListStep, PageBounds};
+pub use cover::{Cover, Gap};
+pub use merge::{Merge, MergeStep};
+
+pub use crate::protocol::quorum::compat::list_aliases::*;

@@ -1,0 +1,283 @@
+//! Rules for which layout may come next, and construction of abort and skip layouts.
+//!
+//! Only one change may be in progress, apart from a successor that aborts it or skips members. More would be safe, but
+//! each live layout adds a quorum to every write, and changes would queue up. Nodes that arrive during a change join
+//! together in the next one.
+//!
+//! Bucket changes that move no data may also follow each other unfinished, so that they need only a majority. Their
+//! layouts all have the same owners, so the same acks satisfy every quorum.
+//!
+//! An *abort* is an ordinary layout that restores the owners of the last complete one; they then merge the writes they
+//! missed. A *skip* permanently removes dead stores. Neither can be blocked by the removed stores, since a successor
+//! needs only a majority of voters and its own members. [`super::risk`] computes what a skip may lose.
+
+use std::collections::BTreeSet;
+
+use thiserror::Error;
+
+use super::{
+    BucketSettings, Chain, ChainError, Layout, LayoutError, LayoutSpec, Member, MemberIndex, RegionOwners, planner,
+};
+use crate::protocol::types::{Bucket, StoreId};
+
+pub use crate::protocol::ring::compat::change_aliases::*;
+
+/// Maximum number of unfinished layouts that bucket changes may accumulate. Every write names all of them.
+const MAX_UNFINISHED: usize = 32;
+
+/// How a successor layout relates to its parent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SuccessorKind {
+    /// An ordinary change after a complete layout, or a bucket change while no data moves.
+    Change,
+    /// An identical layout. It makes new members voters, or replaces a layout that cannot complete.
+    Same,
+    /// A layout that restores the owners of the last complete layout.
+    Abort,
+    /// A layout that removes members from an unfinished one.
+    Skip,
+}
+
+/// The reason a layout is not currently allowed as the successor.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum SuccessorError {
+    /// The layout does not extend the history, or changes something immutable.
+    #[error(transparent)]
+    Chain(#[from] ChainError),
+    /// A node would join while another change is in progress.
+    #[error(
+        "layout {unfinished} is not complete yet, so store {store} cannot join; wait for the change to finish or \
+     abort it"
+    )]
+    Joins {
+        /// The unfinished layout.
+        unfinished: u64,
+        /// The joining store.
+        store: StoreId,
+    },
+    /// A change is in progress, and the layout is neither an abort nor a skip.
+    #[error(
+        "layout {unfinished} is not complete yet; wait for it, skip its dead members, or abort it if it moves data"
+    )]
+    Unfinished {
+        /// The unfinished layout.
+        unfinished: u64,
+    },
+    /// An abort would not change any owner.
+    #[error("nothing to abort: layout {unfinished} already has the owners of the last complete layout")]
+    NothingToAbort {
+        /// The unfinished layout.
+        unfinished: u64,
+    },
+    /// Buckets would have no owner.
+    #[error(
+        "the data in {buckets} would be lost, because no remaining region has a replica; add one first, for \
+         example with `quorate bucket set {first} regions.{region}={n}`"
+    )]
+    Unowned {
+        /// The buckets' names.
+        buckets: String,
+        /// The first affected bucket, for the example command.
+        first: Bucket,
+        /// A region that could store that bucket.
+        region: String,
+        /// That bucket's default replica count.
+        n: u8,
+    },
+    /// The resulting layout would be invalid.
+    #[error("cannot build the new layout: {0}")]
+    NoLayout(#[from] LayoutError),
+}
+
+/// Checks whether `next` may be proposed now and returns its kind. `complete` is the proposer's
+/// [`is_complete`](super::live::ChainView::is_complete). A stale `false` is safe: aborting a finished change is just
+/// another change.
+pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Result<SuccessorKind, SuccessorError> {
+    chain.check_successor(next)?;
+    let newest = chain.newest();
+    if complete {
+        let again = *next.spec() == successor(newest);
+        return Ok(if again { SuccessorKind::Same } else { SuccessorKind::Change });
+    }
+    let unfinished = newest.version();
+    if let Some(joins) = next.members().iter().find(|member| newest.member_by_store(member.store).is_none()) {
+        return Err(SuccessorError::Joins { unfinished, store: joins.store });
+    }
+    let base = &chain.live()[0];
+    if is_metadata_change(newest, next) {
+        let data_moves = !chain.live().iter().all(|layout| has_same_placement(base, layout));
+        if data_moves || chain.live().len() > MAX_UNFINISHED {
+            return Err(SuccessorError::Unfinished { unfinished });
+        }
+        return Ok(SuccessorKind::Change);
+    }
+    let taken_back = || abort(chain, &BTreeSet::new()).is_ok_and(|reverted| has_same_placement(base, &reverted));
+    if *next.spec() == successor(newest) && !taken_back() {
+        // A layout blocked by an undecided proposal is repeated if there are no old owners to restore.
+        return Ok(SuccessorKind::Same);
+    }
+    let skips = next.members().len() < newest.members().len();
+    match (has_same_placement(base, next), has_same_placement(base, newest), skips) {
+        (true, false, _) => Ok(SuccessorKind::Abort),
+        (_, _, true) => Ok(SuccessorKind::Skip),
+        (true, true, false) => Err(SuccessorError::NothingToAbort { unfinished }),
+        (false, _, false) => Err(SuccessorError::Unfinished { unfinished }),
+    }
+}
+
+/// Rejects a change that removes the last region storing some bucket, since no node would receive its data.
+///
+/// Call only after a complete layout, when the operator can add a region first. During a change dead members must
+/// remain skippable, so [`super::risk`] reports the bucket instead.
+pub fn check_buckets_keep_owners(newest: &Layout, next: &Layout) -> Result<(), SuccessorError> {
+    let owned = |layout: &Layout, bucket: &Bucket| layout.settings(bucket).replicas_in(layout) > 0;
+    let lost: Vec<&Bucket> =
+        next.spec().buckets.keys().filter(|bucket| owned(newest, bucket) && !owned(next, bucket)).collect();
+    // Suggest an existing region, since a bucket cannot be placed in one without members.
+    let region = next.regions().find(|region| newest.regions().any(|now| now == *region)).or(next.regions().next());
+    let (Some(first), Some(region)) = (lost.first(), region) else { return Ok(()) };
+    let buckets = lost.iter().map(|bucket| bucket.as_str()).collect::<Vec<_>>().join(", ");
+    Err(SuccessorError::Unowned {
+        buckets,
+        first: (*first).clone(),
+        region: region.to_owned(),
+        n: next.settings(first).n,
+    })
+}
+
+/// Builds the layout that aborts the current change and removes `skipped`.
+///
+/// It restores the owners and replica counts of the last complete layout. Joiners stay members without partitions,
+/// unless their region exists only in the aborted layout. The planner reassigns the partitions of removed owners.
+pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, SuccessorError> {
+    let (base, newest) = (&chain.live()[0], chain.newest());
+    if has_same_placement(base, newest) && skipped.is_empty() {
+        return Err(SuccessorError::NothingToAbort { unfinished: newest.version() });
+    }
+    let mut spec = successor(newest);
+    let labels: BTreeSet<&str> = base.regions().collect();
+    let mut members = newest.members().to_vec();
+    for member in &mut members {
+        if let Some(before) = base.member_by_store(member.store).map(|index| base.member(index)) {
+            (member.region, member.zone, member.weight) = (before.region.clone(), before.zone.clone(), before.weight);
+        }
+    }
+    let placed =
+        |member: &Member, labels: &BTreeSet<&str>| member.weight == 0 || labels.contains(member.region.as_str());
+    members.retain(|member| !skipped.contains(&member.store) && placed(member, &labels));
+    let stays = |store: StoreId| members.iter().any(|member| member.store == store);
+    let owners = base.spec().regions.iter().flat_map(|table| &table.owners).map(|owner| base.member(*owner).store);
+    let filled = if owners.into_iter().all(stays) {
+        base.clone()
+    } else {
+        let old = members.iter().filter(|member| base.member_by_store(member.store).is_some());
+        planner::plan(base, old.cloned().collect())?
+    };
+    members.retain(|member| placed(member, &filled.regions().collect()));
+    spec.regions = filled.spec().regions.iter().map(|table| reindex_owners(&filled, table, &members)).collect();
+    spec.members = members;
+    spec.default_bucket = with_n_of(&spec.default_bucket, &base.spec().default_bucket);
+    for (name, settings) in &mut spec.buckets {
+        // Also restore n for buckets created or deleted by the change, since their objects are on the old replicas.
+        *settings = with_n_of(settings, base.settings(name));
+    }
+    Ok(Layout::new(spec)?)
+}
+
+/// Builds the successor layout without `skipped`, reassigning their partitions.
+pub fn skip(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, SuccessorError> {
+    let newest = chain.newest();
+    let members = newest.members().iter().filter(|member| !skipped.contains(&member.store));
+    Ok(planner::plan(newest, members.cloned().collect())?)
+}
+
+/// Builds the layout in which `leaving` have weight 0 and no partitions. They stay members while their data is copied,
+/// and [`follow_up`] then removes them. Removing a member that still owns data is a skip and needs
+/// [`super::risk::data_loss_risks`].
+pub fn leave(chain: &Chain, leaving: &BTreeSet<StoreId>) -> Result<Layout, SuccessorError> {
+    let newest = chain.newest();
+    let mut members = newest.members().to_vec();
+    members.iter_mut().filter(|member| leaving.contains(&member.store)).for_each(|member| member.weight = 0);
+    Ok(planner::plan(newest, members)?)
+}
+
+/// Builds the automatic successor of a complete layout, which removes leaving members and makes new members voters.
+/// Returns `None` if neither is needed.
+pub fn follow_up(chain: &Chain) -> Result<Option<Layout>, SuccessorError> {
+    let newest = chain.newest();
+    let due = newest.leaving().next().is_some() || chain.has_non_voters();
+    due.then(|| without_leaving(newest)).transpose().map_err(SuccessorError::from)
+}
+
+/// Returns whether `next` is the automatic successor of `layout`.
+#[must_use]
+pub fn is_follow_up(layout: &Layout, next: &Layout) -> bool {
+    next.spec().parent == layout.hash() && without_leaving(layout).is_ok_and(|expected| expected == *next)
+}
+
+/// Builds the successor without the leaving members. No partition moves.
+fn without_leaving(layout: &Layout) -> Result<Layout, LayoutError> {
+    let members: Vec<Member> = layout.members().iter().filter(|member| member.weight > 0).cloned().collect();
+    let regions = layout.spec().regions.iter().map(|table| reindex_owners(layout, table, &members)).collect();
+    Layout::new(LayoutSpec { regions, members, ..successor(layout) })
+}
+
+/// Builds the successor in which the same members, in the same order, have other names or addresses.
+pub(crate) fn readdress(newest: &Layout, members: Vec<Member>) -> Result<Layout, LayoutError> {
+    Layout::new(LayoutSpec { members, ..successor(newest) })
+}
+
+/// Builds an identical successor of the newest layout; see [`Chain::has_non_voters`].
+pub fn repeat_newest(chain: &Chain) -> Result<Layout, SuccessorError> {
+    Ok(Layout::new(successor(chain.newest()))?)
+}
+
+/// Returns whether `next` changes buckets, but no member, owner or replica count.
+pub(super) fn is_metadata_change(layout: &Layout, next: &Layout) -> bool {
+    next.spec().buckets != layout.spec().buckets
+        && next.members() == layout.members()
+        && has_same_placement(layout, next)
+}
+
+/// Returns whether `layout` has the same owners and replica counts as `base`.
+pub(crate) fn has_same_placement(base: &Layout, layout: &Layout) -> bool {
+    let owners = |layout: &Layout| -> Vec<(String, u8, Vec<StoreId>)> {
+        let tables = layout.spec().regions.iter();
+        let stores = |table: &RegionOwners| table.owners.iter().map(|owner| layout.member(*owner).store).collect();
+        tables.map(|table| (table.region.clone(), table.width, stores(table))).collect()
+    };
+    let same_n = |a: &BucketSettings, b: &BucketSettings| a == &with_n_of(a, b);
+    let (before, after) = (base.spec(), layout.spec());
+    let mut names = before.buckets.keys().chain(after.buckets.keys());
+    owners(base) == owners(layout)
+        && same_n(&after.default_bucket, &before.default_bucket)
+        && names.all(|name| same_n(layout.settings(name), base.settings(name)))
+}
+
+fn with_n_of(settings: &BucketSettings, before: &BucketSettings) -> BucketSettings {
+    BucketSettings { n: before.n, n_in_region: before.n_in_region.clone(), ..settings.clone() }
+}
+
+/// Returns the content of `newest` as the next version.
+fn successor(newest: &Layout) -> LayoutSpec {
+    LayoutSpec {
+        version: newest.version() + 1,
+        parent: newest.hash(),
+        cluster: Some(newest.cluster()),
+        ..newest.spec().clone()
+    }
+}
+
+/// Converts an owner table of `layout` to indexes into `members`, which must contain all its owners.
+fn reindex_owners(layout: &Layout, table: &RegionOwners, members: &[Member]) -> RegionOwners {
+    let number = |owner: &MemberIndex| {
+        let store = layout.member(*owner).store;
+        let index = members.iter().position(|member| member.store == store).unwrap_or(usize::MAX);
+        // A missing owner yields an invalid index, which `Layout::new` rejects.
+        MemberIndex(u16::try_from(index).unwrap_or(u16::MAX))
+    };
+    RegionOwners { owners: table.owners.iter().map(number).collect(), ..table.clone() }
+}
+
+#[cfg(test)]
+mod tests;

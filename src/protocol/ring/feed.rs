@@ -1,0 +1,99 @@
+//! The `changes` setting of a bucket, and the identity of its change feed.
+//!
+//! [`BucketSettings`] is a released type, so the setting is stored in [`FEED_BITS`] of the bucket's ID: a flag, and the
+//! number of times that the feed has been started.
+
+use super::live::settings_of;
+use super::risk::ReplicaShortfall;
+use super::transactions::TRANSACTIONS;
+use super::{BucketSettings, Layout, LayoutError};
+use crate::protocol::types::Bucket;
+
+const ENABLED: u64 = 1 << 62;
+const ONE_START: u64 = 1 << 32;
+const STARTS: u64 = 0xff_ffff * ONE_START;
+pub(super) const FEED_BITS: u64 = ENABLED | STARTS;
+
+/// One unbroken period of a bucket's change feed. It ends with a purge, disabling or [`restart_affected_feeds`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
+pub(crate) struct FeedId {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) bucket_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) generation: u64,
+}
+
+impl BucketSettings {
+    /// Returns the bucket's change feed, if it has `changes=true`.
+    pub(crate) fn feed(&self) -> Option<FeedId> {
+        (self.id & ENABLED != 0).then_some(FeedId { bucket_id: self.id & !TRANSACTIONS, generation: self.generation })
+    }
+
+    /// Sets `changes`. Enabling it starts a new feed.
+    pub(crate) fn set_changes(&mut self, enabled: bool) {
+        if !enabled {
+            self.id &= !ENABLED;
+        } else if self.feed().is_none() {
+            self.id = self.id & !STARTS | self.id.wrapping_add(ONE_START) & STARTS | ENABLED;
+        }
+    }
+}
+
+impl Layout {
+    pub(crate) fn feeds(&self) -> impl Iterator<Item = (&Bucket, FeedId)> {
+        self.spec().buckets.iter().filter_map(|(bucket, settings)| Some((bucket, settings.feed()?)))
+    }
+}
+
+/// Returns whether `newer` drops a majority of the bucket's replicas. A write that quorum reads missed can then become
+/// visible without any store changing.
+pub(crate) fn drops_majority(older: &Layout, newer: &Layout, bucket: &Bucket) -> bool {
+    let replicas = |layout: &Layout| layout.settings(bucket).effective_n(layout);
+    2 * replicas(newer) < replicas(older)
+}
+
+/// Restarts the feeds of the buckets whose contents `next` can change without a log entry, because it may lose writes or
+/// drops a majority of their replicas.
+pub(super) fn restart_affected_feeds(
+    live: &[Layout],
+    next: Layout,
+    losses: &[ReplicaShortfall],
+) -> Result<Layout, LayoutError> {
+    let is_affected = |bucket: &Bucket, layout: &Layout| {
+        let has_placement = |loss: &ReplicaShortfall| {
+            let (example, own) = (settings_of(layout, loss.bucket.as_ref()), layout.settings(bucket));
+            loss.version == layout.version() && layout.regions().all(|region| example.n_in(region) == own.n_in(region))
+        };
+        drops_majority(layout, &next, bucket) || losses.iter().any(has_placement)
+    };
+    let mut spec = next.spec().clone();
+    for (bucket, settings) in &mut spec.buckets {
+        if settings.feed().is_some() && live.iter().any(|layout| is_affected(bucket, layout)) {
+            settings.set_changes(false);
+            settings.set_changes(true);
+        }
+    }
+    Layout::new(spec)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::ring::BucketKind;
+
+    #[test]
+    fn enabling_again_starts_another_feed_of_the_same_bucket() {
+        let mut settings = BucketSettings { id: BucketKind::Linearizable.id_bits() | 7, ..BucketSettings::default() };
+        assert_eq!(settings.feed(), None);
+        settings.set_changes(true);
+        let first = settings.feed();
+        assert_eq!(settings.id, 0x4100_0001_0000_0007);
+        settings.set_changes(true);
+        assert_eq!(settings.feed(), first);
+        settings.set_changes(false);
+        assert_eq!(settings.feed(), None);
+        settings.set_changes(true);
+        assert!(settings.feed().is_some() && settings.feed() != first);
+        assert_eq!((settings.gossip_id(), settings.kind()), (7, BucketKind::Linearizable));
+    }
+}

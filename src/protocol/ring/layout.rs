@@ -1,0 +1,482 @@
+//! A layout: one version of partition ownership and of the bucket settings that need consensus.
+//!
+//! Layouts are immutable and always valid, because [`Layout::new`] checks the whole [`LayoutSpec`]. The encoding is
+//! canonical, so the hash identifies the content. Owners are stored as member indexes, making a lookup a slice
+//! operation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use thiserror::Error;
+
+use super::{Grid, InvalidGrid, codec};
+use crate::protocol::types::{Bucket, ClusterId, NodeId, PartitionId, StoreId, Token};
+
+/// Default for `replicas_max`, the maximum length of an owner list.
+pub const DEFAULT_REPLICAS_MAX: u8 = 5;
+/// Upper limit of `replicas_max`.
+pub const REPLICAS_LIMIT: usize = 16;
+/// Default replication factor.
+pub const DEFAULT_N: u8 = 3;
+/// The longest name, label or address in a layout, in bytes.
+pub(super) const TEXT_MAX: usize = 255;
+/// Maximum number of members in a layout.
+pub(super) const MEMBERS_MAX: usize = 10_000;
+
+/// A member of a layout: a node with one particular store.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Member {
+    /// The node.
+    pub node: NodeId,
+    /// Identity of the data directory. The same node with another store is a different member.
+    pub store: StoreId,
+    /// Display name, unique in the layout.
+    pub name: String,
+    /// Region label; replicas are placed per region.
+    pub region: String,
+    /// Zone label. A partition's replicas go to different zones if there are enough.
+    pub zone: String,
+    /// Relative share of the load. Weight 0 marks a leaving member: it owns nothing, but stays listed until this layout
+    /// is complete, so that all nodes see the leave and wait for it.
+    pub weight: u32,
+    /// `host:port` for connections from other nodes, unique in the layout.
+    pub peer_address: String,
+    /// `host:port` for client connections.
+    pub client_address: String,
+}
+
+/// Index into [`Layout::members`], valid only for that layout.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct MemberIndex(pub u16);
+
+impl MemberIndex {
+    /// Returns the index as `usize`.
+    #[must_use]
+    pub const fn get(self) -> usize {
+        self.0 as usize
+    }
+}
+
+/// Content hash of a layout: BLAKE3 of its encoding.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub struct LayoutHash(pub [u8; 32]);
+
+impl fmt::Display for LayoutHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl fmt::Debug for LayoutHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "LayoutHash({self})")
+    }
+}
+
+/// How a bucket resolves concurrent writes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub enum Mode {
+    /// Concurrent values are all kept and returned as siblings.
+    #[default]
+    Siblings,
+    /// Last write wins, by hybrid logical timestamp.
+    Lww,
+}
+
+/// Whether a bucket is a primary store or a cache.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub enum Role {
+    /// The bucket is the primary copy of its data.
+    #[default]
+    Store,
+    /// The bucket caches data stored elsewhere, so entries may be dropped.
+    Cache,
+}
+
+/// The bucket settings that affect safety and are stored in the layout. All others are gossiped.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct BucketSettings {
+    /// Permanent id, which differs for a recreated bucket of the same name. 0 is the cluster default.
+    pub id: u64,
+    /// Part of every stored key; raised by purge and delete.
+    pub generation: u64,
+    /// Replicas in every region that `n_in_region` does not name; at least 1.
+    pub n: u8,
+    /// Replicas by region: sorted, unique; 0 keeps the bucket out of a region.
+    pub n_in_region: Vec<(String, u8)>,
+    /// How concurrent writes are resolved.
+    pub mode: Mode,
+    /// Whether the bucket is a primary store or a cache.
+    pub role: Role,
+}
+
+impl BucketSettings {
+    /// Returns the requested replica count in `region`. The region may have fewer members ([`Layout::owners_in`]).
+    #[must_use]
+    pub fn n_in(&self, region: &str) -> u8 {
+        self.n_in_region.iter().find(|(name, _)| name == region).map_or(self.n, |(_, n)| *n)
+    }
+}
+
+impl Default for BucketSettings {
+    fn default() -> Self {
+        let (mode, role) = (Mode::default(), Role::default());
+        Self { id: 0, generation: 0, n: DEFAULT_N, n_in_region: Vec::new(), mode, role }
+    }
+}
+
+/// The owners of every partition in one region.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RegionOwners {
+    /// The region's label.
+    pub region: String,
+    /// Owners per partition: at most `replicas_max`.
+    pub width: u8,
+    /// The partitions' owner lists, concatenated: `width` owners each, in preference order.
+    pub owners: Vec<MemberIndex>,
+}
+
+/// The unvalidated content of a layout.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LayoutSpec {
+    /// The layout version, starting at 1.
+    pub version: u64,
+    /// Hash of the previous layout; zero in layout 1.
+    pub parent: LayoutHash,
+    /// The cluster id. `None` in layout 1, from whose hash the id is derived.
+    pub cluster: Option<ClusterId>,
+    /// The cluster's display name.
+    pub cluster_name: String,
+    /// Number of partitions.
+    pub q: u32,
+    /// Maximum length of an owner list.
+    pub replicas_max: u8,
+    /// The members, sorted by node id.
+    pub members: Vec<Member>,
+    /// One owner table for each region with a non-leaving member, sorted by label.
+    pub regions: Vec<RegionOwners>,
+    /// Settings of unconfigured buckets.
+    pub default_bucket: BucketSettings,
+    /// Settings of individual buckets.
+    pub buckets: BTreeMap<Bucket, BucketSettings>,
+}
+
+/// Error from decoding or validating a layout.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum LayoutError {
+    /// The encoding is truncated.
+    #[error("the encoded layout is truncated")]
+    Short,
+    /// The encoding has this many trailing bytes.
+    #[error("the encoded layout has {0} trailing bytes")]
+    Trailing(usize),
+    /// The format byte is unknown.
+    #[error("unknown layout format {0}; it was written by a newer release, so upgrade this node")]
+    Format(u8),
+    /// The named field has an invalid encoding.
+    #[error("cannot decode the layout: invalid {0}")]
+    Unreadable(&'static str),
+    /// The number of partitions is invalid.
+    #[error(transparent)]
+    Grid(#[from] InvalidGrid),
+    /// The layout violates the given rule.
+    #[error("invalid layout: {0}")]
+    Unsound(String),
+}
+
+/// A validated, immutable assignment of partitions to members. Cheap to clone.
+#[derive(Clone)]
+pub struct Layout {
+    spec: Arc<LayoutSpec>,
+    grid: Grid,
+    hash: LayoutHash,
+    by_store: Arc<[(StoreId, MemberIndex)]>,
+}
+
+impl PartialEq for Layout {
+    fn eq(&self, other: &Self) -> bool {
+        self.hash == other.hash
+    }
+}
+
+impl Eq for Layout {}
+
+impl std::hash::Hash for Layout {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        self.hash.hash(state);
+    }
+}
+
+impl fmt::Debug for Layout {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Layout({} of {}, {} members, {})", self.version(), self.cluster(), self.members().len(), self.hash)
+    }
+}
+
+impl Layout {
+    /// Validates `spec` and computes its hash.
+    pub fn new(spec: LayoutSpec) -> Result<Self, LayoutError> {
+        let grid = Grid::new(spec.q)?;
+        validate_spec(&spec)?;
+        let hash = LayoutHash(*blake3::hash(&codec::encode(&spec)).as_bytes());
+        let mut by_store: Vec<_> =
+            spec.members.iter().zip(0..).map(|(member, index)| (member.store, MemberIndex(index))).collect();
+        by_store.sort_unstable();
+        Ok(Self { spec: Arc::new(spec), grid, hash, by_store: by_store.into() })
+    }
+
+    /// Decodes and validates a layout. Accepts only what [`Layout::encode`] can produce.
+    pub fn decode(bytes: &[u8]) -> Result<Self, LayoutError> {
+        Self::new(codec::decode(bytes)?)
+    }
+
+    /// Returns the canonical encoding.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        codec::encode(&self.spec)
+    }
+
+    /// Returns the hash of the encoding.
+    #[must_use]
+    pub const fn hash(&self) -> LayoutHash {
+        self.hash
+    }
+
+    /// Returns the layout's content.
+    #[must_use]
+    pub fn spec(&self) -> &LayoutSpec {
+        &self.spec
+    }
+
+    /// Returns the layout version, starting at 1.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.spec.version
+    }
+
+    /// Returns the cluster id: the first 16 bytes of layout 1's hash.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterId {
+        self.spec.cluster.unwrap_or_else(|| {
+            let (head, _) = self.hash.0.split_at(16);
+            ClusterId::from_bits(head.iter().fold(0, |bits, byte| bits << 8 | u128::from(*byte)))
+        })
+    }
+
+    /// Returns the division of the ring into partitions.
+    #[must_use]
+    pub const fn grid(&self) -> Grid {
+        self.grid
+    }
+
+    /// Returns the members, sorted by node id.
+    #[must_use]
+    pub fn members(&self) -> &[Member] {
+        &self.spec.members
+    }
+
+    /// Returns the member at `index`.
+    ///
+    /// # Panics
+    /// If the index is out of range, as one from another layout may be.
+    #[must_use]
+    pub fn member(&self, index: MemberIndex) -> &Member {
+        &self.spec.members[index.get()]
+    }
+
+    /// Finds the member with this store id.
+    #[must_use]
+    pub fn member_by_store(&self, store: StoreId) -> Option<MemberIndex> {
+        self.by_store.binary_search_by_key(&store, |entry| entry.0).ok().map(|index| self.by_store[index].1)
+    }
+
+    /// Finds the member with this node id, regardless of its store.
+    #[must_use]
+    pub fn member_by_node(&self, node: NodeId) -> Option<MemberIndex> {
+        let at = self.spec.members.binary_search_by_key(&node, |member| member.node).ok()?;
+        u16::try_from(at).ok().map(MemberIndex)
+    }
+
+    /// Returns whether a member has both this node id and this store id.
+    #[must_use]
+    pub fn has_member(&self, node: NodeId, store: StoreId) -> bool {
+        self.member_by_store(store).is_some_and(|index| self.member(index).node == node)
+    }
+
+    /// Iterates over the leaving members, which own nothing and are removed once this layout is complete.
+    pub fn leaving(&self) -> impl Iterator<Item = &Member> {
+        self.spec.members.iter().filter(|member| member.weight == 0)
+    }
+
+    /// Returns a token's partition.
+    #[must_use]
+    pub const fn partition(&self, token: Token) -> PartitionId {
+        self.grid.partition(token)
+    }
+
+    /// Returns the settings of `bucket`, or the defaults if it has no entry.
+    #[must_use]
+    pub fn settings(&self, bucket: &Bucket) -> &BucketSettings {
+        let buckets = &self.spec.buckets;
+        buckets.get(bucket).or_else(|| buckets.get(&bucket.parent()?)).unwrap_or(&self.spec.default_bucket)
+    }
+
+    /// Iterates over the region labels in sorted order.
+    pub fn regions(&self) -> impl ExactSizeIterator<Item = &str> {
+        self.spec.regions.iter().map(|region| region.region.as_str())
+    }
+
+    /// Returns up to `n` owners of `partition` in `region`, in preference order. The length is the effective N, and
+    /// zero for a region without members.
+    ///
+    /// # Panics
+    /// If the grid has no such partition.
+    #[must_use]
+    pub fn owners_in(&self, region: &str, partition: PartitionId, n: u8) -> &[MemberIndex] {
+        self.spec
+            .regions
+            .iter()
+            .find(|table| table.region == region)
+            .map_or(&[], |table| table.first_owners(partition, n))
+    }
+
+    /// Iterates over the regions that store a bucket, with the partition's owners there in preference order. Each
+    /// slice's length is that region's effective N.
+    ///
+    /// # Panics
+    /// If the grid has no such partition.
+    pub fn owners<'a>(
+        &'a self,
+        partition: PartitionId,
+        settings: &'a BucketSettings,
+    ) -> impl Iterator<Item = (&'a str, &'a [MemberIndex])> + 'a {
+        self.spec.regions.iter().filter_map(move |table| {
+            let owners = table.first_owners(partition, settings.n_in(&table.region));
+            (!owners.is_empty()).then_some((table.region.as_str(), owners))
+        })
+    }
+
+    /// Returns whether `member` is a replica of `partition` for a bucket with these settings.
+    #[must_use]
+    pub fn owns(&self, member: MemberIndex, partition: PartitionId, settings: &BucketSettings) -> bool {
+        self.owners(partition, settings).any(|(_, owners)| owners.contains(&member))
+    }
+
+    /// Returns the partitions whose owner list contains `store` at any position, in order.
+    #[must_use]
+    pub fn partitions_of(&self, store: StoreId) -> Vec<PartitionId> {
+        let Some(index) = self.member_by_store(store) else { return Vec::new() };
+        let listed = |partition: &PartitionId| {
+            self.spec.regions.iter().any(|table| table.first_owners(*partition, u8::MAX).contains(&index))
+        };
+        self.grid.partitions().filter(listed).collect()
+    }
+}
+
+impl RegionOwners {
+    /// Returns the first `n` owners of a partition.
+    pub(super) fn first_owners(&self, partition: PartitionId, n: u8) -> &[MemberIndex] {
+        let width = usize::from(self.width);
+        let first = partition.0 as usize * width;
+        &self.owners[first..first + width.min(usize::from(n))]
+    }
+}
+
+/// Checks the layout invariants that the encoding does not enforce.
+fn validate_spec(spec: &LayoutSpec) -> Result<(), LayoutError> {
+    let rule = |kept: bool, broken: &dyn Fn() -> String| {
+        if kept { Ok(()) } else { Err(LayoutError::Unsound(broken())) }
+    };
+    rule(spec.version >= 1, &|| "versions count from 1".into())?;
+    rule((spec.version == 1) == spec.cluster.is_none(), &|| {
+        "the cluster id must be absent in layout 1 and present in all others".into()
+    })?;
+    rule((spec.version == 1) == (spec.parent == LayoutHash::default()), &|| "only layout 1 has no parent".into())?;
+    let limits = 1..=REPLICAS_LIMIT;
+    rule(limits.contains(&usize::from(spec.replicas_max)), &|| format!("replicas_max must be 1 to {REPLICAS_LIMIT}"))?;
+    rule(fits_text_limit(&spec.cluster_name), &|| "the cluster's name is too long".into())?;
+    let members = &spec.members;
+    rule((1..=MEMBERS_MAX).contains(&members.len()), &|| {
+        format!("there must be 1 to {MEMBERS_MAX} members, not {}", members.len())
+    })?;
+    rule(members.is_sorted_by(|a, b| a.node < b.node), &|| "members must be unique and sorted by node id".into())?;
+    let (mut stores, mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for member in members {
+        let named = || format!("member {}", member.name);
+        rule(stores.insert(member.store), &|| format!("{}: duplicate store id", named()))?;
+        rule(names.insert(&member.name), &|| format!("{}: duplicate name", named()))?;
+        rule(addresses.insert(&member.peer_address), &|| format!("{}: duplicate peer address", named()))?;
+        rule(spec.version > 1 || member.weight >= 1, &|| {
+            format!("{}: weight 0 marks a leaving member and is not allowed in layout 1", named())
+        })?;
+        let texts = [&member.name, &member.region, &member.zone, &member.peer_address, &member.client_address];
+        rule(texts.iter().all(|part| fits_text_limit(part)), &|| {
+            format!("{}: a name, label or address exceeds {TEXT_MAX} bytes", named())
+        })?;
+    }
+    let stay = members.iter().filter(|member| member.weight > 0);
+    let labels: BTreeSet<&str> = stay.map(|member| member.region.as_str()).collect();
+    rule(!labels.is_empty(), &|| "every member is leaving (weight 0); at least one must stay".into())?;
+    let tables = spec.regions.iter().map(|table| table.region.as_str());
+    rule(tables.eq(labels.iter().copied()), &|| {
+        "regions must be sorted and match those of the non-leaving members".into()
+    })?;
+    for table in &spec.regions {
+        check_owners(spec, table)?;
+    }
+    check_settings(&spec.default_bucket)?;
+    rule(spec.default_bucket.id == 0, &|| "the default bucket's id must be 0".into())?;
+    let mut ids = BTreeSet::from([0]);
+    for (bucket, settings) in &spec.buckets {
+        check_settings(settings)?;
+        rule(ids.insert(settings.id), &|| format!("bucket {bucket}: duplicate id"))?;
+    }
+    Ok(())
+}
+
+fn check_owners(spec: &LayoutSpec, table: &RegionOwners) -> Result<(), LayoutError> {
+    let unsound = |what: String| Err(LayoutError::Unsound(format!("region {:?}: {what}", table.region)));
+    let width = usize::from(table.width);
+    if width == 0 || table.width > spec.replicas_max || table.owners.len() != width * spec.q as usize {
+        return unsound("owner lists have the wrong length".into());
+    }
+    for (partition, owners) in table.owners.chunks(width).enumerate() {
+        for (index, owner) in owners.iter().enumerate() {
+            let Some(member) = spec.members.get(owner.get()).filter(|member| member.region == table.region) else {
+                return unsound(format!("partition {partition}: owner {} is not a member in this region", owner.0));
+            };
+            if member.weight == 0 {
+                return unsound(format!(
+                    "partition {partition}: {} is leaving (weight 0) but is listed as an owner",
+                    member.name
+                ));
+            }
+            if owners[..index].contains(owner) {
+                return unsound(format!("partition {partition}: owner {} is listed twice", owner.0));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn check_settings(settings: &BucketSettings) -> Result<(), LayoutError> {
+    let regions = &settings.n_in_region;
+    let sound = settings.n >= 1
+        && regions.len() <= usize::from(u8::MAX)
+        && regions.iter().all(|(region, _)| fits_text_limit(region))
+        && regions.is_sorted_by(|a, b| a.0 < b.0);
+    if sound {
+        Ok(())
+    } else {
+        Err(LayoutError::Unsound(format!("invalid replica settings of bucket id {}", settings.id)))
+    }
+}
+
+fn fits_text_limit(text: &str) -> bool {
+    text.len() <= TEXT_MAX
+}
+
+#[cfg(test)]
+pub(in crate::protocol::ring) mod tests;

@@ -1,0 +1,172 @@
+//! State shared by the request handlers, and the steps common to every request.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Response, header};
+use tokio::sync::Semaphore;
+
+use super::problem::Problem;
+use super::{discovery, headers};
+use crate::kv::Kv;
+use crate::kv::admin::NodeView;
+use crate::kv::admin::backups::BackupAdmin;
+use crate::platform::env::Env;
+use crate::platform::metrics::Metrics;
+use crate::platform::security::Security;
+use crate::protocol::types::{Bucket, Mono, RequestName, Setting, Trace, TraceId};
+use crate::server::listener::access::AccessControl;
+use crate::server::listener::body_budget::BodyBudget;
+use crate::server::listener::limits::RequestLimits;
+use crate::server::listener::response_budget::{DEFAULT_LIMIT, ResponseBudget};
+
+/// Request extension marking a target that contained `#`. hyper truncates it there, so it may name the wrong key.
+#[derive(Clone, Copy)]
+pub(super) struct TruncatedTarget;
+
+/// ID and arrival time of a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RequestStart {
+    pub(super) name: RequestName,
+    pub(super) at: Mono,
+    /// Whether the client asked to wait for a change, in which case the duration is no latency.
+    pub(super) waits: bool,
+}
+
+impl RequestStart {
+    /// Returns the trace context from a valid `traceparent` header, or derives one from the request ID.
+    pub(super) fn trace(&self, headers: &HeaderMap) -> Option<Trace> {
+        let mut given = headers.get_all(headers::TRACEPARENT).iter();
+        let (one, more) = (given.next(), given.next());
+        let theirs = one.filter(|_| more.is_none()).and_then(|given| TraceId::of_traceparent(given.as_bytes()));
+        let id = theirs.or_else(|| self.name.as_trace())?;
+        Some(Trace { id, request: Some(self.name) })
+    }
+}
+
+/// State shared by all request handlers.
+pub struct Api {
+    pub(super) kv: Arc<dyn Kv>,
+    pub(super) node: Arc<dyn NodeView>,
+    pub(super) backups: Option<Arc<dyn BackupAdmin>>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) env: Env,
+    pub(super) limits: Setting<RequestLimits>,
+    /// Request ID prefix: 48 random bits chosen at startup.
+    boot: u64,
+    requests: AtomicU64,
+    pub(super) responses: Arc<ResponseBudget>,
+    pub(crate) bodies: Arc<BodyBudget>,
+    /// Permits for change streams.
+    pub(super) streams: Arc<Semaphore>,
+    pub(super) security: Arc<Security>,
+    pub(super) access: AccessControl,
+}
+
+impl std::fmt::Debug for Api {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Api").field("limits", &self.limits).finish_non_exhaustive()
+    }
+}
+
+impl Api {
+    /// Creates the handler state. `limits` can be updated while serving.
+    #[must_use]
+    pub fn new(
+        kv: Arc<dyn Kv>,
+        node: Arc<dyn NodeView>,
+        metrics: Arc<Metrics>,
+        env: Env,
+        limits: impl Into<Setting<RequestLimits>>,
+    ) -> Self {
+        let boot = env.entropy.u64() >> 16;
+        let (limits, security) = (limits.into(), node.security());
+        let access =
+            AccessControl::new(Arc::clone(&node), Arc::clone(&security), Arc::clone(&metrics), Arc::clone(&env.clock));
+        Self {
+            responses: ResponseBudget::new(DEFAULT_LIMIT, env.clone(), Arc::clone(&metrics)),
+            kv,
+            node,
+            backups: None,
+            metrics,
+            env,
+            limits,
+            boot,
+            requests: AtomicU64::new(0),
+            bodies: Arc::default(),
+            streams: Arc::new(Semaphore::new(super::changes::MAX_STREAMS)),
+            security,
+            access,
+        }
+    }
+
+    /// Counts responses against a budget that other listeners can share.
+    pub(crate) fn with_response_budget(self, responses: Arc<ResponseBudget>) -> Self {
+        Self { responses, ..self }
+    }
+
+    /// Serves the requests of `quorate backup`.
+    pub(crate) fn with_backups(self, backups: Arc<dyn BackupAdmin>) -> Self {
+        Self { backups: Some(backups), ..self }
+    }
+
+    /// Returns the limits and defaults with the bucket's overrides applied.
+    pub(super) fn limits_of(&self, bucket: &Bucket) -> RequestLimits {
+        self.limits.get().for_bucket(&*self.node, bucket)
+    }
+
+    /// Assigns a request ID and records the arrival time.
+    pub(super) fn start_request(&self) -> RequestStart {
+        let name = RequestName { boot: self.boot, count: self.requests.fetch_add(1, Ordering::Relaxed) };
+        RequestStart { name, at: self.env.clock.now(), waits: false }
+    }
+
+    /// Rejects a request whose target contained `#`, whose headers exceed the limits, or that is meant for another
+    /// member. A head too large for the connection buffer never gets here: hyper returns a bare 431.
+    pub(super) fn check_head(&self, request: &Parts) -> Result<(), Problem> {
+        let Parts { headers, extensions, .. } = request;
+        if extensions.get::<TruncatedTarget>().is_some() {
+            return Err(Problem::bad_parameter("the request path or query contains #; encode it as %23"));
+        }
+        let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+        let limits = self.limits.get();
+        if headers.len() <= limits.max_headers && bytes <= limits.max_header_bytes {
+            return discovery::check_member(self, request);
+        }
+        let (max, max_bytes) = (limits.max_headers, limits.max_header_bytes);
+        Err(Problem::headers_too_large(format!(
+            "a request can have at most {max} headers, totalling {max_bytes} bytes"
+        )))
+    }
+
+    /// Builds the final response, adds the common headers and records metrics.
+    pub(super) fn finish<B: From<Bytes>>(
+        &self,
+        method: &Method,
+        start: RequestStart,
+        answer: Result<Response<B>, Problem>,
+    ) -> Response<B> {
+        let id = start.name.text();
+        let mut response = match answer {
+            Ok(response) => response,
+            Err(problem) => problem.into_response(&id, &self.env.entropy),
+        };
+        let headers = response.headers_mut();
+        if let Ok(id) = HeaderValue::try_from(id) {
+            headers.insert(headers::REQUEST_ID, id);
+        }
+        discovery::report_degradation(self, headers);
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        // A stored value can be HTML or SVG, which must not run scripts or submit forms with this node's origin.
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
+        let (method, status) = (method.as_str(), response.status().as_u16());
+        match start.waits {
+            true => self.metrics.http.record_without_latency(method, status),
+            false => self.metrics.http.record(method, status, self.env.clock.now().since(start.at)),
+        }
+        response
+    }
+}

@@ -1,0 +1,77 @@
+//! Handlers for the requests of `quorate backup`.
+//!
+//! The admin port serves no data, so the client port serves a snapshot's files. A request for them names the snapshot's
+//! random ID, which only the admin API reveals.
+
+use http::{Response, StatusCode};
+
+use super::body;
+use super::problem::Problem;
+use super::route_table::{Call, Reply, accepted, json, typed_response};
+use super::uri::percent_decode;
+use crate::kv::admin::backups::{BackupAdmin, CompletionDocument, MAX_READ_BYTES};
+use crate::kv::wire::date;
+use crate::platform::security::tokens::Right;
+
+pub(super) const OCTETS: &str = "application/octet-stream";
+/// Maximum size of a request with pages: what a transaction can write, in base64.
+const MAX_PAGES_BYTES: usize = 21 << 20;
+
+fn admin<'a>(call: &Call<'a>) -> Result<&'a dyn BackupAdmin, Problem> {
+    call.api.backups.as_deref().ok_or_else(|| Problem::not_implemented("a backup through this listener"))
+}
+
+fn segment(call: &Call<'_>, name: &str) -> Result<String, Problem> {
+    let decoded = percent_decode(call.path_param(name)).and_then(|bytes| String::from_utf8(bytes.to_vec()).ok());
+    decoded.ok_or_else(|| Problem::bad_parameter(format!("the {name} in the path is not percent-encoded UTF-8")))
+}
+
+fn number(call: &Call<'_>, name: &str, default: u64, max: u64) -> Result<u64, Problem> {
+    let Some(text) = call.query.get(name) else { return Ok(default) };
+    let invalid = || Problem::bad_parameter(format!("{name} must be 0 to {max}, got {text:?}"));
+    text.parse().ok().filter(|number| *number <= max).ok_or_else(invalid)
+}
+
+pub(super) async fn begin(call: Call<'_>) -> Result<Reply, Problem> {
+    let admin = admin(&call)?;
+    accepted(&admin.begin(call.json_body().await?)?)
+}
+
+pub(super) async fn part(call: Call<'_>) -> Result<Reply, Problem> {
+    call.caller.require_on_all_buckets(Right::Read)?;
+    let (admin, id, member) = (admin(&call)?, segment(&call, "id")?, segment(&call, "member")?);
+    drop(call);
+    json(&admin.part(&id, &member).await?)
+}
+
+pub(super) async fn read(call: Call<'_>) -> Result<Reply, Problem> {
+    call.caller.require_on_all_buckets(Right::Read)?;
+    call.api.responses.check_not_full()?;
+    let (id, member, file) = (segment(&call, "id")?, segment(&call, "member")?, segment(&call, "file")?);
+    let (offset, length) =
+        (number(&call, "offset", 0, i64::MAX as u64)?, number(&call, "length", MAX_READ_BYTES, MAX_READ_BYTES)?);
+    let admin = admin(&call)?;
+    drop(call);
+    Ok(typed_response(admin.read((&id, &member, &file), offset, length).await?, OCTETS))
+}
+
+pub(super) async fn record_completion(call: Call<'_>) -> Result<Reply, Problem> {
+    let admin = admin(&call)?;
+    let CompletionDocument { began } = call.json_body().await?;
+    let invalid = || Problem::bad_parameter("began must be a time such as 2030-01-01T00:00:00Z");
+    admin.record_completion(date::parse_rfc3339(&began).ok_or_else(invalid)?).await;
+    let mut response = Response::default();
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    Ok(response)
+}
+
+pub(super) async fn restore_pages(call: Call<'_>) -> Result<Reply, Problem> {
+    let bucket = call.bucket()?;
+    call.caller.require(Right::Write, &bucket)?;
+    let admin = admin(&call)?;
+    let Call { api, parts, body, .. } = call;
+    let (bytes, _guard) = body::read_value(api, &parts.headers, std::mem::take(body), MAX_PAGES_BYTES).await?;
+    let document =
+        serde_json::from_slice(&bytes).map_err(|error| Problem::bad_parameter(format!("invalid body: {error}")))?;
+    json(&admin.restore_pages(bucket, document).await?)
+}

@@ -1,0 +1,368 @@
+//! Handler for `POST /v1/batch`. Runs up to 100 operations concurrently. Each result has the status, outcome and body
+//! of the equivalent single request. A batch is not atomic, and returns 200 even if operations fail.
+//!
+//! A malformed batch (an unknown field, too many operations) is rejected before anything runs. An invalid operation
+//! fails only its own result.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use http::HeaderValue;
+use serde::Serialize;
+use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::Value as Json;
+use serde_json::value::RawValue;
+
+use super::access::Caller;
+use super::api::Api;
+use super::atomic;
+use super::body;
+use super::explain::{Explained, Explanation};
+use super::fields;
+use super::headers::SERVER_TIMING;
+use super::kv::{accepts_envelope, not_found, siblings_conflict};
+use super::params::{self, Query, check_header_safe, idempotency_key};
+use super::problem::Problem;
+use super::response_size;
+use super::route_table::{Call, Reply, json};
+use crate::kv::batch::{BatchItem, BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, check_count, run_items_with};
+use crate::kv::wire::batch::{BatchDefaults, OPERATION_FIELDS, ResultDocument, derive_idempotency_key};
+use crate::kv::wire::batch_item::{ExtraFields, ItemDocument, UPDATE_FIELDS};
+use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, ReadAnswer, Update, wire};
+use crate::platform::security::tokens::Right;
+use crate::protocol::types::parse::excerpt;
+use crate::protocol::types::secret::without_bom;
+use crate::protocol::types::{ObjectId, Trace, closest};
+
+pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { api, caller, parts, query, body, begun, .. } = call;
+    if [http::header::IF_MATCH, http::header::IF_NONE_MATCH].iter().any(|name| parts.headers.contains_key(name)) {
+        return Err(Problem::bad_parameter(
+            "a batch takes no conditional header; set if_match or if_none_match on each operation",
+        ));
+    }
+    // An invalid query parameter affects every operation, so it fails the whole batch.
+    let explain = query.batch_options(&api.limits.get())?.explain;
+    let (as_envelope, key) = (accepts_envelope(&parts.headers), idempotency_key(&parts.headers)?);
+    let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), MAX_BATCH_BYTES).await?;
+    let (bytes, _guard) = bytes.ok_or_else(too_large)?;
+    let documents = parse_operations(&bytes)?;
+    let results =
+        run_operations(api, caller, &query, documents, key.as_deref(), begun.trace(&parts.headers), as_envelope)
+            .await?;
+    let results = results
+        .into_iter()
+        .map(|mut body| Explained { explain: Explanation::take(api, &mut body.document.explain, begun.at), body });
+    let mut response: Reply = json(&BTreeMap::from([("results", Vec::from_iter(results))]))?;
+    if explain {
+        let time = api.env.clock.now().since(begun.at).as_micros();
+        let text = format!("total;dur={}.{:03}", time / 1_000, time % 1_000);
+        if let Ok(value) = HeaderValue::try_from(text) {
+            response.headers_mut().insert(SERVER_TIMING, value);
+        }
+    }
+    Ok(response)
+}
+
+fn too_large() -> Problem {
+    let detail =
+        format!("a batch must be at most {} MiB; split it, or send large values separately", MAX_BATCH_BYTES >> 20);
+    Error::refused(ErrorCode::ValueTooLarge, detail).into()
+}
+
+/// A result with the fields that [`ResultDocument`] cannot gain.
+#[derive(Serialize)]
+struct ItemResult {
+    #[serde(flatten)]
+    document: ResultDocument,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
+    /// Replaces the error in `document`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<ItemError>,
+}
+
+#[derive(Serialize)]
+struct ItemError {
+    #[serde(flatten)]
+    document: wire::ProblemDocument,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<ErrorReason>,
+}
+
+impl ItemResult {
+    fn new(mut document: ResultDocument, reason: Option<ErrorReason>) -> Self {
+        let error = document.error.take().map(|document| ItemError { document, reason });
+        Self { document, version: None, error }
+    }
+
+    fn failed(problem: Problem) -> Self {
+        let reason = problem.reason();
+        Self::new(ResultDocument::of_problem(problem.document()), reason)
+    }
+}
+
+fn parse_operations(body: &[u8]) -> Result<Vec<ItemDocument>, Problem> {
+    let bad = |detail: String| Problem::bad_parameter(format!("invalid request body: {detail}"));
+    let BatchBody(operations) =
+        serde_json::from_slice(without_bom(body)).map_err(|invalid| bad(invalid.to_string()))?;
+    let Ops { first: operations, count } = operations.ok_or_else(|| bad(r#"expected {"ops":[...]}"#.into()))?;
+    check_count(count)?;
+    let read = |(at, fields): (usize, Fields)| {
+        let update = fields.update().map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
+        let mut members = fields.others;
+        let extra = ExtraFields::NAMES.iter().filter_map(|name| members.remove_entry(*name)).collect();
+        let extra = serde_path_to_error::deserialize(Json::Object(extra))
+            .map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
+        if let Some(unknown) = members.keys().find(|name| !OPERATION_FIELDS.contains(&name.as_str())) {
+            let known = [&OPERATION_FIELDS[..], &ExtraFields::NAMES, &UPDATE_FIELDS].concat();
+            let advice = fields::advice_for_foreign_name(unknown, &known)
+                .or_else(|| {
+                    closest(unknown, known.iter().copied()).map(|suggestion| format!("did you mean {suggestion}?"))
+                })
+                .unwrap_or_else(|| format!("the fields are {}", known.join(", ")));
+            return Err(bad(format!("ops[{at}]: unknown field {:?}: {advice}", excerpt(unknown))));
+        }
+        let document = serde_path_to_error::deserialize(Json::Object(members))
+            .map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
+        Ok(ItemDocument { document, extra, update })
+    };
+    operations.into_iter().enumerate().map(read).collect()
+}
+
+/// The fields of an operation. Those of an update stay as written, because [`Json`] would round a long number.
+#[derive(Default)]
+struct Fields {
+    update: BTreeMap<String, Box<RawValue>>,
+    others: serde_json::Map<String, Json>,
+}
+
+impl Fields {
+    /// Returns the update if the operation is a patch. One that changes only the expiry has no fields of its own.
+    fn update(&self) -> serde_json::Result<Option<Update>> {
+        let has = |name| self.others.get(name).is_some_and(|value| !value.is_null());
+        let sets_expiry = || self.others.get("op").is_some_and(|op| op == "patch") && (has("ttl") || has("expires_at"));
+        if self.update.is_empty() && !sets_expiry() {
+            return Ok(None);
+        }
+        crate::protocol::types::json::from_slice(&serde_json::to_vec(&self.update)?).map(Some)
+    }
+}
+
+/// The parser of the operation at this position.
+struct FieldsAt(usize);
+
+impl<'de> DeserializeSeed<'de> for FieldsAt {
+    type Value = Fields;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Fields, D::Error> {
+        from.deserialize_map(self)
+    }
+}
+
+impl<'de> Visitor<'de> for FieldsAt {
+    type Value = Fields;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "an operation; ops[{}] must be a JSON object", self.0)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Fields, A::Error> {
+        let mut fields = Fields::default();
+        while let Some(name) = map.next_key::<String>()? {
+            if !UPDATE_FIELDS.contains(&name.as_str()) {
+                fields.others.insert(name, map.next_value()?);
+            } else if let Some(json) = map.next_value()? {
+                fields.update.insert(name, json);
+            }
+        }
+        Ok(fields)
+    }
+}
+
+/// Parsed batch body. Operations beyond the limit are counted but not stored, which bounds memory use.
+struct BatchBody(Option<Ops>);
+
+struct Ops {
+    first: Vec<Fields>,
+    count: usize,
+}
+
+impl<'de> Deserialize<'de> for BatchBody {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        struct Members;
+        impl<'de> Visitor<'de> for Members {
+            type Value = BatchBody;
+
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str(r#"{"ops":[...]}"#)
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<BatchBody, A::Error> {
+                let mut ops = None;
+                while let Some(name) = map.next_key::<String>()? {
+                    match (name.as_str(), &ops) {
+                        ("ops", None) => ops = Some(map.next_value()?),
+                        ("ops", Some(_)) => return Err(A::Error::custom("ops is given twice")),
+                        (other, _) => {
+                            let text = format!("unknown field {:?}: did you mean ops?", excerpt(other));
+                            return Err(A::Error::custom(text));
+                        }
+                    }
+                }
+                Ok(BatchBody(ops))
+            }
+        }
+        from.deserialize_map(Members)
+    }
+}
+
+impl<'de> Deserialize<'de> for Ops {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        struct List;
+        impl<'de> Visitor<'de> for List {
+            type Value = Ops;
+
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str("ops to be a list of operations")
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Ops, A::Error> {
+                let (mut first, mut count) = (Vec::new(), 0);
+                while first.len() < MAX_BATCH_OPS {
+                    let Some(operation) = list.next_element_seed(FieldsAt(count))? else { break };
+                    first.push(operation);
+                    count += 1;
+                }
+                while list.next_element::<IgnoredAny>()?.is_some() {
+                    count += 1;
+                }
+                Ok(Ops { first, count })
+            }
+        }
+        from.deserialize_seq(List)
+    }
+}
+
+/// Runs the valid operations and returns a result for every operation, in request order.
+async fn run_operations(
+    api: &Api,
+    caller: &Caller<'_>,
+    query: &Query<'_>,
+    documents: Vec<ItemDocument>,
+    key: Option<&[u8]>,
+    trace: Option<Trace>,
+    as_envelope: bool,
+) -> Result<Vec<ItemResult>, Problem> {
+    let mut results: Vec<Result<ObjectId, Problem>> = Vec::with_capacity(documents.len());
+    let mut operations = Vec::with_capacity(documents.len());
+    for (index, document) in documents.into_iter().enumerate() {
+        let parsed = operation(api, query, document, trace, key.map(|key| derive_idempotency_key(key, index)));
+        let admit = |item| {
+            let id = authorize(api, caller, &item)?;
+            if matches!(&item, BatchItem::Write(request) if request.returns_value()) {
+                api.responses.check_not_full()?;
+            }
+            Ok((id, item))
+        };
+        match parsed.and_then(admit) {
+            Ok((id, item)) => {
+                results.push(Ok(id));
+                operations.push(item);
+            }
+            Err(problem) => results.push(Err(problem)),
+        }
+    }
+    let mut reservation = api.responses.reservation();
+    let limit = response_size::limit_batch(&mut reservation);
+    let mut done = run_items_with(&*api.kv, &*api.env.clock, operations, limit).await?.into_iter();
+    let encode = |result: Result<ObjectId, Problem>| match result {
+        Err(invalid) => Some(ItemResult::failed(invalid)),
+        Ok(id) => done.next().map(|done| encode_result(api, &id, done, as_envelope)),
+    };
+    Ok(results.into_iter().filter_map(encode).collect())
+}
+
+fn operation(
+    api: &Api,
+    query: &Query<'_>,
+    ItemDocument { document, extra, update }: ItemDocument,
+    trace: Option<Trace>,
+    key: Option<Bytes>,
+) -> Result<BatchItem, Problem> {
+    let default = BatchDefaults { trace, ..query.batch_options(&api.limits_of(&document.id()?.bucket))? };
+    let mut item = match update {
+        Some(update) => BatchItem::Write(document.patch(update, &default)?),
+        None => document.operation(&default)?.into(),
+    };
+    let stores_value = matches!(&item, BatchItem::Write(request) if !request.is_delete());
+    let expires_at = extra.expires_at.map(|text| params::expires_at(&text, stores_value)).transpose()?;
+    let condition = wire::parse_condition(extra.if_match.as_deref(), extra.if_none_match.as_deref())?;
+    match &mut item {
+        BatchItem::Read(..) if condition.is_some() => {
+            return Err(Problem::bad_parameter("if_match and if_none_match do not apply to a get; remove them"));
+        }
+        BatchItem::Read(..) => {}
+        BatchItem::Write(request) => {
+            request.value.as_ref().map(check_header_safe).transpose()?;
+            if stores_value && request.options.ttl == Lifetime::Unsaid && expires_at.is_none() {
+                request.options.ttl = query.ttl()?;
+            }
+            request.options.idempotency_key = request.options.idempotency_key.take().or(key);
+            (request.expires_at, request.condition) = (expires_at, condition);
+        }
+    }
+    Ok(item)
+}
+
+/// Checks the caller's rights, and returns the object that the operation touches.
+fn authorize(api: &Api, caller: &Caller<'_>, item: &BatchItem) -> Result<ObjectId, Problem> {
+    match item {
+        BatchItem::Read(id, _) => caller.require(Right::Read, &id.bucket).map(|()| id.clone()),
+        BatchItem::Write(request) => atomic::authorize_write(api, caller, request).map(|()| request.id.clone()),
+    }
+}
+
+fn encode_result(api: &Api, id: &ObjectId, done: BatchResult, as_envelope: bool) -> ItemResult {
+    let mut result = match done {
+        BatchResult::Read(Ok(answer)) => ItemResult::new(encode_read_result(id, answer, as_envelope), None),
+        BatchResult::Wrote(Ok(answer)) => ItemResult::new(ResultDocument::of_write(answer), None),
+        BatchResult::Read(Err(error)) => ItemResult::failed(Problem::of_read(error)),
+        BatchResult::Wrote(Err(error)) => {
+            let etag = error.current_version().map(|version| version.to_string());
+            let mut result = ItemResult::failed(error.into());
+            result.document.etag = etag;
+            result
+        }
+    };
+    if atomic::is_linearizable(api, &id.bucket) {
+        result.version.clone_from(&result.document.etag);
+    }
+    result
+}
+
+/// Encodes a read result as a single GET would. With `as_envelope`, always lists the siblings.
+fn encode_read_result(id: &ObjectId, answer: ReadAnswer, as_envelope: bool) -> ResultDocument {
+    let siblings = answer.siblings.clone();
+    let mut result = ResultDocument::of_read(answer);
+    let (only, problem) = match siblings.as_slice() {
+        _ if as_envelope => return result,
+        [] => (None, Some(not_found(format!("{id} has no value")))),
+        [only] => (Some(only), None),
+        all => (None, Some(siblings_conflict(id, all.len(), ""))),
+    };
+    if let Some(problem) = problem {
+        let problem = problem.document();
+        (result.status, result.outcome) = (problem.status, problem.outcome);
+        result.siblings = result.siblings.filter(|siblings| !siblings.is_empty());
+        result.error = Some(problem);
+    }
+    if let Some((view, value)) = only.and_then(|view| Some((view, view.value.as_ref()?))) {
+        result.siblings = None;
+        result.value_b64 = Some(wire::to_base64(&value.bytes));
+        result.content_type.clone_from(&value.content_type);
+        result.meta.clone_from(&value.meta);
+        result.expires_at = view.expires_at.map(crate::kv::wire::date::rfc3339);
+    }
+    result
+}

@@ -1,0 +1,116 @@
+//! Protection against cross-site requests, and CORS for the allowed origins.
+//!
+//! Any web page can make a browser send a POST, even to loopback. Browsers add `Origin` to every request that is not a
+//! GET or HEAD, so such a request is refused unless the origin is allowed. The only other exception is the node's own
+//! console. DNS rebinding can give a foreign page that same origin, but neither a token nor an IP address as its host
+//! name.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use axum::body::Body;
+use http::request::Parts;
+use http::uri::Authority;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+
+use super::codes;
+use super::problem::Problem;
+use crate::platform::security::Security;
+
+/// Request extension with the `Origin` header of a page that may make changes.
+#[derive(Clone)]
+pub(super) struct AllowedOrigin(HeaderValue);
+
+impl AllowedOrigin {
+    pub(super) fn of(security: &Security, request: &HeaderMap) -> Option<Self> {
+        let origin = request.get(header::ORIGIN)?;
+        security.policy().origins.iter().any(|allowed| origin == allowed).then(|| Self(origin.clone()))
+    }
+
+    /// Returns the origin of a request if it comes from the console that this listener serves.
+    pub(super) fn of_console(request: &HeaderMap, needs_token: bool) -> Option<Self> {
+        let origin = request.get(header::ORIGIN)?;
+        let (_, authority) = origin.to_str().ok()?.split_once("://")?;
+        let is_same_origin = request.get(header::HOST)? == authority && is_from_script(request);
+        (is_same_origin && (needs_token || host(request) != Host::Name)).then(|| Self(origin.clone()))
+    }
+
+    /// Returns the origin of a request to the client listener if it is the console on `admin_port` of the same host.
+    pub(super) fn of_admin_port(request: &HeaderMap, admin_port: u16) -> Option<Self> {
+        let origin = request.get(header::ORIGIN)?;
+        let page: Authority = origin.to_str().ok()?.split_once("://")?.1.parse().ok()?;
+        (is_console(&page, admin_port) && page.host() == authority(request)?.host()).then(|| Self(origin.clone()))
+    }
+
+    /// Lets the page read the response.
+    pub(super) fn expose(self, response: &mut HeaderMap) {
+        response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, self.0);
+        response.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
+        response.append(header::VARY, HeaderValue::from_static("origin"));
+    }
+}
+
+/// The kind of host that a request is addressed to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Host {
+    /// `localhost` or a loopback address.
+    Loopback,
+    /// Another IP address.
+    Address,
+    /// A DNS name, whose owner can point it at any address, or no valid host.
+    Name,
+}
+
+pub(super) fn authority(request: &HeaderMap) -> Option<Authority> {
+    Authority::try_from(request.get(header::HOST)?.as_bytes()).ok()
+}
+
+/// Returns whether a page at this address is a console that may use its host's client port. A DNS name could have been
+/// rebound, and a content security policy cannot name an IPv6 address.
+pub(super) fn is_console(page: &Authority, admin_port: u16) -> bool {
+    page.port_u16() == Some(admin_port) && (page.host() == "localhost" || page.host().parse::<Ipv4Addr>().is_ok())
+}
+
+pub(super) fn host(request: &HeaderMap) -> Host {
+    let authority = authority(request);
+    let host = authority.as_ref().map_or("", Authority::host);
+    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(address) if address.is_loopback() => Host::Loopback,
+        Ok(_) => Host::Address,
+        Err(_) if host.eq_ignore_ascii_case("localhost") => Host::Loopback,
+        Err(_) => Host::Name,
+    }
+}
+
+/// Returns whether the request has the header that the console sends. A page of another origin could send it only after
+/// a CORS preflight, which the admin listener never grants.
+pub(super) fn is_from_script(request: &HeaderMap) -> bool {
+    request.contains_key("x-requested-with")
+}
+
+/// Answers the CORS preflight of an allowed origin.
+pub(super) fn preflight() -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response.headers_mut().extend([
+        (header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, HEAD, PUT, PATCH, POST, DELETE")),
+        (header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("authorization, *")),
+        (header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("600")),
+    ]);
+    response
+}
+
+/// Rejects a change requested by a web page whose origin is not allowed.
+pub(super) fn check_origin(request: &Parts) -> Result<(), Problem> {
+    if matches!(request.method, Method::GET | Method::HEAD) || request.extensions.get::<AllowedOrigin>().is_some() {
+        return Ok(());
+    }
+    let advice = "node.access.allowed_origins lists the pages that may use the client API";
+    if request.headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site") {
+        let detail = format!("cross-site browser requests cannot make changes (Sec-Fetch-Site); {advice}");
+        return Err(Problem::bad_parameter(detail));
+    }
+    if request.headers.contains_key(header::ORIGIN) {
+        return Err(Problem::new(codes::FORBIDDEN, format!("requests with this Origin cannot make changes; {advice}")));
+    }
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! Handlers for `/v1/buckets`, `/v1/buckets/{bucket}` and `/v1/buckets/{bucket}/purge`.
+//!
+//! Any node can serve them. Updating a configured bucket requires `If-Match`, which prevents lost updates. The response
+//! is sent once the change is committed, flushed by a majority of members, and in use on all that are up. Its
+//! `waits_for` field lists the members that still use the previous layout.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+
+use super::params;
+use super::problem::Problem;
+use super::route_table::{Call, Reply, json};
+use crate::kv::admin::{BucketAdmin, BucketDetails, BucketSpec, BucketView, Precondition};
+use crate::kv::{Error, Outcome};
+use crate::platform::security::tokens::Right;
+use crate::protocol::types::Bucket;
+
+/// Default timeout of a bucket change. It allows time for an earlier change to finish first.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
+fn admin<'a>(call: &Call<'a>) -> Result<&'a dyn BucketAdmin, Problem> {
+    call.api.node.bucket_admin().ok_or_else(|| Problem::not_implemented("/v1/buckets"))
+}
+
+pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
+    let (admin, timeout) = (admin(&call)?, call.timeout(DEFAULT_TIMEOUT)?);
+    let with_data = call.query.boolean("all")?.unwrap_or(false);
+    let mut all = if with_data { admin.all_buckets(timeout).await? } else { admin.buckets()?.into() };
+    all.buckets.retain(|view| call.caller.can_see(&view.bucket));
+    json(&all)
+}
+
+pub(super) fn get(call: &Call<'_>) -> Result<Reply, Problem> {
+    let admin = admin(call)?;
+    bucket_response(admin, StatusCode::OK, admin.bucket(&call.bucket()?)?)
+}
+
+pub(super) async fn put(call: Call<'_>) -> Result<Reply, Problem> {
+    let (admin, bucket, timeout) = (admin(&call)?, call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
+    let guard = parse_precondition(&call.parts.headers)?;
+    let caller = call.caller;
+    let spec: BucketSpec = call.json_body().await?;
+    // Requests that were authorized before the cache existed can still reach the backing bucket through it.
+    if let Some(backing) = &spec.backing {
+        let backing = Bucket::new(backing).map_err(|invalid| Problem::bad_parameter(format!("backing: {invalid}")))?;
+        caller.require(Right::Read, &backing)?;
+        caller.require(Right::Write, &backing)?;
+    }
+    let (view, created) = admin.set_bucket(bucket, spec, guard, timeout).await?;
+    bucket_response(admin, if created { StatusCode::CREATED } else { StatusCode::OK }, view)
+}
+
+pub(super) async fn delete(call: Call<'_>) -> Result<Reply, Problem> {
+    let (admin, bucket, timeout) = (admin(&call)?, call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
+    let guard = parse_precondition(&call.parts.headers)?;
+    let has_etag = guard.matches.as_deref().is_some_and(|tag| tag != "*");
+    let deleted = admin.delete_bucket(bucket, guard, timeout).await;
+    bucket_response(admin, StatusCode::OK, deleted.map_err(|error| delete_problem(error, has_etag))?)
+}
+
+pub(super) async fn purge(call: Call<'_>) -> Result<Reply, Problem> {
+    let (admin, bucket, timeout) = (admin(&call)?, call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
+    let before = admin.bucket(&bucket)?.generation;
+    let guard = parse_precondition(&call.parts.headers)?;
+    let purged = admin.purge_bucket_if(bucket, guard, timeout).await;
+    bucket_response(admin, StatusCode::OK, purged.map_err(|error| purge_problem(error, before))?)
+}
+
+/// Converts a delete error. If the outcome is unknown, a retry could delete a re-created bucket, so it is advised only
+/// if the request carried an ETag.
+fn delete_problem(error: Error, has_etag: bool) -> Problem {
+    let harmless = has_etag || error.outcome != Outcome::Unknown;
+    let problem = Problem::from(error);
+    if harmless { problem } else { problem.without_retry() }
+}
+
+/// Converts a purge error. If the outcome is unknown, a retry could delete newer writes, so the client is advised to
+/// compare the bucket's generation with `before` instead.
+fn purge_problem(mut error: Error, before: u64) -> Problem {
+    if error.outcome != Outcome::Unknown {
+        return error.into();
+    }
+    error.detail = format!(
+        "{}; check the bucket before retrying, because a second purge would delete newer writes: its generation \
+         was {before} and increases if the purge succeeds",
+        error.detail
+    );
+    Problem::from(error).without_retry()
+}
+
+fn bucket_response(admin: &dyn BucketAdmin, status: StatusCode, view: BucketView) -> Result<Reply, Problem> {
+    let bucket = Bucket::new(&view.bucket).ok();
+    let cache = bucket.as_ref().and_then(|bucket| admin.cache_view(bucket));
+    let changes = bucket.as_ref().is_some_and(|bucket| admin.has_change_feed(bucket));
+    let drift = bucket.and_then(|bucket| admin.lock_clock_drift(&bucket));
+    let max_clock_drift = drift.map(|drift| format!("{}ms", drift.as_micros().div_ceil(1_000)));
+    let details = BucketDetails { view, cache, max_clock_drift, changes };
+    let mut response: Reply = json(&details)?;
+    *response.status_mut() = status;
+    if let Some(tag) = details.view.etag.as_ref().and_then(|tag| HeaderValue::try_from(format!("\"{tag}\"")).ok()) {
+        response.headers_mut().insert(header::ETAG, tag);
+    }
+    Ok(response)
+}
+
+/// Parses `If-Match` (one tag or `*`) and `If-None-Match` (only `*`).
+fn parse_precondition(headers: &HeaderMap) -> Result<Precondition, Problem> {
+    let matches = params::header_text(headers, header::IF_MATCH.as_str())?.map(str::trim);
+    let absent = params::header_text(headers, header::IF_NONE_MATCH.as_str())?.map(str::trim);
+    if absent.is_some_and(|text| text != "*") {
+        return Err(Problem::bad_parameter("If-None-Match on a bucket must be * (create only)"));
+    }
+    let tag = match matches {
+        None | Some("*") => matches,
+        Some(quoted) => {
+            let tag = quoted.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+            let invalid = || Problem::bad_parameter("If-Match must be one ETag, including its quotes, or *");
+            Some(tag.filter(|tag| !tag.contains('"')).ok_or_else(invalid)?)
+        }
+    };
+    if tag.is_some() && absent.is_some() {
+        return Err(Problem::bad_parameter("If-Match and If-None-Match cannot be used together"));
+    }
+    Ok(Precondition { matches: tag.map(str::to_owned), absent: absent.is_some() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::ErrorCode;
+
+    #[test]
+    fn destructive_change_with_unknown_outcome_has_no_retry_advice() {
+        let problem = |code, outcome| purge_problem(Error::new(code, outcome, "not in time"), 3).document();
+        let unknown = problem(ErrorCode::Undecided, Outcome::Unknown);
+        assert_eq!((unknown.status, unknown.retry), (504, None));
+        assert!(unknown.detail.contains("its generation was 3"), "{}", unknown.detail);
+        let undecided = || Error::new(ErrorCode::Undecided, Outcome::Unknown, "");
+        assert_eq!(delete_problem(undecided(), false).document().retry, None);
+        assert_eq!(delete_problem(undecided(), true).document().retry.as_deref(), Some("later"));
+        let refused = problem(ErrorCode::QuorumUnavailable, Outcome::NotApplied);
+        assert_eq!((refused.retry.as_deref(), &*refused.detail), (Some("later"), "not in time"));
+    }
+
+    #[test]
+    fn precondition_accepts_one_etag_or_wildcard() {
+        let parse_header = |name: header::HeaderName, value: &'static str| {
+            parse_precondition(&HeaderMap::from_iter([(name, HeaderValue::from_static(value))]))
+                .map_err(|invalid| invalid.detail().to_owned())
+        };
+        assert_eq!(parse_precondition(&HeaderMap::new()).unwrap(), Precondition::default());
+        assert_eq!(parse_header(header::IF_MATCH, "\"ab\"").unwrap().matches.as_deref(), Some("ab"));
+        assert_eq!(parse_header(header::IF_MATCH, "*").unwrap().matches.as_deref(), Some("*"));
+        assert!(parse_header(header::IF_NONE_MATCH, "*").unwrap().absent);
+        for invalid in ["ab", "\"a\", \"b\"", "W/\"ab\"", ""] {
+            assert!(parse_header(header::IF_MATCH, invalid).unwrap_err().contains("one ETag"), "{invalid}");
+        }
+        assert!(parse_header(header::IF_NONE_MATCH, "\"ab\"").is_err());
+    }
+}

@@ -1,0 +1,144 @@
+//! Handler for `/v1/buckets/{bucket}/keys`: one JSON page, or all keys streamed as NDJSON.
+//!
+//! The stream fetches pages only as the client reads, and stops on disconnect. Its last line is a trailer with the
+//! resume cursor and any gaps. A stream without a trailer was truncated.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::stream;
+use http::Method;
+use serde::Serialize;
+
+use super::api::Api;
+use super::negotiation;
+use super::problem::Problem;
+use super::response_size;
+use super::route_table::{Call, Reply, json, typed_response};
+use crate::kv::wire::{KeyDocument, LINES_TYPE, ListTrailer, PageDocument, TrailerLine};
+use crate::kv::{Error, GapsSeen, KeyPage, ListOptions, MAX_PAGE_KEYS};
+use crate::protocol::types::Bucket;
+use crate::server::listener::response_budget::Reservation;
+
+pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
+    let (api, bucket) = (call.api, call.bucket()?);
+    let by_line = negotiation::alternative(&call.parts.headers, "application/json", &[LINES_TYPE]).is_some();
+    let (options, limit) = call.query.list_options(by_line)?;
+    let options = ListOptions { trace: call.begun.trace(&call.parts.headers), ..options };
+    let to_head = call.parts.method == Method::HEAD;
+    drop(call);
+    let (page, _reservation) = fetch_page(api, &bucket, &options).await.map_err(Problem::of_read)?;
+    if !by_line {
+        return json(&document(&bucket, &page));
+    }
+    let mut answer = typed_response(Bytes::new(), LINES_TYPE);
+    if !to_head {
+        let lines = KeyStream {
+            api: Arc::clone(api),
+            bucket,
+            options,
+            left: limit.unwrap_or(u64::MAX),
+            page: Some(page),
+            gaps: GapsSeen::default(),
+            keys: 0,
+        };
+        *answer.body_mut() = lines.into_body();
+    }
+    Ok(answer)
+}
+
+/// Fetches a page and reserves the memory of its response.
+async fn fetch_page<'a>(
+    api: &'a Api,
+    bucket: &Bucket,
+    options: &ListOptions,
+) -> Result<(KeyPage, Reservation<'a>), Error> {
+    let list = |timeout| api.kv.list(bucket.clone(), ListOptions { timeout, ..options.clone() });
+    api.responses.load(response_size::expected_of_page(options), options.timeout, list, response_size::of_page).await
+}
+
+fn document(bucket: &Bucket, page: &KeyPage) -> PageDocument {
+    PageDocument {
+        bucket: bucket.to_string(),
+        keys: page.keys.iter().map(KeyDocument::from).collect(),
+        cursor: page.cursor.clone(),
+        gaps: page.gaps.clone(),
+        layout: page.layout,
+    }
+}
+
+/// State of a streamed key listing.
+struct KeyStream {
+    api: Arc<Api>,
+    bucket: Bucket,
+    options: ListOptions,
+    /// Number of keys remaining under the request's limit.
+    left: u64,
+    /// The first page, fetched before the response started.
+    page: Option<KeyPage>,
+    gaps: GapsSeen,
+    keys: u64,
+}
+
+impl KeyStream {
+    fn into_body(self) -> Body {
+        Body::from_stream(stream::unfold(Some(self), |lines| async {
+            let (text, lines) = lines?.next().await;
+            Some((Ok::<_, Infallible>(text), lines))
+        }))
+    }
+
+    /// Returns the lines of the next non-empty page, ending with the trailer if the listing is finished.
+    async fn next(mut self) -> (Bytes, Option<Self>) {
+        let mut text = Vec::new();
+        loop {
+            let page = match self.page.take() {
+                Some(page) => Ok(page),
+                None => {
+                    self.options.limit = usize::try_from(self.left).unwrap_or(MAX_PAGE_KEYS).min(self.options.limit);
+                    fetch_page(&self.api, &self.bucket, &self.options).await.map(|(page, _)| page)
+                }
+            };
+            let page = match page {
+                Ok(page) => page,
+                Err(error) => return self.end(text, Some(error)),
+            };
+            page.keys.iter().for_each(|key| append_json_line(&mut text, &KeyDocument::from(key)));
+            let listed = page.keys.len() as u64;
+            self.gaps.add(&page.gaps);
+            self.keys += listed;
+            self.left = self.left.saturating_sub(listed);
+            self.options.cursor = page.cursor;
+            if self.options.cursor.is_none() || self.left == 0 {
+                return self.end(text, None);
+            }
+            if !text.is_empty() {
+                return (text.into(), Some(self));
+            }
+        }
+    }
+
+    fn end(self, mut text: Vec<u8>, error: Option<Error>) -> (Bytes, Option<Self>) {
+        let cursor = self.options.cursor;
+        let trailer = ListTrailer {
+            complete: error.is_none() && cursor.is_none() && self.gaps.count() == 0,
+            keys: self.keys,
+            cursor,
+            gaps: self.gaps.gaps().to_vec(),
+            error: error.map(|error| Problem::of_read(error).document()),
+        };
+        append_json_line(&mut text, &TrailerLine { trailer });
+        (text.into(), None)
+    }
+}
+
+fn append_json_line(text: &mut Vec<u8>, document: &impl Serialize) {
+    let before = text.len();
+    match serde_json::to_writer(&mut *text, document) {
+        Ok(()) => text.push(b'\n'),
+        // Unreachable: these types contain only strings and numbers.
+        Err(_) => text.truncate(before),
+    }
+}

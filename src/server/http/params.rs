@@ -1,0 +1,512 @@
+//! Parsing of query parameters and headers into request options. Unknown and inapplicable parameters are rejected, so
+//! that a typo in `w` cannot silently weaken a write.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+
+use super::fields::{self, FieldSpec};
+use super::option_headers;
+use super::problem::Problem;
+use super::uri::percent_decode;
+use crate::kv::wire::batch::BatchDefaults;
+use crate::kv::{
+    ChangeCursor, ChangeOptions, ContextToken, Error, ErrorCode, FloorToken, Lifetime, LifetimeError, ListCursor,
+    ListOptions, MAX_PAGE_KEYS, ReadOptions, RepairMode, Value, WriteOptions, check_wait, wire,
+};
+use crate::protocol::causality::MAX_CONTEXT_LEN;
+use crate::protocol::quorum::{Level, LevelError};
+use crate::protocol::types::parse::{self, ParseError, excerpt};
+use crate::protocol::types::{Wall, closest};
+use crate::server::listener::limits::RequestLimits;
+
+/// Maximum length of a media type in bytes.
+const MAX_CONTENT_TYPE: usize = 255;
+
+/// The longest timeout a request may ask for.
+const MAX_TIMEOUT: Duration = RequestLimits::MAX_TIMEOUT;
+
+/// The parameters of one request, decoded.
+pub(super) struct Query<'a>(Vec<(&'static str, Cow<'a, str>)>);
+
+impl<'a> Query<'a> {
+    /// Parses a query string together with the headers that are equivalent to parameters.
+    pub(super) fn of_request(raw: Option<&'a str>, headers: &'a HeaderMap, allowed: &[&str]) -> Result<Self, Problem> {
+        let mut query = Self::parse(raw, allowed)?;
+        query.allow_only(allowed)?;
+        if allowed.contains(&"consistency") {
+            let options = option_headers::collect(headers, allowed)?;
+            option_headers::check_against_query(&options, allowed, |name| query.get(name))?;
+            query.0.extend(options.iter().map(|option| (option.parameter, Cow::Borrowed(option.value))));
+        }
+        Ok(query)
+    }
+
+    /// Parses a query string, rejecting unknown and repeated parameters. Errors suggest only names in `allowed`.
+    pub(super) fn parse(raw: Option<&'a str>, allowed: &[&str]) -> Result<Self, Problem> {
+        let mut found: Vec<(&'static str, Cow<'a, str>)> = Vec::with_capacity(usize::from(raw.is_some()));
+        for pair in raw.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+            let (name, raw_value) = pair.split_once('=').unwrap_or((pair, ""));
+            let Some(FieldSpec { name, .. }) = fields::parameter(name) else {
+                return Err(unknown_parameter(name, allowed));
+            };
+            if found.iter().any(|(earlier, _)| earlier == name) {
+                return Err(Problem::bad_parameter(format!("the parameter {name} is given twice")));
+            }
+            // A prefix need not be UTF-8, so it is decoded later.
+            let value = if *name == "prefix" { Cow::Borrowed(raw_value) } else { decode(name, raw_value)? };
+            found.push((*name, value));
+        }
+        Ok(Self(found))
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.0.iter().find(|(candidate, _)| *candidate == name).map(|(_, value)| &**value)
+    }
+
+    /// Rejects any parameter that is not in `allowed`.
+    fn allow_only(&self, allowed: &[&str]) -> Result<(), Problem> {
+        let Some((name, _)) = self.0.iter().find(|(name, _)| !allowed.contains(name)) else { return Ok(()) };
+        let uses = [
+            (fields::READ, "reads"),
+            (fields::WRITE, "writes"),
+            (fields::LIST, "lists of keys"),
+            (fields::CHANGES, "change feeds"),
+            (&["all"][..], "lists of buckets"),
+            (&["until"][..], "waiting for hints"),
+        ];
+        let used: Vec<&str> = uses.iter().filter(|(names, _)| names.contains(name)).map(|(_, what)| *what).collect();
+        let detail = format!("the parameter {name} does not apply to this request; it is for {}", used.join(" and "));
+        Err(Problem::bad_parameter(detail))
+    }
+
+    fn parsed<T>(&self, name: &str, parser: impl FnOnce(&str) -> Result<T, ParseError>) -> Result<Option<T>, Problem> {
+        self.get(name).map(parser).transpose().map_err(|error| Problem::bad_parameter(format!("{name} {error}")))
+    }
+
+    /// Parses a parameter that has a fixed set of values.
+    fn one_of<T: Copy>(&self, name: &str, words: &[(&str, T)]) -> Result<Option<T>, Problem> {
+        self.parsed(name, |text| parse::one_of(text, words))
+    }
+
+    pub(super) fn boolean(&self, name: &str) -> Result<Option<bool>, Problem> {
+        self.parsed(name, parse::boolean)
+    }
+
+    fn level(&self, own: &str, default: Level) -> Result<Level, Problem> {
+        let mut level = default;
+        for name in ["consistency", own] {
+            let Some(text) = self.get(name) else {
+                continue;
+            };
+            level = text.parse().map_err(|invalid: LevelError| Problem::bad_parameter(format!("{name}: {invalid}")))?;
+        }
+        if (level, own) == (Level::Any, "r") {
+            return Err(Problem::bad_parameter(LevelError::AnyReads.to_string()));
+        }
+        Ok(level)
+    }
+
+    /// Returns the `timeout` parameter, or `default` if it is absent.
+    pub(super) fn timeout(&self, default: Duration) -> Result<Duration, Problem> {
+        match self.parsed("timeout", parse::duration)? {
+            None => Ok(default),
+            Some(Duration::ZERO) => Err(Problem::bad_parameter("timeout must be at least 1ms")),
+            Some(time) if time <= MAX_TIMEOUT => Ok(time),
+            Some(_) => Err(Problem::bad_parameter(format!("timeout must be at most {}s", MAX_TIMEOUT.as_secs()))),
+        }
+    }
+
+    fn sloppy(&self) -> Result<Option<bool>, Problem> {
+        self.boolean("sloppy")
+    }
+
+    fn explain(&self) -> Result<bool, Problem> {
+        Ok(self.boolean("explain")?.unwrap_or(false))
+    }
+
+    pub(super) fn read_options(&self, headers: &HeaderMap, default: &RequestLimits) -> Result<ReadOptions, Problem> {
+        let modes = [("sync", RepairMode::Sync), ("async", RepairMode::Async), ("off", RepairMode::Off)];
+        Ok(ReadOptions {
+            r: self.level("r", default.r)?,
+            timeout: self.timeout(default.timeout)?,
+            repair: self.one_of("repair", &modes)?,
+            hedge: self.boolean("hedge")?.unwrap_or(true),
+            explain: self.explain()?,
+            sloppy: self.sloppy()?.unwrap_or(default.sloppy),
+            floor: floor(headers)?,
+            trace: None,
+        })
+    }
+
+    /// Returns the defaults for the operations of a batch.
+    pub(super) fn batch_options(&self, default: &RequestLimits) -> Result<BatchDefaults, Problem> {
+        // `any` is invalid only for reads, so each operation validates it.
+        let r = match (self.get("r"), self.get("consistency")) {
+            (None, Some(text)) if text.parse() == Ok(Level::Any) => Level::Any,
+            _ => self.level("r", default.r)?,
+        };
+        Ok(BatchDefaults {
+            r,
+            w: self.level("w", default.w)?,
+            sloppy: default.sloppy,
+            said_sloppy: self.sloppy()?,
+            durable: self.durable()?.into(),
+            timeout: self.timeout(default.timeout)?,
+            explain: self.explain()?,
+            trace: None,
+        })
+    }
+
+    fn durable(&self) -> Result<u8, Problem> {
+        let Some(text) = self.get("durable") else { return Ok(0) };
+        let number = text.parse::<u8>().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
+        number.ok_or_else(|| Problem::bad_parameter(format!("durable must be a number of replicas, got {text:?}")))
+    }
+
+    /// Returns the per-page options and the requested limit. For a streamed listing (`lines`), the limit is a total and
+    /// may exceed one page.
+    pub(super) fn list_options(&self, lines: bool) -> Result<(ListOptions, Option<u64>), Problem> {
+        let default = ListOptions::default();
+        let (prefix, limit) = (self.prefix()?, self.limit(if lines { u64::MAX } else { MAX_PAGE_KEYS as u64 })?);
+        let options = ListOptions {
+            prefix,
+            limit: limit
+                .map_or(default.limit, |limit| usize::try_from(limit).unwrap_or(MAX_PAGE_KEYS).min(MAX_PAGE_KEYS)),
+            cursor: self.get("cursor").map(|text| ListCursor(text.to_owned())),
+            values: self.boolean("values")?.unwrap_or(false),
+            r: self.level("r", default.r)?,
+            timeout: self.timeout(default.timeout)?,
+            trace: None,
+        };
+        options.check()?;
+        Ok((options, limit))
+    }
+
+    /// Returns the options of a change feed, except for the wait.
+    pub(super) fn change_options(&self) -> Result<ChangeOptions, Problem> {
+        let default = ChangeOptions::default();
+        let options = ChangeOptions {
+            cursor: self.get("cursor").map(ChangeCursor::new),
+            prefix: self.prefix()?,
+            limit: self.limit(MAX_PAGE_KEYS as u64)?.map_or(default.limit, |limit| limit as usize),
+            values: self.boolean("values")?.unwrap_or(false),
+            timeout: self.timeout(default.timeout)?,
+            ..default
+        };
+        options.check()?;
+        Ok(options)
+    }
+
+    pub(super) fn wait(&self) -> Result<Option<Duration>, Problem> {
+        let wait = self.parsed("wait", parse::duration)?;
+        check_wait(wait.unwrap_or_default())?;
+        Ok(wait)
+    }
+
+    fn prefix(&self) -> Result<Bytes, Problem> {
+        Ok(match (self.get("prefix"), self.get("prefix_b64")) {
+            (None, None) => Bytes::new(),
+            (Some(_), Some(_)) => {
+                return Err(Problem::bad_parameter("the prefix is given twice: as prefix and as prefix_b64"));
+            }
+            // `+` is a space in forms and a plus sign in URLs. Either guess would give some clients an empty list.
+            (Some(raw), None) if raw.contains('+') => {
+                return Err(Problem::bad_parameter(
+                    "a + in prefix is ambiguous; use %20 for a space or %2B for a plus sign",
+                ));
+            }
+            (Some(raw), None) => percent_decode(raw)
+                .ok_or_else(|| Problem::bad_parameter("a % in prefix is not followed by two hexadecimal digits"))?,
+            (None, Some(text)) => wire::from_base64(text)
+                .ok_or_else(|| Problem::bad_parameter("prefix_b64 is not base64 or base64url"))?,
+        })
+    }
+
+    fn limit(&self, max: u64) -> Result<Option<u64>, Problem> {
+        let Some(text) = self.get("limit") else { return Ok(None) };
+        let plain = text.bytes().all(|byte| byte.is_ascii_digit());
+        let limit = text.parse::<u64>().ok().filter(|limit| plain && (1..=max).contains(limit));
+        let invalid = || Problem::bad_parameter(format!("limit must be a number from 1 to {max}, got {text:?}"));
+        limit.map(Some).ok_or_else(invalid)
+    }
+
+    /// Returns whether the client requested only the newest sibling.
+    pub(super) fn resolve_latest(&self) -> Result<bool, Problem> {
+        Ok(self.one_of("resolve", &[("latest", true)])?.unwrap_or(false))
+    }
+
+    pub(super) fn ttl(&self) -> Result<Lifetime, Problem> {
+        let ttl = self.get("ttl").map_or(Ok(Lifetime::Unsaid), str::parse);
+        ttl.map_err(|invalid: LifetimeError| Problem::bad_parameter(format!("ttl: {invalid}")))
+    }
+
+    pub(super) fn write_options(&self, headers: &HeaderMap, default: &RequestLimits) -> Result<WriteOptions, Problem> {
+        let w = self.level("w", default.w)?;
+        let sloppy = match self.sloppy()? {
+            Some(false) if w == Level::Any => {
+                return Err(Problem::bad_parameter(
+                    "consistency level any counts hints, so it conflicts with sloppy=off; use level one",
+                ));
+            }
+            specified => specified.unwrap_or(default.sloppy),
+        };
+        Ok(WriteOptions {
+            w,
+            sloppy,
+            durable: self.durable()?.into(),
+            timeout: self.timeout(default.timeout)?,
+            context: context(headers)?,
+            idempotency_key: idempotency_key(headers)?,
+            ttl: self.ttl()?,
+            return_body: self.one_of("return", &[("body", true)])?.unwrap_or(false),
+            explain: self.explain()?,
+            floor: floor(headers)?,
+            trace: None,
+        })
+    }
+}
+
+/// Parses `expires_at`, which is valid only on a write that stores a value without a lease.
+pub(super) fn expires_at(text: &str, stores_value: bool) -> Result<Wall, Problem> {
+    if !stores_value {
+        return Err(Problem::bad_parameter("expires_at applies only to a put without a lease, or a patch; remove it"));
+    }
+    wire::date::parse_rfc3339(text).ok_or_else(|| {
+        Problem::bad_parameter(format!(
+            "expires_at must be a time such as 2030-01-01T00:00:00Z, got {:?}",
+            excerpt(text)
+        ))
+    })
+}
+
+fn decode<'a>(name: &str, raw: &'a str) -> Result<Cow<'a, str>, Problem> {
+    if !raw.contains('%') {
+        return Ok(Cow::Borrowed(raw));
+    }
+    percent_decode(raw)
+        .and_then(|bytes| String::from_utf8(bytes.into()).ok())
+        .map(Cow::Owned)
+        .ok_or_else(|| Problem::bad_parameter(format!("the value of {name} is badly encoded")))
+}
+
+fn unknown_parameter(name: &str, allowed: &[&str]) -> Problem {
+    let advice = match (fields::advice_for_foreign_name(name, allowed), closest(name, allowed.iter().copied())) {
+        (Some(advice), _) => advice,
+        (None, Some(suggestion)) => format!("did you mean {suggestion}?"),
+        (None, None) if allowed.is_empty() => "this request takes no parameters".to_owned(),
+        (None, None) => format!("this request takes {}", allowed.join(", ")),
+    };
+    Problem::bad_parameter(format!("unknown parameter {:?}: {advice}", excerpt(name)))
+}
+
+/// Returns a header's value, rejecting repeated and non-UTF-8 headers.
+pub(super) fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
+    let mut values = headers.get_all(name).iter();
+    match (values.next(), values.next()) {
+        (None, _) => Ok(None),
+        (Some(_), Some(_)) => Err(Problem::bad_parameter(format!("the header {name} is given twice"))),
+        (Some(value), None) => match std::str::from_utf8(value.as_bytes()) {
+            Ok(text) => Ok(Some(text)),
+            Err(_) => Err(Problem::bad_parameter(format!("the header {name} is not UTF-8"))),
+        },
+    }
+}
+
+fn context(headers: &HeaderMap) -> Result<Option<ContextToken>, Problem> {
+    match header_text(headers, wire::CONTEXT)? {
+        Some(token) if token.len() > MAX_CONTEXT_LEN => {
+            let detail = format!(
+                "the context is {} bytes but a header allows {MAX_CONTEXT_LEN}; send the write in a batch",
+                token.len()
+            );
+            Err(Error::refused(ErrorCode::ContextTooLarge, detail).into())
+        }
+        token => Ok(token.map(|token| ContextToken(token.to_owned()))),
+    }
+}
+
+fn floor(headers: &HeaderMap) -> Result<Option<FloorToken>, Problem> {
+    Ok(header_text(headers, wire::FLOOR)?.map(|token| FloorToken(token.to_owned())))
+}
+
+pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>, Problem> {
+    let mut values = headers.get_all(wire::IDEMPOTENCY_KEY).iter();
+    match (values.next(), values.next()) {
+        (None, _) => Ok(None),
+        (Some(key), None) if (1..=wire::MAX_IDEMPOTENCY_KEY).contains(&key.len()) => {
+            Ok(Some(Bytes::copy_from_slice(key.as_bytes())))
+        }
+        _ => Err(Problem::bad_parameter(format!(
+            "Idempotency-Key must be sent once and be 1 to {} bytes",
+            wire::MAX_IDEMPOTENCY_KEY
+        ))),
+    }
+}
+
+/// Rejects a value from a JSON body whose content type or metadata could not be returned as GET response headers.
+pub(crate) fn check_header_safe(value: &Value) -> Result<(), Error> {
+    let is_header = |text: &str| HeaderValue::from_str(text).is_ok();
+    if value.content_type.as_ref().is_some_and(|kind| kind.len() > MAX_CONTENT_TYPE || !is_header(kind)) {
+        let detail = format!("content_type must be at most {MAX_CONTENT_TYPE} bytes, without control characters");
+        return Err(Error::refused(ErrorCode::BadParameter, detail));
+    }
+    // Header names are always received in lower case.
+    let is_name = |name: &str| HeaderName::from_bytes(name.as_bytes()).is_ok_and(|header| header.as_str() == name);
+    match value.meta.iter().find(|(name, text)| !is_name(name) || !is_header(text)) {
+        None => Ok(()),
+        Some((name, _)) => {
+            let name: String = name.chars().take(64).collect();
+            Err(Error::refused(
+                ErrorCode::BadParameter,
+                format!(
+                    "meta {name:?}: the name must be a lower case header name, and the value must have no control \
+                 characters"
+                ),
+            ))
+        }
+    }
+}
+
+/// Builds a value from the body, `Content-Type` and `Quorate-Meta-*` headers. The metadata limit is that of the
+/// key-value API.
+pub(super) fn value(headers: &HeaderMap, bytes: Bytes) -> Result<Value, Problem> {
+    let mut value = Value::from(bytes);
+    if let Some(media_type) = header_text(headers, header::CONTENT_TYPE.as_str())? {
+        if media_type.len() > MAX_CONTENT_TYPE {
+            return Err(Problem::headers_too_large(format!("Content-Type must be at most {MAX_CONTENT_TYPE} bytes")));
+        }
+        value.content_type = Some(media_type.to_owned());
+    }
+    let mut size = 0;
+    for name in headers.keys().map(HeaderName::as_str) {
+        let Some(short) = name.strip_prefix(wire::META_PREFIX) else {
+            continue;
+        };
+        if short.is_empty() {
+            return Err(Problem::bad_parameter("a Quorate-Meta- header needs a name after the dash"));
+        }
+        let Some(content) = header_text(headers, name)? else {
+            continue;
+        };
+        size += short.len() + content.len();
+        value.meta.insert(short.to_owned(), content.to_owned());
+    }
+    if size > wire::MAX_META {
+        let detail = format!("Quorate-Meta-* headers must total at most {} bytes, got {size}", wire::MAX_META);
+        return Err(Problem::headers_too_large(detail));
+    }
+    Ok(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metadata_that_is_not_a_valid_header_is_rejected() {
+        let described = |kind: &str, meta: [(&str, &str); 1]| Value {
+            content_type: Some(kind.to_owned()),
+            meta: meta.into_iter().map(|(name, text)| (name.to_owned(), text.to_owned())).collect(),
+            ..Value::default()
+        };
+        assert!(check_header_safe(&described("text/plain", [("colour", "light blue")])).is_ok());
+        for invalid in [("Colour", "x"), ("", "x"), ("a b", "x"), ("a", "x\ny")] {
+            let refused = check_header_safe(&described("text/plain", [invalid])).unwrap_err();
+            assert!(refused.detail.contains("lower case"), "{invalid:?}");
+        }
+        for invalid in ["a\nb", &"x".repeat(256)] {
+            let refused = check_header_safe(&described(invalid, [("a", "b")])).unwrap_err();
+            assert!(refused.detail.contains("at most 255 bytes"));
+        }
+    }
+
+    fn read(query: &str) -> Result<ReadOptions, String> {
+        Query::of_request(Some(query), &HeaderMap::new(), fields::READ)
+            .and_then(|query| query.read_options(&HeaderMap::new(), &RequestLimits::default()))
+            .map_err(|problem| problem.detail().to_owned())
+    }
+
+    fn write(query: &str) -> Result<WriteOptions, String> {
+        let parsed = Query::of_request(Some(query), &HeaderMap::new(), fields::WRITE)
+            .and_then(|query| query.write_options(&HeaderMap::new(), &RequestLimits::default()));
+        parsed.map_err(|problem| problem.detail().to_owned())
+    }
+
+    #[test]
+    fn r_and_w_override_consistency() {
+        assert_eq!(read("consistency=all&r=1").unwrap().r, Level::Count(1));
+        assert_eq!(write("w=two&consistency=all").unwrap().w, Level::Two);
+        assert_eq!(read("").unwrap(), ReadOptions::default());
+        assert_eq!(write("").unwrap(), WriteOptions::default());
+    }
+
+    #[test]
+    fn timeout_needs_a_unit_and_is_bounded() {
+        assert_eq!(read("timeout=250ms").unwrap().timeout, Duration::from_millis(250));
+        assert_eq!(read("timeout=30s").unwrap().timeout, MAX_TIMEOUT);
+        for bad in ["", "1", "0s", "-1s", "+1s", "31s", "30001ms", "1m", "99999999999999999999s", "ms"] {
+            assert!(read(&format!("timeout={bad}")).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_typo_names_the_nearest_known_parameter() {
+        assert!(write("ww=3").unwrap_err().contains("did you mean w?"));
+        assert!(write("consistancy=all").unwrap_err().contains("did you mean consistency?"));
+        assert!(read("W=1").is_err() && read("n=1").is_err() && read("r=1&r=2").is_err());
+    }
+
+    #[test]
+    fn read_and_write_parameters_are_not_interchangeable() {
+        assert!(read("w=1").unwrap_err().contains("for writes"));
+        assert!(write("r=1").unwrap_err().contains("for reads"));
+    }
+
+    #[test]
+    fn list_parameters_are_parsed_and_validated() {
+        let list = |query: &str, lines: bool| {
+            let parsed = Query::of_request(Some(query), &HeaderMap::new(), fields::LIST)
+                .and_then(|query| query.list_options(lines));
+            parsed.map_err(|problem| problem.detail().to_owned())
+        };
+        assert_eq!(list("", false).unwrap(), (ListOptions::default(), None));
+        assert_eq!(list("prefix=a%2Fb%FF&limit=7", false).unwrap().0.prefix, Bytes::from_static(b"a/b\xff"));
+        assert_eq!(list("prefix_b64=YQ&r=quorum&values=1", false).unwrap().0.prefix, Bytes::from_static(b"a"));
+        for bad in
+            ["limit=0", "limit=10001", "limit=+1", "limit=", "prefix=%f", "prefix_b64=*", "prefix=a&prefix_b64=YQ"]
+        {
+            assert!(list(bad, false).is_err(), "{bad}");
+        }
+        assert_eq!(list("prefix=a%20%2Bb", false).unwrap().0.prefix, Bytes::from_static(b"a +b"));
+        let either = list("prefix=two+words", false).unwrap_err();
+        assert!(either.contains("%20") && either.contains("%2B"), "{either}");
+        assert_eq!(list("limit=10001", true).unwrap().1, Some(10_001), "a stream can exceed one page");
+        assert!(list("r=any", false).is_err() && list("w=1", false).is_err() && list("sloppy=on", false).is_err());
+        assert!(list("perfix=a", false).unwrap_err().contains("did you mean prefix?"));
+        assert!(read("prefix=a").unwrap_err().contains("for lists") && write("limit=1").is_err());
+    }
+
+    #[test]
+    fn parameter_values_are_validated() {
+        for bad in ["repair=maybe", "hedge=2", "explain=maybe", "r=0", "r=256", "r=most"] {
+            assert!(read(bad).is_err(), "{bad}");
+        }
+        for bad in ["return=all", "durable=-1", "durable=x", "ttl=soon"] {
+            assert!(write(bad).is_err(), "{bad}");
+        }
+        assert_eq!(read("r=any").unwrap_err(), LevelError::AnyReads.to_string());
+        assert!(read("consistency=any").is_err() && write("sloppy=off&consistency=any").is_err());
+        assert!(write("sloppy=maybe").is_err());
+        let parse = |query: &str| write(query).map(|options| (options.w, options.sloppy));
+        assert_eq!(parse("w=any"), Ok((Level::Any, false)));
+        assert_eq!(parse("sloppy=on"), Ok((Level::Quorum, true)));
+        assert_eq!(parse("sloppy=off&durable=2"), Ok((Level::Quorum, false)));
+        assert!(read("sloppy=on").unwrap().sloppy && !read("").unwrap().sloppy);
+        assert_eq!(write("ttl=10m").unwrap().ttl, Lifetime::For(Duration::from_secs(600)));
+        assert_eq!(write("ttl=never").unwrap().ttl, Lifetime::Forever);
+        assert!(read("ttl=60s").is_err());
+    }
+}

@@ -1,0 +1,265 @@
+//! Error responses as RFC 9457 problem details. Each states the request's outcome: `applied`, `not_applied` or
+//! `unknown` (I-HONEST).
+
+use std::io::Write as _;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use serde::Serialize;
+
+use super::codes::{self, Code};
+use super::explain::Explained;
+use crate::kv::wire::{Envelope, ProblemDocument};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, wire};
+use crate::platform::env::Entropy;
+use crate::protocol::types::InvalidBucket;
+
+/// An error that can be converted to an HTTP response.
+#[derive(Debug)]
+pub(super) struct Problem(Box<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    document: ProblemDocument,
+    reason: Option<ErrorReason>,
+    condition: Option<usize>,
+    envelope: Option<Explained<Envelope>>,
+    headers: HeaderMap,
+}
+
+/// An error body. The 409 for siblings also has an envelope's fields.
+#[derive(Serialize)]
+struct Body<'a> {
+    #[serde(flatten)]
+    problem: &'a ProblemDocument,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<ErrorReason>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    condition: Option<usize>,
+    #[serde(flatten)]
+    envelope: Option<Explained<Envelope>>,
+}
+
+impl Problem {
+    /// Creates an error with an HTTP-specific code and outcome `not_applied`.
+    pub(super) fn new(code: Code, detail: impl Into<String>) -> Self {
+        let refused = Error::refused(ErrorCode::BadParameter, detail);
+        let mut document = ProblemDocument::of(refused, code.status.as_u16(), code.title, None);
+        document.kind = wire::problem_type(code.name);
+        code.name.clone_into(&mut document.code);
+        Self(Box::new(Inner { document, reason: None, condition: None, envelope: None, headers: HeaderMap::new() }))
+    }
+
+    /// Converts a read error. Reads are safe to repeat, so the retry advice never requires an idempotency key.
+    pub(super) fn of_read(error: Error) -> Self {
+        Self::of(error, false)
+    }
+
+    fn of(error: Error, writes: bool) -> Self {
+        if error.is_origin_failure() {
+            return Self::new(codes::ORIGIN_FAILED, error.detail);
+        }
+        let (reason, condition) = (error.reason(), error.failed_condition());
+        let own_code = match reason {
+            Some(ErrorReason::NotLinearizable) => Some(codes::PRECONDITION_NEEDS_CAS),
+            Some(ErrorReason::CursorExpired) => Some(codes::CURSOR_EXPIRED),
+            _ => None,
+        };
+        if let Some(code) = own_code {
+            let mut problem = Self::new(code, error.detail);
+            problem.0.reason = reason;
+            return problem;
+        }
+        let Code { status, title, .. } = codes::of(error.code);
+        let retry = match (error.outcome, error.code) {
+            (_, ErrorCode::ReadTimeout) => Some("now"),
+            // Retrying a commit is safe, because the same plan produces the same layout.
+            (_, ErrorCode::Undecided | ErrorCode::SessionUnmet) => Some("later"),
+            (Outcome::Unknown, _) if writes => Some("same-idempotency-key"),
+            _ if status.as_u16() == 503 || error.code == ErrorCode::IdempotencyInFlight => Some("later"),
+            _ => None,
+        };
+        let document = ProblemDocument::of(error, status.as_u16(), title, retry);
+        Self(Box::new(Inner { document, reason, condition, envelope: None, headers: HeaderMap::new() }))
+    }
+
+    /// Removes the retry advice.
+    pub(super) fn without_retry(mut self) -> Self {
+        self.0.document.retry = None;
+        self
+    }
+
+    pub(super) fn bad_parameter(detail: impl Into<String>) -> Self {
+        Error::refused(ErrorCode::BadParameter, detail).into()
+    }
+
+    pub(super) fn bad_key(detail: &str) -> Self {
+        Self::new(codes::BAD_KEY, detail)
+    }
+
+    pub(super) fn bad_bucket(invalid: &InvalidBucket) -> Self {
+        Self::new(codes::BAD_BUCKET, invalid.to_string())
+    }
+
+    pub(super) fn not_implemented(what: &str) -> Self {
+        Error::refused(ErrorCode::NotYet, format!("{what} is not implemented yet")).into()
+    }
+
+    pub(super) fn headers_too_large(detail: String) -> Self {
+        Self::new(codes::HEADERS_TOO_LARGE, detail)
+    }
+
+    /// Creates a 405 that lists the supported methods.
+    pub(super) fn method_not_allowed(allow: &str) -> Self {
+        Self::new(codes::METHOD_NOT_ALLOWED, format!("method not allowed; this path supports {allow}"))
+            .header(header::ALLOW, allow)
+    }
+
+    /// Creates a 404 for an unknown path.
+    pub(super) fn unrouted() -> Self {
+        Self::new(codes::NO_SUCH_ROUTE, "nothing is served at this path")
+    }
+
+    /// Adds a response header.
+    pub(super) fn header(mut self, name: HeaderName, value: &str) -> Self {
+        if let Ok(value) = HeaderValue::from_str(value) {
+            self.0.headers.insert(name, value);
+        }
+        self
+    }
+
+    /// Adds response headers.
+    pub(super) fn headers(mut self, headers: HeaderMap) -> Self {
+        self.0.headers.extend(headers);
+        self
+    }
+
+    /// Merges the envelope's fields into the error body.
+    pub(super) fn envelope(mut self, envelope: Explained<Envelope>) -> Self {
+        self.0.document.context = None;
+        self.0.envelope = Some(envelope);
+        self
+    }
+
+    /// Returns the error body, for embedding in another response.
+    pub(super) fn document(self) -> ProblemDocument {
+        self.0.document
+    }
+
+    pub(super) fn reason(&self) -> Option<ErrorReason> {
+        self.0.reason
+    }
+
+    pub(super) fn status(&self) -> StatusCode {
+        StatusCode::from_u16(self.0.document.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+    }
+
+    pub(super) fn detail(&self) -> &str {
+        &self.0.document.detail
+    }
+
+    /// Builds the response. `entropy` adds jitter to `Retry-After` on 429 and 503.
+    pub(super) fn into_response<B: From<Bytes>>(self, request_id: &str, entropy: &Entropy) -> Response<B> {
+        let status = self.status();
+        let Inner { mut document, reason, condition, envelope, headers } = *self.0;
+        request_id.clone_into(&mut document.request_id);
+        let body = serde_json::to_vec(&Body { problem: &document, reason, condition, envelope });
+        let mut response = Response::new(B::from(body.unwrap_or_default().into()));
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(wire::PROBLEM_TYPE));
+        if matches!(document.status, 429 | 503) {
+            let seconds = retry_after_seconds(document.retry_after_ms, entropy);
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+        }
+        response
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        Self::of(error, true)
+    }
+}
+
+/// Returns a `Retry-After` value of at least `retry_after_ms`, jittered so that clients do not all retry together.
+fn retry_after_seconds(retry_after_ms: Option<u64>, entropy: &Entropy) -> u64 {
+    let min = retry_after_ms.unwrap_or(0).div_ceil(1_000).max(1);
+    min.saturating_add(entropy.below(min.saturating_add(2)))
+}
+
+/// A 503 rendered directly to bytes. It bypasses [`Problem`], because CPU spent on rejections is lost to admitted
+/// requests.
+pub(super) struct Overloaded<'a> {
+    pub(super) detail: &'a str,
+    /// Empty if no request ID was assigned.
+    pub(super) request_id: &'a str,
+    pub(super) retry_after_ms: u64,
+}
+
+/// Initial buffer capacities for the response head and body.
+const HEAD: usize = 256;
+const BODY: usize = 384;
+
+impl Overloaded<'_> {
+    /// Renders the HTTP/1.1 response, without a body if `to_head`. `last` adds `Connection: close`. Omits `Date`, which
+    /// is optional on a 503.
+    pub(super) fn render(&self, entropy: &Entropy, last: bool, to_head: bool) -> Vec<u8> {
+        let Self { detail, request_id, retry_after_ms } = *self;
+        let mut body = Vec::with_capacity(BODY);
+        // Writing to a `Vec` cannot fail.
+        body.extend_from_slice(
+            br#"{"type":"urn:quorate:problem:overloaded","title":"Overloaded","status":503,"code":"overloaded","outcome":"not_applied","#,
+        );
+        if !request_id.is_empty() {
+            let _ = write!(body, r#""request_id":"{request_id}","#);
+        }
+        let _ = write!(body, r#""retry":"later","retry_after_ms":{retry_after_ms},"detail":"#);
+        let _ = serde_json::to_writer(&mut body, detail);
+        body.push(b'}');
+        let mut text = Vec::with_capacity(HEAD + body.len());
+        let _ = write!(
+            text,
+            "HTTP/1.1 503 Service Unavailable\r\ncontent-type: {}\r\ncache-control: no-store\r\nretry-after: {}\r\n\
+             content-length: {}\r\n",
+            wire::PROBLEM_TYPE,
+            retry_after_seconds(Some(retry_after_ms), entropy),
+            body.len(),
+        );
+        if !request_id.is_empty() {
+            let _ = write!(text, "{}: {request_id}\r\n", wire::REQUEST_ID);
+        }
+        text.extend_from_slice(if last { b"connection: close\r\n\r\n" } else { b"\r\n" });
+        if !to_head {
+            text.extend_from_slice(&body);
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::platform::env::Env;
+
+    #[test]
+    fn fast_overload_response_matches_the_regular_one() {
+        let (entropy, detail) = (Env::real().entropy, "\"behind\"");
+        for request_id in ["", "5f0c3a9b21de-1f"] {
+            let mut error = Error::refused(ErrorCode::Overloaded, detail);
+            error.retry_after = Some(std::time::Duration::from_millis(1500));
+            let usual: Response<Bytes> = Problem::from(error).into_response(request_id, &entropy);
+            let refusal = Overloaded { detail, request_id, retry_after_ms: 1500 };
+            let text = String::from_utf8(refusal.render(&entropy, false, false)).unwrap();
+            let (head, body) = text.split_once("\r\n\r\n").unwrap();
+            let json = |body: &[u8]| serde_json::from_slice::<serde_json::Value>(body).unwrap();
+            assert_eq!(json(body.as_bytes()), json(usual.body()));
+            assert!(head.lines().any(|line| line == format!("content-length: {}", body.len())), "{head}");
+            for name in usual.headers().keys() {
+                assert!(head.contains(&format!("\r\n{name}: ")), "{name} is missing: {head}");
+            }
+            let to_head = String::from_utf8(refusal.render(&entropy, true, true)).unwrap();
+            assert!(to_head.ends_with("\r\n\r\n") && to_head.contains("\r\nconnection: close\r\n"), "{to_head}");
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Top-level request dispatch.
+//!
+//! Nearly all requests are for objects, so they are matched by path prefix before axum, whose routing would add a tenth
+//! to the cost of a small read. Everything else goes to a [`Router`]. No path is handled by both.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, header};
+use http_body_util::{Either, Full};
+use hyper::body::{Body as _, Incoming};
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
+
+use super::api::{Api, TruncatedTarget};
+use super::browsers::{self, AllowedOrigin};
+use super::console::{Console, Dispatch, ListenAddresses};
+use super::kv::{self, ObjectResponse, ShedRequest};
+use crate::server::listener::connections::Connection;
+use crate::server::listener::response_budget::ResponseBudget;
+
+/// Response body from either the object handlers or the router.
+pub(super) type AnyBody = Either<Full<Bytes>, Body>;
+
+/// The routes served by one listener.
+#[derive(Clone, Debug)]
+pub struct Routes {
+    /// State for the object handlers, if this listener serves objects.
+    objects: Option<Arc<Api>>,
+    rest: TowerToHyperService<Router>,
+    /// The web console, if this is an admin listener.
+    console: Option<Console>,
+    /// The client listener's routes, to which the console may pass requests.
+    client: Option<Arc<Routes>>,
+    /// The port of the console that may call this listener, if this is a client listener.
+    console_port: Option<u16>,
+}
+
+impl Routes {
+    /// Serves objects from `api` and all other paths from `rest`.
+    pub(super) fn with_objects(api: Arc<Api>, rest: Router) -> Self {
+        Self { objects: Some(api), ..rest.into() }
+    }
+
+    /// Serves the web console, and all other paths from `rest`.
+    pub(super) fn with_console(console: Console, rest: Router) -> Self {
+        Self { console: Some(console), ..rest.into() }
+    }
+
+    /// Lets the console use the routes of the client listener, as far as the listeners' addresses allow.
+    pub(crate) fn connect_console(&mut self, client: &mut Self, addresses: ListenAddresses) {
+        if let Some(console) = &mut self.console {
+            (console.addresses, self.client) = (Some(addresses), Some(Arc::new(client.clone())));
+            client.console_port = Some(addresses.admin.port());
+        }
+    }
+
+    pub(super) fn serves_objects(&self) -> bool {
+        self.objects.is_some()
+    }
+
+    /// Returns the response budget, if this listener serves objects.
+    pub(super) fn response_budget(&self) -> Option<&Arc<ResponseBudget>> {
+        self.objects.as_ref().map(|api| &api.responses)
+    }
+
+    /// Returns a rejection if this is an object request and the node is overloaded.
+    pub(super) fn try_shed(&self, method: &str, target: &str) -> Option<ShedRequest> {
+        ShedRequest::if_overloaded(self.objects.as_ref()?, method, target)
+    }
+
+    pub(super) fn has_console(&self) -> bool {
+        self.console.is_some()
+    }
+
+    /// Lets the console answer a request or choose its API. Also returns the budget that the response counts against.
+    pub(super) async fn handle_with_console(
+        &self,
+        connection: &Connection,
+        mut request: Request<Incoming>,
+    ) -> (Response<AnyBody>, Option<&Arc<ResponseBudget>>) {
+        mark_if_truncated(connection, &mut request);
+        let dispatch = match &self.console {
+            Some(console) => console.dispatch(request, connection.remote).await,
+            None => Dispatch::AdminApi(request),
+        };
+        let (routes, request) = match dispatch {
+            Dispatch::Answered(response) => return (response.map(Either::Right), None),
+            Dispatch::ClientApi(request) => (self.client.as_deref().unwrap_or(self), request),
+            Dispatch::AdminApi(request) => (self, request),
+        };
+        (routes.handle(connection, request).await, routes.response_budget())
+    }
+
+    /// Handles one request received on `connection`.
+    pub(super) async fn handle(&self, connection: &Connection, mut request: Request<Incoming>) -> Response<AnyBody> {
+        mark_if_truncated(connection, &mut request);
+        let origin = self.objects.as_ref().and_then(|api| AllowedOrigin::of(&api.security, request.headers()));
+        let origin = origin.or_else(|| AllowedOrigin::of_admin_port(request.headers(), self.console_port?));
+        if let Some(origin) = &origin {
+            request.extensions_mut().insert(origin.clone());
+        }
+        let mut response = match &self.objects {
+            _ if origin.is_some() && request.method() == Method::OPTIONS => browsers::preflight().map(Either::Right),
+            Some(api) if kv::is_object_path(request.uri().path()) => {
+                let to_head = request.method() == Method::HEAD;
+                let answer = kv::route(api, connection, request).await;
+                if to_head { without_body(answer) } else { answer }.map(Either::Left)
+            }
+            _ => {
+                if let Some(remote) = connection.remote {
+                    request.extensions_mut().insert(remote);
+                }
+                let may_wait = ["/changes", "/invalidations"].iter().any(|end| request.uri().path().ends_with(end));
+                let has_wait = || request.uri().query().is_some_and(|query| query.contains("wait="));
+                let _waiting = may_wait.then(|| connection.begin_wait(has_wait()));
+                let Ok(answer) = Box::pin(self.rest.call(request)).await;
+                answer.map(Either::Right)
+            }
+        };
+        if let Some(origin) = origin {
+            origin.expose(response.headers_mut());
+        }
+        response
+    }
+}
+
+impl From<Router> for Routes {
+    fn from(rest: Router) -> Self {
+        Self { objects: None, rest: TowerToHyperService::new(rest), console: None, client: None, console_port: None }
+    }
+}
+
+fn mark_if_truncated(connection: &Connection, request: &mut Request<Incoming>) {
+    if connection.take_malformed_flag() {
+        request.extensions_mut().insert(TruncatedTarget);
+    }
+}
+
+/// Strips the body for a HEAD response, keeping `Content-Length`.
+fn without_body(mut answer: ObjectResponse) -> ObjectResponse {
+    if let Some(length) = answer.body().size_hint().exact() {
+        answer.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(length));
+    }
+    *answer.body_mut() = Full::default();
+    answer
+}

@@ -1,0 +1,183 @@
+//! Serves HTTP/1 on the connections of the shared [accept loop](accept_loop). This replaces `axum::serve`, which
+//! installs no timer and so never enforces header timeouts.
+//!
+//! One timer runs while waiting for a request head, serving as both header and idle timeout. hyper's buffer bounds the
+//! header size. Body limits are in `body`.
+
+use std::convert::Infallible;
+use std::future::{Future, poll_fn};
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use axum::serve::Listener;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{HttpService, service_fn};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
+
+use super::api::Api;
+use super::guarded_body::GuardedBody;
+use super::hang_up::HangUpDetector;
+use super::head_timer::HeadTimer;
+use super::problem::Overloaded;
+use super::routes::{AnyBody, Routes};
+use super::shed::Shed;
+use crate::platform::env::Env;
+use crate::platform::metrics::Metrics;
+use crate::protocol::types::Setting;
+use crate::server::listener::accept::{Accept, Protocol, ServeLimits, Stream, accept_loop};
+use crate::server::listener::connections::{CloseSignal, Connection, Connections};
+use crate::server::listener::response_budget::ResponseBudget;
+use crate::server::listener::socket::TcpSocket;
+#[cfg(feature = "tls")]
+use crate::server::listener::tls::TlsListener;
+
+/// Serves `routes` on `listener` until `shutdown`, then drains. Returns when all connections have closed. Updated
+/// limits apply to new connections only.
+pub async fn serve<L: Listener>(
+    listener: L,
+    routes: impl Into<Routes>,
+    limits: impl Into<Setting<ServeLimits>>,
+    env: Env,
+    metrics: Arc<Metrics>,
+    shutdown: CancellationToken,
+) {
+    let http = Http { routes: Arc::new(routes.into()), env: env.clone() };
+    accept_loop(AxumListener(listener), http, Connections::new(), limits.into(), env, metrics, shutdown).await;
+}
+
+/// Like [`serve`], but applies the node's TLS policy and records client addresses for the audit log.
+pub(crate) async fn serve_secured(
+    socket: TcpSocket,
+    routes: Routes,
+    connections: Arc<Connections>,
+    limits: Setting<ServeLimits>,
+    api: Arc<Api>,
+    shutdown: CancellationToken,
+) {
+    #[cfg(feature = "tls")]
+    let socket = TlsListener::new(socket, Arc::clone(&api.security), api.env.clone(), tls_required);
+    let http = Http { routes: Arc::new(routes), env: api.env.clone() };
+    accept_loop(socket, http, connections, limits, api.env.clone(), Arc::clone(&api.metrics), shutdown).await;
+}
+
+/// Returns the response to a request in clear text when the node requires TLS.
+#[cfg(feature = "tls")]
+fn tls_required(cause: &crate::platform::security::tls::error::TlsError) -> Vec<u8> {
+    use super::{codes, problem::Problem};
+    use crate::kv::wire::PROBLEM_TYPE;
+
+    let problem = Problem::new(codes::TLS_REQUIRED, format!("{cause}; use https://"));
+    let body = serde_json::to_string(&problem.document()).unwrap_or_default();
+    let (status, length) = (codes::TLS_REQUIRED.status, body.len());
+    let response = format!(
+        "HTTP/1.1 {status}\r\ncontent-type: {PROBLEM_TYPE}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+    );
+    response.into_bytes()
+}
+
+impl Listener for TcpSocket {
+    type Io = TcpStream;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Self::Io, Self::Addr) {
+        self.next_connection().await
+    }
+
+    fn local_addr(&self) -> std::io::Result<Self::Addr> {
+        self.address()
+    }
+}
+
+/// A listener of axum's, whose addresses need not be socket addresses.
+struct AxumListener<L>(L);
+
+impl<L: Listener> Accept for AxumListener<L> {
+    type Io = L::Io;
+
+    async fn accept(&mut self) -> (Self::Io, Option<SocketAddr>) {
+        (self.0.accept().await.0, None)
+    }
+}
+
+struct Http {
+    routes: Arc<Routes>,
+    env: Env,
+}
+
+impl Protocol for Http {
+    fn too_many_connections(&self) -> Vec<u8> {
+        let refusal = Overloaded { detail: "too many connections", request_id: "", retry_after_ms: 1000 };
+        refusal.render(&self.env.entropy, true, false)
+    }
+
+    fn response_budget(&self) -> Option<Arc<ResponseBudget>> {
+        self.routes.response_budget().cloned()
+    }
+
+    fn serve<Io: Stream>(
+        &self,
+        io: Io,
+        connection: Arc<Connection>,
+        limits: ServeLimits,
+    ) -> impl Future<Output = ()> + Send + 'static {
+        let (routes, heads) = (Arc::clone(&self.routes), HeadTimer::new(limits.head_time));
+        let io = HangUpDetector::new(io, Arc::clone(&connection));
+        let io =
+            Shed::new(io, Arc::clone(&connection), Arc::clone(&routes), Arc::clone(&self.env.clock), heads.clone());
+        let mut http = http1::Builder::new();
+        // A client may close its sending side and still await the response, as `nc -N` does, unless it waits.
+        http.half_close(true);
+        // `max_headers` is left unset: hyper's default (100, then a bare 431) is free, any other value costs two
+        // allocations per request, and our own limit is lower.
+        // `pipeline_flush` is left off: hyper would not flush its own 400 and 431 responses while the rejected input is
+        // still buffered.
+        http.header_read_timeout(limits.head_time).max_buf_size(limits.max_head).timer(heads);
+        async move {
+            // Borrowed, so that requests do not contend on a reference count shared by all connections.
+            let routes = &*routes;
+            let service = service_fn(|request| {
+                let guard = connection.begin_request();
+                async move {
+                    let (answer, budget) = match routes.has_console() {
+                        // Boxed, so that it does not enlarge the future of every client request.
+                        true => Box::pin(routes.handle_with_console(&guard.0, request)).await,
+                        false => (routes.handle(&guard.0, request).await, routes.response_budget()),
+                    };
+                    Ok::<_, Infallible>(answer.map(|body| GuardedBody::new(body, guard).tracked_by(budget)))
+                }
+            });
+            drive(http.serve_connection(TokioIo::new(io), service), &connection).await;
+        }
+    }
+}
+
+/// Runs a connection until it ends or is signalled to close.
+async fn drive<I, S>(http: http1::Connection<I, S>, connection: &Connection)
+where
+    I: hyper::rt::Read + hyper::rt::Write + Unpin,
+    S: HttpService<Incoming, ResBody = GuardedBody<AnyBody>>,
+    S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    let mut http = pin!(http);
+    let (mut waker, mut finishing) = (None, false);
+    let ended = poll_fn(|cx| {
+        match connection.poll_signal(&mut waker, cx) {
+            CloseSignal::Close => return Poll::Ready(Ok(())),
+            CloseSignal::Finish if !finishing => {
+                finishing = true;
+                http.as_mut().graceful_shutdown();
+            }
+            CloseSignal::Finish | CloseSignal::Continue => {}
+        }
+        http.as_mut().poll(cx)
+    });
+    // Disconnects and malformed requests are client errors, so log them at debug level only.
+    if let Err(error) = ended.await {
+        tracing::debug!(%error, "client connection ended with an error");
+    }
+}

@@ -1,0 +1,46 @@
+//! Handler for `POST /v1/buckets/{bucket}/transaction`.
+
+use super::body;
+use super::params::{check_header_safe, idempotency_key};
+use super::problem::Problem;
+use super::route_table::{Call, Reply, json};
+use crate::kv::wire::transaction::{MAX_TRANSACTION_BYTES, TransactionDocument, TransactionResults};
+use crate::kv::{Error, ErrorCode, KeyOperation, TransactionRequest};
+use crate::platform::security::tokens::Right;
+
+pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
+    let bucket = call.bucket()?;
+    let Call { api, caller, parts, query, body, begun, .. } = call;
+    if [http::header::IF_MATCH, http::header::IF_NONE_MATCH].iter().any(|name| parts.headers.contains_key(name)) {
+        return Err(Problem::bad_parameter("a transaction takes no conditional header; add to its conditions"));
+    }
+    let (options, idempotency_key) = (query.batch_options(&api.limits_of(&bucket))?, idempotency_key(&parts.headers)?);
+    let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), MAX_TRANSACTION_BYTES).await?;
+    let too_large = format!("a transaction's body must be at most {} MiB; split it", MAX_TRANSACTION_BYTES >> 20);
+    let (bytes, _guard) = bytes.ok_or_else(|| Error::refused(ErrorCode::ValueTooLarge, too_large))?;
+    let request = TransactionRequest {
+        idempotency_key,
+        durable: options.durable,
+        timeout: options.timeout,
+        trace: begun.trace(&parts.headers),
+        ..TransactionDocument::parse(bucket, &bytes)?
+    };
+    let has = |wanted: fn(&KeyOperation) -> bool| request.operations.iter().any(|(_, operation)| wanted(operation));
+    let (gets, writes) = (has(|own| *own == KeyOperation::Get), has(|own| *own != KeyOperation::Get));
+    if writes {
+        caller.require(Right::Write, &request.bucket)?;
+    }
+    // The response to a condition or an increment depends on the stored value.
+    if gets || !writes || !request.conditions.is_empty() || has(|own| matches!(own, KeyOperation::Increment(..))) {
+        caller.require(Right::Read, &request.bucket)?;
+    }
+    for (_, operation) in &request.operations {
+        if let KeyOperation::Put(value, _) = operation {
+            check_header_safe(value)?;
+        }
+    }
+    if gets {
+        api.responses.check_not_full()?;
+    }
+    json(&TransactionResults::from(api.kv.transact(request).await?))
+}

@@ -1,0 +1,66 @@
+//! Request limits and defaults.
+
+use std::time::Duration;
+
+use crate::kv::admin::{BucketRules, NodeView};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::Bucket;
+
+/// Per-request limits and defaults. They are validated with the node's configuration.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RequestLimits {
+    /// Maximum value size in bytes. A longer body is rejected before it is buffered.
+    pub max_value: usize,
+    /// Time limit for receiving a request body.
+    pub body_time: Duration,
+    /// Maximum bytes of bodies buffered across all requests. Small bodies are always accepted.
+    pub max_bodies: usize,
+    /// Maximum total size of header names and values. Must allow for a 32 KiB context.
+    pub max_header_bytes: usize,
+    /// Maximum number of headers.
+    pub max_headers: usize,
+    /// Default read consistency level.
+    pub r: Level,
+    /// Default write consistency level.
+    pub w: Level,
+    /// Default request timeout.
+    pub timeout: Duration,
+    /// Whether requests use a sloppy quorum by default.
+    pub sloppy: bool,
+}
+
+impl RequestLimits {
+    /// Longest timeout a request may specify.
+    pub const MAX_TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// Returns the limits and defaults with a bucket's overrides applied.
+    pub(crate) fn for_bucket(self, node: &dyn NodeView, bucket: &Bucket) -> Self {
+        let Some(admin) = node.bucket_admin() else { return self };
+        let Self { r, w, sloppy, max_value, .. } = self;
+        let listener = BucketRules { r, w, sloppy, max_value: max_value as u64, ..BucketRules::BUILT_IN };
+        let BucketRules { r, w, sloppy, max_value, .. } = listener.for_bucket(admin, bucket);
+        Self { r, w, sloppy, max_value: usize::try_from(max_value).unwrap_or(usize::MAX), ..self }
+    }
+
+    /// Like [`Self::for_bucket`], with a timeout that allows a cache to load the key from its source.
+    pub(crate) fn for_read(self, node: &dyn NodeView, bucket: &Bucket) -> Self {
+        let load_timeout = node.bucket_admin().and_then(|admin| admin.load_timeout(bucket));
+        Self { timeout: self.timeout + load_timeout.unwrap_or_default(), ..self.for_bucket(node, bucket) }
+    }
+}
+
+impl Default for RequestLimits {
+    fn default() -> Self {
+        Self {
+            max_value: 1 << 20,
+            body_time: Duration::from_secs(30),
+            max_bodies: 256 << 20,
+            max_header_bytes: 64 * 1024,
+            max_headers: 96,
+            r: Level::Quorum,
+            w: Level::Quorum,
+            timeout: Duration::from_secs(1),
+            sloppy: false,
+        }
+    }
+}

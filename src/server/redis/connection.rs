@@ -1,0 +1,161 @@
+//! The life of one connection. It alternates between running the commands that have arrived and waiting for its socket.
+//!
+//! When the node drains, the connection reads no more input, replies to every whole command that it has read, and closes.
+//! The node refuses those that have not started. Leaving them unanswered would make some clients repeat the pipeline.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use bytes::Bytes;
+
+use super::blocking::{Waiter, Woken};
+use super::decoder::{Decoder, Frame, Limits, ProtocolError};
+use super::failure::Failure;
+use super::linger;
+use super::pipeline::Pipeline;
+use super::server::Server;
+use super::session::Session;
+use super::socket::{InputState, Socket};
+use crate::datatypes::redis::Reply;
+use crate::server::listener::accept::{ServeLimits, Stream};
+use crate::server::listener::connections::{CloseSignal, Connection};
+
+pub(super) async fn serve(server: Arc<Server>, io: impl Stream, connection: Arc<Connection>, limits: ServeLimits) {
+    let registration = server.clients.register(Arc::clone(&connection), server.env.clock.now(), &server.metrics);
+    let session = Session::new(&server, &registration.client);
+    let served = Served { session, socket: Socket::new(io, &server, limits), decoder: Decoder::default() };
+    let (mut running, mut waker) = (pin!(served.run()), None);
+    let ended = poll_fn(|cx| match connection.poll_signal(&mut waker, cx) {
+        CloseSignal::Close => Poll::Ready(Ok(())),
+        CloseSignal::Continue | CloseSignal::Finish => running.as_mut().poll(cx),
+    });
+    if let Err(error) = ended.await {
+        tracing::debug!(%error, "Redis connection ended with an error");
+    }
+}
+
+struct Served<'a, Io> {
+    session: Session<'a>,
+    socket: Socket<'a, Io>,
+    decoder: Decoder,
+}
+
+impl<Io: Stream> Served<'_, Io> {
+    async fn run(mut self) -> io::Result<()> {
+        let (connection, mut has_commands) = (&self.session.client.connection, false);
+        while has_commands || poll_fn(|cx| self.socket.poll_commands(&self.session, cx)).await? {
+            let busy = connection.begin_request();
+            self.run_commands().await;
+            self.socket.reserve_memory(&self.session);
+            drop(busy);
+            self.session.share_details();
+            if !self.session.subscriptions.is_empty() {
+                connection.mark_slow_response();
+            }
+            has_commands = match self.session.waiter.take() {
+                Some(waiter) => Box::pin(self.wait(waiter)).await?,
+                None => false,
+            };
+        }
+        let env = &self.session.server.env;
+        drop(self.session);
+        Box::pin(linger::close(self.socket.io, env)).await;
+        Ok(())
+    }
+
+    /// Waits until a blocking command has its reply. Returns `false` if the connection has ended first.
+    async fn wait(&mut self, mut waiter: Box<Waiter>) -> io::Result<bool> {
+        let Self { session, socket, .. } = self;
+        let result = loop {
+            session.client.connection.mark_slow_response();
+            let woken = tokio::select! {
+                // The socket comes first, so that a client that has left takes no element.
+                biased;
+                ended = poll_fn(|cx| socket.poll_end(session, cx)) => return ended.map(|()| false),
+                woken = waiter.wait(session) => woken,
+            };
+            let _busy = session.client.connection.begin_request();
+            match woken {
+                Woken::Answered(result) => break result,
+                Woken::Ready(_place) => match waiter.retry(session).await.transpose() {
+                    Some(result) => break result,
+                    None => session.held.clear(),
+                },
+            }
+        };
+        session.held.clear();
+        socket.output.push(&session.server.reply(result), session.protocol);
+        Ok(true)
+    }
+
+    /// Runs the whole commands in the input, and queues their replies.
+    async fn run_commands(&mut self) {
+        let Self { session, socket: Socket { input, output, .. }, decoder } = self;
+        let (mut pipeline, mut consumed, mut commands) = (Pipeline::default(), 0, 0);
+        // The limits and the right to read are checked again after any command but a cache hit.
+        let (mut limits, mut may_read) = (limits_of(session), false);
+        let ended = loop {
+            if !output.has_capacity() {
+                break Ok(InputState::Blocked);
+            }
+            let frame = match decoder.decode(&input[consumed..], limits) {
+                Ok(Some(frame)) => frame,
+                Ok(None) => break Ok(InputState::Incomplete),
+                Err(error) => break Err(error),
+            };
+            consumed += frame.length;
+            if frame.words().len() == 0 {
+                continue;
+            }
+            commands += 1;
+            if session.server.redeliver_pops {
+                Box::pin(session.confirm_pop()).await;
+            }
+            if pipeline.is_empty()
+                && let Some(reply) = key_of_get(&frame).and_then(|key| session.get_locally(key, &mut may_read))
+            {
+                output.push(&reply, session.protocol);
+                session.last_command = "get";
+                continue;
+            }
+            let args = frame.words().map(Bytes::copy_from_slice).collect();
+            // Boxed, so that an idle connection and a cache hit need no memory for the other commands.
+            Box::pin(session.receive(args, &mut pipeline, output)).await;
+            if session.has_quit {
+                break Ok(InputState::Ended);
+            }
+            if session.waiter.is_some() {
+                break Ok(InputState::Incomplete);
+            }
+            (limits, may_read) = (limits_of(session), false);
+        };
+        if !pipeline.is_empty() {
+            Box::pin(pipeline.run(session, output)).await;
+        }
+        session.server.metrics.redis.commands.inc_by(commands);
+        self.socket.state = ended.unwrap_or_else(|error| {
+            output.push(&protocol_error_reply(session, error), session.protocol);
+            InputState::Ended
+        });
+        self.socket.consume(consumed, &self.session);
+    }
+}
+
+fn limits_of(session: &Session<'_>) -> Limits {
+    if session.is_authenticated() { Limits::AUTHENTICATED } else { Limits::UNAUTHENTICATED }
+}
+
+fn key_of_get<'a>(frame: &Frame<'a>) -> Option<&'a [u8]> {
+    let mut words = frame.words();
+    (words.len() == 2 && words.next()?.eq_ignore_ascii_case(b"get")).then(|| words.next())?
+}
+
+fn protocol_error_reply(session: &Session<'_>, error: ProtocolError) -> Reply {
+    if error == ProtocolError::Http {
+        session.deny_http();
+    }
+    session.server.reply(Err(Failure::Protocol(error)))
+}

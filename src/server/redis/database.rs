@@ -1,0 +1,439 @@
+//! A database, which is a bucket, and the reads and writes of one key on each kind of bucket.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::across_keys;
+use super::clients::Client;
+use super::failure::Failure;
+use super::held_replies::{HeldReplies, Repeatable};
+use super::pipeline::only_key;
+use super::server::Server;
+use super::session::{Call, Session};
+use super::watched::{WatchedKey, WatchedKeys};
+use crate::datatypes::atomic::{Action, Change, Entry, Operation, Rejection, Version};
+use crate::datatypes::btree::Pages;
+use crate::datatypes::redis::{
+    Access, Context, Probe, Program, Protocol, Reply, Scope, lookup, needs_other_keys, paged, split_replies,
+    to_redis_type,
+};
+use crate::datatypes::transactions::Backlogs;
+use crate::kv::admin::{BucketAdmin, Precondition};
+use crate::kv::atomic::{Backlog, Output};
+use crate::kv::defaults::parse_spec;
+use crate::kv::keyspace::KeyspaceKind;
+use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
+use crate::platform::env::compute::compute;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
+use crate::server::listener::limits::RequestLimits;
+
+/// Time limit for creating or purging a bucket, and for one page of keys.
+pub(super) const BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The consistency levels that a connection chose instead of the bucket's.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Levels {
+    pub(super) read: Option<Level>,
+    pub(super) write: Option<Level>,
+}
+
+/// A bucket with its current settings, as one connection uses it.
+pub(super) struct Database<'a> {
+    pub(super) server: &'a Server,
+    pub(super) client: &'a Client,
+    pub(super) bucket: &'a Bucket,
+    /// The database's number, if the connection tracks keys.
+    tracked_as: Option<usize>,
+    pub(super) kind: KeyspaceKind,
+    pub(super) limits: RequestLimits,
+    pub(super) protocol: Protocol,
+    pub(super) held: Arc<HeldReplies<'a>>,
+    levels: Levels,
+    pub(super) watched: Option<Arc<WatchedKeys>>,
+}
+
+/// The expiry of a key that has a value.
+type Found = Option<Option<Wall>>;
+
+/// A key's value at one moment. Only an exact read has the version.
+#[derive(Default)]
+pub(super) struct Snapshot {
+    pub(super) entry: Option<Entry>,
+    pub(super) version: Version,
+}
+
+impl Server {
+    pub(super) fn bucket_admin(&self) -> Result<&dyn BucketAdmin, Failure> {
+        self.node.bucket_admin().ok_or(Failure::invalid("this node cannot change buckets"))
+    }
+
+    pub(super) fn kind_of(&self, bucket: &Bucket) -> Result<KeyspaceKind, Failure> {
+        self.node.kind(bucket).map_err(Failure::of_read)
+    }
+
+    /// Makes an unconfigured bucket linearizable, unless another client configures it first.
+    async fn create(&self, bucket: &Bucket) -> Result<(), Failure> {
+        let waited = self.env.timeout(BUCKET_TIMEOUT, self.creation.lock()).await;
+        let _one_at_a_time = waited.map_err(|_| Failure::TryAgain(format!("bucket {bucket} is being created")))?;
+        if self.kind_of(bucket)? != KeyspaceKind::Unconfigured {
+            return Ok(());
+        }
+        let spec = parse_spec(serde_json::json!({ "mode": "linearizable" })).map_err(Failure::of_read)?;
+        let if_absent = Precondition { matches: None, absent: true };
+        match self.bucket_admin()?.set_bucket(bucket.clone(), spec, if_absent, BUCKET_TIMEOUT).await {
+            Err(mut error) if error.code != ErrorCode::PreconditionFailed => {
+                error.detail = format!("cannot create bucket {bucket}: {error}");
+                Err(Failure::of_read(error))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl<'a> Session<'a> {
+    /// Returns the selected database, and creates its bucket on first use.
+    pub(super) async fn database(&self) -> Result<Database<'a>, Failure> {
+        if let Some(database) = self.existing_database(self.selected)? {
+            return Ok(database);
+        }
+        let bucket = self.bucket();
+        Box::pin(self.manage("create", bucket, self.server.create(bucket))).await?;
+        self.existing_database(self.selected)?.ok_or_else(|| Failure::TryAgain(format!("bucket {bucket} was deleted")))
+    }
+
+    pub(super) fn existing_database(&self, number: usize) -> Result<Option<Database<'a>>, Failure> {
+        let (server, bucket) = (self.server, &self.server.buckets[number]);
+        match server.kind_of(bucket)? {
+            KeyspaceKind::Unconfigured => Ok(None),
+            KeyspaceKind::Siblings => Err(Failure::SiblingBucket(number, bucket.clone())),
+            kind => {
+                let limits = server.limits.get().for_read(&*server.node, bucket);
+                let watched = self.transaction.watched_in(number).cloned();
+                Ok(Some(Database {
+                    server,
+                    client: self.client,
+                    tracked_as: self.tracking.is_some().then_some(number),
+                    bucket,
+                    kind,
+                    limits,
+                    protocol: self.protocol,
+                    held: Arc::clone(&self.held),
+                    levels: self.levels,
+                    watched,
+                }))
+            }
+        }
+    }
+}
+
+impl Database<'_> {
+    pub(super) fn has_transactions(&self) -> bool {
+        self.server.node.has_transactions(self.bucket)
+    }
+
+    /// Returns the time to live of a new key. A cache applies its own, which `TTL` does not report.
+    pub(super) fn default_ttl(&self) -> Option<Duration> {
+        self.server.node.bucket_admin().filter(|_| !self.kind.is_cache())?.bucket_values(self.bucket).ttl
+    }
+
+    pub(super) fn id(&self, key: &Bytes) -> Result<ObjectId, Failure> {
+        Ok(ObjectId::new(self.bucket.clone(), Key::new(key.clone())?))
+    }
+
+    /// Fails if the bucket's kind cannot serve the command.
+    pub(super) fn check_supports(&self, call: &Call) -> Result<(), Failure> {
+        if let Some(data_type) = self.kind.data_type() {
+            return self.check_merges(data_type, call);
+        }
+        if self.kind.is_atomic() || call.command.is_plain(&call.args) {
+            return Ok(());
+        }
+        Err(Failure::NotAtomic(call.command.name, self.bucket.clone()))
+    }
+
+    /// Runs a script that declares no key. It needs a database only if it uses one.
+    pub(super) async fn run_without_key(session: &Session<'_>, call: Call) -> Result<Reply, Failure> {
+        let Server { env, limits, .. } = session.server;
+        let program = Program::single(call.args.clone(), session.protocol, env.entropy.u64());
+        let program = &program;
+        let run = |_| async move {
+            let output =
+                compute(true, || program.read(None, Version::default(), env.clock.wall(), &Pages::default())).await;
+            output.map_err(|_| Failure::invalid("a script without a key cannot write"))
+        };
+        let output = session.held.run(Repeatable::Always, limits.get().timeout, run).await?;
+        if !needs_other_keys(&output) {
+            return Ok(Reply::Encoded(output));
+        }
+        session.database().await?.run(call).await
+    }
+
+    /// Runs a command on any number of keys.
+    pub(super) async fn run(&self, call: Call) -> Result<Reply, Failure> {
+        if call.only_key().is_some() {
+            return self.run_one(call).await;
+        }
+        self.check_supports(&call)?;
+        match call.command.scope {
+            Scope::Keys { .. } => Box::pin(self.run_on_keys(call)).await,
+            _ => Box::pin(self.run_atomically(vec![call], None)).await?.pop().ok_or(Failure::SYNTAX),
+        }
+    }
+
+    /// Runs a command that names one key.
+    pub(super) async fn run_one(&self, call: Call) -> Result<Reply, Failure> {
+        self.check_supports(&call)?;
+        let key = call.only_key().ok_or(Failure::SYNTAX)?.clone();
+        if !call.is_write() {
+            return self.read_together(&key, vec![call]).await?.pop().ok_or(Failure::SYNTAX);
+        }
+        if let Some(data_type) = self.kind.data_type() {
+            return Box::pin(self.write_mergeable(data_type, &key, call)).await;
+        }
+        if !self.kind.is_atomic() {
+            return self.write_plain(&key, call).await;
+        }
+        self.run_atomically(vec![call], None).await?.pop().ok_or(Failure::SYNTAX)
+    }
+
+    /// Runs commands as one step, and returns a reply for each. Those on one key need no transaction.
+    pub(super) async fn run_atomically(
+        &self,
+        calls: Vec<Call>,
+        watched: Option<&WatchedKeys>,
+    ) -> Result<Vec<Reply>, Failure> {
+        let is_all_watched = |key: &&Bytes| watched.is_none_or(|watched| watched.iter().all(|(own, _)| own == *key));
+        let lone_watch = || watched?.iter().next().map(|(key, _)| key).filter(|_| calls.is_empty());
+        let key = only_key(&calls).or_else(lone_watch).filter(is_all_watched).cloned();
+        let mut program = self.program(calls);
+        let Some(key) = &key else { return Box::pin(across_keys::run(self, &program, watched, None)).await };
+        let own = watched.and_then(|watched| watched.get(key));
+        program.watched = own.map(|own| own.version).filter(|_| !program.is_read_only());
+        let output = match program.is_read_only() {
+            true => self
+                .evaluate(key, &program, true, own)
+                .await
+                .map(|(output, found)| self.observed(output, &program, found)),
+            false => match self.write(key, &program).await {
+                Err(Failure::WatchedKeyChanged) if own.is_some_and(WatchedKey::was_deleted) => {
+                    self.write(key, &Program { watched: Some(Version::default()), ..program.clone() }).await
+                }
+                result => result,
+            },
+        };
+        self.replies(output?, &program, watched).await
+    }
+
+    /// Runs commands that cannot write on one state of `key`, which is decoded once.
+    pub(super) async fn read_together(&self, key: &Bytes, calls: Vec<Call>) -> Result<Vec<Reply>, Failure> {
+        let (exact, program) = (calls.iter().any(needs_exact_read), self.program(calls));
+        let (output, found) = self.evaluate(key, &program, exact, None).await?;
+        self.replies(self.observed(output, &program, found), &program, None).await
+    }
+
+    /// Returns the output of a waiter's probe.
+    pub(super) async fn probe(&self, Probe { key, command, .. }: &Probe) -> Result<Bytes, Failure> {
+        Ok(self.evaluate(key, &Program::single(command.clone(), self.protocol, 0), true, None).await?.0)
+    }
+
+    /// Counts the hits and misses of a program's reads, and has the keys that a client tracks invalidated when they expire.
+    pub(super) fn observe(&self, program: &Program, find: impl Fn(&Bytes) -> Found) {
+        for (command, args) in program.commands.iter().filter_map(|args| Some((lookup(args).ok()?, args))) {
+            let is_script = command.scope == Scope::Script;
+            let keys = (is_script || command.access == Access::Read).then(|| command.keys(args).ok()).flatten();
+            for key in keys.into_iter().flatten() {
+                let (found, metrics) = (find(key), &self.server.metrics.redis);
+                if found.is_some() { &metrics.hits } else { &metrics.misses }.inc_by((!is_script).into());
+                if let Some((database, at)) = self.tracked_as.zip(found.flatten()) {
+                    self.server.tracker.expire_at(database, key, at);
+                }
+            }
+        }
+    }
+
+    /// Observes a run on one key, unless a transaction has to repeat it, and returns its output.
+    fn observed(&self, output: Bytes, program: &Program, found: Found) -> Bytes {
+        if !needs_other_keys(&output) {
+            self.observe(program, |_| found);
+        }
+        output
+    }
+
+    /// Splits the output of a run on one key. If a script needed another, it runs again as a transaction.
+    async fn replies(
+        &self,
+        output: Bytes,
+        program: &Program,
+        watched: Option<&WatchedKeys>,
+    ) -> Result<Vec<Reply>, Failure> {
+        if needs_other_keys(&output) {
+            return Box::pin(across_keys::run(self, program, watched, None)).await;
+        }
+        Ok(split_replies(output).map(Reply::Encoded).collect())
+    }
+
+    fn program(&self, calls: Vec<Call>) -> Program {
+        let (commands, seed) = (calls.into_iter().map(|call| call.args).collect(), self.server.env.entropy.u64());
+        Program { commands, protocol: self.protocol, watched: None, seed, room: None }
+    }
+
+    async fn write(&self, key: &Bytes, program: &Program) -> Result<Bytes, Failure> {
+        let (node, default_ttl, max_value) = (&self.server.node, self.default_ttl(), self.limits.max_value as u64);
+        let run = |room: usize| async move {
+            let id = self.id(key)?;
+            let mut retries = 0;
+            loop {
+                let action = Action::Redis(Program { room: Some(room as u64), ..program.clone() });
+                let operation = Operation { max_value, default_ttl, ..Operation::new(action) };
+                let applied =
+                    node.apply(id.clone(), operation, self.limits.timeout).await.map_err(Failure::of_write)?;
+                if applied.backlog == 0
+                    || !self
+                        .flush_backlogs(vec![(id.clone(), applied.backlog)], program, &applied.output, retries)
+                        .await
+                {
+                    let output = applied.output.map_err(|rejection| self.failure_of(rejection))?;
+                    return Ok(self.observed(output, program, applied.exists.then_some(applied.expires_at)));
+                }
+                retries += 1;
+            }
+        };
+        self.held.run(Repeatable::WithoutRoom, self.limits.timeout, run).await
+    }
+
+    /// Flushes the collections that a program has left with a backlog. Returns whether it lacked room, and should run again.
+    pub(super) async fn flush_backlogs(
+        &self,
+        backlogs: Backlogs,
+        program: &Program,
+        output: &Output,
+        retries: u32,
+    ) -> bool {
+        let (max_value, timeout) = (self.limits.max_value as u64, self.limits.timeout);
+        let may_fit = || program.commands.iter().flatten().all(|argument| argument.len() as u64 <= max_value);
+        let (is_full, mut has_room) =
+            (*output == Err(Rejection::ValueTooLarge) && retries < Backlog::RETRIES && may_fit(), false);
+        for (id, bytes) in backlogs {
+            has_room |=
+                self.server.node.flush_collection(&id, Backlog { bytes, max_value, is_full }, timeout / 2).await;
+        }
+        is_full && has_room
+    }
+
+    async fn evaluate(
+        &self,
+        key: &Bytes,
+        program: &Program,
+        exact: bool,
+        watched: Option<&WatchedKey>,
+    ) -> Result<(Bytes, Found), Failure> {
+        let found = &Mutex::new(None);
+        let run = |_| async move {
+            let snapshot = self.read(key, exact).await?;
+            if watched.is_some_and(|watched| watched.has_changed_to(snapshot.version)) {
+                return Err(Failure::WatchedKeyChanged);
+            }
+            let (entry, now) = (snapshot.entry.as_ref(), self.server.env.clock.wall());
+            *found.lock().unwrap_or_else(PoisonError::into_inner) = entry.map(|entry| entry.expires_at);
+            let (mut output, is_heavy) = (Ok(Bytes::new()), program.is_heavy(entry));
+            let mut evaluate = |pages: &Pages| output = program.read(entry, snapshot.version, now, pages);
+            match entry.and_then(paged::tree_of) {
+                // If a page is still missing, the output asks for a transaction.
+                Some(_) => {
+                    _ = self.server.node.with_pages((self.bucket, self.limits.timeout), is_heavy, &mut evaluate).await
+                }
+                None => compute(is_heavy, || evaluate(&Pages::default())).await,
+            }
+            output.map_err(|rejection| self.failure_of(rejection))
+        };
+        let output = self.held.run(Repeatable::Always, self.limits.timeout, run).await?;
+        Ok((output, *found.lock().unwrap_or_else(PoisonError::into_inner)))
+    }
+
+    pub(super) fn failure_of(&self, rejection: Rejection) -> Failure {
+        match rejection {
+            Rejection::ConditionFailed => Failure::WatchedKeyChanged,
+            Rejection::ValueTooLarge => Failure::ValueTooLarge(self.limits.max_value),
+            other => Failure::Refused(format!("unexpected rejection {other:?}; this is a bug, please report it")),
+        }
+    }
+
+    /// Reads a key without proposing. In a cache, only an `exact` read has the version and the key's own expiry; any
+    /// other can be answered by this node. A watched key is always read exactly, since the local copy can be older.
+    pub(super) async fn read(&self, key: &Bytes, exact: bool) -> Result<Snapshot, Failure> {
+        let watched = self.watched.as_deref().filter(|watched| watched.get(key).is_some());
+        let (id, exact) = (&self.id(key)?, exact || watched.is_some());
+        // The reservation only delays large values while memory is short. `HeldReplies` counts the reply, and a
+        // connection that holds some must not wait for its own memory.
+        let is_counted = !self.held.is_large();
+        let size =
+            |snapshot: &Snapshot| snapshot.entry.as_ref().filter(|_| is_counted).map_or(0, |entry| entry.value.len());
+        let loaded = self.server.responses.load(0, self.limits.timeout, |time| self.fetch(id, exact, time), size).await;
+        let (snapshot, _reservation) = loaded.map_err(Failure::of_read)?;
+        if let Some(watched) = watched {
+            watched.record_read(key, snapshot.version);
+        }
+        Ok(snapshot)
+    }
+
+    async fn fetch(&self, id: &ObjectId, exact: bool, timeout: Duration) -> Result<Snapshot, Error> {
+        if self.kind == KeyspaceKind::Linearizable || (exact && self.kind.is_atomic()) {
+            let applied = self.server.node.apply(id.clone(), Operation::new(Action::Read), timeout).await?;
+            return Ok(Snapshot { entry: applied.entry, version: applied.version });
+        }
+        let mut entry = newest_entry(&self.read_plain(id, timeout).await?);
+        if let Some(data_type) = self.kind.data_type() {
+            entry = entry.and_then(|entry| to_redis_type(data_type, entry));
+        }
+        Ok(Snapshot { entry, ..Snapshot::default() })
+    }
+
+    async fn read_plain(&self, id: &ObjectId, timeout: Duration) -> Result<ReadAnswer, Error> {
+        let (r, sloppy) = (self.levels.read.unwrap_or(self.limits.r), self.limits.sloppy);
+        self.server.node.get(id.clone(), ReadOptions { r, timeout, sloppy, ..ReadOptions::default() }).await
+    }
+
+    pub(super) fn write_options(&self) -> WriteOptions {
+        let RequestLimits { w, timeout, sloppy, .. } = self.limits;
+        WriteOptions { w: self.levels.write.unwrap_or(w), timeout, sloppy, ..WriteOptions::default() }
+    }
+
+    /// Runs a write whose effect does not depend on the current value, as an ordinary put or delete.
+    async fn write_plain(&self, key: &Bytes, call: Call) -> Result<Reply, Failure> {
+        let (id, now) = (self.id(key)?, self.server.env.clock.wall());
+        // A delete reports whether the key had a value. Reading a cache with an origin would load the key.
+        let reports = matches!(call.command.name, "del" | "unlink") && self.kind != KeyspaceKind::OriginCache;
+        let before = if reports { Some(self.read_plain(&id, self.limits.timeout).await) } else { None };
+        let before = before.transpose().map_err(Failure::of_read)?;
+        // Run on a placeholder, so that any delete is sent: a weak read may have missed the value.
+        let ran = Program::single(call.args, self.protocol, 0).run(
+            Some(&Entry::default()),
+            Version::default(),
+            Context { max_value: self.limits.max_value as u64, ..Context::unlimited(now, &Pages::default()) },
+        );
+        let (change, output) = ran.map_err(|rejection| self.failure_of(rejection))?;
+        let request = match change {
+            Change::Keep => return Ok(Reply::Encoded(output)),
+            Change::Delete => WriteRequest::delete(id),
+            Change::Put(Entry { value, expires_at, .. }) => WriteRequest { expires_at, ..WriteRequest::put(id, value) },
+        };
+        let options =
+            WriteOptions { context: before.as_ref().map(|read| read.context.clone()), ..self.write_options() };
+        self.server.node.submit(request.with_options(options)).await.map_err(Failure::of_write)?;
+        Ok(before.map_or(Reply::Encoded(output), |read| Reply::flag(newest_entry(&read).is_some())))
+    }
+}
+
+/// Returns whether a read can see the key's expiry.
+fn needs_exact_read(call: &Call) -> bool {
+    call.command.scope == Scope::Script || matches!(call.command.name, "ttl" | "pttl" | "expiretime" | "pexpiretime")
+}
+
+pub(super) fn newest_entry(answer: &ReadAnswer) -> Option<Entry> {
+    let newest = answer.siblings.first()?;
+    let Value { bytes, content_type, meta } = newest.value.clone()?;
+    Some(Entry { value: bytes, content_type, meta, written_at: newest.written_at, expires_at: newest.expires_at })
+}

@@ -1,0 +1,45 @@
+//! The Redis protocol. It reaches the node only through the traits of `kv`.
+//!
+//! A `connection` runs the `decoder` and passes each command to its `session`, which checks the caller's `access`.
+//! Commands on keys wait in a `pipeline`, and then run on their `database` as pure programs of `datatypes::redis`. One
+//! that is `blocking` runs again when its keys change. `pubsub` and `tracking` reach a connection through its
+//! `mailbox`. The other files hold the commands that concern several keys, the connection or the node.
+
+mod access;
+mod across_keys;
+mod blocking;
+mod client_command;
+mod clients;
+mod connection;
+mod database;
+mod decoder;
+mod failure;
+mod flush;
+mod handshake;
+mod health;
+mod held_replies;
+mod info;
+mod key_counts;
+mod linger;
+mod mailbox;
+mod mergeable;
+mod multi_key;
+mod options;
+mod output;
+mod pipeline;
+mod port;
+mod pubsub;
+mod redelivery;
+mod scan;
+mod scripts;
+mod server;
+mod session;
+mod socket;
+mod tracker;
+mod tracking;
+mod transaction;
+mod watched;
+
+pub use options::RedisOptions;
+pub(crate) use port::Port;
+pub(crate) use server::{Server, Services};

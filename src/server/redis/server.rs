@@ -1,0 +1,152 @@
+//! The state that all Redis connections of a node share.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use super::blocking::Lines;
+use super::clients::Clients;
+use super::failure::Failure;
+use super::health::HealthChecks;
+use super::key_counts::KeyCounter;
+use super::pubsub::CHANNELS;
+use super::scan::Cursors;
+use super::scripts::ScriptCache;
+use super::tracker::Tracker;
+use super::{RedisOptions, connection, redelivery};
+use crate::datatypes::redis::Reply;
+use crate::kv::admin::NodeView;
+use crate::kv::atomic::AtomicKv;
+use crate::kv::availability::Availability;
+use crate::kv::keyspace::Keyspace;
+use crate::kv::notifications::{KeySignals, PubSub};
+use crate::kv::{Kv, WatchKv};
+use crate::platform::env::Env;
+use crate::platform::metrics::Metrics;
+use crate::platform::security::Security;
+use crate::protocol::types::{Bucket, Mono, Setting};
+use crate::server::listener::accept::{Protocol, ServeLimits, Stream};
+use crate::server::listener::access::AccessControl;
+use crate::server::listener::body_budget::BodyBudget;
+use crate::server::listener::connections::Connection;
+use crate::server::listener::limits::RequestLimits;
+use crate::server::listener::response_budget::ResponseBudget;
+
+/// The parts of a node that the Redis commands use.
+pub(crate) trait Backend: Kv + WatchKv + AtomicKv + Availability + Keyspace + NodeView {}
+
+impl<T: Kv + WatchKv + AtomicKv + Availability + Keyspace + NodeView> Backend for T {}
+
+/// A node, with the services that notify its connections.
+pub(crate) type Services = (Arc<dyn Backend>, Arc<dyn KeySignals>, Arc<dyn PubSub>);
+
+/// A node's Redis listener.
+pub(crate) struct Server {
+    pub(super) node: Arc<dyn Backend>,
+    pub(super) signals: Arc<dyn KeySignals>,
+    pub(super) broker: Arc<dyn PubSub>,
+    pub(super) access: AccessControl,
+    pub(super) security: Arc<Security>,
+    pub(super) limits: Setting<RequestLimits>,
+    pub(super) bodies: Arc<BodyBudget>,
+    pub(super) responses: Arc<ResponseBudget>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) env: Env,
+    /// The bucket of each database.
+    pub(super) buckets: Vec<Bucket>,
+    pub(super) refuse_cross_key: bool,
+    pub(super) unordered_pipelines: bool,
+    pub(super) redeliver_pops: bool,
+    pub(super) scripts: ScriptCache,
+    pub(super) cursors: Cursors,
+    pub(super) health: HealthChecks,
+    /// Held while a bucket is created, so that concurrent first commands share one layout change.
+    pub(super) creation: tokio::sync::Mutex<()>,
+    pub(super) clients: Clients,
+    pub(super) lines: Lines,
+    pub(super) tracker: Arc<Tracker>,
+    /// One for each database.
+    pub(super) key_counts: Vec<KeyCounter>,
+    /// The name under which tokens have rights on channels.
+    pub(super) channels: Bucket,
+    pub(super) started: Mono,
+}
+
+impl Server {
+    /// Creates the listener's state, and starts its background work. The node has validated `options`.
+    pub(crate) fn start(
+        (node, signals, broker): Services,
+        options: &RedisOptions,
+        limits: Setting<RequestLimits>,
+        (bodies, responses): (Arc<BodyBudget>, Arc<ResponseBudget>),
+        metrics: Arc<Metrics>,
+        env: Env,
+    ) -> Arc<Self> {
+        let (security, view) = (node.security(), Arc::clone(&node));
+        let buckets = options.buckets().expect("the node checks its options before it starts");
+        let server = Arc::new(Self {
+            access: AccessControl::new(view, Arc::clone(&security), Arc::clone(&metrics), Arc::clone(&env.clock)),
+            refuse_cross_key: options.refuse_cross_key,
+            unordered_pipelines: options.unordered_pipelines,
+            redeliver_pops: options.redeliver_pops,
+            scripts: ScriptCache::default(),
+            cursors: Cursors::default(),
+            health: HealthChecks::default(),
+            creation: tokio::sync::Mutex::default(),
+            clients: Clients::new(&env.entropy),
+            lines: Lines::default(),
+            tracker: Tracker::new(&node, &env),
+            key_counts: buckets.iter().map(|_| KeyCounter::default()).collect(),
+            channels: Bucket::new(CHANNELS).expect("the name is valid"),
+            started: env.clock.now(),
+            buckets,
+            node,
+            signals,
+            broker,
+            security,
+            limits,
+            bodies,
+            responses,
+            metrics,
+            env,
+        });
+        if server.redeliver_pops {
+            server.env.tasks.spawn(redelivery::sweep(Arc::downgrade(&server), server.env.clone()));
+        }
+        server
+    }
+
+    /// Converts a command's result to its reply, and counts the failures that an operator should see.
+    pub(super) fn reply(&self, result: Result<Reply, Failure>) -> Reply {
+        let failure = match result {
+            Ok(reply) => return reply,
+            Err(failure) => failure,
+        };
+        let metrics = &self.metrics.redis;
+        match failure {
+            Failure::Unknown(_) => drop(metrics.unknown_outcomes.inc()),
+            Failure::TryAgain(_) => drop(metrics.retryable_errors.inc()),
+            Failure::Protocol(_) => drop(metrics.protocol_errors.inc()),
+            _ => {}
+        }
+        Reply::error(failure.to_string())
+    }
+}
+
+impl Protocol for Arc<Server> {
+    fn too_many_connections(&self) -> Vec<u8> {
+        b"-ERR max number of clients reached\r\n".to_vec()
+    }
+
+    fn response_budget(&self) -> Option<Arc<ResponseBudget>> {
+        Some(Arc::clone(&self.responses))
+    }
+
+    fn serve<Io: Stream>(
+        &self,
+        io: Io,
+        connection: Arc<Connection>,
+        limits: ServeLimits,
+    ) -> impl Future<Output = ()> + Send + 'static {
+        connection::serve(Arc::clone(self), io, connection, limits)
+    }
+}
