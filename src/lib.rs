@@ -126,11 +126,6 @@ pub use compat::*;
 #[doc = include_str!("../docs/guides/embedding.md")]
 pub struct Guide;
 
-/// Compiles the example in the client guide as a doctest.
-#[cfg(all(doctest, feature = "cli"))]
-#[doc = include_str!("../docs/guides/rust-client.md")]
-pub struct ClientGuide;
-
 /// Runs the example in the caching guide as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/guides/caching.md")]

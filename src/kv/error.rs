@@ -33,7 +33,7 @@ pub enum ErrorCode {
     IdempotencyInFlight,
     /// The Idempotency-Key was used for another request (422).
     IdempotencyReused,
-    /// The feature is not implemented yet (501).
+    /// The feature is not implemented, or needs a newer release on every member (501).
     NotYet,
     /// Too few live replicas; nothing was sent (503).
     QuorumUnavailable,

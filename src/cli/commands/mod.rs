@@ -328,8 +328,8 @@ and then, one in each:
     --admin-listen 127.0.0.1:7421 --peer-listen 127.0.0.1:7422";
 
 const DEV: &str = "\
-Node i (from 0) uses port base + 10 * i for clients, the next port for the admin API and the one after for peers. Data
-is deleted on exit unless --data-dir is given.
+Node i (from 0) uses port base + 10 * i for HTTP clients, and the next three for the admin API, peers and Redis clients.
+Data is deleted on exit unless --data-dir is given.
 
 Examples:
   quorate dev

@@ -191,7 +191,11 @@ pub(super) const fn of(error: ErrorCode) -> Code {
         ErrorCode::Unexpected => {
             (StatusCode::INTERNAL_SERVER_ERROR, "Unexpected response", "the response is not part of this API")
         }
-        ErrorCode::NotYet => (StatusCode::NOT_IMPLEMENTED, "Not implemented", "the feature is not implemented yet"),
+        ErrorCode::NotYet => (
+            StatusCode::NOT_IMPLEMENTED,
+            "Not implemented",
+            "the feature is not implemented, or needs a newer release on every member",
+        ),
         ErrorCode::QuorumUnavailable => {
             (StatusCode::SERVICE_UNAVAILABLE, "Too few live replicas", "too few replicas are up; nothing was sent")
         }

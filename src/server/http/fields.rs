@@ -89,7 +89,7 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
     field(
         "limit",
         ValueFormat::Number(1, 10_000),
-        "keys per page (default 1,000); when streaming a list, the total number of keys (no maximum, default all)",
+        "keys or changes per page (default 1,000); in a streamed key listing, the total (no maximum, default all)",
     ),
     field(
         "cursor",
@@ -155,7 +155,7 @@ const IDEMPOTENCY_KEY: FieldSpec = field(
 const META: FieldSpec = field(
     "Quorate-Meta-Note",
     ValueFormat::Text,
-    "example of `Quorate-Meta-*`: user metadata stored with the value, 2 KiB in total",
+    "user metadata stored with the value, under any name after `Quorate-Meta-`; 2 KiB in total",
 );
 pub(super) const CONSISTENCY: FieldSpec = field("Quorate-Consistency", WRITE_LEVEL, "same as `consistency=`");
 pub(super) const X_CONSISTENCY: FieldSpec = field("X-Consistency-Level", WRITE_LEVEL, "same as `consistency=`");
@@ -167,16 +167,16 @@ const IF_OBJECT_MATCHES: FieldSpec =
 const IF_VERSION_MATCHES: FieldSpec = field(
     "If-Match",
     ValueFormat::Text,
-    "in a linearizable bucket or a cache without a source, write only if the key has a value with one of these ETags, \
+    "on a write in a linearizable bucket or a cache without a source, require a value with one of these ETags, \
      or any value for `*`; needs the read right",
 );
 const IF_NO_VALUE: FieldSpec = field(
     "If-None-Match",
     ValueFormat::Text,
-    "like `If-Match`, but write only if the key has none of these ETags, or no value for `*`",
+    "on a write in the same buckets as `If-Match`, require that the key has none of these ETags, or no value for `*`",
 );
 const IF_NONE_MATCH: FieldSpec =
-    field("If-None-Match", ValueFormat::Text, "return 304 if the object still has this ETag");
+    field("If-None-Match", ValueFormat::Text, "on a read, return 304 if the object still has this ETag");
 const IF_MATCH: FieldSpec = field(
     "If-Match",
     ValueFormat::Pattern("^(\\*|\"[0-9a-f]+\")$"),
@@ -193,12 +193,12 @@ const TRACEPARENT: FieldSpec = field(
 const ACQUIRE_LEASE: FieldSpec = field(
     "Quorate-Lease",
     ValueFormat::OneOf(&["acquire"]),
-    "on a miss in a cache bucket, acquire the right to load the key or wait for the client that has it",
+    "on a read that misses in a cache bucket, acquire the right to load the key or wait for the client that has it",
 );
 const UPDATE_LEASE: FieldSpec = field(
     "Quorate-Lease",
     ValueFormat::Pattern("^(fill|renew|release) [0-9a-f]{1,32}-[0-9a-f]{1,16}$"),
-    "instead of writing, report on a cache load: `fill`, `renew` or `release`, followed by the lease",
+    "on a PUT or DELETE, report on a cache load instead: `fill`, `renew` or `release`, followed by the lease",
 );
 
 pub(super) const READ_REQUEST_HEADERS: &[FieldSpec] =

@@ -40,7 +40,7 @@ pub(super) async fn demo(args: DemoArgs) -> Result<(), Failure> {
     } else {
         drop(cluster);
         text += "The nodes are stopped and their data removed.\n\nNext:\n  quorate dev      a cluster to talk to with \
-                 curl; README.md has examples\n";
+                 curl; docs/tutorial.md has examples\n";
     }
     print(text.as_bytes())
 }

@@ -16,7 +16,7 @@ pub(super) enum Preset {
     Teaching,
     /// One data centre.
     Lan,
-    /// One node per site, about 70 ms apart.
+    /// One region whose nodes are about 70 ms apart.
     Wan,
     /// LinkedIn's delays on SSDs, from the PBS paper.
     Ssd,
