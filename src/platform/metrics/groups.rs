@@ -3,30 +3,12 @@
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
-use prometheus_client::registry::Registry;
 
-use super::{FloatGauge, metric, seconds, sizes};
-
-/// Declares a group of plain metrics: field, kind, name, help. The registry adds the full stop to the help.
-macro_rules! group {
-    ($(#[$doc:meta])* $group:ident { $($field:ident: $kind:ty = $make:expr, $name:literal, $help:literal;)* }) => {
-        $(#[$doc])*
-        #[derive(Debug)]
-        pub struct $group {
-            $(#[doc = $help] pub $field: $kind,)*
-        }
-
-        impl $group {
-            pub(super) fn new(registry: &mut Registry) -> Self {
-                Self { $($field: metric(registry, $name, $help, $make),)* }
-            }
-        }
-    };
-}
+use super::{FloatGauge, group, seconds, sizes};
 
 group! {
     /// Metrics of quorum coordination.
-    QuorumMetrics {
+    pub QuorumMetrics {
         unavailable: Counter = Counter::default(), "quorum_unavailable",
             "Requests refused because too few replicas were live";
         hedges: Counter = Counter::default(), "hedges",
@@ -64,7 +46,7 @@ group! {
 
 group! {
     /// Metrics of key listing.
-    ListMetrics {
+    pub ListMetrics {
         pages: Counter = Counter::default(), "list_pages",
             "Key listing pages returned to clients";
         failures: Counter = Counter::default(), "list_failures",
@@ -84,7 +66,7 @@ group! {
 
 group! {
     /// Metrics of anti-entropy repair.
-    RepairMetrics {
+    pub RepairMetrics {
         rounds: Counter = Counter::default(), "repair_rounds",
             "Anti-entropy rounds started by this node";
         compared: Counter = Counter::default(), "repair_partitions_compared",
@@ -104,7 +86,7 @@ group! {
 
 group! {
     /// Metrics of the scrubber, which re-reads and verifies local data.
-    ScrubMetrics {
+    pub ScrubMetrics {
         passes: Counter = Counter::default(), "scrub_passes",
             "Completed scrub passes over all local data";
         keys: Counter = Counter::default(), "scrubbed_keys",
@@ -126,7 +108,7 @@ group! {
 
 group! {
     /// Metrics of tombstone garbage collection (GC).
-    CollectMetrics {
+    pub CollectMetrics {
         dropped: Counter = Counter::default(), "collected_tombstones",
             "Tombstones removed from this node by garbage collection";
         retired: Counter = Counter::default(), "retired_entries",
@@ -145,7 +127,7 @@ group! {
 
 group! {
     /// Metrics of cluster snapshots.
-    SnapshotMetrics {
+    pub SnapshotMetrics {
         made: Counter = Counter::default(), "snapshots",
             "Successful cluster snapshots coordinated by this node";
         failed: Counter = Counter::default(), "snapshot_failures",
@@ -157,7 +139,7 @@ group! {
 
 group! {
     /// Metrics of the local replica.
-    ReplicaMetrics {
+    pub ReplicaMetrics {
         forgotten: Counter = Counter::default(), "forgotten_objects",
             "Objects deleted because this node lost ownership of their partition or is acquiring it again";
         expired: Counter = Counter::default(), "expired_objects",
@@ -217,7 +199,7 @@ group! {
 
 group! {
     /// Metrics of peer connections. All but the call counters are copied from the transport with `set_counter`.
-    TransportMetrics {
+    pub TransportMetrics {
         connections: Gauge = Gauge::default(), "peer_connections",
             "Connections to peers open now";
         calls: Counter = Counter::default(), "peer_calls",
@@ -241,7 +223,7 @@ group! {
 
 group! {
     /// Metrics of peer liveness and clock offset.
-    PeerMetrics {
+    pub PeerMetrics {
         up: Gauge = Gauge::default(), "peers_up",
             "Members that this node considers up, including itself";
         went_down: Counter = Counter::default(), "peers_went_down",
@@ -259,7 +241,7 @@ group! {
 
 group! {
     /// Metrics of the gossip protocol.
-    GossipMetrics {
+    pub GossipMetrics {
         rounds: Counter = Counter::default(), "gossip_rounds",
             "Gossip rounds, about one per second";
         exchanges: Counter = Counter::default(), "gossip_exchanges",
@@ -285,7 +267,7 @@ group! {
 
 group! {
     /// Metrics of layout changes and partition transfers.
-    LayoutMetrics {
+    pub LayoutMetrics {
         newest: Gauge = Gauge::default(), "layout_newest",
             "Version of the newest layout this node knows";
         live: Gauge = Gauge::default(), "layouts_live",

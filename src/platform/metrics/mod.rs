@@ -187,6 +187,26 @@ pub fn set_counter(counter: &Counter, total: u64) {
     counter.inner().store(total, Ordering::Relaxed);
 }
 
+/// Declares a group of plain metrics: field, kind, name, help. The registry adds the full stop to the help.
+macro_rules! group {
+    ($(#[$meta:meta])* $vis:vis $group:ident {
+        $($(#[$field_meta:meta])* $field:ident: $kind:ty = $make:expr, $name:literal, $help:literal;)*
+    }) => {
+        $(#[$meta])*
+        #[derive(Debug)]
+        $vis struct $group {
+            $(#[doc = $help] $(#[$field_meta])* $vis $field: $kind,)*
+        }
+
+        impl $group {
+            pub(super) fn new(registry: &mut prometheus_client::registry::Registry) -> Self {
+                Self { $($field: super::metric(registry, $name, $help, $make),)* }
+            }
+        }
+    };
+}
+use group;
+
 fn metric<M: Metric + Clone>(registry: &mut Registry, name: &str, help: &str, metric: M) -> M {
     registry.register(name, help, metric.clone());
     metric
