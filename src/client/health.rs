@@ -9,10 +9,11 @@
 //! [`WINS_TO_SWITCH`] probes in a row becomes preferred. The client thus leaves a slow node and returns once it
 //! recovers.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Consecutive probes an endpoint must win to become preferred.
@@ -109,7 +110,7 @@ impl Health {
     }
 
     fn lock(&self) -> MutexGuard<'_, EndpointStates> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -7,7 +7,7 @@
 //! The mock signs tokens with its own key, so it rejects tokens from a real cluster.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use crate::datatypes::atomic::Register;
@@ -32,6 +32,7 @@ use crate::protocol::causality::{
 };
 use crate::protocol::quorum::{Level, LevelError};
 use crate::protocol::ring::BucketKind;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{ActorId, Bucket, Key, ObjectId, Setting, Stamp, Wall};
 
 mod atomic;
@@ -186,7 +187,7 @@ impl MockKv {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn read(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {

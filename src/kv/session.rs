@@ -35,7 +35,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use super::cache::{CacheKv, CacheOutcome, CacheRead, Lease, LeaseUpdate, OnMiss};
@@ -46,6 +46,7 @@ use super::{
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::platform::env::{BoxFuture, Clock, Env, SystemClock};
 use crate::protocol::types::ObjectId;
+use crate::protocol::types::sync::Mutex;
 
 /// The session's tokens for one object, locked for the duration of an operation on it.
 #[derive(Debug, Default)]
@@ -176,7 +177,7 @@ impl<K> Session<K> {
     }
 
     fn objects(&self) -> MutexGuard<'_, TokenCache> {
-        self.objects.lock().unwrap_or_else(PoisonError::into_inner)
+        self.objects.lock()
     }
 
     fn entry(&self, id: &ObjectId) -> Entry {
@@ -372,7 +373,7 @@ mod tests {
     use super::super::{Outcome, WriteOptions};
     use super::*;
     use crate::protocol::quorum::Level;
-    use crate::protocol::types::Key;
+    use crate::protocol::types::{Bucket, Key};
 
     fn id(key: &str) -> ObjectId {
         ObjectId::new(Bucket::new("b").unwrap(), Key::new(key.as_bytes().to_vec()).unwrap())

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tracing::{info, warn};
@@ -34,6 +34,7 @@ use crate::protocol::ring::operations::progress::{LayoutChangeStage, stage};
 use crate::protocol::ring::operations::{self, Consent, MemberTransition, Plan, PlanInputs};
 use crate::protocol::ring::risk::Pledge;
 use crate::protocol::ring::{Chain, ChainView, Layout, Member};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, PartitionId, StoreId, Wall};
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,7 +79,7 @@ impl LayoutAdminState {
         let state = Arc::<Mutex<Self>>::default();
         let (shared, clock) = (Arc::clone(&state), env.clock.clone());
         manager.observe_history(move |snapshot| {
-            shared.lock().unwrap_or_else(PoisonError::into_inner).observe(snapshot.view(), clock.now(), clock.wall());
+            shared.lock().observe(snapshot.view(), clock.now(), clock.wall());
         });
         state
     }
@@ -247,7 +248,7 @@ impl LayoutAdmin for Node {
 impl Node {
     /// Do not update the layout manager while holding the guard: publishing takes the same lock.
     pub(super) fn layout_admin_state(&self) -> MutexGuard<'_, LayoutAdminState> {
-        self.inner.layout_admin.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.layout_admin.lock()
     }
 
     /// Records layout progress so that `status` can report start times.

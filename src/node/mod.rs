@@ -59,12 +59,14 @@ mod watch;
 mod workers;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use thiserror::Error;
 use tracing::{error, info};
+
+use crate::protocol::types::sync::Mutex;
 
 pub use crate::features::cache::CacheOptions;
 pub use crate::features::feed::ChangeLogOptions;
@@ -498,7 +500,7 @@ impl Node {
     fn derive_token_keys(&self, layout: &Layout) {
         let cluster = layout.cluster();
         // Lock before reading the secrets, so that a concurrent reload writes its keys after these.
-        let mut keys = self.inner.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.inner.keys.lock();
         let config = self.inner.current_config.load();
         let secrets: Vec<&[u8]> = match &config.cluster.secrets[..] {
             [] => vec![&cluster.as_bytes()[..]],
@@ -670,7 +672,7 @@ impl Node {
     #[must_use]
     #[doc(hidden)]
     pub fn token_keys(&self) -> Option<Arc<TokenKeys>> {
-        self.inner.keys.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.keys.lock().clone()
     }
 
     /// Stops accepting client requests. Requests in flight continue.

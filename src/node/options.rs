@@ -1,6 +1,6 @@
 //! Settings of a node's optional features.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use tracing::info;
 
@@ -64,7 +64,7 @@ impl Node {
     /// Rereads the file of [`Builder::origin_headers_file`](super::Builder::origin_headers_file), as SIGHUP does for a
     /// server. An invalid file changes nothing.
     pub fn reload_origin_headers(&self) -> Result<(), ConfigError> {
-        let _one_by_one = self.inner.reconfiguring.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_by_one = self.inner.reconfiguring.lock();
         let mut options = NodeOptions::clone(&self.options());
         options.read_origin_headers()?;
         self.set_options(&options);

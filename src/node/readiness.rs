@@ -7,7 +7,6 @@
 //! A rebuild cannot finish while a member is down. The node is then ready only provisionally, if the other replicas can
 //! serve its requests, and waits for the rebuild again when the member returns.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -106,7 +105,7 @@ impl Node {
             _ if self.inner.peers.degradation().misses_layout() => {
                 Err(format!("this node is degraded: {MISSES_LAYOUT}"))
             }
-            JoinState::Serving => match &*self.inner.readiness.lock().unwrap_or_else(PoisonError::into_inner) {
+            JoinState::Serving => match &*self.inner.readiness.lock() {
                 Readiness::Waiting(obstacle) => Err(obstacle.to_string()),
                 Readiness::Provisional | Readiness::Ready => match self.inner.peers.own_degradation() {
                     Some(cause) if !self.can_serve_despite(cause) => Err(format!("this node is degraded: {cause}")),
@@ -165,7 +164,7 @@ impl Node {
         let mut logged_at = serving_since;
         while let Some(snapshot) = self.inner.layout_manager.snapshot() {
             let readiness = self.assess_readiness(&snapshot, serving_since);
-            *self.inner.readiness.lock().unwrap_or_else(PoisonError::into_inner) = readiness.clone();
+            *self.inner.readiness.lock() = readiness.clone();
             let is_stalled = matches!(readiness, Readiness::Provisional | Readiness::Waiting(Obstacle::Stalled { .. }));
             match readiness {
                 Readiness::Ready => return info!(gaps = ?self.list_readiness_gaps(), "ready"),

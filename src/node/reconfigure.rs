@@ -1,6 +1,6 @@
 //! Runtime reload of limits, rate limits and secrets. Other settings require a restart.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use super::{Config, ConfigError, MAX_HINT_OVERHEAD, Node};
 use crate::platform::transport::handshake::Secrets;
@@ -33,7 +33,7 @@ impl Node {
     pub fn reconfigure(&self, wanted: &Config) -> Result<(), ConfigError> {
         wanted.check()?;
         let inner = &self.inner;
-        let _one_by_one = inner.reconfiguring.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_by_one = inner.reconfiguring.lock();
         let mut next = Config::clone(&inner.current_config.load());
         let current_secrets = next.cluster.secrets.clone();
         next.apply_reloadable(wanted);
@@ -52,7 +52,7 @@ impl Node {
             let secrets: Vec<&[u8]> = config.cluster.secrets.iter().map(|secret| &secret[..]).collect();
             inner.transport.set_secrets(Secrets::new(&secrets));
             // A node that is not in a cluster yet derives its keys when it joins.
-            let has_keys = inner.keys.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+            let has_keys = inner.keys.lock().is_some();
             if let Some(layout) = inner.layout_manager.newest().filter(|_| has_keys) {
                 self.derive_token_keys(&layout);
             }

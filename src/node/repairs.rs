@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use super::{Node, Workers};
@@ -12,6 +12,7 @@ use crate::dynamo::repair::{Repaired, Scope, Worker};
 use crate::kv::admin::layouts::OperationView;
 use crate::kv::admin::{REPAIR_ID, RepairAdmin, RepairBegun, RepairRequest, RepairView, unknown_repair};
 use crate::kv::{Error, ErrorCode};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, PartitionId};
 
 /// Maximum number of running repairs. They interleave one replica pair at a time.
@@ -46,7 +47,7 @@ struct State {
 
 impl RepairOperation {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -80,7 +81,7 @@ impl RepairAdmin for Node {
             state: Mutex::default(),
         });
         {
-            let mut repairs = self.repairs();
+            let mut repairs = self.inner.repairs.lock();
             let running = repairs.iter().filter(|repair| repair.state().outcome.is_none()).count();
             if running >= MAX_CONCURRENT {
                 let detail = format!("{running} repairs are already running on this node; wait for one to finish");
@@ -99,16 +100,12 @@ impl RepairAdmin for Node {
     }
 
     fn repair_operation(&self, id: &str) -> Result<OperationView, Error> {
-        let found = self.repairs().iter().find(|repair| repair.id == id).cloned();
+        let found = self.inner.repairs.lock().iter().find(|repair| repair.id == id).cloned();
         found.map(|operation| self.repair_view(&operation)).ok_or_else(|| unknown_repair(id))
     }
 }
 
 impl Node {
-    fn repairs(&self) -> MutexGuard<'_, VecDeque<Arc<RepairOperation>>> {
-        self.inner.repairs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn repair_scope(&self, request: &RepairRequest) -> Result<Scope, Error> {
         let RepairRequest { bucket, partition, dry_run, once, accept_data_loss } = request.clone();
         let bad = |detail: String| Error::refused(ErrorCode::BadParameter, detail);

@@ -3,7 +3,7 @@
 //! A node runs one snapshot at a time and keeps the last [`MAX_HISTORY`] operations in memory.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use super::Node;
 use crate::dynamo::repair::{Required, SnapshotRoundProgress, SnapshotWaitReason, Snapshots};
@@ -15,6 +15,7 @@ use crate::kv::admin::{
 use crate::kv::{Error, ErrorCode, date};
 use crate::platform::env::BoxFuture;
 use crate::protocol::snapshot::{Manifest, NAME_MAX, SnapshotStep, is_valid_name};
+use crate::protocol::types::sync::Mutex;
 
 /// Number of snapshot operations kept for status queries.
 const MAX_HISTORY: usize = 32;
@@ -40,7 +41,7 @@ struct State {
 
 impl SnapshotOperation {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn view(&self) -> OperationView {
@@ -178,7 +179,7 @@ impl SnapshotAdmin for Node {
 
 impl Node {
     fn snapshot_history(&self) -> MutexGuard<'_, VecDeque<Arc<SnapshotOperation>>> {
-        self.inner.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.snapshots.lock()
     }
 
     fn snapshot_runner(&self) -> Result<Snapshots, Error> {

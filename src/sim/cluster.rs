@@ -8,8 +8,8 @@
 //! production code. The few bugs that cannot be injected that way are enabled by name through `Buggify`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tracing::{Instrument, error_span};
@@ -34,6 +34,7 @@ use crate::platform::storage::{Durability, Keyspace, Storage, StorageError};
 use crate::platform::transport::Transport;
 use crate::protocol::causality::{MAX_CONTEXT_LEN, TokenKeys, TokenKind, VersionVector};
 use crate::protocol::ring::Grid;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Incarnation, ObjectId};
 
 pub use crate::sim::compat::cluster_aliases::*;
@@ -212,7 +213,7 @@ impl Cluster {
     /// Adds a machine with an empty disk or the given disk image, and returns its index.
     #[must_use]
     pub fn add_machine(&self, copy: Option<&DiskImage>) -> usize {
-        let mut machines = self.machines();
+        let mut machines = self.inner.machines.lock();
         let number = machines.len();
         let disk = SimDisk::new(seed(&self.inner.setup, "disk", number as u64));
         if let Some(copy) = copy {
@@ -254,7 +255,7 @@ impl Cluster {
     /// Returns the number of machines.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.machines().len()
+        self.inner.machines.lock().len()
     }
 
     /// Returns whether the cluster has no machines.
@@ -266,24 +267,24 @@ impl Cluster {
     /// Returns the node running on a machine, if any.
     #[must_use]
     pub fn node(&self, machine: usize) -> Option<Node> {
-        self.machines().get(machine)?.process.as_ref().map(|process| process.node.clone())
+        self.inner.machines.lock().get(machine)?.process.as_ref().map(|process| process.node.clone())
     }
 
     /// Returns a machine's clock.
     #[must_use]
     pub fn clock(&self, machine: usize) -> Arc<SimClock> {
-        Arc::clone(&self.machines()[machine].clock)
+        Arc::clone(&self.inner.machines.lock()[machine].clock)
     }
 
     /// Returns a machine's peer address.
     #[must_use]
     pub fn address(&self, machine: usize) -> String {
-        self.machines()[machine].address.clone()
+        self.inner.machines.lock()[machine].address.clone()
     }
 
     /// Overrides the configuration of the machine's future processes.
     pub fn configure(&self, machine: usize, configure: impl Fn(&mut Config) + Send + 'static) {
-        self.machines()[machine].config_override = Some(Box::new(configure));
+        self.inner.machines.lock()[machine].config_override = Some(Box::new(configure));
     }
 
     /// Changes the reloadable options of a machine's running process, if it has one.
@@ -293,13 +294,13 @@ impl Cluster {
 
     /// Runs a closure on a machine's disk.
     pub fn disk<T>(&self, machine: usize, what: impl FnOnce(&mut SimDisk) -> T) -> T {
-        what(&mut self.machines()[machine].disk)
+        what(&mut self.inner.machines.lock()[machine].disk)
     }
 
     /// Returns the client API of a machine's node, or `None` if no process is running.
     #[must_use]
     pub fn kv(&self, machine: usize) -> Option<Arc<dyn Kv>> {
-        let machines = self.machines();
+        let machines = self.inner.machines.lock();
         let machine = machines.get(machine)?;
         let kv = Arc::clone(&machine.process.as_ref()?.kv);
         Some(Arc::new(ClientLink { kv, clock: Arc::clone(&machine.clock) }))
@@ -318,7 +319,7 @@ impl Cluster {
     /// Returns the node's startup error.
     pub async fn start(&self, machine: usize) -> Result<(), StartError> {
         let (env, config, storage, transport) = {
-            let mut machines = self.machines();
+            let mut machines = self.inner.machines.lock();
             let slot = &mut machines[machine];
             if slot.process.is_some() {
                 return Ok(());
@@ -355,7 +356,7 @@ impl Cluster {
             }
         };
         let kv = wrap_kv.as_ref().map_or_else(|| Arc::new(node.clone()) as Arc<dyn Kv>, |wrap| wrap(node.clone()));
-        self.machines()[machine].process = Some(Process { node, env, kv });
+        self.inner.machines.lock()[machine].process = Some(Process { node, env, kv });
         Ok(())
     }
 
@@ -384,7 +385,7 @@ impl Cluster {
             }
             let taken = chances.get(name).is_some_and(|chance| entropy.chance(*chance));
             if taken {
-                *forced.lock().unwrap_or_else(PoisonError::into_inner).entry(name).or_default() += 1;
+                *forced.lock().entry(name).or_default() += 1;
             }
             taken
         };
@@ -427,7 +428,7 @@ impl Cluster {
 
     /// Terminates a machine's process without running its shutdown.
     pub fn crash(&self, machine: usize, death: CrashKind) {
-        let mut machines = self.machines();
+        let mut machines = self.inner.machines.lock();
         let slot = &mut machines[machine];
         let process = slot.process.take();
         if let Some(process) = &process {
@@ -448,10 +449,10 @@ impl Cluster {
     /// # Errors
     /// Returns the node's shutdown error.
     pub async fn stop(&self, machine: usize) -> Result<(), StorageError> {
-        let Some(process) = self.machines()[machine].process.take() else { return Ok(()) };
-        self.tally_mut().stops += 1;
+        let Some(process) = self.inner.machines.lock()[machine].process.take() else { return Ok(()) };
+        self.inner.tally.lock().stops += 1;
         let stopped = process.node.shutdown_within(Duration::from_secs(5)).await;
-        let mut machines = self.machines();
+        let mut machines = self.inner.machines.lock();
         let slot = &mut machines[machine];
         self.record_process_exit(&process.node, &mut slot.incarnation);
         // Invalidate the storage of any remaining handles to the node.
@@ -460,7 +461,7 @@ impl Cluster {
     }
 
     fn record_process_exit(&self, node: &Node, incarnation: &mut Option<Incarnation>) {
-        let mut tally = self.tally_mut();
+        let mut tally = self.inner.tally.lock();
         tally.add_process(node.metrics());
         let now = node.replica().identity().incarnation();
         if incarnation.is_some_and(|before| before != now) {
@@ -517,11 +518,11 @@ impl Cluster {
             SimFault::DiskSlow { node, stall } => self.disk(*node, |disk| disk.slow(*stall)),
             SimFault::DiskDamage { node, pick } => drop(self.damage(*node, *pick)),
             SimFault::Wipe { node } => {
-                self.tally_mut().wipes += 1;
+                self.inner.tally.lock().wipes += 1;
                 self.disk(*node, |disk| disk.wipe());
             }
             SimFault::Copy { node } => {
-                self.tally_mut().copies += 1;
+                self.inner.tally.lock().copies += 1;
                 let copy = self.disk(*node, |disk| disk.snapshot());
                 let clone = self.add_machine(Some(&copy));
                 // The copy may be refused or left waiting; it reports the reason itself.
@@ -612,9 +613,9 @@ impl Cluster {
     /// Returns the event counts so far, including those of running processes.
     #[must_use]
     pub fn tally(&self) -> SimStats {
-        let mut tally = self.tally_mut().clone();
-        tally.forced = self.inner.forced.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        for process in self.machines().iter().filter_map(|machine| machine.process.as_ref()) {
+        let mut tally = self.inner.tally.lock().clone();
+        tally.forced = self.inner.forced.lock().clone();
+        for process in self.inner.machines.lock().iter().filter_map(|machine| machine.process.as_ref()) {
             tally.add_process(process.node.metrics());
         }
         tally
@@ -624,16 +625,9 @@ impl Cluster {
     pub fn end(&self) {
         (0..self.len()).for_each(|machine| self.crash(machine, CrashKind::Killed));
         self.inner.net_tasks.cancel();
-        let crashed: Vec<_> = self.machines().iter_mut().flat_map(|slot| std::mem::take(&mut slot.crashed)).collect();
+        let crashed: Vec<_> =
+            self.inner.machines.lock().iter_mut().flat_map(|slot| std::mem::take(&mut slot.crashed)).collect();
         crashed.iter().for_each(Peers::close);
-    }
-
-    fn machines(&self) -> MutexGuard<'_, Vec<Machine>> {
-        self.inner.machines.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn tally_mut(&self) -> MutexGuard<'_, SimStats> {
-        self.inner.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

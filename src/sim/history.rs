@@ -7,12 +7,11 @@
 //! Contexts are opaque to clients, but the recorder has the cluster secret and stores decoded version vectors and dots.
 //! The text format is one JSON object per line.
 
-use std::sync::{Mutex, PoisonError};
-
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::protocol::causality::{Dot, VersionVector};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{ActorId, Stamp};
 
 /// Operation type.
@@ -138,7 +137,7 @@ pub struct Recorder(Mutex<(u64, Vec<Line>)>);
 impl Recorder {
     /// Records an invocation and returns its operation number.
     pub fn invoke(&self, at: u64, invoke: Invoke) -> u64 {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let op = state.0;
         state.0 += 1;
         state.1.push(Line { at, op, event: Event::Invoke(invoke) });
@@ -147,13 +146,13 @@ impl Recorder {
 
     /// Records the completion of operation `op`.
     pub fn end(&self, at: u64, op: u64, event: Event) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).1.push(Line { at, op, event });
+        self.0.lock().1.push(Line { at, op, event });
     }
 
     /// Returns the history so far.
     #[must_use]
     pub fn lines(&self) -> Vec<Line> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
+        self.0.lock().1.clone()
     }
 }
 

@@ -8,7 +8,7 @@
 //! the runtime's timer order. [`super::transport`] builds connections and calls on top.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use super::transport::{Accepted, Endpoint, Pending};
 use crate::platform::env::{Entropy, Tasks};
 use crate::platform::transport::Hello;
 use crate::protocol::types::Digest;
+use crate::protocol::types::sync::Mutex;
 
 pub use crate::sim::compat::net_aliases::*;
 
@@ -321,7 +322,7 @@ impl SimNet {
     }
 
     pub(super) fn fabric(&self) -> MutexGuard<'_, Fabric> {
-        self.0.fabric.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.fabric.lock()
     }
 
     /// Wakes the delivery task.

@@ -2,7 +2,7 @@
 //! [`exemptions`](super::check::exemptions).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use super::check::exemptions::RollbackWindow;
@@ -15,6 +15,7 @@ use crate::platform::env::{Clock as _, Tasks};
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::types::StoreId;
+use crate::protocol::types::sync::Mutex;
 
 pub use crate::sim::compat::rollbacks_aliases::*;
 
@@ -67,7 +68,7 @@ impl RollbackLog {
     }
 
     fn state(&self) -> MutexGuard<'_, RollbackLogState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Records that a backup of the machine's directory was just taken.

@@ -8,13 +8,14 @@
 //! task woken by another task of the same node still runs.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::watch;
 
 use crate::platform::env::{BoxFuture, Clock};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, Wall};
 
 /// Wall-clock time at the start of a simulation: 2026-01-01T00:00:00Z.
@@ -181,7 +182,7 @@ impl SimClock {
 
     /// Resets the monotonic clock and clears any pause, for a new process.
     pub fn reboot(&self) {
-        self.state().process_start = self.time.now();
+        self.state.lock().process_start = self.time.now();
         self.resume();
     }
 
@@ -203,13 +204,9 @@ impl SimClock {
 
     fn change(&self, update: impl FnOnce(&mut ClockState)) {
         let now = self.time.now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.wall_micros, state.since) = (state.wall(now), now);
         update(&mut state);
-    }
-
-    fn state(&self) -> MutexGuard<'_, ClockState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -219,11 +216,11 @@ fn true_wall(now: u64) -> i128 {
 
 impl Clock for SimClock {
     fn now(&self) -> Mono {
-        Mono(self.time.now().saturating_sub(self.state().process_start))
+        Mono(self.time.now().saturating_sub(self.state.lock().process_start))
     }
 
     fn wall(&self) -> Wall {
-        let shown = self.state().wall(self.time.now());
+        let shown = self.state.lock().wall(self.time.now());
         Wall(u64::try_from(shown.max(0) / 1_000).unwrap_or(u64::MAX))
     }
 

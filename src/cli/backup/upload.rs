@@ -1,7 +1,6 @@
 //! Copies a snapshot's files from the cluster into a repository, and makes the backup complete.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +18,7 @@ use crate::platform::env::Env;
 use crate::protocol::pacing::{Backoff, TokenBucket};
 use crate::protocol::snapshot;
 use crate::protocol::types::Bucket;
+use crate::protocol::types::sync::Mutex;
 
 /// Size of one upload request. S3 allows 10,000 for an object.
 const PART_BYTES: u64 = 8 << 20;
@@ -181,7 +181,7 @@ impl<'a> Uploader<'a> {
 
     async fn wait_for_rate(&self, bytes: u64) {
         let Some(pace) = &self.pace else { return };
-        let take = || pace.lock().unwrap_or_else(PoisonError::into_inner).take(self.env.clock.now(), bytes);
+        let take = || pace.lock().take(self.env.clock.now(), bytes);
         while let Err(wait) = take() {
             self.env.clock.sleep(wait).await;
         }

@@ -4,7 +4,7 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use tracing::warn;
@@ -13,6 +13,7 @@ use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuild
 use crate::cli::support::output::Failure;
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
+use crate::protocol::types::sync::Mutex;
 
 const MAX_QUEUED_LINES: usize = 4096;
 /// Maximum time that unwritten output may delay process exit.
@@ -27,7 +28,7 @@ pub(crate) fn start() -> NonBlocking {
     let builder = NonBlockingBuilder::default().buffered_lines_limit(MAX_QUEUED_LINES).lossy(true).thread_name("log");
     let (queue, writer) = builder.finish(Stderr { reported: 0, is_failing: false });
     DROPPED.get_or_init(|| queue.error_counter());
-    *WRITER.lock().unwrap_or_else(PoisonError::into_inner) = Some(writer);
+    *WRITER.lock() = Some(writer);
     queue
 }
 
@@ -46,7 +47,7 @@ fn dropped_lines() -> u64 {
 
 /// Writes any queued lines and the command's error, and returns the exit code.
 pub(crate) fn finish(result: Result<(), Failure>) -> ExitCode {
-    let Some(writer) = WRITER.lock().unwrap_or_else(PoisonError::into_inner).take() else {
+    let Some(writer) = WRITER.lock().take() else {
         return result.map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS);
     };
     let code = result.as_ref().map_or_else(|failure| ExitCode::from(failure.exit as u8), |()| ExitCode::SUCCESS);

@@ -3,7 +3,7 @@
 //! Every message draws its own delay, so messages can overtake each other, as the WARS model assumes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -14,6 +14,7 @@ use super::stats::from_ms;
 use crate::platform::env::{BoxFuture, Clock, Env};
 use crate::platform::transport::messages::{Request, RequestBody};
 use crate::platform::transport::{CallError, CallResponse, Handler, Hello, Transport};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId, Wall};
 
 /// The conditions on all links of one cluster.
@@ -70,7 +71,7 @@ impl Network {
     /// Completes when a message arrives, or never if it is lost.
     async fn transmit(&self, from: usize, to: usize, delay: &Delay) {
         let (delay, lost) = {
-            let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut rng = self.rng.lock();
             (from_ms(delay.sample(&mut rng)), rng.random_bool(self.links.loss.fraction()))
         };
         self.wait_while_paused(from).await;

@@ -4,7 +4,7 @@
 //! without its token and under the same TLS checks as for a configured endpoint. Every later request names the member,
 //! so a node that takes over the address rejects it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderValue;
@@ -15,6 +15,7 @@ use crate::client::liveness::Liveness;
 use crate::client::{IDLE_TIMEOUT, Inner, decode_json};
 use crate::kv::admin::MemberIdentity;
 use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 
 /// Time before the address of a failed member is checked again. Doubles with each failed check.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
@@ -59,16 +60,16 @@ impl Member {
     }
 
     pub(super) fn is_usable(&self) -> bool {
-        matches!(*self.state(), State::Confirmed { .. })
+        matches!(*self.state.lock(), State::Confirmed { .. })
     }
 
     pub(super) fn is_check_due(&self, now: Mono) -> bool {
-        matches!(*self.state(), State::Unconfirmed { check_at, .. } if check_at <= now)
+        matches!(*self.state.lock(), State::Unconfirmed { check_at, .. } if check_at <= now)
     }
 
     /// Returns whether the member has responded so recently that its connections may still be open.
     pub(in crate::client) fn has_responded_recently(&self, now: Mono) -> bool {
-        matches!(*self.state(), State::Confirmed { last_response } if now.since(last_response) < IDLE_TIMEOUT)
+        matches!(*self.state.lock(), State::Confirmed { last_response } if now.since(last_response) < IDLE_TIMEOUT)
     }
 
     /// Returns whether this member is serving at its address. Sends no token.
@@ -85,7 +86,7 @@ impl Member {
     }
 
     pub(super) fn record_check(&self, passed: bool, now: Mono) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if passed {
             *state = State::Confirmed { last_response: now };
         } else if let State::Unconfirmed { failed_checks, check_at } = &mut *state {
@@ -95,20 +96,16 @@ impl Member {
     }
 
     pub(in crate::client) fn record_success(&self, now: Mono) {
-        if let State::Confirmed { last_response } = &mut *self.state() {
+        if let State::Confirmed { last_response } = &mut *self.state.lock() {
             *last_response = now;
         }
     }
 
     /// Stops using the member until its address is confirmed again.
     pub(in crate::client) fn record_failure(&self, now: Mono) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if matches!(*state, State::Confirmed { .. }) {
             *state = State::Unconfirmed { failed_checks: 0, check_at: now + INITIAL_BACKOFF };
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,13 +1,14 @@
 //! The pages in a node's memory, and those that one request uses or lacks.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
 use super::page::{Child, Page, PageRef, TreeId};
+use crate::protocol::types::sync::Mutex;
 
 /// Maximum size of the pages that one request reads.
 pub(crate) const MAX_READ_BYTES: usize = 32 << 20;
@@ -94,13 +95,9 @@ impl Pages {
         Self(Arc::new(Shared { cache: Some(Arc::clone(cache)), state: Mutex::default() }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns a page, or records that it is missing.
     pub(super) fn get(&self, tree: TreeId, child: &Child) -> Option<Arc<Page>> {
-        let (mut state, wanted) = (self.state(), child.in_tree(tree));
+        let (mut state, wanted) = (self.0.state.lock(), child.in_tree(tree));
         if let Some(page) = state.held.get(&wanted) {
             return Some(Arc::clone(page));
         }
@@ -121,36 +118,36 @@ impl Pages {
         let Some(page) = Page::decode(stored).filter(|page| page.stamp == wanted.stamp).map(Arc::new) else {
             return false;
         };
-        self.state().hold(wanted, &page);
+        self.0.state.lock().hold(wanted, &page);
         self.0.cache.iter().for_each(|cache| cache.pages.insert((wanted.tree, wanted.number), Arc::clone(&page)));
         true
     }
 
     /// Returns whether the current run has lacked a page.
     pub(crate) fn is_incomplete(&self) -> bool {
-        self.state().is_incomplete
+        self.0.state.lock().is_incomplete
     }
 
     /// Returns whether the request needs more than [`MAX_READ_BYTES`].
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.state().is_exhausted
+        self.0.state.lock().is_exhausted
     }
 
     pub(crate) fn held_bytes(&self) -> usize {
-        self.state().bytes
+        self.0.state.lock().bytes
     }
 
     pub(super) fn begin_flush(&self) {
-        self.state().is_flush = true;
+        self.0.state.lock().is_flush = true;
     }
 
     pub(crate) fn is_flush(&self) -> bool {
-        self.state().is_flush
+        self.0.state.lock().is_flush
     }
 
     /// Ends a run, and returns the pages to load before the next.
     pub(crate) fn take_missing(&self) -> Vec<PageRef> {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         (state.is_incomplete, state.missing_bytes) = (false, 0);
         std::mem::take(&mut state.missing)
     }

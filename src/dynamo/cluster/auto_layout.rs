@@ -5,7 +5,7 @@
 //! that start together join in one layout.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::{info, warn};
@@ -17,6 +17,7 @@ use crate::platform::env::Env;
 use crate::protocol::ring::auto::{AutoChangeInputs, AutoChangeReason, JoinDeclined, next_auto_change};
 use crate::protocol::ring::risk::data_loss_risks;
 use crate::protocol::ring::{Layout, Member, change};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, Setting, StoreId};
 
 /// Interval between checks for a needed layout change.
@@ -65,7 +66,7 @@ impl AutoLayout {
     /// Returns the nodes that cannot be admitted automatically, with reasons.
     #[must_use]
     pub fn declined_joins(&self) -> Vec<JoinDeclined> {
-        self.inner.declined.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.declined.lock().clone()
     }
 
     async fn run(self) {
@@ -92,7 +93,7 @@ impl AutoLayout {
             if let AutoChangeReason::Skip(_, names) | AutoChangeReason::GiveUp(names) = &reason
                 && !self.can_remove_without_data_loss(&reason, &layout).await
             {
-                let mut declined = self.inner.declined.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut declined = self.inner.declined.lock();
                 declined.retain(|declined| !matches!(declined, JoinDeclined::MayLose(name) if names.contains(name)));
                 declined.extend(names.iter().cloned().map(JoinDeclined::MayLose));
                 continue;
@@ -174,12 +175,12 @@ impl AutoLayout {
         let seen = AutoChangeInputs { joiners, auto_join, in_doubt: &recovering, pledged, down_for: &down_for };
         let (proposal, mut rejected) = next_auto_change(snapshot.view(), &seen);
         if let Some((AutoChangeReason::Skip(_, names) | AutoChangeReason::GiveUp(names), _)) = &proposal {
-            let reported = declined.lock().unwrap_or_else(PoisonError::into_inner);
+            let reported = declined.lock();
             let still =
                 |declined: &&JoinDeclined| matches!(declined, JoinDeclined::MayLose(name) if names.contains(name));
             rejected.extend(reported.iter().filter(still).cloned());
         }
-        *declined.lock().unwrap_or_else(PoisonError::into_inner) = rejected;
+        *declined.lock() = rejected;
         proposal
     }
 

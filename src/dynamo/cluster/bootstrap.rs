@@ -1,7 +1,7 @@
 //! I/O for cluster bootstrap and joining: probes the seeds, stores the first layout and answers probes.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -23,6 +23,7 @@ use crate::protocol::ring::bootstrap::{
 };
 use crate::protocol::ring::{Chain, Layout, Member};
 use crate::protocol::types::Setting;
+use crate::protocol::types::sync::Mutex;
 
 /// Timeout of one probe to a seed.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -125,7 +126,7 @@ impl ClusterService {
                     }
                     inner.manager.set_join_state(JoinState::Waiting(why));
                     inner.env.clock.sleep(PROBE_INTERVAL).await;
-                    let seeds = self.seeds().advertised();
+                    let seeds = self.inner.seeds.lock().advertised();
                     self.advance(|bootstrap| bootstrap.begin_round_with(seeds))
                 }
                 BootstrapStep::Refuse { why } => return self.refuse_to_serve(why),
@@ -169,7 +170,7 @@ impl ClusterService {
     }
 
     fn with_state<T>(&self, change: impl FnOnce(&mut Option<Bootstrap>) -> T) -> T {
-        change(&mut self.inner.bootstrap.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.inner.bootstrap.lock())
     }
 
     fn advance(&self, event: impl FnOnce(&mut Bootstrap) -> BootstrapStep) -> BootstrapStep {
@@ -179,15 +180,11 @@ impl ClusterService {
         })
     }
 
-    fn seeds(&self) -> MutexGuard<'_, Seeds> {
-        self.inner.seeds.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs one probe round. It ends as soon as a seed reports this node's admission, since requests then wait for it.
     async fn probe_seeds(&self, round: u64, seeds: &[String]) -> BootstrapStep {
         let mut probes = FuturesUnordered::new();
         for seed in seeds {
-            let address = self.seeds().configured(seed);
+            let address = self.inner.seeds.lock().configured(seed);
             probes.push(async move { (seed, self.probe(&address).await, address) });
         }
         let mut next = BootstrapStep::Wait { why: "waiting for the seeds to answer".into() };
@@ -215,8 +212,8 @@ impl ClusterService {
         let result =
             self.inner.peers.call_address(seed, RequestBody::Probe(Probe { weight, by_plan }), PROBE_TIMEOUT).await;
         match &result {
-            Ok(answer) => self.seeds().reached_peer(seed, &answer.from.peer_address),
-            Err(error) if error.reached_self() => self.seeds().reached_self(seed),
+            Ok(answer) => self.inner.seeds.lock().reached_peer(seed, &answer.from.peer_address),
+            Err(error) if error.reached_self() => self.inner.seeds.lock().reached_self(seed),
             Err(_) => {}
         }
         match result {

@@ -6,7 +6,7 @@
 //!
 //! Bounds: one stored record, for the newest layout's successor. Every proposal has a timeout.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -201,7 +201,7 @@ impl LayoutManager {
 
     /// Locks the register of this node's running proposals.
     pub(super) fn proposals(&self) -> MutexGuard<'_, Proposals> {
-        self.inner.proposals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.proposals.lock()
     }
 
     /// Returns the decision on `parent`'s successor, if it is in the local layout history.

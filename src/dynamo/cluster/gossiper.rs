@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -34,6 +34,7 @@ use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, Reques
 use crate::platform::transport::{CallError, Hello};
 use crate::protocol::membership::{Delta, Digest, GossipEvent, GossipView, Name, ProcessRun, Push, ViewHash, choose};
 use crate::protocol::ring::{Layout, Tracker};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{NodeId, StoreId, Wall};
 
 /// Number of live peers contacted per gossip round.
@@ -174,7 +175,7 @@ impl Gossiper {
         let (this, identity) = (self.clone(), self.inner.replica.identity());
         let run = ProcessRun { generation: identity.generation(), boot: identity.boot() };
         let view = GossipView::new(identity.node(), run, self.inner.env.clock.now());
-        *self.inner.view.lock().unwrap_or_else(PoisonError::into_inner) = Some(view);
+        *self.inner.view.lock() = Some(view);
         let mut layouts = self.inner.manager.changes();
         self.inner.env.tasks.spawn(async move {
             loop {
@@ -209,7 +210,7 @@ impl Gossiper {
     /// Runs a closure on the locked view and publishes any change before unlocking. Returns `None` before gossip
     /// starts.
     fn with_view<T>(&self, what: impl FnOnce(&mut GossipView) -> T) -> Option<T> {
-        let mut view = self.inner.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut view = self.inner.view.lock();
         let view = view.as_mut()?;
         let result = what(view);
         let before = self.inner.snapshot.load();

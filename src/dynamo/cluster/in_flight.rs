@@ -12,11 +12,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use tokio::sync::Notify;
 
 use crate::protocol::types::PartitionId;
+use crate::protocol::types::sync::Mutex;
 
 /// Register of this node's running operations. Clones share state.
 #[derive(Clone, Debug, Default)]
@@ -73,7 +74,7 @@ pub struct QuorumGuard {
 
 impl OpenQuorums {
     fn lock_shard(&self, partition: PartitionId) -> MutexGuard<'_, QuorumShard> {
-        self.shards[partition.0 as usize % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards[partition.0 as usize % SHARDS].lock()
     }
 }
 
@@ -94,20 +95,16 @@ impl Drop for WaiterGuard<'_> {
 }
 
 impl InFlightOps {
-    fn register(&self) -> MutexGuard<'_, WritesByLayout> {
-        self.register.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a newly published layout version, which later writes are registered under.
     pub(super) fn on_layout_published(&self, head: u64) {
-        let mut register = self.register();
+        let mut register = self.register.lock();
         register.head = register.head.max(head);
     }
 
     /// Registers a write under the newest published layout.
     #[must_use]
     pub fn take(&self) -> InFlightGuard {
-        let mut register = self.register();
+        let mut register = self.register.lock();
         let head = register.head;
         *register.counts.entry(head).or_default() += 1;
         InFlightGuard { register: Arc::clone(&self.register), head }
@@ -116,13 +113,13 @@ impl InFlightOps {
     /// Returns the lowest layout version that an in-flight write is registered under, if any.
     #[must_use]
     pub fn oldest(&self) -> Option<u64> {
-        self.register().counts.keys().next().copied()
+        self.register.lock().counts.keys().next().copied()
     }
 
     /// Returns the number of in-flight writes.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.register().counts.values().sum()
+        self.register.lock().counts.values().sum()
     }
 
     /// Registers an operation that will collect quorum responses for `partition`.
@@ -170,7 +167,7 @@ impl Drop for QuorumGuard {
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        let mut register = self.register.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut register = self.register.lock();
         if let Some(count) = register.counts.get_mut(&self.head) {
             *count -= 1;
             if *count == 0 {

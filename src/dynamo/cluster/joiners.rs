@@ -4,7 +4,7 @@
 //! `MAX_JOINERS` are kept. A joiner can be admitted only while the members can connect to it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::platform::env::{Clock, Env};
@@ -12,6 +12,7 @@ use crate::platform::transport::Hello;
 use crate::platform::transport::messages::Probe;
 use crate::platform::transport::messages::addresses::Reachability;
 use crate::protocol::ring::Member;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId};
 
 /// Time after its last probe at which a joiner's entry expires.
@@ -49,7 +50,7 @@ struct Check {
 
 impl std::fmt::Debug for Joiners {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Joiners").field(&self.lock_entries().len()).finish()
+        f.debug_tuple("Joiners").field(&self.entries.lock().len()).finish()
     }
 }
 
@@ -62,7 +63,7 @@ impl Joiners {
     /// reachability and call [`Self::record_check`].
     pub(super) fn record_probe(&self, from: &Hello, probe: &Probe) -> bool {
         let Probe { weight, by_plan } = *probe;
-        let (now, mut applicants) = (self.clock.now(), self.lock_entries());
+        let (now, mut applicants) = (self.clock.now(), self.entries.lock());
         applicants.retain(|_, joiner| now.since(joiner.last_probe) < FORGET_AFTER);
         if weight == 0
             || from.cluster.is_some()
@@ -89,7 +90,7 @@ impl Joiners {
     }
 
     pub(super) fn record_check(&self, hello: &Hello, Reachability { problem }: Reachability) {
-        let mut entries = self.lock_entries();
+        let mut entries = self.entries.lock();
         if let Some(joiner) =
             entries.get_mut(&hello.store).filter(|joiner| joiner.member.peer_address == hello.peer_address)
         {
@@ -99,12 +100,12 @@ impl Joiners {
 
     /// Returns the result of the joiner's last reachability check.
     pub(super) fn reachability(&self, store: StoreId) -> Reachability {
-        Reachability { problem: self.lock_entries().get(&store).and_then(|joiner| joiner.check.problem.clone()) }
+        Reachability { problem: self.entries.lock().get(&store).and_then(|joiner| joiner.check.problem.clone()) }
     }
 
     /// Removes the entry of a node that has been admitted.
     pub(super) fn forget(&self, store: StoreId) {
-        self.lock_entries().remove(&store);
+        self.entries.lock().remove(&store);
     }
 
     /// Returns the waiting nodes that some member cannot connect to, with the reason.
@@ -120,10 +121,6 @@ impl Joiners {
 
     fn waiting(&self) -> Vec<Joiner> {
         let now = self.clock.now();
-        self.lock_entries().values().filter(|joiner| now.since(joiner.last_probe) < FORGET_AFTER).cloned().collect()
-    }
-
-    fn lock_entries(&self) -> MutexGuard<'_, BTreeMap<StoreId, Joiner>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock().values().filter(|joiner| now.since(joiner.last_probe) < FORGET_AFTER).cloned().collect()
     }
 }

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -33,6 +33,7 @@ use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::{FinishedTransfers, must_clear_partition, placements};
 use crate::protocol::ring::trackers::{OwnTracker, TrackerUpdate};
 use crate::protocol::ring::{Chain, ChainError, Layout, Tracker, Trackers};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
 
 pub(super) const CHAIN: &[u8] = b"layout/chain";
@@ -262,7 +263,7 @@ impl LayoutManager {
     /// Derives a new snapshot from the current one and publishes it.
     fn publish(&self, next: impl FnOnce(Option<&LayoutSnapshot>) -> LayoutSnapshot) {
         let inner = &self.inner;
-        let _lock = inner.publishing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _lock = inner.publishing.lock();
         let next = Arc::new(next(inner.snapshot.load().as_deref()));
         let head = next.newest().version();
         let same = inner.snapshot.load().as_ref().is_some_and(|before| Arc::ptr_eq(&before.chain, &next.chain));

@@ -408,7 +408,7 @@ impl ReadAttempt {
     /// Also credits the hedge budget.
     fn hedge_delay(&self, level: Level, timeout: Duration) -> Option<Duration> {
         let inner = &self.coordinator.inner;
-        let mut hedges = inner.hedges.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut hedges = inner.hedges.lock();
         hedges.deposit();
         if matches!(level, Level::All) {
             return None;
@@ -458,7 +458,7 @@ impl ReadAttempt {
 
     fn hedge(&mut self, now: Mono) -> Vec<GetAction> {
         let inner = &self.coordinator.inner;
-        if !inner.hedges.lock().unwrap_or_else(std::sync::PoisonError::into_inner).spend() {
+        if !inner.hedges.lock().spend() {
             return Vec::new();
         }
         let actions = self.core.on_hedge(now);

@@ -5,13 +5,12 @@
 //! coordinator. A relay therefore never speaks for another replica, and the layout, GC and hint rules are those of a
 //! direct write. An owner that cannot get the record reports that, and the coordinator sends it directly.
 
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::object_route::ObjectRoute;
-use super::relay_buffer::{MAX_FETCH_WAIT, RelayBuffer};
+use super::relay_buffer::MAX_FETCH_WAIT;
 use super::service::DataService;
 use super::state::Coordinator;
 use crate::dynamo::peers::{Caller, ExtensionError, Service as _};
@@ -133,7 +132,7 @@ impl Coordinator {
         match message.role.as_ref()? {
             RelayRole::ShareWith(owners) => {
                 let record = &message.write.record;
-                self.relay_buffer().share(self.inner.env.clock.now(), digest, record, *owners as usize);
+                self.inner.relay_buffer.lock().share(self.inner.env.clock.now(), digest, record, *owners as usize);
                 Some(record.clone())
             }
             RelayRole::FetchFrom(relay) => {
@@ -149,13 +148,9 @@ impl Coordinator {
     async fn serve_relay_fetch(self, caller: Caller, fetch: FetchRelayed) -> FetchRelayedReply {
         let Some(digest) = parse_digest(&fetch.digest) else { return FetchRelayedReply { record: None } };
         let env = &self.inner.env;
-        let arrival = self.relay_buffer().fetch(env.clock.now(), digest);
+        let arrival = self.inner.relay_buffer.lock().fetch(env.clock.now(), digest);
         let record = env.timeout(MAX_FETCH_WAIT.min(caller.budget), arrival).await;
         FetchRelayedReply { record: record.ok().and_then(Result::ok) }
-    }
-
-    fn relay_buffer(&self) -> MutexGuard<'_, RelayBuffer> {
-        self.inner.relay_buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

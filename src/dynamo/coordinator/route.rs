@@ -6,11 +6,12 @@
 //! partitions times distinct replication factors.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::protocol::quorum::{Level, LevelError, OwnersIn, RegionOwners, Requirement, requirement};
 use crate::protocol::ring::{BucketSettings, Layout};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
 /// The levels whose requirements are cached. Numeric levels are rare and numerous, so they are computed each time.
@@ -125,7 +126,7 @@ impl ReplicationClass {
 
     /// Returns the existing equal route, or stores this one.
     fn intern(&self, route: Route) -> Arc<Route> {
-        let mut different = self.different.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut different = self.different.lock();
         let same = |snapshot: &&Arc<Route>| snapshot.stores == route.stores && snapshot.live == route.live;
         if let Some(known) = different.iter().find(same) {
             return Arc::clone(known);

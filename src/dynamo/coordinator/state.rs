@@ -1,8 +1,8 @@
 //! The coordinator's shared state, and the admission, routing and error helpers that all operations use.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -24,6 +24,7 @@ use crate::protocol::causality::{MergeRules, RequestId};
 use crate::protocol::pacing::Budget;
 use crate::protocol::quorum::{Level, LevelError, Recorder, Requirement, Unavailable, requirement};
 use crate::protocol::ring::validation::RequestLayouts;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, ObjectId, Setting, StoreId};
 
 /// Limits and thresholds of a coordinator.
@@ -367,7 +368,7 @@ impl Coordinator {
     }
 
     pub(super) fn claim_idempotency_key(&self, id: RequestId) -> Result<IdempotencyClaim, Error> {
-        let mut requests = self.inner.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requests = self.inner.requests.lock();
         if requests.insert(id) {
             Ok(IdempotencyClaim { inner: Arc::clone(&self.inner), id })
         } else {
@@ -386,7 +387,7 @@ pub(super) struct IdempotencyClaim {
 
 impl Drop for IdempotencyClaim {
     fn drop(&mut self) {
-        self.inner.requests.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.id);
+        self.inner.requests.lock().remove(&self.id);
     }
 }
 

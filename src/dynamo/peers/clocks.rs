@@ -2,7 +2,6 @@
 //! corrected.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use tracing::{error, info};
@@ -76,7 +75,7 @@ pub(super) fn start(peers: &Peers) {
             peers.inner.env.clock.sleep(CHECK_INTERVAL).await;
             let identity = peers.inner.replica.identity();
             let (drift, began_ahead) = {
-                let clocks = peers.inner.clocks.lock().unwrap_or_else(PoisonError::into_inner);
+                let clocks = peers.inner.clocks.lock();
                 let offset = clocks.median_offset().map_or(0, |(ahead_ms, _)| ahead_ms);
                 peers.inner.metrics.peers.clock_offset.set(offset as f64 / 1000.0);
                 let drift = clocks.drift();

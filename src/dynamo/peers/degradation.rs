@@ -1,8 +1,8 @@
 //! Feeds the degradation monitor, and publishes its verdicts as the ranking by which requests choose owners.
 
 use std::collections::BTreeMap;
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tracing::{info, warn};
@@ -10,6 +10,7 @@ use tracing::{info, warn};
 use super::{Peers, UpSet, member_of};
 use crate::platform::env::unstable;
 use crate::protocol::membership::degradation::{Cause, DegradationMonitor, Locality, Report, Rules, Verdict};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId};
 
 /// A member's place in the order in which requests use owners; the lowest comes first.
@@ -83,7 +84,7 @@ impl Degradation {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, DegradationMonitor> {
-        self.monitor.lock().unwrap_or_else(PoisonError::into_inner)
+        self.monitor.lock()
     }
 
     /// Returns whether a peer has a newer layout that this node's slow disk has not stored. The peers then reject its

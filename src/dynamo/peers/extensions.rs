@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -91,7 +91,7 @@ impl Peers {
         Box::pin(async move {
             let reply = interpret::<M>(call.await?);
             if let (Err(ExtensionError::Unsupported), Some(boot)) = (&reply, boot) {
-                this.inner.unsupported.lock().unwrap_or_else(PoisonError::into_inner).insert((store, M::NAME), boot);
+                this.inner.unsupported.lock().insert((store, M::NAME), boot);
             }
             reply
         })
@@ -99,7 +99,7 @@ impl Peers {
 
     /// Returns `false` if the member's current process has reported that it does not support `M`.
     pub(crate) fn may_support<M: Extension>(&self, store: StoreId) -> bool {
-        let unsupported = self.inner.unsupported.lock().unwrap_or_else(PoisonError::into_inner);
+        let unsupported = self.inner.unsupported.lock();
         unsupported.get(&(store, M::NAME)).is_none_or(|boot| Some(*boot) != self.boot_of(store))
     }
 

@@ -2,8 +2,8 @@
 //! samples for degradation.
 
 use std::collections::BTreeMap;
+use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tracing::{info, warn};
@@ -37,7 +37,7 @@ impl Peers {
     }
 
     pub(super) fn down_causes(&self) -> MutexGuard<'_, BTreeMap<StoreId, DownCause>> {
-        self.inner.down_causes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.down_causes.lock()
     }
 }
 
@@ -69,7 +69,7 @@ pub(super) fn start(peers: &Peers, store: StoreId, address: String) {
                 Err(error) => {
                     peers.inner.metrics.peers.heartbeat_misses.inc();
                     explain_unreached(&peers, store, &error.to_string());
-                    peers.inner.clocks.lock().unwrap_or_else(PoisonError::into_inner).forget(store);
+                    peers.inner.clocks.lock().forget(store);
                     // Only a fast failure counts as a refused connection. Timeouts are left to the phi detector.
                     if error.is_definitely_undelivered() && now.since(sent) < HEARTBEAT_TIMEOUT {
                         let mut detector = peers.detector();
@@ -157,11 +157,11 @@ async fn on_heartbeat_reply(
     }
     let Some(ReplyBody::Alive(beat)) = &answer.reply.tell else { return };
     peers.record_peer_layout_version(store, answer.reply.head);
-    peers.inner.round_trips.lock().unwrap_or_else(PoisonError::into_inner).insert(store, now.since(sent));
+    peers.inner.round_trips.lock().insert(store, now.since(sent));
     peers.inner.seen.record_heartbeat(store, answer.from.boot, now);
     {
         let reading = ClockSample::new(sent_wall, now.since(sent), Wall(beat.wall_ms));
-        peers.inner.clocks.lock().unwrap_or_else(PoisonError::into_inner).record(store, reading);
+        peers.inner.clocks.lock().record(store, reading);
     }
     peers.degradation().on_reply(peers, store, answer.from.boot, beat.state);
     let mood = PeerFlags::from_bits(beat.state);

@@ -1,7 +1,6 @@
 //! The identity check: asks peers what they have recorded about this store, to detect a rolled-back or copied data
 //! directory (I-MINT).
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -197,7 +196,7 @@ pub(super) async fn check_identity_with(peers: &Peers, store: StoreId) -> bool {
     match query_peer(peers, store, false).await {
         CheckReply::NoAnswer => false,
         CheckReply::NotMember => {
-            peers.inner.still_joining.lock().unwrap_or_else(PoisonError::into_inner).insert(store);
+            peers.inner.still_joining.lock().insert(store);
             false
         }
         CheckReply::Refuses(reason) => {

@@ -24,7 +24,7 @@ pub mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -42,6 +42,7 @@ use crate::protocol::membership::degradation::{Cause, Verdict};
 use crate::protocol::membership::{FailureDetector, PhiRules};
 use crate::protocol::pacing::LatencyWindow;
 use crate::protocol::ring::{Chain, Member};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId, TraceId, Wall};
 
 pub(crate) use degradation::Rank;
@@ -328,7 +329,7 @@ impl Peers {
 
     /// Updates the handshake identity, after joining a cluster or changing incarnation or generation.
     pub fn update_hello(&self, change: impl FnOnce(&mut Hello)) {
-        let _one_at_a_time = self.inner.hello_update_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.inner.hello_update_lock.lock();
         let mut hello = (*self.hello()).clone();
         change(&mut hello);
         self.inner.hello.store(Arc::new(hello));
@@ -364,7 +365,7 @@ impl Peers {
 
     /// Starts heartbeats to new members and discards the state of removed ones.
     fn update_heartbeat_targets(&self) {
-        let mut beating = self.inner.heartbeat_targets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut beating = self.inner.heartbeat_targets.lock();
         let Some(chain) = self.inner.chain.load_full() else { return };
         let me = self.hello().store;
         let members: BTreeMap<StoreId, String> =
@@ -387,14 +388,10 @@ impl Peers {
             self.detector().forget(store);
             self.degradation().lock().forget(store);
             self.down_causes().remove(&store);
-            self.inner.round_trips.lock().unwrap_or_else(PoisonError::into_inner).remove(&store);
-            self.inner
-                .unsupported
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .retain(|(candidate, _), _| *candidate != store);
-            self.inner.clocks.lock().unwrap_or_else(PoisonError::into_inner).forget(store);
-            self.inner.latencies.lock().unwrap_or_else(PoisonError::into_inner).remove(&store);
+            self.inner.round_trips.lock().remove(&store);
+            self.inner.unsupported.lock().retain(|(candidate, _), _| *candidate != store);
+            self.inner.clocks.lock().forget(store);
+            self.inner.latencies.lock().remove(&store);
         }
         for (store, address) in members.into_iter().filter(|(store, _)| *store != me) {
             if beating.get(&store) != Some(&address) {
@@ -406,7 +403,7 @@ impl Peers {
 
     /// Returns whether the member should still get heartbeats at `address`.
     fn is_heartbeat_target(&self, store: StoreId, address: &str) -> bool {
-        let beating = self.inner.heartbeat_targets.lock().unwrap_or_else(PoisonError::into_inner);
+        let beating = self.inner.heartbeat_targets.lock();
         beating.get(&store).is_some_and(|candidate| candidate == address)
     }
 
@@ -459,7 +456,7 @@ impl Peers {
     }
 
     fn detector(&self) -> MutexGuard<'_, FailureDetector> {
-        self.inner.detector.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.detector.lock()
     }
 
     pub(crate) fn degradation(&self) -> &degradation::Degradation {
@@ -510,7 +507,7 @@ impl Peers {
     /// limit.
     #[must_use]
     pub fn clock_offset(&self) -> Option<(i64, bool)> {
-        self.inner.clocks.lock().unwrap_or_else(PoisonError::into_inner).median_offset()
+        self.inner.clocks.lock().median_offset()
     }
 
     /// Returns the wall-clock time. A clock known to be wrong is corrected by its offset from the peers, so that it
@@ -525,20 +522,20 @@ impl Peers {
 
     /// Returns the duration of the latest answered heartbeat to a member.
     pub(crate) fn round_trip(&self, store: StoreId) -> Option<Duration> {
-        self.inner.round_trips.lock().unwrap_or_else(PoisonError::into_inner).get(&store).copied()
+        self.inner.round_trips.lock().get(&store).copied()
     }
 
     /// Returns the 95th percentile of a member's recent RPC latencies.
     #[must_use]
     pub fn p95(&self, store: StoreId) -> Option<Duration> {
-        let latencies = self.inner.latencies.lock().unwrap_or_else(PoisonError::into_inner);
+        let latencies = self.inner.latencies.lock();
         latencies.get(&store).and_then(LatencyWindow::p95)
     }
 
     /// Returns the median of a member's recent RPC latencies.
     #[must_use]
     pub fn median(&self, store: StoreId) -> Option<Duration> {
-        let latencies = self.inner.latencies.lock().unwrap_or_else(PoisonError::into_inner);
+        let latencies = self.inner.latencies.lock();
         latencies.get(&store).and_then(LatencyWindow::median)
     }
 
@@ -631,7 +628,7 @@ impl Peers {
     }
 
     fn record_latency(&self, store: StoreId, took: Duration) {
-        let mut latencies = self.inner.latencies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latencies = self.inner.latencies.lock();
         latencies.entry(store).or_default().record(took);
     }
 
@@ -704,7 +701,7 @@ impl Handler for Peers {
                 let beat = self.build_heartbeat(from.store);
                 let (flags, now) = (PeerFlags::from_bits(beat.state), self.inner.env.clock.now());
                 self.recognition().on_heartbeat(from.store, from.boot, flags, now);
-                if this.inner.still_joining.lock().unwrap_or_else(PoisonError::into_inner).remove(&from.store) {
+                if this.inner.still_joining.lock().remove(&from.store) {
                     this.inner.peer_joined.notify_waiters();
                 }
                 if this.inner.seen.is_new_progress(&from, progress) {
@@ -785,7 +782,7 @@ impl Peers {
     /// Records whether a member rejects this node's identity. While one does and no peer is up, this node neither votes
     /// nor assigns versions.
     fn record_refusal(&self, store: StoreId, refuses: bool) {
-        let mut refusing = self.inner.refusing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refusing = self.inner.refusing.lock();
         if refuses {
             refusing.insert(store);
         } else {

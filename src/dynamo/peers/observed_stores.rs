@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,6 +15,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::platform::storage::{Keyspace, StorageError};
 use crate::platform::transport::Hello;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId};
 
 /// Metadata key prefix of the records of peer stores.
@@ -63,7 +63,7 @@ impl ObservedStores {
     /// Returns the newest observation of a store.
     #[must_use]
     pub fn get(&self, store: StoreId) -> Option<StoreObservation> {
-        self.observations.lock().unwrap_or_else(PoisonError::into_inner).get(&store).copied()
+        self.observations.lock().get(&store).copied()
     }
 
     /// Durably records a store's current run if its generation is the newest seen.
@@ -125,18 +125,18 @@ impl ObservedStores {
         [after.generation, after.boot, after.progress].into_iter().for_each(|number| value.put_u64(number));
         let key = Bytes::from([PREFIX, &store.as_bytes()[..]].concat());
         replica.persist_meta(vec![(key, value.freeze())]).await?;
-        change(self.observations.lock().unwrap_or_else(PoisonError::into_inner).entry(store).or_default());
+        change(self.observations.lock().entry(store).or_default());
         Ok(())
     }
 
     /// Records a heartbeat reply from the process with nonce `boot`.
     pub(super) fn record_heartbeat(&self, store: StoreId, boot: u64, now: Mono) {
-        self.answered.lock().unwrap_or_else(PoisonError::into_inner).insert(store, (boot, now));
+        self.answered.lock().insert(store, (boot, now));
     }
 
     /// Returns whether the process with nonce `boot` answered a heartbeat within `ALIVE_WINDOW`.
     pub(super) fn responded_recently(&self, store: StoreId, boot: u64, now: Mono) -> bool {
-        let answered = self.answered.lock().unwrap_or_else(PoisonError::into_inner);
+        let answered = self.answered.lock();
         answered.get(&store).is_some_and(|(candidate, at)| *candidate == boot && now.since(*at) < ALIVE_WINDOW)
     }
 }

@@ -7,7 +7,7 @@
 //! Bound: one entry per store that has run an identity check against this process.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use super::{PeerFlags, Peers};
@@ -80,7 +80,7 @@ impl Heartbeats {
 
 impl Peers {
     pub(super) fn recognition(&self) -> MutexGuard<'_, Recognition> {
-        self.inner.recognition.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.recognition.lock()
     }
 
     /// Returns whether the member's process considers this one up and knows its current flags.

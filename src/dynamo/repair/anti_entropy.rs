@@ -11,7 +11,7 @@
 //! worker backs off when a storage queue is full. Degraded peers are compared last.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,6 +42,7 @@ use crate::protocol::merkle::{
 };
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::{BucketSettings, Layout};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, PartitionId, Setting, StoreId};
 
 /// Timeout of one request. The peer may have to scan all keys of many partitions.
@@ -261,7 +262,7 @@ impl AntiEntropy {
                     let Inner { env, interval, .. } = &*self.inner;
                     let retry =
                         RETRY.min(interval.get()) + Duration::from_micros(env.entropy.below(RETRY.as_micros() as u64));
-                    if let Some(schedule) = self.due().get_mut(&peer) {
+                    if let Some(schedule) = self.inner.due.lock().get_mut(&peer) {
                         schedule.at = schedule.at.min(env.clock.now() + retry);
                     }
                 }
@@ -272,14 +273,14 @@ impl AntiEntropy {
     /// Repairs one partition that is marked for anti-entropy and whose replicas are all up.
     async fn repair_marked_partition(&self, snapshot: &LayoutSnapshot) {
         let (up, now) = (self.inner.peers.up(), self.inner.env.clock.now());
-        let marked = self.marks().due_partitions(&self.inner.replica.hints().marked(), now);
+        let marked = self.inner.marks.lock().due_partitions(&self.inner.replica.hints().marked(), now);
         let mut marked = marked.into_iter();
         let all_up = |partition: PartitionId| {
             let mut owners = replicas_of(snapshot.newest(), partition, None).stores().collect::<Vec<_>>().into_iter();
             owners.all(|owner| owner == snapshot.me || up.is_up(owner))
         };
         let Some((partition, mark_count)) = marked.find(|(partition, _)| all_up(*partition)) else { return };
-        self.marks().compared(partition);
+        self.inner.marks.lock().compared(partition);
         let done = self.repair(Scope { partition: Some(partition), ..Scope::default() }).await;
         if done.unfinished == 0
             && let Err(error) = self.inner.replica.clear_mark_if_unchanged(partition, mark_count).await
@@ -350,14 +351,6 @@ impl AntiEntropy {
         self.inner.layout_manager.snapshot().filter(|snapshot| snapshot.chain.live().len() == 1 && snapshot.is_member())
     }
 
-    fn marks(&self) -> MutexGuard<'_, Marks> {
-        self.inner.marks.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn due(&self) -> MutexGuard<'_, BTreeMap<StoreId, PeerSchedule>> {
-        self.inner.due.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the peers due for a comparison, and schedules their next one.
     fn due_now(&self, snapshot: &LayoutSnapshot) -> Vec<StoreId> {
         let Inner { env, peers, interval, .. } = &*self.inner;
@@ -365,7 +358,7 @@ impl AntiEntropy {
         let (now, up) = (env.clock.now(), peers.up());
         let within = |time: Duration| Duration::from_micros(env.entropy.below(time.as_micros() as u64 + 1));
         let mine: BTreeSet<StoreId> = other_members(snapshot).filter(|peer| snapshot.me < *peer).collect();
-        let mut all = self.due();
+        let mut all = self.inner.due.lock();
         all.retain(|peer, _| mine.contains(peer));
         let mut due = Vec::new();
         let (timeout, owed) = (MAX_HINT_WAIT.min(interval / 2), peers.has_incoming_hints());

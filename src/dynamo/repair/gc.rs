@@ -18,13 +18,15 @@
 mod step;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tracing::{debug, info};
+
+use crate::protocol::types::sync::Mutex;
 
 pub use step::execute_gc_step;
 
@@ -163,7 +165,7 @@ impl Reaper {
     }
 
     fn lock_state(&self) -> MutexGuard<'_, PassState> {
-        self.inner.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.memory.lock()
     }
 
     async fn run(self) {
@@ -717,7 +719,7 @@ struct PartitionClaim<'a> {
 
 impl<'a> PartitionClaim<'a> {
     fn acquire(busy: &'a Mutex<BTreeSet<PartitionId>>, partition: PartitionId) -> Option<Self> {
-        let free = busy.lock().unwrap_or_else(PoisonError::into_inner).insert(partition);
+        let free = busy.lock().insert(partition);
         // Build the guard only on success: dropping one releases the claim.
         free.then(|| Self { partition, busy })
     }
@@ -725,7 +727,7 @@ impl<'a> PartitionClaim<'a> {
 
 impl Drop for PartitionClaim<'_> {
     fn drop(&mut self) {
-        self.busy.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.partition);
+        self.busy.lock().remove(&self.partition);
     }
 }
 

@@ -22,7 +22,7 @@ mod bundles;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,6 +47,7 @@ use crate::protocol::causality::{MergeRules, decode_object, digest_of_record, en
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::{AdaptiveWindow, Backoff};
 use crate::protocol::ring::live::replicas_of;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, ObjectId, PartitionId, Setting, StoreId, Wall};
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -257,7 +258,7 @@ impl Hints {
     }
 
     fn targets(&self) -> MutexGuard<'_, BTreeMap<StoreId, Replaying>> {
-        self.inner.targets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.targets.lock()
     }
 
     /// Returns the delivery progress by target.

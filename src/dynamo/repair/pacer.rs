@@ -6,11 +6,12 @@
 //!
 //! Hint delivery and recovery never rest, because data lacks a replica until they finish.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::platform::env::{Clock, Env};
 use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 
 /// The share of time that a step's worker gets while it yields.
 #[derive(Clone, Copy, Debug)]
@@ -53,8 +54,7 @@ impl Pacer {
         match priority {
             Priority::High => Some(rest),
             Priority::Low => {
-                let (now, mut end) =
-                    (self.clock.now(), self.low_rests_end.lock().unwrap_or_else(PoisonError::into_inner));
+                let (now, mut end) = (self.clock.now(), self.low_rests_end.lock());
                 *end = now.max(*end) + rest;
                 Some(end.since(now))
             }

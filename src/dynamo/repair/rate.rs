@@ -1,11 +1,12 @@
 //! Bandwidth limits for background workers.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::worker::Worker;
 use crate::platform::env::{Clock, Env};
 use crate::protocol::pacing::TokenBucket;
+use crate::protocol::types::sync::Mutex;
 
 /// Maximum sleep before checking whether the rate has changed.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,7 +46,7 @@ impl RateLimiter {
     }
 
     fn take(&self, per_second: u64, burst: u64, some: u64) -> Result<u64, Duration> {
-        let (now, mut bucket) = (self.clock.now(), self.bucket.lock().unwrap_or_else(PoisonError::into_inner));
+        let (now, mut bucket) = (self.clock.now(), self.bucket.lock());
         if bucket.0 != per_second {
             *bucket = (per_second, TokenBucket::new(per_second, burst, now));
         }

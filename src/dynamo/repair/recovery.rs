@@ -18,7 +18,7 @@ mod rollback;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +41,7 @@ use crate::protocol::gc::Epoch;
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::placements;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Incarnation, Key, ObjectId, PartitionId, StoreId};
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -77,7 +78,7 @@ impl RecoveryState {
     }
 
     fn accepted(&self) -> MutexGuard<'_, BTreeMap<PartitionId, usize>> {
-        self.accepted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.accepted.lock()
     }
 }
 
@@ -380,7 +381,7 @@ impl RecoveryWorker {
     }
 
     fn copied(&self) -> MutexGuard<'_, ResyncProgress> {
-        self.copied.lock().unwrap_or_else(PoisonError::into_inner)
+        self.copied.lock()
     }
 
     /// Fetches one page of a partition from a replica, starting after key `after`.

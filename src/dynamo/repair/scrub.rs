@@ -10,7 +10,7 @@
 //! It reads 256 keys or 256 KiB at a time and rests after each chunk (see `pacer`).
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +25,7 @@ use crate::dynamo::replica::{Leaves, Replica, ReplicaError, Scrubbed};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Keyspace, StorageError};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{PartitionId, Setting, Wall};
 
 const REPORT: &[u8] = b"scrub/report";
@@ -159,26 +160,22 @@ impl Scrub {
     pub fn report(&self) -> Report {
         let health = self.inner.replica.health();
         let waiting = {
-            let found = self.inner.found.lock().unwrap_or_else(PoisonError::into_inner);
+            let found = self.inner.found.lock();
             found.iter().filter(|stored| health.is_quarantined(stored)).count() as u64
         };
         Report { waiting, ..*self.lock() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Report> {
-        self.inner.report.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_pending(&self) -> MutexGuard<'_, PendingScrub> {
-        self.inner.ahead.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.report.lock()
     }
 
     /// Persists the time from which the first pass is scheduled, unless already set.
     async fn schedule_first_pass(&self) -> Result<(), ReplicaError> {
-        if self.lock().began.is_some() || self.lock_pending().since.is_some() {
+        if self.lock().began.is_some() || self.inner.ahead.lock().since.is_some() {
             return Ok(());
         }
-        self.lock_pending().since = Some(self.inner.env.clock.wall());
+        self.inner.ahead.lock().since = Some(self.inner.env.clock.wall());
         self.save_checkpoint().await
     }
 
@@ -236,7 +233,7 @@ impl Scrub {
         // A future time was written by a fast clock. Its real age is unknown, so treat it as overdue.
         let passed = |since: Wall| now.0.checked_sub(since.0).map_or(Duration::MAX, Duration::from_millis);
         match (began, ended) {
-            (None, _) => own.saturating_sub(self.lock_pending().since.map_or(Duration::ZERO, passed)),
+            (None, _) => own.saturating_sub(self.inner.ahead.lock().since.map_or(Duration::ZERO, passed)),
             // A restart interrupted the pass.
             (Some(_), None) => (own / 64).min(MAX_RESUME_DELAY),
             (Some(_), Some(ended)) => (interval - own / 16).saturating_sub(passed(ended)),
@@ -252,8 +249,8 @@ impl Scrub {
         };
         if first == 0 {
             *self.lock() = Report { began: Some(env.clock.wall()), ..Report::default() };
-            self.inner.found.lock().unwrap_or_else(PoisonError::into_inner).clear();
-            *self.lock_pending() = PendingScrub::default();
+            self.inner.found.lock().clear();
+            *self.inner.ahead.lock() = PendingScrub::default();
             // Persist the start, so that a restart resumes this pass.
             self.save_checkpoint().await?;
         }
@@ -261,7 +258,7 @@ impl Scrub {
         for partition in (first..q).map(PartitionId) {
             worker.progress(u64::from(partition.0), u64::from(q));
             if self.scrub(partition).await? {
-                self.lock_pending().again.insert(partition.0);
+                self.inner.ahead.lock().again.insert(partition.0);
             }
             self.lock().next = partition.0 + 1;
             if env.clock.now().since(remembered) >= CHECKPOINT_INTERVAL {
@@ -273,12 +270,12 @@ impl Scrub {
         let until = env.clock.now() + RETRY;
         loop {
             // Remove the entry only after success, so that a failure retries it.
-            let Some(partition) = self.lock_pending().again.first().copied().map(PartitionId) else { break };
+            let Some(partition) = self.inner.ahead.lock().again.first().copied().map(PartitionId) else { break };
             while !replica.health().is_synced(partition) && env.clock.now() < until {
                 env.clock.sleep(POLL_INTERVAL).await;
             }
             self.scrub(partition).await?;
-            self.lock_pending().again.remove(&partition.0);
+            self.inner.ahead.lock().again.remove(&partition.0);
         }
         {
             let mut report = self.lock();
@@ -305,7 +302,7 @@ impl Scrub {
     }
 
     async fn save_checkpoint(&self) -> Result<(), ReplicaError> {
-        let kept = ScrubCheckpoint { report: self.report(), ahead: self.lock_pending().clone() };
+        let kept = ScrubCheckpoint { report: self.report(), ahead: self.inner.ahead.lock().clone() };
         let value = serde_json::to_vec(&kept).map_err(|error| ReplicaError::Malformed(error.to_string()))?;
         let entry = (Bytes::from_static(REPORT), Bytes::from(value));
         self.retry_if_overloaded(|| self.inner.replica.persist_meta(vec![entry.clone()])).await
@@ -356,7 +353,7 @@ impl Scrub {
             }
             gap |= chunk_gap;
             {
-                let mut found = self.inner.found.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut found = self.inner.found.lock();
                 let capacity = MAX_TRACKED_KEYS.saturating_sub(found.len());
                 found.extend(damaged.into_iter().take(capacity));
             }

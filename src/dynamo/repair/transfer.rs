@@ -17,7 +17,7 @@
 //! the round. Degraded sources are read last.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -38,6 +38,7 @@ use crate::platform::storage::Keyspace;
 use crate::platform::transport::messages::{Fetch, Page, PageEntry, ReplyBody, RequestBody};
 use crate::protocol::gc::{Epoch, GcStateTransfer};
 use crate::protocol::ring::sync::PendingTransfer;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, PartitionId, StoreId};
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -100,7 +101,7 @@ enum TransferError {
 
 impl std::fmt::Debug for Transfers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Transfers").field(&*self.progress()).finish()
+        f.debug_tuple("Transfers").field(&*self.inner.progress.lock()).finish()
     }
 }
 
@@ -131,11 +132,7 @@ impl Transfers {
     /// Returns the current transfer progress.
     #[must_use]
     pub fn now(&self) -> Progress {
-        self.progress().clone()
-    }
-
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.inner.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.progress.lock().clone()
     }
 
     async fn run(self) {
@@ -177,7 +174,7 @@ impl Transfers {
         metrics.layout.gains_left.set(i64::try_from(gains.len()).unwrap_or(i64::MAX));
         let left: u64 = gains.iter().map(|gain| gain.sources.len() as u64).sum();
         {
-            let mut progress = self.progress();
+            let mut progress = self.inner.progress.lock();
             if progress.layout != layout {
                 *progress = Progress { layout, total: left, began: Some(env.clock.now()), ..Progress::default() };
             }
@@ -188,7 +185,7 @@ impl Transfers {
             }
         }
         if gains.is_empty() {
-            let mut progress = self.progress();
+            let mut progress = self.inner.progress.lock();
             if progress.began.take().is_some() && progress.total > 0 {
                 let Progress { layout, objects, bytes, .. } = *progress;
                 info!(layout, objects, bytes, "finished all partition transfers for the layout");
@@ -254,7 +251,7 @@ impl Transfers {
         for (partition, source) in pairs {
             match &remembered {
                 Ok(()) => {
-                    let mut progress = self.progress();
+                    let mut progress = self.inner.progress.lock();
                     progress.done += 1;
                     self.inner.worker.progress(progress.done, progress.total);
                     drop(progress);
@@ -288,7 +285,7 @@ impl Transfers {
         };
         self.inner.metrics.layout.transfer_failures.inc();
         self.inner.worker.record_error(reason.clone());
-        self.progress().trouble = Some(reason.clone());
+        self.inner.progress.lock().trouble = Some(reason.clone());
         failures.add(partition, reason);
     }
 
@@ -403,7 +400,7 @@ impl Transfers {
         metrics.layout.transferred_objects.inc_by(objects);
         metrics.layout.transferred_bytes.inc_by(bytes);
         {
-            let mut progress = self.progress();
+            let mut progress = self.inner.progress.lock();
             progress.objects += objects;
             progress.bytes += bytes;
         }

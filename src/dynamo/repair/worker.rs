@@ -7,7 +7,7 @@
 //! Triggering a worker ends its current sleep. A paused worker remembers the trigger. Only each worker's last error is
 //! kept.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -16,6 +16,7 @@ use super::pacer::{Pacer, Priority};
 use crate::dynamo::peers::Peers;
 use crate::platform::env::{Clock, Env};
 use crate::protocol::membership::degradation::Cause;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Setting, Wall};
 
 /// A cloneable registry of a node's background workers.
@@ -57,14 +58,14 @@ impl WorkerRegistry {
         let (rate, pacer) = (rate.map(Setting::from), Arc::clone(&self.pacer));
         let inner = Inner { name, description: about, rate, clock, pacer, control: orders, log };
         let worker = Worker { inner: Arc::new(inner) };
-        self.workers.lock().unwrap_or_else(PoisonError::into_inner).push(worker.clone());
+        self.workers.lock().push(worker.clone());
         worker
     }
 
     /// Returns all workers in registration order.
     #[must_use]
     pub fn all(&self) -> Vec<Worker> {
-        self.workers.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.workers.lock().clone()
     }
 
     /// Looks up a worker by name.
@@ -184,7 +185,7 @@ impl Worker {
     }
 
     fn lock(&self) -> MutexGuard<'_, WorkerStatus> {
-        self.inner.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.log.lock()
     }
 
     /// Waits while the worker is paused. Call only at a safe point.

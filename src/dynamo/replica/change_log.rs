@@ -10,8 +10,8 @@ mod tests;
 mod trim;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -27,6 +27,7 @@ use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageErro
 use crate::platform::transport::messages::changes::LogPosition;
 use crate::protocol::gc::Epoch;
 use crate::protocol::ring::{FeedId, Layout};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{PartitionId, Wall};
 use record::{Record, StoredLog};
 
@@ -79,10 +80,6 @@ struct PendingRecord {
 /// The records of one batch, as their logs and end offsets.
 #[derive(Default)]
 pub(super) struct Appended(Vec<(Arc<ChangeLog>, u64)>);
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl ChangeLog {
     fn new(feed: FeedId, trimmed: LogPosition, head: LogPosition) -> Arc<Self> {
@@ -156,7 +153,7 @@ impl ChangeLogs {
         now: Wall,
         batch: &mut Batch,
     ) -> (Arc<ChangeLog>, u64) {
-        let mut state = lock(&log.state);
+        let mut state = log.state.lock();
         let last = state.pending.back().map_or(state.head, |record| record.end);
         let (time, layout) = (last.time.max(now.0), self.layout.load(Ordering::Acquire));
         let end = LogPosition { offset: last.offset + Record::size_of(keys.clone()), time };
@@ -171,7 +168,7 @@ impl Appended {
     /// Shows the records to readers, once their batch has been committed.
     pub(super) fn publish(self, buggify: &Buggify) {
         for (log, end) in self.0 {
-            let mut state = lock(&log.state);
+            let mut state = log.state.lock();
             state.pending.iter_mut().filter(|record| record.end.offset == end).for_each(|own| own.is_committed = true);
             let skips =
                 |record: &PendingRecord| record.end.offset < end && buggify.breaks(bugs::FEED_PASSES_UNCOMMITTED);
@@ -207,7 +204,7 @@ impl Replica {
         if logs.layout.load(Ordering::Acquire) == layout.version() {
             return;
         }
-        let mut all = lock(&logs.all);
+        let mut all = logs.all.lock();
         let active = layout.feeds().map(|(bucket, feed)| {
             let log = all.entry(feed).or_insert_with(|| ChangeLog::new(feed, logs.origin, logs.origin));
             (Bytes::copy_from_slice(bucket.as_str().as_bytes()), Arc::clone(log))
@@ -219,7 +216,7 @@ impl Replica {
     /// Records that the other owners of a gained partition have collected tombstones, which no log here has.
     pub(super) async fn record_missed_gc(&self, partition: PartitionId, sealed: Epoch) -> Result<(), ReplicaError> {
         let (logs, layout) = (&self.inner.change_logs, sealed.layout());
-        let recorded = lock(&logs.missed_gc).get(&partition).copied().unwrap_or(0);
+        let recorded = logs.missed_gc.lock().get(&partition).copied().unwrap_or(0);
         // A round that this store sealed too may have covered a bucket that it did not own then.
         let took_part =
             sealed <= self.sealed(partition) && self.inner.buggify.breaks(bugs::FEED_TRUSTS_OTHER_BUCKETS_GC);
@@ -228,7 +225,7 @@ impl Replica {
         }
         let entry = (partition_key(MISSED_GC, partition).into(), Bytes::copy_from_slice(&layout.to_be_bytes()));
         self.persist_meta(vec![entry]).await?;
-        lock(&logs.missed_gc).insert(partition, layout);
+        logs.missed_gc.lock().insert(partition, layout);
         Ok(())
     }
 

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -20,6 +20,7 @@ use super::{Replica, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::merkle::leaf_element;
 use crate::protocol::ring::Grid;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, PartitionId};
 
 const PREFIX: &[u8] = b"merkle/class/";
@@ -58,24 +59,20 @@ impl Classes {
         Self(Mutex::new(recorded))
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<Bytes, u16>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether all buckets use the default class.
     pub(super) fn is_empty(&self) -> bool {
-        self.all().is_empty()
+        self.0.lock().is_empty()
     }
 
     /// Returns the placement class of a bucket prefix.
     pub(super) fn of(&self, front: &Bytes) -> u16 {
-        self.all().get(front).copied().unwrap_or(0)
+        self.0.lock().get(front).copied().unwrap_or(0)
     }
 
     /// Returns the placement classes that may be in use in a partition.
     pub(super) fn in_partition(&self, partition: PartitionId) -> BTreeSet<u16> {
         let front = partition.0.to_be_bytes();
-        let recorded = self.all();
+        let recorded = self.0.lock();
         let others = recorded.range(Bytes::copy_from_slice(&front)..).take_while(|(key, _)| key.starts_with(&front));
         others.map(|(_, class)| *class).chain([0]).collect()
     }
@@ -107,10 +104,10 @@ impl Classes {
         let key = [PREFIX, front].concat();
         if class == 0 {
             batch.delete(Keyspace::Meta, key);
-            self.all().remove(front);
+            self.0.lock().remove(front);
         } else {
             batch.put(Keyspace::Meta, key, class.to_be_bytes().to_vec());
-            self.all().insert(front.clone(), class);
+            self.0.lock().insert(front.clone(), class);
         }
     }
 }

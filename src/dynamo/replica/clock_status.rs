@@ -4,9 +4,9 @@
 //! step, detected against the monotonic clock, voids it at once. New confirmations are then briefly ignored, because
 //! their samples may predate the step.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, Wall};
 
 /// Time for which a clock confirmation is valid.
@@ -43,8 +43,8 @@ impl ClockConfirmation {
 impl ClockStatus {
     /// Records that the wall clock is accurate to `within`. `None` means wrong or unknown.
     pub(super) fn confirm(&self, within: Option<Duration>, now: Mono, wall: Wall) {
-        let mut confirmation = self.confirmation.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut ignore_until = self.ignore_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut confirmation = self.confirmation.lock();
+        let mut ignore_until = self.ignore_until.lock();
         if confirmation.is_some_and(|confirmation| !confirmation.matches_clock(now, wall)) {
             *ignore_until = now + IGNORE_AFTER_STEP;
         }
@@ -55,14 +55,14 @@ impl ClockStatus {
 
     /// Returns whether the clock was stepped so recently that the comparison with other members may not show it yet.
     pub(super) fn has_stepped(&self, now: Mono, wall: Wall) -> bool {
-        let confirmation = self.confirmation.lock().unwrap_or_else(PoisonError::into_inner);
+        let confirmation = self.confirmation.lock();
         confirmation.is_some_and(|confirmation| !confirmation.matches_clock(now, wall))
-            || now < *self.ignore_until.lock().unwrap_or_else(PoisonError::into_inner)
+            || now < *self.ignore_until.lock()
     }
 
     /// Returns whether the latest confirmation is still valid at these clock readings.
     pub(super) fn is_confirmed(&self, now: Mono, wall: Wall) -> bool {
-        let confirmation = *self.confirmation.lock().unwrap_or_else(PoisonError::into_inner);
+        let confirmation = *self.confirmation.lock();
         confirmation.is_some_and(|confirmation| {
             confirmation.is_accurate
                 && now.since(confirmation.mono) <= CONFIRMATION_TTL

@@ -10,7 +10,6 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use tracing::{info, warn};
 
@@ -18,6 +17,7 @@ use super::MergeCause;
 use crate::platform::storage::Space;
 use crate::protocol::causality::Object;
 use crate::protocol::types::Setting;
+use crate::protocol::types::sync::Mutex;
 
 /// The amount of disk space to keep free.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,7 +82,7 @@ impl DiskSpaceTracker {
 
     /// Records a free-space measurement. `None` disables the reserve.
     pub(super) fn record_measurement(&self, space: Option<Space>) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = space;
+        *self.last.lock() = space;
         // Hysteresis of 5% of the reserve prevents flapping.
         let was_short = self.is_below_reserve();
         let kept = |space: Space| self.reserve.get().of(space.total);
@@ -135,7 +135,7 @@ impl DiskSpaceTracker {
     /// Returns the last measurement and the reserve in bytes, if the store can measure its space.
     #[must_use]
     pub fn space(&self) -> Option<(Space, u64)> {
-        let space = (*self.last.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let space = (*self.last.lock())?;
         Some((space, self.reserve.get().of(space.total)))
     }
 

@@ -24,7 +24,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, RwLockReadGuard};
 
 use bytes::Bytes;
 
@@ -45,6 +45,7 @@ use crate::protocol::gc::{
     Epoch, GcCandidate, GcMarkError, GcRound, GcRoundId, GcStage, GcState, GcStateTransfer, GcStatus, NoSuchRound,
     StaleEpochError,
 };
+use crate::protocol::types::sync::RwLock;
 use crate::protocol::types::{PartitionId, Stamp, Wall};
 
 const COLLECT: &[u8] = b"collect/";
@@ -160,7 +161,7 @@ impl GcStates {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<PartitionId, Arc<GcState>>> {
-        self.states.read().unwrap_or_else(PoisonError::into_inner)
+        self.states.read()
     }
 
     /// Returns a partition's GC state, if it has any.
@@ -173,7 +174,7 @@ impl GcStates {
 
     fn set(&self, partition: PartitionId, gc_state: GcState) {
         let gc_state = Arc::new(gc_state);
-        self.states.write().unwrap_or_else(PoisonError::into_inner).insert(partition, Arc::clone(&gc_state));
+        self.states.write().insert(partition, Arc::clone(&gc_state));
         self.update_summary(partition, &gc_state);
         self.any.store(true, Ordering::Release);
     }
@@ -209,7 +210,7 @@ impl GcStates {
             return Ok(());
         }
         let sealed = self.layout_epoch();
-        let gained = || self.gained.read().unwrap_or_else(PoisonError::into_inner).contains(&partition);
+        let gained = || self.gained.read().contains(&partition);
         if self.gains.load(Ordering::Acquire) && read < sealed && gained() {
             return Err(StaleEpochError { read, sealed });
         }
@@ -345,7 +346,7 @@ impl Replica {
         let gains = !gained.is_empty() && !self.inner.buggify.breaks(bugs::NEW_OWNER_SKIPS_GC_STATE);
         // Update the rejection rules before publishing the layout version that they compare against.
         books.closed.fetch_max(version, Ordering::AcqRel);
-        *books.gained.write().unwrap_or_else(PoisonError::into_inner) = gained;
+        *books.gained.write() = gained;
         books.gains.store(gains, Ordering::Release);
         books.layout.fetch_max(version, Ordering::AcqRel);
     }

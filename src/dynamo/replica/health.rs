@@ -9,7 +9,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -18,6 +17,7 @@ use super::disk_space::{DiskSpaceTracker, Reserve};
 use super::identity::partition_key;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::types::PartitionId;
+use crate::protocol::types::sync::Mutex;
 
 const UNSYNCED: &[u8] = b"unsynced/";
 /// Stored flag value of an unsynced partition.
@@ -85,19 +85,19 @@ impl Health {
     /// Whether the partition has been completely synced.
     #[must_use]
     pub fn is_synced(&self, partition: PartitionId) -> bool {
-        self.is_healthy() || !self.lock_problems().unsynced.contains_key(&partition)
+        self.is_healthy() || !self.problems.lock().unsynced.contains_key(&partition)
     }
 
     /// Whether the key is quarantined.
     #[must_use]
     pub fn is_quarantined(&self, stored: &Bytes) -> bool {
-        !self.is_healthy() && self.lock_problems().quarantined.contains_key(stored)
+        !self.is_healthy() && self.problems.lock().quarantined.contains_key(stored)
     }
 
     /// Whether any key of the partition is quarantined.
     #[must_use]
     pub fn is_damaged(&self, partition: PartitionId) -> bool {
-        !self.is_healthy() && self.lock_problems().quarantined.values().any(|at| *at == partition)
+        !self.is_healthy() && self.problems.lock().quarantined.values().any(|at| *at == partition)
     }
 
     /// Returns whether a failed commit has made the node read-only until restart.
@@ -115,26 +115,26 @@ impl Health {
     /// Returns the partitions that await a resync.
     #[must_use]
     pub fn unsynced(&self) -> Vec<PartitionId> {
-        self.lock_problems().unsynced.keys().copied().collect()
+        self.problems.lock().unsynced.keys().copied().collect()
     }
 
     /// Returns a token that changes each time the partition is flagged unsynced, or `None` if it is synced.
     #[must_use]
     pub fn resync_token(&self, partition: PartitionId) -> Option<u64> {
-        self.lock_problems().unsynced.get(&partition).copied()
+        self.problems.lock().unsynced.get(&partition).copied()
     }
 
     /// Returns whether the partition was rolled back and has not yet recovered. It may have lost its promise to reject
     /// data read before a tombstone GC round.
     #[must_use]
     pub fn is_rolled_back(&self, partition: PartitionId) -> bool {
-        !self.is_healthy() && self.lock_problems().rolled_back.contains(&partition)
+        !self.is_healthy() && self.problems.lock().rolled_back.contains(&partition)
     }
 
     /// Returns the quarantined keys with their partitions.
     #[must_use]
     pub fn quarantined(&self) -> Vec<(PartitionId, Bytes)> {
-        self.lock_problems().quarantined.iter().map(|(stored, partition)| (*partition, stored.clone())).collect()
+        self.problems.lock().quarantined.iter().map(|(stored, partition)| (*partition, stored.clone())).collect()
     }
 
     /// Subscribes to changes of the unsynced and quarantined sets.
@@ -174,7 +174,7 @@ impl Health {
         mut extra: Batch,
         rolled_back: bool,
     ) -> Result<(), StorageError> {
-        let _marking = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _marking = self.marking.lock();
         // Update memory first, so that the partitions stop serving even if the commit fails.
         self.change(|problems| {
             problems.marks += 1;
@@ -198,7 +198,7 @@ impl Health {
         partition: PartitionId,
         resync_token: u64,
     ) -> Result<bool, StorageError> {
-        let _marking = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _marking = self.marking.lock();
         if self.resync_token(partition).is_some_and(|last| last != resync_token) {
             return Ok(false);
         }
@@ -223,12 +223,8 @@ impl Health {
         self.change(|problems| problems.quarantined.retain(|local, _| !stored.contains(local)));
     }
 
-    fn lock_problems(&self) -> MutexGuard<'_, HealthProblems> {
-        self.problems.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn change<T>(&self, change: impl FnOnce(&mut HealthProblems) -> T) -> T {
-        let mut problems = self.lock_problems();
+        let mut problems = self.problems.lock();
         let result = change(&mut problems);
         self.count.store(problems.unsynced.len() + problems.quarantined.len(), Ordering::Release);
         drop(problems);

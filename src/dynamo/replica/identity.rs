@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use super::clock_status::ClockStatus;
 use crate::platform::env::Env;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{PreviousRun, StartupDecision, TimestampLease, actor_of};
+use crate::protocol::types::sync::{Mutex, RwLock};
 use crate::protocol::types::{ActorId, Incarnation, Mono, NodeId, OwnershipId, PartitionId, Stamp, StoreId, Wall};
 
 pub(super) const NODE: &[u8] = b"identity/node";
@@ -247,7 +248,7 @@ impl Identity {
     /// Returns the generation, which increases with each start of this data directory.
     #[must_use]
     pub fn generation(&self) -> u64 {
-        *self.generation.read().unwrap_or_else(PoisonError::into_inner)
+        *self.generation.read()
     }
 
     /// Returns the random nonce of this process run.
@@ -333,7 +334,7 @@ impl Identity {
         if self.progress() > self.known_progress() && now < due {
             return Ok(());
         }
-        let _changing = self.lock_for_update();
+        let _changing = self.changing.lock();
         let progress = self.progress() + 1;
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, PROGRESS, progress.to_be_bytes().to_vec());
@@ -370,7 +371,7 @@ impl Identity {
 
     /// Generates and flushes a new incarnation, which all later writes use.
     pub fn renew(&self, reason: Renewal) -> Result<(), StorageError> {
-        let _changing = self.lock_for_update();
+        let _changing = self.changing.lock();
         let incarnation = Incarnation(self.env.entropy.u128());
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, INCARNATION, incarnation.0.to_be_bytes().to_vec());
@@ -402,7 +403,7 @@ impl Identity {
 
     /// Generates new ownership IDs for several partitions in one flush.
     pub fn renew_ownership_ids(&self, partitions: &[PartitionId]) -> Result<(), StorageError> {
-        let _changing = self.lock_for_update();
+        let _changing = self.changing.lock();
         let tenures: Vec<_> = partitions.iter().map(|at| (*at, OwnershipId(self.env.entropy.u64()))).collect();
         let mut batch = Batch::new();
         for (partition, tenure) in &tenures {
@@ -434,14 +435,14 @@ impl Identity {
 
     /// Raises the generation and progress counter above the values that peers have seen.
     pub fn catch_up(&self, generation: u64, progress: u64) -> Result<(), StorageError> {
-        let _changing = self.lock_for_update();
+        let _changing = self.changing.lock();
         let generation = self.generation().max(generation.saturating_add(1));
         let progress = self.progress().max(progress.saturating_add(1));
         let mut batch = Batch::new();
         batch.put(Keyspace::Meta, GENERATION, generation.to_be_bytes().to_vec());
         batch.put(Keyspace::Meta, PROGRESS, progress.to_be_bytes().to_vec());
         self.storage.commit(batch, Durability::Flush)?;
-        *self.generation.write().unwrap_or_else(PoisonError::into_inner) = generation;
+        *self.generation.write() = generation;
         self.known_progress.store(progress, Ordering::Release);
         self.progress.store(progress, Ordering::Release);
         Ok(())
@@ -512,15 +513,15 @@ impl Identity {
 
     /// Raises the in-memory GC watermark after its entry has been committed.
     pub(super) fn raise_gc_watermark(&self, partition: PartitionId, dropped: Stamp) {
-        let _changing = self.lock_for_update();
-        let floors = &mut self.current.write().unwrap_or_else(PoisonError::into_inner).floors;
+        let _changing = self.changing.lock();
+        let floors = &mut self.current.write().floors;
         let floor = floors.entry(partition).or_default();
         *floor = dropped.max(*floor);
     }
 
     /// Durably extends the upper bound on issued timestamps, unless the clock was reset since `era`.
     pub(super) fn extend_lease(&self, era: u64, last: Stamp, wall: Wall) -> Result<TimestampLease, StorageError> {
-        let _changing = self.lock_for_update();
+        let _changing = self.changing.lock();
         let (held, now) = {
             let current = self.read();
             (current.lease, current.era)
@@ -537,20 +538,16 @@ impl Identity {
         Ok(lease)
     }
 
-    fn lock_for_update(&self) -> MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn label(&self) -> String {
         format!("{:032x}", self.incarnation().0)
     }
 
     fn read(&self) -> RwLockReadGuard<'_, ActorState> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner)
+        self.current.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, ActorState> {
-        self.current.write().unwrap_or_else(PoisonError::into_inner)
+        self.current.write()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Runs slow file operations outside the storage threads, so that requests do not queue behind them.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use tracing::warn;
@@ -25,7 +25,7 @@ impl Replica {
     }
 
     fn spawn_unless_stopped(&self, job: impl FnOnce() + Send + 'static) -> Result<(), StorageError> {
-        let mut threads = self.inner.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut threads = self.inner.threads.lock();
         if !self.inner.queues[0].is_closed() {
             threads.retain(|thread| !thread.is_finished());
             let thread = std::thread::Builder::new().name("maintenance".into()).spawn(job);

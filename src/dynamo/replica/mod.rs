@@ -47,13 +47,15 @@ pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
+
+use crate::protocol::types::sync::Mutex;
 
 pub use audit::{Audit, audit};
 pub(crate) use claim::Claim;
@@ -393,7 +395,7 @@ impl Replica {
             let _ = queue.send(Op::Stop).await;
             queue.closed().await;
         }
-        let threads = std::mem::take(&mut *self.inner.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        let threads = std::mem::take(&mut *self.inner.threads.lock());
         for thread in threads {
             // The panic hook has already reported any panic.
             let _ = thread.join();

@@ -11,7 +11,7 @@
 //! `QUEUE` bounds the queue; when it is full, writes are rejected before they get a dot. `BATCH` bounds a batch.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +41,7 @@ use crate::protocol::causality::{
 };
 use crate::protocol::gc::{Epoch, GcState};
 use crate::protocol::merkle::{hour_of, leaf_element};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Digest, Mono, PartitionId, Stamp, StoreId};
 
 /// Maximum queued operations per shard.
@@ -498,7 +499,7 @@ impl Shard {
     }
 
     fn recent(&self) -> MutexGuard<'_, RecentWrites> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recent.lock()
     }
 
     /// Returns whether the key was written so recently that replication may still be in flight.

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use crate::platform::storage::{Copies, CopySize, Keyspace, StorageError};
 use crate::protocol::ring::Layout;
 use crate::protocol::snapshot::SnapshotParticipant;
 use crate::protocol::types::lock::SlotId;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::version::Version;
 use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
 
@@ -83,7 +84,7 @@ impl Replica {
     /// Runs `change` on this node's snapshot participant state.
     pub fn snapshot_part<T>(&self, change: impl FnOnce(&mut SnapshotParticipant) -> T) -> T {
         let snapshotting = &self.inner.snapshotting;
-        let mut part = snapshotting.part.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut part = snapshotting.part.lock();
         let result = change(&mut part);
         snapshotting.open.store(part.is_open(), Ordering::Release);
         result
@@ -103,12 +104,12 @@ impl Replica {
     /// Returns the size of the most recently measured store copy.
     #[must_use]
     pub fn copy_weight(&self) -> CopySize {
-        *self.inner.snapshotting.weight.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.inner.snapshotting.weight.lock()
     }
 
     /// Records the size of this round's store copy.
     pub fn note_copy_weight(&self, weight: CopySize) {
-        *self.inner.snapshotting.weight.lock().unwrap_or_else(PoisonError::into_inner) = weight;
+        *self.inner.snapshotting.weight.lock() = weight;
     }
 
     /// Waits for all queued storage operations, including deletions that passed their check before a snapshot began.

@@ -1,9 +1,10 @@
 //! Queues that give each key one batch in flight, while the operations that arrive meanwhile share the next.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use crate::protocol::types::ObjectId;
+use crate::protocol::types::sync::Mutex;
 
 /// The waiting operations of each key that has a batch in flight.
 pub(crate) struct KeyQueues<T>(Mutex<BTreeMap<ObjectId, VecDeque<T>>>);
@@ -16,7 +17,7 @@ impl<T> Default for KeyQueues<T> {
 
 impl<T> KeyQueues<T> {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectId, VecDeque<T>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Appends an operation. Returns whether the key was idle, in which case the caller must run its batches.

@@ -4,7 +4,7 @@
 //! patience ends first, the proposer returns the lock, and the node that received the request settles it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -16,6 +16,7 @@ use crate::datatypes::atomic::Step;
 use crate::dynamo::coordinator::time_left;
 use crate::dynamo::replica::Claim;
 use crate::protocol::types::lock::Lock;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, ObjectId};
 
 /// Interval at which a waiting operation checks that the lock's node is up.
@@ -33,7 +34,7 @@ pub(super) struct ParkedOperation {
 
 impl Parked {
     fn keys(&self) -> MutexGuard<'_, BTreeMap<ObjectId, Vec<ParkedOperation>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn take(&self, id: &ObjectId) -> Vec<ParkedOperation> {

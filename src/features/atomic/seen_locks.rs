@@ -2,8 +2,8 @@
 //! failed is found although no client uses the key.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, ObjectId};
 
 /// Maximum number of keys. A lock beyond it is settled when its key is next used.
@@ -13,12 +13,8 @@ const MAX_KEYS: usize = 65_536;
 pub(crate) struct SeenLocks(Mutex<BTreeMap<ObjectId, Mono>>);
 
 impl SeenLocks {
-    fn keys(&self) -> MutexGuard<'_, BTreeMap<ObjectId, Mono>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn record(&self, id: &ObjectId, is_locked: bool, now: impl FnOnce() -> Mono) {
-        let mut keys = self.keys();
+        let mut keys = self.0.lock();
         if !is_locked {
             keys.remove(id);
         } else if keys.len() < MAX_KEYS {
@@ -28,12 +24,12 @@ impl SeenLocks {
 
     /// Returns the keys whose last vote was before `time`.
     pub(crate) fn before(&self, time: Mono) -> Vec<ObjectId> {
-        self.keys().iter().filter(|(_, seen)| **seen < time).map(|(id, _)| id.clone()).collect()
+        self.0.lock().iter().filter(|(_, seen)| **seen < time).map(|(id, _)| id.clone()).collect()
     }
 
     /// Forgets a key, unless it has had a vote since `time`.
     pub(crate) fn forget(&self, id: &ObjectId, time: Mono) {
-        let mut keys = self.keys();
+        let mut keys = self.0.lock();
         if keys.get(id).is_some_and(|seen| *seen < time) {
             keys.remove(id);
         }

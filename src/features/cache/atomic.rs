@@ -3,7 +3,7 @@
 //! The key's first reachable owner in the client's region applies them one at a time, and delivers each result like a
 //! put. Nothing fences a former first owner, so they are atomic only while all nodes choose the same one.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -187,7 +187,7 @@ impl Cache {
         apply: impl FnOnce(Option<&Entry>, Version, &mut Option<Lock>, Wall) -> Result<(Change, Bytes), Rejection>,
     ) -> Result<(Applied, Option<Delivery>), Error> {
         let stripe = &self.operation_locks[target.token.0 as usize % self.operation_locks.len()];
-        let _one_at_a_time = stripe.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = stripe.lock();
         let (now, wall) = (self.env.clock.now(), self.env.clock.wall());
         let stored = self.table.peek_as_use(target);
         let nothing = CacheRecord::default();

@@ -1,12 +1,13 @@
 //! Tracks contact with the other members, and decides when this node may have missed an invalidation (I-CACHE-BOUNDED).
 
 use std::collections::BTreeMap;
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::messages::Status;
 use crate::platform::env::{Env, bugs};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId};
 
 /// Silence after which this node has lost contact with a peer.
@@ -100,7 +101,7 @@ impl Contacts {
 
     /// Locks the peers, after ending the contacts that have expired.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<StoreId, Peer>> {
-        let (mut peers, now) = (self.peers.lock().unwrap_or_else(PoisonError::into_inner), self.env.clock.now());
+        let (mut peers, now) = (self.peers.lock(), self.env.clock.now());
         if now.0 >= self.next_expiry.load(SeqCst) {
             if peers.values_mut().filter_map(|peer| peer.contact_until.take_if(|until| *until <= now)).count() > 0 {
                 self.suspect_all_unless(bugs::CACHE_IGNORES_LOST_CONTACT);

@@ -2,11 +2,11 @@
 //! entries, so that eviction cannot remove them.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::datatypes::atomic::{Applied, Moment, Operation, Register};
 use crate::protocol::types::lock::Lock;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{ObjectId, Wall};
 
 /// Time after the end of its patience at which a lock that nobody has settled is dropped.
@@ -21,11 +21,11 @@ pub(super) struct TransactionState {
 
 impl TransactionState {
     pub(super) fn lock_of(&self, id: &ObjectId) -> Option<Lock> {
-        self.locks.lock().unwrap_or_else(PoisonError::into_inner).get(id).copied()
+        self.locks.lock().get(id).copied()
     }
 
     pub(super) fn set_lock(&self, id: ObjectId, lock: Option<Lock>) {
-        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.locks.lock();
         let Some(lock) = lock else {
             locks.remove(&id);
             return;
@@ -40,7 +40,7 @@ impl TransactionState {
         // The time keeps a slot's version from repeating after its owner has changed.
         let moment =
             Moment { now, gc_epoch: 0, version_floor: now.0, idempotency_window: Duration::ZERO, keeps_expired: false };
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         slots
             .entry(id)
             .or_default()

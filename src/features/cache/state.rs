@@ -1,7 +1,7 @@
 //! The state that all cache operations on a node share, and its periodic maintenance.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
@@ -18,6 +18,7 @@ use crate::dynamo::cluster::{BucketSettingsManager, LayoutManager};
 use crate::dynamo::peers::Peers;
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, StoreId};
 
 /// Interval between scans that free expired entries.
@@ -163,14 +164,14 @@ impl Cache {
     }
 
     pub(super) fn missed_writes(&self) -> MutexGuard<'_, MissedWrites> {
-        self.missed_writes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.missed_writes.lock()
     }
 
     /// Updates the gauges, and frees lapsed leases and entries that are expired, purged or no longer owned.
     pub(crate) fn maintain(&self) {
         let (now, catalog, memory) = (self.env.clock.now(), self.catalog(), &self.table.memory);
         self.table.drop_lapsed_leases(now);
-        let mut last_sweep = self.last_sweep.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_sweep = self.last_sweep.lock();
         if last_sweep.0 != catalog.version || now.since(last_sweep.1) >= SWEEP_INTERVAL {
             *last_sweep = (catalog.version, now);
             let live: BTreeMap<_, _> = catalog.buckets.values().map(|bucket| (bucket.namespace, bucket)).collect();

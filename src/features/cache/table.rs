@@ -2,7 +2,7 @@
 //! invalidations. Hits do not take that lock.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -16,6 +16,7 @@ use crate::kv::{Error, ErrorCode};
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 
 const STRIPES: usize = 256;
 /// Maximum number of keys loading at once on a node.
@@ -120,7 +121,7 @@ impl Table {
     }
 
     fn lock(&self, target: &Target) -> MutexGuard<'_, Stripe> {
-        self.stripes[target.token.0 as usize % STRIPES].lock().unwrap_or_else(PoisonError::into_inner)
+        self.stripes[target.token.0 as usize % STRIPES].lock()
     }
 
     /// Returns the key's entry, whether or not it is fresh, unless it is suspect.
@@ -334,7 +335,7 @@ impl Table {
     pub(super) fn drop_lapsed_leases(&self, now: Mono) {
         if self.running_loads() > 0 {
             for stripe in &self.stripes {
-                stripe.lock().unwrap_or_else(PoisonError::into_inner).grants.retain(|_, grant| now < grant.expires);
+                stripe.lock().grants.retain(|_, grant| now < grant.expires);
             }
         }
     }

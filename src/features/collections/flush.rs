@@ -3,7 +3,7 @@
 //! A flush changes the key's version. The writer that filled the buffer runs it before replying, so that a later `WATCH`
 //! is not aborted. The sweeper flushes only what writers have left.
 
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -83,7 +83,7 @@ impl Collections {
     }
 
     fn turn_of(&self, id: &ObjectId) -> Arc<tokio::sync::Mutex<()>> {
-        let mut flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut flushing = self.flushing.lock();
         flushing.retain(|_, turn| turn.strong_count() > 0);
         let turn = flushing.get(id).and_then(Weak::upgrade).unwrap_or_default();
         flushing.insert(id.clone(), Arc::downgrade(&turn));

@@ -10,7 +10,7 @@ mod restore;
 mod sweep;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::datatypes::transactions::View;
@@ -21,6 +21,7 @@ use crate::kv::Error;
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::protocol::types::entry::Rejection;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, ObjectId, StoreId};
 
 pub(crate) struct Collections {
@@ -64,7 +65,7 @@ impl Collections {
     ) -> Result<T, Error> {
         let body = FnBody { body, result: Mutex::new(None) };
         let _always_ok = transactions::run(&self.registers(bucket, timeout), host, &body).await?;
-        Ok(body.result.into_inner().unwrap_or_else(PoisonError::into_inner).expect("a transaction runs its body"))
+        Ok(body.result.into_inner().expect("a transaction runs its body"))
     }
 }
 
@@ -76,7 +77,7 @@ struct FnBody<F, T> {
 impl<F: Fn(&mut View) -> T + Sync, T: Send> crate::kv::atomic::Body for FnBody<F, T> {
     fn run(&self, view: &mut View) -> Result<bytes::Bytes, Rejection> {
         let result = (self.body)(view);
-        *self.result.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
+        *self.result.lock() = Some(result);
         Ok(bytes::Bytes::new())
     }
 

@@ -3,7 +3,7 @@
 //! All requests that wait on this node share one outstanding call per feed and member.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use crate::platform::env::Env;
 use crate::platform::transport::messages::changes::{AwaitLog, LogHead, LogPage, ReadLog};
 use crate::protocol::ring::FeedId;
 use crate::protocol::types::StoreId;
+use crate::protocol::types::sync::Mutex;
 
 /// Time limit of one call that waits for a log to grow.
 const POLL_TIME: Duration = Duration::from_secs(8);
@@ -130,7 +131,7 @@ impl MemberLogs {
     }
 
     fn update<T>(&self, feed: FeedId, change: impl FnOnce(&mut Waiters) -> T) -> T {
-        let mut all = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.watched.lock();
         let waiters = all.entry(feed).or_default();
         let result = change(waiters);
         if waiters.is_idle() {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::Broker;
 use super::messages::{CheckOutbox, Deliver, OutboxState, Receivers, WireMessage};
-use super::{Broker, lock};
 use crate::dynamo::peers::ExtensionError;
 use crate::kv::notifications::Published;
 use crate::platform::env::unstable;
@@ -37,14 +37,14 @@ struct Lease {
 impl Broker {
     /// Disconnects the subscribers that a new loss concerns, and then runs `deliver`.
     fn observe<T>(&self, member: StoreId, outbox: &OutboxState, deliver: impl FnOnce(&mut Sender) -> T) -> T {
-        let mut senders = lock(&self.senders);
+        let mut senders = self.senders.lock();
         let sender = senders.entry(member).or_default();
         if sender.boot != outbox.boot {
             *sender = Sender { boot: outbox.boot, ..Sender::default() };
         }
         if outbox.losses > sender.losses {
             sender.losses = outbox.losses;
-            lock(&self.topics).disconnect(Mono(self.env.clock.now().0.saturating_sub(outbox.last_loss_us_ago)));
+            self.topics.lock().disconnect(Mono(self.env.clock.now().0.saturating_sub(outbox.last_loss_us_ago)));
         }
         deliver(sender)
     }
@@ -55,7 +55,7 @@ impl Broker {
                 return Receivers::default();
             }
             sender.batch = batch;
-            let topics = lock(&self.topics);
+            let topics = self.topics.lock();
             let deliver = |WireMessage { channel, is_sharded, payload }| {
                 topics.deliver(&Published { channel, is_sharded, payload })
             };
@@ -67,7 +67,7 @@ impl Broker {
     pub(super) async fn check_senders(self: Arc<Self>) {
         let mut leases = BTreeMap::new();
         loop {
-            while lock(&self.topics).is_empty() {
+            while self.topics.lock().is_empty() {
                 leases.clear();
                 self.subscribed.notified().await;
             }
@@ -104,7 +104,7 @@ impl Broker {
             && lease.is_some_and(|lease| now > lease.until)
             && !self.env.buggify.breaks(unstable::SUBSCRIBER_OUTLIVES_PUBLISHER)
         {
-            lock(&self.topics).disconnect(now);
+            self.topics.lock().disconnect(now);
         }
         next
     }

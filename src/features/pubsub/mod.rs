@@ -9,7 +9,7 @@ mod outbox;
 mod topics;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,6 +27,7 @@ use crate::platform::env::compute::compute;
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::metrics::Metrics;
 use crate::protocol::types::StoreId;
+use crate::protocol::types::sync::Mutex;
 
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The kinds of topics, by their number in peer messages.
@@ -42,10 +43,6 @@ pub(crate) struct Broker {
     outboxes: Mutex<BTreeMap<StoreId, Outbox>>,
     senders: Mutex<BTreeMap<StoreId, Sender>>,
     subscribed: Notify,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Broker {
@@ -77,10 +74,10 @@ impl Broker {
         let Some(&kind) = KINDS.get(*kind as usize) else { return SubscriberCounts::default() };
         let counts = match pattern {
             Some(pattern) => {
-                let all = lock(&self.topics).counts(kind);
+                let all = self.topics.lock().counts(kind);
                 compute(all.len() > 1000, || topics::matching(all, pattern)).await
             }
-            None => lock(&self.topics).counts_of(kind, names),
+            None => self.topics.lock().counts_of(kind, names),
         };
         let (names, counts) = counts.into_iter().unzip();
         SubscriberCounts { names, counts }
@@ -89,7 +86,7 @@ impl Broker {
 
 impl PubSub for Broker {
     fn subscribe(&self, subscriber: Arc<dyn Subscriber>, topic: &Topic) -> Result<(), Error> {
-        let mut topics = lock(&self.topics);
+        let mut topics = self.topics.lock();
         if topics.is_empty() {
             self.subscribed.notify_one();
         }
@@ -99,13 +96,13 @@ impl PubSub for Broker {
     }
 
     fn unsubscribe(&self, subscriber: i64, topic: &Topic) {
-        self.metrics.redis.subscriptions.dec_by(lock(&self.topics).remove(subscriber, topic).into());
+        self.metrics.redis.subscriptions.dec_by(self.topics.lock().remove(subscriber, topic).into());
     }
 
     fn publish(self: Arc<Self>, message: Published) -> BoxFuture<'static, u64> {
         Box::pin(async move {
             self.metrics.redis.published.inc();
-            let here = lock(&self.topics).deliver(&message);
+            let here = self.topics.lock().deliver(&message);
             let deliveries = self.other_members().into_iter().map(|member| self.send(member, &message));
             here + join_all(deliveries).await.into_iter().sum::<u64>()
         })
@@ -131,6 +128,6 @@ impl PubSub for Broker {
     }
 
     fn local_topics(&self, kind: TopicKind) -> usize {
-        lock(&self.topics).len(kind)
+        self.topics.lock().len(kind)
     }
 }

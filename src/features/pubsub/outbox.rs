@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::Broker;
 use super::messages::{Deliver, OutboxState, WireMessage};
-use super::{Broker, lock};
 use crate::dynamo::peers::{ExtensionError, Rank};
 use crate::kv::notifications::Published;
 use crate::platform::env::unstable;
@@ -81,7 +81,7 @@ impl Broker {
     }
 
     fn with_outbox<T>(&self, member: StoreId, change: impl FnOnce(&mut Outbox, Mono) -> T) -> T {
-        change(lock(&self.outboxes).entry(member).or_default(), self.env.clock.now())
+        change(self.outboxes.lock().entry(member).or_default(), self.env.clock.now())
     }
 
     pub(super) fn outbox_state(&self, member: StoreId) -> OutboxState {

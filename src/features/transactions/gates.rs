@@ -4,9 +4,9 @@
 //! disagree about which keys are hot.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Key, Mono, ObjectId};
 
 /// Time for which the keys of an aborted attempt are hot.
@@ -19,12 +19,8 @@ const MAX_HOT_KEYS: usize = 4096;
 pub(super) struct HotKeys(Mutex<BTreeMap<ObjectId, Mono>>);
 
 impl HotKeys {
-    fn keys(&self) -> MutexGuard<'_, BTreeMap<ObjectId, Mono>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn add<'a>(&self, ids: impl Iterator<Item = &'a ObjectId>, now: Mono) {
-        let mut keys = self.keys();
+        let mut keys = self.0.lock();
         keys.retain(|_, until| *until > now);
         let room = MAX_HOT_KEYS.saturating_sub(keys.len());
         keys.extend(ids.filter(|id| id.bucket.parent().is_none()).take(room).map(|id| (id.clone(), now + HOT_TIME)));
@@ -32,7 +28,7 @@ impl HotKeys {
 
     /// Returns the gate of the first hot key.
     pub(super) fn gate(&self, ids: &[ObjectId], now: Mono) -> Option<ObjectId> {
-        let keys = self.keys();
+        let keys = self.0.lock();
         ids.iter().find(|id| keys.get(id).is_some_and(|until| *until > now)).map(gate_of)
     }
 }

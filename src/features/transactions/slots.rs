@@ -1,7 +1,7 @@
 //! This node's slots. Each serves one attempt at a time, and is reused only once the writes in it are released.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use crate::datatypes::atomic::{Change, Step, Version};
 use crate::kv::{Error, ErrorCode};
 use crate::platform::env::unstable;
 use crate::protocol::types::lock::{AttemptId, SlotId};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono};
 
 /// Number of slots, and so of attempts with locks, that a node has for each bucket.
@@ -42,7 +43,7 @@ pub(super) struct Pools(Mutex<BTreeMap<Bucket, Arc<Pool>>>);
 
 impl Pools {
     pub(super) fn all(&self) -> MutexGuard<'_, BTreeMap<Bucket, Arc<Pool>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn of(&self, bucket: &Bucket) -> Arc<Pool> {
@@ -56,7 +57,7 @@ impl Pools {
 
 impl Pool {
     pub(super) fn idle(&self) -> MutexGuard<'_, Vec<(u8, SlotState)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock()
     }
 
     /// Returns whether no attempt is running, and none has left a slot that needs a reset.

@@ -1,10 +1,11 @@
 //! The per-bucket state of watches, with the limits on its number, size and lifetime.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use crate::protocol::types::sync::RwLock;
 use crate::protocol::types::{Bucket, Mono};
 
 /// Maximum number of buckets in a registry.
@@ -52,17 +53,16 @@ impl<T> Registry<T> {
         if self.len() == 0 {
             return None;
         }
-        self.slots.read().unwrap_or_else(PoisonError::into_inner).get(bucket).map(|slot| visit(&slot.value))
+        self.slots.read().get(bucket).map(|slot| visit(&slot.value))
     }
 
     pub(super) fn for_each(&self, mut visit: impl FnMut(&T)) {
-        self.slots.read().unwrap_or_else(PoisonError::into_inner).values().for_each(|slot| visit(&slot.value));
+        self.slots.read().values().for_each(|slot| visit(&slot.value));
     }
 
     /// Returns a bucket's value, creating it if necessary. Returns `None` if [`MAX_BUCKETS`] others are in use.
     pub(super) fn open(&self, bucket: &Bucket, now: Mono, create: impl FnOnce() -> T) -> Option<Arc<T>> {
-        let (mut slots, name) =
-            (self.slots.write().unwrap_or_else(PoisonError::into_inner), bucket.as_str().as_bytes());
+        let (mut slots, name) = (self.slots.write(), bucket.as_str().as_bytes());
         if let Some(slot) = slots.get_mut(name) {
             slot.last_used = now;
             return Some(Arc::clone(&slot.value));
@@ -80,7 +80,7 @@ impl<T> Registry<T> {
 
     /// Drops the values that have been unused for [`IDLE_TIME`].
     pub(super) fn drop_idle(&self, now: Mono) {
-        let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.write();
         slots.values_mut().filter(|slot| slot.is_in_use()).for_each(|slot| slot.last_used = now);
         slots.retain(|_, slot| now.since(slot.last_used) < IDLE_TIME);
         self.len.store(slots.len(), SeqCst);

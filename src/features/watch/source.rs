@@ -1,7 +1,7 @@
 //! The log of the keys that this node changes, as a replica or as a cache owner.
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::OnceCell;
@@ -11,6 +11,7 @@ use super::messages::{ChangedKeys, LogPosition};
 use super::state::Watches;
 use crate::dynamo::replica::{Change, CommitObserver};
 use crate::platform::env::bugs;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Key};
 
 /// This node's changes in one bucket.
@@ -66,7 +67,7 @@ impl Watches {
     }
 
     fn reset_if_view_changed(&self, bucket: &Bucket, source: &Source) {
-        let mut known = source.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = source.view.lock();
         let view = self.view(bucket);
         if std::mem::replace(&mut *known, view) != view {
             source.log.reset();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use super::messages::{ChangedKeys, LogPosition, PollKeys};
 use super::state::Watches;
 use crate::dynamo::peers::ExtensionError;
 use crate::platform::env::bugs;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Key, StoreId};
 
 /// Time for which a member holds a poll if it has no change.
@@ -92,7 +93,7 @@ impl Deref for Subscription {
 
 impl Merged {
     fn waiters(&self) -> MutexGuard<'_, BTreeMap<Bytes, watch::Sender<()>>> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiters.lock()
     }
 
     /// Reports that any key may have changed.

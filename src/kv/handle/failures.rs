@@ -3,9 +3,10 @@
 //! Otherwise each would take over the lease in turn, and the last would wait for all the others to fail.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use super::HandleError;
+use crate::protocol::types::sync::Mutex;
 
 /// The keys for which calls are in progress, shared by the clones of a handle.
 #[derive(Default)]
@@ -28,7 +29,7 @@ impl LoadFailures {
     }
 
     fn keys(&self) -> MutexGuard<'_, BTreeMap<String, KeyState>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Transactions that a closure describes. The closure's reads become the conditions of its writes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -12,6 +12,7 @@ use super::{BucketHandle, Codec, HandleError, Json, sole_value};
 use crate::kv::{Condition, ETag, KeyOperation, Outcome, ReadOptions, TransactionRequest, Value, Version};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::Key;
+use crate::protocol::types::sync::Mutex;
 
 /// One run of the closure of [`BucketHandle::transaction`]. Its writes are sent when the closure returns.
 pub struct Transaction<C = Bytes> {
@@ -153,5 +154,5 @@ impl<C> Transaction<C> {
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+    state.lock()
 }

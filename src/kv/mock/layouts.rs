@@ -1,7 +1,7 @@
 //! A mock [`LayoutAdmin`] with the real planner and scripted consensus results.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use crate::kv::admin::LayoutAdmin;
 use crate::kv::admin::layouts::{
@@ -17,6 +17,7 @@ use crate::protocol::ring::operations::{self, Plan, PlanInputs};
 use crate::protocol::ring::{
     BucketSettings, Chain, ChainView, Grid, Layout, LayoutError, Member, Tracker, Trackers, planner,
 };
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, NodeId, StoreId};
 
 /// A cluster's layouts in memory, as one of its members sees them.
@@ -80,7 +81,7 @@ impl MockLayouts {
     }
 
     fn lock(&self) -> MutexGuard<'_, MockLayoutState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Marks the named members as down and all others as up.

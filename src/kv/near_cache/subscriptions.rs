@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -13,6 +13,7 @@ use crate::kv::cache::is_outage;
 use crate::kv::{Invalidations, Kv, WatchKv};
 use crate::platform::env::bugs;
 use crate::protocol::pacing::Backoff;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, ObjectId};
 
 /// Maximum number of subscriptions, each of which takes a connection. Further buckets rely on `max_staleness`.
@@ -63,7 +64,7 @@ pub(super) struct Subscriptions(Mutex<BTreeMap<Bucket, Running>>);
 
 impl Subscriptions {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Bucket, Running>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,10 +8,12 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::task::AtomicWaker;
+
+use crate::protocol::types::sync::Mutex;
 
 type Task = Pin<Box<dyn Future<Output = ()>>>;
 
@@ -114,7 +116,7 @@ struct Woken {
 
 impl Woken {
     fn ids(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ids.lock()
     }
 }
 

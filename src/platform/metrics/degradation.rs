@@ -1,7 +1,5 @@
 //! The metric that names the degraded members.
 
-use std::sync::{Mutex, PoisonError};
-
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -9,6 +7,7 @@ use prometheus_client::registry::Registry;
 
 use super::metric;
 use crate::protocol::membership::degradation::Cause;
+use crate::protocol::types::sync::Mutex;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct MemberLabels {
@@ -39,7 +38,7 @@ impl DegradationMetrics {
         let degraded: Vec<MemberLabels> = degraded.into_iter().map(labels).collect();
         let own = Cause::ALL.map(|cause| labels((own_name.to_owned(), cause)));
         let current: Vec<MemberLabels> = own.into_iter().chain(degraded.iter().cloned()).collect();
-        let mut exported = self.exported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut exported = self.exported.lock();
         for series in &current {
             self.members.get_or_create(series).set(i64::from(degraded.contains(series)));
         }

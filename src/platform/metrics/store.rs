@@ -1,7 +1,6 @@
 //! Metrics of the storage engine.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -9,6 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::gauge;
+use crate::protocol::types::sync::Mutex;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct BucketLabels {
@@ -63,7 +63,7 @@ impl StoreMetrics {
     /// Sets the per-bucket sizes and removes the series of buckets that are no longer listed.
     pub fn set_buckets(&self, sizes: &[(&str, u64)]) {
         let labels = |bucket: &str| BucketLabels { bucket: bucket.to_owned() };
-        let mut named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut named = self.named.lock();
         let now: BTreeSet<String> = sizes.iter().map(|(bucket, _)| (*bucket).to_owned()).collect();
         for gone in named.difference(&now) {
             self.buckets.remove(&labels(gone));

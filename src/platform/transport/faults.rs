@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -23,6 +23,7 @@ use super::messages::{RefusalCode, Reply, Request};
 use super::{CallError, CallResponse, ForeignNode, Handler, Hello, Transport};
 use crate::platform::env::{BoxFuture, Env};
 use crate::protocol::types::StoreId;
+use crate::protocol::types::sync::Mutex;
 
 pub use crate::platform::transport::compat::faults_aliases::*;
 
@@ -168,7 +169,7 @@ impl FaultyTransport {
 
 impl Shared {
     fn rules(&self) -> MutexGuard<'_, Rules> {
-        self.rules.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rules.lock()
     }
 
     fn fault(&self, address: &str) -> Option<LinkFault> {

@@ -15,7 +15,7 @@ struct RecordingTransport {
 
 impl Transport for RecordingTransport {
     fn serve(&self, _: Hello, handler: Arc<dyn Handler>) {
-        *self.handler.lock().unwrap() = Some(handler);
+        *self.handler.lock() = Some(handler);
     }
 
     fn call(
@@ -25,7 +25,7 @@ impl Transport for RecordingTransport {
         request: Request,
         _: Duration,
     ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
-        self.seen.lock().unwrap().push(request.head);
+        self.seen.lock().push(request.head);
         Box::pin(async {
             Ok(CallResponse {
                 from: Arc::new(hello()),
@@ -80,10 +80,10 @@ fn faulty() -> (FaultyTransport, Arc<RecordingTransport>) {
 }
 
 async fn seen(notes: &RecordingTransport, n: usize) -> Vec<u64> {
-    while notes.seen.lock().unwrap().len() < n {
+    while notes.seen.lock().len() < n {
         tokio::task::yield_now().await;
     }
-    notes.seen.lock().unwrap().clone()
+    notes.seen.lock().clone()
 }
 
 #[tokio::test]
@@ -91,10 +91,10 @@ async fn outbound_cut_drops_request_and_inbound_cut_drops_reply() {
     let (faults, notes) = faulty();
     faults.set("peer", LinkFault { cut_to: true, ..LinkFault::default() });
     assert_eq!(faults.call("peer", None, request(1), DEADLINE).await, Err(CallError::TimedOut));
-    assert!(notes.seen.lock().unwrap().is_empty());
+    assert!(notes.seen.lock().is_empty());
     faults.set("peer", LinkFault { cut_from: true, ..LinkFault::default() });
     assert_eq!(faults.call("peer", None, request(2), DEADLINE).await, Err(CallError::TimedOut));
-    assert_eq!(*notes.seen.lock().unwrap(), [2]);
+    assert_eq!(*notes.seen.lock(), [2]);
     assert!(faults.call("other", None, request(3), DEADLINE).await.is_ok(), "other peers must be unaffected");
     faults.heal();
     assert!(faults.call("peer", None, request(4), DEADLINE).await.is_ok());
@@ -143,7 +143,7 @@ async fn delay_counts_against_the_deadline() {
 async fn cut_also_drops_inbound_requests() {
     let (faults, notes) = faulty();
     faults.serve(hello(), Arc::new(AcceptAllHandler));
-    let handler = notes.handler.lock().unwrap().clone().unwrap();
+    let handler = notes.handler.lock().clone().unwrap();
     let done = Reply::new(ReplyBody::Recalled(LastRunReply::default()));
     assert_eq!(handler.handle(Arc::new(hello()), request(1)).await, done);
     faults.set("peer", LinkFault::cut());
@@ -155,10 +155,10 @@ async fn cut_also_drops_inbound_requests() {
 async fn pause_suspends_requests_until_resume() {
     let (faults, notes) = faulty();
     faults.serve(hello(), Arc::new(AcceptAllHandler));
-    let handler = notes.handler.lock().unwrap().clone().unwrap();
+    let handler = notes.handler.lock().clone().unwrap();
     faults.pause(true);
     assert_eq!(faults.call("peer", None, request(1), DEADLINE).await, Err(CallError::TimedOut));
-    assert!(notes.seen.lock().unwrap().is_empty(), "the request must not be sent while paused");
+    assert!(notes.seen.lock().is_empty(), "the request must not be sent while paused");
     let mut call = handler.handle(Arc::new(hello()), request(2));
     assert!(Env::real().timeout(DEADLINE, &mut call).await.is_err());
     faults.pause(false);

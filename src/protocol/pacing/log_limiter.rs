@@ -1,9 +1,8 @@
 //! A rate limiter for log lines that clients can trigger.
 
-use std::sync::{Mutex, PoisonError};
-
 use super::TokenBucket;
 use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 
 /// Admits one line per second after an initial burst, and counts the suppressed lines.
 #[derive(Debug)]
@@ -21,7 +20,7 @@ impl LogLimiter {
 
     /// Returns the number of lines suppressed since the last one, or `None` if this line must be suppressed too.
     pub(crate) fn try_log(&self, now: Mono) -> Option<u64> {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.0.lock();
         if lines.0.take(now, 1).is_ok() {
             return Some(std::mem::take(&mut lines.1));
         }
@@ -31,7 +30,7 @@ impl LogLimiter {
 
     /// Takes the count of unreported suppressed lines once the rate limiter has refilled.
     pub(crate) fn take_suppressed(&self, now: Mono) -> Option<u64> {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.0.lock();
         if lines.1 == 0 || lines.0.available(now) < Self::BURST {
             return None;
         }

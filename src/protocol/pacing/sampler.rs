@@ -2,10 +2,10 @@
 
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 
 const MILLION: u32 = 1_000_000;
 /// Events per second above which the number of samples stops growing.
@@ -68,7 +68,7 @@ impl Sampler {
 
     /// Takes one sample from this second's allowance, or returns `false` if none is left.
     pub(crate) fn admit(&self, rate: SampleRate, now: Mono) -> bool {
-        let (began, admitted) = &mut *self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        let (began, admitted) = &mut *self.window.lock();
         if now.since(*began) >= Duration::from_secs(1) {
             (*began, *admitted) = (now, 0);
         }

@@ -15,6 +15,7 @@ pub(crate) mod parse;
 pub(crate) mod secret;
 mod setting;
 mod stamp;
+pub(crate) mod sync;
 mod time;
 mod trace;
 pub(crate) mod version;

@@ -7,12 +7,14 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use hyper::rt::{Sleep, Timer};
 use hyper_util::rt::TokioTimer;
+
+use crate::protocol::types::sync::Mutex;
 
 /// The hyper [`Timer`] of one connection.
 #[derive(Clone)]
@@ -51,7 +53,7 @@ impl HeadTimer {
     /// Restarts the timeout after a request that load shedding handled without hyper.
     pub(super) fn restart(&self) {
         let until = self.now() + self.head_time;
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).extended_deadline = Some(until);
+        self.shared.lock().extended_deadline = Some(until);
     }
 }
 
@@ -86,7 +88,7 @@ impl Future for HeadWait {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = self.get_mut();
-        let mut shared = this.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = this.shared.lock();
         let Shared { extended_deadline, kept } = &mut *shared;
         if let Some(again) = extended_deadline.take() {
             this.deadline = this.deadline.max(again);

@@ -310,7 +310,6 @@ fn decimal(text: &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
-    use std::sync::Mutex;
     use std::task::Waker;
     use std::time::Duration;
 
@@ -325,6 +324,7 @@ mod tests {
     use crate::kv::{Kv, WriteOptions};
     use crate::platform::env::Env;
     use crate::platform::metrics::Metrics;
+    use crate::protocol::types::sync::Mutex;
     use crate::protocol::types::{Bucket, Key, ObjectId, Setting};
     use crate::server::http::guarded_body::GuardedBody;
     use crate::server::http::{Api, RequestLimits, client_router};
@@ -352,7 +352,7 @@ mod tests {
     impl AsyncRead for Client {
         fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
             let this = self.get_mut();
-            let output = parse_responses(&this.output.lock().unwrap()).len();
+            let output = parse_responses(&this.output.lock()).len();
             match this.pieces.front_mut() {
                 Some(piece) if output >= piece.after => {
                     this.behind.set(piece.behind);
@@ -381,7 +381,7 @@ mod tests {
                 return Poll::Pending;
             }
             let taken = bytes.len().min(this.write_limit);
-            this.output.lock().unwrap().extend_from_slice(&bytes[..taken]);
+            this.output.lock().extend_from_slice(&bytes[..taken]);
             this.waits.take().into_iter().for_each(Waker::wake);
             Poll::Ready(Ok(taken))
         }
@@ -443,7 +443,7 @@ mod tests {
         let mut http = http1::Builder::new();
         http.header_read_timeout(head_time).timer(heads);
         let _ = http.serve_connection(TokioIo::new(io), service).await;
-        std::mem::take(&mut *output.lock().unwrap())
+        std::mem::take(&mut *output.lock())
     }
 
     /// A read, or a write whose body looks like GET requests.

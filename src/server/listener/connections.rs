@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 
 use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 
 /// Minimum spacing of overload rejections on a connection. One early rejection is allowed, because a client on a fixed
 /// schedule catches up after a delay, and a delayed rejection costs 50% more.
@@ -93,7 +94,7 @@ impl Connections {
     }
 
     fn lock(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock()
     }
 
     /// Registers a connection. At the limit, evicts the one that has been idle longest. Returns `None` if all are busy.

@@ -1,6 +1,6 @@
 //! Runs a program as a transaction, if it uses more than one key.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use bytes::Bytes;
 
@@ -15,6 +15,7 @@ use crate::datatypes::redis::{Listings, Program, Reply, exceeded_limit, lookup, 
 use crate::datatypes::transactions::{BoundProgram, Findings, MAX_KEYS, View};
 use crate::kv::atomic::{Body, Output};
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Key, ObjectId};
 
 /// Number of keys for which a transaction gets the request timeout once more. A Redis client cannot ask for a longer one.
@@ -43,7 +44,7 @@ struct LastRun {
 }
 
 fn lock(last_run: &Mutex<LastRun>) -> MutexGuard<'_, LastRun> {
-    last_run.lock().unwrap_or_else(PoisonError::into_inner)
+    last_run.lock()
 }
 
 impl Body for ProgramBody<'_, '_> {

@@ -4,7 +4,7 @@
 //! The waiters that compete for a key take turns, so a node reads that key once for each change.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use crate::datatypes::redis::{Demand, Probe, Reply, Wait};
 use crate::datatypes::transactions::MAX_KEYS;
 use crate::platform::env::unstable;
 use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 use crate::server::listener::body_budget::SMALL_BODY_BYTES;
 
 /// Retries of a read that fails during the wait. They outlast the failure of a replica; after that, another node may serve
@@ -49,7 +50,7 @@ pub(super) struct Lines(Mutex<BTreeMap<Line, Turn>>);
 
 impl Lines {
     fn all(&self) -> MutexGuard<'_, BTreeMap<Line, Turn>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

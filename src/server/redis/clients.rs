@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -14,6 +14,7 @@ use crate::kv::notifications::{Published, Subscriber};
 use crate::platform::env::Entropy;
 use crate::platform::metrics::Metrics;
 use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 use crate::server::listener::connections::Connection;
 
 /// A process starts its IDs at a random multiple of this, so that an ID from another node names no connection here.
@@ -59,7 +60,7 @@ impl Details {
 
 impl Client {
     pub(super) fn details(&self) -> MutexGuard<'_, Details> {
-        self.details.lock().unwrap_or_else(PoisonError::into_inner)
+        self.details.lock()
     }
 
     /// Queues a push, or else disconnects the client. Returns whether it was queued.
@@ -103,7 +104,7 @@ impl Clients {
     }
 
     fn open(&self) -> MutexGuard<'_, BTreeMap<i64, Arc<Client>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     pub(super) fn register(&self, connection: Arc<Connection>, now: Mono, metrics: &Arc<Metrics>) -> Registration<'_> {

@@ -1,6 +1,6 @@
 //! A database, which is a bucket, and the reads and writes of one key on each kind of bucket.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,6 +27,7 @@ use crate::kv::keyspace::KeyspaceKind;
 use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
 use crate::platform::env::compute::compute;
 use crate::protocol::quorum::Level;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
 use crate::server::listener::limits::RequestLimits;
 
@@ -337,7 +338,7 @@ impl Database<'_> {
                 return Err(Failure::WatchedKeyChanged);
             }
             let (entry, now) = (snapshot.entry.as_ref(), self.server.env.clock.wall());
-            *found.lock().unwrap_or_else(PoisonError::into_inner) = entry.map(|entry| entry.expires_at);
+            *found.lock() = entry.map(|entry| entry.expires_at);
             let (mut output, is_heavy) = (Ok(Bytes::new()), program.is_heavy(entry));
             let mut evaluate = |pages: &Pages| output = program.read(entry, snapshot.version, now, pages);
             match entry.and_then(paged::tree_of) {
@@ -350,7 +351,7 @@ impl Database<'_> {
             output.map_err(|rejection| self.failure_of(rejection))
         };
         let output = self.held.run(Repeatable::Always, self.limits.timeout, run).await?;
-        Ok((output, *found.lock().unwrap_or_else(PoisonError::into_inner)))
+        Ok((output, *found.lock()))
     }
 
     pub(super) fn failure_of(&self, rejection: Rejection) -> Failure {

@@ -1,12 +1,12 @@
 //! The health check behind `PING`, which load balancers and connection pools use to choose a node.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use super::database::Levels;
 use super::server::Server;
 use crate::kv::keyspace::KeyspaceKind;
 use crate::protocol::quorum::Level;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono};
 
 /// Time for which a result is reused. A check can visit every partition, and some pools send `PING` before each command.
@@ -37,7 +37,7 @@ pub(super) struct HealthChecks(Mutex<Vec<Check>>);
 impl HealthChecks {
     /// Checks that the node is ready, and can serve reads or writes of a database at a connection's levels.
     pub(super) fn check(&self, server: &Server, database: usize, levels: Levels) -> Result<(), Unhealthy> {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.0.lock();
         let now = server.env.clock.now();
         recent.retain(|check| now.since(check.at) < REUSE_TIME);
         if let Some(check) = recent.iter().find(|check| check.database == database && check.levels == levels) {

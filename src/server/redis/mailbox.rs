@@ -1,8 +1,8 @@
 //! The messages and invalidations that other tasks leave for a connection.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Context;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use futures_util::task::AtomicWaker;
 
 use crate::datatypes::redis::{Protocol, Reply};
 use crate::kv::notifications::Published;
+use crate::protocol::types::sync::Mutex;
 
 /// Size of the queued pushes from which the next one closes the connection.
 const MAX_BYTES: usize = 8 << 20;
@@ -80,13 +81,9 @@ impl Mailbox {
         Self { node_bytes, queue: Mutex::default(), has_pushes: AtomicBool::new(false), waker: AtomicWaker::new() }
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues a push whose contents this many `sharers` get. Returns `false` if the mailbox is full or shut.
     pub(super) fn put(&self, push: Push, sharers: usize) -> bool {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         let limit = if self.node_bytes.load(Ordering::Relaxed) < MAX_NODE_BYTES { MAX_BYTES } else { MIN_BYTES };
         if queue.is_shut || queue.bytes >= limit {
             return false;
@@ -103,7 +100,7 @@ impl Mailbox {
 
     /// Refuses all further pushes. Returns whether the mailbox was open.
     pub(super) fn shut(&self) -> bool {
-        !std::mem::replace(&mut self.queue().is_shut, true)
+        !std::mem::replace(&mut self.queue.lock().is_shut, true)
     }
 
     /// Returns whether there are pushes, and wakes the task at the next one.
@@ -113,7 +110,7 @@ impl Mailbox {
     }
 
     pub(super) fn pop(&self) -> Option<Push> {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         self.has_pushes.store(queue.pushes.len() > 1, Ordering::SeqCst);
         let (push, share) = queue.pushes.pop_front()?;
         queue.bytes -= push.size();
@@ -125,7 +122,7 @@ impl Mailbox {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.queue().pushes.len()
+        self.queue.lock().pushes.len()
     }
 
     pub(super) fn clear(&self) {

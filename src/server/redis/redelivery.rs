@@ -120,7 +120,7 @@ struct PutBack<'a> {
     bucket: &'a Bucket,
     max_value: u64,
     default_ttl: Option<Duration>,
-    findings: std::sync::Mutex<Findings>,
+    findings: crate::protocol::types::sync::Mutex<Findings>,
 }
 
 impl Body for PutBack<'_> {
@@ -136,7 +136,7 @@ impl Body for PutBack<'_> {
             default_ttl: self.default_ttl,
             listings: &Default::default(),
         };
-        let findings = &mut *self.findings.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let findings = &mut *self.findings.lock();
         *findings = Findings::default();
         let output = bound.run(view, findings, |_, _| ())?;
         // If the key now has another type, the record waits until that changes.
@@ -206,7 +206,7 @@ async fn sweep_database(server: &Server, bucket: &Bucket) -> Result<(), Error> {
         let default_ttl = node.bucket_admin().and_then(|admin| admin.bucket_values(bucket).ttl);
         let body = PutBack { record: &record, bucket, max_value, default_ttl, findings: Default::default() };
         let is_full = node.run_transaction(bucket, &body, BUCKET_TIMEOUT).await?.is_err();
-        for (id, bytes) in body.findings.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner).backlogs {
+        for (id, bytes) in body.findings.into_inner().backlogs {
             node.flush_collection(&id, Backlog { bytes, max_value, is_full }, BUCKET_TIMEOUT).await;
         }
     }

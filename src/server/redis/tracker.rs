@@ -3,7 +3,7 @@
 //! The task follows a database's invalidations like a near cache (I-WATCH). Expiry changes no replica, so it has a timer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use crate::kv::notifications::Subscriber;
 use crate::kv::{Error, Invalidations};
 use crate::platform::env::Env;
 use crate::platform::security::tokens::{Right, Tokens};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Wall};
 
 /// Memory of one database's tracked keys from which some are invalidated to make room.
@@ -104,18 +105,14 @@ impl Tracker {
         Arc::new(Self { node: Arc::clone(node), env: env.clone(), tables: Mutex::default() })
     }
 
-    fn tables(&self) -> MutexGuard<'_, BTreeMap<usize, Table>> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds or replaces a reader of a database. The changes after this has returned are reported.
     pub(super) async fn join(self: &Arc<Self>, database: usize, bucket: &Bucket, reader: Reader) -> Result<(), Error> {
-        if let Some(table) = self.tables().get_mut(&database) {
+        if let Some(table) = self.tables.lock().get_mut(&database) {
             table.readers.insert(reader.client.id, reader);
             return Ok(());
         }
         let cursor = self.node.invalidations(bucket.clone(), None, Duration::ZERO).await?.cursor;
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         if !tables.contains_key(&database) {
             self.env.tasks.spawn(Arc::clone(self).follow(database, bucket.clone(), cursor));
         }
@@ -124,12 +121,12 @@ impl Tracker {
     }
 
     pub(super) fn leave(&self, client: i64) {
-        self.tables().values_mut().for_each(|table| drop(table.readers.remove(&client)));
+        self.tables.lock().values_mut().for_each(|table| drop(table.readers.remove(&client)));
     }
 
     /// Records that a client is about to read keys.
     pub(super) fn track<'a>(&self, database: usize, client: i64, keys: impl Iterator<Item = &'a Bytes>) {
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         let Some(table) = tables.get_mut(&database) else { return };
         for key in keys {
             while let Some(first) = table.keys.keys().next().filter(|_| table.bytes > MAX_BYTES).cloned() {
@@ -143,7 +140,7 @@ impl Tracker {
 
     /// Invalidates a tracked key at the time at which the value that a client has read expires.
     pub(super) fn expire_at(&self, database: usize, key: &Bytes, at: Wall) {
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         let Some(Table { keys, expiries, .. }) = tables.get_mut(&database) else { return };
         if let Some(tracked) = keys.get_mut(key).filter(|tracked| tracked.expires_at.is_none_or(|known| at < known)) {
             tracked.expires_at.replace(at).map(|later| expiries.remove(&(later, key.clone())));
@@ -153,7 +150,7 @@ impl Tracker {
 
     /// Invalidates the keys that a client is about to write, so that it cannot read them from its cache afterwards.
     pub(super) fn invalidate_own<'a>(&self, database: usize, client: i64, keys: impl Iterator<Item = &'a Bytes>) {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         let Some((table, reader)) = tables.get(&database).and_then(|table| Some((table, table.readers.get(&client)?)))
         else {
             return;
@@ -164,11 +161,11 @@ impl Tracker {
 
     /// Counts a client once for each database in which it tracks keys.
     pub(super) fn client_count(&self) -> usize {
-        self.tables().values().map(|table| table.readers.len()).sum()
+        self.tables.lock().values().map(|table| table.readers.len()).sum()
     }
 
     pub(super) fn key_count(&self) -> usize {
-        self.tables().values().map(|table| table.keys.len()).sum()
+        self.tables.lock().values().map(|table| table.keys.len()).sum()
     }
 
     /// Disconnects a reader of broadcasts whose token has lost the right to read.
@@ -190,7 +187,7 @@ impl Tracker {
         loop {
             let changes = self.node.invalidations(bucket.clone(), cursor.take(), POLL_WAIT).await.ok();
             {
-                let mut tables = self.tables();
+                let mut tables = self.tables.lock();
                 match tables.get_mut(&database).filter(|table| !table.readers.is_empty()) {
                     Some(table) => {
                         if changes.as_ref().is_some_and(|changes| !changes.keys.is_empty()) {

@@ -1,10 +1,10 @@
 //! Tests of the call outcome that each network fault produces.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use super::*;
 use crate::platform::transport::messages::{Heartbeat, Probe, ReplyBody, RequestBody};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Digest, Incarnation, NodeId};
 use crate::sim::net::Link;
 use crate::sim::time::{SimTime, run};
@@ -29,7 +29,7 @@ impl Handler for Echo {
         let Some(RequestBody::Heartbeat(heartbeat)) = request.ask else {
             return Box::pin(async { Reply::refused(RefusalCode::Unknown, "") });
         };
-        self.received.lock().unwrap().push(heartbeat.wall_ms);
+        self.received.lock().push(heartbeat.wall_ms);
         let latency = self.clock.sleep(self.latency);
         Box::pin(async move {
             latency.await;
@@ -90,7 +90,7 @@ impl Pair {
     }
 
     fn received(&self) -> Vec<u64> {
-        self.echo.received.lock().unwrap().clone()
+        self.echo.received.lock().clone()
     }
 }
 
@@ -196,7 +196,7 @@ fn a_frame_outlives_its_sender_but_not_its_receiver() {
         again.serve(hello("b", 2), restarted.clone());
         pair.net.heal();
         pair.time.sleep(SECOND).await;
-        assert_eq!((pair.received(), restarted.received.lock().unwrap().clone()), (vec![1], vec![]));
+        assert_eq!((pair.received(), restarted.received.lock().clone()), (vec![1], vec![]));
     });
 }
 

@@ -1,12 +1,12 @@
 //! Tests of the runner and checkers against an in-memory store with injectable bugs.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use super::*;
 use crate::kv::{Counted, ETag, KeyPage, ListOptions};
 use crate::platform::env::{BoxFuture, Tasks};
 use crate::protocol::causality::{MergeRules, Object, Payload, Supersedes, Write, write};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{ActorId, Digest, Stamp, Wall};
 use crate::sim::check::{lost, overlap};
 use crate::sim::history::{self, parse_dot};
@@ -56,7 +56,7 @@ impl Decode for Plain {
 
 impl MemoryKv {
     fn read(&self, id: &ObjectId) -> ReadAnswer {
-        let state = self.objects.lock().unwrap();
+        let state = self.objects.lock();
         let object = state.1.get(id).cloned().unwrap_or_default();
         let view = |sibling: &crate::protocol::causality::Sibling| {
             let payload = sibling.payloads.first().unwrap();
@@ -82,7 +82,7 @@ impl MemoryKv {
 
     #[allow(clippy::result_large_err, reason = "the error of the interface it stands for")]
     fn write(&self, id: ObjectId, value: Option<Value>, options: &WriteOptions) -> Result<WriteAnswer, Error> {
-        let mut state = self.objects.lock().unwrap();
+        let mut state = self.objects.lock();
         state.0 += 1;
         let count = state.0;
         let is_delete = value.is_none();

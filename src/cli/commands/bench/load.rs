@@ -5,8 +5,8 @@
 //! measured from the scheduled time.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +25,7 @@ use crate::kv::Outcome;
 use crate::kv::wire::{CONTEXT, ProblemDocument};
 use crate::platform::env::Env;
 use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 
 /// Time after which a request and its connection are abandoned. Longer than any server-side timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
@@ -93,7 +94,7 @@ impl BenchRun {
     pub(super) fn take(&self) -> BenchResults {
         let mut all = BenchResults::default();
         for tally in &self.tallies {
-            let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut tally = tally.lock();
             all.merge(&std::mem::take(&mut *tally));
         }
         all
@@ -153,7 +154,7 @@ async fn run_client(plan: &BenchWorkload, run: &BenchRun, pool: &Pool, thread: u
         let mut exchange = Exchange::new(plan.nodes.route(client, key), pool, &run.env);
         let end = exchange.execute(plan, op, key).await;
         let time = run.env.clock.now().since(from);
-        run.tallies[thread].lock().unwrap_or_else(PoisonError::into_inner).record(op, end, time);
+        run.tallies[thread].lock().record(op, end, time);
         if exchange.is_disconnected {
             run.env.clock.sleep(RETRY_DELAY).await;
         }
@@ -206,7 +207,7 @@ impl<'a> Exchange<'a> {
 
     async fn execute(&mut self, plan: &BenchWorkload, op: Op, key: u64) -> BenchOutcome {
         let Some(contexts) = &plan.contexts else { return self.request(plan, op, key, None).await };
-        let contexts = || contexts.lock().unwrap_or_else(PoisonError::into_inner);
+        let contexts = || contexts.lock();
         let known = contexts().get(&key).filter(|_| op == Op::Put).cloned();
         let outcome = self.request(plan, op, key, known).await;
         // A write that leaves siblings returns no context. Read one, so that the next write resolves them.

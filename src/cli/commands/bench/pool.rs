@@ -4,7 +4,7 @@
 //! would cause constant reconnects: the clients of a closed loop gather at whichever node is slowest at the moment.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 
 use super::target::Target;
 use crate::platform::env::Env;
+use crate::protocol::types::sync::Mutex;
 
 type Sender = SendRequest<Full<Bytes>>;
 type SendersByAddress = BTreeMap<Arc<str>, Vec<Sender>>;
@@ -29,7 +30,7 @@ impl Pool {
 
     /// Returns an idle connection to the node, or opens one.
     pub(super) async fn take(&self, node: &Target) -> Option<Sender> {
-        let pop = || self.idle().get_mut(&node.address)?.pop();
+        let pop = || self.idle.lock().get_mut(&node.address)?.pop();
         if let Some(sender) = std::iter::from_fn(pop).find(|sender| !sender.is_closed()) {
             return Some(sender);
         }
@@ -40,11 +41,7 @@ impl Pool {
     }
 
     pub(super) fn put_back(&self, node: &Target, sender: Sender) {
-        self.idle().entry(Arc::clone(&node.address)).or_default().push(sender);
-    }
-
-    fn idle(&self) -> MutexGuard<'_, SendersByAddress> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock().entry(Arc::clone(&node.address)).or_default().push(sender);
     }
 }
 

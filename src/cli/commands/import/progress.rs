@@ -2,8 +2,8 @@
 
 use std::convert::Infallible;
 use std::fmt::{self, Display};
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use indicatif::{HumanCount, ProgressBar, ProgressFinish};
@@ -12,6 +12,7 @@ use serde::Serialize;
 use crate::cli::support::output::note;
 use crate::platform::env::Env;
 use crate::protocol::types::Key;
+use crate::protocol::types::sync::Mutex;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between progress lines if stderr is a file or pipe.
@@ -89,7 +90,7 @@ impl Progress {
     }
 
     fn totals(&self) -> MutexGuard<'_, Totals> {
-        self.totals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.totals.lock()
     }
 
     pub(crate) fn add_imported(&self, rows: usize) {

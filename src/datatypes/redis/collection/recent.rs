@@ -1,12 +1,13 @@
 //! The decoded forms of the large JSON values that this process used last, so that a hot collection is decoded once.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use bytes::Bytes;
 
 use super::Collection;
 use crate::datatypes::redis::value_type::ValueType;
+use crate::protocol::types::sync::Mutex;
 
 /// Size of a value from which it is kept.
 const MIN_BYTES: usize = 2 << 10;
@@ -18,7 +19,7 @@ const ELEMENT_BYTES: usize = 160;
 /// Each value with its decoded form, newest first.
 fn recent() -> MutexGuard<'static, VecDeque<(Bytes, Collection)>> {
     static RECENT: Mutex<VecDeque<(Bytes, Collection)>> = Mutex::new(VecDeque::new());
-    RECENT.lock().unwrap_or_else(PoisonError::into_inner)
+    RECENT.lock()
 }
 
 pub(super) fn find(value_type: ValueType, json: &[u8]) -> Option<Collection> {

@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ use crate::platform::transport::messages::{
     MAX_WRITES_PER_REQUEST, RefusalCode, ReplyBody, RequestBody, Write, Writes,
 };
 use crate::protocol::types::StoreId;
+use crate::protocol::types::sync::Mutex;
 
 /// Bytes of objects after which a frame is full.
 const FULL: usize = 256 << 10;
@@ -135,7 +136,7 @@ impl Bundles {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Destination, Vec<QueuedWrite>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

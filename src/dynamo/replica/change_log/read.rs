@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::ChangeLog;
 use super::record::StoredLog;
-use super::{ChangeLog, lock};
 use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::platform::env::{Buggify, bugs};
 use crate::platform::storage::StorageError;
@@ -28,7 +28,7 @@ impl Replica {
             page.end_layout = 0;
             page.entries.iter_mut().for_each(|entry| entry.layout = 0);
         }
-        let missed = lock(&logs.missed_gc);
+        let missed = logs.missed_gc.lock();
         let missed = missed.iter().filter(|(_, layout)| **layout >= request.missed_gc_since);
         let missed_gc = missed.map(|(partition, _)| partition.0).collect();
         LogPage { missed_gc, run: logs.run, newest_layout: logs.layout.load(Ordering::Acquire), ..page }
@@ -44,7 +44,7 @@ impl Replica {
             self.wait_for_prepared_commits().await?;
         }
         let (trimmed, head, end_layout) = {
-            let state = lock(&log.state);
+            let state = log.state.lock();
             let next_layout = state.pending.front().map(|record| record.layout);
             (state.trimmed, state.head, next_layout.unwrap_or_else(|| logs.layout.load(Ordering::Acquire)))
         };
@@ -62,10 +62,10 @@ impl Replica {
         let (drift, buggify) = (self.inner.change_logs.max_clock_drift, self.inner.buggify.clone());
         let page = self.run_read(PartitionId(log.feed.bucket_id as u32), move |storage| {
             loop {
-                let (stored, trimmed) = (StoredLog { storage, feed: log.feed }, lock(&log.state).trimmed);
+                let (stored, trimmed) = (StoredLog { storage, feed: log.feed }, log.state.lock().trimmed);
                 let page = read_log(stored, trimmed, &request, at_head.clone(), drift, &buggify);
                 // Retention may have deleted records during the read.
-                let now_trimmed = lock(&log.state).trimmed;
+                let now_trimmed = log.state.lock().trimmed;
                 if now_trimmed == trimmed || now_trimmed.offset < request.after.offset {
                     return page;
                 }
@@ -78,11 +78,11 @@ impl Replica {
     pub(crate) async fn read_log_growth(&self, feed: FeedId, offset: u64) -> Option<LogGrowth> {
         let log = self.inner.change_logs.active_log(feed)?;
         let page = self.run_read(PartitionId(feed.bucket_id as u32), move |storage| {
-            let head = Some(lock(&log.state).head).filter(|head| head.offset > offset)?;
+            let head = Some(log.state.lock().head).filter(|head| head.offset > offset)?;
             let request = ReadLog { max_entries: MAX_GROWTH_KEYS, ..ReadLog::default() };
             let at_head = LogPage { end: head, head: head.offset, ..LogPage::default() };
             let page = read_entries(StoredLog { storage, feed }, offset, &request, at_head).ok();
-            page.filter(|_| lock(&log.state).trimmed.offset <= offset)
+            page.filter(|_| log.state.lock().trimmed.offset <= offset)
         });
         let LogPage { entries, end, .. } = page.await.ok()??;
         Some(LogGrowth {
@@ -97,7 +97,7 @@ impl Replica {
         let log = self.inner.change_logs.active_log(feed)?;
         loop {
             let grown = log.grown.notified();
-            let head = lock(&log.state).head.offset;
+            let head = log.state.lock().head.offset;
             if head != known {
                 return Some(head);
             }

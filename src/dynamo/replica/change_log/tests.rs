@@ -40,9 +40,9 @@ fn reopened_log_continues_after_a_record_that_a_crash_left_out() {
             appended.publish(&Buggify::default());
         }
     }
-    assert_eq!(lock(&log.state).head, LogPosition { offset: 54, time: 10 });
+    assert_eq!(log.state.lock().head, LogPosition { offset: 54, time: 10 });
     let reopened = ChangeLogs::open(&storage, Wall(0), Duration::ZERO).unwrap();
-    assert_eq!(lock(&lock(&reopened.all)[&FEED].state).head, LogPosition { offset: 5 * 54, time: 40 });
+    assert_eq!(reopened.all.lock()[&FEED].state.lock().head, LogPosition { offset: 5 * 54, time: 40 });
     let stored = StoredLog { storage: &storage, feed: FEED };
     let before = |time| stored.last_record_where(LogPosition::default(), u64::MAX, |record| record.end.time < time);
     let offsets = [10, 11, 30, 31, 41].map(|time| before(time).unwrap().offset);

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tracing::warn;
 
+use super::ChangeLog;
 use super::record::{StoredLog, encode_trimmed, key_of};
-use super::{ChangeLog, lock};
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::platform::storage::{Batch, Durability, Keyspace, StorageError};
@@ -17,7 +17,7 @@ const CHUNK: usize = 1024;
 impl Replica {
     /// Deletes the records that are older than `oldest` or beyond `max_bytes` per log. Returns the bytes that remain.
     pub(crate) async fn trim_change_logs(&self, oldest: Wall, max_bytes: u64) -> Result<u64, ReplicaError> {
-        let all: Vec<Arc<ChangeLog>> = lock(&self.inner.change_logs.all).values().cloned().collect();
+        let all: Vec<Arc<ChangeLog>> = self.inner.change_logs.all.lock().values().cloned().collect();
         let (mut bytes, mut failure) = (0, None);
         for log in all {
             let shard = PartitionId(log.feed.bucket_id as u32);
@@ -29,7 +29,7 @@ impl Replica {
                     break;
                 }
             }
-            let state = lock(&log.state);
+            let state = log.state.lock();
             bytes += state.head.offset - state.trimmed.offset;
         }
         failure.map_or(Ok(bytes), Err)
@@ -41,7 +41,7 @@ impl Shard {
     fn trim_log(&self, log: &ChangeLog, oldest: Wall, max_bytes: u64) -> Result<bool, ReplicaError> {
         let has_ended = self.change_logs.active_log(log.feed).is_none();
         let (mut trimmed, head, is_idle) = {
-            let state = lock(&log.state);
+            let state = log.state.lock();
             (state.trimmed, state.head, state.pending.is_empty())
         };
         let before = trimmed;
@@ -71,10 +71,10 @@ impl Shard {
             return Ok(false);
         }
         // Readers check this after their scan.
-        lock(&log.state).trimmed = trimmed;
+        log.state.lock().trimmed = trimmed;
         self.commit_log_batch(batch, Durability::Os)?;
         if is_gone {
-            lock(&self.change_logs.all).remove(&log.feed);
+            self.change_logs.all.lock().remove(&log.feed);
         }
         Ok(deleted == CHUNK)
     }

@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -18,6 +17,7 @@ use super::ReplicaOptions;
 use super::record::{Hint, hint_size, partition_of, target_of};
 use super::scan::HintScan;
 use crate::platform::storage::{Keyspace, Storage, StorageError};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{PartitionId, Setting, StoreId, Wall};
 
 const MARKED: &[u8] = b"repair/marked/";
@@ -122,10 +122,6 @@ impl HintStats {
         Ok((stats, doubtful))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the limit on the total size of hints.
     #[must_use]
     pub fn max_bytes(&self) -> u64 {
@@ -141,20 +137,20 @@ impl HintStats {
     /// Returns the number and total size of pending hints.
     #[must_use]
     pub fn total(&self) -> (u64, u64) {
-        let state = self.state();
+        let state = self.state.lock();
         (state.keys, state.bytes)
     }
 
     /// Returns the number of pending quorum-counted hints, including unreadable hints.
     #[must_use]
     pub fn quorum_counted(&self) -> u64 {
-        let owed: u64 = self.state().targets.values().map(|target| target.quorum_counted).sum();
+        let owed: u64 = self.state.lock().targets.values().map(|target| target.quorum_counted).sum();
         owed + self.unreadable()
     }
 
     /// Returns the number of value hints by partition and read epoch.
     pub(super) fn value_hints_by_epoch(&self) -> BTreeMap<(PartitionId, u64), u64> {
-        self.state().value_hints.clone()
+        self.state.lock().value_hints.clone()
     }
 
     /// Returns the number of hints found unreadable at startup. An unreadable range counts as one.
@@ -170,7 +166,7 @@ impl HintStats {
 
     /// Returns all known targets of stored hints, readable or not.
     pub(super) fn known_owners(&self) -> BTreeSet<StoreId> {
-        self.state().targets.keys().chain(self.unreadable.keys()).copied().collect()
+        self.state.lock().targets.keys().chain(self.unreadable.keys()).copied().collect()
     }
 
     /// Returns whether an object of maximum size would not fit, so this node should not be chosen as a fallback.
@@ -184,19 +180,19 @@ impl HintStats {
     /// Returns the statistics of pending hints by target.
     #[must_use]
     pub fn targets(&self) -> BTreeMap<StoreId, TargetHintStats> {
-        self.state().targets.iter().map(|(target, waiting)| (*target, waiting.view())).collect()
+        self.state.lock().targets.iter().map(|(target, waiting)| (*target, waiting.view())).collect()
     }
 
     /// Returns the statistics for `target`, or `None` if it has no pending hints.
     #[must_use]
     pub fn waiting(&self, target: StoreId) -> Option<TargetHintStats> {
-        self.state().targets.get(&target).map(Target::view)
+        self.state.lock().targets.get(&target).map(Target::view)
     }
 
     /// Counts the hints for `target` created up to and including the second of `at`.
     #[must_use]
     pub fn count_created_until(&self, target: StoreId, at: Wall) -> u64 {
-        let state = self.state();
+        let state = self.state.lock();
         let ages = state.targets.get(&target).map(|waiting| waiting.ages.range(..=second(at)));
         ages.map_or(0, |ages| ages.map(|(_, count)| count).sum())
     }
@@ -212,12 +208,12 @@ impl HintStats {
     /// [`Replica::clear_mark_if_unchanged`](crate::dynamo::replica::Replica::clear_mark_if_unchanged) after the repair.
     #[must_use]
     pub fn marked(&self) -> BTreeMap<PartitionId, u64> {
-        self.state().marked.clone()
+        self.state.lock().marked.clone()
     }
 
     /// Marks a partition for anti-entropy. Returns true if the mark is new and must be persisted.
     pub(super) fn mark(&self, partition: PartitionId) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let new = !state.marked.contains_key(&partition);
         *state.marked.entry(partition).or_insert(0) += 1;
         new
@@ -225,7 +221,7 @@ impl HintStats {
 
     /// Clears a partition's mark if its count is unchanged, and returns whether it did.
     pub(super) fn clear_mark_if_unchanged(&self, partition: PartitionId, mark_count: u64) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let same = state.marked.get(&partition) == Some(&mark_count);
         if same {
             state.marked.remove(&partition);
@@ -237,7 +233,7 @@ impl HintStats {
     pub(super) fn committed(&self, done: impl IntoIterator<Item = (StoreId, Bytes, Option<Hint>, Option<Hint>)>) {
         let mut targets_changed = false;
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             for (target, stored, before, after) in done {
                 let existed = state.targets.contains_key(&target);
                 state.apply_change(target, &stored, before.as_ref(), after.as_ref());

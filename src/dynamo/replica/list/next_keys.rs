@@ -4,11 +4,12 @@
 //! A deleted key may stay recorded, which only costs a seek. A listing therefore sees every write that a full scan would.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use bytes::Bytes;
 
 use super::LocalListQuery;
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, PartitionId};
 
 /// Number of scans that are remembered for each partition.
@@ -47,7 +48,7 @@ impl NextKeys {
     }
 
     fn scans(&self, partition: PartitionId) -> Option<MutexGuard<'_, VecDeque<Scan>>> {
-        Some(self.0.get(partition.0 as usize)?.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(self.0.get(partition.0 as usize)?.lock())
     }
 
     /// Must be called on the partition's storage thread, before it commits an index entry.

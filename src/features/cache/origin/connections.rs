@@ -1,11 +1,13 @@
 //! A node's connections to origins, and the limit on concurrent requests to each.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use http::HeaderMap;
 use reqwest::{Client, Response, Url};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
+
+use crate::protocol::types::sync::Mutex;
 
 /// Maximum number of requests in flight from a node to one `host:port`.
 pub(super) const MAX_REQUESTS: usize = 256;
@@ -31,7 +33,7 @@ struct Clients {
 impl Connections {
     /// Joins the queue for a request to `address`, or returns `None` if it is full.
     pub(super) fn enqueue(&self, address: &str) -> Option<impl Future<Output = Option<OwnedSemaphorePermit>> + use<>> {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         // Each waiting or running request holds one reference, and the map holds another.
         slots.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
         let semaphore = slots.entry(address.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(MAX_REQUESTS)));

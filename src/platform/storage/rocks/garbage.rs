@@ -5,9 +5,10 @@
 //! few large values among many small ones.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use rocksdb::{ColumnFamily, DB, properties};
+
+use crate::protocol::types::sync::Mutex;
 
 /// The garbage estimate of one column family.
 #[derive(Default)]
@@ -28,12 +29,12 @@ impl Garbage {
 
     pub(super) fn reset(&self) {
         self.sampled.store(0, Ordering::Relaxed);
-        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.cached.lock() = None;
     }
 
     pub(super) fn estimate(&self, db: &DB, family: &ColumnFamily) -> u64 {
         let sampled = self.sampled.load(Ordering::Relaxed);
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         match *cached {
             Some((estimate, basis)) if basis == sampled => estimate,
             _ => cached.insert((measure(db, family, sampled), sampled)).0,

@@ -3,10 +3,10 @@
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 use crate::platform::storage::StorageError;
 use crate::platform::storage::directories::with_path;
+use crate::protocol::types::sync::Mutex;
 
 /// The file that records the highest synced WAL sequence number.
 pub(super) struct SyncWatermark {
@@ -38,7 +38,7 @@ impl SyncWatermark {
 
     /// Advances the watermark. A write error only weakens loss detection, because the sync itself has succeeded.
     pub(super) fn advance(&self, number: u64) {
-        let mut noted = self.noted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut noted = self.noted.lock();
         if number > *noted {
             *noted = number;
             if let Err(error) = self.file.write_all_at(&Self::encode(number), 0) {

@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use crate::platform::transport::frame::{self, FrameKind};
 use crate::platform::transport::messages::Request;
 use crate::platform::transport::{CallError, Hello};
 use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 
 /// Bits of a request id that index its slot; the rest make it unique on its connection.
 const SLOT_BITS: u32 = 20;
@@ -109,7 +110,7 @@ impl ConnectionHandle {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns whether the connection accepts new calls.

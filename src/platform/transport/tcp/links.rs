@@ -1,8 +1,8 @@
 //! Connection pool for one peer address: selection, reconnection and backoff.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -11,11 +11,12 @@ use tokio::sync::watch;
 use super::calls::ConnectionHandle;
 use super::handshaking;
 use super::resolver::Resolver;
-use super::{Inner, LinkEvent, Stream, TcpConfig, lock};
+use super::{Inner, LinkEvent, Stream, TcpConfig};
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::transport::CallError;
 use crate::platform::transport::counters::{GaugeGuard, count};
 use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 
 /// Lifetime after which a connection counts as stable, so reconnecting needs no backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
@@ -68,7 +69,7 @@ impl Peer {
     /// Retires all connections and clears the backoff, so the next call reconnects immediately.
     pub(super) fn retire(&self) {
         for link in &self.links {
-            *lock(&link.dial) = Dial::default();
+            *link.dial.lock() = Dial::default();
             if let Some(calls) = link.open.swap(None) {
                 calls.retire();
             }
@@ -78,7 +79,7 @@ impl Peer {
     /// Ends the backoff, so that the next call reconnects immediately. Another failure continues it.
     pub(super) fn end_backoff(&self) {
         for link in &self.links {
-            lock(&link.dial).not_before = Mono::default();
+            link.dial.lock().not_before = Mono::default();
         }
     }
 
@@ -87,7 +88,7 @@ impl Peer {
     pub(super) fn redial(&self, inner: &Inner, calls: &Arc<ConnectionHandle>, reason: &str) {
         for link in &self.links {
             if link.close(calls) {
-                lock(&link.dial).failed(inner, CallError::NotSent(reason.to_owned()));
+                link.dial.lock().failed(inner, CallError::NotSent(reason.to_owned()));
                 calls.retire();
             }
         }
@@ -149,7 +150,7 @@ pub(super) async fn open(
 /// Joins the current connection attempt or starts one. During backoff, returns the last error.
 fn attempt(inner: &Arc<Inner>, peer: &Arc<Peer>, number: usize) -> Result<Attempt, CallError> {
     let link = &peer.links[number];
-    let mut dial = lock(&link.dial);
+    let mut dial = link.dial.lock();
     if let Some(attempt) = &dial.attempt {
         let ended = attempt.borrow().as_ref().map(|result| result.as_ref().is_ok_and(|calls| calls.is_usable()));
         // A task that exited without a result was cancelled or panicked.
@@ -201,7 +202,7 @@ async fn run(
                 CallError::OtherCluster(text) => CallError::OtherCluster(format!("{}: {text}", peer.address)),
                 other => other,
             };
-            lock(&link.dial).failed(&inner, error.clone());
+            link.dial.lock().failed(&inner, error.clone());
             inner.notify_link_event(&peer.address, &LinkEvent::Failed(error.clone()));
             sender.send_replace(Some(Err(error)));
             return;
@@ -223,7 +224,7 @@ async fn run(
     let reason = connection.run().await;
     drop(gauge);
     let retired = matches!(reason, super::connection::CloseReason::Retired);
-    let mut dial = lock(&link.dial);
+    let mut dial = link.dial.lock();
     // Keep any backoff that `redial` or a later failed attempt has set.
     if dial.not_before <= since {
         if inner.env.clock.now().since(since) >= STABLE_AFTER || retired {

@@ -31,7 +31,7 @@ mod tls;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -50,6 +50,7 @@ use super::{CallError, CallResponse, Handler, Hello, Transport};
 use crate::platform::env::{BoxFuture, Env};
 use crate::protocol::pacing::LogLimiter;
 use crate::protocol::types::StoreId;
+use crate::protocol::types::sync::Mutex;
 
 /// Maximum number of connections on which to try queueing a call.
 const ATTEMPTS: usize = 3;
@@ -226,7 +227,7 @@ impl Transport for TcpTransport {
             return inner.identity.store(None);
         }
         inner.retire_connections();
-        let listener = lock(&inner.listener).take();
+        let listener = inner.listener.lock().take();
         if let Some(listener) = listener {
             inner.spawn(accept(inner.clone(), listener));
         }
@@ -296,7 +297,7 @@ impl Transport for TcpTransport {
         let inner = self.inner.clone();
         Box::pin(async move {
             inner.stop.cancel();
-            drop(lock(&inner.listener).take());
+            drop(inner.listener.lock().take());
             // Break the reference cycle between the handler and this transport.
             inner.identity.store(None);
             inner.tracker.close();
@@ -309,10 +310,6 @@ impl Drop for TcpTransport {
     fn drop(&mut self) {
         self.inner.stop.cancel();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Inner {
@@ -334,7 +331,7 @@ impl Inner {
         if let Some(peer) = self.peers.load().get(address) {
             return peer.clone();
         }
-        let _adding = lock(&self.adding);
+        let _adding = self.adding.lock();
         let mut peers = BTreeMap::clone(&self.peers.load());
         let peer =
             peers.entry(address.to_owned()).or_insert_with(|| Arc::new(Peer::new(address, &self.config))).clone();
@@ -354,7 +351,7 @@ impl Inner {
         for peer in self.peers.load().values() {
             peer.retire();
         }
-        for calls in lock(&self.accepted).values().filter_map(Weak::upgrade) {
+        for calls in self.accepted.lock().values().filter_map(Weak::upgrade) {
             calls.drain();
         }
     }
@@ -428,7 +425,7 @@ async fn serve_one(inner: Arc<Inner>, stream: Box<dyn Stream>) {
     }
     let (calls, connection) = inner.connection(opened);
     let number = inner.next_accepted.fetch_add(1, Ordering::Relaxed);
-    lock(&inner.accepted).insert(number, Arc::downgrade(&calls));
+    inner.accepted.lock().insert(number, Arc::downgrade(&calls));
     let _forget = InboundGuard(inner.clone(), number);
     // The node's identity may have changed during the handshake.
     if !inner.identity.load().as_ref().is_some_and(|now| Arc::ptr_eq(now, &identity)) {
@@ -444,6 +441,6 @@ struct InboundGuard(Arc<Inner>, u64);
 
 impl Drop for InboundGuard {
     fn drop(&mut self) {
-        lock(&self.0.accepted).remove(&self.1);
+        self.0.accepted.lock().remove(&self.1);
     }
 }
