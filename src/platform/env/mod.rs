@@ -17,8 +17,6 @@ pub(crate) mod unstable;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
@@ -31,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
 
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, Wall};
 
 /// A boxed `Send` future.
@@ -70,7 +69,7 @@ impl Entropy {
     /// Returns 64 random bits.
     #[must_use]
     pub fn u64(&self) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+        self.0.lock().next_u64()
     }
 
     /// Returns 128 random bits.
@@ -82,13 +81,13 @@ impl Entropy {
     /// Returns a random number below `bound`, which must not be zero.
     #[must_use]
     pub fn below(&self, bound: u64) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).random_range(0..bound)
+        self.0.lock().random_range(0..bound)
     }
 
     /// Returns `true` with probability `p` (0 to 1).
     #[must_use]
     pub fn chance(&self, p: f64) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).random_bool(p.clamp(0.0, 1.0))
+        self.0.lock().random_bool(p.clamp(0.0, 1.0))
     }
 }
 
@@ -119,9 +118,14 @@ impl Tasks {
 
     /// Runs `future` until it ends or [`Tasks::cancel`] is called, whichever comes first.
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
-        let (stop, stopping) = (self.stop.clone(), Arc::clone(&self.stopping));
         // Boxed, because spawning moves a task about ten times, and a write's state is several kilobytes.
-        let future = Box::pin(future).instrument(self.span.clone());
+        self.spawn_boxed(Box::pin(future));
+    }
+
+    /// Not generic, so that tokio's task code is compiled once instead of for every caller.
+    fn spawn_boxed(&self, future: BoxFuture<'static, ()>) {
+        let (stop, stopping) = (self.stop.clone(), Arc::clone(&self.stopping));
+        let future = future.instrument(self.span.clone());
         let task = async move {
             let (mut stop, mut future) = (pin!(stop.cancelled_owned()), pin!(future));
             let mut listens = false;
