@@ -26,7 +26,8 @@ use crate::dynamo::cluster::JoinState;
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{self, Audit};
 use crate::kv::admin::NodeView as _;
-use crate::kv::{ContextToken, FloorToken, Kv, forward};
+use crate::kv::cache::CacheKv;
+use crate::kv::{ContextToken, FloorToken, Kv, WatchKv, forward};
 use crate::node::{ClusterConfig, Config, Node, NodeConfig, NodeOptions, StartError};
 use crate::platform::env::{Blocking, BoxFuture, Buggify, Clock, Entropy, Env, Tasks};
 use crate::platform::storage::memory::DiskImage;
@@ -650,7 +651,15 @@ impl ClientLink {
 impl Kv for ClientLink {
     forward!([this => this.kv, with_latency] get, put, put_until, delete, submit, list, changes, transact);
     forward!([this => this.kv, with_latency] elements, append_elements, bucket_defaults, configure_bucket);
-    forward!([this => this.kv] as_cache, as_watch);
+
+    // Calls through these two would have no latency, and would not wait while the process is paused.
+    fn as_cache(&self) -> Option<&dyn CacheKv> {
+        None
+    }
+
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        None
+    }
 }
 
 /// Decoder for the context and floor tokens of simulated clusters.
