@@ -200,7 +200,7 @@ macro_rules! group {
 
         impl $group {
             pub(super) fn new(registry: &mut prometheus_client::registry::Registry) -> Self {
-                Self { $($field: super::metric(registry, $name, $help, $make),)* }
+                Self { $($field: $crate::platform::metrics::metric(registry, $name, $help, $make),)* }
             }
         }
     };

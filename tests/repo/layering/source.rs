@@ -233,6 +233,12 @@ pub(super) fn paths(tokens: &[Token], under_test: &[bool], module: &[String]) ->
                 at += 3;
                 continue;
             }
+            // The path in a visibility imports nothing.
+            Kind::Ident(word) if word == "pub" && tokens.get(at + 1).is_some_and(|t| t.is('(')) => {
+                let is_visibility = matches!(tokens[at + 2].ident(), Some("in" | "super"));
+                at = if is_visibility { after_group(tokens, at + 1) } else { at + 1 };
+                continue;
+            }
             Kind::Ident(_) => {
                 let mut place = module.to_vec();
                 place.extend(inline.iter().map(|(_, name)| name.clone()));
