@@ -300,17 +300,31 @@ build_quorate() {
   ln -sf "$(cd "$CARGO_TARGET_DIR" && pwd)/release/quorate" "$QUORATE_LINK"
 }
 
+# shellcheck disable=SC2034
+RELEASES='0.1.0 0.2.0 0.3.0 0.4.0'
+
+# Prints the commit of the release $1, or fails if there is no such release.
+commit_of() {
+  case $1 in
+    0.1.0) echo 250eb93 ;;
+    0.2.0) echo 185a2da ;;
+    0.3.0) echo b9de4c8 ;;
+    0.4.0) echo 4f9c1fb2 ;;
+    *) return 1 ;;
+  esac
+}
+
 # Builds a release once, as quorate-VERSION in the directory QUORATE_RELEASES. Needs `prepare` and the git history.
-# $1: version. $2: commit.
+# $1: version.
 need_released_binary() {
   export QUORATE_RELEASES="$CARGO_TARGET_DIR/releases"
   if [ -x "$QUORATE_RELEASES/quorate-$1" ]; then return; fi
-  say "building release $1 (commit $2)"
+  say "building release $1 (commit $(commit_of "$1"))"
   (
     sources=$(mktemp -d)
     trap 'rm -rf "$sources"' EXIT
-    git archive "$2" | tar -x -C "$sources"
-    # These releases have no build script to record the path of a prebuilt RocksDB.
+    git archive "$(commit_of "$1")" | tar -x -C "$sources"
+    # The early releases have no build script to record the path of a prebuilt RocksDB.
     cp build.rs "$sources"
     cd "$sources" || exit
     # Sharing the target directory reuses unchanged dependencies.

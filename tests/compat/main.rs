@@ -1,5 +1,5 @@
 //! Enforces the two compatibility promises in `docs/upgrade.md`: programs keep compiling, and stored data keeps opening.
-#![cfg(all(feature = "cli", feature = "rocksdb", feature = "sim"))]
+#![cfg(feature = "backup")]
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests may panic and run in real time")]
 
 #[path = "../support/mod.rs"]
@@ -11,9 +11,13 @@ mod api_0_1_0;
 mod api_0_2_0;
 #[rustfmt::skip]
 mod api_0_3_0;
+#[rustfmt::skip]
+mod api_0_4_0;
 mod cache_upgrade;
 mod format_2_data;
 mod format_2_upgrade;
+mod format_3_data;
+mod format_3_upgrade;
 mod rolling_upgrade;
 mod stored_data;
 mod token_file;
@@ -32,6 +36,7 @@ enum Release {
     V0_1_0,
     V0_2_0,
     V0_3_0,
+    V0_4_0,
 }
 
 impl Release {
@@ -40,6 +45,7 @@ impl Release {
             Self::V0_1_0 => "0.1.0",
             Self::V0_2_0 => "0.2.0",
             Self::V0_3_0 => "0.3.0",
+            Self::V0_4_0 => "0.4.0",
         }
     }
 
@@ -50,6 +56,11 @@ impl Release {
     /// Returns whether the release has linearizable and mergeable buckets, change feeds and the Redis listener.
     fn has_format_2(self) -> bool {
         self >= Self::V0_3_0
+    }
+
+    /// Returns whether the release has transactions, collections with pages, streams and backups.
+    fn has_format_3(self) -> bool {
+        self >= Self::V0_4_0
     }
 
     /// Returns the path of the release's binary, which `scripts/test-upgrade` builds.

@@ -11,6 +11,7 @@ use quorate::{
 
 use crate::cache_upgrade::Caches;
 use crate::format_2_upgrade::Format2;
+use crate::format_3_upgrade::Format3;
 use crate::support::server::{Server, pause, start_all};
 use crate::{Release, enable_redis, run_cli};
 
@@ -78,6 +79,12 @@ async fn rolling_upgrade_from_0_3_0_fails_no_request_in_any_kind_of_bucket() {
     upgrade_from(Release::V0_3_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binary: scripts/test-upgrade"]
+async fn rolling_upgrade_from_0_4_0_fails_no_transaction_and_no_backup() {
+    upgrade_from(Release::V0_4_0).await;
+}
+
 async fn upgrade_from(release: Release) {
     let root = tempfile::tempdir().unwrap();
     let mut servers = Server::cluster(3, root.path());
@@ -87,6 +94,7 @@ async fn upgrade_from(release: Release) {
     }
     start_all(&mut servers).await;
     let mut format_2 = if release.has_format_2() { Some(Format2::create(&servers[0]).await) } else { None };
+    let mut format_3 = release.has_format_3().then(|| Format3::create(&servers[0], root.path()));
     let mut caches = release.has_caches_and_token_files().then(|| Caches::create(&servers[0]));
     let mut check_buckets = async |servers: &[Server], stage: String| {
         if let Some(caches) = &mut caches {
@@ -94,6 +102,9 @@ async fn upgrade_from(release: Release) {
         }
         if let Some(format_2) = &mut format_2 {
             format_2.check(servers, &stage).await;
+        }
+        if let Some(format_3) = &mut format_3 {
+            format_3.check(servers, &stage).await;
         }
     };
     check_buckets(&servers, "no node upgraded".into()).await;

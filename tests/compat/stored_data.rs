@@ -2,19 +2,22 @@
 //!
 //! A fixture holds three data directories, each with its part of a snapshot, and the responses that the release gave
 //! for every key. `n1` was killed with hints pending for `n3`; the other two were stopped cleanly. From 0.2.0 on, it
-//! also has cache buckets and a token file, and from 0.3.0 on the records of [`format_2_data`].
+//! also has cache buckets and a token file, from 0.3.0 on the records of [`format_2_data`], and from 0.4.0 on those of
+//! [`format_3_data`] and a backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use reqwest::Method;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
 use crate::support::server::{Server, pause, start_all};
-use crate::{Release, api_request, enable_redis, format_2_data, request, run, run_cli, send, token_file};
+use crate::{
+    Release, api_request, enable_redis, format_2_data, format_3_data, request, run, run_cli, send, token_file,
+};
 
 /// Each cache bucket's name and settings.
 const CACHES: [(&str, &str); 2] = [
@@ -23,6 +26,9 @@ const CACHES: [(&str, &str); 2] = [
 ];
 /// The key that was written after the snapshot, while `n3` was down.
 const HINTED: &str = "plain/hinted";
+
+/// The fields of a sibling that `quorate backup restore` keeps.
+const RESTORED_FIELDS: [&str; 5] = ["value", "value_b64", "content_type", "meta", "expires_at"];
 
 /// A read response and its session token, by `bucket/key`.
 type Responses = BTreeMap<String, (Value, String)>;
@@ -44,6 +50,7 @@ fn cluster_on_recorded_ports(release: Release, root: &Path) -> Vec<Server> {
         Release::V0_1_0 => [7942, 7952, 7962],
         Release::V0_2_0 => [7972, 7982, 7992],
         Release::V0_3_0 => [7943, 7953, 7963],
+        Release::V0_4_0 => [7973, 7983, 7993],
     };
     let mut servers = cluster(root);
     for (server, port) in servers.iter_mut().zip(ports) {
@@ -129,10 +136,26 @@ async fn data_directories_bucket_kinds_redis_types_and_cursors_of_0_3_0_still_wo
     open_data_directories(Release::V0_3_0).await;
 }
 
+#[tokio::test]
+async fn data_directories_pages_streams_and_receipts_of_0_4_0_still_work() {
+    open_data_directories(Release::V0_4_0).await;
+}
+
 async fn open_data_directories(release: Release) {
     let (root, expected) = unpack(release);
     let mut servers = cluster_on_recorded_ports(release, root.path());
-    start_all(&mut servers).await;
+    if release.has_format_3() {
+        // The receipt has expired by now. While an owner is down, GC cannot remove it.
+        servers[1..].iter_mut().for_each(Server::start);
+        for server in &servers[1..] {
+            server.wait_until_ready().await;
+        }
+        format_3_data::assert_receipt(&servers[1], root.path()).await;
+    }
+    servers.iter_mut().filter(|server| !server.is_running()).for_each(Server::start);
+    for server in &servers {
+        server.wait_until_up(3).await;
+    }
     run_cli(&servers[0], "hints wait --timeout 60s");
     // The hint is older than the hint window, so `n1` turns it into an anti-entropy run for its partition.
     for _ in 0..1200 {
@@ -148,6 +171,10 @@ async fn open_data_directories(release: Release) {
     if release.has_format_2() {
         format_2_data::assert_values(&servers).await;
         format_2_data::assert_client_tokens(&servers, root.path()).await;
+    }
+    if release.has_format_3() {
+        format_3_data::assert_values(&servers).await;
+        format_3_data::assert_writable(&servers).await;
     }
 
     let (response, floor) = &expected["plain/siblings"];
@@ -173,6 +200,11 @@ async fn snapshot_of_0_3_0_restores_completely() {
     restore_snapshot(Release::V0_3_0).await;
 }
 
+#[tokio::test]
+async fn snapshot_of_0_4_0_restores_completely() {
+    restore_snapshot(Release::V0_4_0).await;
+}
+
 async fn restore_snapshot(release: Release) {
     let (root, mut expected) = unpack(release);
     expected.remove(HINTED).unwrap();
@@ -195,6 +227,35 @@ async fn restore_snapshot(release: Release) {
     if release.has_format_2() {
         format_2_data::assert_values(&servers).await;
     }
+    if release.has_format_3() {
+        format_3_data::assert_values(&servers).await;
+    }
+}
+
+fn backup_url(root: &Path) -> String {
+    format!("file://{}/backups", root.display())
+}
+
+#[tokio::test]
+async fn backup_of_0_4_0_restores_into_a_running_cluster() {
+    let (root, mut expected) = unpack(Release::V0_4_0);
+    expected.remove(HINTED).unwrap();
+    let mut servers = cluster(&root.path().join("restored"));
+    start_all(&mut servers).await;
+    for command in ["verify", "restore"] {
+        run_cli(&servers[0], &format!("backup {command} {} --name backup", backup_url(root.path())));
+    }
+    // A restore assigns new versions and write times.
+    let contents = |response: &Value| -> BTreeSet<String> {
+        let siblings = response["siblings"].as_array().unwrap().iter();
+        siblings.map(|sibling| json!(RESTORED_FIELDS.map(|field| &sibling[field])).to_string()).collect()
+    };
+    for (key, (response, _)) in &expected {
+        assert_eq!(contents(&read(&servers[1], key, "quorum").await.0), contents(response), "{key}");
+    }
+    assert_caches(&servers, root.path()).await;
+    format_2_data::assert_values(&servers).await;
+    format_3_data::assert_values(&servers).await;
 }
 
 fn sample_value(n: usize) -> Vec<u8> {
@@ -237,6 +298,12 @@ async fn write_fixture_0_3_0() {
     write_fixture(Release::V0_3_0).await;
 }
 
+#[tokio::test]
+#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.4.0"]
+async fn write_fixture_0_4_0() {
+    write_fixture(Release::V0_4_0).await;
+}
+
 async fn write_fixture(release: Release) {
     let root = tempfile::tempdir().unwrap();
     let mut servers = cluster_on_recorded_ports(release, root.path());
@@ -259,6 +326,11 @@ async fn write_fixture(release: Release) {
     if release.has_format_2() {
         format_2_data::write(&servers[0], root.path()).await;
         format_2_data::assert_values(&servers).await;
+    }
+    if release.has_format_3() {
+        format_3_data::write(&servers[0], root.path()).await;
+        format_3_data::assert_values(&servers).await;
+        run_cli(&servers[0], &format!("backup create {} --name backup", backup_url(root.path())));
     }
     run_cli(&servers[0], "snapshot create --name fixture");
 

@@ -32,6 +32,11 @@ async fn token_file_of_0_3_0_grants_the_same_rights() {
     assert_rights(Release::V0_3_0).await;
 }
 
+#[tokio::test]
+async fn token_file_of_0_4_0_grants_the_same_rights() {
+    assert_rights(Release::V0_4_0).await;
+}
+
 async fn assert_rights(release: Release) {
     let root = release.unpack_fixture();
     let mut server = Server::fresh(root.path(), "secured", &[]);
