@@ -279,6 +279,8 @@ take_over_target() {
 prepare() {
   need_rust
   keep_rustflags
+  # The four codegen units of Cargo.toml would leave the other cores idle.
+  if [ "$(getconf _NPROCESSORS_ONLN)" -gt 4 ]; then export CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16; fi
   need_native
   mkdir -p "$CARGO_TARGET_DIR" || die "cannot write to $CARGO_TARGET_DIR; set QUORATE_TARGET_DIR to a place that can be written"
   choose_rocksdb
