@@ -57,6 +57,7 @@ pub(crate) struct ChangePageDocument {
 }
 
 /// The line or event that follows each page of a stream.
+#[cfg(feature = "http")]
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct CursorLine<'a> {
     /// Cursor from which to resume once the changes before this line are applied.
@@ -65,6 +66,7 @@ pub(crate) struct CursorLine<'a> {
     more: bool,
 }
 
+#[cfg(feature = "http")]
 impl<'a> From<&'a ChangePage> for CursorLine<'a> {
     fn from(page: &'a ChangePage) -> Self {
         Self { cursor: &page.cursor, more: page.more }
