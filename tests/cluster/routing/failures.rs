@@ -10,9 +10,13 @@ async fn client_outlives_its_only_endpoint() {
     let _cpu = cpu::exclusive().await;
     let mut nodes = cluster(3).await;
     let client = Client::connect([address(&nodes[0])]).unwrap();
+    // Placement depends on random store IDs, so a few fixed keys could miss a node.
+    let first_owner = |id: &_| nodes[0].owners(id).unwrap().owners.remove(0).node;
+    let key_of = |name: &str| (0..1000).map(|number| id("other", number)).find(|id| first_owner(id) == name).unwrap();
+    let keys = ["n0", "n1", "n2"].map(key_of);
     until("requests have led to discovery", async || {
-        for number in 0..10 {
-            client.delete(id("other", number), write_options()).await.unwrap();
+        for key in &keys {
+            client.delete(key.clone(), write_options()).await.unwrap();
         }
         nodes.iter().all(|node| writes(node) > 0)
     })
