@@ -166,13 +166,16 @@ impl Node {
     /// Waits until all members with a working disk use the newest layout, or until the deadline.
     async fn wait_for_layout_acks(&self, deadline: Mono) {
         let (clock, layout_manager, peers) = (&self.inner.env.clock, &self.inner.layout_manager, &self.inner.peers);
+        let mut version = None;
         while clock.now() < deadline {
             let Some(snapshot) = layout_manager.snapshot() else { return };
             let up = peers.up();
-            let mut waits = snapshot.view().pending_steps().into_iter();
-            if !waits.any(|(store, awaited)| {
-                awaited == PendingStep::Ack && (store == snapshot.me || up.has_working_disk(store))
-            }) {
+            let version = *version.get_or_insert(snapshot.newest().version());
+            let is_behind = |store| {
+                let can_ack = store == snapshot.me || up.has_working_disk(store) && up.accepts_writes(store, false);
+                can_ack && snapshot.trackers.of(store).ack < version
+            };
+            if !snapshot.newest().members().iter().any(|member| is_behind(member.store)) {
                 return;
             }
             clock.sleep(POLL_INTERVAL).await;

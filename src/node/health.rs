@@ -115,6 +115,12 @@ impl Node {
         for (joiner, problem) in self.inner.cluster_service.joiners().unreachable() {
             list.add("joiner_unreachable", format!("{} cannot join: {problem}", joiner.name));
         }
+        for store in self.auto_layout().map(|auto_layout| auto_layout.members_needed_for_join()).unwrap_or_default() {
+            let name = snapshot.chain.name(store);
+            let text =
+                format!("no node can join while {name} is down or cannot store data, because it would move data too");
+            list.add_with_command("not_taken_in", text, "quorate members");
+        }
         for declined in self.auto_layout().map(|auto_layout| auto_layout.declined_joins()).unwrap_or_default() {
             list.add_with_command("not_taken_in", declined.to_string(), "quorate layout show");
         }

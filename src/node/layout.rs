@@ -30,6 +30,7 @@ use crate::platform::storage::{Keyspace, Storage};
 use crate::protocol::ring::auto::idle_members;
 use crate::protocol::ring::change::{SuccessorError, SuccessorKind, classify_successor};
 use crate::protocol::ring::live::PendingStep;
+use crate::protocol::ring::movers::Movers;
 use crate::protocol::ring::operations::progress::{LayoutChangeStage, stage};
 use crate::protocol::ring::operations::{self, Consent, MemberTransition, Plan, PlanInputs};
 use crate::protocol::ring::risk::Pledge;
@@ -384,7 +385,8 @@ impl Node {
         let next = plan.next;
         match self.inner.layout_manager.propose(next.clone(), PROPOSAL_TIMEOUT).await {
             Ok(ProposalOutcome::Won { layout, pledges }) => {
-                let warnings = self.late_data_loss_warnings(&snapshot, &layout, &pledges, request.into());
+                let mut warnings = self.late_data_loss_warnings(&snapshot, &layout, &pledges, request.into());
+                warnings.extend(down_mover_warnings(&snapshot, &layout, |store| self.inner.peers.up().is_up(store)));
                 Ok(LayoutChangeStarted { warnings, ..change_started(&layout) })
             }
             Ok(ProposalOutcome::Conflict { winner }) => Err(conflict(&winner, &next)),
@@ -407,7 +409,8 @@ impl Node {
         pledges: &[Pledge],
         consent: Consent,
     ) -> Vec<String> {
-        let loses = operations::data_loss_of_successor(snapshot.view(), &BTreeSet::new(), next, pledges);
+        let pledges = [pledges, &[(snapshot.me, snapshot.view().own().sync_ack)]].concat();
+        let loses = operations::data_loss_of_successor(snapshot.view(), &BTreeSet::new(), next, &pledges);
         if loses.is_empty() || consent.accept_data_loss {
             return Vec::new();
         }
@@ -455,6 +458,18 @@ impl Node {
         self.layout_admin_state().size_estimate = Some((now, bytes));
         bytes
     }
+}
+
+/// Names the members that are down, and without which the change to `next` cannot finish.
+fn down_mover_warnings(snapshot: &LayoutSnapshot, next: &Layout, is_up: impl Fn(StoreId) -> bool) -> Vec<String> {
+    let movers = Movers::between(snapshot.view().last_complete(), next, snapshot.chain.removed_stores()).all;
+    let is_awaited = |member: &&Member| {
+        let is_peer = member.store != snapshot.me && snapshot.newest().member_by_store(member.store).is_some();
+        is_peer && movers.contains(&member.store) && !is_up(member.store)
+    };
+    let warning =
+        |member: &Member| format!("{} is down, and this change waits for it, because it must move data", member.name);
+    next.members().iter().filter(is_awaited).map(warning).collect()
 }
 
 /// Returns the mean size in bytes of a sample of the partitions.

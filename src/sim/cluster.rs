@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tracing::{Instrument, error_span};
@@ -159,6 +159,9 @@ struct Inner {
     forced: Arc<Mutex<BTreeMap<&'static str, u64>>>,
     /// Set to stop forcing rare paths.
     rare_paths_disabled: Arc<AtomicBool>,
+    /// The machine that scheduled faults must not restart.
+    kept_down: Mutex<Option<usize>>,
+    changes_without_a_member: AtomicU64,
 }
 
 impl std::fmt::Debug for Cluster {
@@ -191,7 +194,19 @@ impl Cluster {
             (Mutex::default(), Mutex::default(), Arc::default(), Arc::default());
         let nodes = setup.nodes;
         let this = Self {
-            inner: Arc::new(Inner { time, net, net_tasks, setup, seeds, machines, tally, forced, rare_paths_disabled }),
+            inner: Arc::new(Inner {
+                time,
+                net,
+                net_tasks,
+                setup,
+                seeds,
+                machines,
+                tally,
+                forced,
+                kept_down: Mutex::default(),
+                changes_without_a_member: AtomicU64::new(0),
+                rare_paths_disabled,
+            }),
         };
         for _ in 0..nodes {
             let _ = this.add_machine(None);
@@ -368,6 +383,22 @@ impl Cluster {
         }
     }
 
+    /// Sets the machine that scheduled faults must not restart.
+    pub(super) fn keep_down(&self, machine: Option<usize>) {
+        *self.inner.kept_down.lock() = machine;
+    }
+
+    pub(super) fn count_change_without_a_member(&self) {
+        self.inner.changes_without_a_member.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of layout changes that completed while layout churn kept a member down.
+    #[cfg(feature = "unstable")]
+    #[must_use]
+    pub fn changes_without_a_member(&self) -> u64 {
+        self.inner.changes_without_a_member.load(Ordering::Relaxed)
+    }
+
     /// Stops forcing rare paths, except delayed commits, so that the cluster can recover.
     pub fn disable_rare_paths(&self) {
         self.inner.rare_paths_disabled.store(true, Ordering::Release);
@@ -492,6 +523,9 @@ impl Cluster {
             SimFault::Stop { node } => drop(self.stop(*node).await),
             SimFault::Restart { node } => {
                 self.disk(*node, |disk| disk.heal());
+                if *self.inner.kept_down.lock() == Some(*node) {
+                    return;
+                }
                 // The node reports its own failure, and the final phase restarts any node that is down.
                 drop(self.start(*node).await);
             }

@@ -4,7 +4,9 @@
 //! It acts like an operator, proposing layouts through any serving node. Proposals may overlap, be rejected or lose to
 //! others. Its one restriction is that it destroys replica data (wipe, corruption, unflushed writes) only after earlier
 //! losses have been repaired, because no guarantee survives losing two of three replicas. For the same reason it never
-//! sets N below 2.
+//! sets N below 2. In half of the runs, a member stays down across several changes.
+
+mod absence;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Unbounded;
@@ -25,6 +27,7 @@ use crate::platform::storage::{Durability, Keyspace};
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::buckets::{self, BucketLayoutSpec};
 use crate::protocol::ring::change;
+use crate::protocol::ring::hold::hold_positions;
 use crate::protocol::ring::risk::data_loss_risks;
 use crate::protocol::ring::{Layout, Member, planner};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
@@ -143,10 +146,12 @@ pub async fn churn(
         rollback_log: rollback_log.clone(),
         damaged: Vec::new(),
         backups: BTreeMap::new(),
+        absent: BTreeSet::new(),
         done: ChurnStats::default(),
     };
     let time = churn.cluster.time();
     let end = time.now() + u64::try_from(length.as_micros()).unwrap_or(u64::MAX);
+    let mut has_absence = churn.entropy.chance(0.5);
     loop {
         let pause = Duration::from_millis(500 + churn.entropy.below(5000));
         time.sleep(pause).await;
@@ -156,6 +161,11 @@ pub async fn churn(
         for machine in outdated_members(cluster) {
             rollback_log.record_discard(machine);
             start_empty(cluster, machine).await;
+        }
+        if has_absence && churn.entropy.chance(0.5) {
+            has_absence = false;
+            Box::pin(churn.change_without_a_member(end)).await;
+            continue;
         }
         let what = moves[churn.pick(moves.len())];
         let decided = churn.perform(what).await;
@@ -359,6 +369,8 @@ struct Churn {
     damaged: Vec<Damaged>,
     /// Time and store ID of each machine's latest backup.
     backups: BTreeMap<usize, (u64, StoreId)>,
+    /// The member that stays down, if any.
+    absent: BTreeSet<StoreId>,
     done: ChurnStats,
 }
 
@@ -384,10 +396,11 @@ impl Churn {
         member.name.strip_prefix('n')?.parse().ok()
     }
 
-    /// Returns the members of the newest layout that are not leaving, with their machines.
+    /// Returns the members of the newest layout that are neither leaving nor kept down, with their machines.
     fn members(&self) -> Vec<(usize, Member)> {
         let Some(newest) = newest(&self.cluster) else { return Vec::new() };
-        let members = newest.members().iter().filter(|member| member.weight > 0);
+        let members =
+            newest.members().iter().filter(|member| member.weight > 0 && !self.absent.contains(&member.store));
         members.filter_map(|member| Some((Self::machine_of(member)?, member.clone()))).collect()
     }
 
@@ -665,7 +678,10 @@ impl Churn {
     /// Has a random node propose the layout that `next` derives from its state. Returns whether the proposal won.
     async fn propose(&self, except: Option<usize>, next: impl Fn(&LayoutSnapshot) -> Option<Layout>) -> bool {
         let Some(node) = self.random_serving_node(except) else { return false };
-        let Some(layout) = node.layouts().snapshot().and_then(|snapshot| next(&snapshot)) else { return false };
+        let planned = |snapshot: Arc<LayoutSnapshot>| {
+            hold_positions(snapshot.view().last_complete(), next(&snapshot)?, &self.absent).ok()
+        };
+        let Some(layout) = node.layouts().snapshot().and_then(planned) else { return false };
         matches!(node.layouts().propose(layout, PROPOSAL_TIMEOUT).await, Ok(ProposalOutcome::Won { .. }))
     }
 }

@@ -19,7 +19,7 @@ use quorate::cluster::{JoinState, ProposalOutcome};
 use quorate::env::{BoxFuture, Entropy, bugs};
 use quorate::quorum::Level;
 use quorate::ring::buckets::{self, BucketLayoutSpec};
-use quorate::ring::{BucketSettings, Chain, Layout, change, planner};
+use quorate::ring::{BucketSettings, Chain, Layout, Mode, Role, change, planner};
 use quorate::sim::check::{Violation, lost, mono, overlap, session};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::runner;
@@ -387,7 +387,10 @@ fn nodes_that_restart_after_their_sync_ack_keep_serving_reads() {
 
             // Node 2 syncs but withholds its `sync_ack`, so the old layout stays live.
             cluster.crash(1, CrashKind::Killed);
-            world.change(|chain| with_weight(&world, chain, 0, 50)).await;
+            let fewer =
+                BucketLayoutSpec { n: 2, n_in_region: Vec::new(), mode: Mode::default(), role: Role::default() };
+            let other = quorate::Bucket::new("other").unwrap();
+            world.change(|chain| buckets::set(chain.newest(), &other, &fewer).unwrap().unwrap()).await;
             let version = world.newest(0).version();
             world.until("node 2 has the layout", || world.newest(2).version() == version).await;
             cluster.node(2).unwrap().layouts().fence_sync_acks().await.unwrap();

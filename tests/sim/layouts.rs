@@ -351,24 +351,27 @@ fn every_node_reports_an_immediately_aborted_change_as_superseded() {
 }
 
 #[test]
-fn dead_member_is_reported_and_blocks_change_until_skipped() {
+fn dead_source_is_reported_and_blocks_change_until_skipped() {
     sim(3, |time| async move {
         let cluster = Cluster::bootstrapped(time, Setup::new(3, 3)).await;
         put_all(&cluster, 0, 0..30).await;
-        cluster.crash(2, CrashKind::PowerCut);
         let machine = cluster.add_machine(None);
         cluster.start(machine).await.unwrap();
         assert!(cluster.until(30 * SECOND, || newest(&cluster, 0).members().len() == 4).await);
+        cluster.crash(2, CrashKind::PowerCut);
         put_with_retries(&cluster, 0, 30..40).await;
         let waits = || cluster.node(0).unwrap().layouts().snapshot().unwrap().view().pending_steps();
         let dead = store_of(&cluster, "n2");
         assert!(waits().iter().any(|(store, _)| *store == dead), "{:?}", waits());
         // Act as the operator and run the command that status suggests.
         let node = cluster.node(0).unwrap();
-        let reported = || node.status().attention.into_iter().find(|warning| warning.code == "change_waits");
+        let reported = || {
+            let mut warnings = node.status().attention.into_iter();
+            warnings.find(|warning| warning.code == "change_waits" && warning.text.contains("n2"))
+        };
         assert!(cluster.until(120 * SECOND, || reported().is_some()).await, "{:?}", node.status().attention);
         let reported = reported().unwrap();
-        assert!(reported.text.contains("n2") && reported.command == "quorate layout skip n2", "{reported:?}");
+        assert!(reported.command == "quorate layout skip n2", "{reported:?}");
         let request = SkipRequest { members: vec!["n2".into()], ..SkipRequest::default() };
         let started = node.skip(request).await.unwrap();
         let done = || node.operation(&started.id).unwrap().state == "done";

@@ -59,7 +59,7 @@ impl LayoutManager {
     }
 
     /// Returns whether a rollback may have erased this store's Paxos promises.
-    fn needs_acceptor_recovery(&self) -> Result<bool, ReplicaError> {
+    pub(super) fn needs_acceptor_recovery(&self) -> Result<bool, ReplicaError> {
         let breaks = self.inner.env.buggify.breaks(bugs::SKIP_ACCEPTOR_RECOVERY);
         Ok(!breaks && self.inner.replica.needs_rollback_recovery()?)
     }

@@ -4,17 +4,24 @@
 //! Paxos picks one and the other node finds nothing left to do. A change is proposed only after a short delay, so nodes
 //! that start together join in one layout.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::{info, warn};
 
-use super::{JoinState, Joiners, LayoutManager, ProposalOutcome, ProposeError};
+use super::member_watch::{MemberWatch, Sighting};
+use super::{JoinState, Joiners, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
 use crate::platform::env::Env;
-use crate::protocol::ring::auto::{AutoChangeInputs, AutoChangeReason, JoinDeclined, next_auto_change};
+use crate::protocol::ring::auto::rescue::{self, Rescue};
+use crate::protocol::ring::auto::{
+    AutoChange, AutoChangeInputs, AutoChangeReason, GIVE_UP_AFTER, JoinDeclined, find_auto_change,
+};
+use crate::protocol::ring::live::PendingStep;
 use crate::protocol::ring::risk::data_loss_risks;
 use crate::protocol::ring::{Layout, Member, change};
 use crate::protocol::types::sync::Mutex;
@@ -28,7 +35,64 @@ const DEBOUNCE: Duration = Duration::from_secs(1);
 const UNDECIDED_GRACE: Duration = Duration::from_secs(15);
 /// Extra delay for each live member with a lower store id.
 const STAGGER: Duration = Duration::from_millis(500);
+const MAX_STAGGERS: usize = 10;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which a member that has returned must be available before the load is evened out.
+const REBALANCE_AFTER: Duration = Duration::from_secs(30);
+
+/// The reason for a layout that this task proposes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Reason {
+    Routine(AutoChangeReason),
+    Rescue(Rescue),
+}
+
+impl Reason {
+    /// Compares without the node names, so that further joiners do not restart the delay.
+    fn is_same_kind(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Routine(one), Self::Routine(other)) => discriminant(one) == discriminant(other),
+            (Self::Rescue(one), Self::Rescue(other)) => discriminant(one) == discriminant(other),
+            _ => false,
+        }
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Routine(reason) => reason.fmt(f),
+            Self::Rescue(reason) => reason.fmt(f),
+        }
+    }
+}
+
+/// State that the task keeps between polls.
+#[derive(Default)]
+struct PollState {
+    members: MemberWatch,
+    /// The last inputs, and the change that follows from them. Planning is too slow to repeat at every poll.
+    planned: Option<(Situation, Option<(Reason, Layout)>)>,
+}
+
+/// Everything on which the needed change depends.
+#[derive(PartialEq, Debug)]
+struct Situation {
+    newest: u64,
+    live_from: u64,
+    is_complete: bool,
+    is_synced: bool,
+    applicants: Vec<Member>,
+    auto_join: bool,
+    recovering: BTreeSet<StoreId>,
+    pledged: u64,
+    /// The unavailable members, and how many of the rules' time limits each has passed.
+    down: Vec<(StoreId, usize)>,
+    stalled: BTreeSet<StoreId>,
+    steady: BTreeSet<StoreId>,
+    /// The members that the running change waits for. Empty unless some member is unavailable.
+    awaited: Vec<(StoreId, PendingStep)>,
+}
 
 /// Handle to the task that proposes automatic layout changes. Clones share state.
 #[derive(Clone)]
@@ -44,6 +108,8 @@ struct Inner {
     joiners: Joiners,
     auto_join: Setting<bool>,
     declined: Mutex<Vec<JoinDeclined>>,
+    /// The unavailable members for which joiners wait.
+    needed: Mutex<BTreeSet<StoreId>>,
 }
 
 impl std::fmt::Debug for AutoLayout {
@@ -57,7 +123,16 @@ impl AutoLayout {
     #[must_use]
     pub fn start(env: &Env, manager: LayoutManager, peers: Peers, joiners: Joiners, auto_join: Setting<bool>) -> Self {
         let replica = manager.inner.replica.clone();
-        let inner = Inner { env: env.clone(), manager, replica, peers, joiners, auto_join, declined: Mutex::default() };
+        let inner = Inner {
+            env: env.clone(),
+            manager,
+            replica,
+            peers,
+            joiners,
+            auto_join,
+            declined: Mutex::default(),
+            needed: Mutex::default(),
+        };
         let this = Self { inner: Arc::new(inner) };
         env.tasks.spawn(this.clone().run());
         this
@@ -69,30 +144,36 @@ impl AutoLayout {
         self.inner.declined.lock().clone()
     }
 
+    /// Returns the unavailable members without which no waiting node can get its share.
+    pub(crate) fn members_needed_for_join(&self) -> BTreeSet<StoreId> {
+        self.inner.needed.lock().clone()
+    }
+
     async fn run(self) {
         let clock = Arc::clone(&self.inner.env.clock);
-        let mut pending: Option<(AutoChangeReason, Mono)> = None;
-        let mut down: BTreeMap<StoreId, Mono> = BTreeMap::new();
+        let mut pending: Option<(Reason, Mono)> = None;
+        let mut state = PollState::default();
         loop {
             clock.sleep(POLL_INTERVAL).await;
             let now = clock.now();
-            let Some((reason, layout)) = self.needed_change(now, &mut down) else {
+            let Some((reason, layout)) = self.needed_change(now, &mut state) else {
                 pending = None;
                 self.propose_new_addresses().await;
                 continue;
             };
             let since =
-                pending.as_ref().filter(|(what, _)| kind(what) == kind(&reason)).map_or(now, |(_, since)| *since);
+                pending.as_ref().filter(|(what, _)| what.is_same_kind(&reason)).map_or(now, |(_, since)| *since);
             pending = Some((reason.clone(), since));
             // The original proposer may be about to finish.
-            let hold = if reason == AutoChangeReason::Undecided { UNDECIDED_GRACE } else { DEBOUNCE };
+            let hold = if reason == Reason::Routine(AutoChangeReason::Undecided) { UNDECIDED_GRACE } else { DEBOUNCE };
             if now.since(since) < hold + self.stagger_delay() {
                 continue;
             }
             pending = None;
-            if let AutoChangeReason::Skip(_, names) | AutoChangeReason::GiveUp(names) = &reason
-                && !self.can_remove_without_data_loss(&reason, &layout).await
-            {
+            let names = self.removed_names(&layout);
+            let is_checked =
+                !matches!(reason, Reason::Routine(AutoChangeReason::Replace(_) | AutoChangeReason::Leave(_)));
+            if is_checked && !names.is_empty() && !self.can_remove_without_data_loss(&reason, &layout).await {
                 let mut declined = self.inner.declined.lock();
                 declined.retain(|declined| !matches!(declined, JoinDeclined::MayLose(name) if names.contains(name)));
                 declined.extend(names.iter().cloned().map(JoinDeclined::MayLose));
@@ -123,7 +204,7 @@ impl AutoLayout {
         }
     }
 
-    /// Returns `None` unless a member has moved and all are up, so that the change can complete.
+    /// Returns `None` unless a member has moved, and is up at its new address.
     fn layout_with_new_addresses(&self) -> Option<Layout> {
         let Inner { manager, peers, .. } = &*self.inner;
         let snapshot = manager.snapshot().filter(|snapshot| snapshot.is_member() && snapshot.view().is_complete())?;
@@ -132,61 +213,127 @@ impl AutoLayout {
             return None;
         }
         let (up, mut members) = (peers.up(), snapshot.newest().members().to_vec());
-        for member in &mut members {
+        for member in members.iter_mut().filter(|member| has_moved(member)) {
             let hello = up.get(member.store).filter(|peer| peer.up)?.hello.as_ref()?;
             if hello.peer_address != peers.address_of(member) {
                 return None;
             }
-            if has_moved(member) {
-                member.name.clone_from(&hello.name);
-                member.peer_address.clone_from(&hello.peer_address);
-                member.client_address.clone_from(&hello.client_address);
-            }
+            member.name.clone_from(&hello.name);
+            member.peer_address.clone_from(&hello.peer_address);
+            member.client_address.clone_from(&hello.client_address);
         }
         change::readdress(snapshot.newest(), members).ok()
     }
 
-    /// Returns the automatic change needed now, if any. Updates `down` and the list of declined joiners.
-    fn needed_change(&self, now: Mono, down: &mut BTreeMap<StoreId, Mono>) -> Option<(AutoChangeReason, Layout)> {
-        let Inner { manager, peers, joiners, auto_join, declined, .. } = &*self.inner;
+    /// Returns the automatic change needed now, if any.
+    fn needed_change(&self, now: Mono, state: &mut PollState) -> Option<(Reason, Layout)> {
+        let Inner { manager, joiners, auto_join, .. } = &*self.inner;
         let snapshot =
             manager.snapshot().filter(|snapshot| snapshot.is_member() && manager.join_state() == JoinState::Serving)?;
-        let up = peers.up();
-        let members: Vec<StoreId> = snapshot.newest().members().iter().map(|member| member.store).collect();
-        down.retain(|store, _| members.contains(store));
-        let deciders = snapshot.chain.voters();
-        let reached = deciders.iter().filter(|(_, store)| *store == snapshot.me || up.is_up(*store)).count();
-        if reached <= deciders.len() / 2 {
-            // This node may be the isolated one, so its measurements of peer downtime are meaningless.
-            down.clear();
-        }
-        for store in members.into_iter().filter(|store| *store != snapshot.me) {
-            if up.is_up(store) {
-                down.remove(&store);
-            } else {
-                down.entry(store).or_insert(now);
-            }
-        }
+        self.observe_members(&snapshot, now, &mut state.members);
+        let view = snapshot.view();
+        let down_for = |store| state.members.down_for(store, now);
+        let limits_passed =
+            |time| [rescue::ABORT_AFTER, GIVE_UP_AFTER].into_iter().filter(|limit| time >= *limit).count();
+        let stores = snapshot.newest().members().iter().map(|member| member.store);
+        let down: Vec<_> = stores.filter_map(|store| Some((store, limits_passed(down_for(store)?)))).collect();
         let applicants = joiners.now().into_iter().filter(|joiner| !joiner.by_plan);
-        let applicants: Vec<Member> = applicants.map(|joiner| joiner.member).collect();
-        let down_for = |store| down.get(&store).map(|since| now.since(*since));
-        let recovering = self.members_needing_recovery();
-        let (joiners, auto_join, pledged) = (&applicants[..], auto_join.get(), manager.sync_ack_fence());
-        let seen = AutoChangeInputs { joiners, auto_join, in_doubt: &recovering, pledged, down_for: &down_for };
-        let (proposal, mut rejected) = next_auto_change(snapshot.view(), &seen);
-        if let Some((AutoChangeReason::Skip(_, names) | AutoChangeReason::GiveUp(names), _)) = &proposal {
-            let reported = declined.lock();
-            let still =
-                |declined: &&JoinDeclined| matches!(declined, JoinDeclined::MayLose(name) if names.contains(name));
-            rejected.extend(reported.iter().filter(still).cloned());
+        let situation = Situation {
+            newest: snapshot.newest().version(),
+            live_from: snapshot.chain.live_from(),
+            is_complete: view.is_complete(),
+            is_synced: view.all_synced(snapshot.newest()),
+            applicants: applicants.map(|joiner| joiner.member).collect(),
+            auto_join: auto_join.get(),
+            recovering: self.members_needing_recovery(),
+            pledged: manager.sync_ack_fence(),
+            awaited: if down.is_empty() { Vec::new() } else { view.pending_steps() },
+            down,
+            stalled: state.members.stalled(now),
+            steady: state.members.steady(REBALANCE_AFTER, now),
+        };
+        if state.planned.as_ref().is_none_or(|(planned_for, _)| *planned_for != situation) {
+            let change = self.plan_change(&snapshot, &situation, &down_for);
+            state.planned = Some((situation, change));
         }
-        *declined.lock() = rejected;
-        proposal
+        state.planned.as_ref()?.1.clone()
+    }
+
+    fn observe_members(&self, snapshot: &LayoutSnapshot, now: Mono, members: &mut MemberWatch) {
+        let Inner { manager, peers, replica, .. } = &*self.inner;
+        let up = peers.up();
+        let voters = snapshot.chain.voters();
+        let reached = voters.iter().filter(|(_, store)| *store == snapshot.me || up.is_up(*store)).count();
+        if reached <= voters.len() / 2 {
+            members.restart_timers();
+        }
+        let health = replica.health();
+        let own = Sighting {
+            is_writable: !health.is_read_only() && !health.disk_space().is_below_reserve(),
+            has_slow_disk: false,
+            pages: None,
+        };
+        members.observe(snapshot, now, |store| match store == snapshot.me {
+            true => own,
+            false => Sighting {
+                is_writable: up.accepts_writes(store, true),
+                has_slow_disk: !up.has_working_disk(store),
+                pages: manager.transfer_activity().of(store),
+            },
+        });
+    }
+
+    /// Computes the change that a situation needs, and records why joiners are not admitted.
+    fn plan_change(
+        &self,
+        snapshot: &LayoutSnapshot,
+        situation: &Situation,
+        down_for: &dyn Fn(StoreId) -> Option<Duration>,
+    ) -> Option<(Reason, Layout)> {
+        let view = snapshot.view();
+        let seen = AutoChangeInputs {
+            joiners: &situation.applicants,
+            auto_join: situation.auto_join,
+            in_doubt: &situation.recovering,
+            pledged: situation.pledged,
+            down_for,
+        };
+        let AutoChange { proposal, mut declined, postponed } = find_auto_change(view, &seen);
+        let rescue = || {
+            if !situation.is_complete {
+                return rescue::replan(view, &seen);
+            }
+            let unsteady = |store| (!situation.steady.contains(&store)).then_some(Duration::ZERO);
+            situation.auto_join.then(|| rescue::rebalance(view, &AutoChangeInputs { down_for: &unsteady, ..seen }))?
+        };
+        let as_rescue = |(reason, layout)| (Reason::Rescue(reason), layout);
+        let change = rescue::abort_if_harmful(view, &seen, &situation.stalled)
+            .map(as_rescue)
+            .or(proposal.map(|(reason, layout)| (Reason::Routine(reason), layout)))
+            .or_else(|| rescue().map(as_rescue));
+        let removed = change.as_ref().map(|(_, layout)| self.removed_names(layout)).unwrap_or_default();
+        let mut reported = self.inner.declined.lock();
+        let still_holds =
+            |declined: &JoinDeclined| matches!(declined, JoinDeclined::MayLose(name) if removed.contains(name));
+        declined.extend(reported.drain(..).filter(still_holds));
+        *reported = declined;
+        *self.inner.needed.lock() = postponed.map(|needs| needs.0).unwrap_or_default();
+        change
+    }
+
+    /// Returns the names of the members that `next` removes.
+    fn removed_names(&self, next: &Layout) -> Vec<String> {
+        let newest = self.inner.manager.newest();
+        let members = newest.iter().flat_map(Layout::members);
+        members
+            .filter(|member| next.member_by_store(member.store).is_none())
+            .map(|member| member.name.clone())
+            .collect()
     }
 
     /// Returns whether the members missing from `next` can be removed without losing acknowledged writes. Promises not
     /// to advance this node's `sync_ack` in the existing layouts, so that the result stays valid.
-    async fn can_remove_without_data_loss(&self, reason: &AutoChangeReason, next: &Layout) -> bool {
+    async fn can_remove_without_data_loss(&self, reason: &Reason, next: &Layout) -> bool {
         let (recovering, none_skipped) = (self.members_needing_recovery(), BTreeSet::new());
         let snapshot = self.inner.manager.snapshot();
         let allowed = |pledge| {
@@ -195,10 +342,10 @@ impl AutoLayout {
                 let gone: BTreeSet<StoreId> = members.filter(|store| next.member_by_store(*store).is_none()).collect();
                 let lost = |gone, in_doubt| data_loss_risks(&snapshot.chain, gone, in_doubt, &[pledge]);
                 match reason {
+                    Reason::Routine(AutoChangeReason::Skip(..)) => lost(&gone, &recovering).is_empty(),
                     // Recovering replicas may be waiting for this joiner, so only require that removing it adds no
                     // risk.
-                    AutoChangeReason::GiveUp(_) => lost(&gone, &none_skipped) == lost(&none_skipped, &none_skipped),
-                    _ => lost(&gone, &recovering).is_empty(),
+                    _ => lost(&gone, &none_skipped) == lost(&none_skipped, &none_skipped),
                 }
             })
         };
@@ -236,11 +383,6 @@ impl AutoLayout {
         let up = self.inner.peers.up();
         let before =
             snapshot.newest().members().iter().filter(|member| member.store < snapshot.me && up.is_up(member.store));
-        STAGGER * u32::try_from(before.count().min(10)).unwrap_or(10)
+        STAGGER * u32::try_from(before.count().min(MAX_STAGGERS)).unwrap_or(0)
     }
-}
-
-/// Returns the kind of change without its node names, so that further joiners do not restart the delay.
-fn kind(reason: &AutoChangeReason) -> std::mem::Discriminant<AutoChangeReason> {
-    std::mem::discriminant(reason)
 }

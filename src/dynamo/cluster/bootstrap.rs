@@ -10,12 +10,13 @@ use tracing::{error, info};
 
 use super::joiners::Joiners;
 use super::seeds::Seeds;
-use super::{JoinState, LayoutManager, reachability};
+use super::{JoinState, LayoutManager, joiner_space, reachability};
 use crate::dynamo::peers::{Peers, Service};
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::transport::messages::addresses::QueryReachability;
 use crate::platform::transport::messages::layouts::{Layouts, WirePaxosReply};
+use crate::platform::transport::messages::probes::QueryFreeSpace;
 use crate::platform::transport::messages::{Probe, ProbeReply, RefusalCode, Reply, ReplyBody, Request, RequestBody};
 use crate::platform::transport::{ForeignNode, Hello};
 use crate::protocol::ring::bootstrap::{
@@ -72,6 +73,9 @@ impl ClusterService {
         let (bootstrap, joiners) = (Mutex::new(None), Joiners::new(env));
         let seeds = Mutex::new(Seeds::new(&options.terms.seeds, &options.me.peer_address));
         peers.register(peers.clone(), reachability::serve);
+        peers.register(manager.inner.replica.clone(), |replica, _, _: QueryFreeSpace| async move {
+            joiner_space::free_space(&replica)
+        });
         peers.register(joiners.clone(), |joiners, caller, _: QueryReachability| async move {
             joiners.reachability(caller.hello.store)
         });
@@ -272,15 +276,22 @@ impl ClusterService {
         }))
     }
 
-    /// Records a join request, and checks in the background that the members can connect to its sender.
+    /// Records a join request, and checks in the background that the members can connect to its sender, and that
+    /// it has room for its share.
     fn register_joiner(&self, from: &Hello, probe: &Probe) {
         let Some(layout) = self.inner.manager.newest() else { return };
         if layout.member_by_store(from.store).is_some() {
             self.inner.joiners.forget(from.store);
         } else if self.inner.joiners.record_probe(from, probe) {
             let (inner, joiner) = (Arc::clone(&self.inner), from.clone());
+            let weight = probe.weight;
             self.inner.env.tasks.spawn(async move {
-                inner.joiners.record_check(&joiner, reachability::check(&inner.peers, &layout, &joiner).await);
+                let mut result = reachability::check(&inner.peers, &layout, &joiner).await;
+                if result.problem.is_none() {
+                    let replica = &inner.manager.inner.replica;
+                    result.problem = joiner_space::check(&inner.peers, replica, &layout, &joiner, weight).await;
+                }
+                inner.joiners.record_check(&joiner, result);
             });
         }
     }

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tracing::{debug, error, warn};
 
 use super::node_metadata::{DiskState, LayoutHead, NodeMetadata, rounded_used_bytes};
-use super::{BucketSettingsManager, LayoutManager};
+use super::{BucketSettingsManager, LayoutManager, confirmations};
 use crate::dynamo::peers::{Peers, Service};
 use crate::dynamo::replica::{Replica, ReplicaError, WriteBlockReason};
 use crate::platform::env::{BoxFuture, Env};
@@ -33,7 +33,8 @@ use crate::platform::transport::messages::gossip::{
 use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, Request, RequestBody};
 use crate::platform::transport::{CallError, Hello};
 use crate::protocol::membership::{Delta, Digest, GossipEvent, GossipView, Name, ProcessRun, Push, ViewHash, choose};
-use crate::protocol::ring::{Layout, Tracker};
+use crate::protocol::ring::confirmation::Confirmations;
+use crate::protocol::ring::{Layout, Member, Tracker};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{NodeId, StoreId, Wall};
 
@@ -104,8 +105,10 @@ enum ExchangeError {
     ForeignCluster,
 }
 
-/// The attribute with a node's admin address. It is not in [`NodeMetadata`], which cannot gain fields.
+// Attributes that are not in `NodeMetadata`, which cannot gain fields.
 const ADMIN_ADDRESS: &str = "admin_address";
+const CONFIRMATIONS: &str = "confirmations";
+const COPIED_PAGES: &str = "copied_pages";
 
 /// Service that runs gossip rounds and answers peers' gossip requests.
 #[derive(Clone)]
@@ -231,14 +234,27 @@ impl Gossiper {
 
     /// Returns the `host:port` of a node's admin listener, if it has told it.
     pub(crate) fn admin_address_of(&self, node: NodeId) -> Option<String> {
-        let value = self.with_view(|view| view.get(node)?.get(&Name::new(ADMIN_ADDRESS).ok()?).cloned())??;
+        self.attribute(node, ADMIN_ADDRESS)
+    }
+
+    fn attribute(&self, node: NodeId, name: &str) -> Option<String> {
+        let value = self.inner.view.lock().as_ref()?.get(node)?.get(&Name::new(name).ok()?).cloned()?;
         String::from_utf8(value.to_vec()).ok()
     }
 
     /// Writes this node's current metadata into the gossip view.
     fn advertise_metadata(&self) {
+        let manager = &self.inner.manager;
+        let own = manager.snapshot().and_then(|snapshot| {
+            let own = snapshot.view().confirmations_of(snapshot.me)?.clone();
+            Some(Confirmations { live_from: snapshot.chain.live_from(), ..own })
+        });
+        let pages = manager.transfer_activity().own().map(|pages| pages.to_string()).unwrap_or_default();
+        let attribute = |name, value: Option<String>| Name::new(name).ok().zip(value.map(Into::into));
         let mut values = self.local_metadata().values();
-        values.extend(Name::new(ADMIN_ADDRESS).ok().zip(self.inner.admin_address.get().cloned().map(Into::into)));
+        values.extend(attribute(CONFIRMATIONS, own.as_ref().map(confirmations::to_text)));
+        values.extend(attribute(COPIED_PAGES, Some(pages)));
+        values.extend(attribute(ADMIN_ADDRESS, self.inner.admin_address.get().cloned()));
         let generation = self.inner.replica.identity().generation();
         let _started = self.with_view(|view| {
             // A peer's rollback check may have raised the generation. It is already flushed.
@@ -287,10 +303,17 @@ impl Gossiper {
         let members: BTreeSet<NodeId> = layouts.iter().flat_map(Layout::members).map(|member| member.node).collect();
         let ended = snapshot.chain.removed_stores();
         let _forgotten = self.with_view(|view| view.expire_non_members(members, env.clock.now()));
-        if layouts.len() > 1 {
+        let gossip = self.snapshot();
+        let is_unheard = |member: &Member| {
+            gossip.nodes.contains_key(&member.node) && snapshot.view().confirmations_of(member.store).is_none()
+        };
+        if layouts.len() > 1 || snapshot.newest().members().iter().any(is_unheard) {
             // Include trackers received before this node knew the layout listing their member; gossip does not resend
             // them.
-            self.forward_trackers(self.snapshot().nodes.values().map(|entry| &entry.said));
+            self.forward_progress(gossip.nodes.keys().copied());
+            let pages =
+                |member: &Member| Some((member.store, self.attribute(member.node, COPIED_PAGES)?.parse().ok()?));
+            manager.transfer_activity().set_reported(snapshot.newest().members().iter().filter_map(pages).collect());
         }
         let (me, up) = (peers.hello(), peers.up());
         let others = layouts.iter().flat_map(Layout::members);
@@ -412,14 +435,26 @@ impl Gossiper {
                 }
             }
         }
-        let gossip = self.snapshot();
-        self.forward_trackers(changed.into_iter().filter_map(|node| gossip.of(node)));
+        self.forward_progress(changed.into_iter());
     }
 
-    /// Passes these nodes' layout trackers to the layout manager.
-    fn forward_trackers<'a>(&self, metadata: impl Iterator<Item = &'a NodeMetadata>) {
-        let trackers: Vec<(StoreId, Tracker)> =
-            metadata.filter_map(|metadata| Some((metadata.store?, metadata.tracker.clone()?))).collect();
+    /// Passes these nodes' layout trackers and confirmations to the layout manager.
+    fn forward_progress(&self, nodes: impl Iterator<Item = NodeId>) {
+        let gossip = self.snapshot();
+        let mut trackers: Vec<(StoreId, Tracker)> = Vec::new();
+        let mut decisions = Vec::new();
+        for (node, metadata) in nodes.filter_map(|node| Some((node, gossip.of(node)?))) {
+            let Some((store, tracker)) = metadata.store.zip(metadata.tracker.clone()) else { continue };
+            let decided = match self.attribute(node, CONFIRMATIONS) {
+                Some(text) => confirmations::from_text(&text),
+                None => metadata.predates_confirmations().then(|| Confirmations::of_legacy(&tracker)),
+            };
+            if store != self.inner.replica.identity().store() {
+                decisions.extend(decided.map(|decided| (store, decided)));
+            }
+            trackers.push((store, tracker));
+        }
+        self.inner.manager.merge_confirmations(&decisions);
         if !trackers.is_empty() {
             let manager = self.inner.manager.clone();
             self.inner.env.tasks.spawn(async move { manager.merge_trackers(trackers).await });

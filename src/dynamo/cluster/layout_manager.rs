@@ -17,8 +17,10 @@ use tokio::sync::watch;
 use tracing::{debug, error, info, warn};
 
 use super::checkpoints::{Checkpoint, FINISHED_PREFIX, RESUME_PREFIX, checkpoint_key, load_checkpoints};
+use super::confirmations::ConfirmationState;
 use super::in_flight::InFlightOps;
 use super::layout_snapshot::LayoutSnapshot;
+use super::transfer_activity::TransferActivity;
 use super::{DirectoryContents, JoinState};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{Replica, ReplicaError};
@@ -29,6 +31,7 @@ use crate::platform::transport::Hello;
 use crate::platform::transport::messages::layouts::{Layouts, LayoutsReply, WireTracker};
 use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::paxos::Proposals;
+use crate::protocol::ring::confirmation::{Confirmations, set_optional_members};
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::{FinishedTransfers, must_clear_partition, placements};
 use crate::protocol::ring::trackers::{OwnTracker, TrackerUpdate};
@@ -54,6 +57,9 @@ pub(super) struct LocalProgress {
     pub(super) own: OwnTracker,
     /// This store has promised not to `sync_ack` a layout older than this version. Accepting in Paxos raises it.
     pub(super) sync_ack_fence: u64,
+    confirmations: ConfirmationState,
+    /// The newest layout's version, and the time at which this node first acted on it.
+    newest_since: (u64, Mono),
 }
 
 /// Owner of this node's layout state. Clones share state.
@@ -81,6 +87,7 @@ pub(super) struct Inner {
     pub(super) voting_suspended: AtomicBool,
     /// This node's running layout proposals.
     pub(super) proposals: Mutex<Proposals>,
+    transfer_activity: TransferActivity,
     join_state: watch::Sender<JoinState>,
     changes: watch::Sender<u64>,
     history_observer: OnceLock<HistoryObserver>,
@@ -136,6 +143,7 @@ impl LayoutManager {
             sync_ack_fence: AtomicU64::new(0),
             voting_suspended: AtomicBool::new(false),
             proposals: Mutex::default(),
+            transfer_activity: TransferActivity::default(),
             join_state: watch::channel(JoinState::Starting).0,
             changes: watch::channel(0).0,
             history_observer: OnceLock::new(),
@@ -190,7 +198,11 @@ impl LayoutManager {
         }
         let mut trackers = Trackers::default();
         trackers.set_own(inner.me, &own);
-        *progress = LocalProgress { own: OwnTracker::stored(own), sync_ack_fence: pledged };
+        let confirmations = ConfirmationState::load(&**storage, &chain, &own)?;
+        confirmations.own.merge_into(&mut trackers, inner.me, chain.live_from());
+        let newest_since = (chain.newest().version(), inner.env.clock.now());
+        *progress =
+            LocalProgress { own: OwnTracker::stored(own), sync_ack_fence: pledged, confirmations, newest_since };
         inner.sync_ack_fence.store(pledged, Ordering::Release);
         self.publish(|_| LayoutSnapshot::new(Arc::new(chain), Arc::new(trackers), Arc::new(merged), inner.me));
         Ok(())
@@ -223,6 +235,10 @@ impl LayoutManager {
     #[must_use]
     pub fn in_flight(&self) -> &InFlightOps {
         &self.inner.in_flight
+    }
+
+    pub(crate) fn transfer_activity(&self) -> &TransferActivity {
+        &self.inner.transfer_activity
     }
 
     /// Sets the join state. `Refused` is final until the process restarts.
@@ -277,7 +293,8 @@ impl LayoutManager {
         inner.metrics.layout.newest.set(i64::try_from(head).unwrap_or(i64::MAX));
         inner.metrics.layout.live.set(i64::try_from(next.chain.live().len()).unwrap_or(i64::MAX));
         // The history is flushed. Update the replica first, so that users of the snapshot read under its epoch.
-        let gained = if next.chain.live().len() > 1 && next.is_member() {
+        let is_synced = next.view().own().synced.contains(&head);
+        let gained = if next.chain.live().len() > 1 && next.is_member() && !is_synced {
             next.view().pending_transfers(&next.merged).into_iter().map(|gain| gain.partition).collect()
         } else {
             BTreeSet::new()
@@ -362,17 +379,20 @@ impl LayoutManager {
         });
     }
 
-    /// Takes every step now allowed: ack a layout, report it synced, `sync_ack` it, or drop older layouts.
+    /// Takes every step now allowed: ack a layout, report it synced, confirm it, `sync_ack` it, or drop older layouts.
     async fn advance_layout_change(&self) -> Result<(), ReplicaError> {
         let inner = &self.inner;
         loop {
             let mut progress = inner.progress.lock().await;
             let Some(snapshot) = self.snapshot() else { return Ok(()) };
+            if self.update_optional_members(&mut progress, &snapshot) {
+                continue;
+            }
             let view = snapshot.view();
             if let Some(version) = view.may_drop_before() {
                 let mut chain = (*snapshot.chain).clone();
                 chain.drop_before(version);
-                info!(version, "dropping older layouts: every member reads from this version or a later one");
+                info!(version, "dropping older layouts: reads use this version or a later one");
                 self.adopt_chain(&snapshot, chain).await?;
                 progress.own.forget_before(version);
                 continue;
@@ -400,9 +420,67 @@ impl LayoutManager {
             {
                 by.sync_ack = version;
             }
-            if !self.advance_tracker(&mut progress, &by).await? {
+            if !self.advance_tracker(&mut progress, &by).await?
+                && !self.advance_confirmations(&mut progress, &snapshot).await?
+            {
                 return Ok(());
             }
+        }
+    }
+
+    /// Publishes the members that the running change may pass over. Returns whether they have changed.
+    fn update_optional_members(&self, progress: &mut LocalProgress, snapshot: &LayoutSnapshot) -> bool {
+        let inner = &self.inner;
+        let now = inner.env.clock.now();
+        if progress.newest_since.0 != snapshot.newest().version() {
+            progress.newest_since = (snapshot.newest().version(), now);
+        }
+        let up = inner.peers.up();
+        let can_report = |store| store == inner.me || up.has_working_disk(store) && up.accepts_writes(store, false);
+        let optional =
+            progress.confirmations.optional_members(snapshot, now.since(progress.newest_since.1), can_report);
+        if optional == snapshot.trackers.optional {
+            return false;
+        }
+        self.update_snapshot(|snapshot| {
+            let mut trackers = (*snapshot.trackers).clone();
+            set_optional_members(&mut trackers, optional);
+            (None, Some(trackers), None)
+        });
+        true
+    }
+
+    /// Confirms or declines layouts, then flushes and publishes that. Returns whether anything changed.
+    async fn advance_confirmations(
+        &self,
+        progress: &mut LocalProgress,
+        snapshot: &LayoutSnapshot,
+    ) -> Result<bool, ReplicaError> {
+        let inner = &self.inner;
+        if inner.replica.health().is_read_only() {
+            return Ok(false);
+        }
+        let Some(next) = progress.confirmations.next(snapshot, self.needs_acceptor_recovery()?) else {
+            return Ok(false);
+        };
+        inner.replica.persist_meta(vec![next.entry()]).await?;
+        progress.confirmations = next;
+        self.merge_confirmations(&[(inner.me, progress.confirmations.own.clone())]);
+        Ok(true)
+    }
+
+    /// Merges members' confirmations. Those of this node must be flushed.
+    pub(super) fn merge_confirmations(&self, reported: &[(StoreId, Confirmations)]) {
+        let merged = |snapshot: &LayoutSnapshot| {
+            let mut trackers = (*snapshot.trackers).clone();
+            let mut has_news = false;
+            for (store, confirmations) in reported.iter().filter(|(store, _)| snapshot.chain.member(*store).is_some()) {
+                has_news |= confirmations.merge_into(&mut trackers, *store, snapshot.chain.live_from());
+            }
+            has_news.then_some(trackers)
+        };
+        if self.snapshot().is_some_and(|snapshot| merged(&snapshot).is_some()) {
+            self.update_snapshot(|snapshot| (None, merged(snapshot), None));
         }
     }
 
@@ -425,9 +503,8 @@ impl LayoutManager {
         let inner = &self.inner;
         let before = snapshot.newest().version();
         let member = chain.newest().member_by_store(inner.me).is_some();
-        if member && chain.live_from() > before {
-            // Peers drop a layout only after every member has confirmed a later one, so this node has lost state.
-            error!("data directory rollback detected: peers have completed a layout that this node has no record of");
+        if member && has_missed_transfers(snapshot, &chain) {
+            error!("data directory rollback detected: this node lacks data that it copied for a completed layout");
             inner.replica.roll_back().await?;
         }
         let fresh: BTreeSet<PartitionId> = if chain.newest().version() > before {
@@ -488,8 +565,8 @@ impl LayoutManager {
         Ok(())
     }
 
-    /// Stops serving because the data directory predates all live layouts. The missed changes cannot be replayed, so
-    /// the node must rejoin with an empty directory.
+    /// Stops serving because the data directory predates changes in which this node took part. They cannot be replayed,
+    /// so the node must rejoin with an empty directory.
     fn refuse_as_outdated(&self, newest: u64, live_from: u64) {
         self.refuse_to_serve(format!(
             "this node's data directory is outdated: its newest layout is {newest}, and the cluster has dropped \
@@ -529,12 +606,17 @@ impl LayoutManager {
                     error!(bad = %error, "rejected a conflicting layout history; find out which nodes have the wrong \
                         layouts before making any other change");
                 }
-                // Layout changes wait for every member, so a gap means this node was removed or has an outdated data
-                // directory.
                 let ours = other.newest().cluster() == snapshot.newest().cluster();
                 let gap = matches!(error, ChainError::Gap { .. }) && other.live_from() > snapshot.newest().version();
                 if ours && other.removed_stores().contains(&self.inner.me) {
                     self.refuse_as_removed(other.newest().version());
+                } else if ours && gap && was_bystander(&snapshot, other) {
+                    info!(
+                        from = snapshot.newest().version(),
+                        "catching up with layouts that moved none of this node's data"
+                    );
+                    self.adopt_chain(&snapshot, other.clone()).await?;
+                    return Ok(true);
                 } else if ours && gap {
                     self.refuse_as_outdated(snapshot.newest().version(), other.live_from());
                 }
@@ -715,6 +797,19 @@ impl LayoutManager {
     pub(super) fn sync_ack_fence_entry(version: u64) -> (Bytes, Bytes) {
         (Bytes::from_static(SYNC_ACK_FENCE), Bytes::copy_from_slice(&version.to_be_bytes()))
     }
+}
+
+/// Returns whether the cluster has completed a layout, unknown to this node, that waited for it to copy data.
+fn has_missed_transfers(snapshot: &LayoutSnapshot, chain: &Chain) -> bool {
+    chain.live_from() > snapshot.newest().version()
+        && snapshot.view().has_missed_transfers(&snapshot.merged, &chain.live()[0])
+}
+
+/// Returns whether this node may adopt `later` without the layouts in between, because it had no part in them.
+fn was_bystander(snapshot: &LayoutSnapshot, later: &Chain) -> bool {
+    let is_member = later.newest().member_by_store(snapshot.me).is_some();
+    let has_lost_layouts = snapshot.view().own().ack > snapshot.newest().version();
+    is_member && !has_lost_layouts && !has_missed_transfers(snapshot, later)
 }
 
 /// Returns whether `chain` assigns this node a partition that it did not own before, in either `chain` or the local

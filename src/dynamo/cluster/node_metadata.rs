@@ -106,6 +106,13 @@ const DISK: &str = "disk";
 const STARTED: &str = "started_ms";
 
 impl NodeMetadata {
+    /// Returns whether the node has said that it runs a release before 0.5.0. A missing attribute proves nothing,
+    /// because gossip may deliver a node's attributes in parts.
+    pub(super) fn predates_confirmations(&self) -> bool {
+        let is_older = |version: &str| ["0.1.", "0.2.", "0.3.", "0.4."].iter().any(|older| version.starts_with(older));
+        self.software.as_deref().is_some_and(is_older)
+    }
+
     /// Encodes the fields that are present as gossip name/value pairs.
     #[must_use]
     pub fn values(&self) -> Vec<(Name, Bytes)> {

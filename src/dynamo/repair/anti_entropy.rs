@@ -4,7 +4,7 @@
 //! soon after either comes up. A node also compares on request, and for partitions in which it dropped hints. A
 //! scheduled comparison waits, for a limited time, until hints for either node are delivered. A round exchanges many
 //! roots in one message, descends into differing trees (see `merkle`), then sends objects both ways through the normal
-//! write path. It runs only while one layout is live; transfers cover layout changes.
+//! write path. Partitions that a layout change is moving count as unfinished, and are retried.
 //!
 //! Limits: one round works at a time, with up to 128 partitions per request, 16 objects in flight, and a byte rate. It
 //! rests after each request and its repairs (see `pacer`). An unfinished round is retried in one to two minutes. The
@@ -40,7 +40,8 @@ use crate::protocol::gc::Epoch;
 use crate::protocol::merkle::{
     CompareParams, Difference, Exchange, FingerprintWidth, MerkleReadResult as Surveyed, Root, Roots, RootsReply, Walk,
 };
-use crate::protocol::ring::live::replicas_of;
+use crate::protocol::ring::live::{replicas_of, settings_of};
+use crate::protocol::ring::sync::placements;
 use crate::protocol::ring::{BucketSettings, Layout};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, PartitionId, Setting, StoreId};
@@ -248,7 +249,7 @@ impl AntiEntropy {
         let mut signal = worker.run_signal();
         loop {
             let triggered = worker.wait_for_next_run(&mut signal, TICK).await;
-            let Some(snapshot) = self.stable_layout() else { continue };
+            let Some(snapshot) = self.member_layouts() else { continue };
             if triggered {
                 self.repair(Scope::default()).await;
             }
@@ -279,7 +280,8 @@ impl AntiEntropy {
             let mut owners = replicas_of(snapshot.newest(), partition, None).stores().collect::<Vec<_>>().into_iter();
             owners.all(|owner| owner == snapshot.me || up.is_up(owner))
         };
-        let Some((partition, mark_count)) = marked.find(|(partition, _)| all_up(*partition)) else { return };
+        let is_due = |partition: PartitionId| all_up(partition) && snapshot.chain.is_stable(partition);
+        let Some((partition, mark_count)) = marked.find(|(partition, _)| is_due(*partition)) else { return };
         self.inner.marks.lock().compared(partition);
         let done = self.repair(Scope { partition: Some(partition), ..Scope::default() }).await;
         if done.unfinished == 0
@@ -302,8 +304,8 @@ impl AntiEntropy {
     /// Like [`AntiEntropy::repair`], but reports progress to a callback and also returns the last error.
     pub async fn repair_with_progress(&self, scope: &Scope, on_progress: ProgressFn<'_>) -> (Repaired, Option<String>) {
         let (mut done, mut reason) = (Repaired::default(), None);
-        let Some(snapshot) = self.stable_layout() else {
-            return (Repaired { unfinished: 1, ..done }, Some(RepairError::LayoutChanging.to_string()));
+        let Some(snapshot) = self.member_layouts() else {
+            return (Repaired { unfinished: 1, ..done }, Some(RepairError::NotInCluster.to_string()));
         };
         let peers = self.healthy_first(self.peers_in_scope(&snapshot, scope).collect());
         for peer in peers {
@@ -320,10 +322,11 @@ impl AntiEntropy {
         (done, reason)
     }
 
-    /// Returns the number of (partition, peer) pairs that a repair would compare, or `None` during a layout change.
+    /// Returns the number of (partition, peer) pairs that a repair would compare, or `None` if this node is not a
+    /// member.
     #[must_use]
     pub fn pairs(&self, scope: &Scope) -> Option<u64> {
-        let snapshot = self.stable_layout()?;
+        let snapshot = self.member_layouts()?;
         let partitions_for = |peer| {
             scope.restrict(snapshot.newest(), shared_partitions(snapshot.newest(), snapshot.me, peer)).into_values()
         };
@@ -346,9 +349,9 @@ impl AntiEntropy {
         peers
     }
 
-    /// Returns the layout state if exactly one layout is live and this node is a member.
-    fn stable_layout(&self) -> Option<Arc<LayoutSnapshot>> {
-        self.inner.layout_manager.snapshot().filter(|snapshot| snapshot.chain.live().len() == 1 && snapshot.is_member())
+    /// Returns the layout state if this node is a member.
+    fn member_layouts(&self) -> Option<Arc<LayoutSnapshot>> {
+        self.inner.layout_manager.snapshot().filter(|snapshot| snapshot.is_member())
     }
 
     /// Returns the peers due for a comparison, and schedules their next one.
@@ -394,14 +397,19 @@ impl AntiEntropy {
     async fn round(&self, peer: StoreId, scope: &Scope, on_progress: ProgressFn<'_>) -> (Repaired, Option<String>) {
         let mut permit = RoundPermit::acquire(&self.inner).await;
         let (mut done, mut last_error) = (Repaired::default(), None);
-        let Some(snapshot) = self.stable_layout() else {
-            return (Repaired { unfinished: 1, ..done }, Some(RepairError::LayoutChanging.to_string()));
+        let Some(snapshot) = self.member_layouts() else {
+            return (Repaired { unfinished: 1, ..done }, Some(RepairError::NotInCluster.to_string()));
         };
         let _run = self.inner.worker.begin();
         for (classes, partitions) in
             scope.restrict(snapshot.newest(), shared_partitions(snapshot.newest(), snapshot.me, peer))
         {
             let mut unfinished: BTreeSet<PartitionId> = partitions.iter().copied().collect();
+            unfinished.retain(|partition| !is_moving(&snapshot, *partition, &classes));
+            if unfinished.len() < partitions.len() {
+                done.unfinished += (partitions.len() - unfinished.len()) as u64;
+                last_error = Some(RepairError::LayoutChanging.to_string());
+            }
             // Finish sealed GC rounds first, or tombstones that the peers have dropped would show as differences.
             for partition in self.inner.replica.unfinished_rounds() {
                 if unfinished.contains(&partition) {
@@ -555,10 +563,10 @@ impl AntiEntropy {
         }
     }
 
-    /// Fails unless the layout that the comparison began under is still the only live one.
+    /// Fails unless the layout that the comparison began under is still the newest.
     fn check_layout_unchanged(&self, snapshot: &LayoutSnapshot) -> Result<(), RepairError> {
-        let stable_version = self.stable_layout().map(|layouts| layouts.newest().version());
-        if stable_version == Some(snapshot.newest().version()) { Ok(()) } else { Err(RepairError::LayoutChanging) }
+        let newest = self.member_layouts().map(|layouts| layouts.newest().version());
+        if newest == Some(snapshot.newest().version()) { Ok(()) } else { Err(RepairError::LayoutChanging) }
     }
 
     async fn exchange_all(
@@ -700,6 +708,17 @@ impl AntiEntropy {
 
 fn other_members(snapshot: &LayoutSnapshot) -> impl Iterator<Item = StoreId> + '_ {
     snapshot.newest().members().iter().map(|member| member.store).filter(|store| *store != snapshot.me)
+}
+
+/// Returns whether a layout change is moving the replicas of all these placement classes in a partition.
+fn is_moving(snapshot: &LayoutSnapshot, partition: PartitionId, classes: &[u16]) -> bool {
+    let layouts = snapshot.chain.distinct_live();
+    let newest = snapshot.newest();
+    let stays = |bucket: &Option<Bucket>| {
+        classes.contains(&newest.class_of(settings_of(newest, bucket.as_ref())))
+            && snapshot.chain.keeps_replicas(partition, bucket.as_ref())
+    };
+    layouts.len() > 1 && !placements(&layouts).iter().any(stays)
 }
 
 /// Returns the partitions that both members replicate.

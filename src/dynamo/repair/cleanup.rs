@@ -5,10 +5,11 @@
 //! new ownership ID, because it is about to lose its own dots (I-MINT). It deletes only the compared objects, and only
 //! if they are unchanged and still not owned.
 //!
-//! Cleanup waits until one layout is live, and handles one partition and `LIST` keys at a time, with a rest after
+//! Cleanup skips the partitions that are moving, and handles one partition and `LIST` keys at a time, with a rest after
 //! each page (see `pacer`). It runs every few seconds while data remains, and otherwise once a minute.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,24 +58,25 @@ pub fn start(env: &Env, replica: Replica, peers: Peers, layout_manager: LayoutMa
 impl CleanupWorker {
     async fn run(self) {
         let (mut changes, mut signal) = (self.layout_manager.changes(), self.worker.run_signal());
-        let (mut cleared, mut last_scan) = (0, self.env.clock.now());
+        let mut cleared = None;
+        let mut last_scan = self.env.clock.now();
         loop {
             self.worker.wait_if_paused().await;
             changes.mark_unchanged();
             if self.env.clock.now().since(last_scan) >= IDLE_INTERVAL {
                 // Rescan periodically, in case data arrived late.
-                cleared = 0;
+                cleared = None;
             }
             let snapshot = self
                 .layout_manager
                 .snapshot()
-                .filter(|snapshot| is_layout_stable(snapshot) && snapshot.newest().version() != cleared);
+                .filter(|snapshot| snapshot.is_member() && Some(live_range(snapshot)) != cleared);
             let mut left = false;
             if let Some(snapshot) = snapshot {
                 last_scan = self.env.clock.now();
                 let _run = self.worker.begin();
                 match self.round(&snapshot).await {
-                    Ok(()) => cleared = snapshot.newest().version(),
+                    Ok(()) => cleared = Some(live_range(&snapshot)),
                     Err(reason) => {
                         debug!(why = %reason, "cleanup is incomplete; will retry");
                         self.worker.record_error(reason.to_string());
@@ -86,7 +88,7 @@ impl CleanupWorker {
             tokio::select! {
                 biased;
                 () = rescan => {}
-                () = signal.triggered() => cleared = 0,
+                () = signal.triggered() => cleared = None,
                 changed = changes.changed(), if !left => if changed.is_err() { return },
             }
         }
@@ -108,7 +110,9 @@ impl CleanupWorker {
             if self.is_superseded(snapshot) {
                 break;
             }
-            if classes.iter().any(|bucket| view.may_delete(partition, bucket.as_ref())) {
+            if classes.iter().any(|bucket| view.may_delete(partition, bucket.as_ref()))
+                && snapshot.chain.is_stable(partition)
+            {
                 match self.clean_partition(snapshot, partition).await {
                     Ok(0) => {}
                     Ok(deleted) => (partitions, objects) = (partitions + 1, objects + deleted),
@@ -144,7 +148,8 @@ impl CleanupWorker {
                 let spared = move |bucket: &Bucket| {
                     replica.snapshot_in_progress()
                         || layout_manager.snapshot().is_none_or(|now| {
-                            !is_layout_stable(&now) || !now.view().may_delete(partition, Some(bucket))
+                            let is_stable = now.is_member() && now.chain.keeps_replicas(partition, Some(bucket));
+                            !is_stable || !now.view().may_delete(partition, Some(bucket))
                         })
                 };
                 let done = self.replica.delete_if_unchanged(partition, covered, Arc::new(spared));
@@ -302,7 +307,6 @@ fn unowned_entries(
     entries
 }
 
-/// Returns whether exactly one layout is live and this node is a member.
-fn is_layout_stable(snapshot: &LayoutSnapshot) -> bool {
-    snapshot.chain.live().len() == 1 && snapshot.is_member()
+fn live_range(snapshot: &LayoutSnapshot) -> RangeInclusive<u64> {
+    snapshot.chain.live_from()..=snapshot.newest().version()
 }

@@ -5,8 +5,8 @@
 //! idempotency window, because request IDs are removed with the object). It then takes all replicas through mark,
 //! drain, seal and drop. Keys that differ between replicas wait for anti-entropy.
 //!
-//! A round starts only if one layout is live, all replicas and possible hint holders are up, and all other members have
-//! confirmed (once per layout) that they store none of the partition. A node that blocks GC is reported.
+//! A round starts only if the partition is not moving, all its replicas and fallbacks are up, and the former ones have
+//! confirmed that they store none of it (`former_holders`). A node that blocks GC is reported.
 //!
 //! Rounds that all replicas have marked are finished first, whichever node began them. During a layout change any
 //! replica finishes or discards its sealed rounds, because transfers wait for them.
@@ -15,6 +15,7 @@
 //! after a quarter of `linger`, or within a minute if it has eligible tombstones, in chunks of 1,024 index entries, 64
 //! records or 4 MiB. The worker rests after each partition for the time of its scan (see `pacer`).
 
+mod former_holders;
 mod step;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,7 @@ use crate::protocol::types::sync::Mutex;
 
 pub use step::execute_gc_step;
 
+use self::former_holders::HolderLists;
 use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
@@ -44,7 +46,8 @@ use crate::protocol::gc::{
     MAX_KEYS_PER_ROUND, plan,
 };
 use crate::protocol::ring::Layout;
-use crate::protocol::ring::live::{replicas_of, settings_of};
+use crate::protocol::ring::holders::{holders, partition_owners as owners};
+use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::placements;
 use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId, Wall};
 
@@ -95,8 +98,6 @@ pub struct GcBlockingNode {
 struct PassState {
     /// The layout version that this state applies to.
     layout: u64,
-    /// For each member, the partitions that it has confirmed it neither stores nor accepts.
-    confirmed_empty: BTreeMap<StoreId, BTreeSet<PartitionId>>,
     backlog: BTreeMap<PartitionId, GcBacklog>,
     /// The time of each partition's next scan.
     due: BTreeMap<PartitionId, Mono>,
@@ -119,6 +120,7 @@ struct Inner {
     grace_period: Duration,
     worker: Worker,
     memory: Mutex<PassState>,
+    holder_lists: Arc<HolderLists>,
     /// Partitions with GC work in progress.
     busy: Mutex<BTreeSet<PartitionId>>,
 }
@@ -146,7 +148,20 @@ impl Reaper {
         let ReaperOptions { linger, idempotency_window, max_clock_drift } = options;
         let linger = linger.max(idempotency_window).max(max_clock_drift);
         let (env, memory, busy) = (env.clone(), Mutex::default(), Mutex::default());
-        let inner = Inner { env, replica, peers, layout_manager, metrics, grace_period: linger, worker, memory, busy };
+        let holder_lists = HolderLists::open(&replica, &peers, &layout_manager);
+        env.tasks.spawn(Arc::clone(&holder_lists).follow_layouts());
+        let inner = Inner {
+            env,
+            replica,
+            peers,
+            layout_manager,
+            metrics,
+            grace_period: linger,
+            worker,
+            memory,
+            holder_lists,
+            busy,
+        };
         let this = Self { inner: Arc::new(inner) };
         this.inner.env.tasks.spawn(this.clone().run());
         this
@@ -194,7 +209,8 @@ impl Reaper {
             worker.wait_if_paused().await;
             self.finish(snapshot, partition).await;
         }
-        let [layout] = snapshot.chain.live() else { return };
+        self.check_former_holders(snapshot).await;
+        let layout = snapshot.newest();
         let up = self.inner.peers.up();
         let is_up = |store: StoreId| store == snapshot.me || up.is_up(store);
         let buckets = placements(std::slice::from_ref(layout));
@@ -205,6 +221,7 @@ impl Reaper {
         let now = env.clock.now();
         let left = self.orphaned_partitions(snapshot.me, layout, &mine, now);
         mine.extend(left.into_iter().filter(|at| owners(layout, *at).into_iter().all(is_up)));
+        mine.retain(|at| snapshot.chain.is_stable(*at));
         let due: Vec<PartitionId> = {
             let mut memory = self.lock_state();
             if memory.layout != layout.version() {
@@ -398,9 +415,9 @@ impl Reaper {
     ) -> Result<u64, GcError> {
         let Inner { env, replica, metrics, .. } = &*self.inner;
         let owners = owners(layout, partition);
-        let holders = holders_of_hints(snapshot, layout, partition, &owners);
+        let holders = holders_of_hints(snapshot, partition);
         self.all_up(snapshot, &holders)?;
-        self.check_no_stray_copies(snapshot, layout, partition, &owners, &holders).await?;
+        self.check_no_stray_copies(snapshot, partition).await?;
         let empty = listed.is_empty();
         for _ in 0..MAX_ATTEMPTS {
             let replicas = self.statuses(snapshot, partition, &owners).await?;
@@ -611,7 +628,14 @@ impl Reaper {
             let layout = live.iter().find(|layout| layout.version() == id.epoch.layout()).unwrap_or(&live[0]);
             let mut owners = owners(layout, partition);
             owners.retain(|owner| !snapshot.chain.removed_stores().contains(owner));
-            let holders = holders_of_hints(snapshot, layout, partition, &owners);
+            if !live.iter().any(|layout| self::owners(layout, partition).contains(&snapshot.me)) {
+                // A gainer has taken this node's place in the round.
+                if let Err(error) = self.inner.replica.forget_round(partition, id, false).await {
+                    return debug!(%partition, stopped = %error, "cannot discard a GC round of a former partition");
+                }
+                continue;
+            }
+            let holders = holders_of_hints(snapshot, partition);
             let result = match self.statuses(snapshot, partition, &owners).await {
                 Ok(owners) => self.resolve_pending_round(snapshot, layout, partition, &owners, &holders).await,
                 Err(error) => Err(error),
@@ -629,44 +653,6 @@ impl Reaper {
         let up = self.inner.peers.up();
         let down = all.iter().find(|store| **store != snapshot.me && !up.is_up(**store));
         down.map_or(Ok(()), |by| Err(GcError::HeldUp(GcBlockingNode { by: *by, why: "it is down".into() })))
-    }
-
-    /// Checks that former replicas have deleted the partition and former fallbacks have delivered their hints. After
-    /// GC, the replicas would reject that data.
-    async fn check_no_stray_copies(
-        &self,
-        snapshot: &LayoutSnapshot,
-        layout: &Layout,
-        partition: PartitionId,
-        owners: &BTreeSet<StoreId>,
-        holders: &BTreeSet<StoreId>,
-    ) -> Result<(), GcError> {
-        let others: Vec<StoreId> = {
-            let memory = self.lock_state();
-            let clear =
-                |store: &StoreId| memory.confirmed_empty.get(store).is_some_and(|clear| clear.contains(&partition));
-            let members = layout.members().iter().map(|member| member.store);
-            members.filter(|store| !owners.contains(store) && !clear(store)).collect()
-        };
-        let requests = others
-            .iter()
-            .map(|store| self.request_step(snapshot, *store, GcRequest::status_query(partition.0, Epoch::FIRST)));
-        for (store, response) in others.iter().zip(join_all(requests).await) {
-            let response = response?;
-            let reason = match () {
-                () if response.leftover => "it is a former replica of the partition and has not deleted its copy yet",
-                () if response.keeps && !holders.contains(store) => {
-                    "it is a former fallback that still has hints for the partition, or may accept some under \
-                     an older layout"
-                }
-                () => "",
-            };
-            if !reason.is_empty() {
-                return Err(GcError::HeldUp(GcBlockingNode { by: *store, why: reason.to_owned() }));
-            }
-            self.lock_state().confirmed_empty.entry(*store).or_default().insert(partition);
-        }
-        Ok(())
     }
 
     async fn request_step(
@@ -757,15 +743,6 @@ fn chunks(mut listed: Vec<GcCandidate>) -> Vec<Vec<GcCandidate>> {
     chunks
 }
 
-/// Returns the replicas of a partition across all buckets.
-fn owners(layout: &Layout, partition: PartitionId) -> BTreeSet<StoreId> {
-    let buckets = placements(std::slice::from_ref(layout));
-    buckets
-        .iter()
-        .flat_map(|bucket| replicas_of(layout, partition, bucket.as_ref()).stores().collect::<Vec<_>>())
-        .collect()
-}
-
 /// Returns the GC coordinator of a bucket in a partition: its first live replica, so that the backlog is counted even
 /// while others are down.
 fn gc_coordinator(
@@ -778,18 +755,8 @@ fn gc_coordinator(
 }
 
 /// Returns the nodes that may store hints for a partition: its replicas and their fallbacks.
-fn holders_of_hints(
-    snapshot: &LayoutSnapshot,
-    layout: &Layout,
-    partition: PartitionId,
-    owners: &BTreeSet<StoreId>,
-) -> BTreeSet<StoreId> {
-    let mut holders = owners.clone();
-    for bucket in placements(std::slice::from_ref(layout)) {
-        let settings = settings_of(layout, bucket.as_ref());
-        holders.extend(snapshot.chain.fallback_stores(partition, settings).map(|(_, store)| store));
-    }
-    holders
+fn holders_of_hints(snapshot: &LayoutSnapshot, partition: PartitionId) -> BTreeSet<StoreId> {
+    &holders(snapshot.chain.live(), partition) - snapshot.chain.removed_stores()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //!
 //! A backup's snapshot leaves out the members that are down or keep failing (`attendance`). Those cannot be paused, so the
 //! coordinator ends their transactions before the round, and checks after the copies that they have begun no other.
+//! It does not wait for data to move: it records the owners that reads use, and joiners only pause their transactions.
 //!
 //! Each member takes part in one snapshot at a time. Polling backs off to once per second.
 
@@ -23,8 +24,8 @@ use tracing::{info, warn};
 use attendance::Attendance;
 pub(crate) use attendance::Required;
 use error::{AttemptError, RequestError};
+use participant::clear_unfinished;
 pub use participant::{GIVES_UP_AFTER, handle_snapshot_request};
-use participant::{clear_unfinished, moves_data};
 
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
 use crate::dynamo::peers::Peers;
@@ -186,9 +187,9 @@ impl Snapshots {
         report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
     ) -> Result<Manifest, AttemptError> {
         let layouts = self.wait_for_stable_layout(attendance, report_progress).await?;
-        let layout = layouts.newest();
+        let layout = &layouts.view().snapshot_layout().map_err(AttemptError::NoLayout)?;
         let up = self.peers.up();
-        let absent = attendance.absent(layout, |store| store == layouts.me || up.is_up(store))?;
+        let absent = attendance.absent(layouts.newest(), layout, |store| store == layouts.me || up.is_up(store))?;
         let round = SnapshotRoundId(self.env.entropy.u128());
         let mut manifest = Manifest {
             format: FORMAT,
@@ -203,19 +204,23 @@ impl Snapshots {
             ..Manifest::default()
         };
         manifest.set_layout_bytes(&layout.encode());
-        let done = self.drive(&layouts, &absent, round, &mut manifest, report_progress).await;
+        let done = self.drive(&layouts, layout, &absent, round, &mut manifest, report_progress).await;
         if done.is_err() {
             let abandoned = SnapshotStepRequest::of_round(SnapshotRequestStep::GiveUp, round, name, layout.version());
             // Members that miss the abort time out by themselves.
             join_all(
-                layout.members().iter().map(|member| self.request_step(&layouts, member.store, abandoned.clone())),
+                layouts
+                    .newest()
+                    .members()
+                    .iter()
+                    .map(|member| self.request_step(&layouts, member.store, abandoned.clone())),
             )
             .await;
         }
         done.map(|()| manifest)
     }
 
-    /// Waits until no data is moving. A snapshot of all members also waits until only one layout is live.
+    /// Waits until no owner is about to be removed. A snapshot of all members also waits until only one layout is live.
     async fn wait_for_stable_layout(
         &self,
         attendance: &Attendance,
@@ -225,7 +230,8 @@ impl Snapshots {
         loop {
             let layouts = self.layout_manager.snapshot().filter(|layouts| layouts.is_member());
             let layouts = layouts.ok_or(AttemptError::NotMember)?;
-            if !moves_data(&layouts) && (layouts.chain.live().len() == 1 || !attendance.needs_all()) {
+            let has_left = layouts.view().read_layout().leaving().next().is_some();
+            if !has_left && (layouts.chain.live().len() == 1 || !attendance.needs_all()) {
                 return Ok(layouts);
             }
             if self.env.clock.now() >= until {
@@ -271,10 +277,12 @@ impl Snapshots {
         }
     }
 
-    /// Takes the members that are not `absent` through the snapshot steps and records their results in the manifest.
+    /// Takes the members that are not `absent` through the snapshot steps and records the results of those in the
+    /// `recorded` layout in the manifest.
     async fn drive(
         &self,
         layouts: &LayoutSnapshot,
+        recorded: &Layout,
         absent: &BTreeSet<StoreId>,
         round: SnapshotRoundId,
         manifest: &mut Manifest,
@@ -305,8 +313,7 @@ impl Snapshots {
             };
             let requests = targets().map(|member| {
                 let own = Manifest { member: member.name.clone(), ..manifest.clone() };
-                let manifest =
-                    if step == SnapshotStep::Finish { own.encode().into() } else { request.manifest.clone() };
+                let manifest = if step == SnapshotStep::Weigh { request.manifest.clone() } else { own.encode().into() };
                 let opening = match step {
                     SnapshotStep::Open => self.env.entropy.u64(),
                     _ => openings.get(&member.store).copied().unwrap_or_default(),
@@ -330,7 +337,7 @@ impl Snapshots {
                         }
                         // Record each member once. The step may advance within this loop, which refills `waits`.
                         let first = drive.step() == Some(step) && drive.pending_stores().contains(&member.store);
-                        if step == SnapshotStep::Weigh && first {
+                        if step == SnapshotStep::Weigh && first && recorded.member_by_store(member.store).is_some() {
                             let (name, store) = (member.name.clone(), member.store.to_string());
                             manifest.members.push(MemberCopy { name, store, bytes, new_bytes });
                             manifest.members.sort_by(|one, other| one.name.cmp(&other.name));

@@ -1,4 +1,5 @@
-//! Transfers: copies each partition gained in a layout change from *every* replica in the older live layouts.
+//! Transfers: copies each partition gained in a layout change from the replica that gives it up, or else from
+//! all old owners.
 //!
 //! `ring::sync` determines what is missing. This worker copies it page by page and persists checkpoints, so a restart
 //! resumes. A source is read only after it has acknowledged the layout, as its pages confirm; its later writes arrive
@@ -29,7 +30,7 @@ use super::pacer::Priority;
 use super::rate::RateLimiter;
 use super::recovery::merge_into;
 use super::worker::{Worker, WorkerRegistry};
-use crate::dynamo::cluster::{LayoutManager, resume_key};
+use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, resume_key};
 use crate::dynamo::peers::{Peers, Rank};
 use crate::dynamo::replica::{MergeCause, Replica, ReplicaError};
 use crate::platform::env::{Env, bugs};
@@ -37,6 +38,7 @@ use crate::platform::metrics::Metrics;
 use crate::platform::storage::Keyspace;
 use crate::platform::transport::messages::{Fetch, Page, PageEntry, ReplyBody, RequestBody};
 use crate::protocol::gc::{Epoch, GcStateTransfer};
+use crate::protocol::ring::Layout;
 use crate::protocol::ring::sync::PendingTransfer;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, PartitionId, StoreId};
@@ -92,7 +94,7 @@ struct Inner {
 /// The reason a transfer stopped.
 #[derive(Debug)]
 enum TransferError {
-    /// The source has not acknowledged the layout, or a newer layout exists.
+    /// The source has not acknowledged the layout or is unsynced, or a newer layout exists.
     NotYet,
     /// Free disk space is too far below the reserve.
     NoRoom,
@@ -139,7 +141,7 @@ impl Transfers {
         let Inner { env, layout_manager, worker, .. } = &*self.inner;
         let (mut changes, mut signal, mut run) = (layout_manager.changes(), worker.run_signal(), None);
         loop {
-            worker.wait_if_paused().await;
+            layout_manager.transfer_activity().hold_back(worker.wait_if_paused()).await;
             changes.mark_unchanged();
             if run.is_none() && self.has_pending_transfers() {
                 run = Some(worker.begin());
@@ -175,9 +177,10 @@ impl Transfers {
         let left: u64 = gains.iter().map(|gain| gain.sources.len() as u64).sum();
         {
             let mut progress = self.inner.progress.lock();
-            if progress.layout != layout {
-                *progress = Progress { layout, total: left, began: Some(env.clock.now()), ..Progress::default() };
+            if progress.layout < placed_since(&snapshot) {
+                *progress = Progress { total: left, began: Some(env.clock.now()), ..Progress::default() };
             }
+            progress.layout = layout;
             progress.total = progress.total.max(left);
             progress.done = progress.total - left;
             if left > 0 {
@@ -193,7 +196,10 @@ impl Transfers {
             return None;
         }
         let ready = |source: &StoreId| {
-            self.is_source_ready(snapshot.trackers.of(*source).ack, layout) && self.inner.peers.up().is_up(*source)
+            // The source's release decides whether it is the only one.
+            view.confirmations_of(*source).is_some()
+                && self.is_source_ready(snapshot.trackers.of(*source).ack, layout)
+                && self.inner.peers.up().is_up(*source)
         };
         let jobs = schedule_transfers(&gains).into_iter().filter(|(_, source)| ready(source));
         let mut jobs: VecDeque<(PartitionId, StoreId)> = jobs.collect();
@@ -300,15 +306,17 @@ impl Transfers {
         let Inner { replica, peers, layout_manager, env, .. } = &*self.inner;
         let failed =
             |reason: String| TransferError::Failed(format!("transfer from {}: {reason}", layout_manager.name(source)));
-        // Resume from this layout's checkpoint, if any.
+        let activity = layout_manager.transfer_activity();
+        // Resume from this placement's checkpoint, if any.
+        let since = layout_manager.snapshot().map_or(layout, |snapshot| placed_since(&snapshot));
         let mut after = self
             .load_checkpoint(&resume_key(partition, source))
-            .filter(|(_, candidate)| *candidate == layout)
+            .filter(|(_, candidate)| (since..=layout).contains(candidate))
             .map(|(after, _)| after)
             .unwrap_or_default();
         loop {
             // Pause before taking the guard, so that a paused worker does not delay newer layouts.
-            self.inner.worker.wait_if_paused().await;
+            activity.hold_back(self.inner.worker.wait_if_paused()).await;
             let began = env.clock.now();
             // Register as in flight, which delays acknowledging newer layouts.
             let guard = layout_manager.in_flight().take();
@@ -342,7 +350,13 @@ impl Transfers {
             let worked = env.clock.now().since(began);
             // Throttle after releasing the guard. Charge for every page, including the last (often the only one) and
             // failed ones, and for inventory objects, which both sides read.
-            self.inner.rate.pace(bytes + scanned_bytes).await;
+            let pace = self.inner.rate.pace(bytes + scanned_bytes);
+            if next.is_ok() {
+                activity.count_page();
+                activity.hold_back(pace).await;
+            } else {
+                pace.await;
+            }
             self.inner.worker.rest(Priority::High, worked).await;
             let Some(next) = next? else { return Ok(!after.is_empty()) };
             after = next;
@@ -387,7 +401,7 @@ impl Transfers {
                 let reason = "the source must first finish a tombstone GC round or resync the partition";
                 return Err(failed(reason.into()));
             };
-            let transfer = GcStateTransfer::decode(transfer).map_err(|error| failed(error.to_string()))?;
+            let transfer = GcStateTransfer::decode_unfinished(transfer).map_err(|error| failed(error.to_string()))?;
             if !env.buggify.breaks(bugs::NEW_OWNER_SKIPS_GC_STATE) {
                 replica.import_gc_state(partition, transfer).await.map_err(|error| failed(error.to_string()))?;
             }
@@ -455,6 +469,11 @@ impl Transfers {
         }
         missing
     }
+}
+
+/// Returns the oldest live version from which on all layouts have the same placement.
+fn placed_since(snapshot: &LayoutSnapshot) -> u64 {
+    snapshot.chain.distinct_live().last().map_or(0, Layout::version)
 }
 
 /// Orders transfers so that a partition's sources are read one after another, and later ones send only differences.

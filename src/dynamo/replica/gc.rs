@@ -8,8 +8,8 @@
 //! **Layout changes.** A node that has flushed a layout reads under that layout's first epoch or later. Before flushing
 //! a newer layout it abandons unsealed rounds and stops marking rounds of older layouts. While a gained partition
 //! awaits transfer, the node rejects data read before the new layout was known. It receives the GC state with the first
-//! page from each source, and a source withholds that until its sealed rounds are dropped. Layout changes therefore
-//! wait for sealed rounds.
+//! page from each source, and a source withholds that until its sealed rounds are dropped. If an owner that is down
+//! prevents that, the gainer takes the sealed round over.
 //!
 //! **Rollback.** If another replica has sealed an epoch that this node has no record of marking, and this node's
 //! ownership did not begin later, its data directory was rolled back and may contain values whose tombstones are gone.
@@ -387,7 +387,8 @@ impl Replica {
         self.can_serve_partition(partition)
     }
 
-    /// Marks a GC round if the local objects match its list exactly. `live` is the layout version, if only one is live.
+    /// Marks a GC round if the local objects match its list exactly. `live` is the newest layout version, if all live
+    /// layouts give the partition the same replicas.
     /// `owns` returns whether this node replicates a bucket in the partition.
     pub async fn mark(
         &self,
@@ -457,6 +458,12 @@ impl Replica {
             return None;
         }
         self.inner.gc_states.of(partition).unwrap_or_default().to_transfer().ok()
+    }
+
+    /// Like [`Self::export_gc_state`], but includes an unfinished round, in which the receiver takes this node's place.
+    pub(crate) fn export_unfinished_gc_state(&self, partition: PartitionId) -> Option<GcStateTransfer> {
+        let gc_state = self.inner.gc_states.of(partition).unwrap_or_default();
+        (!self.inner.health.is_rolled_back(partition)).then(|| gc_state.to_unfinished_transfer())
     }
 
     /// Applies another replica's GC state; call it before merging that replica's data. If the state reveals a local

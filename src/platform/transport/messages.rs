@@ -14,6 +14,7 @@ pub(crate) mod expiring_write;
 pub(crate) mod extension;
 pub mod gc;
 pub mod gossip;
+pub(crate) mod holders;
 pub mod layouts;
 pub mod lists;
 pub mod merkle;

@@ -78,6 +78,11 @@ impl GcStateTransfer {
     pub fn decode(bytes: Bytes) -> Result<Self, GcStateError> {
         GcState::decode(bytes)?.to_transfer().map_err(|_| GcStateError::Malformed)
     }
+
+    /// Like [`Self::decode`], but accepts sealed rounds.
+    pub(crate) fn decode_unfinished(bytes: Bytes) -> Result<Self, GcStateError> {
+        Ok(GcState::decode(bytes)?.to_unfinished_transfer())
+    }
 }
 
 fn put_count(out: &mut BytesMut, count: usize) {

@@ -23,7 +23,7 @@ pub enum GcPlan {
     Exhausted,
 }
 
-/// Chooses the next GC action under `layout`, the only live layout. `owners` must contain the status of every owner.
+/// Chooses the next GC action under `layout`, the newest layout. `owners` must contain the status of every owner.
 #[must_use]
 pub fn plan(owners: &[GcStatus], layout: u64) -> GcPlan {
     let rounds: BTreeSet<GcRoundId> = owners.iter().flat_map(|owner| owner.rounds.keys().copied()).collect();

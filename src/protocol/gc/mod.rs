@@ -20,7 +20,7 @@
 //!
 //! The model in `tests/models/gc/` fails if any of these rules is removed:
 //!
-//! - An epoch belongs to one round and starts with the version of the only live layout (`docs/decisions/0021`). An
+//! - An epoch belongs to one round and starts with the version of the newest layout (`docs/decisions/0021`). An
 //!   owner marks only higher epochs and matching candidates. A mark for another round does not count.
 //! - Rounds do not replace each other. A driver finishes those that all owners marked before starting a new one.
 //! - A round that some owner lacks and can no longer mark was never dropped, and is discarded. An owner may abandon

@@ -71,8 +71,8 @@ pub struct StaleEpochError {
 /// Reason an owner refused to mark a GC round. Its state is unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum GcMarkError {
-    /// The owner has a different live layout, or more than one.
-    #[error("the GC round requires layout {0} to be this node's only live layout")]
+    /// The owner has another newest layout, or the partition is moving.
+    #[error("the GC round requires that layout {0} is this node's newest, and that the partition is not moving")]
     OtherLayout(u64),
     /// The owner has already reached or passed the round's epoch.
     #[error("this node is already at GC epoch {0}; start a round with a later epoch")]
@@ -339,12 +339,18 @@ impl GcState {
 
     /// Exports the state that a new owner needs before it accepts objects. Rounds that are only marked are omitted.
     pub fn to_transfer(&self) -> Result<GcStateTransfer, UnfinishedGcRound> {
-        let mut state = self.clone();
-        state.rounds.retain(|_, round| round.stage > GcStage::Marked);
+        let GcStateTransfer(state) = self.to_unfinished_transfer();
         match state.rounds.iter().find(|(_, round)| round.stage == GcStage::Sealed) {
             Some((id, _)) => Err(UnfinishedGcRound(*id)),
             None => Ok(GcStateTransfer(state)),
         }
+    }
+
+    /// Like [`Self::to_transfer`], but includes sealed rounds. The new owner then finishes or discards them with the others.
+    pub(crate) fn to_unfinished_transfer(&self) -> GcStateTransfer {
+        let mut state = self.clone();
+        state.abandon();
+        GcStateTransfer(state)
     }
 
     /// Merges GC state from another owner. Applying several transfers keeps the highest epochs.

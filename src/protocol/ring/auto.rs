@@ -7,9 +7,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::hold::hold_positions;
 use super::live::ChainView;
-use super::{Layout, Member, change, planner, risk};
+use super::movers::Movers;
+use super::{Layout, LayoutError, Member, change, planner, risk};
 use crate::protocol::types::StoreId;
+
+pub(crate) mod rescue;
 
 pub use crate::protocol::ring::compat::auto_aliases::*;
 
@@ -26,8 +30,36 @@ pub struct AutoChangeInputs<'a> {
     pub in_doubt: &'a BTreeSet<StoreId>,
     /// Newest layout version this node has accepted in Paxos or fenced at, or 0. It will not `sync_ack` an older one.
     pub pledged: u64,
-    /// Returns how long a member has been down, or `None` if it is up.
+    /// Returns how long a member has been down or unable to store data, or `None` if it is available.
     pub down_for: &'a dyn Fn(StoreId) -> Option<Duration>,
+}
+
+/// The reason that a change would not finish, or would fail requests.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct NeedsDownMembers(pub(crate) BTreeSet<StoreId>);
+
+impl AutoChangeInputs<'_> {
+    fn down_for_at_least(&self, layout: &Layout, time: Duration) -> BTreeSet<StoreId> {
+        let members = layout.members().iter().map(|member| member.store);
+        members.filter(|store| (self.down_for)(*store).is_some_and(|down| down >= time)).collect()
+    }
+
+    fn hold_down_members(&self, view: ChainView<'_>, planned: Layout) -> Result<Layout, LayoutError> {
+        let down = self.down_for_at_least(view.chain.newest(), Duration::ZERO);
+        hold_positions(view.last_complete(), planned, &down)
+    }
+
+    /// Adapts an optional change of the complete newest layout, so that it needs no member that is down.
+    fn without_down_members(&self, view: ChainView<'_>, planned: Layout) -> Result<Layout, NeedsDownMembers> {
+        let newest = view.chain.newest();
+        let down = self.down_for_at_least(newest, Duration::ZERO);
+        if down.is_empty() {
+            return Ok(planned);
+        }
+        let layout = hold_positions(newest, planned, &down).map_err(|_| NeedsDownMembers(down.clone()))?;
+        let needed = &Movers::between(newest, &layout, view.chain.removed_stores()).all & &down;
+        if needed.is_empty() { Ok(layout) } else { Err(NeedsDownMembers(needed)) }
+    }
 }
 
 /// The reason for an automatic layout change.
@@ -43,7 +75,7 @@ pub enum AutoChangeReason {
     Same,
     /// The named members have handed over all partitions and can be removed.
     Leave(Vec<String>),
-    /// These members were wiped during a change, which continues without them. Check [`risk::data_loss_risks`] first.
+    /// These members were wiped during a change, which continues without their old stores. Check [`risk::data_loss_risks`] first.
     Skip(BTreeSet<StoreId>, Vec<String>),
     /// This node accepted a proposal that was never decided. Left open, it blocks the current change and would win over
     /// the next one, however much later that is proposed.
@@ -55,7 +87,7 @@ impl std::fmt::Display for AutoChangeReason {
         match self {
             Self::Join(names) => write!(f, "adding {}", names.join(", ")),
             Self::Replace(names) => write!(f, "replacing the wiped store of {}", names.join(", ")),
-            Self::GiveUp(names) => write!(f, "{} died while joining", names.join(", ")),
+            Self::GiveUp(names) => write!(f, "{} failed while joining", names.join(", ")),
             Self::Same => write!(f, "making the new members voters"),
             Self::Leave(names) => write!(f, "{} has left", names.join(", ")),
             Self::Undecided => write!(f, "finishing an interrupted layout proposal"),
@@ -112,9 +144,24 @@ pub fn next_auto_change(
     view: ChainView<'_>,
     seen: &AutoChangeInputs<'_>,
 ) -> (Option<(AutoChangeReason, Layout)>, Vec<JoinDeclined>) {
+    let AutoChange { proposal, declined, .. } = find_auto_change(view, seen);
+    (proposal, declined)
+}
+
+/// The result of [`find_auto_change`].
+#[derive(Debug, Default)]
+pub(crate) struct AutoChange {
+    pub(crate) proposal: Option<(AutoChangeReason, Layout)>,
+    pub(crate) declined: Vec<JoinDeclined>,
+    /// The reason that joiners wait although they could be admitted.
+    pub(crate) postponed: Option<NeedsDownMembers>,
+}
+
+/// Like [`next_auto_change`], with the reason that joiners wait.
+pub(crate) fn find_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> AutoChange {
     let newest = view.chain.newest();
     if !view.is_complete() {
-        return (unblock_change(view, seen), Vec::new());
+        return AutoChange { proposal: unblock_change(view, seen), ..AutoChange::default() };
     }
     let (mut declined, mut joining, mut replacing) = (Vec::new(), Vec::new(), Vec::new());
     let mut members = newest.members().to_vec();
@@ -151,52 +198,95 @@ pub fn next_auto_change(
             }
         }
     }
-    let changed = |reason: AutoChangeReason, layout: Result<Layout, super::LayoutError>| {
-        layout.ok().map(|layout| (reason, layout))
-    };
-    let leaving: Vec<String> = newest.leaving().map(|member| member.name.clone()).collect();
+    let mut postponed = None;
     let proposal = if !replacing.is_empty() {
-        changed(AutoChangeReason::Replace(replacing), planner::plan(newest, members))
-    } else if !joining.is_empty() {
-        changed(AutoChangeReason::Join(joining), planner::plan(newest, members))
-    } else if let (true, true, waiting @ [_, ..]) = (leaving.is_empty(), seen.auto_join, &idle_members(newest)[..])
-        && let Ok(layout) = planner::plan(newest, members)
-        && idle_members(&layout).len() < waiting.len()
-    {
-        // Require progress, or a member that can get no partitions would trigger this change forever.
-        Some((AutoChangeReason::Join(waiting.to_vec()), layout))
-    } else if let Some(layout) = change::follow_up(view.chain).ok().flatten() {
-        let reason = if leaving.is_empty() { AutoChangeReason::Same } else { AutoChangeReason::Leave(leaving) };
-        Some((reason, layout))
-    } else if seen.pledged > newest.version() {
-        // Resolve the open proposal now, so that it does not surface during a later, unrelated change.
-        change::repeat_newest(view.chain).ok().map(|layout| (AutoChangeReason::Undecided, layout))
+        let layout = planner::plan(newest, members).and_then(|planned| seen.hold_down_members(view, planned));
+        layout.ok().map(|layout| (AutoChangeReason::Replace(replacing), layout))
     } else {
-        None
+        let join = plan_join(view, seen, joining, members).map_err(|needs| postponed = Some(needs));
+        join.ok().flatten().or_else(|| tidy_up(view, seen))
     };
-    (proposal, declined)
+    AutoChange { proposal, declined, postponed }
+}
+
+/// Returns the layout that gives partitions to the `joining` nodes, and to available members that have none.
+fn plan_join(
+    view: ChainView<'_>,
+    seen: &AutoChangeInputs<'_>,
+    joining: Vec<String>,
+    members: Vec<Member>,
+) -> Result<Option<(AutoChangeReason, Layout)>, NeedsDownMembers> {
+    let newest = view.chain.newest();
+    let available = |layout: &Layout| -> Vec<String> {
+        without_partitions(layout)
+            .filter(|member| (seen.down_for)(member.store).is_none())
+            .map(|member| member.name.clone())
+            .collect()
+    };
+    let may_reassign = seen.auto_join && newest.leaving().next().is_none();
+    let waiting = if may_reassign { available(newest) } else { Vec::new() };
+    if joining.is_empty() && waiting.is_empty() {
+        return Ok(None);
+    }
+    let Ok(planned) = planner::plan(newest, members) else { return Ok(None) };
+    let layout = seen.without_down_members(view, planned)?;
+    if !joining.is_empty() {
+        return Ok(Some((AutoChangeReason::Join(joining), layout)));
+    }
+    // Require progress, or a member that can get no partitions would trigger this change forever.
+    Ok((available(&layout).len() < waiting.len()).then_some((AutoChangeReason::Join(waiting), layout)))
+}
+
+/// Returns the successor of a complete layout that moves no data, if one is due.
+fn tidy_up(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(AutoChangeReason, Layout)> {
+    let newest = view.chain.newest();
+    if let Some(layout) = change::follow_up(view.chain).ok().flatten() {
+        let leaving: Vec<String> = newest.leaving().map(|member| member.name.clone()).collect();
+        let reason = if leaving.is_empty() { AutoChangeReason::Same } else { AutoChangeReason::Leave(leaving) };
+        return Some((reason, layout));
+    }
+    // A joiner that took part in its abort may have become a fallback, and store hints.
+    let down = seen.down_for_at_least(newest, GIVE_UP_AFTER);
+    let has_failed = |member: &&Member| down.contains(&member.store) && view.trackers.of(member.store).sync_ack == 0;
+    let failed: Vec<&Member> = without_partitions(newest).filter(has_failed).collect();
+    if !failed.is_empty() {
+        let stays = |member: &Member| !failed.contains(&member);
+        let names = failed.iter().map(|member| member.name.clone()).collect();
+        return Some((AutoChangeReason::GiveUp(names), change::retain_members(newest, stays).ok()?));
+    }
+    // Resolve an open proposal now, so that it does not surface during a later, unrelated change.
+    let is_open = seen.pledged > newest.version();
+    Some((AutoChangeReason::Undecided, is_open.then(|| change::repeat_newest(view.chain))?.ok()?))
 }
 
 /// Returns the names of non-leaving members without partitions, because their join was aborted or their weight is too
 /// low.
 #[must_use]
 pub fn idle_members(layout: &Layout) -> Vec<String> {
-    let idle = |member: &&Member| member.weight > 0 && layout.partitions_of(member.store).is_empty();
-    layout.members().iter().filter(idle).map(|member| member.name.clone()).collect()
+    without_partitions(layout).map(|member| member.name.clone()).collect()
+}
+
+/// Iterates over the non-leaving members without partitions.
+pub(crate) fn without_partitions(layout: &Layout) -> impl Iterator<Item = &Member> {
+    let mut is_owner = vec![false; layout.members().len()];
+    layout.spec().regions.iter().flat_map(|table| &table.owners).for_each(|owner| is_owner[owner.get()] = true);
+    let members = layout.members().iter().zip(is_owner);
+    members.filter(|(member, is_owner)| member.weight > 0 && !is_owner).map(|(member, _)| member)
 }
 
 /// Returns a layout that unblocks a stuck change. It aborts the change if a joiner died, resolves an undecided
-/// proposal, or skips a member that is waiting to rejoin after being wiped.
+/// proposal, or replaces a member that is waiting to rejoin after being wiped.
 fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(AutoChangeReason, Layout)> {
     let (base, newest) = (view.chain.live().first()?, view.chain.newest());
     let synced = |store| view.trackers.of(store).synced.contains(&newest.version());
-    let wiped = |member: &Member| {
-        seen.auto_join
-            && (seen.down_for)(member.store).is_some()
-            && seen.joiners.iter().any(|joiner| {
-                joiner.store != member.store && joiner.name == member.name && joiner.peer_address == member.peer_address
-            })
+    let new_store = |member: &Member| {
+        let is_successor = |joiner: &&Member| {
+            let is_new = joiner.store != member.store && !view.chain.removed_stores().contains(&joiner.store);
+            is_new && joiner.name == member.name && joiner.peer_address == member.peer_address
+        };
+        seen.joiners.iter().find(is_successor).filter(|_| seen.auto_join && (seen.down_for)(member.store).is_some())
     };
+    let wiped = |member: &Member| new_store(member).is_some();
     let joined = |member: &Member| base.member_by_store(member.store).is_none();
     let gone = |member: &Member| {
         let down_long = (seen.down_for)(member.store).is_some_and(|down| down >= GIVE_UP_AFTER);
@@ -206,19 +296,18 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
     let stores = |members: &[&Member]| members.iter().map(|member| member.store).collect::<BTreeSet<_>>();
     let dead: Vec<&Member> = newest.members().iter().filter(|member| gone(member)).collect();
     if !dead.is_empty() {
-        let layout = change::abort(view.chain, &stores(&dead)).ok()?;
+        let layout = rescue::restore_owners(view, seen, &stores(&dead))?;
         return Some((AutoChangeReason::GiveUp(names(&dead)), layout));
     }
     if seen.pledged > newest.version() && view.all_synced(newest) {
-        // Paxos adopts any accepted value; otherwise this proposal aborts the change. Repeat the layout instead if it
-        // is already an abort or the old owners were removed.
-        let reverted = change::abort(view.chain, &BTreeSet::new()).ok();
-        let reverted = reverted.filter(|reverted| change::classify_successor(view.chain, false, reverted).is_ok());
-        let next = reverted.map_or_else(|| change::repeat_newest(view.chain), Ok);
-        return Some((AutoChangeReason::Undecided, next.ok()?));
+        // Paxos adopts any accepted value. Otherwise the repeated layout completes with the same transfers.
+        return Some((AutoChangeReason::Undecided, change::repeat_newest(view.chain).ok()?));
     }
     let first = newest.members().iter().find(|member| wiped(member))?;
-    let layout = change::skip(view.chain, &stores(&[first])).ok()?;
+    let others = newest.members().iter().filter(|member| member.store != first.store);
+    let replacement = new_store(first).filter(|_| first.weight > 0);
+    let planned = planner::plan(newest, others.chain(replacement).cloned().collect()).ok()?;
+    let layout = seen.hold_down_members(view, planned).ok()?;
     Some((AutoChangeReason::Skip(stores(&[first]), names(&[first])), layout))
 }
 

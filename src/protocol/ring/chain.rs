@@ -4,7 +4,7 @@
 //! accepts only successors of a layout it has, and reports a fork as an error instead of resolving it.
 //!
 //! The chain also records the oldest *live* version and the removed ("ended") store ids. A removed store is rejected
-//! permanently, because later changes did not wait for it and its data is stale.
+//! permanently, because its partitions have other owners and its data is stale.
 //!
 //! A chain must be flushed before it is used or sent to peers. `chain_codec` defines its encoding.
 
@@ -183,8 +183,13 @@ impl Chain {
     /// overlap.
     #[must_use]
     pub fn voters(&self) -> Vec<(NodeId, StoreId)> {
-        let parent = self.newest().version().checked_sub(1).and_then(|version| self.get(version));
-        let all = || self.newest().members().iter().map(|member| (member.node, member.store));
+        self.voters_of(self.newest().version())
+    }
+
+    /// Returns the voters on the successor of a retained layout. They also confirm that layout.
+    pub(super) fn voters_of(&self, version: u64) -> Vec<(NodeId, StoreId)> {
+        let parent = self.get(version - 1);
+        let all = || self.get(version).into_iter().flat_map(Layout::members).map(|member| (member.node, member.store));
         let old: Vec<_> =
             all().filter(|(_, store)| parent.is_none_or(|p| p.member_by_store(*store).is_some())).collect();
         if old.is_empty() { all().collect() } else { old }
@@ -249,8 +254,7 @@ impl Chain {
 
     /// Merges a peer's history and returns whether anything changed. On error nothing is modified.
     ///
-    /// Also drops the layouts the peer has dropped: it has seen every member `sync_ack` a later one, which cannot be
-    /// undone.
+    /// Also drops the layouts the peer has dropped: it has seen a later one complete, which cannot be undone.
     pub fn merge(&mut self, other: &Self) -> Result<bool, ChainError> {
         let mut merged = self.clone();
         for layout in &other.layouts {

@@ -1,11 +1,9 @@
 //! Rules for which layout may come next, and construction of abort and skip layouts.
 //!
-//! Only one change may be in progress, apart from a successor that aborts it or skips members. More would be safe, but
-//! each live layout adds a quorum to every write, and changes would queue up. Nodes that arrive during a change join
-//! together in the next one.
-//!
-//! Bucket changes that move no data may also follow each other unfinished, so that they need only a majority. Their
-//! layouts all have the same owners, so the same acks satisfy every quorum.
+//! Only one planned change may be in progress. More would be safe, but each live layout adds a quorum to every write, and
+//! changes would queue up. Nodes that arrive during a change join together in the next one. What cannot wait for a long
+//! move may follow it unfinished: an abort, a change of buckets, the removal or replacement of a dead member, and the
+//! same change planned around members that are down.
 //!
 //! An *abort* is an ordinary layout that restores the owners of the last complete one; they then merge the writes they
 //! missed. A *skip* permanently removes dead stores. Neither can be blocked by the removed stores, since a successor
@@ -16,25 +14,26 @@ use std::collections::BTreeSet;
 use thiserror::Error;
 
 use super::{
-    BucketSettings, Chain, ChainError, Layout, LayoutError, LayoutSpec, Member, MemberIndex, RegionOwners, planner,
+    BucketSettings, Chain, ChainError, ChainView, Layout, LayoutError, LayoutSpec, Member, MemberIndex, RegionOwners,
+    planner,
 };
 use crate::protocol::types::{Bucket, StoreId};
 
 pub use crate::protocol::ring::compat::change_aliases::*;
 
 /// Maximum number of unfinished layouts that bucket changes may accumulate. Every write names all of them.
-const MAX_UNFINISHED: usize = 32;
+const MAX_UNFINISHED: usize = 128;
 
 /// How a successor layout relates to its parent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SuccessorKind {
-    /// An ordinary change after a complete layout, or a bucket change while no data moves.
+    /// An ordinary change after a complete layout, a bucket change, or a running change that is planned again.
     Change,
     /// An identical layout. It makes new members voters, or replaces a layout that cannot complete.
     Same,
     /// A layout that restores the owners of the last complete layout.
     Abort,
-    /// A layout that removes members from an unfinished one.
+    /// A layout that removes or replaces members of an unfinished one.
     Skip,
 }
 
@@ -100,28 +99,33 @@ pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Resul
         return Ok(if again { SuccessorKind::Same } else { SuccessorKind::Change });
     }
     let unfinished = newest.version();
-    if let Some(joins) = next.members().iter().find(|member| newest.member_by_store(member.store).is_none()) {
+    let skips = newest.members().iter().any(|member| next.member_by_store(member.store).is_none());
+    let joins = next.members().iter().find(|member| newest.member_by_store(member.store).is_none());
+    if let Some(joins) = joins.filter(|_| !skips || next.members().len() > newest.members().len()) {
         return Err(SuccessorError::Joins { unfinished, store: joins.store });
     }
     let base = &chain.live()[0];
-    if is_metadata_change(newest, next) {
-        let data_moves = !chain.live().iter().all(|layout| has_same_placement(base, layout));
-        if data_moves || chain.live().len() > MAX_UNFINISHED {
+    let reverts_n = has_same_placement(base, next) && !has_same_placement(base, newest);
+    if is_bucket_change(newest, next) && !reverts_n {
+        // The successor makes the joiners voters, and their failure must leave a majority that can abort the join.
+        let joiners = newest.members().iter().filter(|member| base.member_by_store(member.store).is_none());
+        if 2 * joiners.count() >= newest.members().len() || chain.live().len() > MAX_UNFINISHED {
             return Err(SuccessorError::Unfinished { unfinished });
         }
         return Ok(SuccessorKind::Change);
     }
-    let taken_back = || abort(chain, &BTreeSet::new()).is_ok_and(|reverted| has_same_placement(base, &reverted));
-    if *next.spec() == successor(newest) && !taken_back() {
-        // A layout blocked by an undecided proposal is repeated if there are no old owners to restore.
+    if *next.spec() == successor(newest) {
         return Ok(SuccessorKind::Same);
     }
-    let skips = next.members().len() < newest.members().len();
-    match (has_same_placement(base, next), has_same_placement(base, newest), skips) {
-        (true, false, _) => Ok(SuccessorKind::Abort),
-        (_, _, true) => Ok(SuccessorKind::Skip),
-        (true, true, false) => Err(SuccessorError::NothingToAbort { unfinished }),
-        (false, _, false) => Err(SuccessorError::Unfinished { unfinished }),
+    let restores_owners = has_same_owners(base, next) && !has_same_owners(base, newest);
+    let is_replanned =
+        next.members() == newest.members() && !has_same_owners(base, newest) && !has_same_owners(newest, next);
+    match () {
+        () if reverts_n || restores_owners => Ok(SuccessorKind::Abort),
+        () if skips => Ok(SuccessorKind::Skip),
+        () if is_replanned => Ok(SuccessorKind::Change),
+        () if has_same_placement(base, next) => Err(SuccessorError::NothingToAbort { unfinished }),
+        () => Err(SuccessorError::Unfinished { unfinished }),
     }
 }
 
@@ -217,9 +221,32 @@ pub fn is_follow_up(layout: &Layout, next: &Layout) -> bool {
 
 /// Builds the successor without the leaving members. No partition moves.
 fn without_leaving(layout: &Layout) -> Result<Layout, LayoutError> {
-    let members: Vec<Member> = layout.members().iter().filter(|member| member.weight > 0).cloned().collect();
+    retain_members(layout, |member| member.weight > 0)
+}
+
+/// Builds the successor with only the members that `stays` selects, which must include every owner.
+pub(super) fn retain_members(layout: &Layout, stays: impl Fn(&Member) -> bool) -> Result<Layout, LayoutError> {
+    let members: Vec<Member> = layout.members().iter().filter(|member| stays(member)).cloned().collect();
     let regions = layout.spec().regions.iter().map(|table| reindex_owners(layout, table, &members)).collect();
     Layout::new(LayoutSpec { regions, members, ..successor(layout) })
+}
+
+impl ChainView<'_> {
+    /// Builds the layout that a snapshot records: the newest, with the members, owners and replica counts that reads use.
+    pub(crate) fn snapshot_layout(&self) -> Result<Layout, LayoutError> {
+        let read = self.read_layout();
+        let newest = self.chain.newest();
+        if has_same_placement(read, newest) {
+            return Ok(newest.clone());
+        }
+        let mut spec = LayoutSpec {
+            members: read.members().to_vec(),
+            regions: read.spec().regions.clone(),
+            ..newest.spec().clone()
+        };
+        spec.buckets.iter_mut().for_each(|(name, settings)| *settings = with_n_of(settings, read.settings(name)));
+        Layout::new(spec)
+    }
 }
 
 /// Builds the successor in which the same members, in the same order, have other names or addresses.
@@ -232,26 +259,26 @@ pub fn repeat_newest(chain: &Chain) -> Result<Layout, SuccessorError> {
     Ok(Layout::new(successor(chain.newest()))?)
 }
 
-/// Returns whether `next` changes buckets, but no member, owner or replica count.
-pub(super) fn is_metadata_change(layout: &Layout, next: &Layout) -> bool {
-    next.spec().buckets != layout.spec().buckets
-        && next.members() == layout.members()
-        && has_same_placement(layout, next)
+/// Returns whether `next` changes buckets, but no member or owner list.
+fn is_bucket_change(layout: &Layout, next: &Layout) -> bool {
+    next.spec().buckets != layout.spec().buckets && next.members() == layout.members() && has_same_owners(layout, next)
+}
+
+/// Returns whether `next` carries on the change of `layout` instead of replacing it.
+pub(super) fn continues_change(base: &Layout, layout: &Layout, next: &Layout) -> bool {
+    let is_abort = has_same_owners(base, next) && !has_same_owners(base, layout)
+        || has_same_placement(base, next) && !has_same_placement(base, layout);
+    next.members() == layout.members() && !is_abort
+}
+
+/// Returns whether the layouts have the same owner lists.
+pub(crate) fn has_same_owners(base: &Layout, layout: &Layout) -> bool {
+    base.owners_digest == layout.owners_digest
 }
 
 /// Returns whether `layout` has the same owners and replica counts as `base`.
 pub(crate) fn has_same_placement(base: &Layout, layout: &Layout) -> bool {
-    let owners = |layout: &Layout| -> Vec<(String, u8, Vec<StoreId>)> {
-        let tables = layout.spec().regions.iter();
-        let stores = |table: &RegionOwners| table.owners.iter().map(|owner| layout.member(*owner).store).collect();
-        tables.map(|table| (table.region.clone(), table.width, stores(table))).collect()
-    };
-    let same_n = |a: &BucketSettings, b: &BucketSettings| a == &with_n_of(a, b);
-    let (before, after) = (base.spec(), layout.spec());
-    let mut names = before.buckets.keys().chain(after.buckets.keys());
-    owners(base) == owners(layout)
-        && same_n(&after.default_bucket, &before.default_bucket)
-        && names.all(|name| same_n(layout.settings(name), base.settings(name)))
+    has_same_owners(base, layout) && base.counts_digest == layout.counts_digest
 }
 
 fn with_n_of(settings: &BucketSettings, before: &BucketSettings) -> BucketSettings {

@@ -61,6 +61,31 @@ pub(super) fn encode(spec: &LayoutSpec) -> Bytes {
     out.freeze()
 }
 
+/// Hashes the owner lists by store, so that the other members do not matter. The result is never stored or sent.
+pub(super) fn digest_owners(spec: &LayoutSpec) -> [u8; 32] {
+    let mut out = BytesMut::new();
+    for table in &spec.regions {
+        put_text(&mut out, &table.region);
+        out.put_u8(table.width);
+        table.owners.iter().for_each(|owner| out.put_slice(spec.members[owner.get()].store.as_bytes()));
+    }
+    blake3::hash(&out).into()
+}
+
+/// Hashes the default replica counts and those that differ from them. The result is never stored or sent.
+pub(super) fn digest_replica_counts(spec: &LayoutSpec) -> [u8; 32] {
+    let default = &spec.default_bucket;
+    let mut out = BytesMut::new();
+    put_replica_counts(&mut out, default);
+    for (bucket, settings) in &spec.buckets {
+        if settings.n != default.n || settings.n_in_region != default.n_in_region {
+            put_text(&mut out, bucket.as_str());
+            put_replica_counts(&mut out, settings);
+        }
+    }
+    blake3::hash(&out).into()
+}
+
 pub(super) fn put_count(out: &mut BytesMut, count: usize) {
     out.put_u32(u32::try_from(count).unwrap_or(u32::MAX));
 }
@@ -71,15 +96,19 @@ fn put_text(out: &mut BytesMut, text: &str) {
     out.put_slice(text.as_bytes());
 }
 
-fn put_settings(out: &mut BytesMut, settings: &BucketSettings) {
-    out.put_u64(settings.id);
-    out.put_u64(settings.generation);
+fn put_replica_counts(out: &mut BytesMut, settings: &BucketSettings) {
     out.put_u8(settings.n);
     out.put_u8(u8::try_from(settings.n_in_region.len()).unwrap_or(u8::MAX));
     for (region, n) in &settings.n_in_region {
         put_text(out, region);
         out.put_u8(*n);
     }
+}
+
+fn put_settings(out: &mut BytesMut, settings: &BucketSettings) {
+    out.put_u64(settings.id);
+    out.put_u64(settings.generation);
+    put_replica_counts(out, settings);
     out.put_u8(match settings.mode {
         Mode::Siblings => 0,
         Mode::Lww => 1,

@@ -193,6 +193,9 @@ pub struct Layout {
     grid: Grid,
     hash: LayoutHash,
     by_store: Arc<[(StoreId, MemberIndex)]>,
+    /// Digests by which the rules compare layouts cheaply: of the owner lists, and of the buckets' replica counts.
+    pub(super) owners_digest: [u8; 32],
+    pub(super) counts_digest: [u8; 32],
 }
 
 impl PartialEq for Layout {
@@ -224,7 +227,9 @@ impl Layout {
         let mut by_store: Vec<_> =
             spec.members.iter().zip(0..).map(|(member, index)| (member.store, MemberIndex(index))).collect();
         by_store.sort_unstable();
-        Ok(Self { spec: Arc::new(spec), grid, hash, by_store: by_store.into() })
+        let owners_digest = codec::digest_owners(&spec);
+        let counts_digest = codec::digest_replica_counts(&spec);
+        Ok(Self { spec: Arc::new(spec), grid, hash, by_store: by_store.into(), owners_digest, counts_digest })
     }
 
     /// Decodes and validates a layout. Accepts only what [`Layout::encode`] can produce.

@@ -1,15 +1,14 @@
 //! Live layouts: which ones reads and writes use, and when a node may advance its tracker.
 //!
 //! During a change, two or more layouts are live. A write needs W acks in each, so a read finds it in any of them. A
-//! read uses the newest layout to which all its members have synced. A layout stops being live once every member has
-//! durably switched its reads to a later one. The design follows Garage's layout manager, which eliminated lost writes
-//! in Garage's Jepsen set test.
+//! read uses the newest confirmed layout (see `confirmation`). A layout stops being live once the members that move data
+//! (see `movers`) have durably switched their reads to a later one. A bystander may still read in a dropped layout, but
+//! they refuse such a read wherever it could miss a write. The trackers follow Garage's layout manager.
 //!
 //! All rules use one node's local history and trackers. Stale information is safe, because more information only ever
 //! allows more.
 //!
-//! "Every member" refers to the newest layout. Stores listed only in older ones have been removed; nodes neither wait
-//! for them nor accept their requests.
+//! Stores that only older layouts list have been removed; nodes neither wait for them nor accept their requests.
 
 use super::{BucketSettings, Chain, Layout, Tracker, Trackers};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
@@ -70,7 +69,15 @@ pub fn settings_of<'a>(layout: &'a Layout, bucket: Option<&Bucket>) -> &'a Bucke
 /// If the grid has no such partition.
 #[must_use]
 pub fn replicas_of<'a>(layout: &'a Layout, partition: PartitionId, bucket: Option<&Bucket>) -> LayoutReplicaSet<'a> {
-    let settings = settings_of(layout, bucket);
+    replicas_with(layout, partition, settings_of(layout, bucket))
+}
+
+/// Returns a partition's replicas in one layout, for a bucket with these settings.
+pub(super) fn replicas_with<'a>(
+    layout: &'a Layout,
+    partition: PartitionId,
+    settings: &'a BucketSettings,
+) -> LayoutReplicaSet<'a> {
     let regions = layout.owners(partition, settings).map(|(region, owners)| RegionReplicaSet {
         region,
         n: settings.n_in(region),
@@ -109,10 +116,8 @@ impl<'a> ChainView<'a> {
         self.chain.live().iter().rev().map(|layout| replicas_of(layout, partition, bucket)).collect()
     }
 
-    /// Returns the layout for reads: the newest live one to which all its members have synced, or else the oldest,
-    /// which is always complete.
+    /// Returns the layout for reads: the newest live one that is synced, or else the oldest, which is always complete.
     ///
-    /// Members removed since then must have synced too, because removing an unsynced owner does not complete a layout.
     /// This node's own `sync_ack` is also proof, and outlasts the other members' trackers, which a restart discards.
     #[must_use]
     pub fn read_layout(&self) -> &'a Layout {
@@ -120,9 +125,13 @@ impl<'a> ChainView<'a> {
         live.iter().rev().find(|layout| layout.version() == sync_ack || self.all_synced(layout)).unwrap_or(&live[0])
     }
 
-    /// Returns whether all members of `layout` have reported syncing to it.
+    /// Returns whether reads may use `layout`, because its owners have synced to it. That includes those removed since,
+    /// because removing an unsynced owner does not complete a layout.
     #[must_use]
     pub fn all_synced(&self, layout: &Layout) -> bool {
+        if self.has_confirmations() {
+            return self.is_confirmed(layout);
+        }
         let synced = |store| self.trackers.of(store).synced.contains(&layout.version());
         layout.members().iter().all(|member| synced(member.store))
     }
@@ -152,24 +161,43 @@ impl<'a> ChainView<'a> {
         })
     }
 
-    /// Returns the new oldest live version, if every member's `sync_ack` has passed the current one.
+    /// Returns the new oldest live version, if the members that it waits for have switched their reads to it, or another
+    /// member has seen that.
     #[must_use]
     pub fn may_drop_before(&self) -> Option<u64> {
-        let newest = self.chain.newest();
-        let min = newest.members().iter().map(|member| self.trackers.of(member.store).sync_ack).min().unwrap_or(0);
-        let version = min.min(newest.version());
-        (version > self.chain.live_from()).then_some(version)
+        let is_complete = |layout: &&Layout| {
+            let has_switched = |store| self.trackers.of(store).sync_ack >= layout.version();
+            (!self.has_confirmations() || self.is_confirmed(layout))
+                && self.awaited_members(layout).into_iter().all(has_switched)
+        };
+        let complete = self.chain.live()[1..].iter().rev().find(is_complete).map(Layout::version);
+        complete.max(self.reported_live_from()).filter(|version| *version > self.chain.live_from())
     }
 
-    /// Returns whether all members are known to have completed the newest layout, so that no change is in progress.
+    /// Returns the members that the change to a live layout waits for.
+    pub(super) fn awaited_members(&self, layout: &Layout) -> Vec<StoreId> {
+        let mut members: Vec<StoreId> = self.chain.newest().members().iter().map(|member| member.store).collect();
+        if members.iter().any(|store| self.is_optional(*store)) {
+            let movers = self.movers(layout).all;
+            members.retain(|store| !self.is_optional(*store) || movers.contains(store));
+        }
+        members
+    }
+
+    /// Returns whether the newest layout is known to be complete, so that no change is in progress.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         let newest = self.chain.newest().version();
         self.chain.live_from() == newest || self.may_drop_before() == Some(newest)
     }
 
-    /// Returns the members and steps that the current change is waiting for, as shown by `status`. A down member is
-    /// listed until it returns or is skipped.
+    /// Returns the newest layout that is known to be complete.
+    pub(crate) fn last_complete(&self) -> &'a Layout {
+        if self.is_complete() { self.chain.newest() } else { &self.chain.live()[0] }
+    }
+
+    /// Returns the members and steps that the current change is waiting for, as shown by `status`. A down member
+    /// that moves data is listed until it returns or is skipped.
     #[must_use]
     pub fn pending_steps(&self) -> Vec<(StoreId, PendingStep)> {
         if self.is_complete() {
@@ -186,7 +214,7 @@ impl<'a> ChainView<'a> {
                 () => None,
             }
         };
-        newest.members().iter().filter_map(|member| Some((member.store, awaited(member.store)?))).collect()
+        self.awaited_members(newest).into_iter().filter_map(|store| Some((store, awaited(store)?))).collect()
     }
 }
 

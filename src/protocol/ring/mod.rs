@@ -9,8 +9,11 @@
 //! | [`planner`], [`report`] | compute a placement and measure its quality |
 //! | [`bootstrap`], [`restored`] | create the first layout of a new or restored cluster |
 //! | [`trackers`] | each member's progress through a change |
+//! | `movers`, `hold` | which members a change waits for, and plans that spare those that are down |
+//! | `confirmation` | the majority decision that reads may switch to a layout |
 //! | [`live`] | which layouts reads and writes use |
 //! | [`sync`] | which data a new owner must fetch |
+//! | `holders` | which members may store a partition's data |
 //! | [`validation`] | which requests a replica serves |
 //! | [`change`], [`risk`] | which layout may come next, and what it may lose |
 //! | [`operations`], [`buckets`] | turn operator requests into layouts |
@@ -27,12 +30,19 @@ mod chain_codec;
 pub mod change;
 mod codec;
 mod compat;
+#[cfg(feature = "unstable")]
+pub mod confirmation;
+#[cfg(not(feature = "unstable"))]
+pub(crate) mod confirmation;
 mod feed;
 mod grid;
+pub(crate) mod hold;
+pub(crate) mod holders;
 mod kind;
 mod layout;
 pub mod live;
 mod majority;
+pub(crate) mod movers;
 pub mod operations;
 mod placement;
 pub mod planner;

@@ -2,7 +2,7 @@
 //!
 //! Planning has no side effects. It uses one node's state ([`ChainView`], [`PlanInputs`]) and is checked again at
 //! commit, since a member may have died or another layout been chosen. Several changes form one layout, so no data
-//! moves twice.
+//! moves twice. Members that are down keep their positions, so that the change does not wait for them.
 //!
 //! | Request | Effect |
 //! |---|---|
@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 
 use super::change::{self, SuccessorError, SuccessorKind};
+use super::hold::hold_positions;
 use super::report::PlacementReport;
 use super::risk::{self, Pledge, ReplicaShortfall};
 use super::{ChainView, Layout, LayoutError, Member, planner};
@@ -294,17 +295,19 @@ pub fn plan(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> R
     }
     let (next, replaced) = if changes.abort {
         (abort(view, facts, changes)?, BTreeMap::new())
-    } else if !view.is_complete() && only_removes(changes) {
-        (change::skip(view.chain, &resolve_dead_members(view, facts, &changes.remove)?)?, BTreeMap::new())
     } else {
         let (members, replaced) = apply_member_changes(view, facts, changes)?;
         let next = planner::plan(newest, members)?;
-        let joins = next.members().iter().any(|member| newest.member_by_store(member.store).is_none());
-        if !view.is_complete() && !joins {
+        if !view.is_complete() && !only_replaces(changes) {
+            if let Some(joiner) = next.members().iter().find(|member| newest.member_by_store(member.store).is_none()) {
+                return Err(SuccessorError::Joins { unfinished: newest.version(), store: joiner.store }.into());
+            }
             return Err(SuccessorError::Unfinished { unfinished: newest.version() }.into());
         }
         (next, replaced)
     };
+    let down = newest.members().iter().map(|member| member.store).filter(|store| !is_up(view, facts, *store));
+    let next = hold_positions(view.last_complete(), next, &down.collect())?;
     if next.members() == newest.members() && next.spec().regions == newest.spec().regions && !changes.abort {
         return Err(PlanError::Nothing);
     }
@@ -382,8 +385,8 @@ impl Risks {
     }
 }
 
-fn only_removes(changes: &Changes) -> bool {
-    *changes == Changes { remove: changes.remove.clone(), ..Changes::default() }
+fn only_replaces(changes: &Changes) -> bool {
+    *changes == Changes { remove: changes.remove.clone(), replace: changes.replace.clone(), ..Changes::default() }
 }
 
 fn is_up(view: ChainView<'_>, facts: &PlanInputs<'_>, store: StoreId) -> bool {
@@ -399,11 +402,17 @@ fn abort(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> Resu
         return Err(PlanError::Complete { newest: newest.version() });
     }
     let mut skipped = resolve_dead_members(view, facts, &changes.remove)?;
-    // A joiner that is down would block the abort.
+    // A joiner that is down would become a voter.
     let base = &view.chain.live()[0];
     let joiners = newest.members().iter().map(|m| m.store).filter(|store| base.member_by_store(*store).is_none());
+    let kept = change::abort(view.chain, &skipped);
     skipped.extend(joiners.filter(|store| !is_up(view, facts, *store)));
-    Ok(change::abort(view.chain, &skipped)?)
+    let removed = change::abort(view.chain, &skipped)?;
+    // Without proof that the joiners have no writes of their own, they stay members until the abort is complete.
+    let loses = |layout: &Layout| risks(view, facts, layout).loses;
+    let voters_up = newest.members().iter().filter(|member| is_up(view, facts, member.store)).count();
+    let kept = kept.ok().filter(|kept| 2 * voters_up > kept.members().len() && loses(kept) != loses(&removed));
+    Ok(kept.unwrap_or(removed))
 }
 
 /// Resolves the names of members to remove, checking that each is down and listed once.

@@ -83,7 +83,14 @@ impl Chain {
     #[must_use]
     pub fn fallbacks(&self, region: &str, partition: PartitionId, n: u8) -> Vec<MemberIndex> {
         let stays = |store| self.live().iter().all(|layout| layout.member_by_store(store).is_some());
-        self.newest().fallbacks_among(region, partition, n, stays)
+        let newest = self.newest();
+        let mut fallbacks = newest.fallbacks_among(region, partition, n, stays);
+        if !newest.members().iter().all(|member| stays(member.store)) {
+            // Tombstone GC looks for hints only on the fallbacks of single layouts.
+            let holders = super::holders::holders(self.live(), partition);
+            fallbacks.retain(|index| holders.contains(&newest.member(*index).store));
+        }
+        fallbacks
     }
 
     /// Iterates over a partition's fallbacks for a bucket as (region, store) pairs.

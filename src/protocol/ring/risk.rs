@@ -8,7 +8,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use super::change::has_same_placement;
 use super::live::{RegionReplicaSet, replicas_of};
+use super::movers::Movers;
 use super::sync::placements;
 use super::{Chain, Layout};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
@@ -70,9 +72,9 @@ pub type Pledge = (StoreId, u64);
 /// Returns the partitions that may lose majority-acknowledged writes if `skipped` are removed. A non-empty result
 /// requires `--accept-data-loss`.
 ///
-/// Stores removed since the last complete layout also count as lost. A layout is ignored if a surviving acceptor's
-/// entry in `pledges`, the `sync_ack` version that it reported when it set its fence, is older. No write can then have
-/// used only that layout.
+/// Stores removed since the last complete layout also count as lost. A layout is ignored if a surviving member that moves
+/// data for it has an older entry in `pledges`, the `sync_ack` version that it reported when it set its fence. No write
+/// can then have used only that layout.
 #[must_use]
 pub fn data_loss_risks(
     chain: &Chain,
@@ -81,12 +83,26 @@ pub fn data_loss_risks(
     pledges: &[Pledge],
 ) -> Vec<ReplicaShortfall> {
     let gone = |store: StoreId| skipped.contains(&store) || chain.removed_stores().contains(&store);
-    let min = pledges.iter().filter(|(store, _)| !gone(*store)).map(|(_, sync_ack)| *sync_ack).min();
-    let replaced_up_to = min.unwrap_or(u64::MAX).max(chain.live_from());
+    let mut layouts: Vec<&Layout> = Vec::new();
+    for layout in chain.live() {
+        let mut blockers: BTreeSet<StoreId> = pledges
+            .iter()
+            .filter(|(store, sync_ack)| !gone(*store) && *sync_ack < layout.version())
+            .map(|p| p.0)
+            .collect();
+        for older in &layouts {
+            if !blockers.is_empty() {
+                blockers = &blockers & &Movers::between(older, layout, &BTreeSet::new()).all;
+            }
+        }
+        let is_repeat = layouts.last().is_some_and(|last| has_same_placement(last, layout));
+        if layouts.is_empty() || blockers.is_empty() && !is_repeat {
+            layouts.push(layout);
+        }
+    }
     let has_data = |store: StoreId| !gone(store) && !unsynced.contains(&store);
     let lost = |left: usize, n: usize| n - left > n / 2;
-    let layouts = chain.live().iter().filter(|layout| layout.version() <= replaced_up_to);
-    layouts.flat_map(|layout| find_shortfalls(layout, lost, &has_data)).collect()
+    layouts.into_iter().flat_map(|layout| find_shortfalls(layout, lost, &has_data)).collect()
 }
 
 /// Finds the partitions whose surviving owner count satisfies `short`, per region and across regions.

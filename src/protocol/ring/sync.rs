@@ -1,18 +1,19 @@
 //! Rules for which data a node must fetch before it is synced to a layout.
 //!
-//! A node is synced to version v once, for each partition it gains, it has merged the full state of *every* non-removed
-//! owner in the older live layouts. One source is not enough, since a write may be on any W of them. Each source must
-//! be read after it acked v: earlier writes are then in the copy, and later ones also go to v's owners.
+//! A node is synced to version v once, for each partition it gains, it has merged the full state of its sources (see
+//! `movers`) in every older live layout that is not fenced. Each source must be read after it acked the layout since which
+//! the partition has had v's replicas: earlier writes are then in the copy, and later ones also go to those replicas. A
+//! transfer therefore outlasts successors that leave its partition alone.
 //!
 //! An existing owner must also merge in two cases ([`must_resync`]). If the replica set shrinks, a write on a majority
 //! of the old set may be on a minority of the new one. If the owner changes region, it may lack writes acknowledged by
 //! that region's local quorum.
-//!
-//! Any other owner that was synced in the previous layout fetches nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::live::{ChainView, LayoutReplicaSet, replicas_of};
+use super::change::has_same_placement;
+use super::live::{ChainView, LayoutReplicaSet, replicas_of, settings_of};
+use super::movers::{has_same_replicas, sources_of};
 use super::{Chain, Layout};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
@@ -79,17 +80,21 @@ pub fn must_resync(older: &LayoutReplicaSet<'_>, newer: &LayoutReplicaSet<'_>, o
 /// buckets.
 #[must_use]
 pub fn placements(live: &[Layout]) -> Vec<Option<Bucket>> {
+    let counts = |bucket: Option<&Bucket>| -> Vec<Vec<u8>> {
+        let in_layout =
+            |layout: &Layout| layout.regions().map(|region| settings_of(layout, bucket).n_in(region)).collect();
+        live.iter().map(in_layout).collect()
+    };
+    let default = counts(None);
     let mut seen = BTreeSet::new();
     let configured: BTreeSet<&Bucket> = live.iter().flat_map(|layout| layout.spec().buckets.keys()).collect();
-    let all = std::iter::once(None).chain(configured.into_iter().cloned().map(Some));
-    all.filter(|bucket| {
-        let n = |layout: &Layout| -> Vec<u8> {
-            let settings = super::live::settings_of(layout, bucket.as_ref());
-            layout.regions().map(|region| settings.n_in(region)).collect()
-        };
-        seen.insert(live.iter().map(n).collect::<Vec<_>>())
-    })
-    .collect()
+    let distinct = configured.into_iter().filter(|bucket| {
+        let counts = counts(Some(bucket));
+        // A cache moves no data, so it must not represent a store.
+        let is_cache = |layout: &Layout| layout.settings(bucket).kind().is_cache();
+        counts != default && seen.insert((counts, live.iter().map(is_cache).collect::<Vec<_>>()))
+    });
+    std::iter::once(None).chain(distinct.cloned().map(Some)).collect()
 }
 
 /// Returns whether `me` gains the partition after version `known` without owning it in an earlier live layout. It must
@@ -167,6 +172,19 @@ impl ChainView<'_> {
             && self.missing_sources(merged, partition, bucket, index).is_empty()
     }
 
+    /// Returns whether this node lacks data that it owns in `complete`, a later layout that the cluster has completed.
+    /// The change would have waited for this node, so its data directory was rolled back.
+    pub(crate) fn has_missed_transfers(&self, merged: &FinishedTransfers, complete: &Layout) -> bool {
+        let mut layouts = self.chain.distinct_live();
+        layouts.push(complete.clone());
+        super::movers::stored_placements(&layouts).iter().map(Option::as_ref).any(|bucket| {
+            complete.grid().partitions().any(|partition| {
+                let has_data = |layout: &Layout| self.is_synced_owner(merged, layout.version(), partition, bucket);
+                replicas_of(complete, partition, bucket).contains(self.me) && !self.chain.live().iter().any(has_data)
+            })
+        })
+    }
+
     /// Returns the sources this node must still fetch a partition from to sync to the live layout at index `upto`.
     fn missing_sources(
         &self,
@@ -175,25 +193,36 @@ impl ChainView<'_> {
         bucket: Option<&Bucket>,
         upto: usize,
     ) -> BTreeSet<StoreId> {
-        let live = &self.chain.live()[..=upto];
-        let lists: Vec<LayoutReplicaSet<'_>> =
-            live.iter().map(|layout| replicas_of(layout, partition, bucket)).collect();
         let mut missing = BTreeSet::new();
-        // The oldest live layout is complete and needs no transfers.
-        for (index, list) in lists.iter().enumerate().skip(1) {
-            let version = list.version;
-            let before = &lists[index - 1];
-            let retains = || before.contains(self.me) && !must_resync(before, list, self.me) && missing.is_empty();
-            if !list.contains(self.me) || self.own().synced.contains(&version) || retains() {
-                missing.clear();
+        let Some((layout, older)) = self.chain.live()[..=upto].split_last() else { return missing };
+        if self.own().synced.contains(&layout.version()) || settings_of(layout, bucket).kind().is_cache() {
+            return missing;
+        }
+        let replicas = replicas_of(layout, partition, bucket);
+        if !replicas.contains(self.me) {
+            return missing;
+        }
+        let is_removed = |store| self.chain.removed_stores().contains(&store);
+        // An older release does not say whether its copy is unsynced.
+        let is_usable = |store| !is_removed(store) && !self.is_legacy(store);
+        let mut unchanged_since = None;
+        let mut counted = layout;
+        for older in older.iter().rev() {
+            if has_same_placement(older, counted) {
                 continue;
             }
-            let is_missing = |source: &StoreId| {
-                *source != self.me
-                    && !self.chain.removed_stores().contains(source)
-                    && merged.acked(partition, *source) < version
-            };
-            missing = lists[..index].iter().flat_map(LayoutReplicaSet::stores).filter(is_missing).collect();
+            let before = replicas_of(older, partition, bucket);
+            if has_same_replicas(&before, &replicas) {
+                counted = older;
+                continue;
+            }
+            let since = *unchanged_since.get_or_insert(older.version() + 1);
+            let Some(sources) = sources_of(&before, &replicas, self.me, is_usable) else { continue };
+            if !self.is_fenced(older) {
+                let is_missing = |source: &StoreId| !is_removed(*source) && merged.acked(partition, *source) < since;
+                missing.extend(sources.into_iter().filter(is_missing));
+                counted = older;
+            }
         }
         missing
     }

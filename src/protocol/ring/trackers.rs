@@ -3,7 +3,7 @@
 //! - `ack(v)`: the member uses v and has no write in flight on an older layout. It is now a valid transfer source,
 //!   because its later writes also go to v's owners.
 //! - `synced(v)`: the member stores all data that v assigns to it (see `sync`).
-//! - `sync_ack(v)`: the member knows that all of v's members are synced, and never again serves reads in an older
+//! - `sync_ack(v)`: the member knows that v is confirmed (see `confirmation`), and never again serves reads in an older
 //!   layout.
 //!
 //! `ack` and `sync_ack` are numbers, since they cover all older layouts. `synced` is a set: after an abort, a joiner is
@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::confirmation::Confirmations;
 use super::{Chain, LayoutError, chain_codec};
 use crate::protocol::types::StoreId;
 
@@ -80,14 +81,19 @@ pub enum TrackerUpdate {
 
 /// The last known tracker of each member.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub struct Trackers(BTreeMap<StoreId, Tracker>);
+pub struct Trackers {
+    progress: BTreeMap<StoreId, Tracker>,
+    pub(super) confirmations: BTreeMap<StoreId, Confirmations>,
+    /// The members that a change waits for only if they move data.
+    pub(crate) optional: BTreeSet<StoreId>,
+}
 
 impl Trackers {
     /// Returns a member's tracker, or an empty one if none has been received.
     #[must_use]
     pub fn of(&self, store: StoreId) -> &Tracker {
         static NOTHING: Tracker = Tracker { ack: 0, synced: BTreeSet::new(), sync_ack: 0 };
-        self.0.get(&store).unwrap_or(&NOTHING)
+        self.progress.get(&store).unwrap_or(&NOTHING)
     }
 
     /// Merges a received tracker of `store`. If `store` is `me`, only checks it for a rollback.
@@ -96,28 +102,30 @@ impl Trackers {
             let known = self.of(me).covers(tracker, live_from);
             return if known { TrackerUpdate::Known } else { TrackerUpdate::WentBack };
         }
-        if self.0.contains_key(&store) && self.of(store).covers(tracker, live_from) {
+        if self.progress.contains_key(&store) && self.of(store).covers(tracker, live_from) {
             return TrackerUpdate::Known;
         }
-        self.0.entry(store).or_default().merge(tracker);
+        self.progress.entry(store).or_default().merge(tracker);
         TrackerUpdate::News
     }
 
     /// Records this node's own tracker, which must already be flushed.
     pub fn set_own(&mut self, me: StoreId, own: &Tracker) {
-        self.0.entry(me).or_default().merge(own);
+        self.progress.entry(me).or_default().merge(own);
     }
 
     /// Iterates over all known trackers.
     pub fn iter(&self) -> impl Iterator<Item = (StoreId, &Tracker)> {
-        self.0.iter().map(|(store, tracker)| (*store, tracker))
+        self.progress.iter().map(|(store, tracker)| (*store, tracker))
     }
 
     /// Bounds the table by dropping stores in no retained layout and versions that are no longer live.
     pub fn prune(&mut self, chain: &Chain) {
         let listed = |store: &StoreId| chain.layouts().iter().any(|layout| layout.member_by_store(*store).is_some());
-        self.0.retain(|store, _| listed(store));
-        self.0.values_mut().for_each(|tracker| tracker.forget_before(chain.live_from()));
+        self.progress.retain(|store, _| listed(store));
+        self.progress.values_mut().for_each(|tracker| tracker.forget_before(chain.live_from()));
+        self.confirmations.retain(|store, _| listed(store));
+        self.confirmations.values_mut().for_each(|member| member.forget_before(chain.live_from()));
     }
 }
 

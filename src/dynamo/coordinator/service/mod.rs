@@ -93,7 +93,9 @@ impl Coordinator {
             Some(RequestBody::Fetch(fetch)) => self.serve_fetch(snapshot, fetch).await,
             Some(RequestBody::Settle(settle)) => self.serve_quorum_barrier(settle, budget).await,
             Some(RequestBody::ListDigests(list)) => self.serve_digests(list).await,
-            Some(RequestBody::CompareRoots(_) | RequestBody::Descend(_)) if snapshot.agreed_layout(named).is_none() => {
+            Some(RequestBody::CompareRoots(_) | RequestBody::Descend(_))
+                if named.newest != snapshot.newest().version() =>
+            {
                 self.layout_refusal_reply(snapshot.view().reject_outdated())
             }
             Some(RequestBody::CompareRoots(request)) => self.serve_compare_roots(&request).await,

@@ -12,7 +12,9 @@ use crate::platform::transport::messages::layouts::{Digests, ListDigests, WireKe
 use crate::platform::transport::messages::{
     BarrierReply, BarrierRequest, Fetch, Page, PageEntry, Reply, ReplyBody, Target,
 };
-use crate::protocol::types::{Digest, PartitionId};
+use crate::protocol::gc::GcStateTransfer;
+use crate::protocol::ring::holders::partition_owners;
+use crate::protocol::types::{Digest, PartitionId, StoreId};
 
 const MAX_PAGE_BYTES: u32 = 4 << 20;
 
@@ -38,20 +40,23 @@ impl Coordinator {
             Ok(stored) => stored,
             Err(none) => return malformed(none.to_string()),
         };
+        if fetch.partition >= snapshot.newest().grid().q() {
+            return malformed("the request names a partition that does not exist");
+        }
         let (partition, replica) = (PartitionId(fetch.partition), &self.inner.replica);
         // Take the epoch and GC state before reading the page, so that a concurrent seal causes the page to be
         // rejected.
         let epoch = replica.epoch(partition).0;
-        let lesson = if fetch.after.is_empty() {
-            replica.export_gc_state(partition).map(|transfer| transfer.encode())
-        } else {
-            None
-        };
+        let gc_state = fetch.after.is_empty().then(|| self.gc_state_to_send(snapshot, partition));
+        let lesson = gc_state.flatten().map(|transfer| transfer.encode());
+        let was_synced = replica.counts_toward_quorum(partition);
         let page = match replica.page(partition, fetch.after, max, inventory).await {
             Ok(page) => page,
             Err(error) => return replica_error_reply(&error),
         };
         let sealed = replica.sealed(partition).0;
+        // A gainer may have no other source, so it must wait until this copy has every write that it acknowledged.
+        let acked = if was_synced && replica.counts_toward_quorum(partition) { acked } else { 0 };
         let target = |stored: &Bytes| {
             name_of(stored).map(|(id, generation)| Target {
                 bucket: id.bucket.as_str().to_owned(),
@@ -72,6 +77,19 @@ impl Coordinator {
             sealed,
             lesson,
         }))
+    }
+
+    /// Returns a partition's GC state. A sealed round is finished first, unless that needs an owner that is down.
+    fn gc_state_to_send(&self, snapshot: &LayoutSnapshot, partition: PartitionId) -> Option<GcStateTransfer> {
+        let up = self.inner.peers.up();
+        let is_down = |store: StoreId| {
+            store != snapshot.me && !up.is_up(store) && !snapshot.chain.removed_stores().contains(&store)
+        };
+        let is_blocked = || partition_owners(&snapshot.chain.live()[0], partition).into_iter().any(is_down);
+        let replica = &self.inner.replica;
+        replica
+            .export_gc_state(partition)
+            .or_else(|| is_blocked().then(|| replica.export_unfinished_gc_state(partition))?)
     }
 
     pub(super) async fn serve_digests(&self, list: ListDigests) -> Reply {

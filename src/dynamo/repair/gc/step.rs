@@ -9,6 +9,7 @@ use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::platform::transport::messages::gc::{GcReply, GcRequest, GcRequestStep, WireRoundId};
 use crate::protocol::gc::{Epoch, GcMarkError};
 use crate::protocol::ring::Layout;
+use crate::protocol::ring::holders::holders;
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::placements;
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
@@ -44,9 +45,9 @@ pub async fn execute_gc_step(
     let refused = step(replica, snapshot, has_reported, partition, request).await?.err();
     // The coordinator may already have dropped older layouts. Until this node has too, it still accepts data and hints
     // under them, so being empty now is no guarantee.
-    let is_past = live.len() == 1;
-    let leftover = if owned { !is_past && !owns(snapshot.newest()) } else { !replica.is_partition_empty(partition)? };
-    let keeps = !owned && (!is_past || !replica.has_no_hinted_objects(partition).await?);
+    let leftover = if owned { !owns(snapshot.newest()) } else { !replica.is_partition_empty(partition)? };
+    let accepts_hints = || holders(live, partition).contains(&snapshot.me);
+    let keeps = !owned && (accepts_hints() || !replica.has_no_hinted_objects(partition).await?);
     let Refused { why, differs } = refused.clone().unwrap_or_default();
     let status = GcReply::new(&replica.rounds(partition));
     let syncing = owned && !replica.counts_toward_quorum(partition);
@@ -92,10 +93,10 @@ async fn step(
             if let Some(store) = owners.iter().find(|store| **store != snapshot.me && !has_reported(**store)) {
                 return Ok(no(&format_args!("it is not in contact with replica {}", snapshot.chain.name(*store))));
             }
-            let alone = if let [only] = snapshot.chain.live() { Some(only.version()) } else { None };
+            let stable_in = snapshot.chain.is_stable(partition).then(|| snapshot.newest().version());
             let (layout, me) = (snapshot.newest().clone(), snapshot.me);
             let owns = move |bucket: &Bucket| replicas_of(&layout, partition, Some(bucket)).contains(me);
-            match replica.mark(partition, round, alone, Arc::new(owns)).await? {
+            match replica.mark(partition, round, stable_in, Arc::new(owns)).await? {
                 Ok(()) => Ok(()),
                 Err(GcMarkError::Differs(differs)) => {
                     let why = GcMarkError::Differs(differs.clone()).to_string();

@@ -123,10 +123,11 @@ impl RecoveryWorker {
         for from in gc_sources {
             // Fetch a full page, so that the source discovers and reports any damage in it.
             match self.page(partition, *from, Bytes::new()).await.map(|page| page.lesson) {
-                Ok(Some(transfer)) => {
-                    return GcStateTransfer::decode(transfer)
-                        .map_err(|error| RepairError::InvalidReply(error.to_string()));
-                }
+                Ok(Some(transfer)) => match GcStateTransfer::decode(transfer) {
+                    Ok(transfer) => return Ok(transfer),
+                    // The state has an unfinished round.
+                    Err(_) => failed.push(self.peer_error(*from, RepairError::GcStateUnavailable)),
+                },
                 Ok(None) => failed.push(self.peer_error(*from, RepairError::GcStateUnavailable)),
                 Err(reason) => failed.push(reason),
             }

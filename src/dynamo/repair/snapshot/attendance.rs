@@ -36,14 +36,15 @@ impl Attendance {
         self.required == Required::All
     }
 
-    /// Returns the members that the next attempt leaves out.
+    /// Returns the members of `newest` that the next attempt leaves out. `recorded` is the snapshot's layout.
     pub(super) fn absent(
         &self,
-        layout: &Layout,
+        newest: &Layout,
+        recorded: &Layout,
         is_up: impl Fn(StoreId) -> bool,
     ) -> Result<BTreeSet<StoreId>, AttemptError> {
         let (mut absent, mut reasons) = (BTreeSet::new(), Vec::new());
-        for member in layout.members() {
+        for member in newest.members() {
             let reason = match self.causes.get(&member.name).and_then(|causes| causes.get(CHANCES - 1)) {
                 Some(cause) => cause.clone(),
                 None if is_up(member.store) => continue,
@@ -53,8 +54,13 @@ impl Attendance {
             absent.insert(member.store);
             reasons.push(reason);
         }
+        let mut missing = absent.clone();
+        for removed in recorded.members().iter().filter(|member| newest.member_by_store(member.store).is_none()) {
+            missing.insert(removed.store);
+            reasons.push(format!("the data of {} is being rebuilt", removed.name));
+        }
         reasons.sort();
-        layout.check_majority_without(&absent).map_err(|lack| AttemptError::TooManyAbsent { reasons, lack })?;
+        recorded.check_majority_without(&missing).map_err(|lack| AttemptError::TooManyAbsent { reasons, lack })?;
         Ok(absent)
     }
 

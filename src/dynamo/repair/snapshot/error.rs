@@ -20,6 +20,8 @@ pub(super) enum AttemptError {
         waiting_clause(.waiting_for)
     )]
     LayoutChanging { waiting_for: Vec<String> },
+    #[error("cannot build the snapshot's layout: {0}")]
+    NoLayout(crate::protocol::ring::LayoutError),
     #[error(
         "{}: copying the store took longer than {timeout:?}; check that `node.snapshots.dir` is on the same file \
          system as the data directory",

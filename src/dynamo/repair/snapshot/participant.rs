@@ -165,10 +165,15 @@ async fn run_step(
     }
 }
 
-/// Returns whether the live layouts differ in more than bucket settings. Those wait for a member that is down.
-pub(super) fn moves_data(layouts: &LayoutSnapshot) -> bool {
+/// Returns whether the live layouts differ in more than bucket settings.
+fn moves_data(layouts: &LayoutSnapshot) -> bool {
     let newest = layouts.newest();
     newest.leaving().next().is_some() || layouts.chain.live().iter().any(|live| !has_same_placement(live, newest))
+}
+
+/// Returns the layout in a request's manifest. An older release sends none before the last step.
+fn layout_of(request: &SnapshotStepRequest) -> Option<Layout> {
+    Layout::decode(&Manifest::decode(&request.manifest).ok()?.layout_bytes()?).ok()
 }
 
 /// Waits for in-flight deletions and transactions, and checks the layout, store health, disk space and snapshot name.
@@ -179,7 +184,9 @@ async fn open(
 ) -> Result<(), StepError> {
     replica.wait_for_queued_operations().await?;
     let layouts = layout_manager.snapshot().ok_or(StepError::NotInCluster)?;
-    if layouts.newest().version() != request.layout || moves_data(&layouts) {
+    // Writes bypass the snapshot's owners only after those that give up a partition have switched their reads.
+    let has_owners = |layout: Layout| has_same_placement(&layout, layouts.view().read_layout());
+    if layouts.newest().version() != request.layout || !layout_of(request).map_or(!moves_data(&layouts), has_owners) {
         return Err(StepError::LayoutChanging);
     }
     let health = replica.health();
@@ -213,12 +220,14 @@ async fn copy(
 ) -> Result<(), StepError> {
     let name = request.name.clone();
     replica.with_copies(move |copies| copies.make(&name)).await?;
-    // A removed node no longer delays layout changes, so the snapshot's layout may have been dropped.
-    let layouts = layout_manager.snapshot().filter(|layouts| layouts.chain.is_live(request.layout));
-    let layouts = layouts.ok_or(StepError::LayoutChanged)?;
+    let layouts = layout_manager.snapshot().ok_or(StepError::NotInCluster)?;
+    let layout = layout_of(request).or_else(|| layouts.chain.get(request.layout).cloned());
+    // A bystander or removed node does not delay layout changes, so the snapshot's layout may have been dropped.
+    let is_live = |layout: &Layout| layouts.chain.live().iter().any(|live| has_same_placement(live, layout));
+    let layout = layout.filter(is_live).ok_or(StepError::LayoutChanged)?;
     // The copy may contain writes under a bucket generation newer than the snapshot's layout. After a restore, the next
     // purge would reach that generation and expose them.
-    match layouts.chain.get(request.layout).and_then(|layout| emptied_since(layout, layouts.newest())) {
+    match emptied_since(&layout, layouts.newest()) {
         Some(bucket) => Err(StepError::BucketEmptied(bucket.clone())),
         None => Ok(()),
     }

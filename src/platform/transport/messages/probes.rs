@@ -1,4 +1,4 @@
-//! Probes that check whether a joiner knows a feature that the cluster uses.
+//! Probes that check whether a joiner knows the features that the cluster uses, and has room for its share.
 
 use prost::Message;
 
@@ -22,4 +22,22 @@ impl Extension for TransactionProbe {
     const NAME: &'static str = "transaction.supported";
     const MEMBERS_ONLY: bool = false;
     type Reply = ();
+}
+
+/// Asks a joiner how much data it can store.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct QueryFreeSpace {}
+
+/// Reply to [`QueryFreeSpace`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct FreeSpace {
+    /// Free bytes above the disk reserve, if the store can measure them.
+    #[prost(uint64, optional, tag = "1")]
+    pub(crate) bytes: Option<u64>,
+}
+
+impl Extension for QueryFreeSpace {
+    const NAME: &'static str = "join.free_space";
+    const MEMBERS_ONLY: bool = false;
+    type Reply = FreeSpace;
 }

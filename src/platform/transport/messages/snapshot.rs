@@ -19,10 +19,10 @@ pub struct SnapshotStepRequest {
     /// The snapshot's name.
     #[prost(string, tag = "3")]
     pub name: String,
-    /// Version of the only live layout, according to the snapshot driver.
+    /// Version of the newest layout, according to the snapshot driver.
     #[prost(uint64, tag = "4")]
     pub layout: u64,
-    /// The receiving member's manifest, to be stored with its copy.
+    /// The receiving member's manifest so far. The last step stores it with the copy.
     #[prost(bytes = "bytes", tag = "5")]
     pub manifest: Bytes,
     /// Token that the member returned when it opened the round. For the open step, a new random value.

@@ -126,12 +126,12 @@ fn member_too_light_for_any_partition_triggers_no_change() {
 }
 
 #[test]
-fn member_wiped_during_a_change_is_skipped() {
+fn member_wiped_during_a_change_is_replaced() {
     let chain = chain(&[&[1, 2, 3], &[1, 2, 3, 4]]);
     let trackers = complete(&founded(&[1, 2, 3]));
     assert_eq!(auto_change(&chain, &trackers, &[102], true, &[]).0, None, "the old one still answers");
     let (proposal, _) = auto_change(&chain, &trackers, &[102], true, &[(2, 1)]);
-    assert_eq!(proposal, Some((AutoChangeReason::Skip([store(2)].into(), vec!["n2".into()]), stores(&[1, 3, 4]))));
+    assert_eq!(proposal, Some((AutoChangeReason::Skip([store(2)].into(), vec!["n2".into()]), stores(&[1, 102, 3, 4]))));
     let (proposal, _) = auto_change(&chain, &trackers, &[104], true, &[(4, 1)]);
     assert_eq!(
         proposal,
@@ -182,7 +182,7 @@ fn undecided_proposal_blocking_a_change_is_resolved() {
         Some(AutoChangeReason::Undecided),
         "the pledge blocks the sync_ack of layout 2"
     );
-    // An abort cannot be aborted, so it is repeated.
+    // An abort is repeated too.
     let mut chain = chain.clone();
     chain.push(change::abort(&chain, &BTreeSet::new()).unwrap()).unwrap();
     for number in [1, 2, 3, 4] {

@@ -152,7 +152,7 @@ fn changing_n_adds_or_removes_replicas_without_moving_others() {
 }
 
 #[test]
-fn bucket_changes_are_serialized_and_abort_restores_n_but_not_generation() {
+fn bucket_changes_overlap_and_abort_restores_n_but_not_generation() {
     let (mut chain, b) = (founded(&[1, 2, 3]), name("b"));
     chain.push(created(&chain, "b", 2)).unwrap();
     chain.drop_before(2);
@@ -161,7 +161,7 @@ fn bucket_changes_are_serialized_and_abort_restores_n_but_not_generation() {
     next.buckets.get_mut(&b).unwrap().n = 3;
     chain.push(Layout::new(next).unwrap()).unwrap();
     let another = created(&chain, "c", 3);
-    assert_eq!(classify_successor(&chain, false, &another), Err(SuccessorError::Unfinished { unfinished: 3 }));
+    assert_eq!(classify_successor(&chain, false, &another), Ok(SuccessorKind::Change));
     let reverted = abort(&chain, &[].into()).unwrap();
     assert_eq!(classify_successor(&chain, false, &reverted), Ok(SuccessorKind::Abort));
     let settings = reverted.settings(&b);

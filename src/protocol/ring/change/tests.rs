@@ -32,21 +32,17 @@ fn complete_layout_allows_any_valid_successor() {
 }
 
 #[test]
-fn unfinished_layout_allows_only_abort_or_skip() {
+fn unfinished_layout_allows_no_further_join() {
     let chain = chain(&[&[1, 2, 3], &[1, 2, 3, 4]]);
     let judge = |next: Result<Layout, SuccessorError>| classify_successor(&chain, false, &next.unwrap());
     assert_eq!(judge(abort(&chain, &stores(&[]))), Ok(SuccessorKind::Abort));
     assert_eq!(judge(abort(&chain, &stores(&[4]))), Ok(SuccessorKind::Abort), "of a joiner that died");
     assert_eq!(judge(skip(&chain, &stores(&[2]))), Ok(SuccessorKind::Skip));
-    assert_eq!(judge(repeat_newest(&chain)), Err(SuccessorError::Unfinished { unfinished: 2 }));
+    assert_eq!(judge(repeat_newest(&chain)), Ok(SuccessorKind::Same));
     let joins = plan(&chain, &[1, 2, 3, 4, 5]);
     assert_eq!(judge(Ok(joins)), Err(SuccessorError::Joins { unfinished: 2, store: store(5) }));
     let replaced = plan(&chain, &[1, 2, 103, 4]);
-    assert_eq!(
-        judge(Ok(replaced)),
-        Err(SuccessorError::Joins { unfinished: 2, store: store(103) }),
-        "it is skipped first"
-    );
+    assert_eq!(judge(Ok(replaced)), Ok(SuccessorKind::Skip));
     let heavier = changed(&chain, |spec| spec.default_bucket.n = 2);
     assert_eq!(judge(Ok(heavier)), Err(SuccessorError::Unfinished { unfinished: 2 }));
 }

@@ -1,8 +1,8 @@
 //! Progress of a layout change, derived from the history and trackers. There is no separate operation record, so any
 //! node can answer, even after the initiating node has crashed.
 
-use crate::protocol::ring::change::{follow_up, is_follow_up, is_metadata_change};
-use crate::protocol::ring::{ChainView, LayoutHash};
+use crate::protocol::ring::change::{continues_change, follow_up, is_follow_up};
+use crate::protocol::ring::{ChainView, Layout, LayoutHash};
 
 pub use crate::protocol::ring::compat::operations_progress_aliases::*;
 
@@ -48,13 +48,15 @@ pub fn stage(view: ChainView<'_>, version: u64, hash: Option<LayoutHash>) -> Lay
         _ => false,
     };
     // A node can learn of the follow-up before it learns that the change has completed.
-    let replaces = |next| !is_metadata_change(layout, next) && !is_follow_up(layout, next);
-    let replaced = || view.chain.get(version + 1).is_some_and(replaces);
+    let replaces = |pair: &&[Layout]| {
+        !continues_change(&view.chain.live()[0], &pair[0], &pair[1]) && !is_follow_up(&pair[0], &pair[1])
+    };
+    let mut later = view.chain.live().windows(2).filter(|pair| pair[0].version() >= version);
+    let replaced_by = later.find(replaces).map(|pair| pair[1].version());
     match complete {
         true if follows() => LayoutChangeStage::Running,
         true => LayoutChangeStage::Done,
-        false if replaced() => LayoutChangeStage::Superseded(version + 1),
-        false => LayoutChangeStage::Running,
+        false => replaced_by.map_or(LayoutChangeStage::Running, LayoutChangeStage::Superseded),
     }
 }
 
@@ -66,7 +68,11 @@ pub fn steps(view: ChainView<'_>) -> (usize, usize) {
     if view.is_complete() {
         return (total, total);
     }
+    let awaited = view.awaited_members(newest);
     let done = newest.members().iter().map(|member| {
+        if !awaited.contains(&member.store) {
+            return 3;
+        }
         let tracker = view.trackers.of(member.store);
         let passed = [tracker.ack >= version, tracker.synced.contains(&version), tracker.sync_ack >= version];
         passed.into_iter().filter(|passed| *passed).count()

@@ -1,0 +1,151 @@
+//! Stores this node's layout confirmations (`ring::confirmation`), and chooses the members that a change may pass over.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::LayoutSnapshot;
+use crate::dynamo::replica::ReplicaError;
+use crate::platform::storage::{Keyspace, Storage};
+use crate::protocol::ring::auto::without_partitions;
+use crate::protocol::ring::confirmation::{Confirmations, decide};
+use crate::protocol::ring::{Chain, Tracker};
+use crate::protocol::types::StoreId;
+
+const RECORD: &[u8] = b"layout/confirmations";
+
+/// Time for which a change also waits for bystanders that are up. In a healthy cluster, every member then knows of a
+/// short change when it completes.
+const BYSTANDER_WAIT: Duration = Duration::from_secs(3);
+
+/// What this node keeps on disk about confirmations.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct ConfirmationState {
+    pub(super) own: Confirmations,
+    /// The newest version on which this store may have decided without a record of it.
+    undecided_after: u64,
+    /// The members known to run a release that catches up after being passed over.
+    upgraded: BTreeSet<StoreId>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Record {
+    #[prost(uint64, repeated, tag = "1")]
+    confirmed: Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    declined: Vec<u64>,
+    #[prost(uint64, tag = "3")]
+    undecided_after: u64,
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    upgraded: Vec<Bytes>,
+}
+
+impl ConfirmationState {
+    /// Loads the state. A store without one is new, or ran an older release whose `synced` counted as confirmations.
+    pub(super) fn load(storage: &dyn Storage, chain: &Chain, tracker: &Tracker) -> Result<Self, ReplicaError> {
+        let record = match storage.get(Keyspace::Meta, RECORD)? {
+            Some(bytes) => Record::decode(bytes)
+                .map_err(|_| ReplicaError::Malformed("the stored layout confirmations cannot be read".into()))?,
+            None => Record {
+                confirmed: tracker.synced.iter().copied().collect(),
+                undecided_after: chain.newest().version(),
+                ..Record::default()
+            },
+        };
+        let own = Confirmations {
+            confirmed: record.confirmed.into_iter().collect(),
+            declined: record.declined.into_iter().collect(),
+            ..Confirmations::default()
+        };
+        let upgraded = record.upgraded.iter().filter_map(|store| StoreId::from_slice(store)).collect();
+        Ok(Self { own, undecided_after: record.undecided_after, upgraded })
+    }
+
+    /// Encodes the state as a metadata key and value.
+    pub(super) fn entry(&self) -> (Bytes, Bytes) {
+        let record = Record {
+            confirmed: self.own.confirmed.iter().copied().collect(),
+            declined: self.own.declined.iter().copied().collect(),
+            undecided_after: self.undecided_after,
+            upgraded: self.upgraded.iter().map(|store| Bytes::copy_from_slice(store.as_bytes())).collect(),
+        };
+        (Bytes::from_static(RECORD), record.encode_to_vec().into())
+    }
+
+    /// Returns the state to flush next, if it differs. A store that `was_rolled_back` decides nothing.
+    pub(super) fn next(&self, snapshot: &LayoutSnapshot, was_rolled_back: bool) -> Option<Self> {
+        let view = snapshot.view();
+        let mut next = self.clone();
+        if was_rolled_back {
+            next.undecided_after = snapshot.newest().version();
+        } else {
+            let decided = decide(view, self.undecided_after);
+            next.own.confirmed.extend(decided.confirmed);
+            next.own.declined.extend(decided.declined);
+        }
+        let is_upgraded =
+            |store: &StoreId| view.confirmations_of(*store).map_or(self.upgraded.contains(store), |its| !its.is_legacy);
+        next.upgraded = snapshot.newest().members().iter().map(|member| member.store).filter(is_upgraded).collect();
+        if next == *self {
+            return None;
+        }
+        next.own.forget_before(snapshot.chain.live_from());
+        Some(next)
+    }
+
+    /// Returns the members that the running change waits for only if they move data. This node has known its newest
+    /// layout for `age`.
+    pub(super) fn optional_members(
+        &self,
+        snapshot: &LayoutSnapshot,
+        age: Duration,
+        can_report: impl Fn(StoreId) -> bool,
+    ) -> BTreeSet<StoreId> {
+        let voters = snapshot.chain.voters();
+        let has_majority = || 2 * voters.iter().filter(|(_, store)| can_report(*store)).count() > voters.len();
+        // Without a majority, the status should name the members that are missing.
+        if snapshot.chain.live().len() == 1 || !has_majority() {
+            return BTreeSet::new();
+        }
+        // A joiner can fail before it has gossiped anything.
+        let silent = without_partitions(snapshot.newest()).map(|member| member.store);
+        let silent = silent.filter(|store| !snapshot.view().is_legacy(*store) && !can_report(*store));
+        let upgraded = self.upgraded.iter().copied().filter(|store| age >= BYSTANDER_WAIT || !can_report(*store));
+        upgraded.chain(silent).chain(snapshot.chain.removed_stores().iter().copied()).collect()
+    }
+}
+
+/// Formats confirmations for gossip as `live_from confirmed,... declined,...`, for example `5 5,7 6`.
+pub(super) fn to_text(confirmations: &Confirmations) -> String {
+    let list = |versions: &BTreeSet<u64>| versions.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+    format!("{} {} {}", confirmations.live_from, list(&confirmations.confirmed), list(&confirmations.declined))
+}
+
+/// Parses [`to_text`], and ignores any further words.
+pub(super) fn from_text(text: &str) -> Option<Confirmations> {
+    let list = |word: &str| word.split_terminator(',').map(|version| version.parse().ok()).collect::<Option<_>>();
+    let mut words = text.split(' ');
+    Some(Confirmations {
+        live_from: words.next()?.parse().ok()?,
+        confirmed: list(words.next()?)?,
+        declined: list(words.next()?)?,
+        is_legacy: false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gossip_text_round_trips() {
+        let busy = Confirmations { live_from: 5, confirmed: [5, 7].into(), declined: [6].into(), is_legacy: false };
+        assert_eq!(to_text(&busy), "5 5,7 6");
+        for confirmations in [busy, Confirmations::default()] {
+            assert_eq!(from_text(&to_text(&confirmations)), Some(confirmations));
+        }
+        assert_eq!(from_text("5 x 6"), None);
+    }
+}
