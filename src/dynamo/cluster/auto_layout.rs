@@ -89,7 +89,8 @@ struct Situation {
     /// The unavailable members, and how many of the rules' time limits each has passed.
     down: Vec<(StoreId, usize)>,
     stalled: BTreeSet<StoreId>,
-    steady: BTreeSet<StoreId>,
+    /// The members that can take part in evening out the load. Only the first member that is up plans that.
+    steady: Option<BTreeSet<StoreId>>,
     /// The members that the running change waits for. Empty unless some member is unavailable.
     awaited: Vec<(StoreId, PendingStep)>,
 }
@@ -250,7 +251,7 @@ impl AutoLayout {
             awaited: if down.is_empty() { Vec::new() } else { view.pending_steps() },
             down,
             stalled: state.members.stalled(now),
-            steady: state.members.steady(REBALANCE_AFTER, now),
+            steady: self.stagger_delay().is_zero().then(|| state.members.steady(REBALANCE_AFTER, now)),
         };
         if state.planned.as_ref().is_none_or(|(planned_for, _)| *planned_for != situation) {
             let change = self.plan_change(&snapshot, &situation, &down_for);
@@ -303,8 +304,9 @@ impl AutoLayout {
             if !situation.is_complete {
                 return rescue::replan(view, &seen);
             }
-            let unsteady = |store| (!situation.steady.contains(&store)).then_some(Duration::ZERO);
-            situation.auto_join.then(|| rescue::rebalance(view, &AutoChangeInputs { down_for: &unsteady, ..seen }))?
+            let steady = situation.steady.as_ref().filter(|_| situation.auto_join)?;
+            let unsteady = |store| (!steady.contains(&store)).then_some(Duration::ZERO);
+            rescue::rebalance(view, &AutoChangeInputs { down_for: &unsteady, ..seen })
         };
         let as_rescue = |(reason, layout)| (Reason::Rescue(reason), layout);
         let change = rescue::abort_if_harmful(view, &seen, &situation.stalled)

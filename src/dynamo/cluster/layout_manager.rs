@@ -293,8 +293,7 @@ impl LayoutManager {
         inner.metrics.layout.newest.set(i64::try_from(head).unwrap_or(i64::MAX));
         inner.metrics.layout.live.set(i64::try_from(next.chain.live().len()).unwrap_or(i64::MAX));
         // The history is flushed. Update the replica first, so that users of the snapshot read under its epoch.
-        let is_synced = next.view().own().synced.contains(&head);
-        let gained = if next.chain.live().len() > 1 && next.is_member() && !is_synced {
+        let gained = if next.is_member() {
             next.view().pending_transfers(&next.merged).into_iter().map(|gain| gain.partition).collect()
         } else {
             BTreeSet::new()

@@ -36,6 +36,7 @@ struct Record {
     /// Number of its joins that were aborted after it had become unavailable or stalled.
     failures: u32,
     last_trouble: Option<Mono>,
+    first_seen: Mono,
 }
 
 /// This node's observations of the members of the newest layout.
@@ -64,6 +65,7 @@ impl MemberWatch {
                 is_idle: false,
                 failures: 0,
                 last_trouble: None,
+                first_seen: now,
             });
             let is_idle = idle_now.contains(&store);
             record.failures += u32::from(is_idle && !record.is_idle && record.last_trouble.is_some());
@@ -101,9 +103,9 @@ impl MemberWatch {
         self.members.iter().filter(|(_, record)| record.is_stalled(now)).map(|(store, _)| *store).collect()
     }
 
-    /// Returns the members that have been available for at least `time`.
+    /// Returns the members that this node has seen available for at least `time`.
     pub(super) fn steady(&self, time: Duration, now: Mono) -> BTreeSet<StoreId> {
-        let is_steady = |record: &Record| record.last_trouble.is_none_or(|at| now.since(at) >= time);
+        let is_steady = |record: &Record| now.since(record.last_trouble.unwrap_or(record.first_seen)) >= time;
         self.members.iter().filter(|(_, record)| is_steady(record)).map(|(store, _)| *store).collect()
     }
 }

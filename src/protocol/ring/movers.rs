@@ -36,6 +36,13 @@ impl Movers {
         let is_usable = |store| !removed.contains(&store) && newer.member_by_store(store).is_some();
         for bucket in stored_placements(&[older.clone(), newer.clone()]) {
             for partition in newer.grid().partitions() {
+                if ordered_owners(older, partition, bucket.as_ref()).eq(ordered_owners(
+                    newer,
+                    partition,
+                    bucket.as_ref(),
+                )) {
+                    continue;
+                }
                 let before = replicas_of(older, partition, bucket.as_ref());
                 let after = replicas_of(newer, partition, bucket.as_ref());
                 self.all.extend(before.stores().filter(|store| !after.contains(*store)));
@@ -48,6 +55,16 @@ impl Movers {
             }
         }
     }
+}
+
+/// Iterates over a partition's replicas and their regions, without allocating.
+fn ordered_owners<'a>(
+    layout: &'a Layout,
+    partition: PartitionId,
+    bucket: Option<&Bucket>,
+) -> impl Iterator<Item = (&'a str, StoreId)> + use<'a> {
+    let regions = layout.owners(partition, settings_of(layout, bucket));
+    regions.flat_map(|(region, owners)| owners.iter().map(move |owner| (region, layout.member(*owner).store)))
 }
 
 /// Like [`placements`], without those that only caches use in the last layout. A cache has nothing to move.

@@ -126,8 +126,11 @@ impl ChainView<'_> {
     /// Returns the transfers still needed for the newest layout. Those only needed by an aborted layout are omitted.
     #[must_use]
     pub fn pending_transfers(&self, merged: &FinishedTransfers) -> Vec<PendingTransfer> {
-        let placements = placements(self.chain.live());
         let newest = self.chain.live().len() - 1;
+        if newest == 0 || self.own().synced.contains(&self.chain.newest().version()) {
+            return Vec::new();
+        }
+        let placements = placements(self.chain.live());
         let gain = |partition| {
             let missing =
                 placements.iter().flat_map(|bucket| self.missing_sources(merged, partition, bucket.as_ref(), newest));
