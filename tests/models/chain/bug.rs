@@ -17,8 +17,30 @@ pub(super) enum Bug {
     StreamsBeforeAck,
     /// A node acks while its writes are in flight on older layouts.
     AcksBeforeDrain,
-    /// A new owner merges from only one source.
+    /// A new owner merges from only one source, although an owner was removed or several depart.
     OneSource,
+    /// A new owner merges from a continuing owner instead of the departer.
+    CopiesFromBystander,
+    /// A finished transfer still counts after a successor has changed the partition's replicas.
+    KeepsOutdatedTransfer,
+    /// Reads switch once the gainers are synced, without the confirmation of a majority.
+    ReadsUnconfirmed,
+    /// A voter confirms a layout that it has declined.
+    ConfirmsAfterDeclining,
+    /// A voter confirms a layout before its gainers are synced, so that its abort may not be fenced.
+    ConfirmsEarly,
+    /// A layout counts as fenced once one voter has declined it.
+    FencedByMinority,
+    /// No layout counts as fenced.
+    NeverFenced,
+    /// Layouts are dropped without the `sync_ack` of the sources that stay owners.
+    DropsWithoutSources,
+    /// A change waits for its bystanders.
+    WaitsForBystanders,
+    /// A change passes over a member that runs a release without confirmations.
+    PassesOverLegacy,
+    /// The data loss check of a skip trusts the pledge of a bystander.
+    TrustsBystanderPledge,
     /// A continuing owner skips the merge although the replica count has decreased.
     KeepsThoughFewer,
     /// Being synced to a layout implies being synced to all earlier ones, including an aborted one.

@@ -1,5 +1,5 @@
 //! Liveness check: once faults stop, a layout change completes or reports the dead member that blocks it. A layout that
-//! skips that member must then be valid and must complete.
+//! skips that member must then be valid and must complete. Bystanders stop in any state, and must block nothing.
 
 use std::collections::BTreeSet;
 
@@ -10,22 +10,27 @@ use quorate::ring::risk::data_loss_risks;
 use super::super::explore::{Model, fingerprint};
 use super::bug::Bug;
 use super::rules::{Rules, store};
-use super::state::{Action, Held, NO_NODE, NODES, Read, Set, State, set_bits};
+use super::state::{Action, Held, NO_NODE, NODES, Read, Set, State, has, set_bits};
 use super::world::World;
 
 impl World {
     /// Runs a sample of states to completion without further faults, and describes any violation.
     pub(super) fn check_liveness(&self, state: &State) -> Option<String> {
-        let rules_hold = self.bug.is_none_or(|bug| bug == Bug::SyncAcksInOrder);
+        let rules_hold = self.rules.bug.is_none_or(|bug| {
+            matches!(bug, Bug::SyncAcksInOrder | Bug::WaitsForBystanders | Bug::NeverFenced | Bug::ConfirmsEarly)
+        });
         if !rules_hold || !fingerprint(state).is_multiple_of(self.settle_one_in) {
             return None;
         }
+        if let Some(what) = self.check_progress_without_bystanders(state) {
+            return Some(what);
+        }
         let mut settled = *state;
-        self.settle(&mut settled);
+        self.settle(&mut settled, 0);
         if let Some(what) = self.misses(&settled) {
             return Some(what);
         }
-        let waits = self.unfinished(&settled);
+        let waits = self.unfinished(&settled, 0);
         if waits.is_empty() {
             return None;
         }
@@ -36,19 +41,33 @@ impl World {
         self.skip_dead_nodes(settled, dead)
     }
 
-    /// Applies background actions until the state stops changing.
-    fn settle(&self, state: &mut State) {
+    /// Checks that the last layout completes while the bystanders are frozen.
+    fn check_progress_without_bystanders(&self, state: &State) -> Option<String> {
+        // An owner that dies after it has synced may have writes of its own. That is a second fault.
+        let has_lost_owner = state.nodes.iter().any(|node| node.dead && has(node.advertised.synced, 2));
+        if self.bystanders == 0 || usize::from(state.decided) < self.rules.layouts.len() || has_lost_owner {
+            return None;
+        }
+        let mut settled = *state;
+        self.settle(&mut settled, self.bystanders);
+        let waits = self.unfinished(&settled, self.bystanders);
+        (!waits.is_empty()).then(|| format!("with a bystander frozen, the change waits for {waits:?}"))
+    }
+
+    /// Applies the background actions of the nodes that are not `frozen` until the state stops changing.
+    fn settle(&self, state: &mut State, frozen: Set) {
         if state.op.coordinator != NO_NODE {
             self.step_in_place(state, &Action::GiveUp);
         }
         state.read = Read::default();
         loop {
             let before = *state;
-            for node in 0..NODES {
+            for node in (0..NODES).filter(|node| !has(frozen, *node)) {
                 for action in self.actions(state) {
                     let of_node = match action {
                         Action::Learn { node: at, version } => at == node && version == state.decided,
                         Action::Merge { node: at, .. }
+                        | Action::Confirm { node: at }
                         | Action::SyncAck { node: at }
                         | Action::Drop { node: at }
                         | Action::Delete { node: at }
@@ -67,17 +86,18 @@ impl World {
         }
     }
 
-    /// Returns the stores that live members are waiting for.
-    fn unfinished(&self, state: &State) -> BTreeSet<quorate::types::StoreId> {
-        let members = self.rules.members(state.decided);
+    /// Returns the live members that have not completed the change, and the stores that they are waiting for.
+    fn unfinished(&self, state: &State, frozen: Set) -> BTreeSet<quorate::types::StoreId> {
+        let members = self.rules.members(state.decided) & !frozen;
         let mut waits = BTreeSet::new();
         for index in set_bits(members).filter(|index| !state.nodes[*index].dead) {
             let node = &state.nodes[index];
             if node.base < state.decided {
-                let trackers = Rules::table(&state.nodes.map(|node| node.advertised));
+                let trackers = self.rules.table(&state.nodes.map(|node| node.advertised), index);
                 let view =
                     ChainView { chain: self.rules.chain(node.base, node.head), trackers: &trackers, me: store(index) };
                 waits.extend(view.pending_steps().into_iter().map(|(store, _)| store));
+                waits.insert(store(index));
             }
         }
         waits
@@ -85,7 +105,7 @@ impl World {
 
     /// Checks whether a quorum read in the newest layout could miss the write after the change completes.
     fn misses(&self, state: &State) -> Option<String> {
-        let complete = self.unfinished(state).is_empty();
+        let complete = self.unfinished(state, 0).is_empty();
         let owners = self.rules.owners[usize::from(state.decided)];
         let without =
             set_bits(owners).filter(|index| !state.nodes[*index].dead && state.nodes[*index].held == Held::Nothing);
@@ -113,8 +133,8 @@ impl World {
         layouts.push(next);
         let on = World::of(Rules::new(layouts, self.rules.write, self.rules.read));
         let mut settled = State { decided: settled.decided + 1, ..settled };
-        on.settle(&mut settled);
-        let waits = on.unfinished(&settled);
+        on.settle(&mut settled, 0);
+        let waits = on.unfinished(&settled, 0);
         if !waits.is_empty() {
             return Some(format!("the change still waits for {waits:?} after skipping the dead nodes"));
         }

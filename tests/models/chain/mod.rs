@@ -1,6 +1,6 @@
 //! Model of layout changes (I-ACK, I-OVERLAP, I-MONO; see `docs/internals/algorithm.md`). Owners are replaced, restored
 //! or skipped while coordinators use outdated layouts. No acknowledged write may be lost or missed by a quorum read,
-//! and every change must be able to finish.
+//! and every change must be able to finish, also beside a frozen bystander.
 //!
 //! All decisions come from the real `quorate::ring` and `quorate::quorum` code. The model supplies the ordering and the
 //! faults: crashes that lose unflushed data, lost disks, delayed commits, and delayed or lost replies. `world` lists
@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use quorate::quorum::Level;
 use quorate::ring::change::{abort, follow_up, skip};
 use quorate::ring::{BucketSettings, Chain, Layout, LayoutHash, LayoutSpec, Member, MemberIndex, RegionOwners};
-use quorate::types::{NodeId, StoreId};
+use quorate::types::{Bucket, NodeId, StoreId};
 
 use super::explore::{assert_finds_bug, assert_safe, quick_or_full};
 use bug::Bug;
@@ -177,9 +177,58 @@ fn leaves() -> World {
 fn two_lost() -> World {
     let mut before = vec![Action::Decide { acceptors: 0b011 }];
     before.extend((0..5).map(|node| Action::Learn { node, version: 2 }));
-    before.extend([D, E].into_iter().flat_map(|node| [A, B, C].map(|from| Action::Merge { node, from })));
+    before.extend([D, E].into_iter().flat_map(|node| [B, C].map(|from| Action::Merge { node, from })));
     let world = dies(&[D, E], 1, majority(aborted(two_replaced(), &[D, E])));
     World { before, coordinators: 1 << A, symmetric: B_AND_C_D_AND_E, ..world }
+}
+
+/// The joiner d dies, and stays a member after the abort.
+fn dead_joiner_kept() -> World {
+    let world = dies(&[D], 1, majority(aborted(one_replaced(), &[])));
+    World { bystanders: 1 << D, drops_at_once: true, coordinators: 1 << A, settle_one_in: 8, ..world }
+}
+
+/// The joiner d dies and is removed, and b stops.
+fn dead_joiner_and_bystander() -> World {
+    World { bystanders: 1 << B, symmetric: &[], coordinators: 1 << A, settle_one_in: 8, ..dead_joiner() }
+}
+
+/// The abort removes the joiner d, which is only cut off.
+fn running_joiner_removed() -> World {
+    World {
+        symmetric: A_AND_B,
+        drops_at_once: true,
+        coordinators: 1 << A | 1 << B,
+        ..majority(aborted(one_replaced(), &[D]))
+    }
+}
+
+/// {a, b, c}, then {a, d, e}, which is planned again as {a, b, d}.
+fn replanned() -> World {
+    let mut layouts = two_replaced();
+    layouts.push(layout(layouts.last(), 0b11111, &[A, B, D], 3));
+    let mut before = vec![Action::Decide { acceptors: 0b011 }];
+    before.extend((0..5).map(|node| Action::Learn { node, version: 2 }));
+    before.extend([B, C].map(|from| Action::Merge { node: D, from }));
+    World { before, coordinators: 1 << A, drops_at_once: true, ..majority(layouts) }
+}
+
+/// A bucket is created while one owner is replaced.
+fn bucket_created_midway() -> World {
+    let mut layouts = one_replaced();
+    let mut spec = layout(layouts.last(), 0b01111, &[A, B, D], 3).spec().clone();
+    spec.buckets.insert(Bucket::new("new").unwrap(), BucketSettings { id: 3, ..BucketSettings::default() });
+    layouts.push(Layout::new(spec).unwrap());
+    World { symmetric: A_AND_B, drops_at_once: true, coordinators: 1 << A | 1 << B, ..majority(layouts) }
+}
+
+fn beside_frozen(bystander: usize, world: World) -> World {
+    World { bystanders: 1 << bystander, symmetric: &[], settle_one_in: 16, ..world }
+}
+
+fn with_legacy(node: usize, mut world: World) -> World {
+    world.rules.legacy = 1 << node;
+    World { symmetric: &[], ..world }
 }
 
 fn scenarios() -> Vec<(&'static str, World)> {
@@ -210,6 +259,23 @@ fn scenarios() -> Vec<(&'static str, World)> {
         ("a dead joiner skipped", World { coordinators: 1 << A | 1 << B, ..dead_joiner() }),
         ("a dead owner skipped midway", World { coordinators: 1 << A, ..dead_owner() }),
         ("two new owners lost and skipped", two_lost()),
+        ("one of three replaced, a bystander frozen", beside_frozen(A, replace_one())),
+        (
+            "two of three replaced, a bystander frozen",
+            beside_frozen(A, World { coordinators: 1 << B, ..replace_two() }),
+        ),
+        (
+            "replacement reverted, a bystander frozen",
+            beside_frozen(A, World { coordinators: 1 << B, ..replace_and_revert() }),
+        ),
+        ("a dead joiner kept", dead_joiner_kept()),
+        ("a dead joiner skipped, a bystander frozen", dead_joiner_and_bystander()),
+        ("a running joiner removed", running_joiner_removed()),
+        ("a running owner removed", World { symmetric: A_AND_B, ..majority(dead_replaced()) }),
+        ("a change planned again", replanned()),
+        ("a bucket created midway", bucket_created_midway()),
+        ("one of three replaced, an older release departs", with_legacy(C, replace_one())),
+        ("a running joiner removed beside an older release", with_legacy(B, running_joiner_removed())),
         ("one leaves, continuing owner coordinates", World { coordinators: 1 << A | 1 << B, ..leaves() }),
         ("one leaves, and coordinates", World { coordinators: 1 << C, ..leaves() }),
     ]
@@ -260,6 +326,8 @@ fn layout_changes_are_safe_under_combined_faults() {
         ("a dead joiner skipped", dead_joiner()),
         ("a dead owner skipped midway", dead_owner()),
         ("one leaves", leaves()),
+        ("a change planned again", replanned()),
+        ("a bucket created midway", bucket_created_midway()),
         ("two replacements reverted", World { symmetric: B_AND_C_D_AND_E, ..majority(aborted(two_replaced(), &[])) }),
     ] {
         assert!(assert_safe(&format!("{name}, combined faults"), &rough(world)) > 500);
@@ -276,20 +344,58 @@ fn every_rule_is_needed() {
     // All nodes know of the change and have flushed, and d has merged.
     let mut synced = vec![Action::Decide { acceptors: 0b011 }];
     synced.extend([A, B, C, D].map(|node| Action::Learn { node, version: 2 }));
-    synced.extend([A, B, C].map(|from| Action::Merge { node: D, from }));
+    synced.push(Action::Merge { node: D, from: C });
     synced.extend([A, B, C, D].map(|node| Action::Flush { node }));
+    // Node b knows of the join too.
+    let abort_decided = || {
+        let before = [&started[..], &[Action::Learn { node: B, version: 2 }]].concat();
+        World { before, symmetric: &[], coordinators: 1 << A, ..running_joiner_removed() }
+    };
+    // All voters have confirmed the change that d and e will not survive, and these nodes have switched their reads.
+    let switched = |nodes: &[usize]| {
+        let mut world = World { symmetric: &[], ..two_lost() };
+        world.before.extend([A, B, C].map(|node| Action::Confirm { node }));
+        world.before.extend(nodes.iter().map(|node| Action::SyncAck { node: *node }));
+        world
+    };
+    // A majority has confirmed the join, and a knows of its abort.
+    let mut confirmed = started.clone();
+    confirmed.extend([Action::Learn { node: B, version: 2 }, Action::Confirm { node: B }, Action::Confirm { node: C }]);
+    confirmed.push(Action::Learn { node: A, version: 3 });
+    // A write has missed d after its transfers.
+    let mut written = replanned();
+    written.before.push(Action::Write { node: A });
+    written.before.extend([A, C, E].map(|to| Action::Deliver { to }));
     let read_one = levels(one_replaced(), Level::All, Level::One);
-    for (bug, world) in [
+    for (bug, mut world) in [
         (Bug::IgnoresLiveLayout, replace_one()),
         (Bug::ForgetsPendingOwner, replace_two()),
         (Bug::CountsExOwner, replace_one()),
         (Bug::WrongN, majority(n_changed(1, 3))),
-        (Bug::CountsLaterLayout, World { coordinators: stays, before: started, ..replace_and_revert() }),
+        (
+            Bug::CountsLaterLayout,
+            World { coordinators: 1 << B, before: confirmed, symmetric: &[], ..replace_and_revert() },
+        ),
         (Bug::StreamsBeforeAck, replace_one()),
         (Bug::AcksBeforeDrain, World { queues: true, ..replace_one() }),
-        (Bug::OneSource, replace_one()),
+        (Bug::OneSource, dies(&[C], 0, majority(dead_replaced()))),
+        (Bug::OneSource, replace_two()),
+        (Bug::CopiesFromBystander, replace_one()),
+        (Bug::KeepsOutdatedTransfer, written),
+        (Bug::ReadsUnconfirmed, abort_decided()),
+        (Bug::ConfirmsAfterDeclining, abort_decided()),
+        (Bug::ConfirmsEarly, dead_joiner_and_bystander()),
+        (Bug::FencedByMinority, abort_decided()),
+        (Bug::NeverFenced, dead_joiner_kept()),
+        (Bug::DropsWithoutSources, majority(dead_replaced())),
+        (Bug::WaitsForBystanders, beside_frozen(A, replace_one())),
+        (Bug::PassesOverLegacy, with_legacy(B, abort_decided())),
+        (Bug::TrustsBystanderPledge, switched(&[B, C, D, E])),
         (Bug::KeepsThoughFewer, majority(n_changed(3, 1))),
-        (Bug::SyncedIsMaximum, World { coordinators: stays, ..replace_and_revert() }),
+        (
+            Bug::SyncedIsMaximum,
+            World { coordinators: stays, before: vec![Action::Decide { acceptors: 0b011 }; 2], ..replace_and_revert() },
+        ),
         (Bug::AdvertisesBeforeFlush, World { crashes: 1, coordinators: 1 << A, before: synced, ..read_one }),
         (Bug::ServesOlderReads, replace_one()),
         (Bug::DropsEarly, replace_one()),
@@ -297,11 +403,12 @@ fn every_rule_is_needed() {
         (Bug::DeletesThoughOwner, World { coordinators: stays, ..replace_and_revert() }),
         (Bug::DeletesWhileLive, replace_two()),
         (Bug::WipedVotes, World { may_fail: 0b111, deaths: 1, ..replace_one() }),
-        (Bug::SkipsByOldOwners, two_lost()),
-        (Bug::BreaksPledge, two_lost()),
+        (Bug::SkipsByOldOwners, switched(&[B, C, D, E])),
+        (Bug::BreaksPledge, switched(&[C, D, E])),
         (Bug::SyncAcksInOrder, dead_joiner()),
         (Bug::NoWriteBack, World { writes_back: true, ..replace_one() }),
     ] {
-        assert_finds_bug(&format!("injected: {bug:?}"), &World { bug: Some(bug), ..world });
+        world.rules.bug = Some(bug);
+        assert_finds_bug(&format!("injected: {bug:?}"), &world);
     }
 }

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::quorum::{Level, OwnersIn, RegionOwners, Requirement, Tally, requirement};
+use quorate::ring::confirmation::{Confirmations, decide, set_optional_members};
 use quorate::ring::live::{ChainView, LayoutReplicaSet, replicas_of};
 use quorate::ring::sync::{FinishedTransfers, must_clear_partition};
 use quorate::ring::trackers::OwnTracker;
@@ -12,6 +13,7 @@ use quorate::ring::validation::RequestLayouts;
 use quorate::ring::{Chain, Layout, Tracker, Trackers};
 use quorate::types::{PartitionId, StoreId};
 
+use super::bug::Bug;
 use super::state::{NODES, Node, Set, Track, has, set_bits};
 
 pub(super) const ALL: PartitionId = PartitionId(0);
@@ -24,14 +26,23 @@ fn set(versions: impl IntoIterator<Item = u64>) -> Set {
     versions.into_iter().fold(0, |set, version| set | 1 << version)
 }
 
-fn tracker(track: Track) -> Tracker {
-    let synced = set_bits(track.synced).map(|version| version as u64).collect();
-    Tracker { ack: track.ack.into(), synced, sync_ack: track.sync_ack.into() }
+fn versions(set: Set) -> BTreeSet<u64> {
+    set_bits(set).map(|version| version as u64).collect()
 }
 
-fn track(tracker: &Tracker) -> Track {
+fn tracker(track: Track) -> Tracker {
+    Tracker { ack: track.ack.into(), synced: versions(track.synced), sync_ack: track.sync_ack.into() }
+}
+
+/// Returns `tracker` with the confirmations of `before`.
+fn track(tracker: &Tracker, before: Track) -> Track {
     let small = |version: u64| u8::try_from(version).unwrap();
-    Track { ack: small(tracker.ack), synced: set(tracker.synced.iter().copied()), sync_ack: small(tracker.sync_ack) }
+    Track {
+        ack: small(tracker.ack),
+        synced: set(tracker.synced.iter().copied()),
+        sync_ack: small(tracker.sync_ack),
+        ..before
+    }
 }
 
 /// A cache key packed from small integers.
@@ -56,7 +67,8 @@ impl Key {
     }
 
     fn and_track(self, track: Track) -> Self {
-        self.and(track.ack).and(track.sync_ack).and_set(track.synced)
+        // Layout 1 needs no confirmation.
+        self.and(track.ack).and(track.sync_ack).and_set(track.synced).and(track.confirmed >> 2).and(track.declined >> 2)
     }
 }
 
@@ -65,6 +77,9 @@ impl Key {
 pub(super) struct AllowedActions {
     /// Layouts that the node may report as synced.
     pub(super) claim: Set,
+    /// Layouts that the node may now confirm, and those that it declines.
+    pub(super) confirm: Set,
+    pub(super) decline: Set,
     pub(super) sync_ack: Option<u8>,
     pub(super) drop_before: Option<u8>,
     /// Nodes that it must still merge from.
@@ -89,6 +104,9 @@ pub(super) struct Rules {
     pub(super) owners: Vec<Set>,
     pub(super) write: Level,
     pub(super) read: Level,
+    /// Nodes that run a release without confirmations.
+    pub(super) legacy: Set,
+    pub(super) bug: Option<Bug>,
 }
 
 impl Rules {
@@ -121,6 +139,8 @@ impl Rules {
             owners,
             write,
             read,
+            legacy: 0,
+            bug: None,
         }
     }
 
@@ -133,12 +153,46 @@ impl Rules {
         (0..NODES).filter(|node| layout.member_by_store(store(*node)).is_some()).fold(0, |set, node| set | 1 << node)
     }
 
-    pub(super) fn table(tracks: &[Track; NODES]) -> Trackers {
+    /// Returns the trackers as `me` sees them. A change may pass over every member that it safely can.
+    pub(super) fn table(&self, tracks: &[Track; NODES], me: usize) -> Trackers {
         let mut table = Trackers::default();
+        let any_declined = tracks.iter().fold(0, |set, track| set | track.declined);
         for (node, track) in tracks.iter().enumerate() {
             table.set_own(store(node), &tracker(*track));
+            let confirmed =
+                if self.bug == Some(Bug::ReadsUnconfirmed) && node != me { 0b1_1100 } else { track.confirmed };
+            let declined = match self.bug {
+                Some(Bug::FencedByMinority) => any_declined,
+                Some(Bug::NeverFenced) => 0,
+                _ => track.declined,
+            };
+            let confirmations = match has(self.legacy, node) {
+                true => Confirmations::of_legacy(&tracker(*track)),
+                false => Confirmations {
+                    confirmed: versions(confirmed),
+                    declined: versions(declined),
+                    ..Confirmations::default()
+                },
+            };
+            if !has(self.legacy, me) {
+                confirmations.merge_into(&mut table, store(node), 1);
+            }
         }
+        let optional = match self.bug {
+            _ if has(self.legacy, me) => 0,
+            Some(Bug::WaitsForBystanders) => 0,
+            Some(Bug::PassesOverLegacy) => Set::MAX,
+            _ => !self.legacy,
+        };
+        set_optional_members(&mut table, set_bits(optional).map(store).collect());
         table
+    }
+
+    /// Returns the layouts that `me` votes on. Other decisions change nothing.
+    fn votes_on(&self, me: usize) -> Set {
+        let is_voter = |version: &u8| self.chain(1, *version).voters().iter().any(|(_, voter)| *voter == store(me));
+        let versions = (2..=self.layouts.len() as u8).filter(is_voter);
+        if has(self.legacy, me) { 0 } else { set(versions.map(u64::from)) }
     }
 
     fn merged(merged: &[u8; NODES]) -> FinishedTransfers {
@@ -163,7 +217,7 @@ impl Rules {
         if let Some(allowed) = self.cache.borrow().get(&key) {
             return *allowed;
         }
-        let (table, record) = (Self::table(&tracks), Self::merged(&merged));
+        let (table, record) = (self.table(&tracks, me), Self::merged(&merged));
         let view = ChainView { chain: self.chain(base, head), trackers: &table, me: store(me) };
         let small = |version: Option<u64>| version.map(|version| u8::try_from(version).unwrap());
         let merge: BTreeSet<StoreId> =
@@ -171,7 +225,15 @@ impl Rules {
         let live = view.chain.live();
         let synced = live.iter().filter(|layout| view.all_synced(layout)).map(Layout::version);
         let read_in = set(synced) | 1 << base | 1 << view.read_layout().version();
+        let decided = decide(view, 1);
+        let confirm = match self.bug {
+            Some(Bug::ConfirmsEarly) => 1 << head,
+            Some(Bug::ConfirmsAfterDeclining) => set(decided.confirmed) | tracks[me].declined,
+            _ => set(decided.confirmed),
+        };
         let allowed = AllowedActions {
+            confirm: confirm & self.votes_on(me) & !tracks[me].confirmed,
+            decline: set(decided.declined) & self.votes_on(me) & !tracks[me].declined,
             claim: set(view.newly_synced_versions(&record)),
             sync_ack: small(view.may_sync_ack(pledged.into())),
             drop_before: small(view.may_drop_before()),
@@ -202,9 +264,9 @@ impl Rules {
     pub(super) fn raise(&self, node: &mut Node, by: Track) {
         let mut own = OwnTracker::stored(tracker(node.own));
         if let Some(flushing) = own.raise(&tracker(by)) {
-            node.disk = track(flushing);
+            node.disk = track(flushing, node.own);
             own.flushed();
-            node.own = track(own.durable());
+            node.own = track(own.durable(), node.own);
             node.advertised = node.own;
         }
     }
@@ -224,13 +286,15 @@ impl Rules {
         counts
     }
 
-    pub(super) fn validate_read(&self, node: &Node, me: usize, newest: u8, layout: u8, own: Track) -> bool {
-        let key = Key::of(node, me).and(newest).and(layout).and_track(own).0;
+    pub(super) fn validate_read(&self, nodes: &[Node; NODES], me: usize, newest: u8, layout: u8, own: Track) -> bool {
+        let node = &nodes[me];
+        let mut tracks = Self::tracks(nodes, me);
+        tracks[me] = own;
+        let key = tracks.iter().fold(Key::of(node, me).and(newest).and(layout), |key, track| key.and_track(*track)).0;
         if let Some(served) = self.reads.borrow().get(&key) {
             return *served;
         }
-        let mut table = Trackers::default();
-        table.set_own(store(me), &tracker(own));
+        let table = self.table(&tracks, me);
         let view = ChainView { chain: self.chain(node.base, node.head), trackers: &table, me: store(me) };
         let named = RequestLayouts { sender: store(me), newest: newest.into(), counted: &[layout.into()] };
         let served = view.validate_read(named, &Self::merged(&node.merged), ALL, None).is_ok();

@@ -16,12 +16,14 @@ pub(super) fn set_bits(set: Set) -> impl Iterator<Item = usize> {
     (0..8).filter(move |at| has(set, *at))
 }
 
-/// Compact form of a node's layout progress tracker.
+/// Compact form of a node's layout progress tracker and its confirmations.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub(super) struct Track {
     pub(super) ack: u8,
     pub(super) synced: Set,
     pub(super) sync_ack: u8,
+    pub(super) confirmed: Set,
+    pub(super) declined: Set,
 }
 
 /// Storage state of the write on one node.
@@ -137,6 +139,9 @@ pub(super) enum Action {
     Merge {
         node: usize,
         from: usize,
+    },
+    Confirm {
+        node: usize,
     },
     SyncAck {
         node: usize,

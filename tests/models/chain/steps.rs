@@ -18,6 +18,7 @@ impl World {
                 ack: node.own.ack.max(tracker.ack),
                 synced: node.own.synced | tracker.synced,
                 sync_ack: node.own.sync_ack.max(tracker.sync_ack),
+                ..node.own
             };
             (node.own, node.advertised) = (raised, raised);
         } else {
@@ -25,7 +26,15 @@ impl World {
         }
     }
 
-    /// Advances the node's `ack` and `synced` as far as the rules allow.
+    /// Flushes and advertises a node's decisions.
+    fn record_decisions(node: &mut Node, confirmed: Set, declined: Set) {
+        for track in [&mut node.own, &mut node.advertised, &mut node.disk] {
+            track.confirmed |= confirmed;
+            track.declined |= declined;
+        }
+    }
+
+    /// Advances the node's `ack` and `synced` as far as the rules allow, declines layouts and confirms the last.
     fn advance_tracker(&self, state: &mut State, index: usize) {
         if !Self::is_active(&state.nodes[index]) {
             return;
@@ -34,6 +43,9 @@ impl World {
         if let Some(ack) = self.rules.may_ack(&state.nodes[index], index, drained) {
             self.raise(&mut state.nodes[index], Track { ack, ..Track::default() });
         }
+        let allowed = self.rules.allowed_actions(&state.nodes, index);
+        let last = 1 << self.rules.layouts.len();
+        Self::record_decisions(&mut state.nodes[index], allowed.confirm & last, allowed.decline);
         // Merge order is irrelevant once the node stores the write.
         if state.nodes[index].held != Held::Nothing {
             for from in (0..NODES).filter(|from| self.merges(state, index, *from)).collect::<Vec<_>>() {
@@ -89,6 +101,9 @@ impl World {
         if deletes {
             (node.held, node.merged) = (Held::Nothing, [0; NODES]);
         }
+        if self.is(Bug::KeepsOutdatedTransfer) {
+            node.merged.iter_mut().filter(|acked| **acked > 0).for_each(|acked| *acked = version);
+        }
     }
 
     fn merge(&self, state: &mut State, index: usize, from: usize) {
@@ -96,7 +111,7 @@ impl World {
         let node = &mut state.nodes[index];
         let acked = if self.is(Bug::StreamsBeforeAck) { node.head } else { source.own.ack };
         node.merged[from] = acked.max(node.merged[from]);
-        if self.is(Bug::OneSource) {
+        if self.is(Bug::OneSource) || self.is(Bug::CopiesFromBystander) {
             node.merged = [node.head; NODES];
         }
         if source.held != Held::Nothing && node.held == Held::Nothing {
@@ -164,6 +179,10 @@ impl World {
             Action::Decide { acceptors } => self.decide(next, acceptors),
             Action::Learn { node, version } => self.learn(next, node, version),
             Action::Merge { node, from } => self.merge(next, node, from),
+            Action::Confirm { node } => {
+                let confirmed = self.rules.allowed_actions(&next.nodes, node).confirm;
+                Self::record_decisions(&mut next.nodes[node], confirmed, 0);
+            }
             Action::SyncAck { node } => {
                 if let Some(sync_ack) = self.rules.allowed_actions(&next.nodes, node).sync_ack {
                     self.raise(&mut next.nodes[node], Track { sync_ack, ..Track::default() });
@@ -226,7 +245,7 @@ impl World {
         if next.read.head > 0 && self.rules.is_read_quorum(next.read.layout, next.read.without) {
             next.stale = true;
         }
-        for at in (0..NODES).chain(0..NODES) {
+        for at in (0..NODES).cycle().take(3 * NODES) {
             self.advance_tracker(next, at);
         }
         self.canonicalize(next);

@@ -3,7 +3,8 @@
 //! These reductions hide no violations:
 //! - There is one write. Writes merge as sets here, so they are independent.
 //! - Trackers propagate instantly. An enabled action stays enabled, so learning late equals acting late. Nodes also
-//!   report `ack` and `synced` immediately, because that only enables actions on other nodes.
+//!   report `ack` and `synced`, decline layouts and confirm the last one immediately, because that only enables
+//!   actions on other nodes.
 //! - Requests are not delayed across layouts. A replica that accepts the newer request also accepts the older one,
 //!   which counts in fewer layouts.
 //! - A node that already stores the write merges from its sources immediately.
@@ -27,7 +28,6 @@ pub(super) struct Step {
 /// One scenario.
 pub(super) struct World {
     pub(super) rules: Rules,
-    pub(super) bug: Option<Bug>,
     /// One precondition for each layout after the first.
     pub(super) steps: Vec<Step>,
     /// Nodes that may coordinate the write.
@@ -36,6 +36,8 @@ pub(super) struct World {
     pub(super) may_fail: Set,
     pub(super) deaths: u8,
     pub(super) crashes: u8,
+    /// Nodes that may stop at any time. The change must complete without them.
+    pub(super) bystanders: Set,
     /// Whether a replica may delay between validating and committing a write.
     pub(super) queues: bool,
     /// Whether a read may find and return an unacknowledged write.
@@ -59,25 +61,25 @@ impl World {
         let steps = vec![Step { after_death_of: 0 }; rules.layouts.len() - 1];
         Self {
             rules,
-            bug: None,
             steps,
             coordinators: 0b11111,
             may_fail: 0,
             deaths: 0,
             crashes: 0,
+            bystanders: 0,
             queues: false,
             writes_back: false,
             drops_at_once: false,
             before: Vec::new(),
             symmetric: &[],
-            max_states: 1_000_000,
+            max_states: 5_000_000,
             partial: false,
             settle_one_in: 256,
         }
     }
 
     pub(super) fn is(&self, bug: Bug) -> bool {
-        self.bug == Some(bug)
+        self.rules.bug == Some(bug)
     }
 
     pub(super) fn is_active(node: &Node) -> bool {
@@ -113,10 +115,10 @@ impl World {
         let synced = |node: usize, version: u64| has(state.nodes[node].advertised.synced, version as usize);
         let oldest_n = self.rules.layouts[usize::from(base) - 1].spec().default_bucket.n;
         let retains = !matches!(
-            self.bug,
+            self.rules.bug,
             Some(Bug::ForgetsPendingOwner | Bug::IgnoresLiveLayout | Bug::WrongN | Bug::CountsExOwner)
         );
-        let alter_owners = |lists: &mut Vec<quorate::ring::live::LayoutReplicaSet<'_>>| match self.bug {
+        let alter_owners = |lists: &mut Vec<quorate::ring::live::LayoutReplicaSet<'_>>| match self.rules.bug {
             Some(Bug::IgnoresLiveLayout) => lists.truncate(1),
             Some(Bug::ForgetsPendingOwner) => {
                 for list in lists.iter_mut() {
@@ -152,7 +154,9 @@ impl World {
         let node = &state.nodes[from];
         let own = if self.is(Bug::ServesOlderReads) { Track { sync_ack: 0, ..node.own } } else { node.own };
         let newest = if self.is(Bug::ServesOutdatedSender) { node.head.max(head) } else { head };
-        Self::is_active(node) && node.held == Held::Nothing && self.rules.validate_read(node, from, newest, layout, own)
+        Self::is_active(node)
+            && node.held == Held::Nothing
+            && self.rules.validate_read(&state.nodes, from, newest, layout, own)
     }
 
     /// Returns the majorities that could accept the next layout. Empty unless an up-to-date node may propose it.
@@ -200,10 +204,13 @@ impl World {
         let node = &state.nodes[proposer];
         let chain = self.rules.chain(node.base, node.head);
         let stores = |set: Set| set_bits(set).map(store).collect();
-        let mut pledges: Vec<_> =
+        let pledges: Vec<_> =
             set_bits(acceptors).map(|index| (store(index), u64::from(state.nodes[index].own.sync_ack))).collect();
         if self.is(Bug::SkipsByOldOwners) {
-            pledges = vec![(store(proposer), 0)];
+            return true;
+        }
+        if self.is(Bug::TrustsBystanderPledge) && pledges.iter().any(|(_, sync_ack)| *sync_ack < state.decided.into()) {
+            return true;
         }
         // In this model, every node is synced to the last complete layout.
         data_loss_risks(chain, &stores(skipped), &Default::default(), &pledges).is_empty()
@@ -221,7 +228,14 @@ impl World {
             let read = self.rules.allowed_actions(&state.nodes, index).read_in;
             return set_bits(read).max().map(|version| version as u8).filter(|version| *version > node.base);
         }
-        self.rules.allowed_actions(&state.nodes, index).drop_before
+        let mut nodes = state.nodes;
+        if self.is(Bug::DropsWithoutSources) {
+            let stays = self.rules.owners[1..].iter().fold(Set::MAX, |set, owners| set & owners);
+            for source in set_bits(stays).filter(|source| *source != index) {
+                nodes[source].advertised.sync_ack = 7;
+            }
+        }
+        self.rules.allowed_actions(&nodes, index).drop_before
     }
 
     fn may_delete(&self, state: &State, index: usize) -> bool {
@@ -236,7 +250,11 @@ impl World {
     pub(super) fn merges(&self, state: &State, index: usize, from: usize) -> bool {
         let (node, source) = (&state.nodes[index], &state.nodes[from]);
         let acked = source.own.ack >= node.head || self.is(Bug::StreamsBeforeAck);
-        Self::is_active(source) && acked && has(self.rules.allowed_actions(&state.nodes, index).merge, from)
+        let mut sources = self.rules.allowed_actions(&state.nodes, index).merge;
+        if sources != 0 && self.is(Bug::CopiesFromBystander) {
+            sources = self.rules.owners[1] & !sources;
+        }
+        Self::is_active(source) && acked && has(sources, from)
     }
 
     fn actions_of(&self, state: &State, index: usize, actions: &mut Vec<Action>) {
@@ -245,14 +263,19 @@ impl World {
             return;
         }
         let last = self.rules.layouts.len() as u8;
-        // The node may learn any layout that it has missed.
-        actions.extend((node.head + 1..=state.decided.min(last)).map(|version| Action::Learn { node: index, version }));
+        // The node may learn any layout that it has missed. A joiner gets a history from some member.
+        let oldest = state.nodes.iter().filter(|node| Self::is_active(node)).map(|node| node.base).min().unwrap_or(1);
+        let first = if node.head == 0 { oldest } else { node.head + 1 };
+        actions.extend((first..=state.decided.min(last)).map(|version| Action::Learn { node: index, version }));
         if node.head == 0 {
             return;
         }
         let allowed = self.rules.allowed_actions(&state.nodes, index);
         let from = (0..NODES).filter(|from| self.merges(state, index, *from));
         actions.extend(from.map(|from| Action::Merge { node: index, from }));
+        if allowed.confirm != 0 {
+            actions.push(Action::Confirm { node: index });
+        }
         let in_order = !self.is(Bug::SyncAcksInOrder) || allowed.sync_ack == Some(node.own.sync_ack.max(node.base) + 1);
         if allowed.sync_ack.is_some() && in_order {
             actions.push(Action::SyncAck { node: index });
@@ -322,7 +345,7 @@ impl Model for World {
 
     fn start(&self) -> State {
         let first = self.rules.members(1);
-        let started = Track { ack: 1, synced: 1 << 1, sync_ack: 1 };
+        let started = Track { ack: 1, synced: 1 << 1, sync_ack: 1, ..Track::default() };
         let member = Node { head: 1, base: 1, own: started, advertised: started, disk: started, ..Node::default() };
         let nodes = std::array::from_fn(|at| if has(first, at) { member } else { Node::default() });
         let mut start = State {
