@@ -204,12 +204,7 @@ fn metadata_changes_need_only_a_majority() {
                 cluster.node(at).unwrap().purge_bucket(bucket(), 10 * SECOND).await.unwrap();
                 assert_eq!(value(&get(&cluster, 1 - at, "k", Level::Quorum).await.unwrap()), None);
                 cluster.kv(at).unwrap().put(id("k"), round.to_string().into(), WriteOptions::default()).await.unwrap();
-                if round == 0 {
-                    assert_eq!(set(&cluster, at, json!({"n": 2})).await.unwrap_err().code, ErrorCode::LayoutRefused);
-                }
             }
-            let refused = cluster.node(0).unwrap().purge_bucket(bucket(), SECOND).await.unwrap_err();
-            assert!(refused.code == ErrorCode::LayoutRefused && refused.detail.contains("n2"), "{refused}");
             if wiped {
                 cluster.disk(2, |disk| disk.wipe());
             }
@@ -219,6 +214,24 @@ fn metadata_changes_need_only_a_majority() {
             cluster.end();
         });
     }
+}
+
+#[test]
+fn bucket_changes_behind_an_unfinished_move_are_limited() {
+    sim(1, |time| async move {
+        let cluster = Cluster::bootstrapped(time, Setup::new(1, 3)).await;
+        cluster.crash(2, CrashKind::Killed);
+        set(&cluster, 0, json!({"n": 2})).await.unwrap();
+        let node = cluster.node(0).unwrap();
+        for _ in 1..128 {
+            node.purge_bucket(bucket(), 10 * SECOND).await.unwrap();
+        }
+        let refused = node.purge_bucket(bucket(), SECOND).await.unwrap_err();
+        assert!(refused.code == ErrorCode::LayoutRefused && refused.detail.contains("n2"), "{refused}");
+        cluster.start(2).await.unwrap();
+        assert_eq!(await_settings(&cluster).await.generation, 127);
+        cluster.end();
+    });
 }
 
 fn rollbacks_detected(cluster: &Cluster) -> u64 {

@@ -126,19 +126,19 @@ async fn write_that_one_disk_loses_is_not_reported(time: SimTime, bug: Bug) -> b
     world.ends_identical(&mut mirror).await
 }
 
-/// Keeps writes from nodes 1 and 2, and reads from node 0. If `stall`, no transfer from node 2 finishes.
-fn strand(world: &World, stall: bool) {
+/// Keeps reads from `holder`, and writes from the other old owners. If `stall`, no transfer from node 2 finishes.
+fn strand(world: &World, holder: usize, stall: bool) {
     world.lose(move |_, to, request| match request {
-        RequestBody::Read(_) | RequestBody::List(_) => to == 0,
+        RequestBody::Read(_) | RequestBody::List(_) => to == holder,
         RequestBody::Fetch(_) => stall && to == 2,
-        _ => is_replication(request) && (to == 1 || to == 2),
+        _ => is_replication(request) && to <= 2 && to != holder,
     });
 }
 
-/// Replaces nodes 1 and 2, which never get the write of `b`. The consumer reads through node 1 during the change.
+/// Replaces nodes 1 and 2. Only node 1 has the write of `b`, and the consumer reads through node 0 during the change.
 async fn replace_majority(world: &World, mirror: &mut Mirror) -> bool {
-    strand(world, true);
-    world.put_at(0, "b", Level::One).await;
+    strand(world, 1, true);
+    world.put_at(1, "b", Level::One).await;
     for _ in 0..2 {
         world.cluster.start(world.cluster.add_machine(None)).await.unwrap();
     }
@@ -150,9 +150,9 @@ async fn replace_majority(world: &World, mirror: &mut Mirror) -> bool {
     node.commit(plan.id, CommitRequest { version: plan.version, force: false, accept_data_loss: false }).await.unwrap();
     let has_both = |machine| world.cluster.audit(machine).records.len() == 2;
     assert!(world.cluster.until(60 * SECOND, || has_both(3) && has_both(4)).await);
-    assert!(mirror.catch_up(&world.cluster, 1).await);
+    assert!(mirror.catch_up(&world.cluster, 0).await);
     assert!(!mirror.copy.contains_key("b"));
-    strand(world, false);
+    strand(world, 1, false);
     world.settle_on(&[0, 3, 4]).await;
     world.ends_identical(mirror).await && mirror.expiries.is_empty()
 }
@@ -170,7 +170,7 @@ async fn consumer_starts_while_a_majority_is_replaced(time: SimTime, bug: Bug) -
 /// Lets nodes 1 and 2 leave, which never get the write of `b`. The consumer reads through node 1 before and meanwhile.
 async fn shrink(time: SimTime, bug: Bug, reads_meanwhile: bool) -> bool {
     let (world, mut mirror) = start(time, setup(3, bug), json!({})).await;
-    strand(&world, true);
+    strand(&world, 0, true);
     world.put_at(0, "b", Level::One).await;
     if !reads_meanwhile {
         assert!(mirror.catch_up(&world.cluster, 1).await);
@@ -183,7 +183,7 @@ async fn shrink(time: SimTime, bug: Bug, reads_meanwhile: bool) -> bool {
     if reads_meanwhile {
         mirror.catch_up(&world.cluster, 1).await;
     }
-    strand(&world, false);
+    strand(&world, 0, false);
     world.settle_on(&[0]).await;
     world.ends_identical(&mut mirror).await && mirror.expiries.len() == 1
 }

@@ -195,6 +195,8 @@ struct Coverage {
     applied: usize,
     unknown: usize,
     layouts: u64,
+    /// Changes that completed while a member was kept down.
+    without_a_member: u64,
     wipes: u64,
     collected: u64,
 }
@@ -255,6 +257,7 @@ fn run(seed: u64, options: Options, bug: Option<&'static str>, coverage: &mut Co
         coverage.applied += count(Outcome::Applied);
         coverage.unknown += count(Outcome::Unknown);
         coverage.layouts += churned.layouts;
+        coverage.without_a_member += cluster.changes_without_a_member();
         coverage.wipes += tally.wipes + churned.wiped;
         coverage.collected += tally.collected;
         tasks.cancel();
