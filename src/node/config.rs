@@ -200,7 +200,7 @@ impl ConfigError {
     }
 }
 
-/// Upper bound for `max_object`. It leaves space for merged siblings within one peer message.
+/// Upper bound for `max_object`. Timeouts and peer queues are sized for it, although merged siblings may exceed it.
 const LARGEST_OBJECT: usize = 16 << 20;
 /// Below this size, RocksDB rereads table indexes and filters for every record.
 const SMALLEST_BLOCK_CACHE: usize = 1 << 20;

@@ -21,7 +21,7 @@ use crate::protocol::ring::buckets::BucketLayoutSpec;
 use crate::protocol::ring::{BucketKind, BucketSettings, Mode, Role};
 use crate::protocol::types::{Bucket, json, parse};
 
-/// Upper bound for a bucket's `max_object`. It leaves space for merged siblings within one peer message.
+/// Upper bound for a bucket's `max_object`. Concurrent writes may merge into a larger object.
 pub const LARGEST_OBJECT: u64 = 16 << 20;
 
 const MODES: [(&str, BucketKind); 6] = [

@@ -198,6 +198,11 @@ impl Assembler {
         Self { max_message, open: None }
     }
 
+    /// Returns the number of bytes received of the partial message.
+    pub(crate) fn buffered(&self) -> usize {
+        self.open.as_ref().map_or(0, |(_, _, whole)| whole.len())
+    }
+
     /// Adds the next frame of the stream and returns the message it completes, if any.
     pub fn push(&mut self, frame: Frame) -> Result<Option<Frame>, FrameError> {
         let Frame { kind, more, id, body } = frame;

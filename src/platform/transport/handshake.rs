@@ -42,6 +42,8 @@ pub use crate::platform::transport::compat::handshake_aliases::*;
 pub const MAGIC: &[u8; 8] = b"quorate\0";
 /// Maximum number of bytes kept of a peer's refusal text.
 const MAX_REFUSAL: usize = 512;
+/// The message size limit of a peer whose hello states none, as in releases up to 0.4.0.
+const UNSTATED_MAX_MESSAGE: usize = 64 << 20;
 const KEY_CONTEXT: &str = "quorate 2026-11 peer handshake v1";
 const NO_SECRET: &[u8] = b"";
 
@@ -192,7 +194,18 @@ pub struct Handshake {
     secrets: Arc<Secrets>,
     nonce: Nonce,
     mine: Bytes,
+    extras: HelloExtras,
     theirs: Option<PeerHello>,
+    peer_max_message: usize,
+}
+
+/// The parts of a hello that describe the connection instead of the node.
+#[derive(Debug, Default)]
+struct HelloExtras {
+    /// Address the sender dialled, if its layout lists a member there.
+    dialled: Option<String>,
+    /// The size of the largest message that the sender accepts.
+    max_message: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -208,13 +221,28 @@ impl Handshake {
     /// Starts a handshake. The dialler sends [`Handshake::hello`] first; the listener waits for it.
     pub fn new(role: Role, me: Arc<Hello>, secrets: Arc<Secrets>, nonce: Nonce) -> Result<Self, HandshakeError> {
         let mine = encode_hello(&me, &nonce);
-        Self { role, me, secrets, nonce, mine, theirs: None }.check_hello_size()
+        let extras = HelloExtras::default();
+        Self { role, me, secrets, nonce, mine, extras, theirs: None, peer_max_message: UNSTATED_MAX_MESSAGE }
+            .check_hello_size()
     }
 
     /// Records in the hello that this node's layout lists a member at `dialled`, the address being called.
     pub fn to_member(mut self, dialled: &str) -> Result<Self, HandshakeError> {
-        self.mine = encode(&self.me, &self.nonce, Some(dialled));
+        self.extras.dialled = Some(dialled.to_owned());
+        self.mine = encode(&self.me, &self.nonce, &self.extras);
         self.check_hello_size()
+    }
+
+    /// Records in the hello that this node accepts messages of up to `max_message` bytes.
+    pub(crate) fn accepting(mut self, max_message: usize) -> Result<Self, HandshakeError> {
+        self.extras.max_message = Some(max_message);
+        self.mine = encode(&self.me, &self.nonce, &self.extras);
+        self.check_hello_size()
+    }
+
+    /// Returns the size of the largest message that the verified peer accepts. It closes the connection on a larger one.
+    pub(crate) const fn peer_max_message(&self) -> usize {
+        self.peer_max_message
     }
 
     fn check_hello_size(self) -> Result<Self, HandshakeError> {
@@ -236,7 +264,8 @@ impl Handshake {
                 Err(HandshakeError::refused_by_peer(body, elsewhere))
             }
             (Some(FrameKind::Hello), None) => {
-                let (hello, _, dialled) = decode(body)?;
+                let (hello, _, HelloExtras { dialled, max_message }) = decode(body)?;
+                self.peer_max_message = max_message.unwrap_or(UNSTATED_MAX_MESSAGE);
                 let protocol = self.validate_peer(&hello)?;
                 self.theirs = Some(PeerHello { bytes: body.clone(), hello: Arc::new(hello), dialled, protocol });
                 Ok(match self.role {
@@ -367,15 +396,17 @@ struct WireHello {
     dialled: Option<String>,
     #[prost(string, tag = "17")]
     defaults: String,
+    #[prost(uint64, optional, tag = "18")]
+    max_message: Option<u64>,
 }
 
 /// Encodes the body of a [`FrameKind::Hello`] frame.
 #[must_use]
 pub fn encode_hello(hello: &Hello, nonce: &Nonce) -> Bytes {
-    encode(hello, nonce, None)
+    encode(hello, nonce, &HelloExtras::default())
 }
 
-fn encode(hello: &Hello, nonce: &Nonce, dialled: Option<&str>) -> Bytes {
+fn encode(hello: &Hello, nonce: &Nonce, extras: &HelloExtras) -> Bytes {
     let wire = WireHello {
         protocol_min: hello.protocol.0.into(),
         protocol_max: hello.protocol.1.into(),
@@ -392,8 +423,9 @@ fn encode(hello: &Hello, nonce: &Nonce, dialled: Option<&str>) -> Bytes {
         peer_address: hello.peer_address.clone(),
         client_address: hello.client_address.clone(),
         settings: hello.settings,
-        dialled: dialled.map(str::to_owned),
+        dialled: extras.dialled.clone(),
         defaults: hello.defaults.clone(),
+        max_message: extras.max_message.map(|bytes| bytes as u64),
     };
     let mut out = MAGIC.to_vec();
     wire.encode(&mut out).expect("encoding into a Vec cannot fail");
@@ -405,7 +437,7 @@ pub fn decode_hello(body: &Bytes) -> Result<(Hello, Nonce), HandshakeError> {
     decode(body).map(|(hello, nonce, _)| (hello, nonce))
 }
 
-fn decode(body: &Bytes) -> Result<(Hello, Nonce, Option<String>), HandshakeError> {
+fn decode(body: &Bytes) -> Result<(Hello, Nonce, HelloExtras), HandshakeError> {
     use HandshakeError::Malformed;
     if !body.starts_with(MAGIC) {
         return Err(HandshakeError::Magic);
@@ -433,7 +465,8 @@ fn decode(body: &Bytes) -> Result<(Hello, Nonce, Option<String>), HandshakeError
         defaults: wire.defaults,
     };
     let nonce = wire.nonce[..].try_into().map_err(|_| Malformed("the nonce"))?;
-    Ok((hello, nonce, wire.dialled))
+    let max_message = wire.max_message.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+    Ok((hello, nonce, HelloExtras { dialled: wire.dialled, max_message }))
 }
 
 #[cfg(test)]

@@ -5,10 +5,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use prost::Message;
 use quorate::env::{BoxFuture, Env};
 use quorate::transport::counters::Stats;
 use quorate::transport::frame::{self, FrameKind};
 use quorate::transport::handshake::{Handshake, HandshakeStep, Role, Secrets};
+use quorate::transport::messages::{RefusalCode, Reply};
 use quorate::transport::tcp::{LinkEvent, Listener, Net, Stream, TcpConfig, TcpTransport, TokioNet};
 use quorate::transport::{CallError, Transport};
 use quorate::types::StoreId;
@@ -234,6 +236,47 @@ async fn raw_accept(listener: &TcpListener) -> TcpStream {
         }
     }
     stream
+}
+
+#[tokio::test]
+async fn message_over_64_mib_is_sent_only_to_a_peer_that_accepts_it() {
+    let large = || echo_request(vec![7; 65 << 20]);
+    let (a, _, _) = serving(1, TcpConfig::default()).await;
+    let (b, address, _) = serving(2, TcpConfig::default()).await;
+    assert_eq!(echoed(&a.call(&address, None, large(), LONG_TIMEOUT).await.unwrap()).len(), 65 << 20);
+    // Like a node of 0.4.0, this peer states no limit, and would close the connection.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let (_open, refused) = tokio::join!(raw_accept(&listener), a.call(&address, None, large(), LONG_TIMEOUT));
+    assert!(matches!(&refused, Err(CallError::Busy(why)) if why.contains("upgrade")), "{:?}", refused.err());
+    a.shutdown().await;
+    b.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn oversized_reply_may_outlast_the_deadline_while_it_keeps_arriving() {
+    let deadline = Duration::from_secs(3);
+    let (a, _, _) = serving(1, TcpConfig::default()).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let reply = Reply::refused(RefusalCode::Unknown, "x".repeat(31 << 20)).encode_to_vec();
+    let slow_peer = async {
+        let mut stream = raw_accept(&listener).await;
+        let (_, id, _) = receive(&mut stream).await.unwrap();
+        let mut sent = 0;
+        for piece in reply.chunks(frame::FRAGMENT_LEN) {
+            sent += piece.len();
+            if sent > 21 << 20 {
+                Env::real().clock.sleep(deadline / 30).await;
+            }
+            stream.write_all(&frame::header(FrameKind::Reply, sent < reply.len(), id, piece)).await.unwrap();
+            stream.write_all(piece).await.unwrap();
+        }
+        stream
+    };
+    let (_open, answer) = tokio::join!(slow_peer, a.call(&address, None, echo_request("large"), deadline));
+    assert_eq!(answer.err(), None);
+    a.shutdown().await;
 }
 
 /// Completes handshakes and then neither reads nor writes, like a peer behind a network partition.

@@ -12,11 +12,13 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::oneshot;
 
+use super::oversized::USUAL_BYTES;
 use crate::platform::transport::counters::{Counters, count};
 use crate::platform::transport::frame::{self, FrameKind};
 use crate::platform::transport::messages::Request;
@@ -44,6 +46,8 @@ pub(super) struct FragmentedMessage {
     pub(super) kind: FrameKind,
     pub(super) id: u64,
     pub(super) rest: Bytes,
+    /// Size of the whole message.
+    length: usize,
 }
 
 struct PendingCall {
@@ -123,16 +127,14 @@ impl ConnectionHandle {
     pub(super) fn send(self: &Arc<Self>, request: &Request, now: Mono, deadline: Mono) -> Result<Call, EnqueueError> {
         let length = request.encoded_len();
         if length > self.limits.message {
-            let text = format!("request of {length} bytes exceeds the message limit of {}", self.limits.message);
-            return Err(EnqueueError::Refused(CallError::Busy(text)));
+            return Err(EnqueueError::Refused(CallError::Busy(self.describe_excess("request", length))));
         }
         let (reply, receiver) = oneshot::channel();
         let mut state = self.lock();
         if state.retired || state.closed.is_some() {
             return Err(EnqueueError::Gone);
         }
-        let queued = state.out.len() + state.long_bytes;
-        if state.in_flight >= self.limits.in_flight || (queued > 0 && queued + length > self.limits.queued_bytes) {
+        if state.in_flight >= self.limits.in_flight || !state.has_room(length, self.limits.queued_bytes) {
             drop(state);
             count(&self.counters.in_flight_bound_hits);
             return Err(EnqueueError::Refused(CallError::Busy("too many calls in flight to this node".into())));
@@ -162,14 +164,20 @@ impl ConnectionHandle {
         let length = reply.encoded_len();
         let mut state = self.lock();
         if length > self.limits.message {
-            let text = format!("reply of {length} bytes exceeds the message limit of {}", self.limits.message);
-            state.push_bytes(FrameKind::NoReply, id, text.as_bytes());
+            state.push_bytes(FrameKind::NoReply, id, self.describe_excess("reply", length).as_bytes());
         } else if length > frame::FRAGMENT_LEN {
             state.push_long(FrameKind::Reply, id, reply.encode_to_vec().into());
         } else {
             state.push(FrameKind::Reply, id, reply);
         }
-        state.out.len() + state.long_bytes
+        state.queued_bytes()
+    }
+
+    fn describe_excess(&self, what: &str, length: usize) -> String {
+        format!(
+            "{what} of {length} bytes exceeds the message limit of {}; upgrade {} if it runs 0.4.0 or older",
+            self.limits.message, self.peer.name
+        )
     }
 
     /// Queues an empty control frame. Only the connection task calls this, so no wakeup is needed.
@@ -178,8 +186,15 @@ impl ConnectionHandle {
     }
 
     pub(super) fn queued_bytes(&self) -> usize {
-        let state = self.lock();
-        state.out.len() + state.long_bytes
+        self.lock().queued_bytes()
+    }
+
+    /// Moves the deadlines of all pending calls back.
+    pub(super) fn postpone(&self, by: Duration) {
+        // `next_deadline` stays. It is then early, and `expire` corrects it.
+        for waiting in self.lock().slots.iter_mut().flatten() {
+            waiting.deadline = waiting.deadline + by;
+        }
     }
 
     /// Delivers a result to the pending call `id`.
@@ -261,17 +276,17 @@ impl ConnectionHandle {
         }
     }
 
-    /// Moves the queued frames into the empty `out`, followed by the header of the next fragment, if any. Returns that
-    /// fragment's body and the number of frames.
-    pub(super) fn take_output_batch(&self, out: &mut Vec<u8>) -> (Bytes, usize) {
+    /// Moves the queued frames into the empty `out`, followed by the header of the next fragment, if any.
+    pub(super) fn take_output_batch(&self, out: &mut Vec<u8>) -> OutputBatch {
         let mut guard = self.lock();
         let state = &mut *guard;
         std::mem::swap(out, &mut state.out);
         state.batch += 1;
         let mut frames = std::mem::take(&mut state.frames);
-        let Some(long) = state.long.front_mut() else { return (Bytes::new(), frames) };
+        let Some(long) = state.long.front_mut() else { return OutputBatch { piece: Bytes::new(), frames, moved: 0 } };
         let piece = long.rest.split_to(long.rest.len().min(frame::FRAGMENT_LEN));
         let (kind, id, more) = (long.kind, long.id, !long.rest.is_empty());
+        let moved = long.length - long.rest.len();
         if !more {
             state.long.pop_front();
         }
@@ -284,7 +299,7 @@ impl ConnectionHandle {
         drop(guard);
         out.extend_from_slice(&frame::header(kind, more, id, &piece));
         frames += 1;
-        (piece, frames)
+        OutputBatch { piece, frames, moved }
     }
 
     /// Frees a cancelled call's slot, and drops its fragmented request if sending has not started.
@@ -313,6 +328,27 @@ fn wake(mut state: MutexGuard<'_, State>) {
 }
 
 impl State {
+    fn first_oversized(&self) -> Option<&FragmentedMessage> {
+        self.long.iter().find(|long| long.length > USUAL_BYTES)
+    }
+
+    /// Returns the size of the queued output, apart from one oversized message.
+    fn queued_bytes(&self) -> usize {
+        self.out.len() + self.long_bytes - self.first_oversized().map_or(0, |long| long.rest.len())
+    }
+
+    /// Returns whether a request of `length` bytes may be queued.
+    fn has_room(&self, length: usize, limit: usize) -> bool {
+        if length > USUAL_BYTES {
+            return match self.first_oversized() {
+                None => true,
+                Some(_) => self.out.len() + self.long_bytes + length <= limit,
+            };
+        }
+        let queued = self.queued_bytes();
+        queued == 0 || queued + length <= limit
+    }
+
     fn push(&mut self, kind: FrameKind, id: u64, message: &impl Message) {
         let at = frame::begin(&mut self.out);
         message.encode(&mut self.out).expect("encoding into a Vec cannot fail");
@@ -327,7 +363,7 @@ impl State {
 
     fn push_long(&mut self, kind: FrameKind, id: u64, rest: Bytes) {
         self.long_bytes += rest.len();
-        self.long.push_back(FragmentedMessage { kind, id, rest });
+        self.long.push_back(FragmentedMessage { kind, id, length: rest.len(), rest });
     }
 
     fn waiting(&mut self, id: u64) -> Option<&mut PendingCall> {
@@ -342,6 +378,15 @@ impl State {
         self.free.push(slot);
         self.slots.get_mut(slot)?.take()
     }
+}
+
+/// Result of [`ConnectionHandle::take_output_batch`].
+pub(super) struct OutputBatch {
+    /// The body of the fragment, if any.
+    pub(super) piece: Bytes,
+    pub(super) frames: usize,
+    /// Bytes of the fragment's message that have been taken, including this fragment.
+    pub(super) moved: usize,
 }
 
 /// Result of [`ConnectionHandle::poll_work`].

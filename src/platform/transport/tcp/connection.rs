@@ -28,8 +28,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use prost::Message;
 use tokio_util::io::poll_read_buf;
 
-use super::calls::ConnectionHandle;
+use super::calls::{ConnectionHandle, OutputBatch};
 use super::net::Stream;
+use super::oversized::ExcessTimer;
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::transport::counters::{Counters, add, count};
 use crate::platform::transport::frame::{self, Assembler, Frame, FrameError, FrameKind};
@@ -108,6 +109,8 @@ pub(super) struct Connection {
     stream: Box<dyn Stream>,
     input: BytesMut,
     assembler: Assembler,
+    excess_in: ExcessTimer,
+    excess_out: ExcessTimer,
     serving: FuturesUnordered<PendingReply>,
     writing: Vec<u8>,
     written: usize,
@@ -150,6 +153,8 @@ impl Connection {
             stream,
             input,
             assembler: Assembler::new(tuning.max_message),
+            excess_in: ExcessTimer::default(),
+            excess_out: ExcessTimer::default(),
             serving: FuturesUnordered::new(),
             writing: Vec::new(),
             written: 0,
@@ -268,7 +273,11 @@ impl Connection {
             taken += 1;
             match self.assembler.push(frame) {
                 Ok(Some(message)) => crowded = self.dispatch_message(cx, message),
-                Ok(None) => {}
+                Ok(None) => {
+                    if let Some(excess) = self.excess_in.advance(self.assembler.buffered(), || self.env.clock.now()) {
+                        self.calls.postpone(excess);
+                    }
+                }
                 Err(error) => return Err(self.record_frame_error(error)),
             }
         }
@@ -376,7 +385,10 @@ impl Connection {
             self.writing.clear();
             self.writing.shrink_to(MAX_IDLE_BUFFER_BYTES);
             self.written = 0;
-            let (piece, frames) = self.calls.take_output_batch(&mut self.writing);
+            let OutputBatch { piece, frames, moved } = self.calls.take_output_batch(&mut self.writing);
+            if let Some(excess) = self.excess_out.advance(moved, || self.env.clock.now()) {
+                self.calls.postpone(excess);
+            }
             self.piece = piece;
             add(&self.counters.frames_out, frames);
         }

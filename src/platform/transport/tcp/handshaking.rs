@@ -17,6 +17,8 @@ use crate::platform::transport::{CallError, Hello};
 /// Connection that has completed its handshake.
 pub(super) struct AuthenticatedStream {
     pub(super) peer: Arc<Hello>,
+    /// The size of the largest message that the peer accepts.
+    pub(super) max_message: usize,
     pub(super) stream: Box<dyn Stream>,
     /// Bytes read beyond the handshake.
     pub(super) input: BytesMut,
@@ -56,8 +58,9 @@ async fn run_handshake(
         };
     }
     let role = if dialled.is_some() { Role::Dialler } else { Role::Listener };
-    let mut handshake =
-        Handshake::new(role, identity.hello.clone(), inner.secrets.load_full(), nonce(inner)).map_err(rejected)?;
+    let mut handshake = Handshake::new(role, identity.hello.clone(), inner.secrets.load_full(), nonce(inner))
+        .and_then(|handshake| handshake.accepting(inner.config.max_message))
+        .map_err(rejected)?;
     if let Some(address) = dialled.filter(|address| identity.handler.lists(address)) {
         handshake = handshake.to_member(address).map_err(rejected)?;
     }
@@ -75,7 +78,7 @@ async fn run_handshake(
                 if let Some(proof) = welcome {
                     send(&mut stream, FrameKind::Proof, &proof).await?;
                 }
-                return Ok(AuthenticatedStream { peer, stream, input });
+                return Ok(AuthenticatedStream { peer, max_message: handshake.peer_max_message(), stream, input });
             }
             Err(HandshakeError::RefusedElsewhere(text)) => return Err(CallError::OtherCluster(text)),
             Err(error @ HandshakeError::Refused(_)) => return Err(rejected(error)),

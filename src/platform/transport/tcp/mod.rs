@@ -14,7 +14,7 @@
 //! - calls waiting for a connection, per address;
 //! - concurrently served requests per connection, beyond which the socket is not read;
 //! - inbound connections, and the duration of their handshakes;
-//! - frame and message size.
+//! - frame and message size. `oversized` has the exceptions for very large messages.
 //!
 //! One pool entry is kept for every address ever called. Changing the [`Hello`] or removing a secret retires existing
 //! connections: in-flight calls complete, and later calls reconnect.
@@ -24,6 +24,7 @@ mod connection;
 mod handshaking;
 mod links;
 mod net;
+mod oversized;
 mod resolver;
 #[cfg(feature = "tls")]
 mod tls;
@@ -76,7 +77,8 @@ pub struct TcpConfig {
     pub max_inbound: usize,
     /// Maximum frame size in bytes after authentication.
     pub max_frame: usize,
-    /// Maximum message size in bytes, across all fragments.
+    /// Maximum message size in bytes, across all fragments. A sender also keeps to the limit of the receiver. The default
+    /// admits any record that the storage can hold.
     pub max_message: usize,
     /// Timeout for connecting, once the address is resolved.
     pub connect_timeout: Duration,
@@ -103,7 +105,7 @@ impl Default for TcpConfig {
             max_serving: 4096,
             max_inbound: 1024,
             max_frame: 16 << 20,
-            max_message: 64 << 20,
+            max_message: u32::MAX as usize,
             connect_timeout: Duration::from_secs(2),
             handshake_timeout: Duration::from_secs(2),
             backoff: (Duration::from_millis(25), Duration::from_secs(1)),
@@ -374,14 +376,16 @@ impl Inner {
         }
     }
 
-    fn limits(&self) -> Limits {
+    fn limits(&self, peer_max_message: usize) -> Limits {
         let config = &self.config;
-        Limits { in_flight: config.max_in_flight, queued_bytes: config.max_queued_bytes, message: config.max_message }
+        let message = config.max_message.min(peer_max_message);
+        Limits { in_flight: config.max_in_flight, queued_bytes: config.max_queued_bytes, message }
     }
 
     /// Creates the handle and the task state for an authenticated stream.
     fn connection(&self, opened: handshaking::AuthenticatedStream) -> (Arc<ConnectionHandle>, Connection) {
-        let calls = Arc::new(ConnectionHandle::new(opened.peer, self.counters.clone(), self.limits()));
+        let limits = self.limits(opened.max_message);
+        let calls = Arc::new(ConnectionHandle::new(opened.peer, self.counters.clone(), limits));
         let (env, counters) = (self.env.clone(), self.counters.clone());
         (calls.clone(), Connection::new(env, calls, counters, self.tuning(), opened.stream, opened.input))
     }
