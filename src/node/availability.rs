@@ -30,8 +30,8 @@ impl Availability for Node {
             return true;
         }
         let home = self.inner.config.node.region.as_str();
-        let is_met = |partition: &PartitionId| match requirement(level, &[owners_in(layout, *partition, bucket)], home)
-        {
+        let owners = |partition: &PartitionId| [owners_in_placement(layout, *partition, Some(bucket))];
+        let is_met = |partition: &PartitionId| match requirement(level, &owners(partition), home) {
             // Any member can be a fallback.
             Ok(needed) if sloppy => needed.groups().iter().all(|group| group.need <= members_up),
             Ok(needed) => needed.feasible(|store| up.is_up(store)).is_ok(),
@@ -42,8 +42,9 @@ impl Availability for Node {
     }
 }
 
-fn owners_in(layout: &Layout, partition: PartitionId, bucket: &Bucket) -> OwnersIn {
-    let sets = replicas_of(layout, partition, Some(bucket)).regions.into_iter();
+/// Returns a partition's owners for a bucket, or for the buckets with default settings.
+pub(super) fn owners_in_placement(layout: &Layout, partition: PartitionId, bucket: Option<&Bucket>) -> OwnersIn {
+    let sets = replicas_of(layout, partition, bucket).regions.into_iter();
     let regions = sets.map(|set| RegionOwners { region: set.region.into(), n: set.n.into(), owners: set.owners });
     OwnersIn { layout: layout.version(), regions: regions.collect() }
 }

@@ -7,6 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Node;
+use super::margin::{Impairment, Stopping, impaired_members};
+use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::peers::HEARTBEAT_EVERY;
 use crate::kv::admin::{DrainAdmin, DrainView, HintsLeft};
 use crate::platform::env::bugs;
@@ -34,6 +36,24 @@ impl Node {
             env.clock.sleep(POLL_INTERVAL).await;
         }
     }
+
+    /// Lists the reasons that stopping this node would make requests fail.
+    fn list_stop_risks(&self, snapshot: &LayoutSnapshot) -> Vec<String> {
+        let up = self.inner.peers.up();
+        let stays = |store| store != snapshot.me && Impairment::of(store, snapshot, &up).is_none();
+        // A single-node cluster has no remaining quorum to put at risk.
+        let live = snapshot.chain.live().iter().filter(|layout| layout.members().len() > 1);
+        let shortfalls = live.flat_map(|layout| unavailable_partitions(layout, stays));
+        let mut risks: Vec<String> = shortfalls.map(|shortfall| shortfall.to_string()).collect();
+        if risks.is_empty() {
+            return self.describe_buckets_without_margin(snapshot.newest(), Stopping::ThisNode).into_iter().collect();
+        }
+        // Explain why members that appear to be running were not counted.
+        let running =
+            impaired_members(snapshot, &up).into_iter().filter(|member| member.impairment != Impairment::Down);
+        risks.extend(running.map(|member| member.to_string()));
+        risks
+    }
 }
 
 impl DrainAdmin for Node {
@@ -41,7 +61,7 @@ impl DrainAdmin for Node {
         let inner = &self.inner;
         // Read this before the hints, so that a write finishing in between appears in one of the two.
         let under_way = inner.coordinator.in_flight() as u64;
-        let (me, up) = (inner.replica.identity().store(), inner.peers.up());
+        let up = inner.peers.up();
         let waiting = inner.replica.hints().targets().into_iter().filter(|(store, _)| up.is_up(*store));
         let hints: Vec<HintsLeft> = waiting
             .map(|(store, waiting)| HintsLeft { node: self.inner.layout_manager.name(store), keys: waiting.keys })
@@ -55,33 +75,7 @@ impl DrainAdmin for Node {
         } else {
             "drained"
         };
-        let snapshot = inner.layout_manager.snapshot();
-        // A single-node cluster has no remaining quorum to put at risk.
-        let live =
-            snapshot.iter().flat_map(|snapshot| snapshot.chain.live()).filter(|layout| layout.members().len() > 1);
-        // Exclude draining peers, which are about to stop, degraded peers, and recovering peers, because heartbeats do
-        // not report which of their partitions are unsynced.
-        let stays = |store| {
-            store != me
-                && up.degradation(store).is_none()
-                && up.get(store).is_some_and(|peer| peer.up && !peer.mood.draining && !peer.mood.in_doubt)
-        };
-        let short = live.flat_map(|layout| unavailable_partitions(layout, stays));
-        let mut risks: Vec<String> = short.map(|short| short.to_string()).collect();
-        let members = snapshot.iter().flat_map(|snapshot| snapshot.newest().members());
-        let in_doubt = members.filter(|member| up.get(member.store).is_some_and(|peer| peer.up && peer.mood.in_doubt));
-        let in_doubt: Vec<&str> = in_doubt.map(|member| member.name.as_str()).collect();
-        if !risks.is_empty() && !in_doubt.is_empty() {
-            let names = in_doubt.join(", ");
-            risks.push(format!(
-                "up, but not serving reads for partitions that are still syncing: {names} (see `quorate doctor`)"
-            ));
-        }
-        if !risks.is_empty() {
-            let members = snapshot.iter().flat_map(|snapshot| snapshot.newest().members());
-            let degraded = members.filter_map(|member| Some((&member.name, up.degradation(member.store)?)));
-            risks.extend(degraded.map(|(name, cause)| format!("{name} is up, but degraded: {cause}")));
-        }
+        let risks = inner.layout_manager.snapshot().map(|snapshot| self.list_stop_risks(&snapshot)).unwrap_or_default();
         DrainView { node: inner.config.node.name.clone(), state: state.into(), under_way, hints, risks }
     }
 

@@ -28,6 +28,7 @@ mod linearizable;
 mod list;
 #[cfg(feature = "http")]
 mod listeners;
+mod margin;
 mod mergeable;
 mod options;
 mod readiness;

@@ -4,15 +4,17 @@
 //! quorums. It then stays ready, so that a later fault elsewhere does not take it out of a load balancer. The
 //! exception is a node that is degraded in a way that its clients would notice.
 //!
-//! A rebuild cannot finish while a member is down. The node is then ready only provisionally, if the other replicas can
-//! serve its requests, and waits for the rebuild again when the member returns.
+//! A rebuild cannot finish while a member that it needs is down. The node is then ready only provisionally, if the other
+//! replicas can serve its requests, and waits for the rebuild again when the member returns.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tracing::info;
 
 use super::Node;
+use super::margin::{Stopping, impaired_members};
 use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
 use crate::dynamo::replica::WriteBlockReason;
 use crate::kv::{Error, ErrorCode};
@@ -20,8 +22,10 @@ use crate::platform::env::bugs;
 use crate::protocol::membership::degradation::Cause;
 use crate::protocol::ring::Member;
 use crate::protocol::ring::change::has_same_placement;
+use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::risk::unavailable_partitions;
-use crate::protocol::types::Mono;
+use crate::protocol::ring::sync::placements;
+use crate::protocol::types::{Mono, StoreId};
 
 /// Time for which a member must be unreachable before the node stops waiting for it. It covers the reconnect backoff
 /// and the time in which a peer still takes the previous process for alive.
@@ -65,7 +69,7 @@ pub(super) enum Obstacle {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Readiness {
     Waiting(Obstacle),
-    /// Ready until the missing members return and the node's rebuild can continue.
+    /// Ready until the members that the node's rebuild needs return.
     Provisional,
     /// Ready until the node drains or stops.
     Ready,
@@ -131,21 +135,28 @@ impl Node {
         }
     }
 
-    /// Lists the reasons that stopping another node may make quorums fail although this one is ready.
+    /// Lists the reasons that stopping another node may make requests fail although this one is ready.
     pub(super) fn list_readiness_gaps(&self) -> Vec<String> {
         let Some(snapshot) = self.inner.layout_manager.snapshot() else { return Vec::new() };
         let up = self.inner.peers.up();
-        let down = snapshot.newest().members().iter().filter(|member| !up.is_up(member.store));
-        let mut gaps: Vec<String> = down.map(|member| format!("{} is down", member.name)).collect();
-        let degraded =
-            |member: &Member| Some(format!("{} is degraded: {}", member.name, up.degradation(member.store)?));
-        gaps.extend(snapshot.newest().members().iter().filter_map(degraded));
+        let mut gaps: Vec<String> = impaired_members(&snapshot, &up).iter().map(ToString::to_string).collect();
+        let name = &self.inner.config.node.name;
+        gaps.extend(up.degradation(snapshot.me).map(|cause| format!("{name} is degraded: {cause}")));
         let voting = || self.check_voting(&snapshot).err().filter(|obstacle| *obstacle == Obstacle::NotVoting);
         gaps.extend(self.check_replicas(&snapshot).err().or_else(voting).map(|obstacle| obstacle.to_string()));
         let health = self.inner.replica.health();
         if health.is_read_only() || health.disk_space().is_below_reserve() {
             gaps.push("this node stores no new values, because its disk is full or has failed".into());
         }
+        let block = self.inner.replica.identity().write_block_reason().filter(|_| !health.is_read_only());
+        gaps.extend(block.map(|reason| format!("this node cannot coordinate writes: {reason}")));
+        let quarantined = health.quarantined().len();
+        if quarantined > 0 {
+            gaps.push(format!(
+                "this node cannot read {quarantined} keys until it has fetched them from the other owners"
+            ));
+        }
+        gaps.extend(self.describe_buckets_without_margin(snapshot.newest(), Stopping::AnyNode));
         gaps
     }
 
@@ -191,19 +202,68 @@ impl Node {
             Ok(missing) => missing,
             Err(obstacle) => return Readiness::Waiting(replicas.err().unwrap_or(obstacle)),
         };
-        match replicas {
-            // Layout changes need every member, so they are not awaited while one is missing.
-            Ok(()) if !missing.is_empty() => Readiness::Ready,
-            Ok(()) => self.check_voting(snapshot).map_or_else(Readiness::Waiting, |()| Readiness::Ready),
-            Err(obstacle) if missing.is_empty() => Readiness::Waiting(obstacle),
-            Err(_) if self.can_serve_from_other_replicas(snapshot) => Readiness::Provisional,
-            Err(cause) => Readiness::Waiting(Obstacle::Stalled { cause: cause.into(), missing: missing.join(", ") }),
+        let Err(obstacle) = replicas.and_then(|()| self.check_voting(snapshot)) else { return Readiness::Ready };
+        let needed = self.missing_members_needed(&obstacle, snapshot, missing);
+        match obstacle {
+            _ if needed.is_empty() => Readiness::Waiting(obstacle),
+            // The node's replicas count, so it does not wait for what cannot happen.
+            Obstacle::NotVoting | Obstacle::ChangePending(_) => Readiness::Ready,
+            _ if self.can_serve_from_other_replicas(snapshot) => Readiness::Provisional,
+            cause => Readiness::Waiting(Obstacle::Stalled { cause: cause.into(), missing: needed.join(", ") }),
         }
     }
 
-    /// Checks that each member counts this node or has been unreachable for long enough, and returns the names of the
-    /// latter.
-    fn check_contact<'a>(&self, snapshot: &'a LayoutSnapshot, serving_since: Mono) -> Result<Vec<&'a str>, Obstacle> {
+    /// Returns the names of the `missing` members without which `obstacle` cannot go away.
+    fn missing_members_needed<'a>(
+        &self,
+        obstacle: &Obstacle,
+        snapshot: &LayoutSnapshot,
+        missing: Vec<&'a Member>,
+    ) -> Vec<&'a str> {
+        let stores: BTreeSet<StoreId> = missing.iter().map(|member| member.store).collect();
+        let needed = match obstacle {
+            _ if stores.is_empty() => stores,
+            Obstacle::Unsynced(_) => self.members_needed_for_resync(snapshot, &stores),
+            Obstacle::Rebuilding(_) | Obstacle::ChangePending(_) => {
+                snapshot.view().pending_steps().into_iter().map(|(store, _)| store).collect()
+            }
+            // An acceptor that lost its votes asks every member, and a layout that makes this node a voter may not be
+            // planned while one is down.
+            _ => stores,
+        };
+        missing.into_iter().filter(|member| needed.contains(&member.store)).map(|member| member.name.as_str()).collect()
+    }
+
+    /// Returns the `missing` members that hold up an unsynced partition. An owner needs all other owners. Any other
+    /// node needs a majority of them, to learn their GC state.
+    fn members_needed_for_resync(&self, snapshot: &LayoutSnapshot, missing: &BTreeSet<StoreId>) -> BTreeSet<StoreId> {
+        let live = snapshot.chain.live();
+        let buckets = placements(live);
+        let mut needed = BTreeSet::new();
+        for partition in self.inner.replica.health().unsynced() {
+            for bucket in &buckets {
+                let sets: Vec<Vec<StoreId>> = live
+                    .iter()
+                    .map(|layout| replicas_of(layout, partition, bucket.as_ref()).stores().collect())
+                    .collect();
+                let is_owner = sets.iter().any(|owners| owners.contains(&snapshot.me));
+                for owners in sets {
+                    let absent: Vec<StoreId> = owners.iter().copied().filter(|store| missing.contains(store)).collect();
+                    if is_owner || 2 * absent.len() >= owners.len() {
+                        needed.extend(absent);
+                    }
+                }
+            }
+        }
+        needed
+    }
+
+    /// Checks that each member counts this node or has been unreachable for long enough, and returns the latter.
+    fn check_contact<'a>(
+        &self,
+        snapshot: &'a LayoutSnapshot,
+        serving_since: Mono,
+    ) -> Result<Vec<&'a Member>, Obstacle> {
         let (peers, now) = (&self.inner.peers, self.inner.env.clock.now());
         let (up, members, mut missing) = (peers.up(), snapshot.newest().members(), Vec::new());
         let has_grace = !self.breaks(bugs::READY_WITHOUT_CONTACT_GRACE);
@@ -220,7 +280,7 @@ impl Node {
             if has_grace && now.since(status.since) < CONTACT_GRACE {
                 return Err(Obstacle::NoContact(member.name.clone()));
             }
-            missing.push(member.name.as_str());
+            missing.push(member);
         }
         let is_isolated = !missing.is_empty() && !peers.has_reached_cluster();
         if is_isolated && now.since(serving_since) < ISOLATION_GRACE { Err(Obstacle::Isolated) } else { Ok(missing) }
@@ -239,9 +299,8 @@ impl Node {
         Ok(())
     }
 
-    /// Checks that this node can vote on replacing another, and that the layout that made it a voter is complete. Every
-    /// member has then dropped the layouts that lack this node. A change that moves data is not awaited, because it can
-    /// take hours.
+    /// Checks that this node can vote on replacing another, and that the layout that made it a voter is complete. The
+    /// layouts that lack this node are then dropped. A change that moves data is not awaited, because it can take hours.
     fn check_voting(&self, snapshot: &LayoutSnapshot) -> Result<(), Obstacle> {
         let (live, newest) = (snapshot.chain.live(), snapshot.newest());
         let is_voter = snapshot.chain.voters().iter().any(|(_, store)| *store == snapshot.me);

@@ -67,7 +67,7 @@ pub(super) async fn drain(args: DrainArgs) -> Result<(), Failure> {
             let text =
                 format!("{name} is drained, but without it there are too few replicas: {}", view.risks.join("; "));
             let undo = format!("`quorate drain --node {name} --undo` cancels the drain");
-            let next = format!("first restart the nodes that `quorate status` shows as down; {undo}");
+            let next = format!("first resolve this; `quorate status` shows the members that are down; {undo}");
             Err(Failure::new(Exit::Quorum, text, next))
         }
         _ => {

@@ -30,7 +30,8 @@ pub trait NodeView:
     /// consider it up, and its replicas count toward quorums. Needs no quorum, since an isolated node still accepts
     /// writes at W = 1.
     fn ready(&self) -> Result<(), String>;
-    /// Lists what a ready node lacks, such as members that are down. Stop another node only if the list is empty.
+    /// Lists what would make requests fail if another node stopped, such as members that are down or have a full disk.
+    /// Stop another node only if the list is empty.
     fn readiness_gaps(&self) -> Vec<String> {
         Vec::new()
     }

@@ -81,7 +81,8 @@ pub(super) const TABLE: &[Endpoint] = &[
         requires: Requirement::Public,
         description: "Check that the node serves clients, the members that it can reach consider it up, and its \
             replicas count toward quorums. Needs no quorum. Returns 503 with the reason until then, and while the \
-            node drains. Lines after `ok` list what a ready node lacks, such as members that are down",
+            node drains. Lines after `ok` list what would make requests fail if another node stopped, such as \
+            members that are down or have a full disk",
         answers: &[ok(&[TEXT])],
         problems: &[&[of(ErrorCode::NotServing)]],
         serve: Some(|call| immediate(ready(&call))),
