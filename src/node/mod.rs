@@ -325,6 +325,7 @@ impl Node {
         let gossip = Arc::new(gossiper.clone());
         coordinator.serve_relayed_writes();
         coordinator.serve_expiring_writes();
+        coordinator.serve_merkle_slices();
         let page_cache_bytes = node_options.resources.responses / 2;
         let proposer =
             Proposer::start(&env, &replica, &peers, &layout_manager, &coordinator, &metrics, page_cache_bytes);

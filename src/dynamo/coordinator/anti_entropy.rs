@@ -1,7 +1,9 @@
-//! Serves Merkle tree comparisons for anti-entropy. No state is kept between requests.
+//! Serves Merkle tree comparisons for anti-entropy. Only `slices` keeps state between requests, as a cache.
 //!
 //! Comparisons require a single live layout. An unreadable partition is left out of the reply and does not affect the
 //! others.
+
+mod slices;
 
 use std::collections::BTreeMap;
 

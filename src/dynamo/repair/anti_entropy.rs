@@ -10,6 +10,8 @@
 //! rests after each request and its repairs (see `pacer`). An unfinished round is retried in one to two minutes. The
 //! worker backs off when a storage queue is full. Degraded peers are compared last.
 
+mod slices;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -527,12 +529,24 @@ impl AntiEntropy {
         done: &mut Repaired,
     ) -> Result<(), RepairError> {
         let Inner { replica, .. } = &*self.inner;
+        walk.stop_at_leaves();
         loop {
             permit.next_step().await;
             self.check_layout_unchanged(snapshot)?;
             let wanted = walk.next_reads(replica.first_hour());
             if wanted.is_empty() {
-                return Ok(());
+                let leaves = walk.take_leaves();
+                let params = walk.params();
+                let comparison = slices::Comparison { worker: self, snapshot, peer, params, scope };
+                match comparison.run(permit, leaves.clone(), done).await? {
+                    slices::Ending::Compared { unfinished } => {
+                        walk.mark_unfinished(&unfinished);
+                        return Ok(());
+                    }
+                    // Both sides then scan the partitions again for each request.
+                    slices::Ending::Unsupported => walk.descend_into(&leaves),
+                }
+                continue;
             }
             let mut read: BTreeMap<PartitionId, Surveyed> = BTreeMap::new();
             for item in wanted {

@@ -139,6 +139,8 @@ struct Inner {
     queues: Vec<mpsc::Sender<Op>>,
     /// The timing of each shard, in the order of `queues`.
     shard_activity: Vec<Arc<Activity>>,
+    /// What comparisons need from each shard, in the order of `queues`.
+    key_facts: Vec<compare::KeyFacts>,
     readers: Readers,
     /// Number of digest reads that missed the caches.
     digest_misses: AtomicU32,
@@ -204,6 +206,7 @@ impl Replica {
         let next_keys = Arc::new(list::NextKeys::new(options.partitions));
         let change_logs = Arc::new(change_log::ChangeLogs::open(&*storage, env.clock.wall(), options.max_clock_drift)?);
         let (mut queues, mut shard_activity) = (Vec::new(), Vec::new());
+        let mut key_facts = Vec::new();
         let mut threads = Vec::new();
         let mut readers = Readers::default();
         let spawn_error = |error| StorageError::Io(format!("cannot start a storage thread: {error}"));
@@ -218,7 +221,12 @@ impl Replica {
                 env.clone(),
                 options,
             );
-            shard.classes = class::Classes::new(recorded.clone());
+            shard.classes = Arc::new(class::Classes::new(recorded.clone()));
+            key_facts.push(compare::KeyFacts {
+                grid: shard.grid(),
+                classes: Arc::clone(&shard.classes),
+                recent: Arc::clone(&shard.recent),
+            });
             shard.gc_states = Arc::clone(&books);
             shard.snapshotting = Arc::clone(&snapshotting);
             shard.observers = observers.clone();
@@ -257,6 +265,7 @@ impl Replica {
                 metrics: Arc::clone(metrics),
                 queues,
                 shard_activity,
+                key_facts,
                 readers,
                 digest_misses: AtomicU32::new(0),
                 buggify: env.buggify.clone(),

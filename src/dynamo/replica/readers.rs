@@ -1,5 +1,5 @@
-//! Threads for point reads that miss the caches and for change logs, so that they neither wait for a log sync nor
-//! delay one.
+//! Threads for point reads that miss the caches, change logs and anti-entropy, so that they neither wait for a log sync
+//! nor delay one.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;

@@ -11,7 +11,7 @@
 //! `QUEUE` bounds the queue; when it is full, writes are rejected before they get a dot. `BATCH` bounds a batch.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -210,7 +210,7 @@ pub(super) struct Shard {
     pub(super) durability: Durability,
     /// Number of partitions in the ring.
     pub(super) partitions: u32,
-    pub(super) classes: Classes,
+    pub(super) classes: Arc<Classes>,
     pub(super) gc_states: Arc<GcStates>,
     pub(super) snapshotting: Arc<Snapshotting>,
     /// Maximum clock difference between nodes.
@@ -219,7 +219,7 @@ pub(super) struct Shard {
     pub(super) observers: Observers,
     pub(super) change_logs: Arc<ChangeLogs>,
     pub(super) next_keys: Arc<super::list::NextKeys>,
-    recent: Mutex<RecentWrites>,
+    pub(super) recent: Arc<Mutex<RecentWrites>>,
     clock: NodeClock,
     era: u64,
 }
@@ -236,7 +236,6 @@ impl Shard {
     ) -> Self {
         // A placeholder: the first write sees a different `era` and restarts the clock from the stored lease.
         let clock = NodeClock::starting_after(Stamp(0));
-        let (classes, recent) = (Classes::default(), Mutex::default());
         let ReplicaOptions { durability, partitions, max_clock_drift: drift, .. } = *options;
         Self {
             storage,
@@ -247,7 +246,7 @@ impl Shard {
             env,
             durability,
             partitions,
-            classes,
+            classes: Arc::default(),
             gc_states: Arc::default(),
             snapshotting: Arc::default(),
             drift,
@@ -255,7 +254,7 @@ impl Shard {
             observers: Observers::default(),
             change_logs: Arc::default(),
             next_keys: Arc::default(),
-            recent,
+            recent: Arc::default(),
             clock,
             era: u64::MAX,
         }
@@ -496,15 +495,6 @@ impl Shard {
         // The index entry gives the old Merkle contribution. Without it, rebuild the leaf.
         let unknown = indexed.is_none() && !matches!((entry, lost), (Ok(None), false));
         Loaded { object: Object::new(), stored: indexed, dirty: None, unknown }
-    }
-
-    fn recent(&self) -> MutexGuard<'_, RecentWrites> {
-        self.recent.lock()
-    }
-
-    /// Returns whether the key was written so recently that replication may still be in flight.
-    pub(super) fn was_written_recently(&self, now: Mono, stored: &[u8]) -> bool {
-        self.recent().has(now, stored)
     }
 
     pub(super) fn check_writable(&self) -> Result<(), ReplicaError> {
@@ -763,7 +753,7 @@ impl Shard {
         let now = self.env.clock.now();
         for (stored, entry) in loaded {
             let Some(Dirty { record, partition, leaf, .. }) = entry.dirty else { continue };
-            self.recent().record_write(now, &stored);
+            self.recent.lock().record_write(now, &stored);
             let class = if hung { self.classes.of(&bucket_prefix_of(&stored)) } else { 0 };
             let leaf_at = |hour| place::leaf_key(partition, class, hour, leaf);
             let before = entry.stored.map(|(digest, hour)| (hour, leaf_element(&stored, &digest)));

@@ -18,6 +18,7 @@ pub(crate) mod holders;
 pub mod layouts;
 pub mod lists;
 pub mod merkle;
+pub(crate) mod merkle_slices;
 pub(crate) mod probes;
 pub(crate) mod relay;
 pub mod snapshot;

@@ -15,9 +15,10 @@
 //! **Properties.**
 //!
 //! - Leaves are sums, so the trees of several placement classes and expiry hours can be added (`tree`).
+//! - Each side scans the keys of a partition once, however many differ (`slice`).
 //! - Expiry never appears as a difference (`hour`).
 //! - A fingerprint collision hides a difference for one round only (`salt`).
-//! - The responder is stateless, so requests can be retried and keys may change between steps. A key that differs
+//! - Each request is self-contained, so it can be retried and keys may change between steps. A key that differs
 //!   throughout is found, and one that is equal throughout is never reported.
 //! - Recently written keys are skipped, because their replication may still be in flight.
 //!
@@ -36,6 +37,7 @@ mod node;
 mod responder;
 mod salt;
 mod scan;
+mod slice;
 mod tree;
 mod walk;
 
@@ -52,6 +54,7 @@ pub use node::{LEAF_DEPTH, MAX_DEPTH, MerkleNode};
 pub use responder::{MerkleResponder, answer_roots};
 pub use salt::FingerprintWidth;
 pub use scan::{MAX_SCAN_BYTES, MerkleEntry, MerkleReadPlan, MerkleReadResult, MerkleScan};
+pub(crate) use slice::{DifferingLeaves, LeafSet, Slice, SliceBudget, SliceBuilder, SliceRange};
 pub use tree::{Root, Tree};
 pub use walk::{Difference, Exchange, InvalidMerkleReply, Walk};
 

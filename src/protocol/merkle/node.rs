@@ -17,7 +17,7 @@ pub const MAX_DEPTH: u32 = LEAF_DEPTH + 16;
 pub struct MerkleNode(u64);
 
 /// A key's position in the tree: the ID of its node at [`MAX_DEPTH`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Position(u64);
 
 impl Position {

@@ -61,6 +61,25 @@ pub(super) struct ScannedKey {
     pub(super) stored: Bytes,
 }
 
+/// A key with its hashes under one salt.
+#[derive(Debug)]
+pub(super) struct HashedKey {
+    pub(super) position: Position,
+    pub(super) stored: Bytes,
+    element: u128,
+    fingerprint: KeyFingerprint,
+}
+
+impl HashedKey {
+    pub(super) fn new(salt: &Salt, entry: &MerkleEntry) -> Self {
+        let element = leaf_element(&entry.stored, &entry.digest);
+        let (path, key) = salt.key(&entry.stored);
+        let fingerprint =
+            KeyFingerprint { key, element: if entry.is_fresh { EXCLUDED } else { salt.element(element) } };
+        Self { position: Position::new(entry.leaf, path), stored: entry.stored.clone(), element, fingerprint }
+    }
+}
+
 /// Key list of a scanned tree node.
 #[derive(Clone, Debug)]
 pub(super) enum Keys {
@@ -122,19 +141,18 @@ impl MerkleScan {
         if !self.needs_leaf(entry.leaf) || !self.terms.includes(entry.class, entry.hour) {
             return;
         }
-        let element = leaf_element(&entry.stored, &entry.digest);
-        let (path, key) = self.salt.key(&entry.stored);
-        let position = Position::new(entry.leaf, path);
-        let fingerprint =
-            KeyFingerprint { key, element: if entry.is_fresh { EXCLUDED } else { self.salt.element(element) } };
+        let key = HashedKey::new(&self.salt, entry);
         for depth in &self.depths {
-            if let Some(node) = self.nodes.get_mut(&position.at(*depth)) {
-                if *depth < MAX_DEPTH {
-                    let child = &mut node.children[position.at(depth + 1).index()];
-                    *child = child.wrapping_add(element);
-                }
-                node.list(fingerprint, &entry.stored, &mut self.bytes_left);
+            if let Some(node) = self.nodes.get_mut(&key.position.at(*depth)) {
+                node.add(*depth, &key, &mut self.bytes_left);
             }
+        }
+    }
+
+    /// Completes the scan from keys that are already grouped by node.
+    pub(super) fn fill<'a>(&mut self, keys_of: impl Fn(MerkleNode) -> &'a [HashedKey]) {
+        for (id, node) in &mut self.nodes {
+            keys_of(*id).iter().for_each(|key| node.add(id.depth(), key, &mut self.bytes_left));
         }
     }
 
@@ -148,6 +166,14 @@ const fn memory_cost(stored: &Bytes) -> usize {
 }
 
 impl ScannedNode {
+    fn add(&mut self, depth: u32, key: &HashedKey, capacity: &mut usize) {
+        if depth < MAX_DEPTH {
+            let child = &mut self.children[key.position.at(depth + 1).index()];
+            *child = child.wrapping_add(key.element);
+        }
+        self.list(key.fingerprint, &key.stored, capacity);
+    }
+
     fn list(&mut self, fingerprint: KeyFingerprint, stored: &Bytes, capacity: &mut usize) {
         let Keys::Listed(keys) = &mut self.keys else { return };
         let full = keys.len() >= self.max_keys;

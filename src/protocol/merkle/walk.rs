@@ -15,9 +15,10 @@ use super::messages::{
     CompareParams, KEYS_MAX, KeyComparison, MerkleAnswer, MerkleQuery, MerkleReply, MerkleRequest, NODES_MAX,
     REQUEST_MAX,
 };
-use super::node::{MAX_DEPTH, MerkleNode};
+use super::node::{LEAF_DEPTH, MAX_DEPTH, MerkleNode, Position};
 use super::salt::Salt;
 use super::scan::{Keys, MerkleReadPlan, MerkleReadResult};
+use super::slice::DifferingLeaves;
 use crate::protocol::types::PartitionId;
 
 /// Maximum number of keys to compare directly. For more, comparing children first is cheaper: it costs four
@@ -78,6 +79,8 @@ pub struct Walk {
     taken: Vec<PendingNode>,
     sent: Vec<SentQuery>,
     unfinished: BTreeSet<PartitionId>,
+    /// The differing leaves found so far, if the walk stops at them.
+    leaves: Option<DifferingLeaves>,
 }
 
 impl Walk {
@@ -88,7 +91,38 @@ impl Walk {
         let mut open: Vec<PendingNode> = differ.into_iter().map(open).collect();
         open.reverse();
         let salt = terms.salt();
-        Self { params: terms, salt, open, taken: Vec::new(), sent: Vec::new(), unfinished: BTreeSet::new() }
+        let unfinished = BTreeSet::new();
+        Self { params: terms, salt, open, taken: Vec::new(), sent: Vec::new(), unfinished, leaves: None }
+    }
+
+    /// Starts a walk below leaves that differ.
+    pub(crate) fn below(terms: CompareParams, leaves: &DifferingLeaves) -> Self {
+        let mut walk = Self::new(terms, []);
+        walk.descend_into(leaves);
+        walk
+    }
+
+    /// Makes the walk end at the leaves, so that it scans no keys. [`Walk::take_leaves`] returns those that differ.
+    pub(crate) fn stop_at_leaves(&mut self) {
+        self.leaves.get_or_insert_default();
+    }
+
+    /// Returns the leaves at which the walk has stopped. It stops at no more.
+    pub(crate) fn take_leaves(&mut self) -> DifferingLeaves {
+        self.leaves.take().unwrap_or_default()
+    }
+
+    /// Continues the walk below `leaves`.
+    pub(crate) fn descend_into(&mut self, leaves: &DifferingLeaves) {
+        for (partition, leaves) in leaves.iter().rev() {
+            let nodes = leaves.iter().map(|leaf| Position::new(leaf, 0).at(LEAF_DEPTH));
+            self.open.extend(nodes.map(|node| PendingNode { partition: *partition, node, split: false }));
+        }
+    }
+
+    /// Records partitions that were not fully compared below the leaves.
+    pub(crate) fn mark_unfinished(&mut self, partitions: &BTreeSet<PartitionId>) {
+        self.unfinished.extend(partitions);
     }
 
     /// Returns the comparison parameters.
@@ -212,6 +246,7 @@ impl Walk {
     pub fn abort(&mut self) {
         self.requeue();
         self.unfinished.extend(self.open.drain(..).map(|open| open.partition));
+        self.unfinished.extend(self.leaves.take().into_iter().flat_map(BTreeMap::into_keys));
     }
 
     fn process_answers(
@@ -264,7 +299,14 @@ impl Walk {
             (MerkleAnswer::Children(differ), None) => {
                 let children = open.node.children().into_iter().flatten().enumerate();
                 let children = children.filter(|(at, _)| differ >> at & 1 == 1).map(|(_, node)| node);
-                self.open.extend(children.map(|node| PendingNode { node, split: false, ..open }));
+                for node in children {
+                    match &mut self.leaves {
+                        Some(leaves) if node.depth() == LEAF_DEPTH => {
+                            leaves.entry(open.partition).or_default().insert(node.leaves().start as u8);
+                        }
+                        _ => self.open.push(PendingNode { node, split: false, ..open }),
+                    }
+                }
             }
             (MerkleAnswer::Keys { marks, names }, Some(keys)) if marks.len() == keys.len() => {
                 let mut differ: BTreeMap<Bytes, Exchange> = BTreeMap::new();

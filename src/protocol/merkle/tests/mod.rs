@@ -4,6 +4,7 @@ mod bandwidth;
 mod bounds;
 mod laws;
 mod refusals;
+mod slices;
 
 use std::collections::{BTreeMap, BTreeSet};
 
