@@ -9,7 +9,7 @@ use crate::cli::support::output::{Failure, OutputStyle, json, print, table};
 use crate::kv::admin::{GcBlocker, TombstonesView};
 
 pub(super) const TOMBSTONES: &str = "\
-Queries every member, or only the nodes given with --admin. Each node reports its last scan of
+Queries every member, or only the nodes given with --admin. Each node reports the current backlog of
 the partitions whose garbage collection it coordinates. WAITING counts tombstones, and RIPE those older than
 node.collect.linger. A tombstone is removed once every replica and every possible hint holder has confirmed it. Nodes
 that cannot confirm are listed.

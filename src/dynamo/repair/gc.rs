@@ -15,6 +15,7 @@
 //! after a quarter of `linger`, or within a minute if it has eligible tombstones, in chunks of 1,024 index entries, 64
 //! records or 4 MiB. The worker rests after each partition for the time of its scan (see `pacer`).
 
+mod backlog;
 mod former_holders;
 mod step;
 
@@ -164,6 +165,7 @@ impl Reaper {
         };
         let this = Self { inner: Arc::new(inner) };
         this.inner.env.tasks.spawn(this.clone().run());
+        this.inner.env.tasks.spawn(this.clone().run_census());
         this
     }
 
@@ -171,12 +173,6 @@ impl Reaper {
     #[must_use]
     pub fn grace_period(&self) -> Duration {
         self.inner.grace_period
-    }
-
-    /// Returns the GC backlog of the partitions this node coordinates, as of their last scans.
-    #[must_use]
-    pub fn backlog(&self) -> BTreeMap<PartitionId, GcBacklog> {
-        self.lock_state().backlog.clone()
     }
 
     fn lock_state(&self) -> MutexGuard<'_, PassState> {
@@ -283,9 +279,9 @@ impl Reaper {
     }
 
     fn update_gauges(&self) {
-        let memory = self.lock_state();
-        let sum: u64 = memory.backlog.values().map(|waits| waits.deletions).sum();
-        let held_up = memory.backlog.values().filter(|waits| waits.held_up.is_some()).count();
+        let backlog = self.backlog();
+        let sum: u64 = backlog.values().map(|waits| waits.deletions).sum();
+        let held_up = backlog.values().filter(|waits| waits.held_up.is_some()).count();
         let metrics = &self.inner.metrics.collect;
         metrics.waiting.set(i64::try_from(sum).unwrap_or(i64::MAX));
         metrics.held_up.set(i64::try_from(held_up).unwrap_or(i64::MAX));

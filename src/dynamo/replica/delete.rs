@@ -236,6 +236,7 @@ impl Shard {
         let grid = self.grid();
         for stored in keys {
             let entry = self.storage.get(Keyspace::Index, stored).ok().flatten();
+            self.uncount_deleted(partition, stored, entry.as_deref());
             let known = entry.as_deref().and_then(index_digest).or_else(|| {
                 let record = self.storage.get(Keyspace::Objects, stored).ok().flatten()?;
                 let digest = digest_of_record(&record);

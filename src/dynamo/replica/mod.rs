@@ -9,6 +9,7 @@
 mod activity;
 mod audit;
 mod bucket_names;
+mod census;
 mod change_log;
 mod claim;
 mod class;
@@ -131,6 +132,7 @@ struct Inner {
     health: Arc<Health>,
     hints: Arc<HintStats>,
     gc_states: Arc<gc::GcStates>,
+    census: Arc<census::Census>,
     snapshotting: Arc<snapshot::Snapshotting>,
     observers: observer::Observers,
     change_logs: Arc<change_log::ChangeLogs>,
@@ -201,6 +203,7 @@ impl Replica {
         let hints = Arc::new(hints::open(&*storage, options)?);
         metrics.hints.unreadable.inc_by(hints.unreadable());
         let books = Arc::new(gc::GcStates::open(&*storage, options.partitions)?);
+        let census = Arc::new(census::Census::new(options.partitions));
         let snapshotting = Arc::<snapshot::Snapshotting>::default();
         let observers = observer::Observers::default();
         let next_keys = Arc::new(list::NextKeys::new(options.partitions));
@@ -228,6 +231,7 @@ impl Replica {
                 recent: Arc::clone(&shard.recent),
             });
             shard.gc_states = Arc::clone(&books);
+            shard.census = Arc::clone(&census);
             shard.snapshotting = Arc::clone(&snapshotting);
             shard.observers = observers.clone();
             shard.change_logs = Arc::clone(&change_logs);
@@ -258,6 +262,7 @@ impl Replica {
                 health,
                 hints,
                 gc_states: books,
+                census,
                 snapshotting,
                 observers,
                 change_logs,

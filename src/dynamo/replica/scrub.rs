@@ -22,6 +22,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use bytes::Bytes;
 use tracing::{error, warn};
 
+use super::census::is_flagged;
 use super::class::bucket_prefix_of;
 use super::index::{index_digest, index_entry};
 use super::place::{Place, leaf_key, name_of, range_of};
@@ -173,6 +174,9 @@ impl Shard {
                 Ok((digest, hour, rewritten)) => {
                     if let Some(rewritten) = rewritten {
                         self.next_keys.forget(place.partition, &place.stored);
+                        if is_flagged(&rewritten) {
+                            self.census.restart(partition);
+                        }
                         batch.put(Keyspace::Index, place.stored.clone(), rewritten);
                         if let Entry::Valid(_, found) = entry {
                             done.disagreed += 1;

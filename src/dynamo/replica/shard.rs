@@ -18,6 +18,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tracing::error;
 
+use super::census::{Census, grace_start, is_flagged};
 use super::change_log::{Appended, ChangeLogs};
 use super::class::{Classes, bucket_prefix_of};
 use super::gc::GcStates;
@@ -42,7 +43,7 @@ use crate::protocol::causality::{
 use crate::protocol::gc::{Epoch, GcState};
 use crate::protocol::merkle::{hour_of, leaf_element};
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Digest, Mono, PartitionId, Stamp, StoreId};
+use crate::protocol::types::{Digest, Mono, PartitionId, Stamp, StoreId, Wall};
 
 /// Maximum queued operations per shard.
 pub(super) const QUEUE: usize = 4096;
@@ -166,6 +167,8 @@ pub(super) struct Loaded {
     pub(super) object: Object,
     /// The stored object's digest and expiry hour, if there is one.
     stored: Option<(Digest, u32)>,
+    /// The [`grace_start`] under which the census counts the stored object.
+    counted: Option<Wall>,
     /// The pending change, if any.
     dirty: Option<Dirty>,
     /// Whether the key's current Merkle contribution is unknown, so that its leaf must be rebuilt.
@@ -212,6 +215,7 @@ pub(super) struct Shard {
     pub(super) partitions: u32,
     pub(super) classes: Arc<Classes>,
     pub(super) gc_states: Arc<GcStates>,
+    pub(super) census: Arc<Census>,
     pub(super) snapshotting: Arc<Snapshotting>,
     /// Maximum clock difference between nodes.
     pub(super) drift: Duration,
@@ -248,6 +252,7 @@ impl Shard {
             partitions,
             classes: Arc::default(),
             gc_states: Arc::default(),
+            census: Arc::default(),
             snapshotting: Arc::default(),
             drift,
             replies: ReplySender::default(),
@@ -462,13 +467,14 @@ impl Shard {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
             Entry::Vacant(entry) => {
                 let found = match self.read(place)? {
-                    None => Loaded { object: Object::new(), stored: None, dirty: None, unknown: false },
+                    None => Loaded { object: Object::new(), stored: None, counted: None, dirty: None, unknown: false },
                     Some(record) => {
                         let digest = digest_of_record(&record);
                         let object =
                             decode_object(record).map_err(|error| self.quarantine(place, &error.to_string()))?;
                         let hour = hour_of(object.horizon());
-                        Loaded { object, stored: Some((digest, hour)), dirty: None, unknown: false }
+                        let counted = grace_start(&object);
+                        Loaded { object, stored: Some((digest, hour)), counted, dirty: None, unknown: false }
                     }
                 };
                 Ok(entry.insert(found))
@@ -481,6 +487,10 @@ impl Shard {
     fn load_for_recovery(&self, place: &Place) -> Loaded {
         let entry = self.storage.get(Keyspace::Index, &place.stored);
         let indexed = entry.as_ref().ok().and_then(Option::as_ref).and_then(|entry| index_digest(entry));
+        if entry.as_ref().map_or(true, |entry| entry.as_deref().is_some_and(is_flagged)) {
+            // It is not known whether the census has counted the object.
+            self.census.restart(place.partition);
+        }
         let record = self.storage.get(Keyspace::Objects, &place.stored);
         let lost = !matches!(record, Ok(None));
         if let Ok(Some(record)) = record {
@@ -489,12 +499,12 @@ impl Shard {
                 let actual = (digest, hour_of(object.horizon()));
                 // If index and record disagree, the leaf could reflect either, so rebuild it.
                 let unknown = indexed.is_some_and(|indexed| indexed != actual);
-                return Loaded { object, stored: (!unknown).then_some(actual), dirty: None, unknown };
+                return Loaded { object, stored: (!unknown).then_some(actual), counted: None, dirty: None, unknown };
             }
         }
         // The index entry gives the old Merkle contribution. Without it, rebuild the leaf.
         let unknown = indexed.is_none() && !matches!((entry, lost), (Ok(None), false));
-        Loaded { object: Object::new(), stored: indexed, dirty: None, unknown }
+        Loaded { object: Object::new(), stored: indexed, counted: None, dirty: None, unknown }
     }
 
     pub(super) fn check_writable(&self) -> Result<(), ReplicaError> {
@@ -754,6 +764,7 @@ impl Shard {
         for (stored, entry) in loaded {
             let Some(Dirty { record, partition, leaf, .. }) = entry.dirty else { continue };
             self.recent.lock().record_write(now, &stored);
+            self.census.record_change(partition, &stored, entry.counted, grace_start(&entry.object));
             let class = if hung { self.classes.of(&bucket_prefix_of(&stored)) } else { 0 };
             let leaf_at = |hour| place::leaf_key(partition, class, hour, leaf);
             let before = entry.stored.map(|(digest, hour)| (hour, leaf_element(&stored, &digest)));

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// Tombstone GC inspection. The default implementation reports no tombstones.
 pub trait TombstoneAdmin: Send + Sync {
-    /// Returns the backlog of the partitions whose GC this node coordinates, as of its last scan of each.
+    /// Returns the current backlog of the partitions whose GC this node coordinates.
     fn tombstones_view(&self) -> TombstonesView {
         TombstonesView::default()
     }
