@@ -1,8 +1,12 @@
-//! Server processes with damaged files, deleted data, blocked logs, large responses and unusual clients.
+//! Server processes with damaged files, deleted data, blocked logs, large records and responses, and unusual clients.
 
+mod backlog;
 mod damage;
 mod lost_files;
+mod margin;
 mod memory;
+mod merged_records;
+mod repair_cost;
 mod space;
 mod stalls;
 
@@ -18,7 +22,7 @@ use quorate::quorum::Level;
 use quorate::types::ObjectId;
 
 use crate::support::data::{self, read, write};
-use crate::support::process::quorate;
+use crate::support::process::{quorate, stderr};
 use crate::support::server::{Server, pause};
 
 fn cluster(size: usize, root: &Path) -> Vec<Server> {
@@ -75,6 +79,32 @@ fn has_warning(status: &Status, code: &str) -> bool {
 
 fn admin(server: &Server, args: &[&str]) -> Output {
     quorate(args).args(["--admin", &server.admin_address()]).output().unwrap()
+}
+
+async fn metric(server: &Server, name: &str) -> u64 {
+    try_metric(server, name).await.unwrap()
+}
+
+async fn try_metric(server: &Server, name: &str) -> Option<u64> {
+    let text = server.client().metrics().await.ok()?;
+    text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+}
+
+/// Runs `quorate fault` on all nodes.
+fn fault(servers: &[Server], action: &[&str]) {
+    let admins = servers.iter().map(Server::admin_address).collect::<Vec<_>>().join(",");
+    let output = quorate(["fault"]).args(action).args(["--admin", &admins, "--timeout=20s"]).output().unwrap();
+    assert!(output.status.success(), "{}", stderr(&output));
+}
+
+/// Configures a cluster whose nodes are named `n1`, `n2` and so on, and accept faults.
+fn named_cluster(size: usize, root: &Path) -> Vec<Server> {
+    let mut servers = cluster(size, root);
+    for (server, number) in servers.iter_mut().zip(1..) {
+        server.set("node.name", &format!("n{number}"));
+        server.flags.push("--enable-faults".into());
+    }
+    servers
 }
 
 async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {

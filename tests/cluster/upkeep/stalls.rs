@@ -12,7 +12,7 @@ use quorate::kv::admin::WorkerCommand;
 use quorate::kv::{ErrorCode, Kv, ListOptions};
 use quorate::quorum::Level;
 
-use super::{cluster, delete, id, put, until};
+use super::{cluster, delete, id, metric, put, until};
 use crate::support::server::{Server, start_all};
 use crate::support::{cpu, skip};
 
@@ -46,11 +46,6 @@ impl Drop for BlockedNode {
     fn drop(&mut self) {
         let _gone = self.child.kill().and_then(|()| self.child.wait());
     }
-}
-
-async fn metric(server: &Server, name: &str) -> u64 {
-    let text = server.client().metrics().await.unwrap();
-    text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()
 }
 
 #[tokio::test]
