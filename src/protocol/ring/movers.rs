@@ -64,7 +64,7 @@ fn ordered_owners<'a>(
     bucket: Option<&Bucket>,
 ) -> impl Iterator<Item = (&'a str, StoreId)> + use<'a> {
     let regions = layout.owners(partition, settings_of(layout, bucket));
-    regions.flat_map(|(region, owners)| owners.iter().map(move |owner| (region, layout.member(*owner).store)))
+    regions.flat_map(move |(region, owners)| owners.iter().map(move |owner| (region, layout.member(*owner).store)))
 }
 
 /// Like [`placements`], without those that only caches use in the last layout. A cache has nothing to move.
