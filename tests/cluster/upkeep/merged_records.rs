@@ -38,6 +38,7 @@ async fn siblings_merged_past_64_mib_reach_a_joiner() {
 
     (1..WRITERS).for_each(|number| fault(&servers, &["cut", &format!("n{number}")]));
     for (server, byte) in servers.iter().zip(0..) {
+        server.wait_until_up(1).await;
         let options = WriteOptions { timeout: Duration::from_secs(30), ..write(Level::One) };
         server.client().put(id.clone(), vec![byte; VALUE_BYTES].into(), options).await.unwrap();
     }
