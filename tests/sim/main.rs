@@ -18,6 +18,7 @@ mod context_pruning;
 #[cfg(feature = "unstable")]
 mod degraded;
 mod dot_assignment;
+mod down_members;
 mod expiry;
 mod failure_detector;
 mod forced_layout;
@@ -28,6 +29,7 @@ mod handoffs;
 mod hedging;
 mod hints;
 mod injected_bugs;
+mod large_cluster;
 mod layout_rules;
 mod layouts;
 mod linearizable;
