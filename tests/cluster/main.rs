@@ -17,6 +17,8 @@ mod corruption;
 mod degraded;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod disk_full;
+#[cfg(feature = "backup")]
+mod down_members;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod durability;
 mod embedding;

@@ -83,6 +83,20 @@ impl Server {
         self.flags.push(format!("--set={key}={value}"));
     }
 
+    /// Sets `node.limits.transfer_rate` in a configuration file, which a running node reloads. The first call must
+    /// precede the start.
+    pub(crate) fn set_transfer_rate(&mut self, rate: &str) {
+        let path = self.directory.with_extension("toml");
+        std::fs::write(&path, format!("[node.limits]\ntransfer_rate = '{rate}'\n")).unwrap();
+        let flag = format!("--config={}", path.display());
+        if self.is_running() {
+            assert!(self.flags.contains(&flag), "the node was started without the file");
+            self.signal("HUP");
+        } else if !self.flags.contains(&flag) {
+            self.flags.push(flag);
+        }
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.child.as_ref().unwrap().id()
     }
@@ -233,6 +247,12 @@ impl Server {
     pub(crate) async fn wait_until_up(&self, members: usize) {
         let up = |status: &Status| status.members.iter().filter(|member| member.state == "up").count();
         self.wait_for("all are up", |status| status.health != "not_serving" && up(status) == members).await;
+    }
+
+    /// Waits until the node has every member's gossip, which includes its release, for the newest layout.
+    pub(crate) async fn wait_for_gossip(&self) {
+        let has_all = |status: &Status| status.members.iter().all(|member| member.layout >= status.layout);
+        self.wait_for("it has every member's gossip", has_all).await;
     }
 }
 

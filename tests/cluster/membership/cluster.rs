@@ -15,27 +15,44 @@ use crate::support::is_full_run;
 use crate::support::server::{Server, pause};
 
 /// Names of the initial nodes.
-const NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
+const NAMES: [&str; 12] = ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9", "n10", "n11", "n12"];
 
 /// The cluster's nodes, in the order they were added.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<(&'static str, Server)>,
     seeds: Vec<String>,
+    /// Settings of every node, including later ones.
+    settings: Vec<(&'static str, &'static str)>,
     root: tempfile::TempDir,
 }
 
 impl Cluster {
     /// Bootstraps a cluster of `size` nodes.
     pub(crate) async fn of(size: usize) -> Self {
+        let mut cluster = Self::new(size, &[]);
+        cluster.start().await;
+        cluster
+    }
+
+    /// Configures `size` nodes, without starting them.
+    pub(crate) fn new(size: usize, settings: &[(&'static str, &'static str)]) -> Self {
         let root = tempfile::tempdir().unwrap();
         let mut servers = Server::cluster(size, root.path());
         let seeds = servers[0].seeds.clone();
         for (server, name) in servers.iter_mut().zip(NAMES) {
             server.set("node.name", name);
             shrink_ring(server);
+            settings.iter().for_each(|(key, value)| server.set(key, value));
         }
-        crate::support::server::start_all(&mut servers).await;
-        Self { nodes: NAMES.into_iter().zip(servers).collect(), seeds, root }
+        Self { nodes: NAMES.into_iter().zip(servers).collect(), seeds, settings: settings.to_vec(), root }
+    }
+
+    /// Starts all nodes and waits until each sees all of them up.
+    pub(crate) async fn start(&mut self) {
+        self.nodes.iter_mut().for_each(|(_, server)| server.start());
+        for server in self.servers() {
+            server.wait_until_up(self.nodes.len()).await;
+        }
     }
 
     /// Writes the records at quorum, rotating over the nodes.
@@ -54,6 +71,7 @@ impl Cluster {
     pub(crate) fn fresh(&mut self, name: &'static str) -> &mut Server {
         let mut server = Server::fresh(self.root.path(), name, &self.seeds);
         shrink_ring(&mut server);
+        self.settings.iter().for_each(|(key, value)| server.set(key, value));
         self.nodes.push((name, server));
         &mut self.nodes.last_mut().unwrap().1
     }

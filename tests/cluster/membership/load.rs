@@ -6,7 +6,7 @@
 //! (I-ACK).
 //!
 //! Connection failures, 503 and 504 are counted and retried on the next node, with the same Idempotency-Key. Any other
-//! error fails the test.
+//! error fails the test. Without retries, every error does.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -30,6 +30,8 @@ const COUNTERS: usize = 16;
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// Timeout of one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of a request that is not retried, which a busy machine does not reach.
+const ONLY_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum attempts per request, which last at least 30 seconds in total.
 const ATTEMPTS: u64 = 600;
 
@@ -43,6 +45,7 @@ pub(crate) struct Load {
 
 /// State shared by all clients.
 struct Shared {
+    may_retry: bool,
     nodes: Mutex<Vec<Client>>,
     turn: AtomicUsize,
     keys: Mutex<Vec<String>>,
@@ -64,7 +67,17 @@ pub(crate) struct Acknowledged {
 impl Load {
     /// Starts the clients against the given nodes.
     pub(crate) fn start<'a>(nodes: impl IntoIterator<Item = &'a Server>) -> Self {
+        Self::spawn(nodes, true)
+    }
+
+    /// Starts clients for which any failed request fails the test. The nodes must stay up.
+    pub(crate) fn start_without_retries<'a>(nodes: impl IntoIterator<Item = &'a Server>) -> Self {
+        Self::spawn(nodes, false)
+    }
+
+    fn spawn<'a>(nodes: impl IntoIterator<Item = &'a Server>, may_retry: bool) -> Self {
         let shared = Shared {
+            may_retry,
             nodes: Mutex::default(),
             turn: AtomicUsize::default(),
             keys: Mutex::default(),
@@ -198,7 +211,7 @@ impl Shared {
     }
 
     async fn get(&self, key: &str) -> Option<ReadAnswer> {
-        let options = ReadOptions { timeout: ATTEMPT_TIMEOUT, ..ReadOptions::default() };
+        let options = ReadOptions { timeout: self.timeout(), ..ReadOptions::default() };
         self.until_answered(key, |node| {
             let options = options.clone();
             async move { node.get(id(key), options).await }
@@ -210,7 +223,7 @@ impl Shared {
     async fn put(&self, key: &str, text: String, options: WriteOptions) -> bool {
         // The idempotency key is unique per write and constant across retries.
         let once = Bytes::from(format!("{key}={text}"));
-        let options = WriteOptions { timeout: ATTEMPT_TIMEOUT, idempotency_key: Some(once), ..options };
+        let options = WriteOptions { timeout: self.timeout(), idempotency_key: Some(once), ..options };
         let attempt = |node: Client| {
             let (options, text) = (options.clone(), text.clone());
             async move { node.put(id(key), text.into(), options).await }
@@ -233,7 +246,7 @@ impl Shared {
                     self.requests.fetch_add(1, Ordering::Relaxed);
                     return Some(answer);
                 }
-                Err(error) if is_retryable(error.code) => {
+                Err(error) if self.may_retry && is_retryable(error.code) => {
                     *self.retries.lock().unwrap().entry(error.code.as_str()).or_default() += 1;
                     last = Some(error);
                 }
@@ -246,6 +259,10 @@ impl Shared {
         }
         self.record_violation(format!("{key}: no node answered, {ATTEMPTS} times: {last:?}"));
         None
+    }
+
+    fn timeout(&self) -> Duration {
+        if self.may_retry { ATTEMPT_TIMEOUT } else { ONLY_ATTEMPT_TIMEOUT }
     }
 
     fn record_violation(&self, what: String) {

@@ -5,7 +5,7 @@
 
 pub(crate) mod cluster;
 mod disk;
-mod load;
+pub(crate) mod load;
 
 use cluster::{Cluster, fails, quorate, records, run, screen};
 use load::Load;
