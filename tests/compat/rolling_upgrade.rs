@@ -5,13 +5,16 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate::env::Env;
+use quorate::kv::admin::Status;
 use quorate::{
     Bucket, BucketHandle, Client, ClientConfig, HandleError, Key, Kv, Level, ObjectId, ReadOptions, WriteOptions,
 };
+use tokio::task::JoinSet;
 
 use crate::cache_upgrade::Caches;
 use crate::format_2_upgrade::Format2;
 use crate::format_3_upgrade::Format3;
+use crate::support::data::{self, for_each_concurrent};
 use crate::support::server::{Server, pause, start_all};
 use crate::{Release, enable_redis, run_cli};
 
@@ -28,6 +31,19 @@ struct Load {
 }
 
 impl Load {
+    /// Starts a client for each node. Each prefers a different one, so both versions coordinate requests.
+    fn start(servers: &[Server]) -> (Arc<Self>, JoinSet<()>) {
+        let load = Arc::new(Self::default());
+        let mut endpoints: Vec<_> = servers.iter().map(|node| format!("http://{}", node.client_address())).collect();
+        let mut clients = JoinSet::new();
+        for _ in servers {
+            endpoints.rotate_left(1);
+            let client = Client::new(ClientConfig::new(endpoints.clone()), Env::real()).unwrap();
+            clients.spawn(Arc::clone(&load).run(client.without_routing()));
+        }
+        (load, clients)
+    }
+
     /// Writes numbered keys and reads each back at quorum. Any failed request fails the test.
     async fn run(self: Arc<Self>, client: Client) {
         while !self.stop.load(Ordering::Relaxed) {
@@ -85,6 +101,111 @@ async fn rolling_upgrade_from_0_4_0_fails_no_transaction_and_no_backup() {
     upgrade_from(Release::V0_4_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binary: scripts/test-upgrade"]
+async fn rolling_upgrade_from_0_4_0_finishes_a_join_while_two_releases_run() {
+    upgrade_during_a_join(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binary: scripts/test-upgrade"]
+async fn rolling_upgrade_from_0_4_0_finishes_a_join_that_outlasts_it() {
+    upgrade_during_a_join(4).await;
+}
+
+/// Upgrades three members and a joiner of 0.4.0. The join may finish once `upgrades_during_join` nodes are upgraded.
+async fn upgrade_during_a_join(upgrades_during_join: usize) {
+    const JOINER: usize = 3;
+    // Each start of the joiner copies 1 MiB before its rate limit applies, so it needs several times as much.
+    let ballast: Vec<_> = (0..512).map(|n| (format!("ballast/{n}"), format!("{n:016384}"))).collect();
+    let root = tempfile::tempdir().unwrap();
+    let mut servers = Server::cluster(3, root.path());
+    servers.push(Server::fresh(root.path(), "n4", &servers[0].seeds));
+    for server in &mut servers {
+        server.binary = Release::V0_4_0.binary();
+        server.set("cluster.partitions", "32");
+    }
+    start_all(&mut servers[..JOINER]).await;
+    let client = &servers[0].client();
+    for_each_concurrent(&ballast, |(key, value)| async move {
+        client.put(data::id(key), value.clone().into(), data::write(Level::Quorum)).await.unwrap();
+    })
+    .await;
+    let (load, clients) = Load::start(&servers[..JOINER]);
+    servers[JOINER].set_transfer_rate("4KiB");
+    servers[JOINER].start();
+    wait_until_all_are_counted(&servers).await;
+
+    for (upgraded, index) in (1..).zip([0, JOINER, 1, 2]) {
+        load.wait_for_more_writes().await;
+        assert!(servers[index].terminate().success());
+        load.wait_for_more_writes().await;
+        servers[index].binary = env!("CARGO_BIN_EXE_quorate").into();
+        servers[index].start();
+        wait_until_all_are_counted(&servers).await;
+        if index != JOINER {
+            servers[index].wait_until_ready().await;
+        }
+        if upgraded == upgrades_during_join {
+            let ring = client.ring().await.unwrap();
+            assert_eq!(ring.live, [1, 2], "the join must still be in progress");
+            servers[JOINER].set_transfer_rate("64MiB");
+            wait_for_one_layout(&servers, 3).await;
+            servers[JOINER].wait_until_ready().await;
+        }
+    }
+    load.wait_for_more_writes().await;
+    load.stop.store(true, Ordering::Relaxed);
+    clients.join_all().await;
+
+    // Every member now runs this release, so a change no longer waits for one that is down.
+    for server in &servers {
+        server.wait_for_gossip().await;
+    }
+    let before = client.ring().await.unwrap().version;
+    servers[2].kill();
+    run_cli(&servers[0], "bucket set late mode=lww --timeout 20s");
+    wait_for_one_layout(&servers, before + 1).await;
+
+    // With an old owner down, many quorums need the joiner.
+    let writes = load.writes.load(Ordering::Relaxed);
+    for_each_concurrent(0..writes, |n| assert_stored(client, n, Level::Quorum)).await;
+    for_each_concurrent(&ballast, |(key, value)| async move {
+        assert!(data::value(client, key, Level::Quorum).await.as_ref() == Some(value), "{key} is missing or wrong");
+    })
+    .await;
+    for server in &servers {
+        assert!(!server.log().contains("rollback"), "{}", server.log());
+    }
+    println!("{writes} writes acknowledged during the join and the upgrade, all readable afterwards");
+}
+
+/// Waits until every node writes to every other, which may still be joining.
+async fn wait_until_all_are_counted(servers: &[Server]) {
+    let counts_all = |status: &Status| {
+        let counted = status.members.iter().filter(|member| ["up", "syncing"].contains(&member.state.as_str()));
+        status.health != "not_serving" && counted.count() == servers.len()
+    };
+    for server in servers {
+        server.wait_for("it counts all nodes", counts_all).await;
+    }
+}
+
+/// Waits until every running node has a single live layout of at least this version.
+async fn wait_for_one_layout(servers: &[Server], version: u64) {
+    for server in servers.iter().filter(|server| server.is_running()) {
+        let client = server.client();
+        let settled = async {
+            while !client.ring().await.is_ok_and(|ring| ring.live.len() == 1 && ring.version >= version) {
+                pause(Duration::from_millis(20)).await;
+            }
+        };
+        if tokio::time::timeout(12 * TIMEOUT, settled).await.is_err() {
+            panic!("layout {version} did not complete: {:?}\n{}", client.layout().await, server.log());
+        }
+    }
+}
+
 async fn upgrade_from(release: Release) {
     let root = tempfile::tempdir().unwrap();
     let mut servers = Server::cluster(3, root.path());
@@ -109,16 +230,7 @@ async fn upgrade_from(release: Release) {
     };
     check_buckets(&servers, "no node upgraded".into()).await;
 
-    // Each client prefers a different node, so both versions coordinate requests.
-    let load = Arc::new(Load::default());
-    let mut endpoints: Vec<String> = servers.iter().map(|node| format!("http://{}", node.client_address())).collect();
-    let mut clients = tokio::task::JoinSet::new();
-    for _ in &servers {
-        endpoints.rotate_left(1);
-        let client = Client::new(ClientConfig::new(endpoints.clone()), Env::real()).unwrap();
-        clients.spawn(Arc::clone(&load).run(client.without_routing()));
-    }
-
+    let (load, clients) = Load::start(&servers);
     for index in 0..servers.len() {
         load.wait_for_more_writes().await;
         assert!(servers[index].terminate().success());
