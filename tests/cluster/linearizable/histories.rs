@@ -1,5 +1,5 @@
-//! Records client histories under kills, pauses, stutters, slow and hung flushes and a join, for
-//! `scripts/test-linearizable` to check with Porcupine.
+//! Records client histories under kills, pauses, stutters, slow and hung flushes and a join, and
+//! under joins beside a dead node, for `scripts/test-linearizable` to check with Porcupine.
 //!
 //! The same workload runs on a linearizable bucket and on an ordinary one. The ordinary bucket has no conditions or
 //! increments, so its clients do what an application would: they read at quorum, decide, and write at quorum.
@@ -28,11 +28,19 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const FAULT_LENGTH: Duration = Duration::from_secs(5);
 /// The faults that follow the kills, in turn. A run has seven, and its seed selects the first.
 const FAULTS: [Fault; 4] = [Fault::Stutter, Fault::Pause, Fault::HungFlushes, Fault::SlowFlushes];
-/// Clients share two keys, and move on to others after this many calls. The checker's work grows exponentially with
-/// the number of unknown outcomes on one key.
-const CALLS_PER_KEY_PAIR: usize = 300;
+/// Few keys at a time, because the checker's work grows exponentially with the number of unknown outcomes on one key.
+const CHANGING_KEYS: Keys = Keys { count: 2, calls: 300 };
+/// Enough keys that several move in each layout change, with calls before, during and after it.
+const LASTING_KEYS: Keys = Keys { count: 24, calls: usize::MAX };
 /// Number of calls between two faults.
 const CALLS_PER_PHASE: usize = 400;
+
+/// Clients share `count` keys, and move on to others after `calls` calls.
+#[derive(Clone, Copy)]
+struct Keys {
+    count: usize,
+    calls: usize,
+}
 
 /// A request. Values and amounts are random, so a value identifies its version.
 #[derive(Clone, Copy, Serialize)]
@@ -81,23 +89,25 @@ struct Call {
 
 struct Workload {
     bucket: &'static str,
+    keys: Keys,
     began: Instant,
     calls: RefCell<Vec<Call>>,
     is_stopping: Cell<bool>,
 }
 
 impl Workload {
-    fn new(bucket: &'static str) -> Self {
-        Self { bucket, began: Instant::now(), calls: RefCell::default(), is_stopping: Cell::new(false) }
+    fn new(bucket: &'static str, keys: Keys) -> Self {
+        Self { bucket, keys, began: Instant::now(), calls: RefCell::default(), is_stopping: Cell::new(false) }
     }
 
     async fn run_client(&self, client: usize, nodes: &[Client], seed: u64) {
         let mut random = StdRng::seed_from_u64(seed * 100 + client as u64);
-        // The key, value and version that this client last saw in each of the two slots.
-        let mut seen: [Option<(String, i64, Option<Version>)>; 2] = [None, None];
+        // The key, value and version that this client last saw in each slot.
+        let mut seen: Vec<Option<(String, i64, Option<Version>)>> = vec![None; self.keys.count];
         while !self.is_stopping.get() {
-            let (slot, value) = (random.random_range(0..2), random.random_range(1..1 << 48));
-            let key = format!("k{}-{slot}", self.calls.borrow().len() / CALLS_PER_KEY_PAIR);
+            let slot = random.random_range(0..self.keys.count);
+            let value = random.random_range(1..1 << 48);
+            let key = format!("k{}-{slot}", self.calls.borrow().len() / self.keys.calls);
             let known = seen[slot].clone().filter(|(read_key, _, _)| *read_key == key);
             let request = match random.random_range(0..10) {
                 0..4 => Request::Read,
@@ -129,6 +139,13 @@ impl Workload {
     async fn wait_for_progress(&self) {
         let wanted = self.calls.borrow().len() + CALLS_PER_PHASE;
         wait_until("the clients make progress", async || self.calls.borrow().len() >= wanted).await;
+    }
+
+    /// Writes the history to a file in the directory `QUORATE_HISTORIES`.
+    fn save(&self, name: &str) {
+        let output = PathBuf::from(std::env::var_os("QUORATE_HISTORIES").expect("a directory for the histories"));
+        let lines: Vec<String> = self.calls.borrow().iter().map(|call| serde_json::to_string(call).unwrap()).collect();
+        std::fs::write(output.join(name), lines.join("\n")).unwrap();
     }
 }
 
@@ -196,12 +213,15 @@ async fn disrupt_each(servers: &mut [Server], workload: &Workload, faults: &mut 
     }
 }
 
+fn seed() -> u64 {
+    std::env::var("QUORATE_SEED").map_or(1, |seed| seed.parse().unwrap())
+}
+
 #[tokio::test]
 #[ignore = "run by scripts/test-linearizable"]
 async fn record_histories() {
     let _cpu = cpu::exclusive().await;
-    let output = PathBuf::from(std::env::var_os("QUORATE_HISTORIES").expect("a directory for the histories"));
-    let seed: u64 = std::env::var("QUORATE_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seed = seed();
     let root = tempfile::tempdir().unwrap();
     let mut servers = start_cluster(root.path(), &[]).await;
     create_bucket(&servers, ORDINARY_BUCKET, "lww").await;
@@ -209,7 +229,7 @@ async fn record_histories() {
     joiner.set("cluster.partitions", "32");
     let nodes: Vec<Client> = servers.iter().chain([&joiner]).map(Server::client).collect();
 
-    let workloads = [Workload::new(BUCKET), Workload::new(ORDINARY_BUCKET)];
+    let workloads = [Workload::new(BUCKET, CHANGING_KEYS), Workload::new(ORDINARY_BUCKET, CHANGING_KEYS)];
     let mut faults = FAULTS.into_iter().cycle().skip(seed as usize % FAULTS.len());
     let disrupt = async {
         workloads[0].wait_for_progress().await;
@@ -225,9 +245,48 @@ async fn record_histories() {
     tokio::join!(join_all(clients.map(|(workload, client)| workload.run_client(client, &nodes, seed))), disrupt);
 
     for (workload, name) in workloads.iter().zip(["linearizable.jsonl", "ordinary.jsonl"]) {
-        let calls = workload.calls.take();
+        let calls = workload.calls.borrow();
         assert!(calls.iter().any(|call| call.response.is_none()), "the faults must cause unknown outcomes");
-        let lines: Vec<String> = calls.iter().map(|call| serde_json::to_string(call).unwrap()).collect();
-        std::fs::write(output.join(name), lines.join("\n")).unwrap();
+        workload.save(name);
     }
+}
+
+/// One of three nodes dies, two join in turn, and the dead one returns to layouts that it has never seen.
+#[tokio::test]
+#[ignore = "run by scripts/test-linearizable"]
+async fn record_joins_beside_a_dead_node() {
+    let _cpu = cpu::exclusive().await;
+    let root = tempfile::tempdir().unwrap();
+    let mut servers = start_cluster(root.path(), &[]).await;
+    for server in &servers {
+        server.wait_for_gossip().await;
+    }
+    let mut dead = servers.pop().unwrap();
+    let joiners = ["n4", "n5"].map(|name| Server::fresh(root.path(), name, &dead.seeds));
+    let nodes: Vec<Client> = servers.iter().chain([&dead]).chain(&joiners).map(Server::client).collect();
+
+    let workload = Workload::new(BUCKET, LASTING_KEYS);
+    let disrupt = async {
+        workload.wait_for_progress().await;
+        dead.kill();
+        workload.wait_for_progress().await;
+        for mut joiner in joiners {
+            let before = nodes[0].layout().await.unwrap().reads_in;
+            joiner.set("cluster.partitions", "32");
+            joiner.start();
+            joiner.wait_until_ready().await;
+            servers.push(joiner);
+            wait_for_layout(&servers, before + 1).await;
+            workload.wait_for_progress().await;
+        }
+        // The cluster rebalances when the node returns.
+        let before = nodes[0].layout().await.unwrap().reads_in;
+        dead.start();
+        servers.push(dead);
+        wait_for_layout(&servers, before + 1).await;
+        workload.wait_for_progress().await;
+        workload.is_stopping.set(true);
+    };
+    tokio::join!(join_all((0..CLIENTS).map(|client| workload.run_client(client, &nodes, seed()))), disrupt);
+    workload.save("joins.jsonl");
 }
