@@ -82,7 +82,7 @@ impl Node {
             self.default_rules().with(&self.with_kind_defaults(bucket, chained.kind(), BucketValues::default()));
         Ok(BucketView {
             layout: snapshot.newest().version(),
-            waits_for: blocking_members(&snapshot),
+            waits_for: lagging_members(&snapshot),
             etag: self.bucket_etag(bucket, chained),
             ..BucketView::new(bucket, chained, &values, &defaults)
         })
@@ -407,6 +407,19 @@ fn blocking_members(snapshot: &LayoutSnapshot) -> Vec<String> {
     };
     let to_report = waits.into_iter().filter(|(_, awaited)| !is_blocking || *awaited != PendingStep::SyncAck);
     to_report.filter_map(|(store, _)| name(store)).collect()
+}
+
+/// Returns the names of the members that block the layout change, or that it has passed over.
+fn lagging_members(snapshot: &LayoutSnapshot) -> Vec<String> {
+    let newest = snapshot.newest();
+    let mut names = blocking_members(snapshot);
+    for member in newest.members() {
+        let is_behind = (1..newest.version()).contains(&snapshot.trackers.of(member.store).ack);
+        if is_behind && !names.contains(&member.name) {
+            names.push(member.name.clone());
+        }
+    }
+    names
 }
 
 fn not_in_cluster_error() -> Error {

@@ -113,6 +113,28 @@ async fn rolling_upgrade_from_0_4_0_finishes_a_join_that_outlasts_it() {
     upgrade_during_a_join(4).await;
 }
 
+/// A node of 0.4.0 switches its reads only once every member is synced, so the others must not switch earlier.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binary: scripts/test-upgrade"]
+async fn rolling_upgrade_from_0_4_0_keeps_reads_on_an_old_node_while_an_upgraded_one_is_down() {
+    let root = tempfile::tempdir().unwrap();
+    let mut servers = Server::cluster(3, root.path());
+    servers[0].binary = Release::V0_4_0.binary();
+    start_all(&mut servers).await;
+    let old = servers[0].client();
+    old.put(data::id("k"), "v".into(), data::write(Level::All)).await.unwrap();
+    for server in &servers {
+        server.wait_for_gossip().await;
+    }
+    servers[2].kill();
+    run_cli(&servers[1], "bucket set late mode=lww --timeout 20s");
+    // This outlasts the time for which a change waits for its bystanders.
+    for _ in 0..100 {
+        assert_eq!(data::value(&old, "k", Level::Quorum).await.as_deref(), Some("v"));
+        pause(Duration::from_millis(50)).await;
+    }
+}
+
 /// Upgrades three members and a joiner of 0.4.0. The join may finish once `upgrades_during_join` nodes are upgraded.
 async fn upgrade_during_a_join(upgrades_during_join: usize) {
     const JOINER: usize = 3;

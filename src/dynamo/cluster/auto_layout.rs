@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use super::member_watch::{MemberWatch, Sighting};
+use super::member_watch::{MemberStatus, MemberWatch};
 use super::{JoinState, Joiners, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
@@ -269,14 +269,14 @@ impl AutoLayout {
             members.restart_timers();
         }
         let health = replica.health();
-        let own = Sighting {
+        let own = MemberStatus {
             is_writable: !health.is_read_only() && !health.disk_space().is_below_reserve(),
             has_slow_disk: false,
             pages: None,
         };
         members.observe(snapshot, now, |store| match store == snapshot.me {
             true => own,
-            false => Sighting {
+            false => MemberStatus {
                 is_writable: up.accepts_writes(store, true),
                 has_slow_disk: !up.has_working_disk(store),
                 pages: manager.transfer_activity().of(store),

@@ -111,7 +111,13 @@ impl ConfirmationState {
         }
         // A joiner can fail before it has gossiped anything.
         let silent = without_partitions(snapshot.newest()).map(|member| member.store);
-        let silent = silent.filter(|store| !snapshot.view().is_legacy(*store) && !can_report(*store));
+        let silent: BTreeSet<StoreId> =
+            silent.filter(|store| !snapshot.view().is_legacy(*store) && !can_report(*store)).collect();
+        // An older release switches its reads only once every member is synced, and the others would refuse them.
+        let mut members = snapshot.newest().members().iter();
+        if !members.all(|member| self.upgraded.contains(&member.store) || silent.contains(&member.store)) {
+            return BTreeSet::new();
+        }
         let upgraded = self.upgraded.iter().copied().filter(|store| age >= BYSTANDER_WAIT || !can_report(*store));
         upgraded.chain(silent).chain(snapshot.chain.removed_stores().iter().copied()).collect()
     }

@@ -456,10 +456,12 @@ impl LayoutManager {
         snapshot: &LayoutSnapshot,
     ) -> Result<bool, ReplicaError> {
         let inner = &self.inner;
-        if inner.replica.health().is_read_only() {
+        let was_rolled_back = self.needs_acceptor_recovery()?;
+        // Until the identity check has passed, the store may have been rolled back without knowing it.
+        if inner.replica.health().is_read_only() || !was_rolled_back && !self.may_vote()? {
             return Ok(false);
         }
-        let Some(next) = progress.confirmations.next(snapshot, self.needs_acceptor_recovery()?) else {
+        let Some(next) = progress.confirmations.next(snapshot, was_rolled_back) else {
             return Ok(false);
         };
         inner.replica.persist_meta(vec![next.entry()]).await?;
@@ -704,7 +706,7 @@ impl LayoutManager {
         self.inner.sync_ack_fence.store(version, Ordering::Release);
     }
 
-    /// Returns the oldest layout version for which this node may still confirm that all members are synced.
+    /// Returns the oldest layout version that this node may still `sync_ack`.
     #[must_use]
     pub fn sync_ack_fence(&self) -> u64 {
         self.inner.sync_ack_fence.load(Ordering::Acquire)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::LayoutSnapshot;
-use crate::protocol::ring::auto::without_partitions;
+use crate::protocol::ring::auto::{GIVE_UP_AFTER, without_partitions};
 use crate::protocol::types::{Mono, StoreId};
 
 /// Time after which a member whose disk is slow, and that copies nothing, counts as unavailable.
@@ -17,7 +17,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(3600);
 
 /// What this node sees of a member now.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sighting {
+pub(super) struct MemberStatus {
     /// Whether the member is up and accepts new values.
     pub(super) is_writable: bool,
     pub(super) has_slow_disk: bool,
@@ -35,6 +35,8 @@ struct Record {
     is_idle: bool,
     /// Number of its joins that were aborted after it had become unavailable or stalled.
     failures: u32,
+    /// Whether it has been unavailable ever since its join was aborted.
+    has_failed_join: bool,
     last_trouble: Option<Mono>,
     first_seen: Mono,
 }
@@ -47,7 +49,12 @@ pub(super) struct MemberWatch {
 }
 
 impl MemberWatch {
-    pub(super) fn observe(&mut self, snapshot: &LayoutSnapshot, now: Mono, sight: impl Fn(StoreId) -> Sighting) {
+    pub(super) fn observe(
+        &mut self,
+        snapshot: &LayoutSnapshot,
+        now: Mono,
+        status_of: impl Fn(StoreId) -> MemberStatus,
+    ) {
         let newest = snapshot.newest();
         let base = &snapshot.chain.live()[0];
         let idle_now: BTreeSet<StoreId> = without_partitions(newest).map(|member| member.store).collect();
@@ -57,27 +64,30 @@ impl MemberWatch {
         let has_new_work = std::mem::replace(&mut self.layout, layout) != layout;
         self.members.retain(|store, _| newest.member_by_store(*store).is_some());
         for store in newest.members().iter().map(|member| member.store) {
-            let sighting = sight(store);
+            let status = status_of(store);
             let record = self.members.entry(store).or_insert(Record {
                 unavailable_since: None,
                 pages: (None, now),
                 is_joining: false,
                 is_idle: false,
                 failures: 0,
+                has_failed_join: false,
                 last_trouble: None,
                 first_seen: now,
             });
             let is_idle = idle_now.contains(&store);
-            record.failures += u32::from(is_idle && !record.is_idle && record.last_trouble.is_some());
+            let has_failed = is_idle && !record.is_idle && record.last_trouble.is_some();
+            record.failures += u32::from(has_failed);
+            record.has_failed_join = (has_failed || record.has_failed_join) && !status.is_writable;
             record.is_idle = is_idle;
             let is_new = base.member_by_store(store).is_none() || idle_before.contains(&store);
             let is_synced = snapshot.trackers.of(store).synced.contains(&newest.version());
             record.is_joining = is_new && !is_idle && !is_synced;
-            if has_new_work || sighting.pages != record.pages.0 {
-                record.pages = (sighting.pages, now);
+            if has_new_work || status.pages != record.pages.0 {
+                record.pages = (status.pages, now);
             }
-            let is_hung = sighting.has_slow_disk && now.since(record.pages.1) >= HUNG_AFTER;
-            let is_available = sighting.is_writable && !is_hung;
+            let is_hung = status.has_slow_disk && now.since(record.pages.1) >= HUNG_AFTER;
+            let is_available = status.is_writable && !is_hung;
             record.unavailable_since = (!is_available).then(|| record.unavailable_since.unwrap_or(now));
             if !is_available || record.is_stalled(now) {
                 record.last_trouble = Some(now);
@@ -87,7 +97,10 @@ impl MemberWatch {
 
     /// Forgets how long members have been unavailable, because this node may be the isolated one.
     pub(super) fn restart_timers(&mut self) {
-        self.members.clear();
+        for record in self.members.values_mut() {
+            record.unavailable_since = None;
+            record.pages.0 = None;
+        }
     }
 
     /// Returns how long a member has been unavailable. A failed joiner counts as unavailable during its backoff.
@@ -95,7 +108,12 @@ impl MemberWatch {
         let record = self.members.get(&store)?;
         let backoff = FIRST_BACKOFF.saturating_mul(1 << record.failures.saturating_sub(1).min(16)).min(MAX_BACKOFF);
         let backs_off = record.is_idle && record.last_trouble.is_some_and(|at| now.since(at) < backoff);
-        record.unavailable_since.map(|since| now.since(since)).or(backs_off.then_some(Duration::ZERO))
+        let down_for = record.unavailable_since.map(|since| now.since(since));
+        // A member without partitions may store hints. It is removed only if this node has seen its join fail.
+        let is_kept = record.is_idle && !record.has_failed_join;
+        down_for
+            .map(|time| if is_kept { time.min(GIVE_UP_AFTER / 2) } else { time })
+            .or(backs_off.then_some(Duration::ZERO))
     }
 
     /// Returns the joiners that are available, but have copied nothing for long.

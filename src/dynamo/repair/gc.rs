@@ -631,6 +631,8 @@ impl Reaper {
                 }
                 continue;
             }
+            // This node may have taken the round over as a gainer.
+            owners.insert(snapshot.me);
             let holders = holders_of_hints(snapshot, partition);
             let result = match self.statuses(snapshot, partition, &owners).await {
                 Ok(owners) => self.resolve_pending_round(snapshot, layout, partition, &owners, &holders).await,

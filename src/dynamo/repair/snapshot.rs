@@ -6,7 +6,7 @@
 //!
 //! A backup's snapshot leaves out the members that are down or keep failing (`attendance`). Those cannot be paused, so the
 //! coordinator ends their transactions before the round, and checks after the copies that they have begun no other.
-//! It does not wait for data to move: it records the owners that reads use, and joiners only pause their transactions.
+//! It does not wait for data to move: it records the owners that reads use, and omits the joiners' copies.
 //!
 //! Each member takes part in one snapshot at a time. Polling backs off to once per second.
 

@@ -172,7 +172,7 @@ impl Transfers {
         let Inner { layout_manager, metrics, env, .. } = &*self.inner;
         let snapshot = layout_manager.snapshot().filter(|snapshot| snapshot.is_member())?;
         let (view, layout) = (snapshot.view(), snapshot.newest().version());
-        let gains = view.pending_transfers(&snapshot.merged);
+        let mut gains = view.pending_transfers(&snapshot.merged);
         metrics.layout.gains_left.set(i64::try_from(gains.len()).unwrap_or(i64::MAX));
         let left: u64 = gains.iter().map(|gain| gain.sources.len() as u64).sum();
         {
@@ -196,11 +196,10 @@ impl Transfers {
             return None;
         }
         let ready = |source: &StoreId| {
-            // The source's release decides whether it is the only one.
-            view.confirmations_of(*source).is_some()
-                && self.is_source_ready(snapshot.trackers.of(*source).ack, layout)
-                && self.inner.peers.up().is_up(*source)
+            self.is_source_ready(snapshot.trackers.of(*source).ack, layout) && self.inner.peers.up().is_up(*source)
         };
+        // A source's release decides whether it is the only one, so wait for the gossip of each.
+        gains.retain(|gain| gain.sources.iter().all(|source| view.confirmations_of(*source).is_some()));
         let jobs = schedule_transfers(&gains).into_iter().filter(|(_, source)| ready(source));
         let mut jobs: VecDeque<(PartitionId, StoreId)> = jobs.collect();
         // Choose each job when a slot is free, because a source can become degraded during the round.

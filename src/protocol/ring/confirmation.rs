@@ -56,7 +56,7 @@ impl Confirmations {
     }
 }
 
-/// Sets the members that a change waits for only if they move data. Any set without legacy members is safe.
+/// Sets the members that a change waits for only if they move data. The set must be empty while any member is legacy.
 pub fn set_optional_members(trackers: &mut Trackers, optional: BTreeSet<StoreId>) {
     trackers.optional = optional;
 }

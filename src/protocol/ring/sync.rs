@@ -206,8 +206,8 @@ impl ChainView<'_> {
             return missing;
         }
         let is_removed = |store| self.chain.removed_stores().contains(&store);
-        // An older release does not say whether its copy is unsynced.
-        let is_usable = |store| !is_removed(store) && !self.is_legacy(store);
+        // An older release does not say whether its copy is unsynced, so the departer's release must be known.
+        let is_usable = |store| !is_removed(store) && !self.is_legacy(store) && self.confirmations_of(store).is_some();
         let mut unchanged_since = None;
         let mut counted = layout;
         for older in older.iter().rev() {

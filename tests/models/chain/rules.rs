@@ -182,7 +182,8 @@ impl Rules {
             _ if has(self.legacy, me) => 0,
             Some(Bug::WaitsForBystanders) => 0,
             Some(Bug::PassesOverLegacy) => Set::MAX,
-            _ => !self.legacy,
+            _ if self.legacy != 0 => 0,
+            _ => Set::MAX,
         };
         set_optional_members(&mut table, set_bits(optional).map(store).collect());
         table

@@ -113,12 +113,12 @@ impl<'a> Target<'a> {
             let is_own = !followed.contains(name) || value.as_u64() > defaults[name].as_u64();
             is_own && !value.is_null() && !READ_ONLY_FIELDS.contains(&name.as_str()) && name != "max_clock_drift"
         });
-        if original.n == self.manifest.layout.spec().default_bucket.n
-            && Some(u64::from(original.n)) <= defaults["n"].as_u64()
-        {
+        // During a change of replica counts, the layout has those that reads still used.
+        let n = recorded.map_or(original.n, |details| details.view.n);
+        if n == self.manifest.layout.spec().default_bucket.n && Some(u64::from(n)) <= defaults["n"].as_u64() {
             settings.remove("n");
         }
-        if original.n_in_region.is_empty() {
+        if recorded.is_none_or(|details| details.view.regions.is_empty()) {
             settings.remove("regions");
         }
         // The settings were read after the snapshot, whose layout decides how its records are to be read.

@@ -1,7 +1,7 @@
 //! Keeps this node's lists of former owners and fallbacks (`ring::holders`), and checks that those have no data left.
 //!
-//! The lists only spare questions: without one, every member is asked. A new or returning owner therefore takes over what
-//! the other owners know.
+//! The lists only save requests: without one, every member is asked. An owner drops any member that another owner has
+//! cleared, which gives a new or returning owner its list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

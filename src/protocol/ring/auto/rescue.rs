@@ -32,7 +32,9 @@ impl fmt::Display for Rescue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoQuorum => write!(f, "aborting the change, because too few of the new owners are available"),
-            Self::Stalled(names) => write!(f, "aborting the change, because {} copies no data", names.join(", ")),
+            Self::Stalled(names) => {
+                write!(f, "aborting the change, because no data is being copied by {}", names.join(", "))
+            }
             Self::Replan(names) => write!(f, "continuing the change without {}", names.join(", ")),
             Self::Rebalance => write!(f, "evening out the load after a member has returned"),
         }
