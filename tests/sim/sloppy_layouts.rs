@@ -20,7 +20,7 @@ use quorate::sim::layouts::settled as await_stable_layout;
 use quorate::sim::net::CrashKind;
 use quorate::storage::Durability;
 use quorate::transport::messages::gc::GcRequest;
-use quorate::types::{Bucket, StoreId};
+use quorate::types::{Bucket, PartitionId, StoreId};
 
 use crate::sloppy::{
     SECOND, hint_dropping, id, kill_and_wait, machine, owners_and_fallbacks, put, quorum_hint_count, read,
@@ -189,46 +189,37 @@ fn joining_node_is_not_a_fallback() {
     }
 }
 
-/// Counts the partitions a node does not own: those it reports to GC as clear of data and hints, and the total.
-async fn count_clear_partitions(cluster: &Cluster, machine: usize) -> (usize, usize) {
+/// Returns the partitions of which a node tells a GC driver that it stores nothing, and will accept nothing.
+async fn clear_partitions(cluster: &Cluster, machine: usize) -> BTreeSet<PartitionId> {
     let node = cluster.node(machine).unwrap();
-    let (snapshot, me) = (node.layouts().snapshot().unwrap(), store(cluster, machine));
-    let (mut clear, mut all) = (0, 0);
+    let snapshot = node.layouts().snapshot().unwrap();
+    let mut clear = BTreeSet::new();
     for partition in snapshot.newest().grid().partitions() {
-        if replicas_of(snapshot.newest(), partition, None).contains(me) {
-            continue;
-        }
         let request = GcRequest::status_query(partition.0, Epoch::FIRST);
         let reported = execute_gc_step(node.replica(), &snapshot, |_| true, request).await.unwrap();
-        (clear, all) = (clear + usize::from(!reported.leftover && !reported.keeps), all + 1);
+        let is_owner = replicas_of(snapshot.newest(), partition, None).contains(store(cluster, machine));
+        clear.extend((!is_owner && !reported.leftover && !reported.keeps).then_some(partition));
     }
-    (clear, all)
+    clear
 }
 
-/// The GC driver asks non-owners once per layout whether they have data for a partition. A node with an older live
+/// The GC driver asks former owners and fallbacks once whether they have data for a partition. A node with an older live
 /// layout could still accept writes or hints after replying, and the owners would seal a round without them.
 #[test]
-fn node_with_older_live_layout_reports_no_partition_clear() {
+fn node_is_not_clear_of_a_partition_that_it_holds_in_an_older_live_layout() {
     for seed in scenario_seeds(2) {
         sim(seed, |time| async move {
-            let cluster = start_cluster(time, Setup::new(seed, 6), |_, _| {}).await;
+            let cluster = start_cluster(time, Setup { partitions: 64, ..Setup::new(seed, 6) }, |_, _| {}).await;
             assert_eq!(await_stable_layout(&cluster, 120 * SECOND).await, Ok(BTreeSet::new()));
-            assert_eq!(live(&cluster, 0), 1);
-            let (clear, all) = count_clear_partitions(&cluster, 0).await;
-            assert!(clear == all && all > 0, "seed {seed}: {clear} of {all}");
-            // The down node stalls the layout change.
-            kill_and_wait(&cluster, &[5]).await;
+            assert_eq!(clear_partitions(&cluster, 0).await, BTreeSet::new(), "each node is an owner or a fallback");
             let joiner = cluster.add_machine(None);
             cluster.start(joiner).await.unwrap();
             let seven = || newest(&cluster, 0).members().len() == 7;
             assert!(cluster.until(60 * SECOND, seven).await, "{:?}", cluster.health_problems());
             assert!(live(&cluster, 0) > 1);
-            let (clear, all) = count_clear_partitions(&cluster, 0).await;
-            assert!(clear == 0 && all > 0, "seed {seed}: {clear} of {all}");
-            cluster.start(5).await.unwrap();
+            assert_eq!(clear_partitions(&cluster, 0).await, BTreeSet::new(), "seed {seed}");
             assert_eq!(await_stable_layout(&cluster, 120 * SECOND).await, Ok(BTreeSet::new()));
-            let (clear, all) = count_clear_partitions(&cluster, 0).await;
-            assert!(clear == all && all > 0, "seed {seed}: {clear} of {all}");
+            assert_ne!(clear_partitions(&cluster, 0).await, BTreeSet::new(), "seed {seed}");
             cluster.end();
         });
     }
