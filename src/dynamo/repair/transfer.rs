@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::StreamExt;
+use tokio::sync::mpsc;
 use tracing::{debug, info};
 
 use super::failures::Failures;
@@ -211,14 +212,15 @@ impl Transfers {
             let this = self.clone();
             async move { (partition, source, this.copy(partition, source, layout).await) }
         }))
-        .buffer_unordered(MAX_CONCURRENT_TRANSFERS)
-        .ready_chunks(MAX_CONCURRENT_TRANSFERS);
-        let (mut failures, mut again) = (Failures::default(), ROUND);
-        while let Some(ended) = running.next().await {
-            let mut whole = Vec::new();
-            for (partition, source, ended) in ended {
+        .buffer_unordered(MAX_CONCURRENT_TRANSFERS);
+        // The queue holds at most the round's jobs.
+        let (finished, mut unrecorded) = mpsc::unbounded_channel();
+        let copy = async move {
+            let mut failures = Failures::default();
+            let mut again = ROUND;
+            while let Some((partition, source, ended)) = running.next().await {
                 match ended {
-                    Ok(resumable) => whole.push((partition, source, resumable)),
+                    Ok(resumable) => _ = finished.send((partition, source, resumable)),
                     Err(error) => {
                         if matches!(error, TransferError::NoRoom) {
                             again = LOW_DISK_DELAY;
@@ -226,15 +228,24 @@ impl Transfers {
                         self.record_failure(partition, source, layout, error, &mut failures);
                     }
                 }
+                // The remaining transfers would also lack space, or are for an outdated layout.
+                if again == LOW_DISK_DELAY || layout_manager.newest().is_none_or(|newest| newest.version() != layout) {
+                    break;
+                }
             }
-            self.record_completed(whole, layout, &mut failures).await;
-            // The remaining transfers would also lack space, or are for an outdated layout.
-            if again == LOW_DISK_DELAY || layout_manager.newest().is_none_or(|newest| newest.version() != layout) {
-                break;
+            failures.log("partition transfers failed; will retry");
+            again
+        };
+        // Copying continues during each flush, and the next one covers all that finished meanwhile.
+        let record = async {
+            let mut failures = Failures::default();
+            let mut whole = Vec::new();
+            while unrecorded.recv_many(&mut whole, usize::MAX).await > 0 {
+                self.record_completed(std::mem::take(&mut whole), layout, &mut failures).await;
             }
-        }
-        failures.log("partition transfers failed; will retry");
-        Some(again)
+            failures.log("cannot record finished partition transfers; will retry");
+        };
+        Some(futures_util::future::join(copy, record).await.0)
     }
 
     /// Durably records finished transfers and deletes their checkpoints. Each flag indicates whether a checkpoint
