@@ -7,10 +7,11 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::LayoutSnapshot;
+use super::layout_manager::{LayoutManager, LocalProgress};
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::storage::{Keyspace, Storage};
 use crate::protocol::ring::auto::without_partitions;
-use crate::protocol::ring::confirmation::{Confirmations, decide};
+use crate::protocol::ring::confirmation::{Confirmations, decide, set_optional_members};
 use crate::protocol::ring::{Chain, Tracker};
 use crate::protocol::types::StoreId;
 
@@ -64,7 +65,7 @@ impl ConfirmationState {
     }
 
     /// Encodes the state as a metadata key and value.
-    pub(super) fn entry(&self) -> (Bytes, Bytes) {
+    fn entry(&self) -> (Bytes, Bytes) {
         let record = Record {
             confirmed: self.own.confirmed.iter().copied().collect(),
             declined: self.own.declined.iter().copied().collect(),
@@ -75,7 +76,7 @@ impl ConfirmationState {
     }
 
     /// Returns the state to flush next, if it differs. A store that `was_rolled_back` decides nothing.
-    pub(super) fn next(&self, snapshot: &LayoutSnapshot, was_rolled_back: bool) -> Option<Self> {
+    fn next(&self, snapshot: &LayoutSnapshot, was_rolled_back: bool) -> Option<Self> {
         let view = snapshot.view();
         let mut next = self.clone();
         if was_rolled_back {
@@ -97,7 +98,7 @@ impl ConfirmationState {
 
     /// Returns the members that the running change waits for only if they move data. This node has known its newest
     /// layout for `age`.
-    pub(super) fn optional_members(
+    fn optional_members(
         &self,
         snapshot: &LayoutSnapshot,
         age: Duration,
@@ -120,6 +121,66 @@ impl ConfirmationState {
         }
         let upgraded = self.upgraded.iter().copied().filter(|store| age >= BYSTANDER_WAIT || !can_report(*store));
         upgraded.chain(silent).chain(snapshot.chain.removed_stores().iter().copied()).collect()
+    }
+}
+
+impl LayoutManager {
+    /// Publishes the members that the running change may pass over. Returns whether they have changed.
+    pub(super) fn update_optional_members(&self, progress: &mut LocalProgress, snapshot: &LayoutSnapshot) -> bool {
+        let inner = &self.inner;
+        let now = inner.env.clock.now();
+        if progress.newest_since.0 != snapshot.newest().version() {
+            progress.newest_since = (snapshot.newest().version(), now);
+        }
+        let up = inner.peers.up();
+        let can_report = |store| store == inner.me || up.has_working_disk(store) && up.accepts_writes(store, false);
+        let optional =
+            progress.confirmations.optional_members(snapshot, now.since(progress.newest_since.1), can_report);
+        if optional == snapshot.trackers.optional {
+            return false;
+        }
+        self.update_snapshot(|snapshot| {
+            let mut trackers = (*snapshot.trackers).clone();
+            set_optional_members(&mut trackers, optional);
+            (None, Some(trackers), None)
+        });
+        true
+    }
+
+    /// Confirms or declines layouts, then flushes and publishes that. Returns whether anything changed.
+    pub(super) async fn advance_confirmations(
+        &self,
+        progress: &mut LocalProgress,
+        snapshot: &LayoutSnapshot,
+    ) -> Result<bool, ReplicaError> {
+        let inner = &self.inner;
+        let was_rolled_back = self.needs_acceptor_recovery()?;
+        // Until the identity check has passed, the store may have been rolled back without knowing it.
+        if inner.replica.health().is_read_only() || !was_rolled_back && !self.may_vote()? {
+            return Ok(false);
+        }
+        let Some(next) = progress.confirmations.next(snapshot, was_rolled_back) else {
+            return Ok(false);
+        };
+        inner.replica.persist_meta(vec![next.entry()]).await?;
+        progress.confirmations = next;
+        self.merge_confirmations(&[(inner.me, progress.confirmations.own.clone())]);
+        Ok(true)
+    }
+
+    /// Merges members' confirmations. Those of this node must be flushed.
+    pub(super) fn merge_confirmations(&self, reported: &[(StoreId, Confirmations)]) {
+        let merged = |snapshot: &LayoutSnapshot| {
+            let mut trackers = (*snapshot.trackers).clone();
+            let mut has_news = false;
+            for (store, confirmations) in reported.iter().filter(|(store, _)| snapshot.chain.member(*store).is_some()) {
+                has_news |= confirmations.merge_into(&mut trackers, *store, snapshot.chain.live_from());
+            }
+            has_news.then_some(trackers)
+        };
+        if self.snapshot().is_some_and(|snapshot| merged(&snapshot).is_some()) {
+            self.update_snapshot(|snapshot| (None, merged(snapshot), None));
+        }
     }
 }
 

@@ -31,7 +31,6 @@ use crate::platform::transport::Hello;
 use crate::platform::transport::messages::layouts::{Layouts, LayoutsReply, WireTracker};
 use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::paxos::Proposals;
-use crate::protocol::ring::confirmation::{Confirmations, set_optional_members};
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::{FinishedTransfers, must_clear_partition, placements};
 use crate::protocol::ring::trackers::{OwnTracker, TrackerUpdate};
@@ -57,9 +56,9 @@ pub(super) struct LocalProgress {
     pub(super) own: OwnTracker,
     /// This store has promised not to `sync_ack` a layout older than this version. Accepting in Paxos raises it.
     pub(super) sync_ack_fence: u64,
-    confirmations: ConfirmationState,
+    pub(super) confirmations: ConfirmationState,
     /// The newest layout's version, and the time at which this node first acted on it.
-    newest_since: (u64, Mono),
+    pub(super) newest_since: (u64, Mono),
 }
 
 /// Owner of this node's layout state. Clones share state.
@@ -307,7 +306,7 @@ impl LayoutManager {
     }
 
     /// Atomically replaces the parts of the snapshot for which `change` returns `Some`.
-    fn update_snapshot(
+    pub(super) fn update_snapshot(
         &self,
         change: impl FnOnce(&LayoutSnapshot) -> (Option<Chain>, Option<Trackers>, Option<FinishedTransfers>),
     ) {
@@ -424,64 +423,6 @@ impl LayoutManager {
             {
                 return Ok(());
             }
-        }
-    }
-
-    /// Publishes the members that the running change may pass over. Returns whether they have changed.
-    fn update_optional_members(&self, progress: &mut LocalProgress, snapshot: &LayoutSnapshot) -> bool {
-        let inner = &self.inner;
-        let now = inner.env.clock.now();
-        if progress.newest_since.0 != snapshot.newest().version() {
-            progress.newest_since = (snapshot.newest().version(), now);
-        }
-        let up = inner.peers.up();
-        let can_report = |store| store == inner.me || up.has_working_disk(store) && up.accepts_writes(store, false);
-        let optional =
-            progress.confirmations.optional_members(snapshot, now.since(progress.newest_since.1), can_report);
-        if optional == snapshot.trackers.optional {
-            return false;
-        }
-        self.update_snapshot(|snapshot| {
-            let mut trackers = (*snapshot.trackers).clone();
-            set_optional_members(&mut trackers, optional);
-            (None, Some(trackers), None)
-        });
-        true
-    }
-
-    /// Confirms or declines layouts, then flushes and publishes that. Returns whether anything changed.
-    async fn advance_confirmations(
-        &self,
-        progress: &mut LocalProgress,
-        snapshot: &LayoutSnapshot,
-    ) -> Result<bool, ReplicaError> {
-        let inner = &self.inner;
-        let was_rolled_back = self.needs_acceptor_recovery()?;
-        // Until the identity check has passed, the store may have been rolled back without knowing it.
-        if inner.replica.health().is_read_only() || !was_rolled_back && !self.may_vote()? {
-            return Ok(false);
-        }
-        let Some(next) = progress.confirmations.next(snapshot, was_rolled_back) else {
-            return Ok(false);
-        };
-        inner.replica.persist_meta(vec![next.entry()]).await?;
-        progress.confirmations = next;
-        self.merge_confirmations(&[(inner.me, progress.confirmations.own.clone())]);
-        Ok(true)
-    }
-
-    /// Merges members' confirmations. Those of this node must be flushed.
-    pub(super) fn merge_confirmations(&self, reported: &[(StoreId, Confirmations)]) {
-        let merged = |snapshot: &LayoutSnapshot| {
-            let mut trackers = (*snapshot.trackers).clone();
-            let mut has_news = false;
-            for (store, confirmations) in reported.iter().filter(|(store, _)| snapshot.chain.member(*store).is_some()) {
-                has_news |= confirmations.merge_into(&mut trackers, *store, snapshot.chain.live_from());
-            }
-            has_news.then_some(trackers)
-        };
-        if self.snapshot().is_some_and(|snapshot| merged(&snapshot).is_some()) {
-            self.update_snapshot(|snapshot| (None, merged(snapshot), None));
         }
     }
 
