@@ -3,10 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use super::Node;
+use super::margin::owners_in_placement;
 use crate::kv::availability::Availability;
-use crate::protocol::quorum::{Level, OwnersIn, RegionOwners, requirement};
-use crate::protocol::ring::Layout;
-use crate::protocol::ring::live::replicas_of;
+use crate::protocol::quorum::{Level, requirement};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
 impl Availability for Node {
@@ -40,11 +39,4 @@ impl Availability for Node {
         };
         2 * layout.grid().partitions().filter(is_met).count() >= layout.grid().partitions().len()
     }
-}
-
-/// Returns a partition's owners for a bucket, or for the buckets with default settings.
-pub(super) fn owners_in_placement(layout: &Layout, partition: PartitionId, bucket: Option<&Bucket>) -> OwnersIn {
-    let sets = replicas_of(layout, partition, bucket).regions.into_iter();
-    let regions = sets.map(|set| RegionOwners { region: set.region.into(), n: set.n.into(), owners: set.owners });
-    OwnersIn { layout: layout.version(), regions: regions.collect() }
 }

@@ -4,13 +4,12 @@
 use std::fmt;
 
 use super::Node;
-use super::availability::owners_in_placement;
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::peers::UpSet;
 use crate::kv::admin::BucketRules;
 use crate::protocol::membership::degradation::Cause;
-use crate::protocol::quorum::{Group, Level, requirement};
-use crate::protocol::ring::live::settings_of;
+use crate::protocol::quorum::{Group, Level, OwnersIn, RegionOwners, requirement};
+use crate::protocol::ring::live::{replicas_of, settings_of};
 use crate::protocol::ring::{BucketKind, Layout, Member};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
@@ -146,4 +145,11 @@ impl Node {
             }),
         })
     }
+}
+
+/// Returns a partition's owners for a bucket, or for the buckets with default settings.
+pub(super) fn owners_in_placement(layout: &Layout, partition: PartitionId, bucket: Option<&Bucket>) -> OwnersIn {
+    let sets = replicas_of(layout, partition, bucket).regions.into_iter();
+    let regions = sets.map(|set| RegionOwners { region: set.region.into(), n: set.n.into(), owners: set.owners });
+    OwnersIn { layout: layout.version(), regions: regions.collect() }
 }

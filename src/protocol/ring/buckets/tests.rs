@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::protocol::ring::chain::tests::{changed, founded, members};
-use crate::protocol::ring::change::{SuccessorError, SuccessorKind, abort, classify_successor};
+use crate::protocol::ring::change::{SuccessorKind, abort, classify_successor};
 use crate::protocol::ring::layout::tests::member;
 use crate::protocol::ring::operations::{BucketChange, bucket_changes, owners_change};
 use crate::protocol::ring::{Chain, Grid, planner};
