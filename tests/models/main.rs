@@ -10,6 +10,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod backup_prune;
+#[cfg(feature = "unstable")]
 mod chain;
 mod clock;
 mod contexts;

@@ -27,7 +27,7 @@ use crate::world::World;
 const KEYS: usize = 60;
 
 /// Starts a cluster whose members know each other's release, and writes the keys.
-async fn start(time: SimTime, setup: Setup) -> World {
+pub(crate) async fn start(time: SimTime, setup: Setup) -> World {
     let world = World::of(time, setup).await;
     time.sleep(3 * SECOND).await;
     for key in keys() {
@@ -36,7 +36,7 @@ async fn start(time: SimTime, setup: Setup) -> World {
     world
 }
 
-fn keys() -> impl Iterator<Item = String> {
+pub(crate) fn keys() -> impl Iterator<Item = String> {
     (0..KEYS).map(|key| format!("k{key}"))
 }
 
@@ -69,7 +69,7 @@ async fn until(world: &World, seconds: u32, what: &str, condition: impl Fn() -> 
 }
 
 /// Starts a joiner, and returns its machine once n0 has admitted it.
-async fn admit(world: &World) -> usize {
+pub(crate) async fn admit(world: &World) -> usize {
     let machine = world.cluster.add_machine(None);
     world.cluster.start(machine).await.unwrap();
     until(world, 30, "admission", || snapshot(world, 0).newest().member_by_store(store(world, machine)).is_some())
@@ -78,7 +78,7 @@ async fn admit(world: &World) -> usize {
 }
 
 /// Waits until n0 has `members` members, all with partitions, and no change is running or due.
-async fn complete(world: &World, members: usize) {
+pub(crate) async fn complete(world: &World, members: usize) {
     let is_complete = || {
         let chain = Arc::clone(&snapshot(world, 0).chain);
         let has_members = chain.newest().members().len() == members && idle_members(chain.newest()).is_empty();

@@ -1,27 +1,24 @@
-//! Layout changes: joins, leaves and replacements, plus injected bugs that the history checkers must catch.
+//! Layout changes: joins, leaves and replacements.
 
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::time::Duration;
 
 use quorate::cluster::{JoinState, ProposalOutcome, ProposeError};
-use quorate::env::{Entropy, bugs};
+use quorate::env::Entropy;
 use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, LayoutAdmin as _, PlanRequest, SkipRequest};
 use quorate::kv::admin::{NodeView as _, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{ErrorCode, Outcome, ReadOptions, WriteOptions};
 use quorate::quorum::Level;
 use quorate::ring::auto::JoinDeclined;
 use quorate::ring::{Layout, change, planner};
-use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
-use quorate::sim::drive::{Options, RunScenario, run};
+use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::layouts::settled;
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
 use quorate::storage::Durability;
-use quorate::transport::messages::{Page, ReplyBody};
 use quorate::types::{Bucket, Key, ObjectId, StoreId};
 
-use crate::reply_rewriting::rewrite_replies;
 use crate::sweep::{is_full, scenario_seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -562,45 +559,4 @@ fn concurrent_bootstrap_forms_one_cluster() {
             cluster.end();
         });
     }
-}
-
-/// Makes every transfer source except n0 return empty pages.
-fn one_source() -> NodeWrappers {
-    rewrite_replies(|address, reply| {
-        if let Some(ReplyBody::Page(page)) = &mut reply.tell
-            && !address.starts_with("n0:")
-        {
-            *page = Page { acked: page.acked, lesson: page.lesson.take(), ..Page::default() };
-        }
-    })
-}
-
-fn inject_bug(rule: &'static str) -> NodeWrappers {
-    NodeWrappers { broken: Some(rule), ..NodeWrappers::default() }
-}
-
-/// Maximum number of seeds searched per injected bug. A bug shows only if a node dies at the right point of a layout
-/// change; the rarest does in about one seed of seventy.
-const TRIES: u64 = 240;
-
-#[test]
-fn injected_layout_change_bugs_are_caught() {
-    let injected_bugs = [
-        ("ignore a live layout: the newest", inject_bug(bugs::WRITE_IGNORES_NEWEST_LAYOUT), 45),
-        ("ignore a live layout: the older", inject_bug(bugs::WRITE_IGNORES_OLDER_LAYOUTS), 45),
-        ("copy from one source", one_source(), 7),
-    ];
-    let mut missed = Vec::new();
-    for (name, wraps, first) in injected_bugs {
-        let found = crate::sweep::search_seeds(first, TRIES).find_map(|seed| {
-            let options = Options::with(RunScenario::Layouts, seed, 60 * SECOND);
-            let report = run(&Options { wraps: wraps.clone(), ..options }).unwrap();
-            report.violations.first().map(|violation| format!("seed {seed}: {violation}"))
-        });
-        match found {
-            Some(found) => eprintln!("{name}: {found}"),
-            None => missed.push(name),
-        }
-    }
-    assert_eq!(missed, [""; 0], "injected bugs not caught in {TRIES} seeds");
 }

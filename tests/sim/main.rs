@@ -30,6 +30,7 @@ mod hedging;
 mod hints;
 mod injected_bugs;
 mod large_cluster;
+mod layout_bugs;
 mod layout_rules;
 mod layouts;
 mod linearizable;

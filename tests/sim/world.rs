@@ -79,7 +79,9 @@ impl World {
     ) -> Self {
         let loses = Arc::<Mutex<Option<Loses>>>::default();
         let shared = Arc::clone(&loses);
-        let wrap = move |inner| {
+        let below = wraps.transport.clone();
+        let wrap = move |inner: Arc<dyn Transport>| {
+            let inner = below.as_ref().map_or_else(|| Arc::clone(&inner), |wrap| wrap(Arc::clone(&inner)));
             Arc::new(LossyTransport { inner, machine: OnceLock::new(), loses: Arc::clone(&shared) })
                 as Arc<dyn Transport>
         };

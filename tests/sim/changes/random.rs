@@ -35,6 +35,7 @@ struct Coverage {
     expiries: Vec<(u64, String)>,
     layouts: u64,
     /// Changes that completed while a member was kept down.
+    #[cfg(feature = "unstable")]
     without_a_member: u64,
     wipes: u64,
     collected: u64,
@@ -174,7 +175,10 @@ fn run(seed: u64, coverage: &mut Coverage) -> Result<(), String> {
         coverage.writes += run.writes.get();
         coverage.events += mirror.events;
         coverage.layouts += churned.layouts;
-        coverage.without_a_member += cluster.changes_without_a_member();
+        #[cfg(feature = "unstable")]
+        {
+            coverage.without_a_member += cluster.changes_without_a_member();
+        }
         coverage.wipes += tally.wipes + churned.wiped;
         coverage.collected += tally.collected;
         coverage.expiries.extend(mirror.expiries.iter().map(|detail| (seed, detail.clone())));

@@ -164,6 +164,7 @@ struct Coverage {
     unknown: usize,
     layouts: u64,
     /// Changes that completed while a member was kept down.
+    #[cfg(feature = "unstable")]
     without_a_member: u64,
     wipes: u64,
     collected: u64,
@@ -215,7 +216,10 @@ fn run(seed: u64, bug: Option<&'static str>, coverage: &mut Coverage) -> Result<
         coverage.answered += count(|response| matches!(response, Response::State(..)));
         coverage.unknown += count(|response| *response == Response::Unknown);
         coverage.layouts += churned.layouts;
-        coverage.without_a_member += cluster.changes_without_a_member();
+        #[cfg(feature = "unstable")]
+        {
+            coverage.without_a_member += cluster.changes_without_a_member();
+        }
         coverage.wipes += tally.wipes + churned.wiped;
         coverage.collected += tally.collected;
         tasks.cancel();
