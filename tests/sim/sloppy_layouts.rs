@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate::cluster::ProposalOutcome;
 use quorate::env::bugs;
 use quorate::gc::Epoch;
+use quorate::kv::admin::layouts::{CommitRequest, LayoutAdmin as _, PlanRequest};
 use quorate::kv::admin::{BucketAdmin as _, BucketSpec, NodeView as _, Precondition, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{ErrorCode, Outcome, ReadOptions, WriteOptions};
 use quorate::quorum::{Level, Role};
@@ -335,7 +336,9 @@ async fn hinted_keys(cluster: &Cluster, machine: usize, owner: StoreId) -> Vec<S
 fn hints_follow_ownership(seed: u64, broken: Option<&'static str>) -> bool {
     sim(seed, |time| async move {
         let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
-        let cluster = start_cluster(time, Setup { wraps, partitions: 64, ..Setup::new(seed, 5) }, |_, _| {}).await;
+        let cluster =
+            start_cluster(time, Setup { wraps, partitions: 64, auto_join: false, ..Setup::new(seed, 5) }, |_, _| {})
+                .await;
         let (owners, fallbacks) = owners_and_fallbacks(&cluster, "k");
         let (away, up, holder) = (owners[0], owners[1], fallbacks[0]);
         let gone = store(&cluster, away);
@@ -354,6 +357,12 @@ fn hints_follow_ownership(seed: u64, broken: Option<&'static str>) -> bool {
             let joiner = cluster.add_machine(None);
             cluster.start(joiner).await.unwrap();
         }
+        // The holder would plan around the owner that it cannot reach.
+        let planner = cluster.node(up).unwrap();
+        assert!(cluster.until(60 * SECOND, || planner.layout().candidates.len() == 3).await);
+        let add = ["n5", "n6", "n7"].map(String::from).to_vec();
+        let plan = planner.plan(PlanRequest { add, ..PlanRequest::default() }).await.unwrap();
+        planner.commit(plan.id, CommitRequest { version: plan.version, ..CommitRequest::default() }).await.unwrap();
         let complete = || {
             let snapshot = cluster.node(holder).unwrap().layouts().snapshot().unwrap();
             snapshot.newest().version() > before
