@@ -64,8 +64,9 @@ export class Cluster {
 
   async waitUntilReady(number) {
     const child = this.#processes.get(number);
-    // Lines after `ok` list what a ready node lacks, such as other members.
-    const isReady = async () => (await (await fetch(`${this.admin(number)}/readyz`)).text()) === 'ok\n';
+    // Lines after `ok` list what a ready node lacks, such as other members. Two nodes never have a replica to spare.
+    const complete = /^ok\n(.*no replica to spare.*\n)?$/;
+    const isReady = async () => complete.test(await (await fetch(`${this.admin(number)}/readyz`)).text());
     await eventually(`n${number} is ready`, async () => child.exitCode !== null || isReady());
     if (child.exitCode !== null) throw new Error(`n${number} exited with status ${child.exitCode}`);
   }

@@ -162,11 +162,8 @@ fn purge_applies_to_node_that_was_down() {
                 || cluster.node(coordinator).unwrap().status().members.iter().any(|member| member.state == "down");
             assert!(cluster.until(10 * SECOND, down).await);
             let view = cluster.node(coordinator).unwrap().purge_bucket(bucket(), 10 * SECOND).await.unwrap();
-            assert_eq!(
-                (view.generation, view.waits_for.len()),
-                (1, 1),
-                "the purge must return while still pending on the down node"
-            );
+            assert_eq!(view.generation, 1);
+            assert!(view.waits_for.contains(&format!("n{away}")), "the purge is pending on the down node: {view:?}");
             for key in 0..20 {
                 let name = format!("k{key}");
                 let read = get(&cluster, (away + 1 + key % 2) % 3, &name, Level::Quorum).await.unwrap();

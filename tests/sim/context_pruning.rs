@@ -67,6 +67,15 @@ fn pruned_entries(cluster: &Cluster) -> u64 {
     (0..3).map(|machine| cluster.node(machine).unwrap().metrics().collect.retired.get()).sum()
 }
 
+/// Pauses GC until all unused entries are due, because the next round discards the record of those that one has pruned.
+async fn prune_in_one_round(cluster: &Cluster, pause: Duration) {
+    let control_all =
+        |command| (0..3).for_each(|machine| drop(cluster.node(machine).unwrap().steer("collection", command).unwrap()));
+    control_all(WorkerCommand::Pause);
+    cluster.time().sleep(pause).await;
+    control_all(WorkerCommand::Resume);
+}
+
 #[test]
 fn pruning_shrinks_context_and_late_writes_resurrect_nothing() {
     for seed in scenario_seeds(3) {
@@ -109,6 +118,7 @@ fn session_survives_pruning_with_an_owner_down() {
         let cluster = Cluster::bootstrapped(time, Setup { linger: Some(MINUTE), ..Setup::new(1, 3) }).await;
         overwrite_with_new_actors(&cluster, [0, 1], 8).await;
         let floor = Some(read(&cluster, 2).await.floor);
+        prune_in_one_round(&cluster, 5 * MINUTE).await;
         assert!(cluster.until(10 * MINUTE, || entries(&cluster) <= MAX_ENTRIES).await, "{}", entries(&cluster));
         cluster.crash(2, CrashKind::Killed);
         time.sleep(20 * SECOND).await;
@@ -137,12 +147,7 @@ async fn fallback_misses_value_after_pruning(time: SimTime, broken: Option<&'sta
     overwrite_with_new_actors(&cluster, [owners[0], owners[1]], 6).await;
     let floor = Some(read(&cluster, owners[1]).await.floor);
     overwrite_with_new_actors(&cluster, [owners[0], owners[1]], 4).await;
-    // Prune in a single round, because the next round discards the record of pruned entries.
-    let control_all =
-        |command| (0..3).for_each(|machine| drop(cluster.node(machine).unwrap().steer("collection", command).unwrap()));
-    control_all(WorkerCommand::Pause);
-    time.sleep(15 * MINUTE).await;
-    control_all(WorkerCommand::Resume);
+    prune_in_one_round(&cluster, 15 * MINUTE).await;
     assert!(cluster.until(10 * MINUTE, || entries(&cluster) == 1).await, "{}", entries(&cluster));
     cluster.crash(owners[0], CrashKind::Killed);
     time.sleep(20 * SECOND).await;

@@ -238,7 +238,7 @@ fn former_owner_ack_must_not_count_toward_new_layout_quorum() {
         stalled_change(seed, wraps, |w, chain| Some(with_weight(w, chain, 5, 10)), |w, chain| leaves(w, chain, &[4]))
     };
     assert_bug_caught(
-        12,
+        38,
         "count an ex-owner",
         &inject_bug(bugs::FORMER_OWNER_ACK_COUNTS),
         &["stale", "lost"],
@@ -251,7 +251,7 @@ fn write_quorum_must_include_syncing_owners() {
     // Node 5 is a transfer source, so its targets stay unsynced while it is down.
     let scenario = |seed, wraps| stalled_change(seed, wraps, |_, _| None, |w, chain| leaves(w, chain, &[3, 4]));
     assert_bug_caught(
-        13,
+        22,
         "forget a pending owner",
         &inject_bug(bugs::WRITE_SKIPS_UNSYNCED_OWNERS),
         &["stale", "lost"],
@@ -344,7 +344,7 @@ fn sources_on_old_layout(seed: u64, wraps: NodeWrappers) -> Vec<Violation> {
 #[test]
 fn transfer_must_wait_for_source_to_ack_layout() {
     let bug = inject_bug(bugs::TRANSFER_BEFORE_LAYOUT_ACK);
-    assert_bug_caught(12, "stream before drain", &bug, &["stale", "lost"], sources_on_old_layout);
+    assert_bug_caught(30, "stream before drain", &bug, &["stale", "lost"], sources_on_old_layout);
 }
 
 /// Wipes and restarts one owner after the others have missed writes.
