@@ -229,7 +229,9 @@ impl Node {
             );
             list.add_with_command("disk_damaged", text, "quorate salvage --help");
         }
-        if health.is_read_only() && damage.is_some() {
+        if health.waits_for_space() {
+            list.add("read_only", "this node is read-only because its disk is completely full; free up space");
+        } else if health.is_read_only() && damage.is_some() {
             list.add("read_only", "this node is read-only because a write to its damaged store failed");
         } else if health.is_read_only() {
             list.add(

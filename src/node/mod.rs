@@ -283,6 +283,7 @@ impl Node {
             max_object: node.max_object as u64 + MAX_HINT_OVERHEAD,
         };
         let replica = Replica::start(&env, storage, Arc::clone(&identity), &metrics, &options)?;
+        replica.limit_queued_writes(node_options.resources.queued_writes());
         let hello = Hello {
             node: identity.node(),
             store: identity.store(),
@@ -330,7 +331,7 @@ impl Node {
         let proposer =
             Proposer::start(&env, &replica, &peers, &layout_manager, &coordinator, &metrics, page_cache_bytes);
         bucket_names::serve(&peers, &env, &replica, &layout_manager);
-        let backups = repair::Backups::start(&replica, &peers, &layout_manager, &metrics);
+        let backups = repair::Backups::start(&env, &replica, &peers, &layout_manager, &metrics);
         let feeds = Feeds::start(&env, &replica, &peers, &layout_manager, &proposer, &metrics, drift);
         let transactor = Transactor::start(&env, &replica, &peers, &layout_manager, &proposer, &cache, &metrics);
         let placement = (replica.identity().store(), &layout_manager);

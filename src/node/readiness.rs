@@ -2,7 +2,7 @@
 //!
 //! A node is ready once it is in two-way contact with the members that it can reach, and its replicas count toward
 //! quorums. It then stays ready, so that a later fault elsewhere does not take it out of a load balancer. The
-//! exception is a node that is degraded in a way that its clients would notice.
+//! exception is a node that is degraded or read-only in a way that its clients would notice.
 //!
 //! A rebuild cannot finish while a member that it needs is down. The node is then ready only provisionally, if the other
 //! replicas can serve its requests, and waits for the rebuild again when the member returns.
@@ -109,6 +109,11 @@ impl Node {
             _ if self.inner.peers.degradation().misses_layout() => {
                 Err(format!("this node is degraded: {MISSES_LAYOUT}"))
             }
+            JoinState::Serving if self.inner.replica.health().is_read_only() && !self.has_other_replicas_to_use() => {
+                Err("this node cannot write, because its disk is full or has failed, and too few other replicas are \
+                     available"
+                    .into())
+            }
             JoinState::Serving => match &*self.inner.readiness.lock() {
                 Readiness::Waiting(obstacle) => Err(obstacle.to_string()),
                 Readiness::Provisional | Readiness::Ready => match self.inner.peers.own_degradation() {
@@ -125,14 +130,14 @@ impl Node {
         match cause {
             Cause::Stalls => false,
             // The node leaves its clients' requests to the other owners.
-            Cause::SlowDisk => self
-                .inner
-                .layout_manager
-                .snapshot()
-                .is_some_and(|snapshot| self.can_serve_from_other_replicas(&snapshot)),
+            Cause::SlowDisk => self.has_other_replicas_to_use(),
             // It may merely be far from its peers, and near its clients.
             Cause::SlowResponses => true,
         }
+    }
+
+    fn has_other_replicas_to_use(&self) -> bool {
+        self.inner.layout_manager.snapshot().is_some_and(|snapshot| self.can_serve_from_other_replicas(&snapshot))
     }
 
     /// Lists the reasons that stopping another node may make requests fail although this one is ready.

@@ -33,6 +33,11 @@ impl Default for ResourceOptions {
 }
 
 impl ResourceOptions {
+    /// Returns the limit on the bytes of writes that wait for the disk.
+    pub(super) fn queued_writes(&self) -> usize {
+        self.memory.map_or(MemoryShares::MAX_IN_FLIGHT, |budget| MemoryShares::of(budget).bodies)
+    }
+
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         let invalid = |setting, problem| Err(ConfigError::new(setting, problem));
         let Self { memory, write_buffers, background_jobs, open_files, responses: _ } = *self;

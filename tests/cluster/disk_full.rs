@@ -1,4 +1,4 @@
-//! Fills a node's disk, a small tmpfs, up to the free-space reserve. Skipped where tmpfs cannot be mounted.
+//! Fills a node's disk, a small tmpfs, up to the free-space reserve or completely. Skipped where tmpfs cannot be mounted.
 
 use std::time::Duration;
 
@@ -99,4 +99,57 @@ async fn disk_reserve_rejects_writes_but_allows_reads_and_deletes() {
     put(&client, taken, MIB - 1024).await.unwrap();
     assert!(server.terminate().success());
     println!("stored {taken} values of 1 MiB on a 512 MiB disk with a 50% reserve");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_recovers_by_itself_after_another_program_has_filled_its_disk() {
+    let _cpu = cpu::exclusive().await;
+    let Some(disk) = Tmpfs::mount("400m") else { return };
+    let mut server = Server::cluster(1, disk.path()).remove(0);
+    // Without a reserve, nothing keeps a write from reaching the log.
+    server.set("node.disk_reserve", "0B");
+    server.set("node.memory", "128MiB");
+    server.start();
+    server.wait_until_ready().await;
+    let client = server.client();
+    let mut stored = Vec::new();
+    for (round, recovers) in [true, true, false].into_iter().enumerate() {
+        let first = 1000 * round;
+        put(&client, first, 100_000).await.unwrap();
+        stored.push(first);
+        let ballast = disk.path().join("ballast");
+        let mut writes = first + 1..;
+        // The node must begin a write before it measures the disk again, which the last free pages allow.
+        let free = rustix::fs::statvfs(disk.path()).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
+        let file = std::fs::File::create(&ballast).unwrap();
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, free - 200_000).unwrap();
+        drop(file);
+        let key = writes.next().unwrap();
+        let hasty = WriteOptions { timeout: Duration::from_secs(1), ..one() };
+        assert!(client.put(id(key), vec![1; 900_000].into(), hasty).await.is_err());
+        server.wait_for("it is read-only", |status| status.attention.iter().any(|item| item.code == "read_only")).await;
+        let (status, body) = server.readyz().await.unwrap();
+        assert!(status == 503 && body.contains("cannot write"), "{status} {body}");
+        assert_eq!(put(&client, writes.next().unwrap(), 10).await.unwrap_err().outcome, Outcome::NotApplied);
+        assert!(has(&client, first).await, "reads must still work");
+        if recovers {
+            std::fs::remove_file(&ballast).unwrap();
+            assert_eq!(server.wait_until_ready().await, "ok\n");
+            server
+                .wait_for("it accepts values", |status| status.attention.iter().all(|item| item.code != "deletes_only"))
+                .await;
+            // This write has no later memtable flush behind it.
+            put(&client, first + 500, 10).await.unwrap();
+            stored.push(first + 500);
+            server.kill();
+        } else {
+            assert!(server.terminate().code().is_some(), "a waiting commit must not keep the node from stopping");
+            std::fs::remove_file(&ballast).unwrap();
+        }
+        server.start();
+        server.wait_until_ready().await;
+        for key in &stored {
+            assert!(has(&client, *key).await, "{key} is lost");
+        }
+    }
 }

@@ -16,6 +16,7 @@ use crate::dynamo::peers::{ExtensionError, Peers};
 use crate::dynamo::replica::Replica;
 use crate::kv::admin::backups::{PartDocument, SnapshotFile};
 use crate::kv::{Error, ErrorCode};
+use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Copies, CopyFile, Keyspace, StorageError};
 use crate::platform::transport::messages::backup::{BackupCompleted, SnapshotReadReply, SnapshotReadRequest, WireFile};
@@ -32,6 +33,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Backups {
+    env: Env,
     replica: Replica,
     peers: Peers,
     layouts: LayoutManager,
@@ -40,7 +42,13 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    pub(crate) fn start(replica: &Replica, peers: &Peers, layouts: &LayoutManager, metrics: &Arc<Metrics>) -> Self {
+    pub(crate) fn start(
+        env: &Env,
+        replica: &Replica,
+        peers: &Peers,
+        layouts: &LayoutManager,
+        metrics: &Arc<Metrics>,
+    ) -> Self {
         let stored = replica.storage().get(Keyspace::Meta, LAST_BACKUP).ok().flatten();
         metrics.backups.last.set(stored.and_then(|at| at[..].try_into().ok()).map_or(0, i64::from_be_bytes));
         peers.register(replica.clone(), |replica, _, request| async move { read_local(&replica, request).await });
@@ -48,6 +56,7 @@ impl Backups {
             remember(&replica, &metrics, &completed).await;
         });
         Self {
+            env: env.clone(),
             replica: replica.clone(),
             peers: peers.clone(),
             layouts: layouts.clone(),
@@ -112,7 +121,8 @@ impl Backups {
     /// Has every member that is up remember a complete backup, so that its age is known whichever of them fails.
     pub(crate) async fn record_completion(&self, began: Wall) {
         let completed = BackupCompleted { began: i64::try_from(began.0 / 1000).unwrap_or(i64::MAX) };
-        remember(&self.replica, &self.metrics, &completed).await;
+        let stored = remember(&self.replica, &self.metrics, &completed);
+        let _disk_may_hang = self.env.timeout(ANNOUNCE_TIMEOUT, stored).await;
         let Some(layouts) = self.layouts.snapshot() else { return };
         let others = layouts.newest().members().iter().filter(|member| member.store != layouts.me);
         let sent: Vec<_> = others.map(|member| self.peers.send(member.store, &completed, ANNOUNCE_TIMEOUT)).collect();

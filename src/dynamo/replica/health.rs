@@ -8,6 +8,7 @@
 //! disagrees (see `replica::scrub`), and recovery merges into it rather than replacing it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
@@ -39,6 +40,8 @@ pub struct Health {
     /// Serializes changes to the unsynced flags, keeping disk and memory consistent.
     marking: Mutex<()>,
     read_only: AtomicBool,
+    /// Number of commits that wait for free disk space.
+    pub(super) space_waiters: Arc<AtomicUsize>,
     disk_space: DiskSpaceTracker,
     changes: watch::Sender<u64>,
 }
@@ -73,7 +76,7 @@ impl Health {
         let (marking, read_only, changes) = (Mutex::new(()), AtomicBool::new(false), watch::channel(0).0);
         let tracker = DiskSpaceTracker::new(reserve);
         tracker.record_measurement(storage.space());
-        Ok(Self { problems, count, marking, read_only, disk_space: tracker, changes })
+        Ok(Self { problems, count, marking, read_only, space_waiters: Arc::default(), disk_space: tracker, changes })
     }
 
     /// Returns whether no partition is unsynced and no key is quarantined. Takes no lock.
@@ -100,10 +103,15 @@ impl Health {
         !self.is_healthy() && self.problems.lock().quarantined.values().any(|at| *at == partition)
     }
 
-    /// Returns whether a failed commit has made the node read-only until restart.
+    /// Returns whether the node is read-only: until restart after a failed commit, or while its disk is completely full.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        self.read_only.load(Ordering::Acquire)
+        self.read_only.load(Ordering::Acquire) || self.waits_for_space()
+    }
+
+    /// Returns whether a commit waits for free disk space.
+    pub(crate) fn waits_for_space(&self) -> bool {
+        self.space_waiters.load(Ordering::Acquire) > 0
     }
 
     /// Returns the disk space tracker.

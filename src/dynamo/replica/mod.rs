@@ -33,6 +33,7 @@ mod mergeable;
 mod observer;
 mod page;
 mod place;
+mod queue_memory;
 mod read;
 mod readers;
 mod recent;
@@ -139,6 +140,7 @@ struct Inner {
     next_keys: Arc<list::NextKeys>,
     metrics: Arc<Metrics>,
     queues: Vec<mpsc::Sender<Op>>,
+    queue_memory: Arc<queue_memory::QueueMemory>,
     /// The timing of each shard, in the order of `queues`.
     shard_activity: Vec<Arc<Activity>>,
     /// What comparisons need from each shard, in the order of `queues`.
@@ -212,6 +214,7 @@ impl Replica {
         let mut key_facts = Vec::new();
         let mut threads = Vec::new();
         let mut readers = Readers::default();
+        let queue_memory = Arc::<queue_memory::QueueMemory>::default();
         let spawn_error = |error| StorageError::Io(format!("cannot start a storage thread: {error}"));
         for index in 0..options.threads.max(1) {
             let (queue, ops) = mpsc::channel(QUEUE);
@@ -238,8 +241,9 @@ impl Replica {
             shard.next_keys = Arc::clone(&next_keys);
             let activity = Activity::new(&env.clock);
             shard_activity.push(Arc::clone(&activity));
+            let memory = Arc::clone(&queue_memory);
             match env.blocking {
-                Blocking::Inline => env.tasks.spawn(run_inline(shard, ops, activity)),
+                Blocking::Inline => env.tasks.spawn(run_inline(shard, ops, activity, memory)),
                 Blocking::Threads => {
                     shard.replies = ReplySender::through_runtime();
                     for _ in 0..READERS_PER_SHARD {
@@ -248,13 +252,16 @@ impl Replica {
                         threads.push(reader.map_err(spawn_error)?);
                     }
                     let thread = std::thread::Builder::new().name(format!("storage-{index}"));
-                    let thread = thread.spawn(move || run_on_thread(shard, ops, &activity));
+                    let thread = thread.spawn(move || run_on_thread(shard, ops, &activity, &memory));
                     threads.push(thread.map_err(spawn_error)?);
                 }
             }
             queues.push(queue);
         }
         let threads = Mutex::new(threads);
+        if let Some(maintenance) = storage.maintenance() {
+            maintenance.wait_for_space(Some(Arc::clone(&health.space_waiters)));
+        }
         Ok(Self {
             inner: Arc::new(Inner {
                 storage,
@@ -269,6 +276,7 @@ impl Replica {
                 next_keys,
                 metrics: Arc::clone(metrics),
                 queues,
+                queue_memory,
                 shard_activity,
                 key_facts,
                 readers,
@@ -403,6 +411,9 @@ impl Replica {
     /// Drains the queues and stops the storage threads. If `clean` is set and no commit has failed, also flushes and
     /// writes the clean-shutdown marker, which lets the next start keep its incarnation.
     pub async fn shutdown(&self, clean: bool) -> Result<(), StorageError> {
+        if let Some(maintenance) = self.inner.storage.maintenance() {
+            maintenance.wait_for_space(None);
+        }
         self.inner.readers.stop().await;
         for queue in &self.inner.queues {
             // Queued after all pending work. Fails only if the shard has already stopped.
@@ -454,12 +465,23 @@ impl Replica {
 
     fn send(&self, partition: PartitionId, op: Op) -> Result<(), ReplicaError> {
         let queue = &self.inner.queues[partition.0 as usize % self.inner.queues.len()];
-        queue.try_send(op).map_err(|refused| match refused {
-            mpsc::error::TrySendError::Full(_) => {
-                self.inner.metrics.replica.overloaded.inc();
-                ReplicaError::Overloaded
+        let overloaded = || {
+            self.inner.metrics.replica.overloaded.inc();
+            ReplicaError::Overloaded
+        };
+        let bytes = op.bytes();
+        if bytes > 0 && self.inner.health.waits_for_space() {
+            return Err(ReplicaError::NoRoom);
+        }
+        if !self.inner.queue_memory.try_reserve(bytes) {
+            return Err(overloaded());
+        }
+        queue.try_send(op).map_err(|refused| {
+            self.inner.queue_memory.release(bytes);
+            match refused {
+                mpsc::error::TrySendError::Full(_) => overloaded(),
+                mpsc::error::TrySendError::Closed(_) => ReplicaError::Stopping,
             }
-            mpsc::error::TrySendError::Closed(_) => ReplicaError::Stopping,
         })
     }
 }

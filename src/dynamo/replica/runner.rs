@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use super::activity::Activity;
 use super::health::Health;
 use super::identity::{Identity, WriteBlockReason};
+use super::queue_memory::QueueMemory;
 use super::shard::{BATCH, Op, Shard};
 use crate::platform::env::rare_paths;
 
@@ -26,7 +27,12 @@ impl Drop for PanicGuard {
     }
 }
 
-pub(super) fn run_on_thread(mut shard: Shard, mut queue: mpsc::Receiver<Op>, activity: &Activity) {
+pub(super) fn run_on_thread(
+    mut shard: Shard,
+    mut queue: mpsc::Receiver<Op>,
+    activity: &Activity,
+    memory: &QueueMemory,
+) {
     let mut ops = Vec::with_capacity(BATCH);
     while queue.blocking_recv_many(&mut ops, BATCH) > 0 {
         let stop = ops.iter().any(|op| matches!(op, Op::Stop));
@@ -34,8 +40,11 @@ pub(super) fn run_on_thread(mut shard: Shard, mut queue: mpsc::Receiver<Op>, act
         let guard = PanicGuard { health, identity };
         while !ops.is_empty() {
             let _running = activity.begin();
-            let prepared = shard.prepare(next_batch(&mut ops));
+            let batch = next_batch(&mut ops);
+            let bytes = batch.iter().map(Op::bytes).sum();
+            let prepared = shard.prepare(batch);
             let (_, finished) = shard.commit(prepared);
+            memory.release(bytes);
             shard.send_commit_replies(finished);
         }
         drop(guard);
@@ -45,7 +54,12 @@ pub(super) fn run_on_thread(mut shard: Shard, mut queue: mpsc::Receiver<Op>, act
     }
 }
 
-pub(super) async fn run_inline(mut shard: Shard, mut queue: mpsc::Receiver<Op>, activity: Arc<Activity>) {
+pub(super) async fn run_inline(
+    mut shard: Shard,
+    mut queue: mpsc::Receiver<Op>,
+    activity: Arc<Activity>,
+    memory: Arc<QueueMemory>,
+) {
     let mut ops = Vec::with_capacity(BATCH);
     loop {
         let max = if shard.env.buggify.at(rare_paths::SINGLE_OPERATION_BATCH) { 1 } else { BATCH };
@@ -59,7 +73,9 @@ pub(super) async fn run_inline(mut shard: Shard, mut queue: mpsc::Receiver<Op>, 
             if !read_time.is_zero() {
                 shard.env.clock.sleep(read_time).await;
             }
-            let prepared = shard.prepare(next_batch(&mut ops));
+            let batch = next_batch(&mut ops);
+            let bytes = batch.iter().map(Op::bytes).sum();
+            let prepared = shard.prepare(batch);
             if shard.env.buggify.at(rare_paths::DELAY_LOCAL_COMMIT) {
                 // Let other replicas see the dot while a crash could still lose it here.
                 shard.env.clock.sleep(std::time::Duration::from_micros(shard.env.entropy.below(20_000))).await;
@@ -72,6 +88,7 @@ pub(super) async fn run_inline(mut shard: Shard, mut queue: mpsc::Receiver<Op>, 
             if !stall.is_zero() {
                 shard.env.clock.sleep(stall).await;
             }
+            memory.release(bytes);
             shard.send_commit_replies(finished);
         }
         if stop {

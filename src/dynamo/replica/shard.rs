@@ -8,7 +8,8 @@
 //! only after the commit. A crash in between leaves other replicas with a dot that this node lost, which is why an
 //! unclean shutdown forces a new incarnation (I-MINT).
 //!
-//! `QUEUE` bounds the queue; when it is full, writes are rejected before they get a dot. `BATCH` bounds a batch.
+//! `QUEUE` and `queue_memory` bound the queue; when it is full, writes are rejected before they get a dot. `BATCH`
+//! bounds a batch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -508,6 +509,9 @@ impl Shard {
     }
 
     pub(super) fn check_writable(&self) -> Result<(), ReplicaError> {
+        if self.health.waits_for_space() {
+            return Err(self.reject_for_disk_space());
+        }
         if self.health.is_read_only() {
             return Err(ReplicaError::ReadOnly("an earlier commit failed".into()));
         }

@@ -4,6 +4,9 @@
 //! SST files are immutable, so on one file system copies share them with the store and each other as hard links. A
 //! shared file is checksummed once.
 //!
+//! A copy for another file system is first linked inside the data directory, and moved when it is checksummed. Creating
+//! it therefore takes a moment, whatever its size.
+//!
 //! While a copy is being created or removed, its directory is named `.part-NAME`. Any other directory with a manifest
 //! is therefore complete, even after a crash. **Unrelated files next to the copies are never removed.**
 
@@ -30,11 +33,15 @@ pub const NOTE: &str = "snapshot.json";
 
 /// Directory name prefix of an incomplete copy.
 const PARTIAL_PREFIX: &str = ".part-";
+/// Name prefix, in the data directory, of a copy's files that have yet to be moved.
+const STAGED_PREFIX: &str = ".staged-";
 
 /// The directories of a store's copies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Directories {
     root: PathBuf,
+    /// A directory on the store's file system.
+    staging: Option<PathBuf>,
 }
 
 /// Device and inode, which identify a file across hard links.
@@ -75,7 +82,30 @@ impl Directories {
     /// Manages copies under `root`, which is created with the first copy.
     #[must_use]
     pub const fn new(root: PathBuf) -> Self {
-        Self { root }
+        Self { root, staging: None }
+    }
+
+    pub(super) fn staging_in(self, data_dir: &Path) -> Self {
+        Self { staging: Some(data_dir.to_owned()), ..self }
+    }
+
+    fn staged_path(&self, name: &str) -> PathBuf {
+        self.staging.as_ref().unwrap_or(&self.root).join(format!("{STAGED_PREFIX}{name}"))
+    }
+
+    /// Moves the files of a copy from the store's file system, unless they are in place.
+    fn unstage(&self, name: &str) -> Result<(), StorageError> {
+        let (staged, store) = (self.staged_path(name), self.partial_path(name).join(STORE));
+        if !staged.exists() {
+            return Ok(());
+        }
+        with_path(&store, fs::create_dir(&store))?;
+        for entry in with_path(&staged, fs::read_dir(&staged))? {
+            let file = with_path(&staged, entry)?.file_name();
+            with_path(&store, fs::copy(staged.join(&file), store.join(&file)))?;
+        }
+        sync(&self.partial_path(name))?;
+        remove_if_present(&staged)
     }
 
     /// Returns the directory of a copy, complete or not.
@@ -101,8 +131,14 @@ impl Directories {
             return Err(StorageError::Io(format!("{} already exists", whole.display())));
         }
         with_path(&path, fs::create_dir(&path))?;
-        let made = fill(&path.join(STORE)).and_then(|()| sync(&path)).and_then(|()| sync(&self.root));
-        if made.is_err() {
+        let staged = self.staged_path(name);
+        let rename = || match fs::rename(&staged, path.join(STORE)) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => Ok(()),
+            renamed => with_path(&path, renamed),
+        };
+        let filled = remove_if_present(&staged).and_then(|()| fill(&staged)).and_then(|()| rename());
+        let made = filled.and_then(|()| sync(&path)).and_then(|()| sync(&self.root));
+        if made.is_err() && remove_if_present(&staged).is_ok() {
             // Best effort: any remains have no manifest and count as incomplete.
             let _ = fs::remove_dir_all(&path);
         }
@@ -129,6 +165,7 @@ impl Directories {
     }
 
     pub(super) fn write_checksums(&self, name: &str) -> Result<CopySize, StorageError> {
+        self.unstage(name)?;
         let path = self.path(name);
         let mut known: BTreeMap<FileId, Option<String>> = BTreeMap::new();
         for (other, _) in self.list()?.into_iter().filter(|(other, _)| other != name) {
@@ -164,6 +201,7 @@ impl Directories {
 
     pub(super) fn write_manifest(&self, name: &str, note: &[u8]) -> Result<(), StorageError> {
         let (part, whole) = (self.partial_path(name), self.root.join(name));
+        self.unstage(name)?;
         write_durably(&part, NOTE, note)?;
         with_path(&whole, fs::rename(&part, &whole))?;
         sync(&self.root)
@@ -192,9 +230,10 @@ impl Directories {
 
     pub(super) fn remove(&self, name: &str) -> Result<(), StorageError> {
         let (part, whole) = (self.partial_path(name), self.root.join(name));
-        if part.exists() {
-            with_path(&part, fs::remove_dir_all(&part))?;
-        }
+        let staged = self.staged_path(name);
+        // RocksDB builds a checkpoint beside its destination.
+        let building = staged.with_added_extension("tmp");
+        [&building, &staged, &part].into_iter().try_for_each(|directory| remove_if_present(directory))?;
         if !whole.join(NOTE).exists() {
             return Ok(());
         }

@@ -1,5 +1,8 @@
 //! Upkeep of stores that keep their data in files: flushing, compaction and corruption reports.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+
 use super::{Keyspace, StorageError};
 
 /// Bytes that one compaction reads at most, unless more files [overlap](Maintenance::overlapping_bytes).
@@ -30,6 +33,13 @@ pub trait Maintenance {
 
     /// Rewrites one key range without its deleted and overwritten data.
     fn compact_step(&self, step: &CompactionStep) -> Result<(), StorageError>;
+
+    /// Makes a commit on a full disk wait for space instead of failing, and counts it in `waiters` meanwhile. `None`
+    /// ends that, also for the commits that are waiting. Does not block.
+    #[doc(hidden)]
+    fn wait_for_space(&self, waiters: Option<Arc<AtomicUsize>>) {
+        let _ = waiters;
+    }
 }
 
 /// An estimate of a store's size, in bytes.

@@ -22,6 +22,7 @@
 mod cache_policy;
 mod damage;
 mod directory_id;
+mod full_disk;
 mod garbage;
 mod lock;
 mod maintenance;
@@ -33,7 +34,8 @@ mod watermark;
 use std::fs::{self, File};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,6 +50,7 @@ use super::{
     Batch, Change, Committed, Copies, CopyFile, CopySize, Durability, EngineStats, Entry, Keyspace, Maintenance, Space,
     Storage, StorageError, is_empty_range,
 };
+use crate::protocol::types::sync::Mutex;
 use cache_policy::CachePolicy;
 use damage::DamageMarker;
 use garbage::Garbage;
@@ -109,6 +112,8 @@ pub struct RocksStorage {
     garbage: [(Keyspace, Garbage); 2],
     /// The first commit error. Once set, the store is read-only.
     failed: OnceLock<String>,
+    /// Counts the commits that wait for free space. `None` if they fail instead.
+    space_waiters: Mutex<Option<Arc<AtomicUsize>>>,
     /// Indexed by keyspace.
     cache_policies: [CachePolicy; Keyspace::ALL.len()],
     read: ReadOptions,
@@ -152,8 +157,7 @@ impl RocksStorage {
         self.failed.get().map_or(Ok(()), |reason| Err(StorageError::ReadOnly(reason.clone())))
     }
 
-    /// Makes the store read-only. RocksDB may recover by itself, but the data of a failed sync may be lost by then, and
-    /// a later sync would not report it.
+    /// Makes the store read-only. RocksDB may recover by itself, but the caller has been told that its commit failed.
     fn fail(&self, error: &Error) -> StorageError {
         let error = write_error(self.observe(error));
         // Only the first reason is kept.
@@ -178,7 +182,10 @@ impl RocksStorage {
                         property(properties::BACKGROUND_ERRORS),
                     );
                 }
-                Err(error) => return Err(self.fail(&error)),
+                Err(error) => {
+                    let retry = || Ok(self.db.write_opt(self.to_write_batch(batch)?, options));
+                    return self.retry_when_space_is_free(error, retry);
+                }
             }
         }
     }
@@ -280,7 +287,14 @@ impl Storage for RocksStorage {
     fn flush(&self) -> Result<Committed, StorageError> {
         self.writable()?;
         let covered = self.db.latest_sequence_number();
-        self.db.flush_wal(true).map_err(|error| self.fail(&error))?;
+        if let Err(error) = self.db.flush_wal(true) {
+            // A second sync would not report the data that the first has lost, so write the memtables out instead.
+            let families = Keyspace::ALL.into_iter().map(|keyspace| self.family(keyspace));
+            let families: Vec<_> = families.collect::<Result<_, _>>()?;
+            self.retry_when_space_is_free(error, || {
+                Ok(families.iter().try_for_each(|family| self.db.flush_cf(family)))
+            })?;
+        }
         self.mark_synced(covered);
         Ok(Committed::default())
     }

@@ -1,6 +1,8 @@
 //! Flushing, stepwise compaction and corruption handling for RocksDB.
 
 use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use rocksdb::{
     BottommostLevelCompaction, CompactOptions, Error, ErrorKind, LiveFile, WriteBatch, WriteOptions, properties,
@@ -19,6 +21,10 @@ impl Maintenance for RocksStorage {
         Keyspace::ALL.into_iter().try_for_each(|keyspace| {
             self.db.flush_cf(self.family(keyspace)?).map_err(|error| write_error(self.observe(&error)))
         })
+    }
+
+    fn wait_for_space(&self, waiters: Option<Arc<AtomicUsize>>) {
+        *self.space_waiters.lock() = waiters;
     }
 
     fn damage(&self) -> Option<&str> {
@@ -129,7 +135,7 @@ impl RocksStorage {
     }
 
     /// Writes an empty batch, because RocksDB's C API reveals a background error only to a writer.
-    fn probe_writes(&self) -> Result<(), StorageError> {
+    pub(super) fn probe_writes(&self) -> Result<(), StorageError> {
         let mut options = WriteOptions::default();
         options.set_no_slowdown(true);
         options.disable_wal(true);
