@@ -5,6 +5,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, MutexGuard};
 
+use tokio_util::sync::CancellationToken;
+
 use super::Node;
 use crate::dynamo::repair::{Required, SnapshotRoundProgress, SnapshotWaitReason, Snapshots};
 use crate::kv::admin::layouts::OperationView;
@@ -26,11 +28,14 @@ const STEPS: u64 = 4;
 pub(super) type SnapshotHistory = Mutex<VecDeque<Arc<SnapshotOperation>>>;
 
 /// A running or finished snapshot operation.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SnapshotOperation {
     id: String,
     name: String,
     state: Mutex<State>,
+    cancel: CancellationToken,
+    /// Cancelled once the operation has an outcome.
+    ended: CancellationToken,
 }
 
 #[derive(Debug, Default)]
@@ -118,7 +123,7 @@ pub(super) fn begin(node: &Node, request: SnapshotRequest, required: Required) -
         return Err(Error::refused(ErrorCode::BadParameter, detail));
     }
     let id = format!("{SNAPSHOT_ID}{:016x}", inner.env.entropy.u64());
-    let operation = Arc::new(SnapshotOperation { id, name, state: Mutex::default() });
+    let operation = Arc::new(SnapshotOperation { id, name, ..SnapshotOperation::default() });
     {
         let mut history = node.snapshot_history();
         if let Some(other) = history.iter().find(|other| other.state().outcome.is_none()) {
@@ -133,8 +138,9 @@ pub(super) fn begin(node: &Node, request: SnapshotRequest, required: Required) -
     let (id, name) = (operation.id.clone(), operation.name.clone());
     inner.env.tasks.spawn(async move {
         let report_progress = |made: SnapshotRoundProgress| operation.state().progress = Some(made);
-        let ended = snapshots.make_with(&operation.name, required, &report_progress).await;
+        let ended = snapshots.make_with(&operation.name, required, &operation.cancel, &report_progress).await;
         operation.state().outcome = Some(ended);
+        operation.ended.cancel();
     });
     Ok(SnapshotBegun { id, name, node: inner.config.node.name.clone() })
 }
@@ -163,9 +169,16 @@ impl SnapshotAdmin for Node {
 
     fn remove_snapshot(&self, name: String) -> BoxFuture<'_, Result<SnapshotsView, Error>> {
         Box::pin(async move {
+            let is_running =
+                |operation: &&Arc<SnapshotOperation>| operation.name == name && !operation.ended.is_cancelled();
+            let running = self.snapshot_history().iter().find(is_running).cloned();
+            if let Some(operation) = &running {
+                operation.cancel.cancel();
+                operation.ended.cancelled().await;
+            }
             let before = self.snapshots().await?;
             if !before.snapshots.iter().any(|snapshot| snapshot.name == name) {
-                return Err(unknown_snapshot(&name));
+                return if running.is_some() { Ok(before) } else { Err(unknown_snapshot(&name)) };
             }
             self.snapshot_runner()?.remove(&name).await.map_err(|reason| {
                 let detail =

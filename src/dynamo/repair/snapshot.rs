@@ -8,17 +8,22 @@
 //! coordinator ends their transactions before the round, and checks after the copies that they have begun no other.
 //! It does not wait for data to move: it records the owners that reads use, and omits the joiners' copies.
 //!
-//! Each member takes part in one snapshot at a time. Polling backs off to once per second.
+//! Members pause their transactions until all have copied their stores. The coordinator keeps that short by checking their
+//! disks first (`preparation`), and a member whose clients have waited for [`MAX_PAUSE`] fails the round instead.
+//!
+//! Each member takes part in one snapshot at a time. After the copies, polling backs off to once per second.
 
 mod attendance;
 mod error;
 mod participant;
+mod preparation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use attendance::Attendance;
@@ -26,11 +31,12 @@ pub(crate) use attendance::Required;
 use error::{AttemptError, RequestError};
 use participant::clear_unfinished;
 pub use participant::{GIVES_UP_AFTER, handle_snapshot_request};
+use preparation::Preparation;
 
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
-use crate::dynamo::replica::snapshot::{SlotAccess, SlotVersions};
+use crate::dynamo::replica::snapshot::{MAX_PAUSE, PAUSE_ENDED, SlotAccess, SlotVersions};
 use crate::kv::wire::date;
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
@@ -62,6 +68,7 @@ pub struct Snapshots {
     peers: Peers,
     layout_manager: LayoutManager,
     metrics: Arc<Metrics>,
+    preparation: Preparation,
 }
 
 impl std::fmt::Debug for Snapshots {
@@ -115,7 +122,8 @@ impl Snapshots {
                 warn!(failed = %error, "cannot remove an incomplete snapshot");
             }
         });
-        Self { env: env.clone(), replica, peers, layout_manager, metrics }
+        let preparation = Preparation::start(env, &replica, &peers);
+        Self { env: env.clone(), replica, peers, layout_manager, metrics, preparation }
     }
 
     /// Takes a snapshot that includes all writes acknowledged before the call, and reports progress to a callback.
@@ -128,7 +136,7 @@ impl Snapshots {
         name: &str,
         report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
     ) -> Result<Manifest, String> {
-        self.make_with(name, Required::All, report_progress).await
+        self.make_with(name, Required::All, &CancellationToken::new(), report_progress).await
     }
 
     /// Like [`Snapshots::make`], but may leave out members. The manifest lists only those that took part.
@@ -136,13 +144,14 @@ impl Snapshots {
         &self,
         name: &str,
         required: Required,
+        cancel: &CancellationToken,
         report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
     ) -> Result<Manifest, String> {
         let mut attendance = Attendance::new(required);
         let began = date::rfc3339(self.env.clock.wall());
         let (until, mut tries) = (self.env.clock.now() + START_TIMEOUT, 0);
         let made = loop {
-            match self.round(name, began.clone(), &attendance, report_progress).await {
+            match self.round(name, began.clone(), &attendance, cancel, report_progress).await {
                 Ok(manifest) => break Ok(manifest),
                 Err(AttemptError::Busy { .. }) if self.env.clock.now() < until => {
                     report_progress(SnapshotRoundProgress {
@@ -154,7 +163,7 @@ impl Snapshots {
                     tries += 1;
                 }
                 Err(error) if attendance.retries_after(&error) => {
-                    warn!(name, why = %error, "an attempt at a backup's snapshot failed; will retry");
+                    warn!(name, why = %error, "an attempt at a snapshot failed; will retry");
                     self.env.clock.sleep(MAX_POLL_INTERVAL).await;
                 }
                 Err(error) => break Err(error.to_string()),
@@ -184,12 +193,19 @@ impl Snapshots {
         name: &str,
         began: String,
         attendance: &Attendance,
+        cancel: &CancellationToken,
         report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
     ) -> Result<Manifest, AttemptError> {
-        let layouts = self.wait_for_stable_layout(attendance, report_progress).await?;
+        let stable = cancel.run_until_cancelled(self.wait_for_stable_layout(attendance, report_progress));
+        let layouts = stable.await.ok_or(AttemptError::Cancelled)??;
         let layout = &layouts.view().snapshot_layout().map_err(AttemptError::NoLayout)?;
         let up = self.peers.up();
         let absent = attendance.absent(layouts.newest(), layout, |store| store == layouts.me || up.is_up(store))?;
+        let present = layouts.newest().members().iter().filter(|member| !absent.contains(&member.store));
+        let hung = self.preparation.find_hung_disks(present).await;
+        if !hung.is_empty() {
+            return Err(AttemptError::HungDisks(hung));
+        }
         let round = SnapshotRoundId(self.env.entropy.u128());
         let mut manifest = Manifest {
             format: FORMAT,
@@ -204,8 +220,10 @@ impl Snapshots {
             ..Manifest::default()
         };
         manifest.set_layout_bytes(&layout.encode());
-        let done = self.drive(&layouts, layout, &absent, round, &mut manifest, report_progress).await;
+        let drive = self.drive(&layouts, layout, &absent, round, &mut manifest, report_progress);
+        let done = cancel.run_until_cancelled(drive).await.unwrap_or(Err(AttemptError::Cancelled));
         if done.is_err() {
+            self.preparation.hold_transactions(&absent, false).await;
             let abandoned = SnapshotStepRequest::of_round(SnapshotRequestStep::GiveUp, round, name, layout.version());
             // Members that miss the abort time out by themselves.
             join_all(
@@ -291,11 +309,15 @@ impl Snapshots {
         let layout = layouts.newest();
         let members: Vec<Member> =
             layout.members().iter().filter(|member| !absent.contains(&member.store)).cloned().collect();
+        self.preparation.hold_transactions(absent, true).await;
         let mut reset = Some(self.slots_of(layout, absent, SlotAccess::Reset).await?);
         let mut drive = SnapshotDriver::new(members.iter().map(|member| member.store).collect());
         let (mut unreachable_since, mut openings): (BTreeMap<StoreId, Mono>, BTreeMap<StoreId, u64>) =
             Default::default();
         let (mut poll_interval, began) = (MIN_POLL_INTERVAL, self.env.clock.now());
+        // The members that were the last to be waited for when a pause could first end.
+        let mut slowest = Vec::new();
+        let mut last_poll = began;
         while let Some(step) = drive.step() {
             if step <= SnapshotStep::Copy && self.env.clock.now().since(began) >= COPY_TIMEOUT {
                 let slow = members.iter().filter(|member| drive.pending_stores().contains(&member.store));
@@ -325,7 +347,15 @@ impl Snapshots {
             // All copies are made, and these requests have ended the members' pause.
             if let Some(reset) = reset.take_if(|_| step == SnapshotStep::Weigh) {
                 self.check_idle(layout, absent, &reset).await?;
+                self.preparation.hold_transactions(absent, false).await;
             }
+            let is_busy = |reply: &Result<SnapshotStepReply, _>| !reply.as_ref().is_ok_and(|reply| !reply.working);
+            let busy = targets.iter().zip(&response).filter(|(_, reply)| is_busy(reply));
+            let busy: Vec<_> = busy.map(|(member, _)| member.name.clone()).collect();
+            if step <= SnapshotStep::Copy && last_poll.since(began) < MAX_PAUSE && !busy.is_empty() {
+                slowest = if 2 * busy.len() < members.len() { busy } else { Vec::new() };
+            }
+            last_poll = self.env.clock.now();
             for (member, response) in targets.into_iter().zip(response) {
                 match response {
                     Ok(SnapshotStepReply { done: true, newest, bytes, new_bytes, opening, .. }) => {
@@ -349,6 +379,9 @@ impl Snapshots {
                     Ok(SnapshotStepReply { busy: true, detail, .. }) => {
                         return Err(AttemptError::Busy { member: member.name.clone(), detail });
                     }
+                    Ok(SnapshotStepReply { detail, .. }) if detail == PAUSE_ENDED => {
+                        return Err(AttemptError::TooSlow { members: slowest });
+                    }
                     Ok(SnapshotStepReply { detail, .. }) => {
                         return Err(AttemptError::StepFailed { member: member.name.clone(), detail });
                     }
@@ -362,7 +395,9 @@ impl Snapshots {
             }
             if drive.step() == Some(step) {
                 self.env.clock.sleep(poll_interval).await;
-                poll_interval = (2 * poll_interval).min(MAX_POLL_INTERVAL);
+                if step > SnapshotStep::Copy || last_poll.since(began) >= MAX_PAUSE {
+                    poll_interval = (2 * poll_interval).min(MAX_POLL_INTERVAL);
+                }
             } else {
                 poll_interval = MIN_POLL_INTERVAL;
             }
@@ -427,7 +462,8 @@ impl Snapshots {
         request: SnapshotStepRequest,
     ) -> Result<SnapshotStepReply, RequestError> {
         if store == layouts.me {
-            return Ok(handle_snapshot_request(&self.env, &self.replica, &self.layout_manager, request).await);
+            let reply = handle_snapshot_request(&self.env, &self.replica, &self.layout_manager, request);
+            return self.env.timeout(RPC_TIMEOUT, reply).await.map_err(|_| RequestError::OwnDisk);
         }
         let reply =
             self.peers.call(store, RequestBody::Snapshot(request), layouts.newest().version(), RPC_TIMEOUT).await?;

@@ -17,11 +17,16 @@ use super::{Replica, ReplicaError};
 use crate::platform::env::{Blocking, BoxFuture, bugs};
 use crate::platform::storage::{Copies, CopySize, Keyspace, StorageError};
 use crate::protocol::ring::Layout;
-use crate::protocol::snapshot::SnapshotParticipant;
+use crate::protocol::snapshot::{SnapshotParticipant, SnapshotRoundId};
 use crate::protocol::types::lock::SlotId;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::version::Version;
 use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
+
+/// Maximum time for which a snapshot keeps this node's transactions waiting. After it, the round fails.
+pub(crate) const MAX_PAUSE: Duration = Duration::from_secs(2);
+/// The failure that a member reports after [`MAX_PAUSE`].
+pub(crate) const PAUSE_ENDED: &str = "transactions waited too long for the snapshot, so they were resumed";
 
 /// Local state of the current snapshot round.
 #[derive(Debug, Default)]
@@ -30,6 +35,10 @@ pub(super) struct Snapshotting {
     open: AtomicBool,
     /// Monotonic time of the snapshot coordinator's last message, in microseconds.
     last_contact: AtomicU64,
+    /// The last round that a transaction has waited for, and the start of the first wait.
+    first_wait: Mutex<Option<(SnapshotRoundId, Mono)>>,
+    /// The end of a pause for a round that leaves this node out, in microseconds.
+    held_until: AtomicU64,
     /// Size of this round's store copy.
     weight: Mutex<CopySize>,
     transactions: OnceLock<Weak<dyn RunningTransactions>>,
@@ -88,6 +97,37 @@ impl Replica {
         let result = change(&mut part);
         snapshotting.open.store(part.is_open(), Ordering::Release);
         result
+    }
+
+    /// Returns whether a new transaction must wait for a snapshot.
+    pub(crate) fn must_transaction_wait(&self) -> bool {
+        let (snapshotting, now) = (&self.inner.snapshotting, self.inner.clock.now());
+        let is_paused = self.snapshot_part(|part| {
+            let Some(round) = part.round().filter(|_| part.pauses_transactions()) else { return false };
+            let mut first_wait = snapshotting.first_wait.lock();
+            first_wait.take_if(|(waited_for, _)| *waited_for != round);
+            if now.since(first_wait.get_or_insert((round, now)).1) >= MAX_PAUSE {
+                part.end_pause(PAUSE_ENDED);
+            }
+            part.pauses_transactions()
+        });
+        is_paused || now < Mono(snapshotting.held_until.load(Ordering::Acquire))
+    }
+
+    /// Keeps new transactions waiting for `time`, without taking part in a snapshot.
+    pub(crate) fn hold_transactions(&self, time: Duration) {
+        self.inner.snapshotting.held_until.store((self.inner.clock.now() + time).0, Ordering::Release);
+    }
+
+    /// Moves large write buffers into table files, so that the next copy of the store is quick.
+    pub(crate) async fn prepare_copy(&self) {
+        const LARGE_BUFFERS: u64 = 16 << 20;
+        let storage = std::sync::Arc::clone(&self.inner.storage);
+        if storage.figures().is_some_and(|figures| figures.buffers > LARGE_BUFFERS) {
+            // The copy reports any error.
+            let _ =
+                self.run_blocking("snapshot", move || storage.maintenance().map(|store| store.flush_buffers())).await;
+        }
     }
 
     /// Records that a message from the snapshot coordinator has arrived.

@@ -99,8 +99,7 @@ impl Slot {
             let slot = permit.ok().and_then(|permit| Self::take(registers, &pool, permit.ok()?, |_| true));
             let slot = slot.ok_or_else(|| busy("this node is running too many transactions; retry"))?;
             // A snapshot that opens after this check waits for the slot.
-            let is_paused = transactor.replica.snapshot_part(|part| part.pauses_transactions());
-            if !is_paused || env.buggify.breaks(unstable::COMMIT_DURING_SNAPSHOT) {
+            if !transactor.replica.must_transaction_wait() || env.buggify.breaks(unstable::COMMIT_DURING_SNAPSHOT) {
                 break slot;
             }
             drop(slot);

@@ -101,7 +101,7 @@ impl SnapshotParticipant {
     /// output.
     pub fn complete_step(&mut self, round: SnapshotRoundId, step: SnapshotStep, result: Result<(), String>) -> bool {
         match &mut self.0 {
-            Some(at) if at.round == round && at.step == step => {
+            Some(at) if at.round == round && at.step == step && !matches!(at.step_result, Some(Err(_))) => {
                 if step == SnapshotStep::Finish && result.is_ok() {
                     self.0 = None;
                 } else {
@@ -137,6 +137,14 @@ impl SnapshotParticipant {
     /// Returns whether some member may have yet to be copied, so that no transaction may start.
     pub(crate) fn pauses_transactions(&self) -> bool {
         self.0.as_ref().is_some_and(|at| at.step <= SnapshotStep::Copy && !matches!(at.step_result, Some(Err(_))))
+    }
+
+    /// Lets transactions start again by failing the round, which then cannot complete.
+    pub(crate) fn end_pause(&mut self, reason: &str) {
+        let is_paused = self.pauses_transactions();
+        if let Some(at) = self.0.as_mut().filter(|_| is_paused) {
+            at.step_result = Some(Err(reason.to_owned()));
+        }
     }
 
     /// Returns whether a round is open, meaning that GC and cleanup must stay suspended.

@@ -67,7 +67,18 @@ impl Attendance {
     /// Records a failed attempt, and returns whether to make another.
     pub(super) fn retries_after(&mut self, error: &AttemptError) -> bool {
         match error {
+            AttemptError::TooSlow { .. } if self.needs_all() => {}
             _ if self.needs_all() => return false,
+            AttemptError::TooSlow { members } => {
+                for member in members {
+                    self.causes.entry(member.clone()).or_default().push(format!("{member} is too slow"));
+                }
+            }
+            AttemptError::HungDisks(members) => {
+                for member in members {
+                    self.causes.insert(member.clone(), vec![format!("the disk of {member} is hung"); CHANCES]);
+                }
+            }
             AttemptError::StepFailed { member, .. } | AttemptError::Unreachable { member, .. } => {
                 self.causes.entry(member.clone()).or_default().push(error.to_string());
             }

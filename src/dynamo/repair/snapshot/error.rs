@@ -22,12 +22,15 @@ pub(super) enum AttemptError {
     LayoutChanging { waiting_for: Vec<String> },
     #[error("cannot build the snapshot's layout: {0}")]
     NoLayout(crate::protocol::ring::LayoutError),
-    #[error(
-        "{}: copying the store took longer than {timeout:?}; check that `node.snapshots.dir` is on the same file \
-         system as the data directory",
-        .members.join(", ")
-    )]
+    #[error("{}: copying the store took longer than {timeout:?}; check the disk", .members.join(", "))]
     CopyTimeout { members: Vec<String>, timeout: Duration },
+    #[error("the disk of {} is hung or overloaded; check `quorate doctor`", .0.join(", "))]
+    HungDisks(Vec<String>),
+    /// `members` has those that were slower than the majority.
+    #[error("transactions had to be resumed before the members had copied their stores{}", slow_clause(.members))]
+    TooSlow { members: Vec<String> },
+    #[error("the snapshot was deleted before it was complete")]
+    Cancelled,
     #[error("too many members cannot take part ({}): {lack}", .reasons.join("; "))]
     TooManyAbsent { reasons: Vec<String>, lack: NoMajority },
     #[error("{0} cannot take part, but runs transactions, which the snapshot could tear; repair or stop it")]
@@ -47,6 +50,10 @@ fn waiting_clause(members: &[String]) -> String {
     if members.is_empty() { String::new() } else { format!(", which is waiting for {}", members.join(", ")) }
 }
 
+fn slow_clause(members: &[String]) -> String {
+    if members.is_empty() { String::new() } else { format!(", because of {}", members.join(", ")) }
+}
+
 /// A request to a member that got no snapshot reply.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
@@ -54,6 +61,8 @@ pub(super) enum RequestError {
     Call(#[from] CallError),
     #[error("{0}")]
     Refused(String),
+    #[error("its disk did not respond in time")]
+    OwnDisk,
     #[error("unexpected reply; the node may run an older Quorate version")]
     UnexpectedReply,
 }
@@ -65,7 +74,7 @@ pub(super) enum StepError {
     NotInCluster,
     #[error("a layout change is in progress; retry when it has finished (`quorate layout show`)")]
     LayoutChanging,
-    #[error("the node is read-only after a disk failure; check the disk and restart it")]
+    #[error("the node is read-only, because its disk is full or has failed; check `quorate doctor`")]
     ReadOnly,
     #[error("the node has unsynced partitions; retry when they have recovered (`quorate status`)")]
     Unsynced,

@@ -1,4 +1,4 @@
-//! The requests with which a node reads another's part of a snapshot, and announces a complete backup.
+//! The requests with which a node prepares a snapshot, reads another's part of it, and announces a complete backup.
 
 use bytes::Bytes;
 
@@ -56,5 +56,32 @@ pub(crate) struct BackupCompleted {
 
 impl Extension for BackupCompleted {
     const NAME: &'static str = "backup.completed";
+    type Reply = ();
+}
+
+/// Checks a member's disk before a round, which it would otherwise hold up.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct PrepareSnapshot {}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct DiskCheck {
+    #[prost(bool, tag = "1")]
+    pub(crate) is_hung: bool,
+}
+
+impl Extension for PrepareSnapshot {
+    const NAME: &'static str = "snapshot.prepare";
+    type Reply = DiskCheck;
+}
+
+/// Asks a member that a round leaves out to finish its transactions and begin no other, or ends that.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct HoldTransactions {
+    #[prost(bool, tag = "1")]
+    pub(crate) holds: bool,
+}
+
+impl Extension for HoldTransactions {
+    const NAME: &'static str = "snapshot.hold";
     type Reply = ();
 }
