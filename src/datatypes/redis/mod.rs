@@ -39,7 +39,7 @@ pub(crate) use commands::{
     to_redis_type,
 };
 pub(crate) use error::CommandError;
-pub(crate) use glob::glob_matches;
+pub(crate) use glob::{glob_matches, search_cost};
 pub(crate) use number::parse_integer;
 pub(crate) use outside::{Listings, Requests};
 pub(crate) use program::{Context, Program, exceeded_limit, is_cancelled, needed_room, needs_other_keys};

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use tokio::sync::Notify;
 
 use self::inbox::Sender;
-use self::messages::{CheckOutbox, CountSubscribers, SubscriberCounts};
+use self::messages::{CheckOutbox, CountSubscribers, Deliver, SubscriberCounts};
 use self::outbox::Outbox;
 use self::topics::Topics;
 use crate::dynamo::peers::Peers;
@@ -57,7 +57,10 @@ impl Broker {
             senders: Mutex::default(),
             subscribed: Notify::new(),
         });
-        peers.register(Arc::clone(&this), |this, caller, batch| async move { this.receive(caller.hello.store, batch) });
+        peers.register(Arc::clone(&this), |this, caller, batch: Deliver| async move {
+            let is_heavy = batch.messages.len() > 1 && this.topics.lock().is_heavy();
+            compute(is_heavy, || this.receive(caller.hello.store, batch)).await
+        });
         peers.register(Arc::clone(&this), |this, caller, _: CheckOutbox| async move {
             this.outbox_state(caller.hello.store)
         });
@@ -75,7 +78,8 @@ impl Broker {
         let counts = match pattern {
             Some(pattern) => {
                 let all = self.topics.lock().counts(kind);
-                compute(all.len() > 1000, || topics::matching(all, pattern)).await
+                let comparisons = pattern.len() * all.iter().map(|(name, _)| name.len()).sum::<usize>();
+                compute(comparisons > 1 << 20, || topics::matching(all, pattern)).await
             }
             None => self.topics.lock().counts_of(kind, names),
         };
@@ -102,9 +106,17 @@ impl PubSub for Broker {
     fn publish(self: Arc<Self>, message: Published) -> BoxFuture<'static, u64> {
         Box::pin(async move {
             self.metrics.redis.published.inc();
-            let here = self.topics.lock().deliver(&message);
+            let (here, is_heavy) = {
+                let topics = self.topics.lock();
+                (topics.deliver(&message), topics.is_heavy())
+            };
             let deliveries = self.other_members().into_iter().map(|member| self.send(member, &message));
-            here + join_all(deliveries).await.into_iter().sum::<u64>()
+            let elsewhere: u64 = join_all(deliveries).await.into_iter().sum();
+            if is_heavy {
+                // A pipeline on a lone node would otherwise never give up its thread.
+                tokio::task::yield_now().await;
+            }
+            here + elsewhere
         })
     }
 

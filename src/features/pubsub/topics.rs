@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::datatypes::redis::glob_matches;
+use crate::datatypes::redis::{glob_matches, search_cost};
 use crate::kv::notifications::{Published, Subscriber, Topic, TopicKind};
 use crate::kv::{Error, ErrorCode};
 use crate::protocol::types::Mono;
@@ -16,6 +16,10 @@ const MAX_BYTES: usize = 64 << 20;
 const SUBSCRIPTION_BYTES: usize = 256;
 /// Maximum size of the different patterns. Every message is matched against each.
 const MAX_PATTERN_BYTES: usize = 128 << 10;
+/// Maximum total [`search_cost`] of the different patterns.
+const MAX_SEARCH_COST: usize = 2 << 10;
+/// Size of the patterns from which matching a message can take a millisecond.
+const HEAVY_PATTERN_BYTES: usize = 256;
 /// Maximum size of the names that one node reports for a pattern.
 const MAX_LISTED_BYTES: usize = 4 << 20;
 
@@ -30,6 +34,8 @@ type Subscriptions = BTreeMap<i64, Subscription>;
 pub(super) struct Topics {
     by_kind: [BTreeMap<Bytes, Subscriptions>; 3],
     bytes: usize,
+    pattern_bytes: usize,
+    search_cost: usize,
 }
 
 impl Topics {
@@ -39,6 +45,11 @@ impl Topics {
 
     pub(super) const fn is_empty(&self) -> bool {
         self.bytes == 0
+    }
+
+    /// Returns whether delivering many messages at once would keep a thread from other requests.
+    pub(super) const fn is_heavy(&self) -> bool {
+        self.pattern_bytes > HEAVY_PATTERN_BYTES
     }
 
     pub(super) fn len(&self, kind: TopicKind) -> usize {
@@ -52,12 +63,22 @@ impl Topics {
         now: Mono,
     ) -> Result<(), Error> {
         let is_new_pattern = *kind == TopicKind::Pattern && !self.of(*kind).contains_key(name);
-        if self.bytes >= MAX_BYTES
-            || (is_new_pattern && self.of(*kind).keys().map(Bytes::len).sum::<usize>() >= MAX_PATTERN_BYTES)
-        {
+        if self.bytes >= MAX_BYTES || (is_new_pattern && self.pattern_bytes >= MAX_PATTERN_BYTES) {
             let limits =
                 format!("{} MiB of subscriptions or {} KiB of patterns", MAX_BYTES >> 20, MAX_PATTERN_BYTES >> 10);
             return Err(Error::refused(ErrorCode::Overloaded, format!("this node already has {limits}")));
+        }
+        if is_new_pattern {
+            let cost = self.search_cost + search_cost(name);
+            if cost > MAX_SEARCH_COST {
+                let detail = format!(
+                    "this node's patterns can have at most {MAX_SEARCH_COST} bytes in parts that lie between two stars \
+                     and use ?, [] or a backslash"
+                );
+                return Err(Error::refused(ErrorCode::Overloaded, detail));
+            }
+            self.search_cost = cost;
+            self.pattern_bytes += name.len();
         }
         self.bytes += SUBSCRIPTION_BYTES + name.len();
         let subscriptions = self.by_kind[*kind as usize].entry(name.clone()).or_default();
@@ -73,6 +94,10 @@ impl Topics {
         }
         if topics.get(name).is_some_and(BTreeMap::is_empty) {
             topics.remove(name);
+            if *kind == TopicKind::Pattern {
+                self.search_cost -= search_cost(name);
+                self.pattern_bytes -= name.len();
+            }
         }
         self.bytes -= SUBSCRIPTION_BYTES + name.len();
         true

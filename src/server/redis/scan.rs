@@ -19,7 +19,7 @@ use crate::platform::env::compute::compute;
 const MIN_STORE_PAGE: usize = 100;
 /// The same for a cache, whose nodes visit all their entries for a page.
 const MIN_CACHE_PAGE: usize = 1000;
-/// Maximum length of a pattern. Matching takes time proportional to it, for each byte of each key.
+/// Maximum length of a pattern. Matching can take time proportional to it, for each byte of each key.
 const MAX_PATTERN_BYTES: usize = 2 * MAX_PREFIX_BYTES;
 const MAX_CURSORS: usize = 4096;
 /// Number of keys among which `RANDOMKEY` chooses.

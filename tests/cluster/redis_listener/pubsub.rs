@@ -91,3 +91,26 @@ async fn subscriber_that_does_not_read_is_closed_before_a_gap() {
     assert!((1..64).contains(&count), "{count}");
     stop(nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn patterns_that_need_a_slow_search_are_limited() {
+    let (_cpu, nodes) = (cpu::shared().await, cluster(1, |_| {}).await);
+    let (mut subscriber, mut publisher) = (connect(&nodes[0]).await, connect(&nodes[0]).await);
+    let run = "a".repeat(500);
+    for number in 0..240 {
+        let pattern = format!("*{run}{number}{}", if number % 2 == 0 { "" } else { "*" });
+        assert!(subscriber.call(&format!("PSUBSCRIBE {pattern}")).await.starts_with("[psubscribe"));
+    }
+    let slow = |number: u32| format!("*{run}?{number}*");
+    for number in 0..4 {
+        assert!(subscriber.call(&format!("PSUBSCRIBE {}", slow(number))).await.starts_with("[psubscribe"));
+    }
+    let refusal = subscriber.call(&format!("PSUBSCRIBE {}", slow(4))).await;
+    assert!(refusal.starts_with("-TRYAGAIN") && refusal.contains("between two stars"), "{refusal}");
+    subscriber.call(&format!("PUNSUBSCRIBE {}", slow(0))).await;
+    assert!(subscriber.call(&format!("PSUBSCRIBE {}", slow(4))).await.starts_with("[psubscribe"));
+    for (suffix, receivers) in [("", "0"), ("8", "1"), ("9x", "1"), ("x4", "1")] {
+        publisher.expect(&[(&format!("PUBLISH {run}{run}{suffix} hello"), receivers)]).await;
+    }
+    stop(nodes).await;
+}
