@@ -10,6 +10,7 @@ import httpx
 from ._batch import BatchResult, batch
 from ._bucket import BucketCore, Settings
 from ._codecs import BYTES, Codec
+from ._deadline import send_in_time
 from ._failover import ClientOptions, Nodes
 from ._lock import POLL_INTERVAL, BaseLock
 from ._operations import (
@@ -83,7 +84,7 @@ class AsyncClient:
             if self._is_closed:
                 raise RuntimeError("the client is closed; create a new one")
             try:
-                reply = await self._http.get().send(step.request)
+                reply = await send_in_time(self._http.get(), step.request)
             except httpx.RequestError as error:
                 reply = error
 

@@ -11,6 +11,7 @@ import httpx
 from ._batch import BatchResult, batch
 from ._bucket import BucketCore, Settings
 from ._codecs import BYTES, Codec
+from ._deadline import blocking_client
 from ._failover import ClientOptions, Nodes
 from ._lock import POLL_INTERVAL, BaseLock
 from ._operations import (
@@ -48,7 +49,7 @@ class Client:
         """Takes the nodes' URLs, as a list or separated by commas. It connects at the first request."""
         self._nodes = Nodes(endpoints, options)
         self._settings: dict[str, Settings] = {}
-        self._http = PerProcess(partial(httpx.Client, **self._nodes.httpx_options()))
+        self._http = PerProcess(partial(blocking_client, **self._nodes.httpx_options()))
         self._is_closed = False
 
     @overload
