@@ -48,6 +48,7 @@ services:
     ports: ["127.0.0.1:7400:7400", "127.0.0.1:7401:7401", "127.0.0.1:7403:6379"]
     volumes:
       - alpha-data:/var/lib/quorate
+      - alpha-tmp:/tmp
       - ./node1.toml:/etc/quorate/quorate.toml:ro
   beta:
     <<: *node
@@ -55,6 +56,7 @@ services:
     ports: ["127.0.0.1:7410:7400", "127.0.0.1:7411:7401", "127.0.0.1:7413:6379"]
     volumes:
       - beta-data:/var/lib/quorate
+      - beta-tmp:/tmp
       - ./node2.toml:/etc/quorate/quorate.toml:ro
   gamma:
     <<: *node
@@ -62,6 +64,7 @@ services:
     ports: ["127.0.0.1:7420:7400", "127.0.0.1:7421:7401", "127.0.0.1:7423:6379"]
     volumes:
       - gamma-data:/var/lib/quorate
+      - gamma-tmp:/tmp
       - ./node3.toml:/etc/quorate/quorate.toml:ro
 
   prometheus:
@@ -95,6 +98,10 @@ volumes:
   alpha-data:
   beta-data:
   gamma-data:
+  # For the temporary files of `quorate backup restore` and `quorate import`.
+  alpha-tmp:
+  beta-tmp:
+  gamma-tmp:
   prometheus-data:
 
 secrets:

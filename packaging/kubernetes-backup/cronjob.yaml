@@ -65,10 +65,15 @@ spec:
                 capabilities:
                   drop: ["ALL"]
               volumeMounts:
+                # For a job that verifies or restores.
+                - name: tmp
+                  mountPath: /tmp
                 - name: admin-token
                   mountPath: /run/secrets/quorate
                   readOnly: true
           volumes:
+            - name: tmp
+              emptyDir: {}
             - name: admin-token
               secret:
                 secretName: quorate-secrets

@@ -128,6 +128,9 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/quorate
+            # For the temporary files of `quorate backup restore` and `quorate import`.
+            - name: tmp
+              mountPath: /tmp
             - name: config
               mountPath: /etc/quorate
               readOnly: true
@@ -135,6 +138,8 @@ spec:
               mountPath: /run/secrets/quorate
               readOnly: true
       volumes:
+        - name: tmp
+          emptyDir: {}
         - name: config
           configMap:
             name: quorate-config
