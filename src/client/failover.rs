@@ -53,9 +53,12 @@ impl Client {
         timed: bool,
     ) -> Result<SuccessResponse, Error> {
         let inner @ Inner { config, env, .. } = &*self.inner;
+        let mut targets = self.targets(route, env.clock.now());
+        if self.probes_endpoints {
+            Box::pin(self.put_responder_first(&mut targets)).await;
+        }
         let start = env.clock.now();
         let left = || budget.saturating_sub(env.clock.now().since(start).saturating_sub(request.wait));
-        let targets = self.targets(route, start);
         let send = |at: usize, began: Mono, (time, grace): (Duration, Duration)| {
             let (target, request) = (&targets[at], &request);
             let time = time.clamp(Duration::from_millis(1), MAX_TIMEOUT);
@@ -87,7 +90,7 @@ impl Client {
                     pending.push((at, now));
                 }
                 // Without a probe, a frozen node would hold a request for its whole wait.
-                let is_probed = self.routes || !request.wait.is_zero();
+                let is_probed = self.routes || self.probes_endpoints || !request.wait.is_zero();
                 watched =
                     (is_probed && targets.len() > 1).then(|| (at, Box::pin(targets[at].until_frozen(inner, &request))));
                 started += 1;
@@ -120,6 +123,9 @@ impl Client {
             let failure = match result {
                 Ok(mut response) => {
                     targets[at].record_success(inner, &response, now);
+                    if self.probes_endpoints && !matches!(targets[at], Target::Member(_)) {
+                        inner.last_responses.record(targets[at].url(inner), now);
+                    }
                     if let Some(slower) = probe.and_then(|at| targets[at].endpoint_index()) {
                         inner.health.record_probe_loss(slower);
                     }

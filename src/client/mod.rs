@@ -50,6 +50,7 @@ mod compat;
 mod degraded;
 mod elements;
 mod failover;
+mod first_responder;
 mod handle;
 mod health;
 mod identity;
@@ -154,6 +155,8 @@ pub struct Client {
     inherit: Inherit,
     /// Whether to discover members and send requests to them.
     routes: bool,
+    /// Whether to check that a configured endpoint responds before sending a request to it.
+    probes_endpoints: bool,
 }
 
 struct Inner {
@@ -165,6 +168,7 @@ struct Inner {
     health: Health,
     /// The liveness of each configured endpoint.
     liveness: Vec<Liveness>,
+    last_responses: first_responder::LastResponses,
     router: Router,
     expected: OnceLock<identity::ExpectedMember>,
     env: Env,
@@ -225,11 +229,12 @@ impl Client {
             admin,
             config,
             authorization,
+            last_responses: Default::default(),
             router: Router::default(),
             expected: OnceLock::new(),
             env,
         };
-        Ok(Self { inner: Arc::new(inner), inherit: Inherit::default(), routes: true })
+        Ok(Self { inner: Arc::new(inner), inherit: Inherit::default(), routes: true, probes_endpoints: false })
     }
 
     /// Returns a client on the same connections whose reads, writes and batches leave some options to the bucket.
@@ -418,8 +423,12 @@ impl Client {
     /// endpoint reports it, and otherwise prefers an error with an unknown outcome.
     async fn try_each_admin<T>(&self, operation: impl AsyncFn(&[Url]) -> Result<T, Error>) -> Result<T, Error> {
         let mut best: Option<Error> = None;
-        for admin in self.inner.admin.chunks(1) {
-            match operation(admin).await {
+        let mut targets: Vec<_> = self.inner.admin.iter().map(target::Target::Admin).collect();
+        if self.probes_endpoints {
+            Box::pin(self.put_responder_first(&mut targets)).await;
+        }
+        for target in &targets {
+            match operation(std::slice::from_ref(target.url(&self.inner))).await {
                 Err(error)
                     if matches!(error.code, ErrorCode::NotKnown | ErrorCode::NotServing | ErrorCode::Unreachable) =>
                 {
@@ -486,7 +495,7 @@ impl Client {
 
     async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.check_fields()?;
-        let WriteRequest { id, value, mut options, expires_at, condition, patch } = request;
+        let WriteRequest { id, value, mut options, expires_at, condition, patch, ignores_limits } = request;
         let method = match (&value, &patch) {
             (_, Some(_)) => Method::PATCH,
             (Some(_), None) => Method::PUT,
@@ -500,6 +509,9 @@ impl Client {
         let mut request = attempt::write_request(method, &id, value, &options)?.inheriting(self.inherit);
         if let Some(at) = expires_at {
             request.param("expires_at", date::rfc3339(at));
+        }
+        if ignores_limits {
+            request.param("ignore_limits", "true".to_owned());
         }
         match condition {
             None => {}

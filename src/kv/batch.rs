@@ -66,6 +66,7 @@ impl Operation {
 
 /// An operation with the options that [`Operation`] cannot express.
 #[allow(clippy::large_enum_variant, reason = "a batch has at most 100 items")]
+#[derive(Clone)]
 pub(crate) enum BatchItem {
     Read(ObjectId, ReadOptions),
     Write(WriteRequest),

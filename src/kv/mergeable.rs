@@ -43,6 +43,7 @@ impl WriteRequest {
             keeps_expiry: self.options.ttl == Lifetime::Unsaid && self.expires_at.is_none(),
             deletes_if_empty: update.deletes_if_empty,
             max_value: rules.max_value,
+            ignores_limits: self.ignores_limits,
             update,
         })
     }

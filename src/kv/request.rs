@@ -3,6 +3,7 @@
 //! [`WriteOptions`] cannot gain fields, so a new option is a field of [`WriteRequest`]. Wrappers pass the request on
 //! whole, and need no change for it.
 
+use super::admin::{BucketRules, LARGEST_MERGED_OBJECT, LARGEST_OBJECT};
 use super::{Condition, Error, ErrorCode, ErrorReason, Kv, Update, Value, WriteAnswer, WriteOptions, check_expiry};
 use crate::platform::env::BoxFuture;
 use crate::protocol::types::{ObjectId, Wall};
@@ -61,6 +62,8 @@ pub struct WriteRequest {
     pub condition: Option<Condition>,
     /// The change to apply instead of a put or delete. The response has the new value.
     pub patch: Option<Patch>,
+    /// Whether the key may exceed its bucket's limits, as concurrent writes can make it. Imports and restores need that.
+    pub(crate) ignores_limits: bool,
 }
 
 impl WriteRequest {
@@ -70,10 +73,25 @@ impl WriteRequest {
         Self { value: Some(value.into()), ..Self::delete(id) }
     }
 
+    /// Returns the rules that apply to this write in a bucket that has `rules`.
+    pub(crate) fn rules(&self, rules: BucketRules) -> BucketRules {
+        let max_value = if self.patch.is_some() { LARGEST_MERGED_OBJECT } else { LARGEST_OBJECT };
+        let lifted = BucketRules { max_value, max_object: LARGEST_MERGED_OBJECT, max_siblings: u32::MAX, ..rules };
+        if self.ignores_limits { lifted } else { rules }
+    }
+
     /// Creates a delete with default options.
     #[must_use]
     pub fn delete(id: ObjectId) -> Self {
-        Self { id, value: None, options: WriteOptions::default(), expires_at: None, condition: None, patch: None }
+        Self {
+            id,
+            value: None,
+            options: WriteOptions::default(),
+            expires_at: None,
+            condition: None,
+            patch: None,
+            ignores_limits: false,
+        }
     }
 
     /// Creates an increment with default options. Without a TTL it keeps the key's expiry.
@@ -153,7 +171,7 @@ impl WriteRequest {
             let error = Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotLinearizable);
             return Box::pin(async move { Err(error) });
         }
-        let Self { id, value, options, expires_at, condition: _, patch: _ } = self;
+        let Self { id, value, options, expires_at, condition: _, patch: _, ignores_limits: _ } = self;
         match (value, expires_at) {
             (Some(value), None) => kv.put(id, value, options),
             (Some(value), Some(expires_at)) => kv.put_until(id, value, expires_at, options),

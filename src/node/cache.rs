@@ -174,8 +174,8 @@ impl Node {
         value: Option<Value>,
         expires_at: Option<Wall>,
         options: WriteOptions,
+        rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
-        let rules = self.rules_of(&id.bucket);
         let Some(bucket) = self.inner.cache.bucket(&id.bucket) else {
             return self.write_and_invalidate(id, None, value, expires_at, options, rules).await;
         };

@@ -278,10 +278,13 @@ impl Node {
             self.ensure_serving().and(Err(not_mergeable_error(&id)))
         } else if request.is_atomic() || kind == Some(BucketKind::Linearizable) {
             Box::pin(self.write_atomically(request)).await
-        } else if self.inner.cache.involves(&id.bucket) {
-            Box::pin(self.write_cached(&id, request.value, request.expires_at, request.options)).await
         } else {
-            self.write(&id, request.value, request.expires_at, request.options, self.rules_of(&id.bucket)).await
+            let rules = request.rules(self.rules_of(&id.bucket));
+            let WriteRequest { value, expires_at, options, .. } = request;
+            match self.inner.cache.involves(&id.bucket) {
+                true => Box::pin(self.write_cached(&id, value, expires_at, options, rules)).await,
+                false => self.write(&id, value, expires_at, options, rules).await,
+            }
         };
         let ended = result.as_ref().map_or_else(error_outcome, |_| OutcomeLabel::Ok);
         counted.end(ended, result.as_ref().ok().and_then(|answer| answer.explain.as_ref()), result.as_ref().err());

@@ -61,7 +61,7 @@ impl Node {
             return Err(not_atomic_error(id));
         }
         let plan = AtomicPlan {
-            operation: request.to_operation(&self.rules_of(&id.bucket))?,
+            operation: request.to_operation(&request.rules(self.rules_of(&id.bucket)))?,
             level: options.w,
             durable: options.durable,
             timeout: options.timeout,

@@ -19,7 +19,7 @@ impl Node {
         request: WriteRequest,
     ) -> Result<WriteAnswer, Error> {
         let keys = self.ensure_serving()?;
-        let (id, options, rules) = (&request.id, &request.options, self.rules_of(&request.id.bucket));
+        let (id, options, rules) = (&request.id, &request.options, request.rules(self.rules_of(&request.id.bucket)));
         let command = request.to_command(data_type, &rules)?;
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
         let clock = &self.inner.env.clock;

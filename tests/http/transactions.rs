@@ -63,3 +63,24 @@ async fn invalid_transaction_names_its_cause() {
     let ordinary = cluster.send(0, "POST", "/v1/buckets/other/transaction", &[], b"{}").await;
     assert!(ordinary.json()["detail"].as_str().unwrap().contains("mode=linearizable"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn null_is_no_amount_and_otherwise_means_absent() {
+    let cluster = linearizable_cluster().await;
+    let refused = send(&cluster, 0, &[], &json!({"ops": [{"op": "increment", "key": "k", "amount": null}]})).await;
+    assert_eq!(refused.status, 400, "{}", refused.json());
+    let get = json!({"ops": [{"op": "get", "key": "k", "amount": null, "ttl": null, "value": null}]});
+    assert_eq!(send(&cluster, 0, &[], &get).await.json()["results"], json!([{"etag": null}]));
+
+    assert_eq!(cluster.set(0, "counter", &json!({"mode": "counter"})).await.status, 201);
+    cluster.wait_for_agreement("counter").await;
+    let batch = r#"{"ops": [{"op": "patch", "bucket": "counter", "key": "k", "increment": null, "ttl": 5}]}"#;
+    for (method, path, body) in [
+        ("PATCH", "/v1/kv/counter/k", r#"{"increment": null}"#),
+        ("PATCH", "/v1/kv/counter/k", r#"{"increment": null, "clear": true}"#),
+        ("POST", "/v1/batch", batch),
+    ] {
+        let refused = cluster.send(0, method, path, &[], body.as_bytes()).await;
+        assert!(refused.status == 400 && refused.json()["detail"].to_string().contains("not null"), "{body}");
+    }
+}

@@ -39,6 +39,7 @@ pub(crate) fn routed_client(
     adjust(&mut config);
     let builder = connection.credentials.token()?.into_iter().fold(ClientBuilder::from(config), ClientBuilder::token);
     let built = connection.credentials.ca_file.iter().fold(builder, ClientBuilder::ca_file).build();
+    let built = built.map(Client::probing_endpoints);
     built.map(|client| if routing.no_routing { client.without_routing() } else { client }).map_err(|error| {
         let next = match error {
             ClientBuildError::Token => "--token-file needs the token itself, not the nodes' file of hashes",

@@ -68,6 +68,21 @@ impl ExportedSettings {
         bucket.max_siblings = self.max_siblings.unwrap_or(bucket.max_siblings);
     }
 
+    /// Returns all limits of a bucket.
+    #[cfg(feature = "backup")]
+    pub(crate) const fn limits_of(bucket: &BucketView) -> Self {
+        let BucketView { max_value, max_object, max_siblings, .. } = *bucket;
+        Self { mode: None, max_value: Some(max_value), max_object: Some(max_object), max_siblings: Some(max_siblings) }
+    }
+
+    /// Returns whether these limits are at least those of the exported bucket.
+    pub(crate) fn are_within(&self, max_value: u64, max_object: u64, max_siblings: u32) -> bool {
+        let usual = Config::default().node;
+        self.max_value.unwrap_or(usual.max_value as u64) <= max_value
+            && self.max_object.unwrap_or(usual.max_object as u64) <= max_object
+            && self.max_siblings.unwrap_or(usual.max_siblings) <= max_siblings
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }

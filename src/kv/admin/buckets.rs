@@ -23,6 +23,8 @@ use crate::protocol::types::{Bucket, json, parse};
 
 /// Upper bound for a bucket's `max_object`. Concurrent writes may merge into a larger object.
 pub const LARGEST_OBJECT: u64 = 16 << 20;
+/// Size up to which an import restores an object that concurrent writes have grown past its limit.
+pub(crate) const LARGEST_MERGED_OBJECT: u64 = 8 * LARGEST_OBJECT;
 
 const MODES: [(&str, BucketKind); 6] = [
     ("siblings", BucketKind::Siblings),

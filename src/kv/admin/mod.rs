@@ -28,6 +28,7 @@ mod workers;
 pub use bucket_settings::{
     BLIND_WRITES, BucketValues, GossipedSettings, SettingsTable, VALUES_MAX, blind_writes_name, parse_blind_writes,
 };
+pub(crate) use buckets::LARGEST_MERGED_OBJECT;
 pub use buckets::{
     BucketAdmin, BucketDetails, BucketList, BucketRules, BucketSpec, BucketView, Buckets, LARGEST_OBJECT, LevelValue,
     Precondition, READ_ONLY_FIELDS,

@@ -17,10 +17,12 @@ pub(crate) struct ExtraFields {
     pub(crate) if_match: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) if_none_match: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ignore_limits: Option<bool>,
 }
 
 impl ExtraFields {
-    pub(crate) const NAMES: [&str; 3] = ["expires_at", "if_match", "if_none_match"];
+    pub(crate) const NAMES: [&str; 4] = ["expires_at", "if_match", "if_none_match", "ignore_limits"];
 }
 
 /// The fields of a patch, which are those of an [`Update`].
@@ -45,7 +47,7 @@ impl ItemDocument {
         use crate::kv::batch::{BatchItem, Operation};
         use crate::kv::{Condition, WriteRequest};
 
-        let WriteRequest { id, value, options, expires_at, condition, patch } = match item {
+        let WriteRequest { id, value, options, expires_at, condition, patch, ignores_limits } = match item {
             BatchItem::Read(id, options) => {
                 let document = OperationDocument::of(Operation::Get(id, options))?;
                 return Ok(Self { document, extra: ExtraFields::default(), update: None });
@@ -57,6 +59,7 @@ impl ItemDocument {
             None => Operation::Delete(id, options),
         })?;
         let mut extra = ExtraFields { expires_at: expires_at.map(super::date::rfc3339), ..ExtraFields::default() };
+        extra.ignore_limits = ignores_limits.then_some(true);
         match condition {
             None => {}
             Some(Condition::Absent) => extra.if_none_match = Some("*".to_owned()),
@@ -76,6 +79,7 @@ pub(super) fn describe_operation(schema: &mut schemars::Schema) {
         json!({"type": ["string", "null"], "format": "date-time"}),
         json!({"type": ["string", "null"], "description": "An ETag, or `*` for any value."}),
         json!({"enum": ["*", null], "description": "Write only if the key has no value."}),
+        json!({"type": ["boolean", "null"]}),
     ];
     if let Some(properties) = schema.get_mut("properties") {
         ExtraFields::NAMES.into_iter().zip(descriptions).for_each(|(name, field)| properties[name] = field);

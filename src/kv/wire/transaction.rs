@@ -78,9 +78,10 @@ struct TransactionOperation {
     content_type: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     meta: BTreeMap<String, String>,
-    /// The amount of an increment. Default: 1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    amount: Option<i64>,
+    /// The amount of an increment, which must not be null. Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "json::present")]
+    #[schemars(with = "Option<i64>")]
+    amount: Option<Option<i64>>,
     /// The time to live, for a put or an increment.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "json::text_or_number")]
     #[schemars(extend("type" = ["string", "number", "null"]))]
@@ -130,6 +131,8 @@ enum Invalid {
     ETag(#[from] crate::kv::InvalidVersion),
     #[error("{0} does not apply to this op; remove it")]
     Unused(&'static str),
+    #[error("amount must be an integer, not null; omit it to add 1")]
+    NullAmount,
     #[error("ttl: {0}")]
     Ttl(#[from] LifetimeError),
     #[error("meta must be at most {MAX_META} bytes in total")]
@@ -172,7 +175,7 @@ impl TransactionOperation {
             ("value", value.is_some() || value_b64.is_some(), is_put),
             ("content_type", content_type.is_some(), is_put),
             ("meta", !meta.is_empty(), is_put),
-            ("amount", amount.is_some(), is_increment),
+            ("amount", amount.flatten().is_some(), is_increment),
             ("ttl", ttl.is_some(), is_put || is_increment),
         ];
         if let Some((name, ..)) = fields.into_iter().find(|(_, is_set, applies)| *is_set && !applies) {
@@ -188,7 +191,7 @@ impl TransactionOperation {
                 KeyOperation::Put(Value { bytes: bytes_of("value", value, value_b64)?, content_type, meta }, ttl)
             }
             Verb::Delete => KeyOperation::Delete,
-            Verb::Increment => KeyOperation::Increment(amount.unwrap_or(1), ttl),
+            Verb::Increment => KeyOperation::Increment(amount.unwrap_or(Some(1)).ok_or(Invalid::NullAmount)?, ttl),
         };
         Ok((Key::new(bytes_of("key", key, key_b64)?)?, operation))
     }
@@ -208,7 +211,7 @@ impl TransactionOperation {
             value_b64: value.map(|value| to_base64(&value.bytes)),
             content_type: value.and_then(|value| value.content_type.clone()),
             meta: value.map(|value| value.meta.clone()).unwrap_or_default(),
-            amount,
+            amount: amount.map(Some),
             ttl: (ttl != Lifetime::Unsaid).then(|| ttl.to_string()),
         }
     }
@@ -220,6 +223,7 @@ impl TransactionDocument {
         let bad = |cause: &dyn std::fmt::Display| {
             Error::refused(ErrorCode::BadParameter, format!("invalid transaction: {cause}"))
         };
+        json::check_count(body, usize::MAX).map_err(|error| bad(&error))?;
         let Self { conditions, ops } = json::from_slice(without_bom(body)).map_err(|error| bad(&error))?;
         let at = |list, position, invalid: Invalid| bad(&format_args!("{list}[{position}]: {invalid}"));
         let conditions =

@@ -73,6 +73,9 @@ pub(super) async fn condition(
 pub(super) fn authorize_write(api: &Api, caller: &Caller<'_>, request: &WriteRequest) -> Result<(), Problem> {
     let (bucket, options) = (&request.id.bucket, &request.options);
     caller.require(Right::Write, bucket)?;
+    if request.ignores_limits {
+        caller.require(Right::Manage, bucket)?;
+    }
     // In a linearizable bucket a context is a condition.
     if options.return_body || request.is_atomic() || (options.context.is_some() && is_linearizable(api, bucket)) {
         caller.require(Right::Read, bucket)?;

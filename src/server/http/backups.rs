@@ -68,10 +68,10 @@ pub(super) async fn record_completion(call: Call<'_>) -> Result<Reply, Problem> 
 pub(super) async fn restore_pages(call: Call<'_>) -> Result<Reply, Problem> {
     let bucket = call.bucket()?;
     call.caller.require(Right::Write, &bucket)?;
+    // The response says whether the key has a value.
+    call.caller.require(Right::Read, &bucket)?;
     let admin = admin(&call)?;
     let Call { api, parts, body, .. } = call;
     let (bytes, _guard) = body::read_value(api, &parts.headers, std::mem::take(body), MAX_PAGES_BYTES).await?;
-    let document =
-        serde_json::from_slice(&bytes).map_err(|error| Problem::bad_parameter(format!("invalid body: {error}")))?;
-    json(&admin.restore_pages(bucket, document).await?)
+    json(&admin.restore_pages(bucket, body::parse_object(&bytes, usize::MAX)?).await?)
 }

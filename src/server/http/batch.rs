@@ -30,9 +30,13 @@ use crate::kv::wire::batch::{BatchDefaults, OPERATION_FIELDS, ResultDocument, de
 use crate::kv::wire::batch_item::{ExtraFields, ItemDocument, UPDATE_FIELDS};
 use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, ReadAnswer, Update, wire};
 use crate::platform::security::tokens::Right;
+use crate::protocol::types::json::{MAX_VALUES, count_values};
 use crate::protocol::types::parse::excerpt;
 use crate::protocol::types::secret::without_bom;
 use crate::protocol::types::{ObjectId, Trace, closest};
+
+/// Maximum number of values in an operation, apart from its update. Metadata of the largest size has fewer.
+const MAX_OPERATION_VALUES: usize = MAX_VALUES / MAX_BATCH_OPS;
 
 pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
     let Call { api, caller, parts, query, body, begun, .. } = call;
@@ -46,7 +50,7 @@ pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
     let (as_envelope, key) = (accepts_envelope(&parts.headers), idempotency_key(&parts.headers)?);
     let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), MAX_BATCH_BYTES).await?;
     let (bytes, _guard) = bytes.ok_or_else(too_large)?;
-    let documents = parse_operations(&bytes)?;
+    let documents = parse_operations(&bytes, caller)?;
     let results =
         run_operations(api, caller, &query, documents, key.as_deref(), begun.trace(&parts.headers), as_envelope)
             .await?;
@@ -102,14 +106,17 @@ impl ItemResult {
     }
 }
 
-fn parse_operations(body: &[u8]) -> Result<Vec<ItemDocument>, Problem> {
+fn parse_operations(body: &[u8], caller: &Caller<'_>) -> Result<Vec<ItemDocument>, Problem> {
     let bad = |detail: String| Problem::bad_parameter(format!("invalid request body: {detail}"));
     let BatchBody(operations) =
         serde_json::from_slice(without_bom(body)).map_err(|invalid| bad(invalid.to_string()))?;
     let Ops { first: operations, count } = operations.ok_or_else(|| bad(r#"expected {"ops":[...]}"#.into()))?;
     check_count(count)?;
     let read = |(at, fields): (usize, Fields)| {
-        let update = fields.update().map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
+        // An operation that will be denied is not worth the memory of its update.
+        let is_denied =
+            fields.others.get("bucket").and_then(Json::as_str).is_some_and(|bucket| !caller.can_see(bucket));
+        let update = fields.update(is_denied).map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
         let mut members = fields.others;
         let extra = ExtraFields::NAMES.iter().filter_map(|name| members.remove_entry(*name)).collect();
         let extra = serde_path_to_error::deserialize(Json::Object(extra))
@@ -139,13 +146,15 @@ struct Fields {
 
 impl Fields {
     /// Returns the update if the operation is a patch. One that changes only the expiry has no fields of its own.
-    fn update(&self) -> serde_json::Result<Option<Update>> {
+    fn update(&self, is_denied: bool) -> serde_json::Result<Option<Update>> {
         let has = |name| self.others.get(name).is_some_and(|value| !value.is_null());
-        let sets_expiry = || self.others.get("op").is_some_and(|op| op == "patch") && (has("ttl") || has("expires_at"));
-        if self.update.is_empty() && !sets_expiry() {
+        let is_patch = self.others.get("op").is_some_and(|op| op == "patch");
+        let mut parts: BTreeMap<_, _> = self.update.iter().collect();
+        parts.retain(|name, json| json.get() != "null" || is_patch && *name == "increment");
+        if parts.is_empty() && !(is_patch && (has("ttl") || has("expires_at"))) {
             return Ok(None);
         }
-        crate::protocol::types::json::from_slice(&serde_json::to_vec(&self.update)?).map(Some)
+        if is_denied { Ok(Some(Update::new())) } else { body::parse_update(&serde_json::to_vec(&parts)?).map(Some) }
     }
 }
 
@@ -169,12 +178,19 @@ impl<'de> Visitor<'de> for FieldsAt {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Fields, A::Error> {
         let mut fields = Fields::default();
+        let mut values = 0;
         while let Some(name) = map.next_key::<String>()? {
-            if !UPDATE_FIELDS.contains(&name.as_str()) {
-                fields.others.insert(name, map.next_value()?);
-            } else if let Some(json) = map.next_value()? {
-                fields.update.insert(name, json);
+            let text: &RawValue = map.next_value()?;
+            if UPDATE_FIELDS.contains(&name.as_str()) {
+                fields.update.insert(name, text.to_owned());
+                continue;
             }
+            values += 1 + count_values(text.get().as_bytes(), usize::MAX);
+            if values > MAX_OPERATION_VALUES {
+                let cause = format!("ops[{}] has more than {MAX_OPERATION_VALUES} elements and fields", self.0);
+                return Err(A::Error::custom(cause));
+            }
+            fields.others.insert(name, serde_json::from_str(text.get()).map_err(A::Error::custom)?);
         }
         Ok(fields)
     }
@@ -304,7 +320,8 @@ fn operation(
         }
         BatchItem::Read(..) => {}
         BatchItem::Write(request) => {
-            request.value.as_ref().map(check_header_safe).transpose()?;
+            request.ignores_limits = extra.ignore_limits.unwrap_or(false);
+            request.value.as_ref().filter(|_| !request.ignores_limits).map(check_header_safe).transpose()?;
             if stores_value && request.options.ttl == Lifetime::Unsaid && expires_at.is_none() {
                 request.options.ttl = query.ttl()?;
             }

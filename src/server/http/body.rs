@@ -12,7 +12,8 @@ use futures_util::FutureExt;
 use http::{HeaderMap, header};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
-use serde::de::DeserializeOwned;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::api::Api;
 use super::codes;
@@ -37,7 +38,7 @@ pub(super) type BufferedBody<'a> = (Bytes, BodyReservation<'a>);
 /// silently weaken a request.
 pub(super) async fn read_json<T: DeserializeOwned>(api: &Api, headers: &HeaderMap, body: Body) -> Result<T, Problem> {
     let (bytes, _guard) = read_value(api, headers, body, MAX_JSON_BYTES).await?;
-    parse_object(if bytes.is_empty() { &b"{}"[..] } else { without_bom(&bytes) })
+    parse_object(if bytes.is_empty() { &b"{}"[..] } else { without_bom(&bytes) }, usize::MAX)
 }
 
 /// Reads the body of a `PATCH`, which may hold a value of `max_value` bytes.
@@ -48,11 +49,32 @@ pub(super) async fn read_update<'a>(
     max_value: usize,
 ) -> Result<(Update, BodyReservation<'a>), Problem> {
     let (bytes, reservation) = read_value(api, headers, body, max_value.saturating_add(MAX_JSON_BYTES)).await?;
-    Ok((parse_object(without_bom(&bytes))?, reservation))
+    Ok((parse_update(without_bom(&bytes)).map_err(invalid_body)?, reservation))
 }
 
-fn parse_object<T: DeserializeOwned>(text: &[u8]) -> Result<T, Problem> {
-    json::from_object(text).map_err(|invalid| Problem::bad_parameter(format!("invalid request body: {invalid}")))
+/// Parses an update. JavaScript sends NaN as null, so a null `increment` must not pass as an update that does nothing.
+pub(super) fn parse_update(text: &[u8]) -> serde_json::Result<Update> {
+    #[derive(Deserialize)]
+    struct Increment {
+        #[serde(default, deserialize_with = "json::present")]
+        increment: Option<Option<IgnoredAny>>,
+    }
+    // The values of a map's fields stay text.
+    json::check_count(text, 2)?;
+    let update: Update = json::from_object(text)?;
+    if !update.names_entries() && matches!(json::from_slice(text)?, Increment { increment: Some(None) }) {
+        return Err(serde::de::Error::custom("increment must be an integer, not null"));
+    }
+    Ok(update)
+}
+
+/// Parses a JSON object, of which the outer `levels` become values in memory.
+pub(super) fn parse_object<T: DeserializeOwned>(text: &[u8], levels: usize) -> Result<T, Problem> {
+    json::check_count(text, levels).and_then(|()| json::from_object(text)).map_err(invalid_body)
+}
+
+fn invalid_body(cause: serde_json::Error) -> Problem {
+    Problem::bad_parameter(format!("invalid request body: {cause}"))
 }
 
 /// Reads a whole body, failing with `value_too_large` if it exceeds `max`.

@@ -230,7 +230,7 @@ pub(super) const TABLE: &[Endpoint] = &[
     Endpoint {
         path: "/v1/buckets/{bucket}/transaction",
         id: "transaction",
-        requires: Requirement::AnyToken,
+        requires: Requirement::AnyRight,
         description: "Check conditions and run operations on up to 1,024 keys of a linearizable bucket. All apply or none",
         parameters: &["durable", "timeout"],
         headers: fields::TRANSACTION_REQUEST_HEADERS,
@@ -256,7 +256,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         path: "/v1/buckets/{bucket}/elements",
         id: "appendElements",
         requires: Requirement::Bucket(Right::Write),
-        description: "Add elements to the Redis collection under the key in `key_b64`. A retry adds them once",
+        description: "Add elements to the Redis collection under the key in `key_b64`. A retry adds them once. Also needs the read right",
         parameters: &["key_b64", "timeout"],
         body: Some(json_of::<AppendDocument>()),
         example: r#"{"content_type":"application/vnd.quorate.list+json","elements":["c","d"],"offset":2}"#,

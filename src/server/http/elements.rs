@@ -8,6 +8,7 @@ use super::route_table::{Call, Reply, json};
 use crate::kv::wire::elements::{AppendDocument, ElementsDocument};
 use crate::kv::wire::from_base64;
 use crate::kv::{Error, ErrorCode, ListOptions};
+use crate::platform::security::tokens::Right;
 use crate::protocol::types::{Key, ObjectId};
 
 /// Size that a request body may have beyond its elements.
@@ -31,13 +32,14 @@ pub(super) async fn read(call: Call<'_>) -> Result<Reply, Problem> {
 
 pub(super) async fn append(call: Call<'_>) -> Result<Reply, Problem> {
     let (id, timeout) = (object_id(&call)?, call.timeout(ListOptions::default().timeout)?);
+    // The response depends on the stored collection.
+    call.caller.require(Right::Read, &id.bucket)?;
     let Call { api, parts, body, .. } = call;
     let max_value = api.limits_of(&id.bucket).max_value;
     let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), max_value + ENVELOPE_BYTES).await?;
     let too_large = || format!("one request can add at most {max_value} bytes of elements; split it");
     let (bytes, _guard) = bytes.ok_or_else(|| Error::refused(ErrorCode::ValueTooLarge, too_large()))?;
-    let document: AppendDocument =
-        serde_json::from_slice(&bytes).map_err(|error| Problem::bad_parameter(format!("invalid body: {error}")))?;
+    let document: AppendDocument = body::parse_object(&bytes, 1)?;
     let offset = document.offset;
     api.kv.append_elements(id, document.into_value(), offset, timeout).await?;
     let mut response = Response::default();

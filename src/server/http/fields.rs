@@ -78,6 +78,11 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
         ValueFormat::Text,
         "instead of `ttl`: a fixed expiry time such as `2030-01-01T00:00:00Z`; a past time expires at once",
     ),
+    field(
+        "ignore_limits",
+        BOOLEAN,
+        "let the key exceed the bucket's limits, up to those of the cluster, as an import does; needs the manage right",
+    ),
     field("return", ValueFormat::OneOf(&["body"]), "return 200 with the resulting object instead of 204"),
     field(
         "prefix",
@@ -122,9 +127,20 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
 pub(super) const READ: &[&str] =
     &["consistency", "r", "sloppy", "timeout", "explain", "key_b64", "repair", "hedge", "resolve", "wait"];
 /// Parameters of writes.
-pub(super) const WRITE: &[&str] =
-    &["consistency", "w", "sloppy", "timeout", "explain", "key_b64", "durable", "ttl", "expires_at", "return"];
-/// Parameters of deletes: those of writes except `ttl` and `expires_at`.
+pub(super) const WRITE: &[&str] = &[
+    "consistency",
+    "w",
+    "sloppy",
+    "timeout",
+    "explain",
+    "key_b64",
+    "durable",
+    "ttl",
+    "expires_at",
+    "return",
+    "ignore_limits",
+];
+/// Parameters of deletes: those of writes except `ttl`, `expires_at` and `ignore_limits`.
 pub(super) const DELETE: &[&str] =
     &["consistency", "w", "sloppy", "timeout", "explain", "key_b64", "durable", "return"];
 /// Parameters of lists.

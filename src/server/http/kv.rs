@@ -30,6 +30,7 @@ use super::problem::{Overloaded, Problem};
 use super::response_size;
 use super::uri::object_id;
 use super::watch;
+use crate::kv::admin::LARGEST_OBJECT;
 use crate::kv::wire::date;
 use crate::kv::wire::{self, Envelope};
 use crate::kv::{
@@ -155,13 +156,14 @@ async fn handle_object(
         }
         let stores_value = || parts.method != Method::DELETE && !parts.headers.contains_key(wire::cache::LEASE);
         let expires_at = query.get("expires_at").map(|text| params::expires_at(text, stores_value())).transpose()?;
-        let request = WriteRequest { options, expires_at, condition, ..WriteRequest::delete(id) };
+        let ignores_limits = query.boolean("ignore_limits")?.unwrap_or(false);
+        let request = WriteRequest { options, expires_at, condition, ignores_limits, ..WriteRequest::delete(id) };
         atomic::authorize_write(api, &caller, &request)?;
         // The request does not have its patch yet, because that is in the body.
         if parts.method == Method::PATCH {
             caller.require(Right::Read, &request.id.bucket)?;
         }
-        let max = limits.max_value;
+        let max = if ignores_limits { LARGEST_OBJECT as usize } else { limits.max_value };
         // Boxed so that the write's state does not enlarge the future of every read, which is moved in memory.
         return Box::pin(write(api, connection, request, parts, (body, max), start.at)).await;
     }

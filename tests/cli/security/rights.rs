@@ -37,7 +37,7 @@ fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
     let allowed = match (token, path) {
         ("root", _) | (_, "/livez" | "/readyz" | "/v1/identity") => true,
         ("none" | "wrong", _) => return Some(401),
-        (_, "/v1/buckets/{bucket}/transaction") => true,
+        ("reader" | "writer" | "manager", "/v1/buckets/{bucket}/transaction") => true,
         (_, "/v1/batch" | "/v1/buckets" | "/v1/routing" | "/v1/openapi.json") => true,
         // These need the admin right and a right on buckets.
         (_, "/v1/snapshots/{id}/{member}" | "/v1/snapshots/{id}/{member}/{file}" | "/admin/backups/pages/{bucket}") => {
@@ -45,7 +45,6 @@ fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
         }
         ("reader", _) => reads && path.starts_with("/v1"),
         ("writer", "/v1/buckets/{bucket}") => reads,
-        ("writer", "/v1/buckets/{bucket}/elements") => !reads,
         ("writer", _) => !reads && method != "PATCH" && path.starts_with("/v1/kv"),
         ("monitor", _) => reads && !path.starts_with("/v1"),
         ("manager", _) => matches!(path, "/v1/buckets/{bucket}" | "/v1/buckets/{bucket}/purge"),
@@ -157,6 +156,30 @@ async fn conditions_and_increments_need_the_read_right() {
     }
     let delete = r#"curl -s -X DELETE -H "Authorization: Bearer $(cat writer.token)" -H 'If-Match: *'"#;
     site.assert_prints(&format!("{delete} $CLIENT/v1/kv/carts/a"), "no read right on bucket carts");
+}
+
+#[tokio::test]
+async fn writes_past_the_limits_need_the_manage_right() {
+    let _cpu = crate::support::cpu::shared().await;
+    let site = start();
+    assert_eq!(send(&site, "root", "PUT /v1/buckets/carts", r#"{"max_value": 3}"#).await.0, 201);
+    let batch = r#"{"ops": [{"op": "put", "bucket": "carts", "key": "k", "value": "long", "ignore_limits": true}]}"#;
+    assert_eq!(send(&site, "root", "PUT /v1/kv/carts/k", "long").await.0, 413);
+    for (token, expected) in [("writer", 403), ("root", 204)] {
+        assert_eq!(send(&site, token, "PUT /v1/kv/carts/k?ignore_limits=true", "long").await.0, expected);
+        let answer: Value = serde_json::from_str(&send(&site, token, "POST /v1/batch", batch).await.1).unwrap();
+        assert_eq!(answer["results"][0]["status"], expected, "{answer}");
+    }
+}
+
+#[cfg(feature = "backup")]
+#[tokio::test]
+async fn backup_with_only_an_admin_token_file_names_the_missing_token() {
+    let _cpu = crate::support::cpu::shared().await;
+    let site = start();
+    let create = "quorate backup create file://$PWD/backups --endpoint $CLIENT --admin $ADMIN";
+    let create = format!("unset QUORATE_TOKEN_FILE; QUORATE_ADMIN_TOKEN_FILE=root.token {create}");
+    site.assert_fails(&create, "QUORATE_TOKEN_FILE to a token from `quorate token create backup --admin --read '*'`");
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
+use quorate::kv::admin::DiskFault;
 use quorate::kv::{ErrorCode, Kv, WriteOptions};
 use quorate::quorum::Level;
 use socket2::{Domain, Socket, Type};
@@ -223,4 +224,37 @@ async fn full_budget_affects_only_large_responses_until_the_stalled_client_is_di
 
     until("large reads succeed again", async || client.get(id(1), quick()).await.is_ok()).await;
     drop(stalled);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_for_a_hung_disk_fit_in_memory() {
+    let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
+    let mut servers = small_nodes(3, root.path());
+    servers[2].flags.push("--enable-faults".into());
+    start_all(&mut servers).await;
+    fill(&servers[0], 0..1).await;
+    servers[2].client().set_disk_fault(DiskFault::Hang {}).await.unwrap();
+    let client = servers[0].client();
+    for key in 1..=300 {
+        client.put(id(key), vec![b'v'; SIZE].into(), write(Level::Quorum)).await.unwrap();
+    }
+    println!("hung disk: {} MiB", peak_mib(&servers[2]));
+    assert!(peak_mib(&servers[2]) < 128, "{} MiB", peak_mib(&servers[2]));
+}
+
+#[tokio::test]
+async fn bodies_with_millions_of_values_are_refused_before_they_are_parsed() {
+    let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
+    let server = &start(1, root.path()).await[0];
+    let repeat = |item: &str, mib: usize| vec![item; ((mib << 20) - 100) / (item.len() + 1)].join(",");
+    for (method, target, body) in [
+        ("POST", "/v1/buckets/b/transaction", format!(r#"{{"conditions":[{}]}}"#, repeat("{}", 8))),
+        ("POST", "/v1/buckets/b/transaction", format!(r#"{{"ops":[{}]}}"#, repeat(r#"{"op":"get"}"#, 8))),
+        ("POST", "/v1/batch", format!(r#"{{"ops":[{{"key":[{}]}}]}}"#, repeat(r#"{"":0}"#, 4))),
+        ("POST", "/v1/batch", format!(r#"{{"ops":[{{"op":"patch","add":[{}]}}]}}"#, repeat(r#""""#, 4))),
+        ("PATCH", "/v1/kv/b/k", format!(r#"{{"add":[{}]}}"#, repeat(r#""""#, 1))),
+    ] {
+        assert_eq!(stall(server, [request(method, target, "", &body)].into_iter())[0].1, 400, "{}", &body[..30]);
+        assert!(peak_mib(server) < 100, "{}: {} MiB", &body[..30], peak_mib(server));
+    }
 }

@@ -7,14 +7,15 @@
 //! The siblings of an exported key are written in turn with one context, which makes them concurrent again.
 //!
 //! A counter, set or map is cleared and refilled in one update. Concurrent attempts would add up, so that always has the
-//! derived idempotency key, and is repeated unchanged until it succeeds or is refused.
+//! derived idempotency key, and is repeated unchanged until it succeeds or is refused. One that exceeds the limits of a
+//! client takes further updates.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::progress::Progress;
-use super::row::{Expiry, Row};
+use super::row::{Expiry, Row, Version};
 use super::source::{BATCH_BYTES, Batch};
 use crate::client::{Client, is_transient};
 use crate::kv::batch::{BatchItem, BatchResult, Operation, run_items};
@@ -134,13 +135,18 @@ impl Loader<'_> {
                 && !siblings.is_empty()
             {
                 if !row.row.is_partly_in(siblings) {
-                    self.progress.add_skipped();
+                    let own = siblings.iter().filter(|sibling| row.row.has(sibling)).count();
+                    match own {
+                        1.. if row.has_begun && own < siblings.len() => self.progress.add_conflict(&row.row.key),
+                        1.. if row.has_begun => self.progress.add_imported(1),
+                        _ => self.progress.add_skipped(),
+                    }
                     continue;
                 }
                 // An interrupted run and a client that has resolved the conflict leave the same siblings.
                 if !row.has_begun {
-                    let detail = "it has only some of the backup's siblings, and was left as it is; to restore all \
-                                  of them, delete the key and run the command again";
+                    let detail = "it has only some of the backup's siblings or entries, and was left as it is; to \
+                                  restore all of them, delete the key and run the command again";
                     self.progress.reject_key(row.line, &row.row.key, &detail);
                     continue;
                 }
@@ -149,7 +155,7 @@ impl Loader<'_> {
                 Ok(None) => self.progress.add_imported(1),
                 Ok(Some(step)) => rows.push(PendingRow { step, has_begun: true, ..row }),
                 // After a rejected first part, the other parts would be added to the key's old value.
-                Err(error) if is_caused_by_row(&error) && row.row.offset.is_none() => {
+                Err(error) if is_caused_by_row(&error, &row.row) && row.row.offset.is_none() => {
                     self.progress.reject_key(row.line, &row.row.key, &error.detail)
                 }
                 Err(error) => {
@@ -170,8 +176,24 @@ impl Loader<'_> {
             [BatchItem::Write(request)] if request_size(request) > BATCH_BYTES => {
                 run_items(&self.client, &*self.env.clock, items).await
             }
-            _ => self.client.send_items(items).await,
+            _ => self.send_batches(items).await,
         }
+    }
+
+    /// Sends each write that exceeds the limits alone, because release 0.4.0 refuses a whole batch that has one.
+    async fn send_batches(&self, items: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
+        let exceeds = |item: &BatchItem| matches!(item, BatchItem::Write(request) if request.ignores_limits);
+        if !items.iter().any(exceeds) {
+            return self.client.send_items(items).await;
+        }
+        let mut results = Vec::with_capacity(items.len());
+        for batch in items.chunk_by(|one, next| !exceeds(one) && !exceeds(next)) {
+            match self.client.send_items(batch.to_vec()).await {
+                Err(error) if exceeds(&batch[0]) => results.push(BatchResult::Wrote(Err(error))),
+                sent => results.extend(sent?),
+            }
+        }
+        Ok(results)
     }
 
     fn operation(&self, pending: &PendingRow) -> BatchItem {
@@ -179,17 +201,20 @@ impl Loader<'_> {
         let Step::Write { context, version: position, has_value } = &pending.step else {
             return Operation::Get(id, self.read.clone()).into();
         };
-        let version = &pending.row.versions[*position];
-        let idempotency_key = (!pending.replayed || pending.row.contents.is_some())
-            .then(|| idempotency_key(context, &pending.row, *position));
+        let row = &pending.row;
+        let version = &row.versions[if row.updates.is_empty() { *position } else { 0 }];
+        let idempotency_key =
+            (!pending.replayed || !row.updates.is_empty()).then(|| idempotency_key(context, row, version, *position));
         let options = WriteOptions { context: Some(context.clone()), idempotency_key, ..self.write.clone() };
-        let request = match (pending.row.contents.clone(), version.value.clone()) {
+        let request = match (row.updates.get(*position).cloned(), version.value.clone()) {
+            (Some(update), _) if *position > 0 => WriteRequest::update(id, update),
             // Clearing an absent key would leave it absent, instead of empty.
             (Some(contents), _) if !has_value && contents == Update::new() => WriteRequest::update(id, contents),
             (Some(contents), _) => WriteRequest::update(id, contents.clear()),
             (None, Some(value)) => WriteRequest::put(id, value),
             (None, None) => return Operation::Delete(id, options).into(),
         };
+        let request = WriteRequest { ignores_limits: row.exceeds_limits, ..request };
         BatchItem::Write(match version.expiry {
             Expiry::After(ttl) => request.with_options(WriteOptions { ttl, ..options }),
             Expiry::At(at) => request.with_options(options).with_expiry(at),
@@ -199,7 +224,7 @@ impl Loader<'_> {
 
 impl PendingRow {
     fn prepare_retry(&mut self) {
-        if self.row.contents.is_none() {
+        if self.row.updates.is_empty() {
             self.step = Step::Read;
         }
     }
@@ -216,7 +241,7 @@ impl PendingRow {
         // The same value with another expiry or other metadata counts as a reuse of the idempotency key.
         if written.as_ref().map_or_else(|error| error.code == ErrorCode::IdempotencyReused, |answer| answer.replayed)
             && !self.replayed
-            && self.row.contents.is_none()
+            && self.row.updates.is_empty()
         {
             self.replayed = true;
             return Ok(Some(Step::Read));
@@ -231,7 +256,7 @@ impl PendingRow {
         }
         let (stored, expected) = (written?.sibling_count as usize, self.row.versions.len());
         match &self.step {
-            Step::Write { context, version, has_value } if version + 1 < expected => {
+            Step::Write { context, version, has_value } if version + 1 < self.row.writes() => {
                 Ok(Some(Step::Write { context: context.clone(), version: version + 1, has_value: *has_value }))
             }
             _ if stored > expected => {
@@ -250,16 +275,20 @@ fn request_size(request: &WriteRequest) -> usize {
     }
 }
 
-fn idempotency_key(context: &ContextToken, row: &Row, version: usize) -> Bytes {
+fn idempotency_key(context: &ContextToken, row: &Row, version: &Version, position: usize) -> Bytes {
     let mut hasher = blake3::Hasher::new();
     hasher.update(context.0.as_bytes()).update(row.key.as_bytes());
-    if let Some(value) = &row.versions[version].value {
+    if let Some(value) = &version.value {
         hasher.update(&value.bytes);
     }
-    format!("import/{version}/{}", hasher.finalize().to_hex()).into()
+    format!("import/{position}/{}", hasher.finalize().to_hex()).into()
 }
 
-fn is_caused_by_row(error: &Error) -> bool {
-    use ErrorCode::{ContextTooLarge, ObjectTooLarge, TooManySiblings, ValueTooLarge};
+fn is_caused_by_row(error: &Error, row: &Row) -> bool {
+    use ErrorCode::{BadParameter, ContextTooLarge, ObjectTooLarge, TooManySiblings, Unauthorized, ValueTooLarge};
+    // Exceeding the limits needs the manage right, and nodes that are upgraded.
+    if row.exceeds_limits && matches!(error.code, BadParameter | Unauthorized) {
+        return true;
+    }
     matches!(error.code, ContextTooLarge | ObjectTooLarge | TooManySiblings | ValueTooLarge)
 }

@@ -8,8 +8,15 @@ use super::error::RowError;
 use super::row::{Expiry, Row};
 use crate::kv::admin::BucketView;
 use crate::kv::{Lifetime, Update, Value};
-use crate::protocol::causality::mergeable::DataType;
+use crate::protocol::causality::mergeable::{DataType, MAX_ENTRIES};
 use crate::protocol::types::parse::excerpt;
+
+/// Maximum size of the names and values in one update of a row that exceeds the limits.
+const PART_BYTES: usize = 256 << 10;
+/// Maximum number of members or fields in such an update.
+const PART_ENTRIES: usize = 1 << 14;
+/// Maximum number of 64-bit amounts that add up to a counter, of which each actor can contribute one.
+const MAX_AMOUNTS: usize = 4096;
 
 /// The settings of a bucket of counters, sets or maps that an import needs.
 #[derive(Clone, Copy)]
@@ -24,42 +31,74 @@ impl MergeableBucket {
         Some(Self { data_type: bucket.kind()?.data_type()?, default_ttl })
     }
 
-    /// Sets the contents of a row that has one version.
+    /// Sets the updates of a row that has one version.
     pub(super) fn convert(self, mut row: Row) -> Result<Row, RowError> {
-        let contents = row.values().next().map(|value| self.contents(value)).transpose()?;
         for version in &mut row.versions {
             // Without a TTL, an update would keep the expiry of the value that it replaces.
             if matches!(version.expiry, Expiry::After(Lifetime::Unsaid)) {
                 version.expiry = Expiry::After(self.default_ttl);
             }
         }
-        Ok(Row { contents, ..row })
-    }
-
-    /// Returns the update that gives an absent key this value.
-    fn contents(self, Value { bytes, meta, .. }: &Value) -> Result<Update, RowError> {
+        let Some(Value { bytes, meta, .. }) = row.values().next().cloned() else { return Ok(row) };
         let mode = self.data_type.name();
         if !meta.is_empty() {
             return Err(RowError::Metadata(mode));
         }
-        let (expected, parsed) = match self.data_type {
-            DataType::Counter => {
-                ("a signed 64-bit integer", serde_json::from_slice(bytes).map(|sum| Update::new().increment(sum)))
-            }
-            DataType::Set => {
-                let members = serde_json::from_slice::<Vec<String>>(bytes);
-                ("a JSON array of strings", members.map(|all| all.into_iter().fold(Update::new(), Update::insert)))
-            }
-            DataType::Map => ("a JSON object", map_contents(bytes)),
+        let (expected, updates) = match self.data_type {
+            DataType::Counter => ("an integer", counter_updates(&bytes, &mut row)),
+            DataType::Set => ("a JSON array of strings", set_updates(&bytes, &mut row)),
+            DataType::Map => ("a JSON object", map_updates(&bytes, &mut row)),
         };
-        let got = || excerpt(&String::from_utf8_lossy(bytes));
-        let update = parsed.map_err(|_| RowError::WrongType { mode, expected, got: got() })?;
-        update.check(self.data_type)?;
-        Ok(update)
+        let got = || excerpt(&String::from_utf8_lossy(&bytes));
+        row.updates = updates.ok_or_else(|| RowError::WrongType { mode, expected, got: got() })?;
+        row.updates.iter().try_for_each(|update| update.check(self.data_type))?;
+        Ok(row)
     }
 }
 
-fn map_contents(json: &[u8]) -> serde_json::Result<Update> {
-    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(json)?;
-    fields.into_iter().try_fold(Update::new(), |update, (name, value)| update.set(name, value))
+fn counter_updates(json: &[u8], row: &mut Row) -> Option<Vec<Update>> {
+    let mut rest: i128 = serde_json::from_slice(json).ok()?;
+    let mut updates = Vec::new();
+    while updates.is_empty() || rest != 0 && updates.len() < MAX_AMOUNTS {
+        let amount = i64::try_from(rest).unwrap_or(if rest < 0 { i64::MIN } else { i64::MAX });
+        updates.push(Update::new().increment(amount));
+        rest -= i128::from(amount);
+    }
+    row.exceeds_limits |= updates.len() > 1;
+    (rest == 0).then_some(updates)
+}
+
+fn set_updates(json: &[u8], row: &mut Row) -> Option<Vec<Update>> {
+    let members: Vec<String> = serde_json::from_slice(json).ok()?;
+    in_parts(members, row, String::len, |update, member| Some(update.insert(member)))
+}
+
+fn map_updates(json: &[u8], row: &mut Row) -> Option<Vec<Update>> {
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(json).ok()?;
+    let size = |(name, value): &(String, &RawValue)| name.len() + value.get().len();
+    in_parts(fields.into_iter().collect(), row, size, |update, (name, value)| update.set(name, value).ok())
+}
+
+/// Puts the entries into one update, or into several if the row exceeds the limits.
+fn in_parts<T>(
+    entries: Vec<T>,
+    row: &mut Row,
+    size: impl Fn(&T) -> usize,
+    add: impl Fn(Update, T) -> Option<Update>,
+) -> Option<Vec<Update>> {
+    row.exceeds_limits |= row.was_stored && entries.len() > MAX_ENTRIES;
+    let mut updates = Vec::new();
+    let mut last = Update::new();
+    let (mut bytes, mut count) = (0, 0);
+    for entry in entries {
+        if row.exceeds_limits && count > 0 && (bytes + size(&entry) > PART_BYTES || count == PART_ENTRIES) {
+            updates.push(std::mem::take(&mut last));
+            (bytes, count) = (0, 0);
+        }
+        bytes += size(&entry);
+        count += 1;
+        last = add(last, entry)?;
+    }
+    updates.push(last);
+    Some(updates)
 }

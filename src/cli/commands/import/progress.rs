@@ -28,6 +28,9 @@ pub(crate) struct Totals {
     /// Keys that a restore left, because they had a value.
     #[serde(skip)]
     pub(crate) skipped: u64,
+    /// Keys that a client wrote while they were restored, and that have both values as siblings.
+    #[serde(skip)]
+    pub(crate) conflicts: u64,
     expired: u64,
     retries: u64,
     dry_run: bool,
@@ -46,6 +49,7 @@ impl Display for Totals {
         write!(f, "{} {verb}", HumanCount(self.imported))?;
         let others = [
             (self.skipped, "skipped"),
+            (self.conflicts, "with new siblings"),
             (self.rejected, "rejected"),
             (self.expired, "already expired"),
             (self.retries, "retried"),
@@ -103,6 +107,15 @@ impl Progress {
 
     pub(crate) fn add_skipped(&self) {
         self.totals().skipped += 1;
+    }
+
+    pub(super) fn add_conflict(&self, key: &Key) {
+        let mut totals = self.totals();
+        if totals.conflicts < MAX_LISTED || self.spinner.is_hidden() {
+            let text = format!("key {key}: a client wrote it during the restore, so it has both values as siblings");
+            self.spinner.suspend(|| note(&text.replace(char::is_control, " ")));
+        }
+        totals.conflicts += 1;
     }
 
     pub(super) fn add_expired(&self) {

@@ -10,8 +10,12 @@ pub(crate) struct Row {
     pub(super) key: Key,
     /// Oldest first. Only an export has more than one.
     pub(super) versions: Vec<Version>,
-    /// For a counter, set or map, the update that gives an absent key the row's value.
-    pub(super) contents: Option<Update>,
+    /// For a counter, set or map, the updates that give an absent key the row's value. Otherwise empty.
+    pub(super) updates: Vec<Update>,
+    /// Whether a cluster held the row, which may then exceed what a client can write.
+    pub(super) was_stored: bool,
+    /// Whether it does.
+    pub(super) exceeds_limits: bool,
     /// For a part of a large collection, the number of elements in the parts before it.
     pub(super) offset: Option<u64>,
     /// The settings of the bucket that the row was exported from.
@@ -45,7 +49,9 @@ impl Row {
         Ok(Self {
             key: Key::new(key.to_owned())?,
             versions: vec![version],
-            contents: None,
+            updates: Vec::new(),
+            was_stored: false,
+            exceeds_limits: false,
             offset: None,
             settings: ExportedSettings::default(),
         })
@@ -55,7 +61,9 @@ impl Row {
         let mut row = Self {
             key: exported.key()?,
             versions: Vec::new(),
-            contents: None,
+            updates: Vec::new(),
+            was_stored: true,
+            exceeds_limits: false,
             offset: exported.offset,
             settings: exported.bucket,
         };
@@ -68,19 +76,28 @@ impl Row {
 
     /// Creates the row of a key whose siblings are given newest first.
     #[cfg(feature = "backup")]
-    pub(crate) fn from_siblings(key: Key, siblings: Vec<SiblingView>) -> Self {
+    pub(crate) fn from_siblings(key: Key, siblings: Vec<SiblingView>, settings: ExportedSettings) -> Self {
         let version = |SiblingView { value, expires_at, .. }| Version {
             value,
             expiry: expires_at.map_or(Expiry::After(Lifetime::Forever), Expiry::At),
         };
         let versions = siblings.into_iter().rev().map(version).collect();
-        Self { key, versions, contents: None, offset: None, settings: ExportedSettings::default() }
+        Self { key, versions, updates: Vec::new(), was_stored: true, exceeds_limits: false, offset: None, settings }
     }
 
-    /// Returns whether a key has nothing but this row's versions, and lacks or repeats some, as after an interruption.
+    /// Returns whether a key may have a part of this row and nothing else, as after an interruption.
     pub(super) fn is_partly_in(&self, siblings: &[SiblingView]) -> bool {
-        let is_own = |sibling: &SiblingView| self.versions.iter().any(|version| version.value == sibling.value);
-        siblings.len() != self.versions.len() && siblings.iter().all(is_own)
+        let are_own = siblings.iter().all(|sibling| self.has(sibling));
+        if self.updates.len() > 1 { !are_own } else { are_own && siblings.len() != self.versions.len() }
+    }
+
+    pub(super) fn has(&self, sibling: &SiblingView) -> bool {
+        self.versions.iter().any(|version| version.value == sibling.value)
+    }
+
+    /// Returns the number of writes that store the row.
+    pub(super) fn writes(&self) -> usize {
+        self.versions.len().max(self.updates.len())
     }
 
     pub(super) fn values(&self) -> impl Iterator<Item = &Value> {
@@ -90,7 +107,9 @@ impl Row {
     /// Validates metadata and expiry times as a node would, so that no sibling is stored if a later one is invalid.
     pub(crate) fn check_attributes(&self, now: Wall) -> Result<(), Error> {
         for value in self.values() {
-            check_header_safe(value)?;
+            if !self.exceeds_limits {
+                check_header_safe(value)?;
+            }
             check_write(Some(value), &WriteOptions::default(), u64::MAX)?;
         }
         self.versions.iter().try_for_each(|version| match version.expiry {

@@ -11,13 +11,14 @@ use super::mergeable::MergeableBucket;
 use super::progress::Progress;
 use super::row::{Expiry, ParsedRow, Row, RowReader};
 use crate::cli::support::export_format::ExportedSettings;
-use crate::kv::admin::{BucketView, LARGEST_OBJECT};
+use crate::kv::admin::{BucketView, LARGEST_MERGED_OBJECT};
 use crate::kv::batch::MAX_BATCH_OPS;
 use crate::node::Config;
 use crate::platform::env::Env;
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::Key;
 use crate::protocol::types::parse::excerpt;
+use crate::server::http::check_header_safe;
 
 /// Maximum size of the values in a batch. A larger row gets a batch of its own.
 pub(crate) const BATCH_BYTES: usize = 512 << 10;
@@ -32,7 +33,8 @@ pub(crate) type Batch = Vec<(u64, Row)>;
 pub(crate) struct Limits {
     max_value: u64,
     pub(super) max_object: u64,
-    max_siblings: usize,
+    max_siblings: u32,
+    keeps_siblings: bool,
     pub(super) is_linearizable: bool,
     pub(super) mergeable: Option<MergeableBucket>,
 }
@@ -43,7 +45,8 @@ impl Default for Limits {
         Self {
             max_value: node.max_value as u64,
             max_object: node.max_object as u64,
-            max_siblings: node.max_siblings as usize,
+            max_siblings: node.max_siblings,
+            keeps_siblings: true,
             is_linearizable: false,
             mergeable: None,
         }
@@ -52,33 +55,62 @@ impl Default for Limits {
 
 impl Limits {
     pub(crate) fn of(bucket: &BucketView) -> Self {
-        let max_siblings = match bucket.kind() {
-            Some(BucketKind::LastWriteWins | BucketKind::Linearizable | BucketKind::Mergeable(_)) => 1,
-            Some(BucketKind::Siblings | BucketKind::Cache) | None => bucket.max_siblings as usize,
+        let keeps_siblings = match bucket.kind() {
+            Some(BucketKind::LastWriteWins | BucketKind::Linearizable | BucketKind::Mergeable(_)) => false,
+            Some(BucketKind::Siblings | BucketKind::Cache) | None => true,
         };
         let is_linearizable = bucket.kind() == Some(BucketKind::Linearizable);
         Self {
             max_value: bucket.max_value,
             max_object: bucket.max_object,
-            max_siblings,
+            max_siblings: bucket.max_siblings,
+            keeps_siblings,
             is_linearizable,
             mergeable: MergeableBucket::of(bucket),
         }
     }
 
-    pub(crate) fn check(&self, row: Row) -> Result<Row, RowError> {
+    /// Checks a row. One that a bucket with no higher limits has held passes, however large concurrent writes made it.
+    pub(crate) fn check(&self, mut row: Row) -> Result<Row, RowError> {
+        if row.offset.is_some() && !self.is_linearizable {
+            return Err(RowError::PartNeedsLinearizable);
+        }
+        if row.versions.len() > 1 && !self.keeps_siblings {
+            return Err(RowError::TooManySiblings { count: row.versions.len(), max: 1 });
+        }
+        let may_exceed = row.was_stored
+            && row.offset.is_none()
+            && row.settings.are_within(self.max_value, self.max_object, self.max_siblings);
+        row.exceeds_limits = match self.check_size(&row) {
+            Err(error) if !may_exceed => return Err(error),
+            Err(_) => true,
+            Ok(()) => {
+                may_exceed
+                    && (self.is_near_max_object(&row) || row.values().any(|value| check_header_safe(value).is_err()))
+            }
+        };
+        match self.mergeable {
+            Some(bucket) => bucket.convert(row),
+            None => Ok(row),
+        }
+    }
+
+    /// The stored record also has the versions, whose size is not known here.
+    fn is_near_max_object(&self, row: &Row) -> bool {
+        const VERSION_BYTES: usize = 512;
+        row.versions.len() > 1 && (row.size() + VERSION_BYTES * row.versions.len()) as u64 > self.max_object
+    }
+
+    fn check_size(&self, row: &Row) -> Result<(), RowError> {
         let size = row.values().map(|value| value.bytes.len() as u64).max().unwrap_or(0);
+        let max_siblings = self.max_siblings as usize;
         match row.versions.len() {
-            _ if row.offset.is_some() && !self.is_linearizable => Err(RowError::PartNeedsLinearizable),
             _ if size > self.max_value => Err(RowError::TooLarge { size, max: self.max_value }),
-            count if count > self.max_siblings => Err(RowError::TooManySiblings { count, max: self.max_siblings }),
+            count if count > max_siblings => Err(RowError::TooManySiblings { count, max: max_siblings }),
             _ if row.size() as u64 > self.max_object => {
                 Err(RowError::ObjectTooLarge { size: row.size(), max: self.max_object })
             }
-            _ => match self.mergeable {
-                Some(bucket) => bucket.convert(row),
-                None => Ok(row),
-            },
+            _ => Ok(()),
         }
     }
 }
@@ -94,7 +126,8 @@ pub(super) fn read(
     batches: &Sender<Batch>,
 ) -> Result<(), FileError> {
     // An export's own limit is known only after its first row.
-    let max_object = if args.key.is_empty() { LARGEST_OBJECT } else { max_object.max(Limits::default().max_object) };
+    let max_object =
+        if args.key.is_empty() { LARGEST_MERGED_OBJECT } else { max_object.max(Limits::default().max_object) };
     let input = Input::open(args, ENCODING_OVERHEAD * max_object)?;
     progress.set_unverified(input.is_unverified);
     let mut reader = open_reader(input, args)?;

@@ -17,7 +17,7 @@ use crate::protocol::causality::{
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
 /// Maximum entries of one key. Concurrent updates can exceed it together.
-pub(super) const MAX_ENTRIES: usize = 10_000;
+pub(crate) const MAX_ENTRIES: usize = 10_000;
 
 /// Metadata entries of a write that is an update: the [`Command`] as JSON, and its data type. Neither is stored.
 const COMMAND: &str = "\0update";
@@ -34,6 +34,9 @@ pub(crate) struct Command {
     pub(crate) deletes_if_empty: bool,
     /// Maximum size of the value as JSON.
     pub(crate) max_value: u64,
+    /// Whether the key may exceed [`MAX_ENTRIES`], and a sum 64 bits.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) ignores_limits: bool,
 }
 
 /// The actor that applies an update, and its clocks.
@@ -127,10 +130,10 @@ impl Command {
         for entry in self.update.add.iter().map(|member| Entry::Member(member)).chain(fields) {
             edit.add(entry);
         }
-        edit.increment(&self.update)?;
+        edit.increment(self)?;
 
         let entries = edit.state.entries.len();
-        if entries > MAX_ENTRIES && entries > entries_before {
+        if entries > MAX_ENTRIES && entries > entries_before && !self.ignores_limits {
             return Err(Rejection::TooManyEntries(entries));
         }
         if self.update.adds() && self.data_type != DataType::Counter {
@@ -210,7 +213,7 @@ impl<'a> Edit<'a> {
     }
 
     /// Adds the update's amounts to the writer's own shares.
-    fn increment(&mut self, update: &'a Update) -> Result<(), Rejection> {
+    fn increment(&mut self, Command { update, ignores_limits, .. }: &'a Command) -> Result<(), Rejection> {
         let names: BTreeSet<&str> = update.increments().map(|(name, _)| name).collect();
         if names.is_empty() {
             return Ok(());
@@ -221,7 +224,7 @@ impl<'a> Edit<'a> {
             let before = before.ok_or_else(|| Rejection::NotAnInteger(name.to_owned()))?;
             let after = before.wrapping_add(amount.into());
             // Concurrent increments can leave the range together. An increment toward it is allowed.
-            if i64::try_from(after).is_err() && after.unsigned_abs() > before.unsigned_abs() {
+            if i64::try_from(after).is_err() && after.unsigned_abs() > before.unsigned_abs() && !ignores_limits {
                 return Err(Rejection::Overflow);
             }
             let is_own_share = |stored: &Stored<'_>| {

@@ -18,9 +18,9 @@ pub(crate) use apply::{Applied, Command, Rejection, Writer};
 pub(crate) use context::{client_context, floor_of_context, removal_context, session_floor};
 pub(crate) use entry::LONG_AGO;
 pub(crate) use state::State;
-#[cfg(feature = "cli")]
-pub(crate) use update::InvalidUpdate;
 pub use update::Update;
+#[cfg(feature = "cli")]
+pub(crate) use {apply::MAX_ENTRIES, update::InvalidUpdate};
 
 /// The data type of a mergeable bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]

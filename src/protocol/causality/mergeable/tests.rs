@@ -55,7 +55,8 @@ impl Replica {
         let update = if deletes_if_empty { Update::new().clear() } else { serde_json::from_value(body).unwrap() };
         update.check(self.data_type).unwrap();
         let (data_type, keeps_expiry, now) = (self.data_type, with.ttl_ms.is_none(), Wall(START + with.at));
-        let command = Command { data_type, update, keeps_expiry, deletes_if_empty, max_value: 1 << 20 };
+        let command =
+            Command { data_type, update, keeps_expiry, deletes_if_empty, max_value: 1 << 20, ignores_limits: false };
         let payload = Payload { expires_at: with.ttl_ms.map(|ttl| Wall(now.0 + ttl)), ..command.to_payload(now) };
         let write = Write {
             supersedes: with.context.map_or(Supersedes::Tombstones, Supersedes::Covered),

@@ -155,6 +155,12 @@ impl Update {
         self.clear || !self.remove.is_empty()
     }
 
+    /// Returns whether the update has any part but `clear`.
+    #[cfg(feature = "http")]
+    pub(crate) fn names_entries(&self) -> bool {
+        self.adds() || !self.remove.is_empty()
+    }
+
     /// Returns whether the update stores any entry.
     pub(super) fn adds(&self) -> bool {
         !self.add.is_empty() || !self.set.is_empty() || self.increments().next().is_some()
