@@ -8,7 +8,9 @@ use super::ports::free_base;
 
 /// Builds a command for the binary under test, without inherited `QUORATE_*` variables.
 pub(crate) fn quorate<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    // `QUORATE_COMMAND_BINARY` selects another build, to see a test fail on it.
+    let binary = std::env::var_os("QUORATE_COMMAND_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into());
+    let mut command = Command::new(binary);
     command.args(args).stdin(Stdio::null()).env("NO_COLOR", "1").env_remove("COLUMNS");
     // Commands must work with the default stack size.
     command.env_remove("RUST_MIN_STACK");

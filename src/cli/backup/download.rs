@@ -4,18 +4,23 @@ use std::fs::{self, DirBuilder, File};
 use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::path::Path as ObjectPath;
+use object_store::{GetOptions, GetRange};
 
 use super::contents::open_part;
 use super::repository::file_path;
-use super::{BackupError, Manifest, Meter, Part, Repository, Stored};
+use super::{BackupError, Location, Manifest, Meter, Part, Repository, Stored};
 use crate::kv::admin::backups::SnapshotFile;
 use crate::node::verify_snapshot::verify_snapshot;
+use crate::platform::env::Env;
 use crate::platform::storage::directories::{NOTE, STORE, SUMS, verify_file, with_path};
 use crate::protocol::snapshot;
 
 const CONCURRENCY: usize = 4;
+const RESUME_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns the files that are missing or changed. Keeps the intact files of an earlier call.
 pub(crate) async fn download(
@@ -60,18 +65,54 @@ async fn fetch_object(
     path: &Path,
     meter: &Meter,
 ) -> Result<bool, BackupError> {
-    let Some(found) = repository.get(&file_path(object)).await? else { return Ok(false) };
     // A restored store may share an earlier file of this name as a hard link.
     let _may_be_absent = fs::remove_file(path);
-    let (mut pieces, mut hasher) = (found.into_stream(), blake3::Hasher::new());
+    let mut hasher = blake3::Hasher::new();
     let mut target = with_path(path, File::create(path))?;
-    while let Some(piece) = pieces.try_next().await.map_err(|error| repository.error(&error))? {
-        with_path(path, target.write_all(&piece))?;
-        hasher.update(&piece);
+    let write = |piece: &[u8]| {
+        hasher.update(piece);
         meter.advance(piece.len() as u64);
-    }
+        Ok(with_path(path, target.write_all(piece))?)
+    };
+    let exists = read_object(repository, &file_path(object), write).await?;
     with_path(path, target.sync_data())?;
-    Ok(hasher.finalize().to_hex().as_str() == file.checksum)
+    Ok(exists && hasher.finalize().to_hex().as_str() == file.checksum)
+}
+
+/// Passes an object to `consume`, and returns whether it exists. After a cut, it continues where it stopped.
+///
+/// `object_store` does that only until `retry_for` has passed since the first request, however much has arrived.
+pub(super) async fn read_object(
+    repository: &Repository,
+    object: &ObjectPath,
+    mut consume: impl FnMut(&[u8]) -> Result<(), BackupError>,
+) -> Result<bool, BackupError> {
+    let Some(mut found) = repository.get(object).await? else { return Ok(false) };
+    let size = found.meta.size;
+    let clock = Env::real().clock;
+    let mut offset = 0;
+    let mut failing_since = None;
+    loop {
+        let mut pieces = found.into_stream();
+        let error = loop {
+            match pieces.try_next().await {
+                Ok(Some(piece)) => {
+                    consume(&piece)?;
+                    offset += piece.len() as u64;
+                    failing_since = None;
+                }
+                Err(error) if offset < size => break error,
+                Ok(None) | Err(_) => return Ok(true),
+            }
+        };
+        let is_remote = matches!(repository.location, Location::S3 { .. });
+        if !is_remote || clock.now().since(*failing_since.get_or_insert(clock.now())) > repository.retry_for {
+            return Err(repository.error(&error));
+        }
+        clock.sleep(RESUME_DELAY).await;
+        let rest = GetOptions { range: Some(GetRange::Offset(offset)), ..GetOptions::default() };
+        found = repository.store.get_opts(object, rest).await.map_err(|error| repository.error(&error))?;
+    }
 }
 
 /// Reads a downloaded part as both kinds of restore would. `scratch` is an empty directory.

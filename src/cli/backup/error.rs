@@ -50,6 +50,11 @@ pub(crate) enum BackupError {
 }
 
 impl BackupError {
+    /// Returns whether this is the loss of a store's options, which only `quorate restore` and `verify` need.
+    pub(crate) fn is_about_options(&self) -> bool {
+        matches!(self, Self::Missing { file, .. } | Self::Changed { file, .. } if file.starts_with("OPTIONS-"))
+    }
+
     pub(super) fn damaged_part(member: &str, cause: &impl std::fmt::Display) -> Self {
         Self::DamagedPart { member: member.to_owned(), cause: cause.to_string() }
     }

@@ -12,8 +12,8 @@ use crate::kv::wire::date;
 use crate::platform::storage::directories::is_file_name;
 use crate::protocol::ring::{Layout, Member};
 use crate::protocol::snapshot;
-use crate::protocol::types::Wall;
 use crate::protocol::types::secret::without_bom;
+use crate::protocol::types::{Bucket, StoreId, Wall};
 
 const FORMAT: u64 = 1;
 pub(super) const MAX_MANIFEST_BYTES: u64 = 256 << 20;
@@ -51,6 +51,8 @@ pub(crate) enum ManifestError {
     Format(u64),
     #[error("has changed: its checksum does not match")]
     Checksum,
+    #[error("is missing")]
+    Missing,
     #[error("is larger than {MAX_MANIFEST_BYTES} bytes")]
     TooLarge,
     #[error("has an invalid {0}")]
@@ -85,7 +87,7 @@ impl Manifest {
         check(parts.iter().flat_map(|part| &part.files).all(is_valid), "file name or checksum")?;
         let manifest =
             Self { snapshot: snapshot::Manifest { member: String::new(), ..snapshot }, buckets, parts, layout, began };
-        check(manifest.parts_without(&[]).is_ok(), "list of parts")?;
+        check(manifest.layout.check_majority_without(&manifest.missing_stores(&[])).is_ok(), "list of parts")?;
         Ok(manifest)
     }
 
@@ -128,13 +130,21 @@ impl Manifest {
         })
     }
 
-    /// Returns the parts of all but the `skipped` members, if those have a majority of every partition's copies.
+    /// Returns the parts of all but the `skipped` members.
     pub(crate) fn parts_without(&self, skipped: &[String]) -> Result<Vec<&Part>, BackupError> {
         skipped.iter().try_for_each(|member| self.part(member).map(drop))?;
-        let skipped_members = self.layout.members().iter().filter(|member| skipped.contains(&member.name));
-        let absent: BTreeSet<_> = self.absent().chain(skipped_members).map(|member| member.store).collect();
-        self.layout.check_majority_without(&absent)?;
         Ok(self.parts.iter().filter(|part| !skipped.contains(&part.member)).collect())
+    }
+
+    /// Checks that those parts have a majority of the copies of each of a bucket's partitions.
+    pub(crate) fn check_majority(&self, bucket: &Bucket, skipped: &[String]) -> Result<(), BackupError> {
+        Ok(self.layout.check_bucket_without(bucket, &self.missing_stores(skipped))?)
+    }
+
+    /// Returns the stores that are absent or `skipped`.
+    fn missing_stores(&self, skipped: &[String]) -> BTreeSet<StoreId> {
+        let skipped = self.layout.members().iter().filter(|member| skipped.contains(&member.name));
+        self.absent().chain(skipped).map(|member| member.store).collect()
     }
 }
 

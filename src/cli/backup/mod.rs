@@ -13,6 +13,7 @@ mod meter;
 mod prune;
 mod repository;
 mod s3;
+mod s3_http;
 mod upload;
 
 pub(crate) use contents::Contents;

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use serde::Serialize;
 
-use super::repository::{FILES, PRUNES, checksum_of, complete, file_path};
+use super::repository::{FILES, PRUNES, checksum_of, complete, file_path, spare_id};
 use super::{BackupError, Location, Manifest, Record, Repository};
 use crate::platform::env::Env;
 use crate::platform::storage::directories::with_path;
@@ -42,7 +42,7 @@ pub(crate) async fn prune(repository: &Repository, keep: usize) -> Result<Pruned
             false => newest_first.first().is_some_and(|newest| manifest.began + ABANDONED_AFTER < *newest),
         };
         if is_outdated {
-            repository.delete(&record.path()).await?;
+            repository.remove(record).await?;
             let removed = if record.is_complete() { &mut backups } else { &mut abandoned };
             removed.push(record.name().to_owned());
         }
@@ -54,14 +54,14 @@ pub(crate) async fn prune(repository: &Repository, keep: usize) -> Result<Pruned
 pub(crate) async fn delete(repository: &Repository, name: &str) -> Result<Pruned, BackupError> {
     let mut records = repository.unfinished().await?;
     records.retain(|record| record.name() == name);
-    if repository.get(&complete(name)?.path()).await?.is_some() {
+    if repository.has(&complete(name)?).await? {
         records.push(complete(name)?);
     }
     if records.is_empty() {
         return Err(BackupError::NotFound(name.to_owned()));
     }
     for record in records {
-        repository.delete(&record.path()).await?;
+        repository.remove(&record).await?;
     }
     Ok(Pruned { backups: vec![name.to_owned()], ..remove_unused_files(repository).await? })
 }
@@ -103,7 +103,9 @@ async fn remove_unused_files(repository: &Repository) -> Result<Pruned, BackupEr
     }
     let running = repository.unfinished().await?;
     for (path, uploader) in partial {
-        if !running.iter().any(|record| matches!(record, Record::Unfinished { id, .. } if *id == uploader)) {
+        if !running.iter().any(
+            |record| matches!(record, Record::Unfinished { id, .. } if *id == uploader || spare_id(id) == uploader),
+        ) {
             let removed = std::fs::remove_file(&path);
             with_path(&path, removed.or_else(|error| if path.exists() { Err(error) } else { Ok(()) }))?;
         }

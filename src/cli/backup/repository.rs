@@ -2,8 +2,10 @@
 //!
 //! ```text
 //! backups/NAME.json         the manifest of a complete backup
+//! spares/NAME.json          a copy of it, which is read if the first is lost or damaged
 //! unfinished/NAME.ID.json   the same, while the backup runs or after it was interrupted
 //! files/CHECKSUM-ID         a store file, which every backup with that checksum shares; ID is its uploader's
+//!                           or, in the second object of a file that several members have, its [`spare_id`]
 //! prunes/RANDOM             the names of the files that a prune may be deleting
 //! ```
 //!
@@ -14,12 +16,14 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{Error as StoreError, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
+use super::download::read_object;
 use super::manifest::{MAX_MANIFEST_BYTES, ManifestError, is_hex};
 use super::{BackupError, Location, Manifest, s3};
 use crate::kv::admin::backups::SnapshotFile;
@@ -27,6 +31,7 @@ use crate::platform::storage::directories::with_path;
 use crate::protocol::snapshot::is_valid_name;
 
 const COMPLETE: &str = "backups";
+const SPARES: &str = "spares";
 const UNFINISHED: &str = "unfinished";
 pub(super) const FILES: &str = "files";
 pub(super) const PRUNES: &str = "prunes";
@@ -36,10 +41,11 @@ const FIRST_CONTACT: Duration = Duration::from_secs(10);
 pub(crate) struct Repository {
     pub(crate) location: Location,
     pub(super) store: Box<dyn ObjectStore>,
+    pub(super) retry_for: Duration,
 }
 
 /// The name of a stored manifest.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Record {
     Complete { name: String },
     Unfinished { name: String, id: String },
@@ -65,10 +71,14 @@ impl Record {
         }
     }
 
+    fn spare_path(&self) -> Option<Path> {
+        self.is_complete().then(|| format!("{SPARES}/{}.json", self.name()).into())
+    }
+
     fn parse(directory: &str, file: &str) -> Option<Self> {
         let stem = file.strip_suffix(".json")?;
         let record = match directory {
-            COMPLETE => Self::Complete { name: stem.to_owned() },
+            COMPLETE | SPARES => Self::Complete { name: stem.to_owned() },
             _ => {
                 let (name, id) = stem.rsplit_once('.').filter(|(_, id)| is_hex(id, 32))?;
                 Self::Unfinished { name: name.to_owned(), id: id.to_owned() }
@@ -81,6 +91,11 @@ impl Record {
 /// Returns the checksum in the name of an object in `files`.
 pub(super) fn checksum_of(object: &str) -> Option<&str> {
     object.split_once('-').filter(|(checksum, id)| is_hex(checksum, 64) && is_hex(id, 32)).map(|(checksum, _)| checksum)
+}
+
+/// Derives the ID in the name of a file's second object from that of its uploader.
+pub(super) fn spare_id(id: &str) -> String {
+    blake3::hash(id.as_bytes()).to_hex()[..32].to_owned()
 }
 
 pub(super) fn file_path(object: &str) -> Path {
@@ -126,7 +141,7 @@ impl Repository {
             Location::S3 { bucket, prefix } => s3::connect(bucket, retry_for)
                 .map(|store| Box::new(PrefixStore::new(store, prefix.clone())) as Box<dyn ObjectStore>),
         };
-        Ok(Self { store: store.map_err(|error| store_error(&location, &error))?, location })
+        Ok(Self { store: store.map_err(|error| store_error(&location, &error))?, location, retry_for })
     }
 
     pub(super) fn error(&self, error: &StoreError) -> BackupError {
@@ -160,6 +175,23 @@ impl Repository {
         }
     }
 
+    /// Deletes a manifest. Its spare goes first, so that an interruption leaves no backup that seems damaged.
+    pub(super) async fn remove(&self, record: &Record) -> Result<(), BackupError> {
+        for path in record.spare_path().into_iter().chain([record.path()]) {
+            self.delete(&path).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn has(&self, record: &Record) -> Result<bool, BackupError> {
+        for path in [record.path()].into_iter().chain(record.spare_path()) {
+            if self.get(&path).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     pub(crate) async fn stored(&self) -> Result<Stored, BackupError> {
         Ok(Stored(self.list(FILES).await?.into_iter().filter(|(object, _)| checksum_of(object).is_some()).collect()))
     }
@@ -187,8 +219,12 @@ impl Repository {
     /// Reads all manifests. The unfinished ones come first, so that a backup that completes meanwhile is not missed.
     pub(crate) async fn manifests(&self) -> Result<Vec<(Record, Result<Manifest, BackupError>)>, BackupError> {
         let mut all = Vec::new();
-        for directory in [UNFINISHED, COMPLETE] {
-            for record in self.records_in(directory).await? {
+        for directories in [&[UNFINISHED][..], &[COMPLETE, SPARES]] {
+            let mut records = BTreeSet::new();
+            for directory in directories {
+                records.extend(self.records_in(directory).await?);
+            }
+            for record in records {
                 match self.read(&record).await.transpose() {
                     None => {}
                     Some(Err(error @ BackupError::Store { .. })) => return Err(error),
@@ -199,13 +235,44 @@ impl Repository {
         Ok(all)
     }
 
+    /// Reads a manifest, or its spare if it is lost or damaged.
     pub(super) async fn read(&self, record: &Record) -> Result<Option<Manifest>, BackupError> {
-        let Some(found) = self.get(&record.path()).await? else { return Ok(None) };
-        let manifest = match found.meta.size {
-            ..=MAX_MANIFEST_BYTES => Manifest::decode(&found.bytes().await.map_err(|error| self.error(&error))?),
-            _ => Err(ManifestError::TooLarge),
+        let first = self.read_manifest(&record.path()).await;
+        match (&first, record.spare_path()) {
+            (Err(BackupError::Manifest { .. }), Some(spare)) => {
+                self.read_manifest(&spare).await.ok().flatten().map_or(first, |manifest| Ok(Some(manifest)))
+            }
+            (Ok(None), Some(spare)) => self.read_manifest(&spare).await,
+            _ => first,
+        }
+    }
+
+    async fn read_manifest(&self, path: &Path) -> Result<Option<Manifest>, BackupError> {
+        let invalid = |source| BackupError::Manifest { object: path.to_string(), source };
+        let mut bytes = Vec::new();
+        let append = |piece: &[u8]| {
+            bytes.extend_from_slice(piece);
+            if bytes.len() as u64 > MAX_MANIFEST_BYTES { Err(invalid(ManifestError::TooLarge)) } else { Ok(()) }
         };
-        manifest.map(Some).map_err(|source| BackupError::Manifest { object: record.path().to_string(), source })
+        let exists = read_object(self, path, append).await?;
+        exists.then(|| Manifest::decode(&bytes).map_err(invalid)).transpose()
+    }
+
+    /// Returns the damage to a complete backup's manifest or its spare. Release 0.4.0 writes no spare.
+    pub(crate) async fn check_manifests(&self, name: &str) -> Result<Vec<BackupError>, BackupError> {
+        let record = complete(name)?;
+        let mut problems = Vec::new();
+        for path in [record.path()].into_iter().chain(record.spare_path()) {
+            match self.read_manifest(&path).await {
+                Ok(None) if path == record.path() => {
+                    problems.push(BackupError::Manifest { object: path.to_string(), source: ManifestError::Missing });
+                }
+                Ok(_) => {}
+                Err(damage @ BackupError::Manifest { .. }) => problems.push(damage),
+                Err(other) => return Err(other),
+            }
+        }
+        Ok(problems)
     }
 
     /// Returns the manifest of a complete backup.
@@ -220,25 +287,25 @@ impl Repository {
     }
 
     pub(crate) async fn check_unused(&self, name: &str) -> Result<(), BackupError> {
-        self.get(&complete(name)?.path()).await?.map_or(Ok(()), |_| Err(BackupError::Exists(name.to_owned())))
+        if self.has(&complete(name)?).await? { Err(BackupError::Exists(name.to_owned())) } else { Ok(()) }
     }
 
     /// Stores the manifest of a complete backup, unless another has its name.
     pub(super) async fn publish(&self, name: &str, manifest: &Manifest) -> Result<(), BackupError> {
         let record = complete(name)?;
-        match self.store.put_opts(&record.path(), manifest.encode().into(), PutMode::Create.into()).await {
-            Ok(_) => Ok(()),
-            // The response to an earlier attempt may have been lost.
-            Err(StoreError::AlreadyExists { .. }) => match self.read(&record).await? {
-                Some(found) if found.snapshot.id == manifest.snapshot.id => Ok(()),
-                _ => Err(BackupError::Exists(name.to_owned())),
-            },
-            // AWS_CONDITIONAL_PUT=disabled
-            Err(StoreError::NotImplemented { .. }) => {
-                self.check_unused(name).await?;
-                self.put(&record.path(), manifest.encode()).await
+        let encoded = Bytes::from(manifest.encode());
+        if self.store.put_opts(&record.path(), encoded.clone().into(), PutMode::Create.into()).await.is_err() {
+            match self.read(&record).await? {
+                // The response to an earlier attempt was lost.
+                Some(found) if found.snapshot.id == manifest.snapshot.id => {}
+                Some(_) => return Err(BackupError::Exists(name.to_owned())),
+                // The store has no conditional puts, or the file system no hard links.
+                None => self.put(&record.path(), encoded.clone()).await?,
             }
-            Err(error) => Err(self.error(&error)),
+        }
+        match record.spare_path() {
+            Some(spare) => self.put(&spare, encoded).await,
+            None => Ok(()),
         }
     }
 }

@@ -1,20 +1,12 @@
 //! Connects to S3 with the settings in the `AWS_*` variables, and keeps the credentials out of error messages.
-//!
-//! `object_store`'s own HTTP client would add an HTTP/2 stack to the build, so this one uses the crate's `reqwest`.
 
 use std::error::Error;
 use std::time::Duration;
 
-use http_body_util::BodyExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
-};
-use object_store::{BackoffConfig, ClientConfigKey, ClientOptions, RetryConfig};
+use object_store::{BackoffConfig, RetryConfig};
 
-use crate::client::builder::plain_http_builder;
-use crate::platform::env::BoxFuture;
-use crate::protocol::types::parse;
+use super::s3_http::Connector;
 
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Maximum number of characters that a message takes from a response.
@@ -58,66 +50,6 @@ fn redact(text: &str, secrets: impl Iterator<Item = String>) -> String {
     let text = secrets.filter(|secret| !secret.is_empty()).fold(text, |text, secret| text.replace(&secret, "***"));
     let words = text.trim_start_matches("Generic S3 error: ").split_whitespace().collect::<Vec<_>>().join(" ");
     words.chars().take(MAX_MESSAGE_CHARS).collect()
-}
-
-#[derive(Debug)]
-struct Connector;
-
-impl HttpConnector for Connector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let failed = |source| object_store::Error::Generic { store: "S3", source };
-        let setting = |key: ClientConfigKey| options.get_config_value(&key).unwrap_or_default();
-        let time = |key: ClientConfigKey| {
-            let invalid = |error| failed(format!("AWS_{}: {error}", key.as_ref().to_uppercase()).into());
-            humantime::parse_duration(&setting(key)).map_err(invalid)
-        };
-        let (connect, read) = (time(ClientConfigKey::ConnectTimeout)?, time(ClientConfigKey::Timeout)?);
-        let build = |builder: reqwest::ClientBuilder| {
-            let builder =
-                builder.redirect(reqwest::redirect::Policy::none()).connect_timeout(connect).read_timeout(read);
-            match options.get_config_value(&ClientConfigKey::ProxyUrl) {
-                Some(url) => builder.proxy(reqwest::Proxy::all(url)?).build(),
-                None => builder.build(),
-            }
-        };
-        // The first fails on a machine without CA certificates, which plain HTTP does not need.
-        let http = build(reqwest::Client::builder()).or_else(|_| build(plain_http_builder()));
-        let http = http.map_err(|error| failed(error.without_url().into()))?;
-        let allows_http = parse::boolean(&setting(ClientConfigKey::AllowHttp)).unwrap_or(false);
-        Ok(HttpClient::new(Service { http, allows_http }))
-    }
-}
-
-#[derive(Debug)]
-struct Service {
-    http: reqwest::Client,
-    allows_http: bool,
-}
-
-impl HttpService for Service {
-    fn call<'a, 'b>(&'a self, request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>>
-    where
-        'a: 'b,
-        Self: 'b,
-    {
-        Box::pin(async move {
-            if request.uri().scheme_str() == Some("http") && !self.allows_http {
-                let cause = std::io::Error::other("the endpoint has no TLS; set AWS_ALLOW_HTTP=true to use it anyway");
-                return Err(HttpError::new(HttpErrorKind::InvalidRequest, cause));
-            }
-            let request = reqwest::Request::try_from(request.map(reqwest::Body::wrap));
-            let request =
-                request.map_err(|error| HttpError::new(HttpErrorKind::InvalidRequest, error.without_url()))?;
-            // Every request of a backup may be repeated, and `object_store` retries all of the kind `Request`.
-            let response = self.http.execute(request).await.map_err(|error| {
-                let kind = if error.is_builder() { HttpErrorKind::InvalidRequest } else { HttpErrorKind::Request };
-                HttpError::new(kind, error.without_url())
-            })?;
-            let interrupted = |error: reqwest::Error| HttpError::new(HttpErrorKind::Interrupted, error.without_url());
-            Ok(http::Response::<reqwest::Body>::from(response)
-                .map(|body| HttpResponseBody::new(body.map_err(interrupted))))
-        })
-    }
 }
 
 #[cfg(test)]

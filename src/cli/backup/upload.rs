@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::{MultipartUpload, ObjectStoreExt, PutPayload};
 
 use super::manifest::ManifestError;
-use super::repository::{complete, file_path};
+use super::repository::{complete, file_path, spare_id};
 use super::{BackupError, Manifest, Meter, Part, Record, Repository};
 use crate::client::{Client, is_transient};
 use crate::kv::Error;
@@ -46,6 +46,8 @@ struct Source<'a> {
     id: &'a str,
     member: &'a str,
     file: &'a SnapshotFile,
+    /// Whether this is the file's second object in one upload.
+    is_spare: bool,
 }
 
 impl<'a> Uploader<'a> {
@@ -89,7 +91,7 @@ impl<'a> Uploader<'a> {
         manifest.map_err(|source| BackupError::Manifest { object: format!("of snapshot {}", view.name), source })
     }
 
-    /// Uploads the files that the repository lacks, and then the manifest.
+    /// Uploads the files that the repository lacks, and then the manifest. Call [`Uploader::tidy`] afterwards.
     pub(crate) async fn upload(&self, name: &str, manifest: &Manifest) -> Result<(), BackupError> {
         let (repository, id) = (self.repository, &manifest.snapshot.id);
         let unfinished = Record::Unfinished { name: name.to_owned(), id: id.clone() };
@@ -105,11 +107,16 @@ impl<'a> Uploader<'a> {
         }
         repository.publish(name, manifest).await?;
         if !is_protected().await? {
-            repository.delete(&complete(name)?.path()).await?;
+            repository.remove(&complete(name)?).await?;
             return Err(BackupError::Abandoned(name.to_owned()));
         }
-        for record in repository.unfinished().await?.iter().filter(|record| record.name() == name) {
-            repository.delete(&record.path()).await?;
+        Ok(())
+    }
+
+    /// Deletes the unfinished manifests of a backup that is complete.
+    pub(crate) async fn tidy(&self, name: &str) -> Result<(), BackupError> {
+        for record in self.repository.unfinished().await?.iter().filter(|record| record.name() == name) {
+            self.repository.remove(record).await?;
         }
         Ok(())
     }
@@ -117,21 +124,33 @@ impl<'a> Uploader<'a> {
     /// A prune removes its list after its files, so the lists must be read first.
     async fn missing<'m>(&self, manifest: &'m Manifest) -> Result<Vec<Source<'m>>, BackupError> {
         let doomed: BTreeSet<_> = self.repository.prune_lists().await?.into_iter().flat_map(|(_, list)| list).collect();
-        let (stored, mut missing) = (self.repository.stored().await?, BTreeMap::new());
+        let stored = self.repository.stored().await?;
+        // The order of checksums spreads the reads over the members.
+        let mut holders = BTreeMap::<_, BTreeMap<_, _>>::new();
         for Part { member, files } in &manifest.parts {
             for file in files {
-                if !stored.copies_of(file).any(|(object, bytes)| bytes == file.bytes && !doomed.contains(object)) {
-                    missing.insert(&file.checksum, Source { id: &manifest.snapshot.id, member, file });
+                holders.entry(&file.checksum).or_default().insert(member.as_str(), file);
+            }
+        }
+        let mut missing = Vec::new();
+        for holders in holders.into_values() {
+            // One lost object must not damage several parts, so a file that they share gets two.
+            for (copy, (member, file)) in holders.into_iter().take(2).enumerate() {
+                let mut copies =
+                    stored.copies_of(file).filter(|(object, bytes)| *bytes == file.bytes && !doomed.contains(*object));
+                if copies.nth(copy).is_none() {
+                    missing.push(Source { id: &manifest.snapshot.id, member, file, is_spare: copy > 0 });
                 }
             }
         }
-        // The order of checksums spreads the reads over the members.
-        Ok(missing.into_values().collect())
+        Ok(missing)
     }
 
     /// The object appears only if its contents have the checksum in its name.
     async fn upload_file(&self, source: Source<'_>) -> Result<(), BackupError> {
-        let (repository, path) = (self.repository, file_path(&format!("{}-{}", source.file.checksum, source.id)));
+        let repository = self.repository;
+        let id = if source.is_spare { spare_id(source.id) } else { source.id.to_owned() };
+        let path = file_path(&format!("{}-{id}", source.file.checksum));
         if source.file.bytes <= PART_BYTES {
             return repository.put(&path, self.read_part(source, 0, &mut blake3::Hasher::new()).await?).await;
         }
@@ -155,7 +174,7 @@ impl<'a> Uploader<'a> {
     /// Reads the part at `offset`. With the last, it checks the whole file.
     async fn read_part(
         &self,
-        Source { id, member, file }: Source<'_>,
+        Source { id, member, file, .. }: Source<'_>,
         mut offset: u64,
         hasher: &mut blake3::Hasher,
     ) -> Result<PutPayload, BackupError> {

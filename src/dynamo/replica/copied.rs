@@ -9,7 +9,7 @@ use super::class::{bucket_prefix, prefix_end};
 use super::gc::GcStates;
 use super::hints::{Hint, hint_key, target_of};
 use super::place::{Place, name_of};
-use crate::platform::storage::{Keyspace, Storage, StorageError};
+use crate::platform::storage::{Entry, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::types::{Bucket, Key, PartitionId, StoreId};
@@ -22,11 +22,14 @@ pub(crate) struct KeyRange {
     partition: PartitionId,
     /// The start of their storage keys.
     front: Vec<u8>,
+    /// The length of the part of `front` before the prefix.
+    bucket_bytes: usize,
 }
 
 impl KeyRange {
     pub(crate) fn new(partition: PartitionId, bucket: &Bucket, generation: u64, prefix: &[u8]) -> Self {
-        Self { partition, front: [&bucket_prefix(partition, bucket)[..], &generation.to_be_bytes(), prefix].concat() }
+        let front = [&bucket_prefix(partition, bucket)[..], &generation.to_be_bytes(), prefix].concat();
+        Self { partition, bucket_bytes: front.len() - prefix.len(), front }
     }
 }
 
@@ -34,30 +37,33 @@ pub(crate) struct CopiedStore {
     storage: Box<dyn Storage>,
     gc: GcStates,
     /// The members for which the store has hints.
-    hint_targets: Vec<StoreId>,
+    hint_targets: BTreeSet<StoreId>,
+    /// The key of the first hint for each member, partition and bucket generation.
+    first_hints: BTreeSet<Bytes>,
 }
 
 impl CopiedStore {
     pub(crate) fn open(storage: Box<dyn Storage>, partitions: u32) -> Result<Self, StorageError> {
-        let mut hint_targets = Vec::new();
-        skip_through(&*storage, Keyspace::Hints, &[], |key| {
-            hint_targets.extend(target_of(key).map(|(target, _)| target));
-            size_of::<u128>()
+        let mut first_hints = BTreeSet::new();
+        skip_through(&*storage, Keyspace::Hints, |key| {
+            let name = target_of(key).and_then(|(_, stored)| name_of(&stored));
+            let length = key.len() - name.map_or(0, |(id, _)| id.key.as_bytes().len());
+            first_hints.insert(key.clone());
+            length
         })?;
-        Ok(Self { gc: GcStates::open(&*storage, partitions)?, storage, hint_targets })
+        let hint_targets = first_hints.iter().filter_map(|key| Some(target_of(key)?.0)).collect();
+        Ok(Self { gc: GcStates::open(&*storage, partitions)?, storage, hint_targets, first_hints })
     }
 
     /// Returns the buckets and generations of all objects and hints.
     pub(crate) fn buckets(&self) -> Result<BTreeSet<(Bucket, u64)>, StorageError> {
-        let mut found = BTreeSet::new();
-        let hints = self.hint_targets.iter().map(|target| (Keyspace::Hints, hint_key(*target, &[])));
-        for (keyspace, front) in hints.chain([(Keyspace::Objects, Bytes::new())]) {
-            skip_through(&*self.storage, keyspace, &front, |key| {
-                let Some((id, generation)) = name_of(&key.slice(front.len()..)) else { return key.len() };
-                found.insert((id.bucket, generation));
-                key.len() - id.key.as_bytes().len()
-            })?;
-        }
+        let hinted = self.first_hints.iter().filter_map(|key| name_of(&target_of(key)?.1));
+        let mut found: BTreeSet<_> = hinted.map(|(id, generation)| (id.bucket, generation)).collect();
+        skip_through(&*self.storage, Keyspace::Index, |key| {
+            let Some((id, generation)) = name_of(key) else { return key.len() };
+            found.insert((id.bucket, generation));
+            key.len() - id.key.as_bytes().len()
+        })?;
         Ok(found)
     }
 
@@ -71,9 +77,15 @@ impl CopiedStore {
         record.map(|record| Ok(decode(Keyspace::Objects, &place.stored, record)?.1)).transpose()
     }
 
+    /// Looks up the keys in the index. A scan of the records would also load their neighbours, which can be large.
     pub(crate) fn objects(&self, range: &KeyRange) -> Objects<'_> {
-        let entries = scan_prefix(&*self.storage, Keyspace::Objects, &range.front, &range.front);
-        Box::new(entries.map(|entry| entry.and_then(|(stored, record)| decode(Keyspace::Objects, &stored, record))))
+        let entries = scan_prefix(&*self.storage, Keyspace::Index, &range.front);
+        let load = |entry: Entry| {
+            let (stored, _) = entry?;
+            let record = self.storage.get(Keyspace::Objects, &stored)?;
+            record.map(|record| decode(Keyspace::Objects, &stored, record)).transpose()
+        };
+        Box::new(entries.filter_map(move |entry| load(entry).transpose()))
     }
 
     /// Returns the objects that this store keeps as a fallback, for each owner. Like the owners, it ignores those from
@@ -85,18 +97,25 @@ impl CopiedStore {
         };
         let of_target = |target: &StoreId| {
             let front = hint_key(*target, &range.front);
-            let entries = scan_prefix(&*self.storage, Keyspace::Hints, &front, &front);
+            let entries = scan_prefix(&*self.storage, Keyspace::Hints, &front);
             Box::new(entries.filter_map(move |entry| entry.map_or_else(|error| Some(Err(error)), object)))
                 as Objects<'_>
         };
-        self.hint_targets.iter().map(of_target).collect()
+        let has_hints = |target: &&StoreId| {
+            let front = hint_key(**target, &range.front[..range.bucket_bytes]);
+            self.first_hints.range(front.clone()..).next().is_some_and(|key| key.starts_with(&front))
+        };
+        self.hint_targets.iter().filter(has_hints).map(of_target).collect()
     }
 
     /// Decodes every object and hinted object.
     pub(crate) fn check(&self) -> Result<(), StorageError> {
-        let all = KeyRange { partition: PartitionId(0), front: Vec::new() };
-        let objects = self.hinted(&all, Epoch::FIRST).into_iter().chain([self.objects(&all)]);
-        objects.flatten().try_for_each(|object| object.map(drop))
+        let all = KeyRange { partition: PartitionId(0), front: Vec::new(), bucket_bytes: 0 };
+        self.hinted(&all, Epoch::FIRST).into_iter().flatten().try_for_each(|object| object.map(drop))?;
+        self.storage.scan(Keyspace::Objects, Unbounded, Unbounded).try_for_each(|entry| {
+            let (stored, record) = entry?;
+            decode(Keyspace::Objects, &stored, record).map(drop)
+        })
     }
 }
 
@@ -111,21 +130,19 @@ fn scan_prefix<'a>(
     storage: &'a dyn Storage,
     keyspace: Keyspace,
     prefix: &[u8],
-    from: &[u8],
-) -> Box<dyn Iterator<Item = crate::platform::storage::Entry> + 'a> {
-    storage.scan(keyspace, Included(from), prefix_end(prefix).as_deref().map_or(Unbounded, Excluded))
+) -> Box<dyn Iterator<Item = Entry> + 'a> {
+    storage.scan(keyspace, Included(prefix), prefix_end(prefix).as_deref().map_or(Unbounded, Excluded))
 }
 
-/// Visits keys that start with `prefix`. `visit` returns a length, and the keys that share that many bytes are skipped.
+/// Visits the keys of a keyspace. `visit` returns a length, and the keys that share that many bytes are skipped.
 fn skip_through(
     storage: &dyn Storage,
     keyspace: Keyspace,
-    prefix: &[u8],
     mut visit: impl FnMut(&Bytes) -> usize,
 ) -> Result<(), StorageError> {
-    let mut next = Some(prefix.to_vec());
+    let mut next = Some(Vec::new());
     while let Some(from) = next
-        && let Some((key, _)) = scan_prefix(storage, keyspace, prefix, &from).next().transpose()?
+        && let Some((key, _)) = storage.scan(keyspace, Included(&from), Unbounded).next().transpose()?
     {
         next = prefix_end(&key[..visit(&key).min(key.len())]);
     }

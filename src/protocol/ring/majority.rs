@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Layout;
+use super::{BucketSettings, Layout};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
 /// A partition of which half or more of the owners are absent.
@@ -26,14 +26,29 @@ impl Layout {
         let stored = spec.buckets.iter().filter(|(_, settings)| !settings.kind().is_cache());
         let special = stored.filter(|(_, settings)| self.class_of(settings) != 0);
         let special = special.map(|(bucket, settings)| (Some(bucket), settings));
-        for (bucket, settings) in [(None, &spec.default_bucket)].into_iter().chain(special) {
-            for partition in self.grid().partitions() {
-                let all = || self.owners(partition, settings).flat_map(|(_, owners)| owners);
-                let (owners, present) =
-                    (all().count(), all().filter(|owner| !absent.contains(&self.member(**owner).store)).count());
-                if present < owners && 2 * present <= owners {
-                    return Err(NoMajority { bucket: bucket.cloned(), partition, present, owners });
-                }
+        let mut all = [(None, &spec.default_bucket)].into_iter().chain(special);
+        all.try_for_each(|(bucket, settings)| self.check_majority(bucket, settings, absent))
+    }
+
+    /// Like [`Layout::check_majority_without`], for one bucket.
+    #[cfg(feature = "backup")]
+    pub(crate) fn check_bucket_without(&self, bucket: &Bucket, absent: &BTreeSet<StoreId>) -> Result<(), NoMajority> {
+        let settings = self.settings(bucket);
+        if settings.kind().is_cache() { Ok(()) } else { self.check_majority(Some(bucket), settings, absent) }
+    }
+
+    fn check_majority(
+        &self,
+        bucket: Option<&Bucket>,
+        settings: &BucketSettings,
+        absent: &BTreeSet<StoreId>,
+    ) -> Result<(), NoMajority> {
+        for partition in self.grid().partitions() {
+            let all = || self.owners(partition, settings).flat_map(|(_, owners)| owners);
+            let owners = all().count();
+            let present = all().filter(|owner| !absent.contains(&self.member(**owner).store)).count();
+            if present < owners && 2 * present <= owners {
+                return Err(NoMajority { bucket: bucket.cloned(), partition, present, owners });
             }
         }
         Ok(())
@@ -43,7 +58,7 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::super::chain::tests::chain;
-    use super::super::{BucketSettings, LayoutSpec, Role};
+    use super::super::{LayoutSpec, Role};
     use super::*;
 
     #[test]

@@ -1,7 +1,7 @@
 //! Interrupted uploads, prunes beside them, and objects that are lost or changed.
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate::kv::wire::date::parse_rfc3339;
@@ -9,11 +9,13 @@ use serde_json::{Value, json};
 
 use super::{Cluster, Store, entries, fail, json_of, succeed};
 use crate::support::cpu;
+use crate::support::faults::check_strace;
 use crate::support::process::Process;
 use crate::support::server::pause;
+use crate::support::skip::skip;
 
 /// Starts a backup that cannot finish, and waits until it is listed.
-async fn start_slow_backup(cluster: &Cluster, store: &Store, name: &str) -> Process {
+pub(super) async fn start_slow_backup(cluster: &Cluster, store: &Store, name: &str) -> Process {
     let mut command = cluster.backup(store, &format!("create --name {name} --rate 1KiB"));
     let mut uploader = Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
     while !store.states().contains(&format!("{name} unfinished")) {
@@ -85,12 +87,16 @@ pub(super) async fn survive_faults(store: &Store, objects: &Objects) {
     let manifest = String::from_utf8(objects.read("backups/fourth.json").await).unwrap();
     objects.write("backups/fourth.json", Some(manifest.replacen("CURRENT", "CURRENT.old", 1).into())).await;
     fail(store.command("verify --name fourth"), 1, "backups/fourth.json has changed");
+    assert_eq!(store.states(), ["third complete", "fourth complete", "fifth complete"], "its spare is intact");
+    objects.write("spares/fourth.json", None).await;
     fail(store.command("prune --keep 1"), 1, "backups/fourth.json has changed");
     assert_eq!(store.states(), ["fourth damaged", "third complete", "fifth complete"]);
     for name in ["fourth", "third", "fifth"] {
         succeed(store.command(&format!("delete --name {name} --yes")));
     }
-    assert_eq!((objects.list("files").await, objects.list("prunes").await), (Vec::new(), Vec::new()));
+    for directory in ["files", "prunes", "spares"] {
+        assert_eq!(objects.list(directory).await, [], "{directory}");
+    }
 }
 
 /// Direct access to the objects under a backup URL.
@@ -151,4 +157,38 @@ impl Objects {
 async fn faults_end_in_a_retry_or_a_named_cause() {
     let (_cpu, directory) = (cpu::shared().await, tempfile::tempdir().unwrap());
     survive_faults(&Store::directory(directory.path()), &Objects::Directory(directory.path().to_owned())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn signal_removes_the_snapshot() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let (cluster, store) = (Cluster::new(3, root.path()).start().await, Store::directory(root.path()));
+    cluster.fill("first", 5).await;
+    let snapshots =
+        || Vec::from_iter(cluster.servers.iter().flat_map(|server| entries(&server.directory.join("snapshots"))));
+    for signal in ["INT", "TERM"] {
+        let mut uploader = start_slow_backup(&cluster, &store, signal).await;
+        assert_eq!(snapshots().len(), 3);
+        uploader.signal(signal);
+        assert_eq!(uploader.0.wait().unwrap().code(), Some(1));
+        assert_eq!(snapshots(), [] as [PathBuf; 0]);
+    }
+}
+
+/// strace makes `link` fail, as it does on exFAT and on some network file systems.
+#[tokio::test(flavor = "multi_thread")]
+async fn directory_needs_no_hard_links() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    if let Err(error) = check_strace() {
+        return skip(&error.to_string());
+    }
+    let (cluster, store) = (Cluster::new(1, root.path()).start().await, Store::directory(root.path()));
+    cluster.fill("first", 1).await;
+    let (create, trace) = (store.command("create --name monday"), root.path().join("trace"));
+    let mut traced = Command::new("strace");
+    traced.args(["-f", "-e", "trace=link,linkat", "-e", "inject=link,linkat:error=EPERM", "-o"]).arg(&trace);
+    traced.arg(create.get_program()).args(create.get_args());
+    succeed(cluster.aim(traced));
+    assert!(std::fs::read_to_string(trace).unwrap().contains("INJECTED"));
+    succeed(store.command("verify --name monday"));
 }

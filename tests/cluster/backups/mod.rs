@@ -1,9 +1,13 @@
 //! Backups of real processes. The tests use a directory; `scripts/test-backup` repeats two of them on S3.
 
+mod contents;
+mod damage;
 mod faults;
+mod mock_s3;
 mod restore;
 mod round_trip;
 mod s3;
+mod sick_members;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

@@ -13,10 +13,10 @@ use crate::support::cpu;
 
 /// The credentials that the script gives SeaweedFS.
 const KEY_ID: &str = "test-key-id";
-const SECRET: &str = "test-secret-key";
+pub(super) const SECRET: &str = "test-secret-key";
 
 /// Explicit credentials keep the client from asking a metadata service for some.
-fn store(address: &str, prefix: &str, secret: &str) -> Store {
+pub(super) fn store(address: &str, prefix: &str, secret: &str) -> Store {
     let variables = [
         ("AWS_ENDPOINT_URL", &*format!("http://{address}")),
         ("AWS_ALLOW_HTTP", "true"),

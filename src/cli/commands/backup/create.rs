@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::progress::with_progress;
-use super::{RepositoryArgs, absent_names, warn_of_absent};
+use super::{RepositoryArgs, absent_names, until_signal, warn_of_absent};
 use crate::cli::backup::{ABANDONED_AFTER, BackupError, Manifest, Repository, Uploader};
 use crate::cli::commands::snapshot::watch;
 use crate::cli::support::args::{AdminArgs, Format};
@@ -14,7 +14,7 @@ use crate::kv::ErrorCode;
 use crate::kv::admin::{SnapshotRequest, SnapshotView};
 use crate::kv::wire::date;
 use crate::platform::env::Env;
-use crate::protocol::types::parse;
+use crate::protocol::types::{Wall, parse};
 
 pub(super) const HELP: &str = "\
 The backup has every write that was acknowledged at quorum before it began. A minority of each partition's owners may
@@ -79,21 +79,24 @@ pub(super) async fn create(args: CreateArgs) -> Result<(), Failure> {
     check_access(&client).await?;
 
     let own = SnapshotName::new(&repository, &name, &env);
-    let snapshot = take_snapshot(&client, own).await?;
-    // The new snapshot has reused their checksums.
-    remove_snapshots(&client, |other, _| other.backup == own.backup && other != own).await;
     let uploader = Uploader::new(&repository, &client, args.rate as u64, retry_for);
-    let uploaded = async {
+    let uploaded = until_signal(async {
+        let snapshot = take_snapshot(&client, own).await?;
+        // The new snapshot has reused their checksums.
+        remove_snapshots(&client, |other, _| other.backup == own.backup && other != own).await;
         let manifest = uploader.describe(&snapshot).await?;
-        uploader.upload(&name, &manifest).await.map(|()| manifest)
-    };
-    let uploaded: Result<Manifest, BackupError> = with_progress("upload", &uploader.meter, uploaded).await;
-    let began = uploaded.as_ref().ok().map(|manifest| manifest.began);
-    let is_abandoned = |other: &SnapshotView| {
-        date::parse_rfc3339(&other.began).zip(began).is_some_and(|(other, began)| other + ABANDONED_AFTER < began)
-    };
-    remove_snapshots(&client, |other, view| other == own || is_abandoned(view)).await;
+        with_progress("upload", &uploader.meter, uploader.upload(&name, &manifest)).await?;
+        Ok(manifest)
+    });
+    let uploaded = Box::pin(uploaded).await;
+    // This also stops a snapshot that is not complete. A second signal skips it.
+    let _best_effort = until_signal(async { Ok(client.remove_snapshot(&own.to_string()).await) }).await;
     let manifest = uploaded?;
+    let is_abandoned = |began: Wall| began + ABANDONED_AFTER < manifest.began;
+    remove_snapshots(&client, |_, other| date::parse_rfc3339(&other.began).is_some_and(is_abandoned)).await;
+    if let Err(error) = uploader.tidy(&name).await {
+        warn("warning:", &format!("the backup is complete, but a later prune must delete a leftover object: {error}"));
+    }
     if let Err(error) = client.record_backup(&manifest.snapshot.began).await {
         warn("warning:", &format!("the backup is complete, but its metric is not updated: {}", error.detail));
     }
@@ -103,6 +106,11 @@ pub(super) async fn create(args: CreateArgs) -> Result<(), Failure> {
 /// Reads a snapshot that does not exist, so that a wrong endpoint or a missing right costs no real one.
 async fn check_access(client: &Client) -> Result<(), Failure> {
     match client.snapshot_part("0", "0").await {
+        Err(error) if error.code == ErrorCode::Unauthorized => {
+            let next = "the files come through the client port, so set --token-file or QUORATE_TOKEN_FILE to a token \
+                from `quorate token create backup --admin --read '*'`";
+            Err(Failure { next: next.to_owned(), ..Failure::from_read_error(&error) })
+        }
         Err(error) if error.code != ErrorCode::NotKnown => Err(BackupError::Cluster(error).into()),
         _ => Ok(()),
     }

@@ -32,7 +32,9 @@ impl From<BackupError> for Failure {
             ),
             BackupError::DamagedSnapshot { .. } => (Exit::Failed, "check that member's disk with `quorate doctor`"),
             BackupError::NoPart { .. } => (Exit::NotFound, "`quorate backup list URL` shows the absent members"),
-            BackupError::TooFewParts(_) => (Exit::Quorum, "leave out fewer members, or choose another backup"),
+            BackupError::TooFewParts(_) => {
+                (Exit::Quorum, "choose another backup, or add --accept-data-loss to restore what the other parts have")
+            }
             BackupError::Cluster(error) => {
                 let failure = Self::from_read_error(error);
                 let next = match error.code {

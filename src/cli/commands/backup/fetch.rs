@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::DEFAULT_RETRY;
 use super::progress::with_progress;
-use crate::cli::backup::{Manifest, Meter, Part, Repository, download};
+use crate::cli::backup::{BackupError, Manifest, Meter, Part, Repository, download};
 use crate::cli::support::output::{Exit, Failure, size};
 
 /// Fails if the disk of an existing directory has no room for `bytes`.
@@ -19,17 +19,19 @@ pub(super) fn check_space(directory: &Path, bytes: u64) -> Result<(), Failure> {
     }
 }
 
-/// Downloads each part into its directory, and fails at the first that is not intact.
+/// Downloads each part into its directory, and fails at the first problem that is not `harmless`.
 pub(super) async fn fetch_parts(
     repository: &Repository,
     manifest: &Manifest,
     parts: &[(&Part, PathBuf)],
+    harmless: fn(&BackupError) -> bool,
 ) -> Result<(), Failure> {
     let (stored, meter) = (repository.stored().await?, Meter::default());
     parts.iter().for_each(|(part, _)| meter.expect(part.bytes()));
     let fetch = async {
         for (part, to) in parts {
-            if let Some(problem) = download((repository, &stored), (manifest, part), to, &meter).await?.pop() {
+            let problems = download((repository, &stored), (manifest, part), to, &meter).await?;
+            if let Some(problem) = problems.into_iter().find(|problem| !harmless(problem)) {
                 return Err(problem.into());
             }
         }
@@ -48,7 +50,7 @@ pub(in crate::cli::commands) async fn fetch_member(
     let repository = Repository::open(url.parse()?, DEFAULT_RETRY).await?;
     let manifest = repository.backup(name).await?;
     let (part, to) = (manifest.part(member)?, prepare()?);
-    fetch_parts(&repository, &manifest, &[(part, to.clone())]).await?;
+    fetch_parts(&repository, &manifest, &[(part, to.clone())], |_| false).await?;
     super::warn_of_absent(&manifest);
     Ok(to)
 }

@@ -78,7 +78,15 @@ impl<'a> Listed<'a> {
 pub(super) async fn list(args: ListArgs) -> Result<(), Failure> {
     let repository = args.repository.open().await?;
     let (manifests, stored) = (repository.manifests().await?, repository.stored().await?);
-    let mut backups: Vec<_> = manifests.iter().map(|(record, read)| Listed::new(record, read, &stored)).collect();
+    // A command without the right to delete leaves the unfinished manifest of a complete backup.
+    let is_leftover = |record: &Record| {
+        !record.is_complete() && manifests.iter().any(|(other, _)| other.is_complete() && other.name() == record.name())
+    };
+    let mut backups: Vec<_> = manifests
+        .iter()
+        .filter(|(record, _)| !is_leftover(record))
+        .map(|(record, read)| Listed::new(record, read, &stored))
+        .collect();
     backups.sort_by_key(|backup| (backup.began, backup.name));
     if args.output == Some(Format::Json) {
         return print(&json(&serde_json::json!({ "backups": backups }))?);

@@ -11,6 +11,7 @@ use super::restore::RestoreArgs;
 use super::target::Target;
 use crate::cli::backup::{BackupError, Contents};
 use crate::cli::commands::import::{BATCH_BYTES, Batch, Limits, Loader, Progress, Row, Totals};
+use crate::cli::support::export_format::ExportedSettings;
 use crate::cli::support::levels::Levels;
 use crate::cli::support::output::Failure;
 use crate::client::Client;
@@ -55,7 +56,13 @@ pub(super) async fn load(
     };
     let collections = CollectionWriter { loader: &loader, contents, target };
     let (sender, mut queue) = mpsc::channel(1);
-    let reader = Reader { contents: Arc::clone(contents), limits: Limits::of(view), progress: Arc::clone(&progress) };
+    let reader = Reader {
+        contents: Arc::clone(contents),
+        limits: Limits::of(view),
+        original_limits: target.original_limits(),
+        has_majority: target.manifest.check_majority(&target.source, &args.without).is_ok(),
+        progress: Arc::clone(&progress),
+    };
     let (source, prefix) = (target.source.clone(), args.prefix.clone());
     let reading = tokio::task::spawn_blocking(move || reader.read(&source, prefix.as_bytes(), &sender));
     let work = stream::poll_fn(|context| queue.poll_recv(context)).map(Ok);
@@ -76,6 +83,8 @@ pub(super) async fn load(
 struct Reader {
     contents: Arc<Contents>,
     limits: Limits,
+    original_limits: ExportedSettings,
+    has_majority: bool,
     progress: Arc<Progress>,
 }
 
@@ -93,10 +102,18 @@ impl Reader {
             }
             let entry = object.is_register().then(|| Register::to_read(&object).entry).flatten();
             if let Some(entry) = entry.filter(|entry| paged::tree_of(entry).is_some()) {
-                let _closed = queue.blocking_send(Work::Collection(key, entry));
+                if self.has_majority {
+                    let _closed = queue.blocking_send(Work::Collection(key, entry));
+                } else {
+                    self.progress.reject_key(
+                        0,
+                        &key,
+                        &"without a majority, the collection's pages may not fit together",
+                    );
+                }
                 continue;
             }
-            let row = match self.limits.check(Row::from_siblings(key.clone(), siblings)) {
+            let row = match self.limits.check(Row::from_siblings(key.clone(), siblings, self.original_limits.clone())) {
                 Ok(row) => row.check_attributes(now).map(|()| row).map_err(|error| error.detail),
                 Err(error) => Err(error.to_string()),
             };

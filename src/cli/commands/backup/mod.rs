@@ -91,8 +91,8 @@ pub(super) async fn backup(args: BackupArgs) -> Result<(), Failure> {
     }
 }
 
-/// Drops a command at a signal, so that it removes its downloads.
-async fn until_signal(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+/// Drops a future at a signal, so that the command can remove its downloads or its snapshot.
+async fn until_signal<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut signals = Signals::for_terminal()?;
     tokio::select! {
         biased;

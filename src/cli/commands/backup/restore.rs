@@ -9,12 +9,12 @@ use super::fetch::{check_space, fetch_parts};
 use super::load::load;
 use super::target::Target;
 use super::{RepositoryArgs, warn_of_absent};
-use crate::cli::backup::{Contents, Manifest};
+use crate::cli::backup::{BackupError, Contents, Manifest};
 use crate::cli::commands::bucket::parse_bucket;
 use crate::cli::commands::dev::ScratchDir;
 use crate::cli::support::args::{AdminArgs, Format};
 use crate::cli::support::connect::admin_client;
-use crate::cli::support::output::{Exit, Failure, json, note, print};
+use crate::cli::support::output::{Exit, Failure, json, note, print, warn};
 use crate::client::Client;
 use crate::protocol::types::Bucket;
 
@@ -53,7 +53,10 @@ pub(super) struct RestoreArgs {
     pub(super) overwrite: bool,
     /// Do not use this member's part, because it is damaged; may be repeated.
     #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
-    without: Vec<String>,
+    pub(super) without: Vec<String>,
+    /// Also restore the buckets of which the remaining parts have no majority, and so may lack acknowledged writes.
+    #[arg(long, requires = "without")]
+    accept_data_loss: bool,
     /// Batches of up to 100 keys in flight.
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(super) concurrency: u8,
@@ -67,21 +70,30 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let repository = args.repository.open().await?;
     let manifest = repository.backup(&args.name).await?;
     let parts = manifest.parts_without(&args.without)?;
+    let check_majority =
+        |bucket: &Bucket| if args.accept_data_loss { Ok(()) } else { manifest.check_majority(bucket, &args.without) };
+    only.iter().try_for_each(check_majority)?;
     let target_of = |source: &Bucket| Target::new(&client, &manifest, source, into.as_ref().unwrap_or(source));
 
     // Only the download shows the buckets that have no settings, so check the others before it.
     let known = only.clone().map_or_else(|| configured(&manifest), |only| [only].into());
-    for source in &known {
+    for source in known.iter().filter(|source| check_majority(source).is_ok()) {
         target_of(source).check(&args).await?;
     }
     let scratch = ScratchDir::new("quorate-backup")?;
     check_space(scratch.path(), parts.iter().map(|part| part.bytes()).sum())?;
     let parts: Vec<_> = (0_u32..).zip(parts).map(|(at, part)| (part, scratch.path().join(at.to_string()))).collect();
-    fetch_parts(&repository, &manifest, &parts).await?;
+    fetch_parts(&repository, &manifest, &parts, BackupError::is_about_options).await?;
     let parts: Vec<_> = parts.into_iter().map(|(part, path)| (part.member.clone(), path)).collect();
     let contents = Arc::new(Contents::open(&manifest.layout, &parts)?);
 
-    let sources = select(&args.name, &configured(&manifest) | &contents.buckets()?, only)?;
+    let mut sources = select(&args.name, &configured(&manifest) | &contents.buckets()?, only)?;
+    let lacking: Vec<_> =
+        sources.iter().filter_map(|source| Some((source.clone(), check_majority(source).err()?))).collect();
+    for (source, cause) in &lacking {
+        warn("warning:", &format!("{source} is not restored: {cause}"));
+        sources.remove(source);
+    }
     for source in sources.difference(&known) {
         target_of(source).check(&args).await?;
     }
@@ -90,7 +102,7 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     targets.sort_by_key(Target::is_cache);
     restore_all(&client, &args, &contents, &targets).await?;
     warn_of_absent(&manifest);
-    Ok(())
+    lacking.into_iter().next().map_or(Ok(()), |(_, cause)| Err(cause.into()))
 }
 
 fn configured(manifest: &Manifest) -> BTreeSet<Bucket> {
@@ -132,6 +144,7 @@ async fn restore_all(
             "bucket": target.bucket.as_str(),
             "restored": totals.imported,
             "skipped": totals.skipped,
+            "conflicts": totals.conflicts,
             "rejected": totals.rejected,
         }));
     }

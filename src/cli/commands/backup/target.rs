@@ -7,10 +7,11 @@ use serde_json::{Map, Value};
 use super::restore::RestoreArgs;
 use crate::cli::backup::Manifest;
 use crate::cli::commands::import::has_keys;
+use crate::cli::support::export_format::ExportedSettings;
 use crate::cli::support::output::{Exit, Failure, note, warn};
 use crate::client::Client;
 use crate::kv::ErrorCode;
-use crate::kv::admin::{BucketView, Precondition, READ_ONLY_FIELDS};
+use crate::kv::admin::{BucketDetails, BucketView, Precondition, READ_ONLY_FIELDS};
 use crate::protocol::ring::{BucketKind, BucketSettings};
 use crate::protocol::types::Bucket;
 
@@ -33,6 +34,14 @@ impl<'a> Target<'a> {
 
     fn original(&self) -> &BucketSettings {
         self.manifest.layout.settings(&self.source)
+    }
+
+    fn recorded(&self) -> Option<&BucketDetails> {
+        self.manifest.buckets.iter().find(|details| details.view.bucket == self.source.as_str())
+    }
+
+    pub(super) fn original_limits(&self) -> ExportedSettings {
+        self.recorded().map(|details| ExportedSettings::limits_of(&details.view)).unwrap_or_default()
     }
 
     pub(super) fn is_cache(&self) -> bool {
@@ -105,7 +114,7 @@ impl<'a> Target<'a> {
     /// Returns the settings that the original had of its own, and the limits that exceed the `defaults` here.
     fn settings(&self, defaults: &BucketView) -> Map<String, Value> {
         let original = self.original();
-        let recorded = self.manifest.buckets.iter().find(|details| details.view.bucket == self.source.as_str());
+        let recorded = self.recorded();
         let mut settings = serde_json::json!(recorded).as_object().cloned().unwrap_or_default();
         let (followed, defaults) =
             (recorded.map_or(&[][..], |details| &details.view.defaults), serde_json::json!(defaults));

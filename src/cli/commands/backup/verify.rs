@@ -39,7 +39,7 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<(), Failure> {
     };
     let (manifest, stored, meter) = (repository.backup(&name).await?, repository.stored().await?, Meter::default());
     manifest.parts.iter().for_each(|part| meter.expect(part.bytes()));
-    let mut problems = Vec::new();
+    let mut problems: Vec<_> = repository.check_manifests(&name).await?.iter().map(ToString::to_string).collect();
     for part in &manifest.parts {
         let scratch = [ScratchDir::new("quorate-backup")?, ScratchDir::new("quorate-verify")?];
         check_space(scratch[0].path(), part.bytes())?;

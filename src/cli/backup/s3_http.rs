@@ -1,0 +1,138 @@
+//! The HTTP client for S3. `object_store`'s own would add an HTTP/2 stack to the build, so this one uses the crate's
+//! `reqwest`.
+
+use std::error::Error;
+use std::fmt::Display;
+
+use http::StatusCode;
+use http_body_util::{BodyExt, Limited};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+};
+use object_store::{ClientConfigKey, ClientOptions};
+use reqwest::{Certificate, ClientBuilder, NoProxy, Proxy};
+
+use crate::platform::env::BoxFuture;
+use crate::protocol::types::parse;
+
+/// Maximum size of an error response that is examined.
+const MAX_ERROR_BYTES: usize = 1 << 20;
+
+type SettingError = Box<dyn Error + Send + Sync>;
+
+/// The client's `AWS_*` variables.
+struct Settings<'a>(&'a ClientOptions);
+
+impl Settings<'_> {
+    fn get<T, E: Display>(
+        &self,
+        key: ClientConfigKey,
+        parse: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Result<Option<T>, SettingError> {
+        let invalid = |error| format!("AWS_{}: {error}", key.as_ref().to_uppercase()).into();
+        self.0.get_config_value(&key).map(|text| parse(&text).map_err(invalid)).transpose()
+    }
+
+    fn is_on(&self, key: ClientConfigKey) -> Result<bool, SettingError> {
+        Ok(self.get(key, parse::boolean)?.unwrap_or(false))
+    }
+
+    /// Configures a client. `trusts_system` is whether to load the machine's CA certificates.
+    fn client(&self, trusts_system: bool) -> Result<ClientBuilder, SettingError> {
+        use ClientConfigKey as Key;
+        if self.is_on(Key::Http2Only)? {
+            return Err("AWS_HTTP2_ONLY: backups use HTTP/1.1; unset it".into());
+        }
+        let time = |key| self.get(key, humantime::parse_duration);
+        let mut builder = ClientBuilder::new().redirect(reqwest::redirect::Policy::none());
+        builder = time(Key::ConnectTimeout)?.into_iter().fold(builder, ClientBuilder::connect_timeout);
+        builder =
+            time(Key::ReadTimeout)?.or(time(Key::Timeout)?).into_iter().fold(builder, ClientBuilder::read_timeout);
+        builder = time(Key::PoolIdleTimeout)?.into_iter().fold(builder, ClientBuilder::pool_idle_timeout);
+        let max_idle = self.get(Key::PoolMaxIdlePerHost, str::parse)?;
+        builder = max_idle.into_iter().fold(builder, ClientBuilder::pool_max_idle_per_host);
+        builder = self.0.get_config_value(&Key::UserAgent).into_iter().fold(builder, ClientBuilder::user_agent);
+        if let Some(proxy) = self.get(Key::ProxyUrl, |url| Proxy::all(url).map_err(reqwest::Error::without_url))? {
+            let excluded = self.0.get_config_value(&Key::ProxyExcludes);
+            builder = builder.proxy(proxy.no_proxy(excluded.as_deref().and_then(NoProxy::from_string)));
+        }
+        let authorities =
+            self.get(Key::ProxyCaCertificate, |pem| match Certificate::from_pem_bundle(pem.as_bytes()) {
+                Ok(found) if !found.is_empty() => Ok(found),
+                _ => Err("expected the text of a certificate in PEM format"),
+            })?;
+        let authorities = authorities.unwrap_or_default();
+        builder = match trusts_system && !self.is_on(Key::NoSystemCertificates)? {
+            true => builder.tls_certs_merge(authorities),
+            false => builder.tls_certs_only(authorities),
+        };
+        Ok(builder.tls_danger_accept_invalid_certs(self.is_on(Key::AllowInvalidCertificates)?))
+    }
+
+    fn service(&self) -> Result<Service, SettingError> {
+        // The first fails on a machine without CA certificates, which plain HTTP does not need.
+        let http = match self.client(true)?.build() {
+            Ok(http) => http,
+            Err(_) => self.client(false)?.build().map_err(reqwest::Error::without_url)?,
+        };
+        Ok(Service { http, allows_http: self.is_on(ClientConfigKey::AllowHttp)? })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Connector;
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let failed = |source| object_store::Error::Generic { store: "S3", source };
+        Settings(options).service().map(HttpClient::new).map_err(failed)
+    }
+}
+
+#[derive(Debug)]
+struct Service {
+    http: reqwest::Client,
+    allows_http: bool,
+}
+
+impl HttpService for Service {
+    fn call<'a, 'b>(&'a self, request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>>
+    where
+        'a: 'b,
+        Self: 'b,
+    {
+        Box::pin(async move {
+            if request.uri().scheme_str() == Some("http") && !self.allows_http {
+                let cause = std::io::Error::other("the endpoint has no TLS; set AWS_ALLOW_HTTP=true to use it anyway");
+                return Err(HttpError::new(HttpErrorKind::InvalidRequest, cause));
+            }
+            let request = reqwest::Request::try_from(request.map(reqwest::Body::wrap));
+            let request =
+                request.map_err(|error| HttpError::new(HttpErrorKind::InvalidRequest, error.without_url()))?;
+            // Every request of a backup may be repeated, and `object_store` retries all of the kind `Request`.
+            let response = self.http.execute(request).await.map_err(|error| {
+                let kind = if error.is_builder() { HttpErrorKind::InvalidRequest } else { HttpErrorKind::Request };
+                HttpError::new(kind, error.without_url())
+            })?;
+            let response = http::Response::<reqwest::Body>::from(response);
+            if response.status() == StatusCode::BAD_REQUEST {
+                return mark_if_transient(response).await;
+            }
+            let interrupted = |error: reqwest::Error| HttpError::new(HttpErrorKind::Interrupted, error.without_url());
+            Ok(response.map(|body| HttpResponseBody::new(body.map_err(interrupted))))
+        })
+    }
+}
+
+/// S3 reports a slow or cut upload with status 400. This gives it a status that `object_store` retries.
+async fn mark_if_transient(response: http::Response<reqwest::Body>) -> Result<HttpResponse, HttpError> {
+    let (mut head, body) = response.into_parts();
+    let body = Limited::new(body, MAX_ERROR_BYTES).collect().await;
+    let cut = |_| HttpError::new(HttpErrorKind::Request, std::io::Error::other("the error response was cut short"));
+    let body = body.map_err(cut)?.to_bytes();
+    let text = String::from_utf8_lossy(&body);
+    if ["RequestTimeout", "IncompleteBody"].iter().any(|code| text.contains(&format!("<Code>{code}</Code>"))) {
+        head.status = StatusCode::REQUEST_TIMEOUT;
+    }
+    Ok(HttpResponse::from_parts(head, body.into()))
+}
