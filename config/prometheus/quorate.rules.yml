@@ -44,7 +44,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} failed a disk write and is read-only until restarted."
+          summary: "{{ $labels.instance }} cannot write to its disk. If the disk is not full, check it and restart the node."
       - alert: QuorateDiskFull
         expr: quorate_deletes_only == 1
         for: 1m

@@ -61,7 +61,7 @@ impl fmt::Display for ImpairedMember<'_> {
                 write!(f, "a removed copy of {name} counts in quorums until the layout change is complete")
             }
             Impairment::Down => write!(f, "{name} is down"),
-            Impairment::DiskFailed => write!(f, "{name} stores no writes, because its disk has failed"),
+            Impairment::DiskFailed => write!(f, "{name} stores no writes, because its disk is full or has failed"),
             Impairment::DiskFull => write!(f, "{name} stores no new values, because its disk is full"),
             Impairment::Draining => write!(f, "{name} is drained or shutting down"),
             Impairment::Syncing => write!(f, "{name} serves no reads for partitions that are still syncing"),

@@ -1,5 +1,6 @@
 //! Fetches a member's part of a backup into a directory, in the form of a snapshot's part.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt;
@@ -77,6 +78,33 @@ async fn fetch_object(
     let exists = read_object(repository, &file_path(object), write).await?;
     with_path(path, target.sync_data())?;
     Ok(exists && hasher.finalize().to_hex().as_str() == file.checksum)
+}
+
+/// Reads every object of the files that have several, and returns the problems that a download would not notice.
+pub(crate) async fn check_spares(
+    (repository, stored): (&Repository, &Stored),
+    manifest: &Manifest,
+) -> Result<Vec<BackupError>, BackupError> {
+    let files =
+        manifest.parts.iter().flat_map(|part| part.files.iter().map(move |file| (&file.checksum, (part, file))));
+    let mut problems = Vec::new();
+    for (part, file) in files.collect::<BTreeMap<_, _>>().into_values() {
+        if stored.copies_of(file).nth(1).is_none() {
+            continue;
+        }
+        for (object, _) in stored.copies_of(file) {
+            let (path, mut hasher) = (file_path(object), blake3::Hasher::new());
+            let hash = |piece: &[u8]| {
+                hasher.update(piece);
+                Ok(())
+            };
+            if read_object(repository, &path, hash).await? && hasher.finalize().to_hex().as_str() != file.checksum {
+                let (member, file, object) = (part.member.clone(), file.name.clone(), path.to_string());
+                problems.push(BackupError::Changed { member, file, object });
+            }
+        }
+    }
+    Ok(problems)
 }
 
 /// Passes an object to `consume`, and returns whether it exists. After a cut, it continues where it stopped.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::BackupError;
+use crate::cli::support::export_format::ExportedSettings;
 use crate::kv::admin::BucketDetails;
 use crate::kv::admin::backups::SnapshotFile;
 use crate::kv::wire::date;
@@ -24,6 +25,8 @@ pub(crate) struct Manifest {
     pub(crate) snapshot: snapshot::Manifest,
     /// The settings of the configured buckets.
     pub(crate) buckets: Vec<BucketDetails>,
+    /// The limits of the other buckets. Release 0.4.0 does not record them.
+    pub(crate) default_limits: ExportedSettings,
     pub(crate) parts: Vec<Part>,
     pub(crate) layout: Layout,
     pub(crate) began: Wall,
@@ -40,6 +43,8 @@ pub(crate) struct Part {
 struct Fields {
     snapshot: snapshot::Manifest,
     buckets: Vec<BucketDetails>,
+    #[serde(default)]
+    default_limits: ExportedSettings,
     parts: Vec<Part>,
 }
 
@@ -53,6 +58,8 @@ pub(crate) enum ManifestError {
     Checksum,
     #[error("is missing")]
     Missing,
+    #[error("belongs to an earlier backup of this name; delete that object")]
+    OtherBackup,
     #[error("is larger than {MAX_MANIFEST_BYTES} bytes")]
     TooLarge,
     #[error("has an invalid {0}")]
@@ -85,8 +92,8 @@ impl Manifest {
         check(names().eq(snapshot.members.iter().map(|copy| &copy.name)) && names().all(is_member), "list of parts")?;
         let is_valid = |file: &SnapshotFile| is_file_name(&file.name) && is_hex(&file.checksum, 64);
         check(parts.iter().flat_map(|part| &part.files).all(is_valid), "file name or checksum")?;
-        let manifest =
-            Self { snapshot: snapshot::Manifest { member: String::new(), ..snapshot }, buckets, parts, layout, began };
+        let snapshot = snapshot::Manifest { member: String::new(), ..snapshot };
+        let manifest = Self { snapshot, buckets, default_limits: ExportedSettings::default(), parts, layout, began };
         check(manifest.layout.check_majority_without(&manifest.missing_stores(&[])).is_ok(), "list of parts")?;
         Ok(manifest)
     }
@@ -95,6 +102,9 @@ impl Manifest {
         let Self { snapshot, buckets, parts, .. } = self;
         let mut fields =
             serde_json::json!({"format": FORMAT, "snapshot": snapshot, "buckets": buckets, "parts": parts});
+        if !self.default_limits.is_empty() {
+            fields["default_limits"] = serde_json::json!(self.default_limits);
+        }
         fields["checksum"] = checksum(&mut fields).into();
         format!("{fields:#}\n").into_bytes()
     }
@@ -110,8 +120,8 @@ impl Manifest {
         if stated != Some(checksum(&mut fields).into()) {
             return Err(ManifestError::Checksum);
         }
-        let Fields { snapshot, buckets, parts } = serde_json::from_value(fields)?;
-        Self::new(snapshot, buckets, parts)
+        let Fields { snapshot, buckets, default_limits, parts } = serde_json::from_value(fields)?;
+        Ok(Self { default_limits, ..Self::new(snapshot, buckets, parts)? })
     }
 
     pub(crate) fn files(&self) -> impl Iterator<Item = &SnapshotFile> {
@@ -136,9 +146,14 @@ impl Manifest {
         Ok(self.parts.iter().filter(|part| !skipped.contains(&part.member)).collect())
     }
 
-    /// Checks that those parts have a majority of the copies of each of a bucket's partitions.
+    /// Checks that the parts without the `skipped` ones have a majority of the copies of each of a bucket's partitions.
     pub(crate) fn check_majority(&self, bucket: &Bucket, skipped: &[String]) -> Result<(), BackupError> {
         Ok(self.layout.check_bucket_without(bucket, &self.missing_stores(skipped))?)
+    }
+
+    /// Like [`Manifest::check_majority`], for the buckets that have no settings.
+    pub(crate) fn check_default_majority(&self, skipped: &[String]) -> Result<(), BackupError> {
+        Ok(self.layout.check_defaults_without(&self.missing_stores(skipped))?)
     }
 
     /// Returns the stores that are absent or `skipped`.

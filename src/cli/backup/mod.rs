@@ -17,7 +17,7 @@ mod s3_http;
 mod upload;
 
 pub(crate) use contents::Contents;
-pub(crate) use download::{download, verify_part};
+pub(crate) use download::{check_spares, download, verify_part};
 pub(crate) use error::BackupError;
 pub(crate) use location::Location;
 pub(crate) use manifest::{Manifest, Part};

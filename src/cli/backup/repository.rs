@@ -262,12 +262,20 @@ impl Repository {
     pub(crate) async fn check_manifests(&self, name: &str) -> Result<Vec<BackupError>, BackupError> {
         let record = complete(name)?;
         let mut problems = Vec::new();
+        let mut first_id = None;
         for path in [record.path()].into_iter().chain(record.spare_path()) {
             match self.read_manifest(&path).await {
                 Ok(None) if path == record.path() => {
                     problems.push(BackupError::Manifest { object: path.to_string(), source: ManifestError::Missing });
                 }
-                Ok(_) => {}
+                Ok(None) => {}
+                // Release 0.4.0 leaves the spare when it deletes a backup, whose name it may then reuse.
+                Ok(Some(Manifest { snapshot, .. })) => {
+                    if *first_id.get_or_insert_with(|| snapshot.id.clone()) != snapshot.id {
+                        let source = ManifestError::OtherBackup;
+                        problems.push(BackupError::Manifest { object: path.to_string(), source });
+                    }
+                }
                 Err(damage @ BackupError::Manifest { .. }) => problems.push(damage),
                 Err(other) => return Err(other),
             }
@@ -294,11 +302,15 @@ impl Repository {
     pub(super) async fn publish(&self, name: &str, manifest: &Manifest) -> Result<(), BackupError> {
         let record = complete(name)?;
         let encoded = Bytes::from(manifest.encode());
-        if self.store.put_opts(&record.path(), encoded.clone().into(), PutMode::Create.into()).await.is_err() {
+        if let Err(error) = self.store.put_opts(&record.path(), encoded.clone().into(), PutMode::Create.into()).await {
             match self.read(&record).await? {
                 // The response to an earlier attempt was lost.
                 Some(found) if found.snapshot.id == manifest.snapshot.id => {}
                 Some(_) => return Err(BackupError::Exists(name.to_owned())),
+                // Another upload's conditional put is in flight.
+                None if matches!(error, StoreError::AlreadyExists { .. }) => {
+                    return Err(BackupError::Exists(name.to_owned()));
+                }
                 // The store has no conditional puts, or the file system no hard links.
                 None => self.put(&record.path(), encoded.clone()).await?,
             }

@@ -10,6 +10,7 @@ use object_store::{MultipartUpload, ObjectStoreExt, PutPayload};
 use super::manifest::ManifestError;
 use super::repository::{complete, file_path, spare_id};
 use super::{BackupError, Manifest, Meter, Part, Record, Repository};
+use crate::cli::support::export_format::ExportedSettings;
 use crate::client::{Client, is_transient};
 use crate::kv::Error;
 use crate::kv::admin::SnapshotView;
@@ -81,6 +82,12 @@ impl<'a> Uploader<'a> {
             parts.push(Part { member: member.name.clone(), files: part.files });
             note = part.manifest;
         }
+        let mut default_limits = ExportedSettings::default();
+        // No bucket is named after a snapshot's random ID, so that one has the defaults.
+        if let Ok(unused) = Bucket::new(&view.id) {
+            let defaults = self.insist(async || client.bucket(&unused, SETTINGS_TIMEOUT).await).await?;
+            default_limits = ExportedSettings::limits_of(&defaults);
+        }
         let configured = self.insist(async || client.buckets(SETTINGS_TIMEOUT).await).await?.buckets;
         for bucket in configured.iter().filter_map(|view| Bucket::new(&view.bucket).ok()) {
             let details = self.insist(async || client.bucket_details(&bucket, SETTINGS_TIMEOUT).await).await?;
@@ -88,6 +95,7 @@ impl<'a> Uploader<'a> {
         }
         let snapshot = snapshot::Manifest::decode(note.as_bytes()).map_err(|_| ManifestError::Invalid("format"));
         let manifest = snapshot.and_then(|snapshot| Manifest::new(snapshot, buckets, parts));
+        let manifest = manifest.map(|manifest| Manifest { default_limits, ..manifest });
         manifest.map_err(|source| BackupError::Manifest { object: format!("of snapshot {}", view.name), source })
     }
 

@@ -36,7 +36,7 @@ pub(crate) struct ExportedKey {
 }
 
 /// The settings that a bucket needs to hold the exported keys, where they differ from the defaults.
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ExportedSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     mode: Option<String>,

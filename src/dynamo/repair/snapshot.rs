@@ -315,7 +315,7 @@ impl Snapshots {
         let (mut unreachable_since, mut openings): (BTreeMap<StoreId, Mono>, BTreeMap<StoreId, u64>) =
             Default::default();
         let (mut poll_interval, began) = (MIN_POLL_INTERVAL, self.env.clock.now());
-        // The members that were the last to be waited for when a pause could first end.
+        // The members that were still busy after `MAX_PAUSE`, if they were a minority.
         let mut slowest = Vec::new();
         let mut last_poll = began;
         while let Some(step) = drive.step() {

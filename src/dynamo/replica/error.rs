@@ -21,10 +21,7 @@ pub enum ReplicaError {
     #[error("this node is read-only after a disk failure; check the disk and restart the node: {0}")]
     ReadOnly(String),
     /// Free disk space is below the reserve, so a new value was rejected. Nothing was written.
-    #[error(
-        "this node's free disk space is below its reserve, so it accepts only reads and deletes; free up or add \
-     disk space"
-    )]
+    #[error("this node's disk is full or below its reserve, so it accepts no new values; free up or add disk space")]
     NoRoom,
     /// Hint storage is full, so a quorum-counted hint was rejected. Nothing was written.
     #[error(

@@ -39,6 +39,8 @@ pub(super) struct Snapshotting {
     first_wait: Mutex<Option<(SnapshotRoundId, Mono)>>,
     /// The end of a pause for a round that leaves this node out, in microseconds.
     held_until: AtomicU64,
+    /// Whether a store copy is being made, possibly for a round that was aborted.
+    is_copying: AtomicBool,
     /// Size of this round's store copy.
     weight: Mutex<CopySize>,
     transactions: OnceLock<Weak<dyn RunningTransactions>>,
@@ -112,6 +114,10 @@ impl Replica {
             part.pauses_transactions()
         });
         is_paused || now < Mono(snapshotting.held_until.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn is_copying(&self) -> &AtomicBool {
+        &self.inner.snapshotting.is_copying
     }
 
     /// Keeps new transactions waiting for `time`, without taking part in a snapshot.

@@ -287,7 +287,8 @@ impl Storage for RocksStorage {
     fn flush(&self) -> Result<Committed, StorageError> {
         self.writable()?;
         let covered = self.db.latest_sequence_number();
-        if let Err(error) = self.db.flush_wal(true) {
+        // Syncing a log that another thread could not write is an error from which RocksDB does not recover.
+        if let Err(error) = self.probe().and_then(|()| self.db.flush_wal(true)) {
             // A second sync would not report the data that the first has lost, so write the memtables out instead.
             let families = Keyspace::ALL.into_iter().map(|keyspace| self.family(keyspace));
             let families: Vec<_> = families.collect::<Result<_, _>>()?;

@@ -37,6 +37,12 @@ impl Layout {
         if settings.kind().is_cache() { Ok(()) } else { self.check_majority(Some(bucket), settings, absent) }
     }
 
+    /// Like [`Layout::check_majority_without`], for the buckets that have no settings.
+    #[cfg(feature = "backup")]
+    pub(crate) fn check_defaults_without(&self, absent: &BTreeSet<StoreId>) -> Result<(), NoMajority> {
+        self.check_majority(None, &self.spec().default_bucket, absent)
+    }
+
     fn check_majority(
         &self,
         bucket: Option<&Bucket>,

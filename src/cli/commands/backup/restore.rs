@@ -54,7 +54,8 @@ pub(super) struct RestoreArgs {
     /// Do not use this member's part, because it is damaged; may be repeated.
     #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
     pub(super) without: Vec<String>,
-    /// Also restore the buckets of which the remaining parts have no majority, and so may lack acknowledged writes.
+    /// Also restore the buckets of which the remaining parts have no majority. Acknowledged writes may be missing,
+    /// deleted keys may return, and transactions may be partial.
     #[arg(long, requires = "without")]
     accept_data_loss: bool,
     /// Batches of up to 100 keys in flight.
@@ -87,12 +88,20 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let parts: Vec<_> = parts.into_iter().map(|(part, path)| (part.member.clone(), path)).collect();
     let contents = Arc::new(Contents::open(&manifest.layout, &parts)?);
 
+    // A bucket without settings is unknown here if all its records are in the skipped parts.
+    let unknown = manifest.check_default_majority(&args.without).err().filter(|_| only.is_none());
+    if let Some(cause) = &unknown {
+        warn("warning:", &format!("whole buckets may be missing: {cause}"));
+    }
     let mut sources = select(&args.name, &configured(&manifest) | &contents.buckets()?, only)?;
     let lacking: Vec<_> =
         sources.iter().filter_map(|source| Some((source.clone(), check_majority(source).err()?))).collect();
     for (source, cause) in &lacking {
         warn("warning:", &format!("{source} is not restored: {cause}"));
         sources.remove(source);
+    }
+    for source in sources.iter().filter(|source| manifest.check_majority(source, &args.without).is_err()) {
+        warn("warning:", &format!("{source} may lack acknowledged writes, and have keys that were deleted"));
     }
     for source in sources.difference(&known) {
         target_of(source).check(&args).await?;
@@ -102,7 +111,8 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     targets.sort_by_key(Target::is_cache);
     restore_all(&client, &args, &contents, &targets).await?;
     warn_of_absent(&manifest);
-    lacking.into_iter().next().map_or(Ok(()), |(_, cause)| Err(cause.into()))
+    let mut causes = lacking.into_iter().map(|(_, cause)| cause).chain(unknown.filter(|_| !args.accept_data_loss));
+    causes.next().map_or(Ok(()), |cause| Err(cause.into()))
 }
 
 fn configured(manifest: &Manifest) -> BTreeSet<Bucket> {

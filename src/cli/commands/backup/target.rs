@@ -41,7 +41,8 @@ impl<'a> Target<'a> {
     }
 
     pub(super) fn original_limits(&self) -> ExportedSettings {
-        self.recorded().map(|details| ExportedSettings::limits_of(&details.view)).unwrap_or_default()
+        let own = self.recorded().map(|details| ExportedSettings::limits_of(&details.view));
+        own.unwrap_or_else(|| self.manifest.default_limits.clone())
     }
 
     pub(super) fn is_cache(&self) -> bool {

@@ -5,7 +5,7 @@ use clap::Args;
 use super::fetch::check_space;
 use super::progress::with_progress;
 use super::{RepositoryArgs, absent_names, warn_of_absent};
-use crate::cli::backup::{BackupError, Manifest, Meter, Part, Repository, Stored, download, verify_part};
+use crate::cli::backup::{BackupError, Manifest, Meter, Part, Repository, Stored, check_spares, download, verify_part};
 use crate::cli::commands::dev::ScratchDir;
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Exit, Failure, json, print, size};
@@ -45,6 +45,9 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<(), Failure> {
         check_space(scratch[0].path(), part.bytes())?;
         let checked = check((&repository, &stored), (&manifest, part), &scratch, &meter);
         problems.extend(with_progress("verify", &meter, checked).await?.iter().map(ToString::to_string));
+    }
+    if problems.is_empty() {
+        problems.extend(check_spares((&repository, &stored), &manifest).await?.iter().map(ToString::to_string));
     }
     if args.output == Some(Format::Json) {
         let (intact, absent) = (problems.is_empty(), absent_names(&manifest));

@@ -67,11 +67,11 @@ impl Loader<'_> {
         let (mut last_progress, mut failures) = (clock.now(), 0);
         let mut window = rows.len();
         while !rows.is_empty() {
-            let before = rows.len();
-            let deferred = rows.split_off(window.min(before));
+            let before = updates_left(&rows);
+            let deferred = rows.split_off(window.min(rows.len()));
             let result = self.advance(&mut rows).await;
             rows.extend(deferred);
-            if rows.len() < before {
+            if updates_left(&rows) < before {
                 (last_progress, failures) = (clock.now(), 0);
             }
             if let Err(error) = result {
@@ -266,6 +266,15 @@ impl PendingRow {
             _ => Ok(None),
         }
     }
+}
+
+/// Counts a row as one, unless it takes several updates.
+fn updates_left(rows: &[PendingRow]) -> usize {
+    let left = |pending: &PendingRow| match pending.step {
+        Step::Write { version, .. } => pending.row.updates.len().saturating_sub(version),
+        Step::Read => pending.row.updates.len(),
+    };
+    rows.iter().map(|pending| left(pending).max(1)).sum()
 }
 
 fn request_size(request: &WriteRequest) -> usize {

@@ -1,6 +1,6 @@
 //! Converts rows to the contents of counters, sets and maps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
 
@@ -56,6 +56,23 @@ impl MergeableBucket {
     }
 }
 
+/// Returns whether some of the updates that build a counter, set or map could have left `part`.
+pub(super) fn is_part_of(part: &[u8], whole: &[u8]) -> bool {
+    fn both<'a, T: serde::Deserialize<'a>>(part: &'a [u8], whole: &'a [u8]) -> Option<(T, T)> {
+        serde_json::from_slice(part).ok().zip(serde_json::from_slice(whole).ok())
+    }
+    if let Some((part, whole)) = both::<i128>(part, whole) {
+        let amount = i128::from(if whole < 0 { i64::MIN } else { i64::MAX });
+        return part % amount == 0 && (1..=whole / amount).contains(&(part / amount));
+    }
+    if let Some((part, whole)) = both::<BTreeSet<String>>(part, whole) {
+        return part.is_subset(&whole);
+    }
+    both::<BTreeMap<String, &RawValue>>(part, whole).is_some_and(|(part, whole)| {
+        part.iter().all(|(name, value)| whole.get(name).is_some_and(|own| own.get() == value.get()))
+    })
+}
+
 fn counter_updates(json: &[u8], row: &mut Row) -> Option<Vec<Update>> {
     let mut rest: i128 = serde_json::from_slice(json).ok()?;
     let mut updates = Vec::new();
@@ -101,4 +118,23 @@ fn in_parts<T>(
     }
     updates.push(last);
     Some(updates)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn value_that_a_client_has_changed_is_no_part_of_a_row() {
+        let (amount, sum) = (i64::MAX.to_string(), (2 * i128::from(i64::MAX) + 1).to_string());
+        let cases = [
+            (r#"["a"]"#, r#"["a","c"]"#, r#"["a","b"]"#),
+            (r#"{"a":1}"#, r#"{"a":2}"#, r#"{"a":1,"b":2}"#),
+            (&amount, "7", &sum),
+        ];
+        for (part, changed, whole) in cases {
+            assert!(is_part_of(part.as_bytes(), whole.as_bytes()), "{part}");
+            assert!(!is_part_of(changed.as_bytes(), whole.as_bytes()), "{changed}");
+        }
+    }
 }

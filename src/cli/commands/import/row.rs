@@ -1,6 +1,7 @@
 //! A parsed row: a key and the versions to store under it.
 
 use super::error::{FileError, RowError};
+use super::mergeable::is_part_of;
 use crate::cli::support::export_format::{ExportedKey, ExportedSettings, FieldError};
 use crate::kv::{Error, Lifetime, SiblingView, Update, Value, WriteOptions, check_expiry, check_write};
 use crate::protocol::types::{Key, Wall};
@@ -14,7 +15,7 @@ pub(crate) struct Row {
     pub(super) updates: Vec<Update>,
     /// Whether a cluster held the row, which may then exceed what a client can write.
     pub(super) was_stored: bool,
-    /// Whether it does.
+    /// Whether the row is written with `ignore_limits`.
     pub(super) exceeds_limits: bool,
     /// For a part of a large collection, the number of elements in the parts before it.
     pub(super) offset: Option<u64>,
@@ -85,10 +86,14 @@ impl Row {
         Self { key, versions, updates: Vec::new(), was_stored: true, exceeds_limits: false, offset: None, settings }
     }
 
-    /// Returns whether a key may have a part of this row and nothing else, as after an interruption.
+    /// Returns whether a key has a part of this row and nothing else, as after an interruption.
     pub(super) fn is_partly_in(&self, siblings: &[SiblingView]) -> bool {
         let are_own = siblings.iter().all(|sibling| self.has(sibling));
-        if self.updates.len() > 1 { !are_own } else { are_own && siblings.len() != self.versions.len() }
+        if self.updates.len() < 2 {
+            return are_own && siblings.len() != self.versions.len();
+        }
+        let stored = siblings.first().and_then(|sibling| sibling.value.as_ref());
+        !are_own && stored.zip(self.values().next()).is_some_and(|(part, whole)| is_part_of(&part.bytes, &whole.bytes))
     }
 
     pub(super) fn has(&self, sibling: &SiblingView) -> bool {

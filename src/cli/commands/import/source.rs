@@ -95,10 +95,17 @@ impl Limits {
         }
     }
 
-    /// The stored record also has the versions, whose size is not known here.
+    /// The stored record also has the versions of siblings and entries, whose size is not known here.
     fn is_near_max_object(&self, row: &Row) -> bool {
         const VERSION_BYTES: usize = 512;
-        row.versions.len() > 1 && (row.size() + VERSION_BYTES * row.versions.len()) as u64 > self.max_object
+        const ENTRY_BYTES: usize = 32;
+        let commas = || row.values().flat_map(|value| &value.bytes).filter(|byte| **byte == b',').count();
+        let extra = match (self.mergeable, row.versions.len()) {
+            (Some(_), _) => ENTRY_BYTES * commas(),
+            (None, 1) => return false,
+            (None, versions) => VERSION_BYTES * versions,
+        };
+        (row.size() + extra) as u64 > self.max_object
     }
 
     fn check_size(&self, row: &Row) -> Result<(), RowError> {

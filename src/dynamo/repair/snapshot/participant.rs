@@ -4,6 +4,7 @@
 //! aborts and removes its copy. The timeout only frees disk space and unblocks GC. Correctness does not depend on it,
 //! because a returning coordinator learns that the round is gone.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -94,8 +95,17 @@ pub async fn handle_snapshot_request(
         abort_round(replica, round, name).await;
         return SnapshotStepReply { done: true, ..SnapshotStepReply::default() };
     };
-    let (status, opening) =
-        replica.snapshot_part(|part| (part.request_step(round, step, request.opening), part.opening()));
+    let (status, opening) = replica.snapshot_part(|part| {
+        // An aborted round's copy may have the same name, and is removed once it is complete.
+        if step == SnapshotStep::Open && part.round().is_none() && replica.is_copying().load(Ordering::Acquire) {
+            return (SnapshotStepStatus::Busy, 0);
+        }
+        let status = part.request_step(round, step, request.opening);
+        if step == SnapshotStep::Copy && status == SnapshotStepStatus::Begin {
+            replica.is_copying().store(true, Ordering::Release);
+        }
+        (status, part.opening())
+    });
     // Only the current round's coordinator resets the timeout.
     if !matches!(status, SnapshotStepStatus::Busy | SnapshotStepStatus::Lost) {
         replica.record_snapshot_contact();
@@ -162,6 +172,9 @@ async fn run_step(
     if !replica.snapshot_part(|part| part.complete_step(round, step, done)) && left {
         // The round was aborted while this step ran.
         remove_copy(&replica, round, request.name, true).await;
+    }
+    if step == SnapshotStep::Copy {
+        replica.is_copying().store(false, Ordering::Release);
     }
 }
 

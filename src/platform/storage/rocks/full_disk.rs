@@ -59,8 +59,7 @@ impl RocksStorage {
             ErrorKind::Incomplete => disk_space(&self.path).is_some_and(|disk| disk.free < COMPACTION_INPUT),
             // After another thread's failure, the log's own error does not name the cause.
             _ => {
-                error.as_ref().contains(NO_SPACE)
-                    || self.probe_writes().is_err_and(|error| error.to_string().contains(NO_SPACE))
+                error.as_ref().contains(NO_SPACE) || self.probe().is_err_and(|error| error.as_ref().contains(NO_SPACE))
             }
         }
     }

@@ -32,7 +32,11 @@ impl Maintenance for RocksStorage {
     }
 
     fn check(&self) -> Result<(), StorageError> {
-        let probe = if self.background_errors() > 0 { self.probe_writes() } else { Ok(()) };
+        let probe = if self.background_errors() > 0 {
+            self.probe().map_err(|error| write_error(self.observe(&error)))
+        } else {
+            Ok(())
+        };
         let tables = tables::check(&self.db, &self.path);
         if let Err(StorageError::Corrupt { detail, .. }) = &tables {
             self.record_damage(detail);
@@ -135,12 +139,12 @@ impl RocksStorage {
     }
 
     /// Writes an empty batch, because RocksDB's C API reveals a background error only to a writer.
-    pub(super) fn probe_writes(&self) -> Result<(), StorageError> {
+    pub(super) fn probe(&self) -> Result<(), rocksdb::Error> {
         let mut options = WriteOptions::default();
         options.set_no_slowdown(true);
         options.disable_wal(true);
         match self.db.write_opt(WriteBatch::default(), &options) {
-            Err(error) if error.kind() != ErrorKind::Incomplete => Err(write_error(self.observe(&error))),
+            Err(error) if error.kind() != ErrorKind::Incomplete => Err(error),
             _ => Ok(()),
         }
     }

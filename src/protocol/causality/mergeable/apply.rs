@@ -34,7 +34,7 @@ pub(crate) struct Command {
     pub(crate) deletes_if_empty: bool,
     /// Maximum size of the value as JSON.
     pub(crate) max_value: u64,
-    /// Whether the key may exceed [`MAX_ENTRIES`], and a sum 64 bits.
+    /// Whether a set or map may exceed [`MAX_ENTRIES`], and a counter 64 bits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) ignores_limits: bool,
 }
