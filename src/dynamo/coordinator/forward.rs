@@ -28,21 +28,12 @@ use crate::platform::transport::messages::{
 };
 use crate::protocol::causality::{Supersedes, decode_object, decode_vector, digest_of_record, encode_vector};
 use crate::protocol::gc::Epoch;
+use crate::protocol::membership::proximity::Distance;
 use crate::protocol::quorum::{Explain, Level};
-use crate::protocol::ring::Member;
 use crate::protocol::types::{Digest, Mono, StoreId, Wall};
 
 /// Longest wait for the layouts of an owner that has refused a forwarded request.
 const LAYOUT_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A member's distance from this node; nearer sorts first. Zones are meaningful only within a region, because regions
-/// may reuse zone names.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Distance {
-    in_another_region: bool,
-    in_another_zone: bool,
-    median_ms: Option<u128>,
-}
 
 /// Sort key for choosing the owner to forward to; the lowest is tried first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -56,14 +47,6 @@ struct Preference {
 }
 
 impl Coordinator {
-    pub(super) fn distance(&self, member: &Member) -> Distance {
-        Distance {
-            in_another_region: member.region != self.inner.region,
-            in_another_zone: member.zone != self.inner.zone,
-            median_ms: self.inner.peers.median(member.store).map(|median| median.as_millis()),
-        }
-    }
-
     /// Returns whether `level` means the same on `store` as on this node. `local_` levels differ between regions.
     pub(crate) fn level_means_same_on(&self, located: &ObjectRoute, level: Level, store: StoreId) -> bool {
         let member = located.snapshot.chain.member(store);
@@ -79,6 +62,7 @@ impl Coordinator {
         write: Option<&WritePlan>,
     ) -> Vec<StoreId> {
         let up = self.inner.peers.up();
+        let distances = self.inner.peers.distances();
         let mut hosts: Vec<_> = located
             .stores()
             .filter(|store| self.level_means_same_on(located, level, *store))
@@ -93,7 +77,7 @@ impl Coordinator {
                     is_unsuitable: !write.is_none_or(accepts),
                     rank: up.rank(member.store),
                     is_joining: !located.route.reads_from(member.store),
-                    distance: self.distance(member),
+                    distance: distances.of(member.store),
                 };
                 (preference, member.store)
             })
@@ -412,15 +396,17 @@ mod tests {
     }
 
     #[test]
-    fn forwarding_prefers_same_zone_then_same_region() {
-        let near = Distance { in_another_region: false, in_another_zone: false, median_ms: Some(9) };
-        let zone = Distance { in_another_zone: true, median_ms: Some(5), ..near };
-        let region = Distance { in_another_region: true, median_ms: Some(1), ..near };
+    fn forwarding_prefers_a_short_round_trip_then_the_same_zone_and_region() {
+        use crate::protocol::membership::proximity::Neighbourhood;
+        let near = Distance::default();
+        let zone = Distance { neighbourhood: Neighbourhood::SameRegion, ..near };
+        let region = Distance { neighbourhood: Neighbourhood::OtherRegion, ..near };
         let rank = |distance| Preference { is_unsuitable: false, rank: Rank::Healthy, is_joining: false, distance };
         let order = [
             rank(near),
             rank(zone),
             rank(region),
+            rank(Distance { tier: 1, ..near }),
             Preference { is_joining: true, ..rank(near) },
             Preference { rank: Rank::Degraded, ..rank(near) },
             Preference { is_unsuitable: true, ..rank(near) },

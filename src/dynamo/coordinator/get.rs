@@ -14,7 +14,7 @@ use super::read_memory::RecordPermit;
 use super::replies::{classify_call_error, is_layout_mismatch, reply_of_body, reply_of_read};
 use super::state::{Coordinator, Inner, time_left};
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::dynamo::peers::Rank;
+use crate::dynamo::peers::{Rank, UpSet};
 use crate::dynamo::replica::{MergeCause, MergeRequest, ReplicaError};
 use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::platform::env::{BoxFuture, bugs};
@@ -23,6 +23,8 @@ use crate::platform::transport::messages::{Read, RefusalCode, ReplyBody, Request
 use crate::protocol::causality::{Object, encode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::membership::degradation::Cause;
+use crate::protocol::membership::proximity::{Distances, Neighbourhood};
+use crate::protocol::quorum::Group;
 use crate::protocol::quorum::{Explain, GetAction, GetCore, GetFailure, Level, ReadPlan, ReplicaReply, Requirement};
 use crate::protocol::types::{Digest, Mono, ObjectId, StoreId};
 
@@ -277,7 +279,8 @@ impl Coordinator {
             1 => 0,
             _ => requirements.hold.groups().iter().filter(|group| !group.members.contains(&store)).count(),
         };
-        let far = |store| (apart(store), !located.route.is_in_region(store, &self.inner.region));
+        let distances = self.inner.peers.distances();
+        let far = |store| (apart(store), distances.of(store), spread(located, &distances, store));
         let candidates = order_read_candidates(self.inner.me, &located.route.stores, |store| up.rank(store), far);
         // The local replica is the nearest, unless its disk is slow. It then also lacks recent writes.
         let own = Some(self.inner.me).filter(|me| up.degradation(*me) != Some(Cause::SlowDisk));
@@ -350,6 +353,27 @@ fn order_read_candidates<F: Ord>(
     candidates
 }
 
+/// Orders the equally near owners of other regions differently for each partition, because they do not choose this node
+/// in return.
+fn spread(located: &ObjectRoute, distances: &Distances, store: StoreId) -> u32 {
+    match distances.of(store).neighbourhood {
+        Neighbourhood::OtherRegion => (store.bits() as u32 ^ located.place.partition.0).wrapping_mul(0x9e37_79b9),
+        Neighbourhood::SameZone | Neighbourhood::SameRegion => 0,
+    }
+}
+
+/// Returns the farthest tier that a quorum of healthy members needs.
+fn tier_of_nearest_quorum(quorum: &Requirement, up: &UpSet, distances: &Distances) -> u16 {
+    let of_group = |group: &Group| {
+        let tiers = || {
+            let healthy = group.members.iter().filter(|store| up.rank(**store) == Rank::Healthy);
+            healthy.map(|store| distances.of(*store).tier)
+        };
+        tiers().filter(|tier| tiers().filter(|other| other <= tier).count() >= group.need).min().unwrap_or(u16::MAX)
+    };
+    quorum.groups().iter().map(of_group).max().unwrap_or(0)
+}
+
 /// Chooses blocking read repair if any two read quorums overlap (I-MONO), and background repair otherwise.
 fn default_repair(votes: &Requirement) -> RepairMode {
     let overlaps = votes.groups().iter().all(|group| 2 * group.need > group.members.len());
@@ -403,7 +427,7 @@ impl ReadAttempt {
         }
     }
 
-    /// Returns the delay before a hedged request: the highest p95 latency of the other healthy owners. Without samples
+    /// Returns the delay before a hedged request: the highest p95 latency of the nearest healthy owners. Without samples
     /// it is half the `timeout`, so that one silent replica cannot fail a read on a quiet node. Returns `None` at level `all`.
     /// Also credits the hedge budget.
     fn hedge_delay(&self, level: Level, timeout: Duration) -> Option<Duration> {
@@ -413,11 +437,15 @@ impl ReadAttempt {
         if matches!(level, Level::All) {
             return None;
         }
-        // Only owners that count, so that a distant region does not delay the hedge of a local read.
         let up = inner.peers.up();
+        let distances = inner.peers.distances();
         let others =
-            self.hold.members().iter().filter(|store| **store != inner.me && up.rank(**store) != Rank::Degraded);
-        let slowest = others.filter_map(|store| inner.peers.p95(*store)).max();
+            || self.hold.members().iter().filter(|store| **store != inner.me && up.rank(**store) != Rank::Degraded);
+        // A distant owner that the read does not need must not delay its hedge.
+        let nearest_other = others().map(|store| distances.of(*store).tier).min().unwrap_or(0);
+        let farthest = tier_of_nearest_quorum(&self.hold, &up, &distances).max(nearest_other);
+        let near = others().filter(|store| distances.of(**store).tier <= farthest);
+        let slowest = near.filter_map(|store| inner.peers.p95(*store)).max();
         Some(slowest.unwrap_or(timeout / 2).max(MIN_HEDGE_DELAY))
     }
 

@@ -308,7 +308,10 @@ impl Coordinator {
             keeps_disputed,
         };
         let wanted = PageBounds { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes };
-        let cover = Cover::new(self.inner.me, requirements).avoiding(self.inner.peers.up().avoided());
+        let distances = self.inner.peers.distances();
+        let cover = Cover::new(self.inner.me, requirements)
+            .avoiding(self.inner.peers.up().avoided())
+            .with_tiers(distances.tiers());
         let mut core = ListCore::new(rules, wanted, cover, grid.q());
         let (mut pending, mut under): (Pending<StreamReply>, PartitionEpochs) =
             (Pending::new(), PartitionEpochs::default());
@@ -317,7 +320,7 @@ impl Coordinator {
         loop {
             let up = self.inner.peers.up();
             let is_up = |store| store == self.inner.me || up.is_up(store);
-            match core.step(is_up, |store| snapshot.chain.member(store).map(|member| self.distance(member))) {
+            match core.step(is_up, |store| distances.of(store)) {
                 ListStep::Done(page) => {
                     return Ok((self.check_timeouts(page, deadline, is_late)?, under.spanning_seal()));
                 }

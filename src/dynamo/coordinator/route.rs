@@ -83,12 +83,6 @@ impl Route {
         cached_requirement(&self.reads, level, make)
     }
 
-    /// Returns whether `store` is an owner in region `home`.
-    pub(super) fn is_in_region(&self, store: StoreId, home: &str) -> bool {
-        let regions = self.live.iter().flat_map(|layout| &layout.regions);
-        regions.filter(|owners| &*owners.region == home).any(|owners| owners.owners.contains(&store))
-    }
-
     /// Returns whether `store` is an owner in the layout that reads use.
     pub(crate) fn reads_from(&self, store: StoreId) -> bool {
         let regions = self.live.iter().filter(|owners| owners.layout == self.read).flat_map(|owners| &owners.regions);

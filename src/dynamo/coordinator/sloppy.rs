@@ -121,7 +121,8 @@ impl Coordinator {
                 && self.level_means_same_on(&located, plan.w, *store)
         };
         let mut hosts: Vec<StoreId> = fallbacks.stores().filter(accepts).collect();
-        hosts.sort_by_key(|store| up.rank(*store));
+        let distances = self.inner.peers.distances();
+        hosts.sort_by_key(|store| (up.rank(*store), distances.of(*store).tier));
         if plan.is_blind_delete() && !hosts.is_empty() {
             return Err(self.context_required_error(Some(&last)));
         }

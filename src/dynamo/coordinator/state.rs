@@ -58,7 +58,6 @@ pub(super) struct Inner {
     pub(super) routes: ArcSwapOption<Routes>,
     pub(super) me: StoreId,
     pub(super) region: String,
-    pub(super) zone: String,
     pub(super) max_in_flight: Setting<usize>,
     pub(super) idempotency_window: Duration,
     pub(super) slow_threshold: Setting<Duration>,
@@ -102,7 +101,7 @@ impl Coordinator {
         limits: CoordinatorLimits,
     ) -> Self {
         let hello = peers.hello();
-        let (region, zone) = (hello.region.clone(), hello.zone.clone());
+        let region = hello.region.clone();
         let inner = Inner {
             env: env.clone(),
             me: replica.identity().store(),
@@ -111,7 +110,6 @@ impl Coordinator {
             layout_manager,
             routes: ArcSwapOption::empty(),
             region,
-            zone,
             max_in_flight: limits.operations.into(),
             idempotency_window: limits.idempotency_window,
             slow_threshold: limits.slow.into(),

@@ -157,7 +157,7 @@ async fn on_heartbeat_reply(
     }
     let Some(ReplyBody::Alive(beat)) = &answer.reply.tell else { return };
     peers.record_peer_layout_version(store, answer.reply.head);
-    peers.inner.round_trips.lock().insert(store, now.since(sent));
+    peers.inner.distances.record(&peers.hello(), &answer.from, now.since(sent));
     peers.inner.seen.record_heartbeat(store, answer.from.boot, now);
     {
         let reading = ClockSample::new(sent_wall, now.since(sent), Wall(beat.wall_ms));

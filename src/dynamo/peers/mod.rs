@@ -14,6 +14,7 @@ mod addresses;
 mod clocks;
 mod compat;
 mod degradation;
+mod distances;
 mod extensions;
 mod heartbeat;
 mod identity_check;
@@ -218,8 +219,7 @@ struct Inner {
     detector: Mutex<FailureDetector>,
     degradation: degradation::Degradation,
     latencies: Mutex<BTreeMap<StoreId, LatencyWindow>>,
-    /// Duration of the latest answered heartbeat to each member.
-    round_trips: Mutex<BTreeMap<StoreId, Duration>>,
+    distances: distances::DistanceTracker,
     /// Extension messages that a member did not support, with the boot nonce of that process.
     unsupported: Mutex<BTreeMap<(StoreId, &'static str), u64>>,
     /// The cause for which each member was last found down. Not in [`PeerStatus`], whose fields are released.
@@ -288,7 +288,7 @@ impl Peers {
             detector: Mutex::new(FailureDetector::new(PhiRules { every: HEARTBEAT_EVERY, ..PhiRules::default() })),
             degradation: degradation::Degradation::new(),
             latencies: Mutex::default(),
-            round_trips: Mutex::default(),
+            distances: distances::DistanceTracker::default(),
             unsupported: Mutex::default(),
             down_causes: Mutex::default(),
             clocks: Mutex::new(clocks::Clocks::new(max_clock_drift)),
@@ -388,7 +388,7 @@ impl Peers {
             self.detector().forget(store);
             self.degradation().lock().forget(store);
             self.down_causes().remove(&store);
-            self.inner.round_trips.lock().remove(&store);
+            self.inner.distances.forget(store);
             self.inner.unsupported.lock().retain(|(candidate, _), _| *candidate != store);
             self.inner.clocks.lock().forget(store);
             self.inner.latencies.lock().remove(&store);
@@ -518,11 +518,6 @@ impl Peers {
             Some((ahead_ms, true)) => Wall(wall.0.saturating_add_signed(-ahead_ms)),
             _ => wall,
         }
-    }
-
-    /// Returns the duration of the latest answered heartbeat to a member.
-    pub(crate) fn round_trip(&self, store: StoreId) -> Option<Duration> {
-        self.inner.round_trips.lock().get(&store).copied()
     }
 
     /// Returns the 95th percentile of a member's recent RPC latencies.

@@ -96,7 +96,7 @@ impl<'a> Batch<'a> {
         let mut retries = 0;
         let error = loop {
             let error = match self.round().await {
-                Ok(chosen) => return self.reply(chosen),
+                Ok(chosen) => return self.reply(chosen, retries > 0),
                 Err(RoundError::Fatal(error)) => break error,
                 Err(RoundError::Retry(error)) => error,
             };
@@ -118,10 +118,11 @@ impl<'a> Batch<'a> {
         self.operations.into_iter().for_each(|queued| drop(queued.reply.send(Progress::Done(Err(error.clone())))));
     }
 
-    fn reply(self, Chosen { results, counted, explain }: Chosen) {
+    fn reply(self, Chosen { results, counted, explain }: Chosen, was_contended: bool) {
         self.proposer.inner.metrics.atomic.operations.inc_by(results.len() as u64);
         for (queued, applied) in self.operations.into_iter().zip(results) {
-            lock_waits::reply(self.proposer, self.id, queued, AtomicResult::new(applied, counted, explain.clone()));
+            let result = AtomicResult { was_contended, ..AtomicResult::new(applied, counted, explain.clone()) };
+            lock_waits::reply(self.proposer, self.id, queued, result);
         }
     }
 

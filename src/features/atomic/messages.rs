@@ -103,6 +103,8 @@ pub(crate) struct OperationReply {
     /// The explain trace in JSON, or empty.
     #[prost(bytes = "bytes", tag = "5")]
     pub(crate) explain: Bytes,
+    #[prost(bool, tag = "6")]
+    pub(crate) was_contended: bool,
 }
 
 impl Extension for ForwardedOperation {

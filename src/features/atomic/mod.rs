@@ -8,6 +8,7 @@
 
 mod acceptor;
 mod batch;
+mod contention;
 mod key_queues;
 mod lock_waits;
 pub(crate) mod messages;
@@ -65,11 +66,13 @@ pub(crate) struct AtomicResult {
     pub(crate) explain: Option<Explain>,
     /// If the operation met a lock, the failure of an earlier proposer that may still apply it.
     pub(crate) uncertain: Option<Box<Error>>,
+    /// Whether the proposer needed more than one round, usually because of another.
+    was_contended: bool,
 }
 
 impl AtomicResult {
     pub(crate) const fn new(applied: Applied, counted: Counted, explain: Option<Explain>) -> Self {
-        Self { applied, counted, explain, uncertain: None }
+        Self { applied, counted, explain, uncertain: None, was_contended: false }
     }
 }
 
@@ -90,6 +93,7 @@ struct Inner {
     metrics: Arc<Metrics>,
     queues: ProposerQueues,
     seen_locks: SeenLocks,
+    contended: contention::ContendedKeys,
     pages: PageMemory,
 }
 
@@ -114,6 +118,7 @@ impl Proposer {
             metrics: Arc::clone(metrics),
             queues: ProposerQueues::default(),
             seen_locks: SeenLocks::default(),
+            contended: contention::ContendedKeys::default(),
             pages: PageMemory::new(page_cache_bytes),
         };
         let proposer = Self { inner: Arc::new(inner) };

@@ -35,7 +35,11 @@ impl Proposer {
                 Err(error) => break error,
             };
             let snapshot = Arc::clone(&located.snapshot);
-            let error = match self.try_proposers(&located, plan, min_ballot, deadline, &mut uncertain).await {
+            let result = self.try_proposers(&located, plan, min_ballot, deadline, &mut uncertain).await;
+            if result.as_ref().map_or_else(|error| !is_withdrawn(error), |result| result.was_contended) {
+                self.inner.contended.insert(&located.place.stored, self.inner.env.clock.now());
+            }
+            let error = match result {
                 Ok(result) => return Ok(AtomicResult { uncertain: uncertain.map(Box::new), ..result }),
                 Err(error) => error,
             };
@@ -102,8 +106,8 @@ impl Proposer {
         Err(last.unwrap_or_else(|| self.coordinator().no_coordinator_error(located, Level::Quorum, "request")))
     }
 
-    /// Returns the owners that are up, in the order of the layout. Degraded ones come later, and
-    /// those that would refuse last.
+    /// Returns the owners that are up: those of the nearest site first, unless the key is contended, and then in the order
+    /// of the layout. Degraded ones come later, and those that would refuse last.
     fn proposers(&self, located: &ObjectRoute) -> Vec<StoreId> {
         let (me, up) = (self.inner.me, self.inner.peers.up());
         let mut owners = Vec::with_capacity(located.route.stores.len());
@@ -122,7 +126,11 @@ impl Proposer {
             false => up.can_coordinate_writes(owner),
         };
         let is_suitable = |owner| can_coordinate(owner) && self.coordinator().accepts_write(owner, true);
-        owners.sort_by_key(|owner| (!is_suitable(*owner), up.rank(*owner), !located.route.reads_from(*owner)));
+        let distances = self.inner.peers.distances();
+        let is_contended = self.inner.contended.contains(&located.place.stored, self.inner.env.clock.now());
+        let site = |owner| if is_contended { 0 } else { distances.site(owner) };
+        owners
+            .sort_by_key(|&owner| (!is_suitable(owner), up.rank(owner), !located.route.reads_from(owner), site(owner)));
         owners
     }
 
@@ -174,7 +182,8 @@ impl Proposer {
         }
         let applied = reply.applied.and_then(|applied| applied.parse());
         let applied = applied.ok_or_else(|| malformed_reply_error(Outcome::Unknown))?;
-        Ok(AtomicResult::new(applied, counts_from_wire(&reply.counted), explain_of(&reply.explain)))
+        let result = AtomicResult::new(applied, counts_from_wire(&reply.counted), explain_of(&reply.explain));
+        Ok(AtomicResult { was_contended: reply.was_contended, ..result })
     }
 
     pub(super) async fn serve_operation(self, caller: Caller, message: ForwardedOperation) -> OperationReply {
@@ -184,7 +193,8 @@ impl Proposer {
             Ok(Err(error)) => {
                 OperationReply { error: Some(serde_json::to_vec(&error).unwrap_or_default().into()), ..nothing }
             }
-            Ok(Ok(AtomicResult { applied, counted, explain, .. })) => OperationReply {
+            Ok(Ok(AtomicResult { applied, counted, explain, was_contended, .. })) => OperationReply {
+                was_contended,
                 applied: Some(applied.into()),
                 counted: counted_message(counted),
                 explain: explain_json(explain.as_ref()),

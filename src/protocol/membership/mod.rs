@@ -20,7 +20,8 @@
 //! its data directory was rolled back or copied.
 //!
 //! **Failure detection** ([`FailureDetector`]) uses only direct heartbeats, because indirect reports hide broken links
-//! (scylla#8488). Liveness is local and is not gossiped. `degradation` finds the nodes that are up but slow.
+//! (scylla#8488). Liveness is local and is not gossiped. `degradation` finds the nodes that are up but slow, and
+//! `proximity` ranks them by distance.
 //!
 //! This module does no I/O. The caller supplies time and randomness, sends the messages and interprets the values.
 //!
@@ -33,6 +34,7 @@ pub(crate) mod degradation;
 mod exchange;
 mod phi;
 mod process_run;
+pub(crate) mod proximity;
 mod state;
 #[cfg(test)]
 mod tests;

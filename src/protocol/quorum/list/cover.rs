@@ -47,6 +47,8 @@ pub struct Cover {
     rows: Vec<PartitionCover>,
     /// The stores that get only the partitions that the others cannot cover.
     avoided: Vec<StoreId>,
+    /// A store gets only the partitions that those of lower tiers cannot cover. The default is 0.
+    tiers: BTreeMap<StoreId, u16>,
 }
 
 impl Cover {
@@ -54,12 +56,16 @@ impl Cover {
     #[must_use]
     pub fn new(me: StoreId, requirements: impl IntoIterator<Item = Requirement>) -> Self {
         let row = |requirement| PartitionCover { requirement, queried: Vec::new(), failed: Vec::new(), is_gap: false };
-        Self { me, rows: requirements.into_iter().map(row).collect(), avoided: Vec::new() }
+        Self { me, rows: requirements.into_iter().map(row).collect(), avoided: Vec::new(), tiers: BTreeMap::new() }
     }
 
     /// Uses `stores`, which may include the local one, only for partitions that need them.
     pub(crate) fn avoiding(self, stores: impl IntoIterator<Item = StoreId>) -> Self {
         Self { avoided: stores.into_iter().collect(), ..self }
+    }
+
+    pub(crate) fn with_tiers(self, tiers: impl IntoIterator<Item = (StoreId, u16)>) -> Self {
+        Self { tiers: tiers.into_iter().collect(), ..self }
     }
 
     /// Assigns more replicas to `partitions` until each has a quorum, and returns the new assignments. Only stores that
@@ -109,7 +115,7 @@ impl Cover {
         queried.into_iter().collect()
     }
 
-    /// Returns the store that can serve the most of the remaining partitions.
+    /// Returns the store of the nearest tier that can serve the most of the remaining partitions.
     fn best_candidate<R: Ord>(&self, left: &[PartitionId], rank: impl Fn(StoreId) -> R) -> Option<StoreId> {
         let mut wide: BTreeMap<StoreId, usize> = BTreeMap::new();
         for row in left.iter().map(|partition| &self.rows[partition.0 as usize]) {
@@ -118,7 +124,8 @@ impl Cover {
             }
         }
         let order = |&(store, count): &(StoreId, usize)| {
-            (self.avoided.contains(&store), std::cmp::Reverse(count), rank(store), store)
+            let tier = self.tiers.get(&store).copied().unwrap_or(0);
+            (self.avoided.contains(&store), tier, std::cmp::Reverse(count), rank(store), store)
         };
         wide.into_iter().min_by_key(order).map(|(store, _)| store)
     }
