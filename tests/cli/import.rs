@@ -248,6 +248,8 @@ async fn expiry_is_exact_when_writes_are_forwarded_to_an_owner() {
 #[test]
 fn an_invalid_sibling_leaves_the_stored_value_unchanged() {
     let (_node, base) = single_node();
+    // Only a bucket with lower limits than the exported one refuses siblings for their size.
+    expect_exit(0, base, &["bucket", "set", "b", "max_object=3MiB", "--timeout", "30s"]);
     import(0, base, "b", r#"{"key":"k","siblings":[{"value":"old"}]}"#);
     for (newest, expected) in [
         (r#"{"value":"v","meta":{"A":"b"}}"#.to_owned(), "line 1: meta"),

@@ -202,10 +202,7 @@ impl Snapshots {
         let up = self.peers.up();
         let absent = attendance.absent(layouts.newest(), layout, |store| store == layouts.me || up.is_up(store))?;
         let present = layouts.newest().members().iter().filter(|member| !absent.contains(&member.store));
-        let hung = self.preparation.find_hung_disks(present).await;
-        if !hung.is_empty() {
-            return Err(AttemptError::HungDisks(hung));
-        }
+        self.check_disks(present).await?;
         let round = SnapshotRoundId(self.env.entropy.u128());
         let mut manifest = Manifest {
             format: FORMAT,
@@ -245,12 +242,17 @@ impl Snapshots {
         report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
     ) -> Result<Arc<LayoutSnapshot>, AttemptError> {
         let until = self.env.clock.now() + START_TIMEOUT;
+        let mut checks_disks = attendance.needs_all();
         loop {
             let layouts = self.layout_manager.snapshot().filter(|layouts| layouts.is_member());
             let layouts = layouts.ok_or(AttemptError::NotMember)?;
             let has_left = layouts.view().read_layout().leaving().next().is_some();
             if !has_left && (layouts.chain.live().len() == 1 || !attendance.needs_all()) {
                 return Ok(layouts);
+            }
+            // A member with a hung disk cannot store the end of the change.
+            if std::mem::take(&mut checks_disks) {
+                self.check_disks(layouts.newest().members().iter()).await?;
             }
             if self.env.clock.now() >= until {
                 let waits = layouts.view().pending_steps();
@@ -264,6 +266,11 @@ impl Snapshots {
             });
             self.env.clock.sleep(MAX_POLL_INTERVAL).await;
         }
+    }
+
+    async fn check_disks(&self, members: impl Iterator<Item = &Member>) -> Result<(), AttemptError> {
+        let hung = self.preparation.find_hung_disks(members).await;
+        if hung.is_empty() { Ok(()) } else { Err(AttemptError::HungDisks(hung)) }
     }
 
     async fn slots_of(

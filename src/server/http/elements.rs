@@ -31,9 +31,9 @@ pub(super) async fn read(call: Call<'_>) -> Result<Reply, Problem> {
 }
 
 pub(super) async fn append(call: Call<'_>) -> Result<Reply, Problem> {
-    let (id, timeout) = (object_id(&call)?, call.timeout(ListOptions::default().timeout)?);
     // The response depends on the stored collection.
-    call.caller.require(Right::Read, &id.bucket)?;
+    call.caller.require(Right::Read, &call.bucket()?)?;
+    let (id, timeout) = (object_id(&call)?, call.timeout(ListOptions::default().timeout)?);
     let Call { api, parts, body, .. } = call;
     let max_value = api.limits_of(&id.bucket).max_value;
     let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), max_value + ENVELOPE_BYTES).await?;

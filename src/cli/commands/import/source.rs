@@ -113,7 +113,7 @@ impl Limits {
         let max_siblings = self.max_siblings as usize;
         match row.versions.len() {
             _ if size > self.max_value => Err(RowError::TooLarge { size, max: self.max_value }),
-            count if count > max_siblings => Err(RowError::TooManySiblings { count, max: max_siblings }),
+            count if count > max_siblings.max(1) => Err(RowError::TooManySiblings { count, max: max_siblings }),
             _ if row.size() as u64 > self.max_object => {
                 Err(RowError::ObjectTooLarge { size: row.size(), max: self.max_object })
             }
