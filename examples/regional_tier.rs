@@ -13,7 +13,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use quorate::kv::admin::{FaultAdmin, FaultKind, FaultRequest};
+use quorate::diagnostics::{RegionCut, metrics_text};
 use quorate::{BucketHandle, HandleError, Json, Level, Node};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -65,10 +65,13 @@ impl Service {
     }
 
     /// Serves HTTP in the background and returns the base URL.
-    async fn spawn(self) -> AnyResult<String> {
+    async fn spawn(self, node: Node) -> AnyResult<String> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}/towns", listener.local_addr()?);
-        let routes = Router::new().route("/towns/{*key}", get(show_town).post(add_visitor)).with_state(self);
+        let routes = Router::new()
+            .route("/towns/{*key}", get(show_town).post(add_visitor))
+            .route("/metrics", get(move || std::future::ready(metrics_text(&node))))
+            .with_state(self);
         tokio::spawn(axum::serve(listener, routes).into_future());
         Ok(url)
     }
@@ -120,26 +123,15 @@ async fn start_nodes(addresses: &[String]) -> AnyResult<Vec<Node>> {
     Ok(nodes)
 }
 
-/// Configures the buckets and stores the towns of Iceland.
+/// Sets up the buckets and stores the towns of Iceland.
 async fn set_up(service: &Service) -> AnyResult {
-    service.towns.configure(json!({"r": "local_quorum", "w": "local_quorum"})).await?;
+    service.towns.ensure(json!({"r": "local_quorum", "w": "local_quorum"})).await?;
     // The TTL bounds staleness when an invalidation cannot reach the other region.
-    service.pages.configure(json!({"role": "cache", "ttl": "5s"})).await?;
+    service.pages.ensure(json!({"role": "cache", "ttl": "5s"})).await?;
     for line in TOWNS.lines().filter(|line| line.starts_with("IS/")) {
         let fields: Vec<&str> = line.split('\t').collect();
         let town = Town { name: fields[1].into(), population: fields[6].parse()?, ..Town::default() };
         service.towns.level(Level::All).put(fields[0], &town).await?;
-    }
-    Ok(())
-}
-
-/// Cuts or heals every link between the regions.
-fn set_wan(nodes: &[Node], kind: FaultKind) -> AnyResult {
-    let (eu, us) = nodes.split_at(3);
-    for node in eu {
-        for peer in us {
-            node.set_fault(FaultRequest { peer: Some(peer.config().node.name.clone()), ..FaultRequest::new(kind) })?;
-        }
     }
     Ok(())
 }
@@ -156,7 +148,7 @@ struct User {
 
 impl User {
     async fn new(name: &'static str, region: &'static str, node: &Node) -> AnyResult<Self> {
-        let url = format!("{}/{REYKJAVIK}", Service::new(node)?.spawn().await?);
+        let url = format!("{}/{REYKJAVIK}", Service::new(node)?.spawn(node.clone()).await?);
         Ok(Self { name, region, url, http: reqwest::Client::builder().no_proxy().build()? })
     }
 
@@ -196,14 +188,14 @@ pub(crate) async fn run(addresses: &[String], keep_serving: bool, mut print: imp
     }
 
     print("With the regions cut off from each other, both still accept writes:");
-    set_wan(&nodes, FaultKind::Cut)?;
+    let cut = RegionCut::new(&nodes, "us")?;
     for user in [&ada, &bob] {
         user.visit().await?;
         print(&user.view().await?);
     }
 
     print("After the link returns, both regions have both writes:");
-    set_wan(&nodes, FaultKind::Heal)?;
+    cut.heal();
     print(&ada.view_when_visited_by(&bob).await?);
     print(&bob.view_when_visited_by(&ada).await?);
 

@@ -86,6 +86,12 @@ pub mod listing {
     pub use crate::kv::{ElementPage, KeyPage, ListOptions, Pages};
 }
 
+/// Reading an embedded node's metrics, and testing an application against a region cut.
+pub mod diagnostics {
+    #[doc(inline)]
+    pub use crate::node::diagnostics::{RegionCut, metrics_text};
+}
+
 // The source folders, lowest first, as in `docs/architecture.md`. Those that are public stay so for compatibility.
 mod protocol;
 

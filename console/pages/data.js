@@ -10,7 +10,7 @@ import { Card, Empty, Loaded, NoData, TextField } from '../parts/basics.js';
 import { KeyList } from '../parts/key-list.js';
 import { Key } from '../parts/key.js';
 import { NewKey } from '../parts/new-key.js';
-import { Settings } from '../parts/settings.js';
+import { Settings, summary } from '../parts/settings.js';
 
 const kind = ({ role, mode }) => (role === 'cache' ? 'cache' : mode);
 
@@ -56,12 +56,11 @@ function Bucket({ params, cluster, changes, onChange }) {
   const settings = useResource(() => getBucket(bucket), []);
   const key_b64 = key ? toBase64(key) : params.key_b64;
   const label = key ?? escapeBytes(key_b64 ?? '');
-  const describe = ({ n, r, w, ttl }) => `N ${n} · R ${r} · W ${w}${ttl ? ` · TTL ${ttl}` : ''}`;
   const detail = (data) =>
     key_b64
       ? html`<${Key} key=${key_b64} id=${{ bucket, key_b64 }} settings=${data} ...${{ label, cluster, onChange }} />`
       : html`<div class="card"><${Empty} title="Choose a key">Then see its value, its siblings and each replica's copy.<//></div>`;
-  return html`<${Card} title=${bucket} aside=${settings.data && describe(settings.data)}>
+  return html`<${Card} title=${bucket} aside=${settings.data && summary(settings.data)}>
       ${settings.data && html`<${Settings} settings=${settings.data} />`}
       <${Loaded} resource=${settings}>
         ${(data) => html`<${KeyList} settings=${data} selected=${key_b64} ...${{ prefix, cursor, selection, changes }} />`}

@@ -3,9 +3,25 @@
 import { html } from '../lib/ui.js';
 import { Facts } from './basics.js';
 
-const NOT_SETTINGS = ['bucket', 'configured', 'defaults', 'etag', 'generation', 'layout', 'waits_for'];
+const NOT_SETTINGS = ['bucket', 'configured', 'defaults', 'etag', 'generation', 'layout', 'placement', 'waits_for'];
 
 const show = (value) => (value instanceof Object ? JSON.stringify(value) : String(value ?? 'none'));
+
+const OVERLAPS = {
+  everywhere: 'R and W overlap',
+  in_region: 'R and W overlap in one region only',
+  nowhere: 'R and W do not overlap',
+};
+
+/** Describes a bucket's replicas and levels in one line. A node of release 0.4.0 or older reports no placement. */
+export function summary({ n, r, w, ttl, placement }) {
+  const regions = Object.entries(placement?.replicas ?? {}).map(([region, count]) => `${region} ${count}`);
+  const replicas = `N ${placement?.total ?? n}${regions.length > 1 ? ` (${regions.join(', ')})` : ''}`;
+  const leaving = placement?.leaving && `still written to ${placement.leaving.join(', ')}`;
+  return [replicas, `R ${r}`, `W ${w}`, ttl && `TTL ${ttl}`, OVERLAPS[placement?.overlap], leaving]
+    .filter(Boolean)
+    .join(' · ');
+}
 
 export function Settings({ settings }) {
   const facts = Object.entries({ ...settings, changes: Boolean(settings.changes) })

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Client, ClientConfig, ClientError};
 use crate::kv::defaults::{CONFIGURE_TIMEOUT, replace_any};
+use crate::kv::ensure::ensure;
 use crate::kv::{BucketDefaults, BucketHandle, Error, HandleError};
 use crate::platform::env::Env;
 use crate::protocol::types::{Bucket, parse};
@@ -35,5 +36,12 @@ impl Client {
     pub(super) async fn replace_settings(&self, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {
         let precondition = replace_any(&self.bucket(&bucket, CONFIGURE_TIMEOUT).await?);
         self.set_bucket(&bucket, &settings, &precondition, CONFIGURE_TIMEOUT).await.map(drop)
+    }
+
+    pub(super) async fn ensure_settings(&self, bucket: &Bucket, named: &serde_json::Value) -> Result<(), Error> {
+        let write = |settings, guard| async move {
+            self.set_bucket(bucket, &settings, &guard, CONFIGURE_TIMEOUT).await.map(drop)
+        };
+        ensure(&self.inner.env, named, || self.bucket_details(bucket, CONFIGURE_TIMEOUT), write).await
     }
 }

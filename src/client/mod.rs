@@ -589,6 +589,10 @@ impl Kv for Client {
     fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.replace_settings(bucket, settings))
     }
+
+    fn ensure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { self.ensure_settings(&bucket, &settings).await })
+    }
 }
 
 fn no_admin_endpoint() -> Error {

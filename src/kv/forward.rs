@@ -67,6 +67,9 @@ macro_rules! forward {
             bucket: $crate::protocol::types::Bucket, timeout: std::time::Duration
         ) -> $crate::kv::BucketDefaults);
     };
+    (@ensure_bucket $to:tt) => {
+        forward!(@request $to ensure_bucket(bucket: $crate::protocol::types::Bucket, settings: serde_json::Value) -> ());
+    };
     (@configure_bucket $to:tt) => {
         forward!(@request $to configure_bucket(bucket: $crate::protocol::types::Bucket, settings: serde_json::Value) -> ());
     };
@@ -129,5 +132,5 @@ pub(crate) use writes_through_submit;
 #[deny(clippy::missing_trait_methods)]
 impl<K: Kv + ?Sized> Kv for Arc<K> {
     forward!([this => **this] get, put, put_until, delete, submit, list, changes, transact, elements, append_elements);
-    forward!([this => **this] bucket_defaults, configure_bucket, as_cache, as_watch);
+    forward!([this => **this] bucket_defaults, configure_bucket, ensure_bucket, as_cache, as_watch);
 }

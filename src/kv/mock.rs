@@ -415,6 +415,13 @@ impl Kv for MockKv {
             state.buckets.configure(bucket, settings, has_data)
         })
     }
+
+    fn ensure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let own = self.state().buckets.document(&bucket);
+            self.configure_bucket(bucket, super::ensure::merge(own, &settings)?.into()).await
+        })
+    }
 }
 
 /// Returns the quorum counts for a read at `level`.

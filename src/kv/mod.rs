@@ -30,6 +30,7 @@ mod compat;
 mod convert;
 pub(crate) mod defaults;
 mod elements;
+pub(crate) mod ensure;
 mod error;
 mod forward;
 mod handle;
@@ -389,6 +390,13 @@ pub trait Kv: Send + Sync {
     fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
         let _ = settings;
         let detail = format!("cannot configure bucket {bucket}: this Kv implementation has no bucket settings");
+        Box::pin(async { Err(Error::refused(ErrorCode::NotYet, detail)) })
+    }
+
+    /// Changes only the given settings of a bucket. The default implementation rejects the request.
+    fn ensure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
+        let _ = settings;
+        let detail = format!("cannot change settings of bucket {bucket}: this Kv implementation lacks ensure_bucket");
         Box::pin(async { Err(Error::refused(ErrorCode::NotYet, detail)) })
     }
 }

@@ -49,8 +49,7 @@ async fn local_names(env: &Env, replica: &Replica, layout: &Layout, timeout: Dur
 
 impl Node {
     pub(super) async fn list_all_buckets(&self, layout: &Layout, timeout: Duration) -> Result<BucketList, Error> {
-        let replies =
-            join_all(layout.members().iter().map(|member| self.bucket_names_of(member, layout, timeout))).await;
+        let replies = self.bucket_names_of_members(layout, timeout).await;
         let mut names: BTreeSet<String> = self.buckets()?.buckets.into_iter().map(|view| view.bucket).collect();
         let mut incomplete = Vec::new();
         for (member, reply) in layout.members().iter().zip(replies) {
@@ -60,7 +59,12 @@ impl Node {
             }
         }
         let buckets = names.iter().filter_map(|name| Bucket::new(name).ok()).map(|bucket| self.bucket(&bucket));
-        Ok(BucketList { buckets: buckets.collect::<Result<_, _>>()?, incomplete })
+        Ok(BucketList { buckets: buckets.collect::<Result<_, _>>()?, incomplete, ..BucketList::default() })
+    }
+
+    /// Returns a reply for each member, in the layout's order.
+    pub(super) async fn bucket_names_of_members(&self, layout: &Layout, timeout: Duration) -> Vec<BucketNamesReply> {
+        join_all(layout.members().iter().map(|member| self.bucket_names_of(member, layout, timeout))).await
     }
 
     async fn bucket_names_of(&self, member: &Member, layout: &Layout, timeout: Duration) -> BucketNamesReply {

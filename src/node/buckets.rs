@@ -7,13 +7,14 @@
 use std::time::Duration;
 
 use super::Node;
+use super::exclusion::Exclusion;
 use super::linearizable::{check_majority_defaults, with_majority_defaults};
 use super::special_modes::FIRST_RELEASE;
 use crate::dynamo::cluster::{LayoutSnapshot, ProposalOutcome, ProposeError, SettingsUpdateError};
 use crate::features::cache::{Source, parse_settings};
 use crate::kv::admin::{
     BucketAdmin, BucketList, BucketRules, BucketSpec, BucketValues, BucketView, Buckets, CacheView, GossipedSettings,
-    HealthWarning, Precondition,
+    HealthWarning, Placement, Precondition,
 };
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::BoxFuture;
@@ -222,6 +223,7 @@ impl Node {
         let defaults = self.default_rules();
         let cache = Box::pin(self.check_cache_spec(&bucket, &spec, &before, left())).await?;
         Box::pin(self.check_special_mode(&bucket, &spec, &before, left())).await?;
+        let exclusion = Box::pin(Exclusion::prepare(self, &bucket, &spec, deadline)).await;
         let decided = self.propose_bucket_change(deadline, |newest| {
             let current = newest.settings(&bucket);
             guard.check(&bucket, self.bucket_etag(&bucket, current).as_deref(), true)?;
@@ -247,7 +249,7 @@ impl Node {
                 );
                 return Err(Error::refused(ErrorCode::BadParameter, detail));
             }
-            Ok(next)
+            next.map(|next| exclusion.finish(newest, next)).transpose()
         });
         let decided = decided.await?;
         let layout = decided.clone().map_or_else(|| self.newest_layout(), Ok)?;
@@ -276,7 +278,12 @@ impl Node {
         if decided.is_some() {
             self.wait_for_layout_acks(deadline).await;
         }
-        Ok((self.bucket_view(&bucket)?, created))
+        let behind = exclusion.wait_until_in_effect(&before, &layout, deadline).await;
+        let mut view = self.bucket_view(&bucket)?;
+        if view.waits_for.is_empty() {
+            view.waits_for = behind;
+        }
+        Ok((view, created))
     }
 
     /// Purges or deletes a bucket, depending on `change`.
@@ -323,6 +330,10 @@ impl BucketAdmin for Node {
 
     fn lock_clock_drift(&self, bucket: &Bucket) -> Option<Duration> {
         self.is_linearizable(bucket).then(|| self.config().cluster.max_clock_drift)
+    }
+
+    fn placement(&self, bucket: &Bucket) -> Option<Placement> {
+        Some(Placement::new(&self.inner.layout_manager.snapshot()?.chain, bucket, &self.rules_of(bucket)))
     }
 
     fn cache_view(&self, bucket: &Bucket) -> Option<CacheView> {

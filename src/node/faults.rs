@@ -40,9 +40,9 @@ impl FaultHost for NoHost {
 }
 
 impl super::Builder {
-    /// Enables injected link cuts and delays, for demonstrations and tests. The node cannot be killed.
+    /// Lets a test cut this node's links with a [`RegionCut`](crate::diagnostics::RegionCut). With `admin_listen`, it also
+    /// lets `quorate fault` disturb the node, so do not use it in production.
     #[must_use]
-    #[doc(hidden)]
     pub fn link_faults(self) -> Self {
         self.fault_injection(Arc::new(NoHost))
     }

@@ -1,8 +1,9 @@
 //! The entry points for applications that embed a node.
 
 use super::Node;
-use crate::kv::admin::BucketAdmin;
+use crate::kv::admin::{BucketAdmin, BucketDetails};
 use crate::kv::defaults::{CONFIGURE_TIMEOUT, parse_spec, replace_any};
+use crate::kv::ensure::ensure;
 use crate::kv::{BucketDefaults, BucketHandle, Error, HandleError};
 use crate::protocol::types::Bucket;
 
@@ -23,5 +24,13 @@ impl Node {
     pub(super) async fn replace_settings(&self, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {
         let (spec, precondition) = (parse_spec(settings)?, replace_any(&self.bucket(&bucket)?));
         self.set_bucket(bucket, spec, precondition, CONFIGURE_TIMEOUT).await.map(drop)
+    }
+
+    pub(super) async fn ensure_settings(&self, bucket: &Bucket, named: &serde_json::Value) -> Result<(), Error> {
+        let read = || async { Ok(BucketDetails::new(self, self.bucket(bucket)?)) };
+        let write = |settings, guard| async move {
+            self.set_bucket(bucket.clone(), parse_spec(settings)?, guard, CONFIGURE_TIMEOUT).await.map(drop)
+        };
+        ensure(&self.inner.env, named, read, write).await
     }
 }

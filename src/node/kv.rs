@@ -112,6 +112,10 @@ impl Kv for Node {
     fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.replace_settings(bucket, settings))
     }
+
+    fn ensure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { self.ensure_settings(&bucket, &settings).await })
+    }
 }
 
 impl AtomicKv for Node {

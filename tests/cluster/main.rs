@@ -39,6 +39,8 @@ mod operations;
 #[cfg(feature = "redis")]
 mod redis_listener;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod regions;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod restarts;
 #[cfg(feature = "cli")]
 mod routing;

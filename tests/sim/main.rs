@@ -19,6 +19,7 @@ mod context_pruning;
 mod degraded;
 mod dot_assignment;
 mod down_members;
+mod exclusion;
 mod expiry;
 mod failure_detector;
 mod forced_layout;
@@ -37,6 +38,7 @@ mod linearizable;
 mod lists;
 mod maintenance;
 mod mergeable;
+mod nearest;
 mod operators;
 #[path = "../options/mod.rs"]
 mod options;

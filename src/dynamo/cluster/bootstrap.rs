@@ -16,6 +16,7 @@ use crate::dynamo::replica::ReplicaError;
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::transport::messages::addresses::QueryReachability;
 use crate::platform::transport::messages::layouts::{Layouts, WirePaxosReply};
+use crate::platform::transport::messages::probes::ExclusionProbe;
 use crate::platform::transport::messages::probes::QueryFreeSpace;
 use crate::platform::transport::messages::{Probe, ProbeReply, RefusalCode, Reply, ReplyBody, Request, RequestBody};
 use crate::platform::transport::{ForeignNode, Hello};
@@ -73,6 +74,7 @@ impl ClusterService {
         let (bootstrap, joiners) = (Mutex::new(None), Joiners::new(env));
         let seeds = Mutex::new(Seeds::new(&options.terms.seeds, &options.me.peer_address));
         peers.register(peers.clone(), reachability::serve);
+        peers.register((), |(), _, _: ExclusionProbe| async {});
         peers.register(manager.inner.replica.clone(), |replica, _, _: QueryFreeSpace| async move {
             joiner_space::free_space(&replica)
         });

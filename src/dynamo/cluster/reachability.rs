@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use crate::dynamo::peers::{Caller, Peers};
 use crate::platform::transport::Hello;
 use crate::platform::transport::messages::addresses::{ReachJoiner, Reachability, StoreAddress};
-use crate::platform::transport::messages::probes::{SupportProbe, TransactionProbe};
+use crate::platform::transport::messages::probes::{ExclusionProbe, SupportProbe, TransactionProbe};
 use crate::protocol::ring::Layout;
 use crate::protocol::types::StoreId;
 
@@ -36,6 +36,11 @@ pub(super) async fn check(peers: &Peers, layout: &Layout, joiner: &Hello) -> Rea
         && let Err(error) = peers.send_to_address(&joiner.peer_address, &TransactionProbe {}, CHECK_TIMEOUT).await
     {
         return Reachability { problem: Some(format!("the cluster has run transactions, but {error}")) };
+    }
+    if layout.needs_format_4()
+        && let Err(error) = peers.send_to_address(&joiner.peer_address, &ExclusionProbe {}, CHECK_TIMEOUT).await
+    {
+        return Reachability { problem: Some(format!("a bucket of the cluster excludes a region, but {error}")) };
     }
     let store = Bytes::copy_from_slice(joiner.store.as_bytes());
     let request = ReachJoiner { joiner: StoreAddress { store, address: joiner.peer_address.clone() } };

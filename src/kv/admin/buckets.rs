@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use super::{BLIND_WRITES, BucketValues, CacheView, blind_writes_name};
+use super::{BLIND_WRITES, BucketValues, CacheView, Placement, blind_writes_name};
 use crate::kv::{Error, ErrorCode, Lifetime, LifetimeError};
 use crate::platform::env::BoxFuture;
 use crate::protocol::causality::BlindWrites;
@@ -113,7 +113,7 @@ pub struct BucketView {
     pub bucket: String,
     /// Whether the bucket was explicitly configured. If not, all settings are cluster defaults.
     pub configured: bool,
-    /// Replication factor in each region not listed in `regions`.
+    /// Replication factor in each region not listed in `regions`. It is 0 with `only_listed_regions`.
     pub n: u8,
     /// Replicas by region.
     pub regions: BTreeMap<String, u8>,
@@ -165,6 +165,44 @@ pub struct BucketDetails {
     /// Whether the bucket has a change feed. Absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub changes: bool,
+    /// Whether only the regions in `regions` have replicas. Absent if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_listed_regions: bool,
+    /// The replicas that the settings amount to. Absent if the node runs release 0.4.0 or older.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<Placement>,
+}
+
+impl BucketDetails {
+    pub(crate) fn new(admin: &dyn BucketAdmin, view: BucketView) -> Self {
+        let bucket = Bucket::new(&view.bucket).ok();
+        let bucket = bucket.as_ref();
+        let drift = bucket.and_then(|bucket| admin.lock_clock_drift(bucket));
+        Self {
+            cache: bucket.and_then(|bucket| admin.cache_view(bucket)),
+            max_clock_drift: drift.map(|drift| format!("{}ms", drift.as_micros().div_ceil(1_000))),
+            changes: bucket.is_some_and(|bucket| admin.has_change_feed(bucket)),
+            only_listed_regions: view.n == 0 && !view.regions.is_empty(),
+            placement: bucket.and_then(|bucket| admin.placement(bucket)),
+            view,
+        }
+    }
+
+    /// Returns the fields that a request can set.
+    pub(crate) fn settings(&self) -> serde_json::Map<String, serde_json::Value> {
+        let mut settings = serde_json::json!(self).as_object().cloned().unwrap_or_default();
+        settings.retain(|name, _| {
+            !READ_ONLY_FIELDS.contains(&name.as_str()) && name != "max_clock_drift" && name != "placement"
+        });
+        settings
+    }
+
+    /// Returns the settings that the bucket does not inherit. An unconfigured one inherits all, including n and mode.
+    pub(crate) fn own_settings(&self) -> serde_json::Map<String, serde_json::Value> {
+        let mut settings = self.settings();
+        settings.retain(|name, _| self.view.configured && !self.view.defaults.contains(name));
+        settings
+    }
 }
 
 /// Fields of [`BucketView`] that are informational and cannot be set.
@@ -188,25 +226,30 @@ pub struct BucketList {
     /// Members that did not report all their buckets. An unconfigured bucket stored only there may be missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub incomplete: Vec<String>,
+    /// The replicas of each bucket, by its name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub placements: BTreeMap<String, Placement>,
 }
 
 impl From<Buckets> for BucketList {
     fn from(Buckets { buckets }: Buckets) -> Self {
-        Self { buckets, incomplete: Vec::new() }
+        Self { buckets, ..Self::default() }
     }
 }
 
-/// The complete desired settings of a bucket. Omitted settings revert to the cluster default, except mode, role
-/// and changes, which are kept. Read-only fields are ignored, so a response can be edited and sent back.
+/// The complete desired settings of a bucket. Omitted settings revert to the cluster default, except mode, role,
+/// changes and `only_listed_regions`, which are kept. Read-only fields are ignored, so a response can be edited and sent
+/// back.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "BucketWish")]
 pub struct BucketSpec {
     /// Replication factor in each region not listed in `regions`.
-    #[schemars(range(min = 1))]
     pub n: Option<u32>,
     /// Replicas by region.
     pub regions: BTreeMap<String, u32>,
+    /// Whether only the regions in `regions` have replicas, even if others join later. `n` is then ignored.
+    pub only_listed_regions: Option<bool>,
     /// `siblings`, `lww`, `linearizable`, `counter`, `set` or `map`.
     #[schemars(extend("enum" = ["siblings", "lww", "linearizable", "counter", "set", "map", null]))]
     pub mode: Option<String>,
@@ -270,6 +313,8 @@ pub struct BucketSpec {
     etag: IgnoredAny,
     #[schemars(with = "serde_json::Value")]
     max_clock_drift: IgnoredAny,
+    #[schemars(with = "serde_json::Value")]
+    placement: IgnoredAny,
 }
 
 /// A consistency level in JSON: `"quorum"`, `"2"` or `2`.
@@ -309,8 +354,25 @@ impl BucketSpec {
         };
         let role = self.role.as_deref().map_or(Ok(now.role), |text| one_of("role", text, &ROLES))?;
         let n_in_region = self.regions.iter().map(|(region, n)| Ok((region.clone(), replicas("a region's n", *n)?)));
+        let only_listed = self.only_listed_regions.unwrap_or(now.has_only_listed_regions());
+        let n = match self.n {
+            _ if only_listed && self.regions.is_empty() => {
+                return Err(bad_parameter(
+                    "only_listed_regions=true needs a region with replicas, such as regions.eu=3",
+                ));
+            }
+            _ if only_listed => 0,
+            None => default.n,
+            Some(0) if now.has_only_listed_regions() => default.n,
+            Some(0) if !self.regions.is_empty() => {
+                return Err(bad_parameter(
+                    "n must be at least 1; to exclude the other regions, set only_listed_regions=true",
+                ));
+            }
+            Some(n) => replicas("n", n)?,
+        };
         Ok(BucketLayoutSpec {
-            n: self.n.map_or(Ok(default.n), |n| replicas("n", n))?,
+            n,
             n_in_region: n_in_region.collect::<Result<_, Error>>()?,
             mode: if self.stored_kind(now)? == BucketKind::LastWriteWins { Mode::Lww } else { Mode::Siblings },
             role,
@@ -458,6 +520,10 @@ pub trait BucketAdmin: Send + Sync {
     fn bucket(&self, bucket: &Bucket) -> Result<BucketView, Error>;
     /// Returns the settings specific to a cache bucket, or `None` for a store bucket. Does not block.
     fn cache_view(&self, _bucket: &Bucket) -> Option<CacheView> {
+        None
+    }
+    /// Returns the replicas that a bucket has. Does not block.
+    fn placement(&self, _bucket: &Bucket) -> Option<Placement> {
         None
     }
     /// Returns whether the bucket has `mode=linearizable`. Does not block.

@@ -13,6 +13,7 @@ mod faults;
 mod hints;
 pub mod layouts;
 mod nodes;
+mod placement;
 pub mod plans;
 pub mod progress;
 mod regions;
@@ -43,6 +44,7 @@ pub use faults::{DiskFault, DiskFaultView, FaultAdmin, FaultKind, FaultRequest, 
 pub use hints::{HintAdmin, HintTarget, HintsLeft, HintsView, HintsWaited};
 pub use layouts::LayoutAdmin;
 pub use nodes::{LatencyBucket, NodeEntry, NodeReport, NodesView, RequestCounts};
+pub use placement::{Overlap, Placement};
 pub use regions::{Reachability, RegionView, RegionsView};
 pub use repairs::{REPAIR_ID, RepairAdmin, RepairBegun, RepairRequest, RepairView, unknown_repair};
 pub use replicas::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};

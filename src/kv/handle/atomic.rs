@@ -31,7 +31,7 @@ impl BucketHandle {
     ///
     /// # #[tokio::main] async fn main() -> Result<(), HandleError> {
     /// let names = BucketHandle::new(MockKv::default(), "names")?;
-    /// names.configure(serde_json::json!({"mode": "linearizable"})).await?;
+    /// names.ensure(serde_json::json!({"mode": "linearizable"})).await?;
     /// let first = names.put_if_absent("ada", "user 1").await?;
     /// names.compare_and_set("ada", first, "user 2").await?;
     /// let stale = names.compare_and_set("ada", first, "user 3").await;
@@ -86,7 +86,7 @@ impl<C: Codec> BucketHandle<C> {
     ///
     /// # #[tokio::main] async fn main() -> Result<(), quorate::HandleError> {
     /// let stock = BucketHandle::new(MockKv::default(), "stock")?.json::<u32>();
-    /// stock.configure(serde_json::json!({"mode": "linearizable"})).await?;
+    /// stock.ensure(serde_json::json!({"mode": "linearizable"})).await?;
     /// stock.increment("tea", 3).await?;
     /// assert_eq!(stock.update_atomically("tea", |left| left?.checked_sub(2)).await?, Some(1));
     /// assert_eq!(stock.update_atomically("tea", |left| left?.checked_sub(2)).await?, None);

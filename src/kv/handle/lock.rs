@@ -41,7 +41,7 @@ impl<C> BucketHandle<C> {
     ///
     /// # #[tokio::main] async fn main() -> Result<(), quorate::HandleError> {
     /// let locks = BucketHandle::new(MockKv::default(), "locks")?;
-    /// locks.configure(serde_json::json!({"mode": "linearizable"})).await?;
+    /// locks.ensure(serde_json::json!({"mode": "linearizable"})).await?;
     /// let guard = locks.lock("leader", Duration::from_secs(10)).await?;
     /// tokio::select! {
     ///     biased;

@@ -16,7 +16,7 @@ impl BucketHandle {
     ///
     /// # #[tokio::main] async fn main() -> Result<(), quorate::HandleError> {
     /// let likes = BucketHandle::new(MockKv::default(), "likes")?.counters();
-    /// likes.configure(serde_json::json!({"mode": "counter"})).await?;
+    /// likes.ensure(serde_json::json!({"mode": "counter"})).await?;
     /// likes.increment("post-1", 2).await?;
     /// assert_eq!(likes.get("post-1").await?, Some(2));
     /// # Ok(()) }

@@ -168,9 +168,17 @@ impl<C> BucketHandle<C> {
         self.replace(key, None).await
     }
 
-    /// Replaces the bucket's settings for the whole cluster, for example with `json!({"role": "cache", "ttl": "5m"})`.
-    /// Omitted settings revert to their defaults. A change needs a majority of the members; repeating the settings that
-    /// the node already has does not.
+    /// Creates the bucket if needed, and changes only the given settings, such as `json!({"role": "cache", "ttl": "5m"})`.
+    /// A null resets one. Call this at startup: it keeps an operator's other settings, and if the node already has the
+    /// given ones, it writes nothing and needs neither a majority nor the manage right.
+    pub async fn ensure(&self, settings: serde_json::Value) -> Result<(), HandleError> {
+        let result = self.kv.ensure_bucket(self.bucket.clone(), settings).await;
+        self.defaults.clear();
+        Ok(result?)
+    }
+
+    /// Replaces all of the bucket's settings: unlike with [`ensure`](Self::ensure), omitted ones revert to their defaults.
+    /// A change needs a majority of the members; repeating the settings that the node already has does not.
     pub async fn configure(&self, settings: serde_json::Value) -> Result<(), HandleError> {
         let attempt = || self.kv.configure_bucket(self.bucket.clone(), settings.clone());
         let result = match attempt().await {

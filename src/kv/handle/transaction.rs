@@ -45,7 +45,7 @@ impl<C> BucketHandle<C> {
     ///
     /// # #[tokio::main] async fn main() -> Result<(), HandleError> {
     /// let accounts = BucketHandle::new(MockKv::default(), "accounts")?.json::<u64>();
-    /// accounts.configure(serde_json::json!({"mode": "linearizable"})).await?;
+    /// accounts.ensure(serde_json::json!({"mode": "linearizable"})).await?;
     /// accounts.put("ada", &100).await?;
     /// let transfer = accounts.transaction(|tx| async move {
     ///     let Some(left) = tx.get("ada").await?.unwrap_or(0).checked_sub(30) else { return Ok(false) };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::kv::admin::{BucketRules, BucketValues, BucketView, DEFAULT_CACHE_TTL};
 use crate::kv::defaults::parse_spec;
+use crate::kv::ensure::Settings;
 use crate::kv::{BucketDefaults, Error, ErrorCode};
 use crate::protocol::causality::DriftRule;
 use crate::protocol::ring::{BucketKind, BucketSettings};
@@ -16,6 +17,8 @@ pub(super) struct MockBuckets {
     settings: BTreeMap<Bucket, (BucketSettings, BucketValues)>,
     /// The backing bucket of each cache that has one.
     backing: BTreeMap<Bucket, Bucket>,
+    /// The settings as they were given.
+    documents: BTreeMap<Bucket, Settings>,
 }
 
 impl MockBuckets {
@@ -25,9 +28,11 @@ impl MockBuckets {
         settings: serde_json::Value,
         has_data: bool,
     ) -> Result<(), Error> {
+        let document = settings.as_object().cloned().unwrap_or_default();
         let (spec, (current, _)) = (parse_spec(settings)?, self.settings(&bucket));
         let wanted = spec.layout_settings(&current, &BucketSettings::default())?;
-        let values = spec.values(&BucketRules::BUILT_IN, wanted.n.into())?;
+        let replicas = wanted.n_in_region.iter().map(|(_, n)| *n).fold(wanted.n, u8::max);
+        let values = spec.values(&BucketRules::BUILT_IN, replicas.into())?;
         let kind = spec.kind(&current)?;
         let current_mode = current.kind().special_mode();
         if current_mode != kind.special_mode() && (current_mode.is_some() || has_data) {
@@ -41,8 +46,13 @@ impl MockBuckets {
             Some(backing) => self.backing.insert(bucket.clone(), backing),
             None => self.backing.remove(&bucket),
         };
+        self.documents.insert(bucket.clone(), document);
         self.settings.insert(bucket, (settings, values));
         Ok(())
+    }
+
+    pub(super) fn document(&self, bucket: &Bucket) -> Settings {
+        self.documents.get(bucket).cloned().unwrap_or_default()
     }
 
     /// Returns the object that a request for `id` reads or writes. A cache with a backing bucket keeps no copy.

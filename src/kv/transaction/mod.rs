@@ -22,7 +22,7 @@ use crate::protocol::types::{Bucket, Key, ObjectId, Trace, Wall};
 ///
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let (kv, users) = (MockKv::default(), Bucket::new("users")?);
-/// kv.configure_bucket(users.clone(), serde_json::json!({"mode": "linearizable"})).await?;
+/// kv.ensure_bucket(users.clone(), serde_json::json!({"mode": "linearizable"})).await?;
 /// let sign_up = TransactionRequest::new(users)
 ///     .require(Key::new("email/ada@example.com")?, Condition::Absent)
 ///     .put(Key::new("email/ada@example.com")?, "ada")

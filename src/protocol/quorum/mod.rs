@@ -12,6 +12,7 @@ mod fallbacks;
 mod get;
 mod level;
 pub mod list;
+pub(crate) mod overlap;
 mod put;
 mod requirement;
 mod tally;

@@ -202,8 +202,8 @@ pub(crate) fn set_with_kind(
     }
     let id = if before.is_configured() { before.id } else { kind.id_bits() | (newest.version() + 1) };
     let generation = before.generation + u64::from(!before.is_configured() && kind.special_mode().is_some());
-    let BucketLayoutSpec { n, mode, role, .. } = *wanted;
-    let mut after = BucketSettings { id, generation, n, n_in_region, mode, role };
+    let mut after = BucketSettings { id, generation, mode: wanted.mode, role: wanted.role, ..before.clone() };
+    after.set_replica_counts(wanted.n, n_in_region);
     after.set_changes(changes.unwrap_or(before.feed().is_some()));
     if *before == after { Ok(None) } else { successor_with_bucket(newest, bucket, after).map(Some) }
 }
@@ -238,7 +238,9 @@ fn validate_replica_counts(
         let right = (least..=most).contains(&got);
         if right { Ok(()) } else { Err(BucketError::Replicas { what: what.to_owned(), least, most, got }) }
     };
-    number("n", 1, wanted.n)?;
+    if wanted.n > 0 || wanted.n_in_region.is_empty() {
+        number("n", 1, wanted.n)?;
+    }
     let mut regions = wanted.n_in_region.clone();
     regions.sort();
     for (index, (region, n)) in regions.iter().enumerate() {

@@ -145,7 +145,7 @@ pub fn check_buckets_keep_owners(newest: &Layout, next: &Layout) -> Result<(), S
         buckets,
         first: (*first).clone(),
         region: region.to_owned(),
-        n: next.settings(first).n,
+        n: Some(next.settings(first).n).filter(|n| *n > 0).unwrap_or(next.spec().default_bucket.n),
     })
 }
 
@@ -282,7 +282,9 @@ pub(crate) fn has_same_placement(base: &Layout, layout: &Layout) -> bool {
 }
 
 fn with_n_of(settings: &BucketSettings, before: &BucketSettings) -> BucketSettings {
-    BucketSettings { n: before.n, n_in_region: before.n_in_region.clone(), ..settings.clone() }
+    let mut settings = settings.clone();
+    settings.set_replica_counts(before.n, before.n_in_region.clone());
+    settings
 }
 
 /// Returns the content of `newest` as the next version.

@@ -17,8 +17,13 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_KINDS: u8 = 2;
 /// The same encoding, for a layout with a bucket that may hold locks, which older releases would ignore.
 const FORMAT_WITH_TRANSACTIONS: u8 = 3;
+/// The same encoding, for a layout with a bucket that has only listed regions, or left a region while it was empty.
+const FORMAT_WITH_EXCLUSIONS: u8 = 4;
 
 fn format_of(buckets: &BTreeMap<Bucket, BucketSettings>) -> u8 {
+    if buckets.values().any(BucketSettings::needs_format_4) {
+        return FORMAT_WITH_EXCLUSIONS;
+    }
     if buckets.values().any(BucketSettings::has_transactions) {
         return FORMAT_WITH_TRANSACTIONS;
     }
@@ -123,7 +128,7 @@ fn put_settings(out: &mut BytesMut, settings: &BucketSettings) {
 pub(super) fn decode(bytes: &[u8]) -> Result<LayoutSpec, LayoutError> {
     let mut from = Reader(bytes);
     let format = from.u8()?;
-    if !(FORMAT..=FORMAT_WITH_TRANSACTIONS).contains(&format) {
+    if !(FORMAT..=FORMAT_WITH_EXCLUSIONS).contains(&format) {
         return Err(LayoutError::Format(format));
     }
     let version = from.u64()?;

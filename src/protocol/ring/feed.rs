@@ -3,6 +3,7 @@
 //! [`BucketSettings`] is a released type, so the setting is stored in [`FEED_BITS`] of the bucket's ID: a flag, and the
 //! number of times that the feed has been started.
 
+use super::exclusion::WAS_EMPTY;
 use super::live::settings_of;
 use super::risk::ReplicaShortfall;
 use super::transactions::TRANSACTIONS;
@@ -26,7 +27,8 @@ pub(crate) struct FeedId {
 impl BucketSettings {
     /// Returns the bucket's change feed, if it has `changes=true`.
     pub(crate) fn feed(&self) -> Option<FeedId> {
-        (self.id & ENABLED != 0).then_some(FeedId { bucket_id: self.id & !TRANSACTIONS, generation: self.generation })
+        (self.id & ENABLED != 0)
+            .then_some(FeedId { bucket_id: self.id & !(TRANSACTIONS | WAS_EMPTY), generation: self.generation })
     }
 
     /// Sets `changes`. Enabling it starts a new feed.

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::exclusion::WAS_EMPTY;
 use super::feed::FEED_BITS;
 use super::transactions::TRANSACTIONS;
 use super::{BucketSettings, Layout, Mode, Role};
@@ -13,7 +14,7 @@ use crate::protocol::causality::MergeRules;
 use crate::protocol::causality::mergeable::DataType;
 
 /// The bits of a bucket ID that hold a kind which has no [`Mode`]. Such a bucket's mode is `Siblings`.
-const KIND_BITS: u64 = 0x1f << 56;
+const KIND_BITS: u64 = 0x0f << 56;
 const LINEARIZABLE: u64 = 1 << 56;
 const COUNTER: u64 = 2 << 56;
 const SET: u64 = 3 << 56;
@@ -110,7 +111,7 @@ impl BucketSettings {
 
     /// Returns the ID under which the bucket's other settings are gossiped. It rises when a bucket is created again.
     pub(crate) const fn gossip_id(&self) -> u64 {
-        self.id & !(KIND_BITS | FEED_BITS | TRANSACTIONS)
+        self.id & !(KIND_BITS | FEED_BITS | TRANSACTIONS | WAS_EMPTY)
     }
 
     /// Returns the `mode` setting.

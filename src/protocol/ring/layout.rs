@@ -102,7 +102,7 @@ pub struct BucketSettings {
     pub id: u64,
     /// Part of every stored key; raised by purge and delete.
     pub generation: u64,
-    /// Replicas in every region that `n_in_region` does not name; at least 1.
+    /// Replicas in every region that `n_in_region` does not name. It is 0 for a bucket with `only_listed_regions`.
     pub n: u8,
     /// Replicas by region: sorted, unique; 0 keeps the bucket out of a region.
     pub n_in_region: Vec<(String, u8)>,
@@ -468,7 +468,7 @@ fn check_owners(spec: &LayoutSpec, table: &RegionOwners) -> Result<(), LayoutErr
 
 fn check_settings(settings: &BucketSettings) -> Result<(), LayoutError> {
     let regions = &settings.n_in_region;
-    let sound = settings.n >= 1
+    let sound = (settings.n >= 1 || settings.id != 0 && !regions.is_empty())
         && regions.len() <= usize::from(u8::MAX)
         && regions.iter().all(|(region, _)| fits_text_limit(region))
         && regions.is_sorted_by(|a, b| a.0 < b.0);

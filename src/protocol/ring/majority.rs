@@ -31,7 +31,6 @@ impl Layout {
     }
 
     /// Like [`Layout::check_majority_without`], for one bucket.
-    #[cfg(feature = "backup")]
     pub(crate) fn check_bucket_without(&self, bucket: &Bucket, absent: &BTreeSet<StoreId>) -> Result<(), NoMajority> {
         let settings = self.settings(bucket);
         if settings.kind().is_cache() { Ok(()) } else { self.check_majority(Some(bucket), settings, absent) }

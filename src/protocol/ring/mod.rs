@@ -34,6 +34,7 @@ mod compat;
 pub mod confirmation;
 #[cfg(not(feature = "unstable"))]
 pub(crate) mod confirmation;
+pub(crate) mod exclusion;
 mod feed;
 mod grid;
 pub(crate) mod hold;

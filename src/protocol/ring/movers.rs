@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::change::has_same_placement;
+use super::exclusion::has_nothing_to_move;
 use super::live::{LayoutReplicaSet, replicas_of, settings_of};
 use super::sync::{must_resync, placements};
 use super::{Chain, ChainView, Layout};
@@ -35,6 +36,9 @@ impl Movers {
         }
         let is_usable = |store| !removed.contains(&store) && newer.member_by_store(store).is_some();
         for bucket in stored_placements(&[older.clone(), newer.clone()]) {
+            if has_nothing_to_move(older, newer, bucket.as_ref()) {
+                continue;
+            }
             for partition in newer.grid().partitions() {
                 if ordered_owners(older, partition, bucket.as_ref()).eq(ordered_owners(
                     newer,

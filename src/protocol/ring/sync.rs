@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::change::has_same_placement;
+use super::exclusion::has_nothing_to_move;
 use super::live::{ChainView, LayoutReplicaSet, replicas_of, settings_of};
 use super::movers::{has_same_replicas, sources_of};
 use super::{Chain, Layout};
@@ -90,9 +91,10 @@ pub fn placements(live: &[Layout]) -> Vec<Option<Bucket>> {
     let configured: BTreeSet<&Bucket> = live.iter().flat_map(|layout| layout.spec().buckets.keys()).collect();
     let distinct = configured.into_iter().filter(|bucket| {
         let counts = counts(Some(bucket));
-        // A cache moves no data, so it must not represent a store.
-        let is_cache = |layout: &Layout| layout.settings(bucket).kind().is_cache();
-        counts != default && seen.insert((counts, live.iter().map(is_cache).collect::<Vec<_>>()))
+        // A cache or an empty bucket moves no data, so it must not represent one that does.
+        let is_exempt =
+            |layout: &Layout| (layout.settings(bucket).kind().is_cache(), layout.settings(bucket).was_empty());
+        counts != default && seen.insert((counts, live.iter().map(is_exempt).collect::<Vec<_>>()))
     });
     std::iter::once(None).chain(distinct.cloned().map(Some)).collect()
 }
@@ -215,7 +217,7 @@ impl ChainView<'_> {
                 continue;
             }
             let before = replicas_of(older, partition, bucket);
-            if has_same_replicas(&before, &replicas) {
+            if has_same_replicas(&before, &replicas) || has_nothing_to_move(older, layout, bucket) {
                 counted = older;
                 continue;
             }

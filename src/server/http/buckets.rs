@@ -28,6 +28,8 @@ pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
     let with_data = call.query.boolean("all")?.unwrap_or(false);
     let mut all = if with_data { admin.all_buckets(timeout).await? } else { admin.buckets()?.into() };
     all.buckets.retain(|view| call.caller.can_see(&view.bucket));
+    let placement = |view: &BucketView| Some((view.bucket.clone(), admin.placement(&Bucket::new(&view.bucket).ok()?)?));
+    all.placements = all.buckets.iter().filter_map(placement).collect();
     json(&all)
 }
 
@@ -90,12 +92,7 @@ fn purge_problem(mut error: Error, before: u64) -> Problem {
 }
 
 fn bucket_response(admin: &dyn BucketAdmin, status: StatusCode, view: BucketView) -> Result<Reply, Problem> {
-    let bucket = Bucket::new(&view.bucket).ok();
-    let cache = bucket.as_ref().and_then(|bucket| admin.cache_view(bucket));
-    let changes = bucket.as_ref().is_some_and(|bucket| admin.has_change_feed(bucket));
-    let drift = bucket.and_then(|bucket| admin.lock_clock_drift(&bucket));
-    let max_clock_drift = drift.map(|drift| format!("{}ms", drift.as_micros().div_ceil(1_000)));
-    let details = BucketDetails { view, cache, max_clock_drift, changes };
+    let details = BucketDetails::new(admin, view);
     let mut response: Reply = json(&details)?;
     *response.status_mut() = status;
     if let Some(tag) = details.view.etag.as_ref().and_then(|tag| HeaderValue::try_from(format!("\"{tag}\"")).ok()) {

@@ -39,11 +39,29 @@ async fn contract(kv: &dyn Kv, open: impl Fn(&str) -> Result<BucketHandle, Handl
     assert_eq!((defaults.r, defaults.w), (Level::One, Level::All));
     let error = open("plain").configure(json!({"colour": 1})).await.unwrap_err();
     assert!(error.to_string().contains("colour"), "{error}");
+    ensure_keeps_other_settings(kv, &open("ensured")).await;
     update_merges_siblings(kv, &open("plain")).await;
     fixed_expiry_applies(kv).await;
 
     open("front").configure(json!({"role": "cache", "backing": "strict"})).await.unwrap();
     writes_replace(&open("front")).await;
+}
+
+async fn ensure_keeps_other_settings(kv: &dyn Kv, bucket: &BucketHandle) {
+    let levels = async || {
+        let defaults = kv.bucket_defaults(Bucket::new("ensured").unwrap(), TIMEOUT).await.unwrap();
+        (defaults.r, defaults.w)
+    };
+    let at_startup = json!({"r": "one", "ttl": 3600});
+    let (first, second) = tokio::join!(bucket.ensure(at_startup.clone()), bucket.ensure(json!({"w": "all"})));
+    first.and(second).unwrap();
+    assert_eq!(levels().await, (Level::One, Level::All));
+    bucket.ensure(at_startup).await.unwrap();
+    assert_eq!(levels().await, (Level::One, Level::All));
+    bucket.ensure(json!({"r": null})).await.unwrap();
+    assert_eq!(levels().await, (Level::Quorum, Level::All));
+    let error = bucket.ensure(json!({"colour": 1})).await.unwrap_err();
+    assert!(error.to_string().contains("colour"), "{error}");
 }
 
 async fn fixed_expiry_applies(kv: &dyn Kv) {

@@ -11,13 +11,13 @@ use crate::cli::support::export_format::ExportedSettings;
 use crate::cli::support::output::{Exit, Failure, note, warn};
 use crate::client::Client;
 use crate::kv::ErrorCode;
-use crate::kv::admin::{BucketDetails, BucketView, Precondition, READ_ONLY_FIELDS};
+use crate::kv::admin::{BucketDetails, BucketView, Precondition};
 use crate::protocol::ring::{BucketKind, BucketSettings};
 use crate::protocol::types::Bucket;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The settings that a smaller cluster, or one with other regions, may refuse.
-const PLACEMENT: [&str; 4] = ["n", "regions", "r", "w"];
+const PLACEMENT: [&str; 5] = ["n", "regions", "only_listed_regions", "r", "w"];
 
 pub(super) struct Target<'a> {
     client: &'a Client,
@@ -96,7 +96,7 @@ impl<'a> Target<'a> {
                 if matches!(error.code, ErrorCode::BadParameter | ErrorCode::LayoutRefused) && portable != settings =>
             {
                 let text = format!(
-                    "{bucket} gets this cluster's n, r and w, because the backup's were refused: {}",
+                    "{bucket} gets this cluster's replica counts in all regions, and its r and w, because the backup's were refused: {}",
                     error.detail
                 );
                 create(portable).await.inspect(|_| warn("note:", &text))
@@ -116,12 +116,12 @@ impl<'a> Target<'a> {
     fn settings(&self, defaults: &BucketView) -> Map<String, Value> {
         let original = self.original();
         let recorded = self.recorded();
-        let mut settings = serde_json::json!(recorded).as_object().cloned().unwrap_or_default();
+        let mut settings = recorded.map(BucketDetails::settings).unwrap_or_default();
         let (followed, defaults) =
             (recorded.map_or(&[][..], |details| &details.view.defaults), serde_json::json!(defaults));
         settings.retain(|name, value| {
             let is_own = !followed.contains(name) || value.as_u64() > defaults[name].as_u64();
-            is_own && !value.is_null() && !READ_ONLY_FIELDS.contains(&name.as_str()) && name != "max_clock_drift"
+            is_own && !value.is_null()
         });
         // During a change of replica counts, the layout has those that reads still used.
         let n = recorded.map_or(original.n, |details| details.view.n);

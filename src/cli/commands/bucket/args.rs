@@ -32,8 +32,8 @@ Examples:
 const SET: &str = "\
 Settings: n, regions.REGION (replica counts); mode (siblings, lww, linearizable, counter, set, map; fixed at
 creation); r, w (default consistency levels); blind_writes (sibling, reject, overwrite); max_value, max_object (sizes
-such as 64KiB); max_siblings; ttl (60s, 7d, never); sloppy, changes (true, false). The value `default` resets a setting.
-Omitted settings are unchanged.
+such as 64KiB); max_siblings; ttl (60s, 7d, never); sloppy, changes, only_listed_regions (true, false). The value
+`default` resets a setting. Omitted settings are unchanged.
 
 Caches: role=cache creates an in-memory cache. It can load misses from an origin (a URL with {key}) or a backing store
 bucket. Its other settings are stale_while_revalidate, stale_if_error, negative_ttl, origin_timeout (times) and
@@ -46,6 +46,7 @@ Examples:
   quorate bucket set orders n=5
   quorate bucket set orders w=all blind_writes=reject
   quorate bucket set orders changes=true              keep a change feed
+  quorate bucket set users regions.eu=3 only_listed_regions=true
   quorate bucket set sessions mode=lww
   quorate bucket set locks mode=linearizable
   quorate bucket set carts mode=set                   change its keys with `quorate patch`

@@ -8,38 +8,36 @@
 //! outcome is never retried, because a second one could remove data written in between.
 
 mod args;
+mod render;
 
 use std::convert::Infallible;
 use std::time::Duration;
 
-use comfy_table::Cell;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::cli::config;
 use crate::cli::support::args::Format;
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::BUCKET_NAME_ADVICE;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, note, print, size, table};
+use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, note, print};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
-use crate::kv::admin::{BucketDetails, BucketView, Buckets, CacheView, Precondition, READ_ONLY_FIELDS};
+use crate::kv::admin::{BucketDetails, BucketView, Precondition};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::Env;
-use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{Bucket, Mono, parse};
 pub(super) use args::{BUCKET, BucketArgs};
 use args::{BucketCommand, ListArgs, PurgeOrDeleteArgs, SetArgs, ShowArgs};
+use render::{exclusion_note, render_bucket, render_bucket_table};
 
 /// Delay between retries and between progress polls. Also the minimum timeout of a retry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-const CLUSTER_DEFAULT: &str = "the cluster's default";
 
 /// Minimum timeout of `bucket list`, for which every member scans its index.
 const MIN_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Setting names accepted by `bucket set`.
-const SETTINGS: [&str; 20] = [
+const SETTINGS: [&str; 21] = [
     "n",
     "regions.REGION",
     "mode",
@@ -53,6 +51,7 @@ const SETTINGS: [&str; 20] = [
     "max_value",
     "max_siblings",
     "max_object",
+    "only_listed_regions",
     "origin",
     "backing",
     "stale_while_revalidate",
@@ -108,10 +107,7 @@ async fn list(args: ListArgs) -> Result<(), Failure> {
     }
     match args.reach.output {
         Some(Format::Json) => print(&json(&listed)?),
-        other => {
-            let buckets = Buckets { buckets: listed.buckets };
-            print(render_bucket_table(&buckets, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes())
-        }
+        other => print(render_bucket_table(&listed, other == Some(Format::Wide), OutputStyle::stdout()).as_bytes()),
     }
 }
 
@@ -130,8 +126,9 @@ async fn set(args: SetArgs) -> Result<(), Failure> {
     let before =
         client.bucket_details(&bucket, args.reach.timeout).await.map_err(|error| Failure::from_read_error(&error))?;
     let done = if before.view.configured { "changed" } else { "created" };
-    let after = with_progress(&client, &bucket, set_until_done(&client, &bucket, &args, before)).await?;
+    let after = with_progress(&client, &bucket, set_until_done(&client, &bucket, &args, before.clone())).await?;
     report_change(&after.view, done);
+    exclusion_note(&before, &after).inspect(|text| note(text));
     print_bucket(&after, args.reach.output)
 }
 
@@ -233,28 +230,16 @@ fn report_change(view: &BucketView, done: &str) {
 }
 
 fn print_bucket(details: &BucketDetails, format: Option<Format>) -> Result<(), Failure> {
-    match (format, &details.cache) {
-        (Some(Format::Json), _) => print(&json(details)?),
-        (_, Some(cache)) => print(render_cache(&details.view, cache).as_bytes()),
-        (_, None) => print(render_bucket(&details.view, details.changes).as_bytes()),
+    match format {
+        Some(Format::Json) => print(&json(details)?),
+        _ => print(render_bucket(details).as_bytes()),
     }
 }
 
 /// Builds the request body by applying `NAME=VALUE` settings to the bucket's current configuration.
 fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, Failure> {
     let usage = |text: String| Failure::new(Exit::Usage, text, "`quorate bucket set --help` lists the valid settings");
-    let mut document = match serde_json::to_value(before) {
-        Ok(Value::Object(members)) => members,
-        _ => Map::new(),
-    };
-    document.retain(|name, _| {
-        let is_read_only = READ_ONLY_FIELDS.contains(&name.as_str()) || name == "max_clock_drift";
-        !is_read_only && !before.view.defaults.iter().any(|unset| unset == name)
-    });
-    if !before.view.configured {
-        // An unconfigured bucket inherits everything, including n and mode.
-        document.clear();
-    }
+    let mut document = before.own_settings();
     for setting in settings {
         let (name, text) = setting
             .split_once('=')
@@ -279,8 +264,8 @@ fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, 
             _ if !SETTINGS.contains(&name) => {
                 return Err(usage(format!("unknown bucket setting {name:?}; valid settings: {}", SETTINGS.join(", "))));
             }
-            // An omitted `changes` is kept, not reset.
-            "changes" if text == "default" => false.into(),
+            // A node keeps these if they are omitted.
+            "changes" | "only_listed_regions" if text == "default" => false.into(),
             _ if text == "default" => {
                 document.remove(name);
                 continue;
@@ -291,7 +276,9 @@ fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, 
                 Ok(bytes) => bytes.into(),
                 Err(_) => config::size(text).map_err(|error| usage(format!("{name} {error}")))?.into(),
             },
-            "sloppy" | "changes" => parse::boolean(text).map_err(|error| usage(format!("{name} {error}")))?.into(),
+            "sloppy" | "changes" | "only_listed_regions" => {
+                parse::boolean(text).map_err(|error| usage(format!("{name} {error}")))?.into()
+            }
             _ => text.into(),
         };
         document.insert(name.to_owned(), value);
@@ -299,110 +286,11 @@ fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, 
     Ok(Value::Object(document))
 }
 
-fn regions(view: &BucketView) -> String {
-    let each: Vec<String> = view.regions.iter().map(|(region, n)| format!("{region}={n}")).collect();
-    if each.is_empty() { "-".to_owned() } else { each.join(" ") }
-}
-
-fn render_bucket_table(buckets: &Buckets, wide: bool, paint: OutputStyle) -> String {
-    if buckets.buckets.is_empty() {
-        return "No buckets found.\n".to_owned();
-    }
-    let rows = buckets.buckets.iter().map(|view| {
-        let mut row = vec![
-            Cell::new(&view.bucket),
-            Cell::new(view.n),
-            Cell::new(if view.kind().is_some_and(BucketKind::is_cache) { &view.role } else { &view.mode }),
-            Cell::new(&view.r),
-            Cell::new(&view.w),
-            Cell::new(&view.blind_writes),
-        ];
-        if wide {
-            row.extend([
-                Cell::new(regions(view)),
-                Cell::new(view.ttl.as_deref().unwrap_or("never")),
-                Cell::new(size(view.max_value)),
-                Cell::new(view.max_siblings),
-                Cell::new(size(view.max_object)),
-                Cell::new(view.generation),
-            ]);
-        }
-        row
-    });
-    let mut header = vec!["BUCKET", "N", "MODE", "R", "W", "BLIND WRITES"];
-    if wide {
-        header.extend(["REGIONS", "TTL", "MAX VALUE", "MAX SIBLINGS", "MAX OBJECT", "GENERATION"]);
-    }
-    table(&header, rows.collect(), paint)
-}
-
-/// Formats a size in the largest unit that divides it exactly, so that `bucket set` can parse it.
-fn format_exact_size(bytes: u64) -> String {
-    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB"), (0, "B")];
-    let whole = units.iter().find(|(shift, _)| bytes > 0 && bytes.trailing_zeros() >= *shift);
-    whole.map_or_else(|| "0B".into(), |(shift, unit)| format!("{}{unit}", bytes >> shift))
-}
-
-fn render_bucket(view: &BucketView, changes: bool) -> String {
-    let mut lines = vec![
-        ("n", view.n.to_string()),
-        ("regions", regions(view)),
-        ("mode", view.mode.clone()),
-        ("r", view.r.clone()),
-        ("w", view.w.clone()),
-        ("blind_writes", view.blind_writes.clone()),
-        ("sloppy", view.sloppy.to_string()),
-        ("ttl", view.ttl.clone().unwrap_or_else(|| "never".to_owned())),
-        ("max_value", format_exact_size(view.max_value)),
-        ("max_siblings", view.max_siblings.to_string()),
-        ("max_object", format_exact_size(view.max_object)),
-        ("generation", view.generation.to_string()),
-    ];
-    lines.extend(changes.then(|| ("changes", true.to_string())));
-    render_settings(view, CLUSTER_DEFAULT, &lines)
-}
-
-fn render_cache(view: &BucketView, cache: &CacheView) -> String {
-    let mut lines = vec![("role", view.role.clone())];
-    lines.extend(cache.origin.clone().map(|origin| ("origin", origin)));
-    if let Some(backing) = &cache.backing {
-        lines.extend([("backing", backing.clone()), ("r", view.r.clone()), ("w", view.w.clone())]);
-    }
-    lines.extend([
-        ("n", view.n.to_string()),
-        ("regions", regions(view)),
-        ("ttl", view.ttl.clone().unwrap_or_default()),
-        ("ttl_jitter", format!("{}%", cache.ttl_jitter)),
-        ("negative_ttl", cache.negative_ttl.clone()),
-        ("stale_while_revalidate", cache.stale_while_revalidate.clone()),
-        ("stale_if_error", cache.stale_if_error.clone()),
-        ("origin_timeout", cache.origin_timeout.clone()),
-        ("max_value", format_exact_size(view.max_value)),
-        ("generation", view.generation.to_string()),
-    ]);
-    render_settings(view, if cache.backing.is_some() { "from the backing bucket" } else { CLUSTER_DEFAULT }, &lines)
-}
-
-/// Aligns settings in two columns, and marks the unset ones with `inherited`.
-fn render_settings(view: &BucketView, inherited: &str, lines: &[(&str, String)]) -> String {
-    let width = lines.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    let line = |(name, value): &(&str, String)| {
-        let default =
-            if view.defaults.iter().any(|unset| unset == name) { format!("  ({inherited})") } else { String::new() };
-        format!("{name:<width$}  {value}{default}\n")
-    };
-    let mut text: String = lines.iter().map(line).collect();
-    if !view.waits_for.is_empty() {
-        text += &format!("layout {} waits for {}\n", view.layout, view.waits_for.join(", "));
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn view() -> BucketView {
+    pub(super) fn view() -> BucketView {
         BucketView {
             bucket: "orders".into(),
             configured: true,
@@ -422,13 +310,20 @@ mod tests {
         }
     }
 
+    pub(super) fn details(view: BucketView) -> BucketDetails {
+        BucketDetails {
+            view,
+            cache: None,
+            max_clock_drift: None,
+            changes: false,
+            only_listed_regions: false,
+            placement: None,
+        }
+    }
+
     fn document(before: &BucketView, settings: &[&str]) -> Result<Value, String> {
         let settings: Vec<String> = settings.iter().map(|text| (*text).to_owned()).collect();
-        apply_settings(
-            &BucketDetails { view: before.clone(), cache: None, max_clock_drift: None, changes: false },
-            &settings,
-        )
-        .map_err(|failure| {
+        apply_settings(&details(before.clone()), &settings).map_err(|failure| {
             assert_eq!(failure.exit, Exit::Usage);
             failure.text
         })
@@ -460,22 +355,5 @@ mod tests {
         assert_error("n=five", "n must be a number, got \"five\"");
         assert_error("max_value=1M", "max_value must be a size such as 512B");
         assert_error("sloppy=maybe", "sloppy must be true or false");
-    }
-
-    #[test]
-    fn renders_bucket_table_and_details() {
-        let plain = OutputStyle::plain();
-        let buckets = Buckets { buckets: vec![view()] };
-        let lines = ["BUCKET  N  MODE      R       W    BLIND WRITES", "orders  3  siblings  quorum  all  reject"];
-        assert_eq!(render_bucket_table(&buckets, false, plain), lines.join("\n") + "\n");
-        assert!(render_bucket_table(&buckets, true, plain).lines().next().unwrap().ends_with("GENERATION"));
-        assert!(render_bucket_table(&Buckets::default(), false, plain).starts_with("No buckets"));
-        let text = render_bucket(&BucketView { waits_for: vec!["n3".into()], ..view() }, false);
-        assert!(text.contains("r             quorum  (the cluster's default)\nw             all\n"), "{text}");
-        assert!(text.contains("max_value     1KiB  (the"), "{text}");
-        assert!(text.ends_with("layout 7 waits for n3\n"));
-        for bytes in [0, 1, 1000, 1024, 64 << 10, 1 << 20, 3 << 30] {
-            assert_eq!(config::size(&format_exact_size(bytes)), Ok(usize::try_from(bytes).unwrap()));
-        }
     }
 }

@@ -24,6 +24,16 @@ impl Extension for TransactionProbe {
     type Reply = ();
 }
 
+/// Asks a joiner whether it reads format version 4. An older node reports the message as unsupported.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ExclusionProbe {}
+
+impl Extension for ExclusionProbe {
+    const NAME: &'static str = "exclusion.supported";
+    const MEMBERS_ONLY: bool = false;
+    type Reply = ();
+}
+
 /// Asks a joiner how much data it can store.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct QueryFreeSpace {}

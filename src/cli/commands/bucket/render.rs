@@ -1,0 +1,191 @@
+//! Formats buckets for a terminal.
+
+use std::collections::BTreeMap;
+
+use comfy_table::Cell;
+
+use crate::cli::support::output::{OutputStyle, size, table};
+use crate::kv::admin::{BucketDetails, BucketList, BucketView, CacheView, Overlap, Placement};
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::escape;
+
+fn counts(by_region: &BTreeMap<String, u8>) -> String {
+    let each: Vec<String> = by_region.iter().map(|(region, n)| format!("{}={n}", escape::field(region))).collect();
+    if each.is_empty() { "-".to_owned() } else { each.join(" ") }
+}
+
+pub(super) fn render_bucket_table(buckets: &BucketList, wide: bool, paint: OutputStyle) -> String {
+    if buckets.buckets.is_empty() {
+        return "No buckets found.\n".to_owned();
+    }
+    let has_regions = buckets.placements.values().any(|placement| placement.replicas.len() > 1);
+    let rows = buckets.buckets.iter().map(|view| {
+        let placement = buckets.placements.get(&view.bucket);
+        let mut row = vec![
+            Cell::new(&view.bucket),
+            Cell::new(placement.map_or(u32::from(view.n), |placement| placement.total)),
+            Cell::new(if view.kind().is_some_and(BucketKind::is_cache) { &view.role } else { &view.mode }),
+            Cell::new(&view.r),
+            Cell::new(&view.w),
+            Cell::new(&view.blind_writes),
+            Cell::new(match placement.and_then(|placement| placement.overlap) {
+                Some(Overlap::Everywhere) => "yes",
+                Some(Overlap::InRegion) => "in one region",
+                Some(Overlap::Nowhere) => "no",
+                None => "-",
+            }),
+        ];
+        if wide || has_regions {
+            row.push(Cell::new(counts(placement.map_or(&view.regions, |placement| &placement.replicas))));
+        }
+        if wide {
+            row.extend([
+                Cell::new(view.ttl.as_deref().unwrap_or("never")),
+                Cell::new(size(view.max_value)),
+                Cell::new(view.max_siblings),
+                Cell::new(size(view.max_object)),
+                Cell::new(view.generation),
+            ]);
+        }
+        row
+    });
+    let mut header = vec!["BUCKET", "N", "MODE", "R", "W", "BLIND WRITES", "OVERLAP"];
+    header.extend((wide || has_regions).then_some("REGIONS"));
+    if wide {
+        header.extend(["TTL", "MAX VALUE", "MAX SIBLINGS", "MAX OBJECT", "GENERATION"]);
+    }
+    table(&header, rows.collect(), paint)
+}
+
+/// Formats a size in the largest unit that divides it exactly, so that `bucket set` can parse it.
+fn format_exact_size(bytes: u64) -> String {
+    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB"), (0, "B")];
+    let whole = units.iter().find(|(shift, _)| bytes > 0 && bytes.trailing_zeros() >= *shift);
+    whole.map_or_else(|| "0B".into(), |(shift, unit)| format!("{}{unit}", bytes >> shift))
+}
+
+pub(super) fn render_bucket(details: &BucketDetails) -> String {
+    let view = &details.view;
+    let mut lines = details.cache.as_ref().map_or_else(|| store_settings(view), |cache| cache_settings(view, cache));
+    let switches = [("changes", details.changes), ("only_listed_regions", details.only_listed_regions)];
+    lines.extend(switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| (name, true.to_string())));
+    lines.extend(details.placement.iter().flat_map(|placement| placement_lines(view, placement)));
+    let has_backing = details.cache.as_ref().is_some_and(|cache| cache.backing.is_some());
+    render_settings(view, if has_backing { "from the backing bucket" } else { "the cluster's default" }, &lines)
+}
+
+fn placement_lines(view: &BucketView, placement: &Placement) -> Vec<(&'static str, String)> {
+    let has_regions = placement.replicas.len() > 1;
+    let by_region = if has_regions { format!(" ({})", counts(&placement.replicas)) } else { String::new() };
+    let mut lines = vec![("replicas", format!("{}{by_region}", placement.total))];
+    let overlap = placement.overlap.map(|overlap| match overlap {
+        Overlap::Everywhere if has_regions => "yes, in one region and across regions",
+        Overlap::Everywhere => "yes: a read sees every acknowledged write",
+        Overlap::InRegion => "in one region only: a read can miss another region's writes",
+        Overlap::Nowhere => "no: a read can miss an acknowledged write",
+    });
+    lines.extend(overlap.map(|text| ("overlap", text.to_owned())));
+    lines.extend(leaving(view, placement).map(|text| ("leaving", text)));
+    lines
+}
+
+fn leaving(view: &BucketView, placement: &Placement) -> Option<String> {
+    let (regions, layout) = (escape::field(&placement.leaving.join(", ")).to_string(), view.layout);
+    (!regions.is_empty()).then(|| {
+        format!(
+            "the nodes of {regions} keep their copies and receive writes until `quorate layout show` reports layout \
+             {layout} complete; they then delete the copies"
+        )
+    })
+}
+
+/// Says what a change has done to the regions that it excludes.
+pub(super) fn exclusion_note(before: &BucketDetails, after: &BucketDetails) -> Option<String> {
+    let (old, new) = (before.placement.as_ref()?, after.placement.as_ref()?);
+    let excluded = new.replicas.iter().filter(|(region, count)| **count == 0 && old.replicas.get(*region) > Some(&0));
+    let excluded: Vec<_> = excluded.map(|(region, _)| escape::field(region).to_string()).collect();
+    leaving(&after.view, new).or_else(|| {
+        let exception = if after.view.waits_for.is_empty() { "" } else { ", except through those members" };
+        (!excluded.is_empty()).then(|| format!("no write reaches {} from now on{exception}", excluded.join(", ")))
+    })
+}
+
+fn store_settings(view: &BucketView) -> Vec<(&'static str, String)> {
+    vec![
+        ("n", view.n.to_string()),
+        ("regions", counts(&view.regions)),
+        ("mode", view.mode.clone()),
+        ("r", view.r.clone()),
+        ("w", view.w.clone()),
+        ("blind_writes", view.blind_writes.clone()),
+        ("sloppy", view.sloppy.to_string()),
+        ("ttl", view.ttl.clone().unwrap_or_else(|| "never".to_owned())),
+        ("max_value", format_exact_size(view.max_value)),
+        ("max_siblings", view.max_siblings.to_string()),
+        ("max_object", format_exact_size(view.max_object)),
+        ("generation", view.generation.to_string()),
+    ]
+}
+
+fn cache_settings(view: &BucketView, cache: &CacheView) -> Vec<(&'static str, String)> {
+    let mut lines = vec![("role", view.role.clone())];
+    lines.extend(cache.origin.clone().map(|origin| ("origin", origin)));
+    if let Some(backing) = &cache.backing {
+        lines.extend([("backing", backing.clone()), ("r", view.r.clone()), ("w", view.w.clone())]);
+    }
+    lines.extend([
+        ("n", view.n.to_string()),
+        ("regions", counts(&view.regions)),
+        ("ttl", view.ttl.clone().unwrap_or_default()),
+        ("ttl_jitter", format!("{}%", cache.ttl_jitter)),
+        ("negative_ttl", cache.negative_ttl.clone()),
+        ("stale_while_revalidate", cache.stale_while_revalidate.clone()),
+        ("stale_if_error", cache.stale_if_error.clone()),
+        ("origin_timeout", cache.origin_timeout.clone()),
+        ("max_value", format_exact_size(view.max_value)),
+        ("generation", view.generation.to_string()),
+    ]);
+    lines
+}
+
+/// Aligns settings in two columns, and marks the unset ones with `inherited`.
+fn render_settings(view: &BucketView, inherited: &str, lines: &[(&str, String)]) -> String {
+    let width = lines.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+    let line = |(name, value): &(&str, String)| {
+        let default =
+            if view.defaults.iter().any(|unset| unset == name) { format!("  ({inherited})") } else { String::new() };
+        format!("{name:<width$}  {value}{default}\n")
+    };
+    let mut text: String = lines.iter().map(line).collect();
+    if !view.waits_for.is_empty() {
+        text += &format!("layout {} waits for {}\n", view.layout, view.waits_for.join(", "));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{details, view};
+    use super::*;
+    use crate::cli::config;
+
+    #[test]
+    fn renders_bucket_table_and_details() {
+        let plain = OutputStyle::plain();
+        let buckets = BucketList { buckets: vec![view()], ..BucketList::default() };
+        let lines = [
+            "BUCKET  N  MODE      R       W    BLIND WRITES  OVERLAP",
+            "orders  3  siblings  quorum  all  reject        -",
+        ];
+        assert_eq!(render_bucket_table(&buckets, false, plain), lines.join("\n") + "\n");
+        assert!(render_bucket_table(&buckets, true, plain).lines().next().unwrap().ends_with("GENERATION"));
+        assert!(render_bucket_table(&BucketList::default(), false, plain).starts_with("No buckets"));
+        let text = render_bucket(&details(BucketView { waits_for: vec!["n3".into()], ..view() }));
+        assert!(text.contains("r             quorum  (the cluster's default)\nw             all\n"), "{text}");
+        assert!(text.contains("max_value     1KiB  (the"), "{text}");
+        assert!(text.ends_with("layout 7 waits for n3\n"));
+        for bytes in [0, 1, 1000, 1024, 64 << 10, 1 << 20, 3 << 30] {
+            assert_eq!(config::size(&format_exact_size(bytes)), Ok(usize::try_from(bytes).unwrap()));
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Where a bucket's replicas are, and what its default levels then guarantee.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::BucketRules;
+use crate::protocol::quorum::overlap::overlaps;
+use crate::protocol::ring::{Chain, Layout};
+use crate::protocol::types::Bucket;
+
+/// The replicas that a bucket really has. It cannot be set.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Placement {
+    /// Replicas of each key in each of the cluster's regions. A region has at most one per member.
+    pub replicas: BTreeMap<String, u8>,
+    /// Replicas of each key in all regions together.
+    pub total: u32,
+    /// Which reads at the default `r` see every write that was acknowledged at the default `w`. Absent for a cache.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlap: Option<Overlap>,
+    /// Excluded regions that keep their copies and receive writes until the layout change is complete.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leaving: Vec<String>,
+}
+
+/// Where a bucket's read and write quorums share a replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Overlap {
+    /// Whichever regions the reader and the writer are in.
+    Everywhere,
+    /// Only if they are in the same region.
+    InRegion,
+    /// Not even then.
+    Nowhere,
+}
+
+fn replicas_in(layout: &Layout, bucket: &Bucket) -> BTreeMap<String, u8> {
+    let (settings, tables) = (layout.settings(bucket), layout.spec().regions.iter());
+    tables.map(|table| (table.region.clone(), settings.n_in(&table.region).min(table.width))).collect()
+}
+
+impl Placement {
+    pub(crate) fn new(chain: &Chain, bucket: &Bucket, rules: &BucketRules) -> Self {
+        let replicas = replicas_in(chain.newest(), bucket);
+        let is_written =
+            |region: &str| chain.live().iter().any(|live| replicas_in(live, bucket).get(region) > Some(&0));
+        let leaving = replicas.iter().filter(|(region, count)| **count == 0 && is_written(region));
+        let counts: Vec<_> = replicas.values().map(|count| usize::from(*count)).filter(|count| *count > 0).collect();
+        Self {
+            total: replicas.values().map(|count| u32::from(*count)).sum(),
+            overlap: (!chain.newest().settings(bucket).kind().is_cache()).then(|| Overlap::of(&counts, rules)),
+            leaving: leaving.map(|(region, _)| region.clone()).collect(),
+            replicas,
+        }
+    }
+}
+
+impl Overlap {
+    fn of(replicas: &[usize], rules: &BucketRules) -> Self {
+        let regions = || 0..replicas.len();
+        let holds = |reader, writer| overlaps(replicas, (rules.r, reader), (rules.w, writer));
+        if rules.sloppy || replicas.is_empty() || !regions().all(|region| holds(region, region)) {
+            return Self::Nowhere;
+        }
+        let holds_across = regions().all(|reader| regions().all(|writer| holds(reader, writer)));
+        if holds_across { Self::Everywhere } else { Self::InRegion }
+    }
+}

@@ -1,0 +1,126 @@
+//! Changes some of a bucket's settings and keeps the others, by a read and a write with its ETag.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value};
+
+use super::admin::{BucketDetails, Precondition};
+use super::defaults::CONFIGURE_TIMEOUT;
+use super::{Error, ErrorCode, Outcome};
+use crate::platform::env::Env;
+use crate::protocol::types::{json, parse};
+
+/// Shortest time from a write to the read that checks it. Of two concurrent writes through different nodes, both can
+/// succeed and only one remains.
+const CHECK_DELAY: Duration = Duration::from_millis(250);
+/// After this many writes over the same settings, the node reports one in another spelling, or a client restores them.
+const MAX_FUTILE_WRITES: usize = 2;
+
+pub(crate) type Settings = Map<String, Value>;
+
+/// Adds the `named` settings to a bucket's `own`. A null resets a setting or a region's count.
+pub(crate) fn merge(mut own: Settings, named: &Value) -> Result<Settings, Error> {
+    let invalid = || Error::refused(ErrorCode::BadParameter, "invalid bucket settings: expected a JSON object");
+    for (name, value) in named.as_object().ok_or_else(invalid)? {
+        match (name.as_str(), value) {
+            ("regions", Value::Object(_)) => {
+                let regions = own.get(name).and_then(Value::as_object).cloned().unwrap_or_default();
+                own.insert(name.clone(), merge(regions, value)?.into())
+            }
+            // A node keeps these if they are omitted.
+            ("changes" | "only_listed_regions", Value::Null) if own.contains_key(name) => {
+                own.insert(name.clone(), false.into())
+            }
+            (_, Value::Null) => own.remove(name),
+            _ => own.insert(name.clone(), value.clone()),
+        };
+    }
+    Ok(own)
+}
+
+/// Compares a setting as a node reports it with one as a client wrote it.
+fn is_same(name: &str, reported: Option<&Value>, wanted: Option<&Value>) -> bool {
+    let text = |value: Option<&Value>| match value {
+        None | Some(Value::Null | Value::Bool(false)) => "never".to_owned(),
+        Some(Value::String(text)) => text.clone(),
+        Some(other) => other.to_string(),
+    };
+    let size = |value: Option<&Value>| json::size(value?).ok()?;
+    let time = |value| parse::duration_or_seconds(&text(value)).ok();
+    match name {
+        _ if text(reported) == text(wanted) => true,
+        "max_value" | "max_object" => size(wanted).is_some() && size(reported) == size(wanted),
+        _ => time(wanted).is_some() && time(reported) == time(wanted),
+    }
+}
+
+/// Writes until the bucket is configured with the `named` settings. If it already is, one read is enough.
+pub(crate) async fn ensure<Read, Write>(
+    env: &Env,
+    named: &Value,
+    read: impl Fn() -> Read,
+    write: impl Fn(Value, Precondition) -> Write,
+) -> Result<(), Error>
+where
+    Read: Future<Output = Result<BucketDetails, Error>>,
+    Write: Future<Output = Result<(), Error>>,
+{
+    let deadline = env.clock.now() + CONFIGURE_TIMEOUT;
+    let mut replaced = Vec::new();
+    loop {
+        let before = match read().await {
+            Err(error) if !replaced.is_empty() => return Err(Error { outcome: Outcome::Unknown, ..error }),
+            before => before?,
+        };
+        let own = before.own_settings();
+        let wanted = merge(own.clone(), named)?;
+        let holds = own.keys().chain(wanted.keys()).all(|name| is_same(name, own.get(name), wanted.get(name)));
+        let futile_writes = replaced.iter().filter(|earlier| **earlier == own).count();
+        if before.view.configured && holds || futile_writes == MAX_FUTILE_WRITES {
+            return Ok(());
+        }
+        let guard = Precondition { absent: before.view.etag.is_none(), matches: before.view.etag };
+        let written = write(wanted.into(), guard).await;
+        match written {
+            _ if env.clock.now() >= deadline => return written,
+            Ok(()) => replaced.push(own),
+            Err(error) if error.code == ErrorCode::PreconditionFailed => {}
+            Err(error) => return Err(error),
+        }
+        env.clock.sleep(CHECK_DELAY + Duration::from_millis(env.entropy.u64() % 250)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn merge_changes_only_what_is_named() {
+        let own = json!({"w": "all", "r": "one", "changes": true, "regions": {"eu": 3, "us": 0, "ap": 1}});
+        let named = json!({"r": null, "changes": null, "ttl": "5s", "regions": {"eu": 2, "ap": null}});
+        let merged = merge(own.as_object().unwrap().clone(), &named).unwrap();
+        assert_eq!(
+            Value::from(merged),
+            json!({"w": "all", "changes": false, "ttl": "5s", "regions": {"eu": 2, "us": 0}})
+        );
+        assert_eq!(merge(Settings::new(), &json!("w")).unwrap_err().code, ErrorCode::BadParameter);
+    }
+
+    #[test]
+    fn spellings_of_one_value_are_the_same() {
+        let cases = [
+            ("ttl", json!("1m"), json!(60), json!("61s")),
+            ("ttl", json!(null), json!("never"), json!("1s")),
+            ("w", json!("2"), json!(2), json!(3)),
+            ("max_value", json!(65_536), json!("64KiB"), json!("65KiB")),
+            ("regions", json!({"eu": 1}), json!({"eu": 1}), json!({"eu": 2})),
+        ];
+        for (name, reported, same, other) in cases {
+            assert!(is_same(name, Some(&reported), Some(&same)), "{name} {same}");
+            assert!(!is_same(name, Some(&reported), Some(&other)), "{name} {other}");
+        }
+    }
+}
