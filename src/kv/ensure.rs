@@ -73,7 +73,11 @@ where
             before => before?,
         };
         let own = before.own_settings();
-        let wanted = merge(own.clone(), named)?;
+        let mut wanted = merge(own.clone(), named)?;
+        if before.only_listed_regions && wanted.get("only_listed_regions") == Some(&Value::Bool(true)) {
+            // The node would ignore any other.
+            wanted.insert("n".to_owned(), 0.into());
+        }
         let holds = own.keys().chain(wanted.keys()).all(|name| is_same(name, own.get(name), wanted.get(name)));
         let futile_writes = replaced.iter().filter(|earlier| **earlier == own).count();
         if before.view.configured && holds || futile_writes == MAX_FUTILE_WRITES {

@@ -218,7 +218,7 @@ impl Node {
         let created = !before.settings(&bucket).is_configured();
         // The ETag also covers the gossiped settings, which layout consensus does not protect.
         let own = self.inner.buckets.settings(&bucket, before.settings(&bucket).gossip_id());
-        let names_state = guard.matches.as_deref().is_some_and(|tag| tag != "*");
+        let names_state = guard.absent || guard.matches.as_deref().is_some_and(|tag| tag != "*");
         let is_as_taken = |current: Option<&GossipedSettings>| !names_state || current == own.as_ref();
         let defaults = self.default_rules();
         let cache = Box::pin(self.check_cache_spec(&bucket, &spec, &before, left())).await?;
@@ -278,11 +278,10 @@ impl Node {
         if decided.is_some() {
             self.wait_for_layout_acks(deadline).await;
         }
-        let behind = exclusion.wait_until_in_effect(&before, &layout, deadline).await;
+        let behind = exclusion.wait_until_in_effect(&layout, deadline).await;
         let mut view = self.bucket_view(&bucket)?;
-        if view.waits_for.is_empty() {
-            view.waits_for = behind;
-        }
+        view.waits_for.retain(|member| !behind.contains(member));
+        view.waits_for.extend(behind);
         Ok((view, created))
     }
 

@@ -17,6 +17,8 @@ const FIRST_RELEASE: (u64, u64) = (0, 5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Longest wait for a member's bucket names. A member that is slower counts as down.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest wait for the members to stop writing to an excluded region.
+const MAX_WAIT: Duration = Duration::from_secs(10);
 
 pub(super) struct Exclusion<'a> {
     node: &'a Node,
@@ -89,16 +91,21 @@ impl<'a> Exclusion<'a> {
         mark_empty(&next, self.bucket).map_err(|error| Error::refused(ErrorCode::Internal, error.to_string()))
     }
 
-    /// If the change to `layout` excludes a region and moves no data, waits until no member writes there. Returns the
-    /// members that are up and still would at the deadline.
-    pub(super) async fn wait_until_in_effect(&self, before: &Layout, layout: &Layout, deadline: Mono) -> Vec<String> {
-        let (inner, settings) = (&self.node.inner, layout.settings(self.bucket));
-        if !(settings.was_empty() || settings.kind().is_cache()) || !only_excludes(before, layout, self.bucket) {
+    /// If the bucket excludes a region and no data has to move, waits until no member writes there. Returns the members
+    /// that are up and still would at the deadline.
+    pub(super) async fn wait_until_in_effect(&self, layout: &Layout, deadline: Mono) -> Vec<String> {
+        let inner = &self.node.inner;
+        if layout.regions().all(|region| layout.settings(self.bucket).n_in(region) > 0) {
             return Vec::new();
         }
+        let deadline = deadline.min(inner.env.clock.now() + MAX_WAIT);
         loop {
             let Some(snapshot) = inner.layout_manager.snapshot() else { return Vec::new() };
             let (view, up) = (snapshot.view(), inner.peers.up());
+            // That can take hours. The bucket's placement lists the regions that are written meanwhile.
+            if !view.movers(layout).all.is_empty() {
+                return Vec::new();
+            }
             let is_behind = |store| match view.confirmations_of(store) {
                 _ if store == snapshot.me => snapshot.chain.live_from() < layout.version(),
                 Some(member) => up.has_working_disk(store) && !member.is_legacy && member.live_from < layout.version(),
@@ -106,9 +113,7 @@ impl<'a> Exclusion<'a> {
             };
             let behind = layout.members().iter().filter(|member| is_behind(member.store));
             let behind: Vec<_> = behind.map(|member| member.name.clone()).collect();
-            // Another change can take hours.
-            let waits_for_copies = !view.movers(layout).all.is_empty();
-            if behind.is_empty() || waits_for_copies || inner.env.clock.now() >= deadline {
+            if behind.is_empty() || inner.env.clock.now() >= deadline {
                 return behind;
             }
             inner.env.clock.sleep(POLL_INTERVAL).await;

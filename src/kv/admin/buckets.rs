@@ -200,7 +200,9 @@ impl BucketDetails {
     /// Returns the settings that the bucket does not inherit. An unconfigured one inherits all, including n and mode.
     pub(crate) fn own_settings(&self) -> serde_json::Map<String, serde_json::Value> {
         let mut settings = self.settings();
-        settings.retain(|name, _| self.view.configured && !self.view.defaults.contains(name));
+        // An aborted delete leaves the regions of a bucket that is no longer configured.
+        let is_own = |name: &str| self.view.configured || name == "regions" && self.only_listed_regions;
+        settings.retain(|name, _| is_own(name) && !self.view.defaults.contains(name));
         settings
     }
 }
@@ -358,7 +360,7 @@ impl BucketSpec {
         let n = match self.n {
             _ if only_listed && self.regions.is_empty() => {
                 return Err(bad_parameter(
-                    "only_listed_regions=true needs a region with replicas, such as regions.eu=3",
+                    "a bucket with only_listed_regions=true needs `regions`, such as regions.eu=3",
                 ));
             }
             _ if only_listed => 0,

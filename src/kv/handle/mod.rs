@@ -169,8 +169,8 @@ impl<C> BucketHandle<C> {
     }
 
     /// Creates the bucket if needed, and changes only the given settings, such as `json!({"role": "cache", "ttl": "5m"})`.
-    /// A null resets one. Call this at startup: it keeps an operator's other settings, and if the node already has the
-    /// given ones, it writes nothing and needs neither a majority nor the manage right.
+    /// Call this at startup: it keeps an operator's other settings, and if the node already has the given values, it
+    /// writes nothing and needs neither a majority nor the manage right. A null resets a setting, and may write each time.
     pub async fn ensure(&self, settings: serde_json::Value) -> Result<(), HandleError> {
         let result = self.kv.ensure_bucket(self.bucket.clone(), settings).await;
         self.defaults.clear();

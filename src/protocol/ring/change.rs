@@ -182,8 +182,13 @@ pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, Succe
     spec.members = members;
     spec.default_bucket = with_n_of(&spec.default_bucket, &base.spec().default_bucket);
     for (name, settings) in &mut spec.buckets {
+        let before = base.settings(name);
+        // Counts that differ only for regions yet to join, as with `only_listed_regions`, have moved nothing.
+        let has_moved = base.regions().any(|region| settings.n_in(region) != before.n_in(region));
         // Also restore n for buckets created or deleted by the change, since their objects are on the old replicas.
-        *settings = with_n_of(settings, base.settings(name));
+        if has_moved || !settings.is_configured() {
+            *settings = with_n_of(settings, before);
+        }
     }
     Ok(Layout::new(spec)?)
 }

@@ -69,8 +69,9 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::super::buckets::{BucketLayoutSpec, set};
+    use super::super::change::{SuccessorKind, abort, classify_successor};
     use super::super::movers::Movers;
-    use super::super::{Grid, Member, Mode, Role, planner};
+    use super::super::{Chain, Grid, Member, Mode, Role, planner};
     use super::*;
     use crate::protocol::types::{NodeId, StoreId};
 
@@ -117,6 +118,22 @@ mod tests {
 
         assert_eq!(movers(&first, &with_counts(&marked, &full, 3, ("us", 0))), 6);
         assert_eq!(movers(&marked, &with_counts(&marked, &empty, 2, ("us", 0))), 3);
+    }
+
+    #[test]
+    fn abort_of_a_join_keeps_only_listed_regions() {
+        let bucket = Bucket::new("a").unwrap();
+        let first =
+            planner::initial_layout("test", Grid::new(4).unwrap(), 5, BucketSettings::default(), members(&["eu"]))
+                .unwrap();
+        let grown = planner::plan(&first, members(&["eu", "eu"])[..4].to_vec()).unwrap();
+        let listed = with_counts(&grown, &bucket, 0, ("eu", 3));
+        let mut chain = Chain::bootstrapped(first);
+        chain.push(grown).unwrap();
+        chain.push(listed).unwrap();
+        let aborted = abort(&chain, &BTreeSet::new()).unwrap();
+        assert!(aborted.settings(&bucket).has_only_listed_regions());
+        assert_eq!(classify_successor(&chain, false, &aborted), Ok(SuccessorKind::Abort));
     }
 
     #[test]

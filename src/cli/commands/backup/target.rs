@@ -91,12 +91,20 @@ impl<'a> Target<'a> {
         let settings = self.settings(&view);
         let mut portable = settings.clone();
         portable.retain(|name, _| !PLACEMENT.contains(&name.as_str()));
+        let excludes_region = self.recorded().is_some_and(|details| {
+            details.only_listed_regions || details.view.regions.values().any(|count| *count == 0)
+        });
+        // Only the operator can say where such a bucket may be, unless there is no choice.
+        let details = client.bucket_details(bucket, TIMEOUT).await.map_err(|error| Failure::from_read_error(&error))?;
+        let may_move = !excludes_region || details.placement.is_some_and(|placement| placement.replicas.len() == 1);
         let created = match create(settings.clone()).await {
             Err(error)
-                if matches!(error.code, ErrorCode::BadParameter | ErrorCode::LayoutRefused) && portable != settings =>
+                if matches!(error.code, ErrorCode::BadParameter | ErrorCode::LayoutRefused)
+                    && may_move
+                    && portable != settings =>
             {
                 let text = format!(
-                    "{bucket} gets this cluster's replica counts in all regions, and its r and w, because the backup's were refused: {}",
+                    "{bucket} gets this cluster's n, r and w, because the backup's were refused: {}",
                     error.detail
                 );
                 create(portable).await.inspect(|_| warn("note:", &text))

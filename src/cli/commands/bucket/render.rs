@@ -105,7 +105,9 @@ pub(super) fn exclusion_note(before: &BucketDetails, after: &BucketDetails) -> O
     let excluded = new.replicas.iter().filter(|(region, count)| **count == 0 && old.replicas.get(*region) > Some(&0));
     let excluded: Vec<_> = excluded.map(|(region, _)| escape::field(region).to_string()).collect();
     leaving(&after.view, new).or_else(|| {
-        let exception = if after.view.waits_for.is_empty() { "" } else { ", except through those members" };
+        let behind = after.view.waits_for.join(", ");
+        let exception =
+            if behind.is_empty() { behind } else { format!(", except through {behind}, which lack the change") };
         (!excluded.is_empty()).then(|| format!("no write reaches {} from now on{exception}", excluded.join(", ")))
     })
 }
