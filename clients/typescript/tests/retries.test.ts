@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
 import { createServer } from 'node:http';
-import type { AddressInfo } from 'node:net';
+import { type AddressInfo, createServer as createTcpServer } from 'node:net';
 import { test } from 'node:test';
 
 import {
@@ -162,4 +162,24 @@ test('the client leaves a frozen endpoint and stays away', async (t) => {
   await blindPut(client);
   await blindPut(client);
   assert.deepEqual(paths, ['frozen', 'live', 'live']);
+});
+
+test('a call moves on from an endpoint that trickles the head or body of its response', async (t) => {
+  const starts = ['HTTP/1.1 200 OK\r\nx-padding: ', 'HTTP/1.1 200 OK\r\ncontent-length: 1000000\r\n\r\n'];
+  const [key, limit] = [randomUUID(), 600];
+  await client.bucket('plain', text).put(key, 'v');
+  const readThrough = async (start: string) => {
+    let sent = 0;
+    const server = createTcpServer((socket) => {
+      socket.on('error', () => socket.destroy()).write(start);
+      const timer = setInterval(() => (++sent < limit ? socket.write('x') : socket.destroy()), 100);
+      socket.on('close', () => clearInterval(timer));
+    });
+    await once(server.listen(0, '127.0.0.1'), 'listening');
+    t.after(() => server.close());
+    const endpoints = [`http://127.0.0.1:${(server.address() as AddressInfo).port}`, cluster.endpoints[0]!];
+    assert.equal((await new Client(endpoints, { timeoutMs: 6000 }).bucket('plain', text).get(key)).value, 'v');
+    assert.ok(sent > 0 && sent < limit, `${sent} bytes were sent`);
+  };
+  await Promise.all(starts.map(readThrough));
 });
