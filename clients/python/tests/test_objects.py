@@ -186,6 +186,11 @@ def test_a_batch_returns_the_error_of_each_operation(client, key):
         (lambda client: client.bucket("b").put("k", b"", meta={"a": "x\r\ny"}), "control characters"),
         (lambda client: client.bucket("b").put("k", b"", idempotency_key="1"), "needs a context"),
         (lambda client: client.bucket("b").patch("k", add="ada"), "not one string"),
+        (lambda client: client.bucket("b").increment("k", None), "must be an int, got None"),
+        (lambda client: client.bucket("b").increment("k", float("nan")), "must be an int, got nan"),
+        (lambda client: client.bucket("b").patch("k", increment={"a": None}), "must be an int, got None"),
+        (lambda client: client.bucket("b").batch([Increment("k", None)]), "must be an int, got None"),
+        (lambda client: client.bucket("b").transact([Increment("k", None)]), "must be an int, got None"),
         (lambda client: client.bucket("b").transact([Put("k", b"", if_absent=True)]), "'if_absent'"),
     ],
 )

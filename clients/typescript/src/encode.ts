@@ -69,17 +69,21 @@ function encodeMembers(name: string, members: Iterable<string> | undefined): str
   return members && [...members];
 }
 
+function checkIncrement(increment: NonNullable<Patch['increment']>): void {
+  for (const amount of increment && typeof increment === 'object' ? Object.values(increment) : [increment]) {
+    if (typeof amount !== 'bigint' && !Number.isSafeInteger(amount)) {
+      throw new RangeError(`an increment must be a safe integer or a bigint, got ${amount as number}`);
+    }
+  }
+}
+
 export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, defaults: BucketOptions): Document {
   const { op, key, ...fields } = operation;
   if (!Object.hasOwn(FIELDS, op)) throw new TypeError(`op must be one of ${Object.keys(FIELDS).join(', ')}, got ${op}`);
   const given: BucketOptions & PutOptions & Patch = { ...pick(defaults, FIELDS[op]), ...checked(fields, FIELDS[op]) };
   const { r, w, sloppy, durable, ttlMs, meta, set, clear } = given;
-  const increment = op === 'increment' ? (operation.amount ?? 1) : given.increment;
-  for (const amount of typeof increment === 'object' ? Object.values(increment) : [increment ?? 0]) {
-    if (typeof amount !== 'bigint' && !Number.isSafeInteger(amount)) {
-      throw new RangeError(`an increment must be a safe integer or a bigint, got ${amount}`);
-    }
-  }
+  const increment = op === 'increment' ? operation.amount : given.increment;
+  if (increment !== undefined) checkIncrement(increment);
   for (const [name, value] of Object.entries(meta ?? {})) {
     if (!/^[a-z0-9!#$%&'*+.^_`|~-]+$/.test(name)) {
       throw new TypeError(`a metadata name must be a lower-case HTTP header name, got ${name}`);
@@ -89,7 +93,8 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
   return {
     op: op === 'increment' ? 'patch' : op,
     key_b64: encodeKey(key),
-    ...{ r, w, sloppy, durable, meta, set, clear, increment },
+    ...{ r, w, sloppy, durable, meta, set, clear },
+    increment: op === 'increment' ? (increment ?? 1) : increment,
     ...(ttlMs !== undefined && { ttl: ttlMs === Infinity ? 'never' : formatDuration(checkDuration('ttlMs', ttlMs)) }),
     ...(op === 'put' && {
       value_b64: toBase64(codec.encode(operation.value)),

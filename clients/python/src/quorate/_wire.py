@@ -93,6 +93,12 @@ def check_header(name: str, value: str) -> None:
         raise ValueError(f"{name} must be a str without control characters or surrounding spaces")
 
 
+def _check_increment(increment: object) -> None:
+    for amount in increment.values() if isinstance(increment, Mapping) else [increment]:
+        if not isinstance(amount, int) or isinstance(amount, bool):
+            raise TypeError(f"an increment must be an int, got {amount!r}")
+
+
 def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping[str, Any]) -> Document:
     """Returns the document, with the client's own options `timeout`, `blind` and `repeat` still in it."""
     document = {name: value for name, value in defaults.items() if name in operation.allowed.__annotations__}
@@ -104,6 +110,8 @@ def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping
         document["ttl"] = format_duration(seconds("ttl", document["ttl"]))
     if document.pop("if_absent", False):
         document["if_none_match"] = "*"
+    if "increment" in document:
+        _check_increment(document["increment"])
     for name in document.keys() & {"add", "remove"}:
         if isinstance(document[name], str):
             raise TypeError(f"{name} must be a collection of strings, not one string")
