@@ -210,5 +210,5 @@ def test_error_codes_are_those_of_the_server(cluster):
     api = httpx.get(f"{cluster.endpoints[0]}/v1/openapi.json", trust_env=False, timeout=30).json()
     codes = {code["const"] for code in api["components"]["schemas"]["Code"]["oneOf"]}
     assert set(ErrorCode) - codes == {ErrorCode.UNREACHABLE, ErrorCode.UNEXPECTED}
-    administration = {"layout_conflict", "layout_refused", "paused", "precondition_required", "undecided"}
+    administration = {"paused", "precondition_required"}
     assert codes - set(ErrorCode) == administration | {"not_found", "siblings"}

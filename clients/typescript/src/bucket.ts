@@ -3,9 +3,11 @@ import { BUCKET, CALL, checked, DESCRIPTION, pick, READ } from './checks.js';
 import { text } from './codecs.js';
 import type { Core } from './core.js';
 import { decodeEntry, required } from './decode.js';
+import { ensure } from './ensure.js';
 import { ConditionFailedError } from './errors.js';
 import { type Lock, lock, tryLock } from './lock.js';
 import type {
+  BucketSettings,
   CallOptions,
   DeleteOptions,
   FeedOptions,
@@ -39,6 +41,15 @@ export class Bucket<T> {
   /** Returns a handle that, at any level, reads its own writes and never sees a key go back in time. */
   session(): Bucket<T> {
     return new Bucket(this.#core.derive(this.#core.codec, this.#core.defaults, new Floors()));
+  }
+
+  /**
+   * Creates the bucket if needed, and changes only the named settings. It writes nothing if they already hold.
+   *
+   * `timeoutMs` covers the whole call, and is 30,000 by default.
+   */
+  ensure(settings: BucketSettings = {}, options: CallOptions = {}): Promise<void> {
+    return ensure(this.#core, settings, options);
   }
 
   /** Reads all siblings of a key. A key without a value is no error. */

@@ -25,7 +25,7 @@ export interface Settings {
   fetchedAt: number;
 }
 
-function decodeSettings({ body }: Reply): Settings {
+export function decodeSettings({ body }: Reply): Settings {
   const { w, mode, role, blind_writes: policy, max_clock_drift: drift } = JSON.parse(body) as Record<string, string>;
   return {
     w: required('w', w) as Level,

@@ -3,10 +3,11 @@
 export const ERROR_CODES = [
   'bad_body', 'bad_bucket', 'bad_context', 'bad_floor', 'bad_key', 'bad_parameter', 'body_timeout', 'clock_drift',
   'context_required', 'context_too_large', 'cursor_expired', 'disk_full', 'forbidden', 'headers_too_large',
-  'hints_full', 'idempotency_in_flight', 'idempotency_reused', 'internal', 'method_not_allowed', 'no_such_route',
-  'not_known', 'not_serving', 'not_yet', 'object_too_large', 'origin_failed', 'overloaded', 'precondition_failed',
-  'precondition_needs_cas', 'quorum_unavailable', 'read_only', 'read_timeout', 'replicas_failed', 'session_unmet',
-  'tls_required', 'too_many_siblings', 'unauthorized', 'unsupported_encoding', 'value_too_large', 'write_timeout',
+  'hints_full', 'idempotency_in_flight', 'idempotency_reused', 'internal', 'layout_conflict', 'layout_refused',
+  'method_not_allowed', 'no_such_route', 'not_known', 'not_serving', 'not_yet', 'object_too_large', 'origin_failed',
+  'overloaded', 'precondition_failed', 'precondition_needs_cas', 'quorum_unavailable', 'read_only', 'read_timeout',
+  'replicas_failed', 'session_unmet', 'tls_required', 'too_many_siblings', 'unauthorized', 'undecided',
+  'unsupported_encoding', 'value_too_large', 'write_timeout',
   // No response arrived.
   'unreachable',
   // The response is malformed, or has a code from a newer release.
@@ -24,9 +25,9 @@ export type ErrorCode = (typeof ERROR_CODES)[number];
 export type ErrorReason = (typeof ERROR_REASONS)[number];
 
 const TRANSIENT = new Set<ErrorCode>([
-  'body_timeout', 'clock_drift', 'disk_full', 'hints_full', 'idempotency_in_flight', 'internal', 'not_serving',
-  'overloaded', 'quorum_unavailable', 'read_only', 'read_timeout', 'replicas_failed', 'session_unmet', 'unreachable',
-  'write_timeout',
+  'body_timeout', 'clock_drift', 'disk_full', 'hints_full', 'idempotency_in_flight', 'internal', 'layout_conflict',
+  'layout_refused', 'not_serving', 'overloaded', 'quorum_unavailable', 'read_only', 'read_timeout', 'replicas_failed',
+  'session_unmet', 'undecided', 'unreachable', 'write_timeout',
 ]);
 
 /** The failure of one attempt. */

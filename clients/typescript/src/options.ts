@@ -82,6 +82,31 @@ export interface LockOptions extends CallOptions {
   ttlMs: number;
 }
 
+/** The settings of a bucket. The node checks them, so those of a newer release work too. */
+export interface BucketSettings {
+  n?: number;
+  regions?: Record<string, number>;
+  mode?: 'siblings' | 'lww' | 'linearizable' | 'counter' | 'set' | 'map';
+  role?: 'store' | 'cache';
+  r?: Level;
+  w?: Level;
+  blindWrites?: 'sibling' | 'reject' | 'overwrite';
+  sloppy?: boolean;
+  changes?: boolean;
+  /** `Infinity` removes the default lifetime. */
+  ttlMs?: number;
+  maxValue?: number;
+  maxSiblings?: number;
+  maxObject?: number;
+  origin?: string;
+  backing?: string;
+  staleWhileRevalidateMs?: number;
+  staleIfErrorMs?: number;
+  negativeTtlMs?: number;
+  ttlJitter?: number;
+  originTimeoutMs?: number;
+}
+
 export type Condition = { key: Key; etag: string } | { key: Key; exists: boolean };
 
 export interface TransactOptions extends CallOptions {

@@ -4,6 +4,7 @@ import './objects.test.js';
 import './retries.test.js';
 import './streams.test.js';
 import './transactions.test.js';
+import './ensure.test.js';
 import './security.test.js';
 import './examples.test.js';
 import './faults.test.js';

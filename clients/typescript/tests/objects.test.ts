@@ -198,6 +198,6 @@ test('error codes are those of the server', async () => {
   const response = await fetch(`${cluster.endpoints[0]}/v1/openapi.json`);
   const api = (await response.json()) as { components: { schemas: { Code: { oneOf: { const: string }[] } } } };
   const codes = [...api.components.schemas.Code.oneOf.map((code) => code.const), 'unreachable', 'unexpected'];
-  const administration = ['layout_conflict', 'layout_refused', 'paused', 'precondition_required', 'undecided'];
+  const administration = ['paused', 'precondition_required'];
   assert.deepEqual([...ERROR_CODES, ...administration, 'not_found', 'siblings'].sort(), codes.sort());
 });

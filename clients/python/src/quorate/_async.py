@@ -11,6 +11,7 @@ from ._batch import BatchResult, batch
 from ._bucket import BucketCore, Settings
 from ._codecs import BYTES, Codec
 from ._deadline import send_in_time
+from ._ensure import BucketSettings, ensure
 from ._failover import ClientOptions, Nodes
 from ._lock import POLL_INTERVAL, BaseLock
 from ._operations import (
@@ -98,6 +99,10 @@ class AsyncBucket(Generic[T]):
     def session(self) -> "AsyncBucket[T]":
         """Returns a handle that, at any level, reads its own writes and never sees a key go back in time."""
         return AsyncBucket(self._client, self._core.session())
+
+    async def ensure(self, *, timeout: Duration = 30, **settings: Unpack[BucketSettings]) -> None:
+        """Creates the bucket if needed, and changes only the named settings. It writes nothing if they already hold."""
+        await self._client._run(ensure(self._core, settings, timeout))
 
     async def get(self, key: Key, **options: Unpack[ReadOptions]) -> ReadResult[T]:
         """Reads all siblings of a key. A key without a value is no error."""

@@ -28,6 +28,8 @@ class ErrorCode(StrEnum):
     IDEMPOTENCY_IN_FLIGHT = auto()
     IDEMPOTENCY_REUSED = auto()
     INTERNAL = auto()
+    LAYOUT_CONFLICT = auto()
+    LAYOUT_REFUSED = auto()
     METHOD_NOT_ALLOWED = auto()
     NO_SUCH_ROUTE = auto()
     NOT_KNOWN = auto()
@@ -46,6 +48,7 @@ class ErrorCode(StrEnum):
     TLS_REQUIRED = auto()
     TOO_MANY_SIBLINGS = auto()
     UNAUTHORIZED = auto()
+    UNDECIDED = auto()
     UNSUPPORTED_ENCODING = auto()
     VALUE_TOO_LARGE = auto()
     WRITE_TIMEOUT = auto()
@@ -79,6 +82,8 @@ _TRANSIENT = {
     ErrorCode.HINTS_FULL,
     ErrorCode.IDEMPOTENCY_IN_FLIGHT,
     ErrorCode.INTERNAL,
+    ErrorCode.LAYOUT_CONFLICT,
+    ErrorCode.LAYOUT_REFUSED,
     ErrorCode.NOT_SERVING,
     ErrorCode.OVERLOADED,
     ErrorCode.QUORUM_UNAVAILABLE,
@@ -86,6 +91,7 @@ _TRANSIENT = {
     ErrorCode.READ_TIMEOUT,
     ErrorCode.REPLICAS_FAILED,
     ErrorCode.SESSION_UNMET,
+    ErrorCode.UNDECIDED,
     ErrorCode.UNREACHABLE,
     ErrorCode.WRITE_TIMEOUT,
 }

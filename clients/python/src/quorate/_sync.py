@@ -12,6 +12,7 @@ from ._batch import BatchResult, batch
 from ._bucket import BucketCore, Settings
 from ._codecs import BYTES, Codec
 from ._deadline import blocking_client
+from ._ensure import BucketSettings, ensure
 from ._failover import ClientOptions, Nodes
 from ._lock import POLL_INTERVAL, BaseLock
 from ._operations import (
@@ -99,6 +100,10 @@ class Bucket(Generic[T]):
     def session(self) -> "Bucket[T]":
         """Returns a handle that, at any level, reads its own writes and never sees a key go back in time."""
         return Bucket(self._client, self._core.session())
+
+    def ensure(self, *, timeout: Duration = 30, **settings: Unpack[BucketSettings]) -> None:
+        """Creates the bucket if needed, and changes only the named settings. It writes nothing if they already hold."""
+        self._client._run(ensure(self._core, settings, timeout))
 
     def get(self, key: Key, **options: Unpack[ReadOptions]) -> ReadResult[T]:
         """Reads all siblings of a key. A key without a value is no error."""

@@ -1,0 +1,114 @@
+"""Creating a bucket and changing only the named settings."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+
+import httpx
+import pytest
+from cluster import quorate
+from proxy import problem, proxy
+
+from quorate import Client, ErrorCode, NotAppliedError, UnknownOutcomeError
+
+
+def view(cluster, name):
+    return httpx.get(f"{cluster.endpoints[0]}/v1/buckets/{name}", trust_env=False, timeout=30).json()
+
+
+def operator_sets(cluster, name, *settings):
+    quorate("bucket", "set", name, *settings, "--endpoint", cluster.endpoints[0], "--timeout=30s", "--wait=30s")
+
+
+def ensure_through(respond, name, **settings):
+    """Returns the PUT requests that `ensure` has made."""
+    with proxy(respond) as (url, requests), Client(url, timeout=30) as client:
+        client.bucket(name).ensure(**settings)
+    return [request for request in requests if request.method == "PUT"]
+
+
+def test_it_creates_a_bucket_and_then_writes_nothing(cluster, key):
+    settings = {"role": "cache", "ttl": timedelta(seconds=90), "stale_if_error": 0, "w": 2, "changes": False}
+
+    def forward(request):
+        return request.forward(cluster.endpoints[0])
+
+    assert ensure_through(forward, key, **settings)[0].headers["if-none-match"] == "*"
+    assert view(cluster, key).items() >= {"role": "cache", "ttl": "90s", "w": "2"}.items()
+    assert ensure_through(forward, key, **settings) == []
+
+
+def test_it_keeps_an_operators_earlier_and_concurrent_settings(cluster, key):
+    changes = ["max_siblings=9"]
+
+    def respond(request):
+        if request.method == "PUT" and changes:
+            operator_sets(cluster, key, changes.pop())
+        return request.forward(cluster.endpoints[0])
+
+    operator_sets(cluster, key, "w=all", "ttl=1h", "changes=true")
+    ensure_through(respond, key, ttl="never", r="quorum", w=None)
+    after = view(cluster, key)
+    assert after.items() >= {"w": "all", "changes": True, "max_siblings": 9, "ttl": None}.items()
+    assert after["defaults"] == ["blind_writes", "max_value", "max_object"]
+
+
+def test_clients_that_start_at_once_all_succeed(cluster, key):
+    def start(node):
+        with Client(cluster.endpoints[node % 3], timeout=30) as client:
+            client.bucket(key).ensure(mode="lww", ttl=60, timeout=100)
+
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(start, range(6)))
+    assert view(cluster, key).items() >= {"mode": "lww", "ttl": "1m"}.items()
+
+
+def test_it_repeats_a_write_that_a_simultaneous_one_replaced(cluster, key):
+    changes = [("ttl=never", "w=all")]
+
+    def respond(request):
+        response = request.forward(cluster.endpoints[0])
+        if request.method == "PUT" and changes:
+            operator_sets(cluster, key, *changes.pop())
+        return response
+
+    ensure_through(respond, key, ttl=60)
+    assert view(cluster, key).items() >= {"ttl": "1m", "w": "all"}.items()
+
+
+def test_it_passes_on_unknown_settings_and_other_regions_and_ends(cluster):
+    stored = view(cluster, "feed") | {"regions": {"eu": 2}, "newer": [1]}
+    puts = ensure_through(lambda _: httpx.Response(200, json=stored), "feed", regions={"us": 0}, newest=True)
+    assert len(puts) == 2
+    assert puts[0].headers["if-match"] == f'"{stored["etag"]}"'
+    assert json.loads(puts[0].body).items() >= {"regions": {"eu": 2, "us": 0}, "newer": [1], "newest": True}.items()
+
+
+def test_it_outlasts_a_busy_layout_and_a_lost_response(cluster, key):
+    faults = [None, problem(409, "layout_refused", "not_applied")]
+
+    def respond(request):
+        if request.method == "PUT" and faults:
+            if (fault := faults.pop()) is None:
+                request.forward(cluster.endpoints[0])
+            return fault
+        return request.forward(cluster.endpoints[0])
+
+    ensure_through(respond, key, ttl=60)
+    assert not faults
+    assert view(cluster, key)["ttl"] == "1m"
+
+
+def test_an_error_after_an_unknown_outcome_stays_unknown(cluster):
+    stored = httpx.Response(200, json=view(cluster, "feed"))
+    conflict, denial = problem(412, "precondition_failed", "not_applied"), problem(403, "forbidden", "not_applied")
+    responses = iter([stored, problem(504, "undecided", "unknown"), conflict, denial])
+    with pytest.raises(UnknownOutcomeError, match="forbidden"):
+        ensure_through(lambda _: next(responses), "feed", ttl=60)
+
+
+@pytest.mark.parametrize(("settings", "cause"), [({"mode": "set"}, "mode is fixed"), ({"tll": 5}, "`tll`")])
+def test_the_node_rejects_a_bad_setting(client, settings, cause):
+    with pytest.raises(NotAppliedError, match=cause) as refused:
+        client.bucket("atomic").ensure(**settings)
+    assert refused.value.code is ErrorCode.BAD_PARAMETER

@@ -1,0 +1,98 @@
+// Creating a bucket, or changing some of its settings.
+//
+// A PUT replaces all settings, so this reads them, merges the named ones, and writes on condition of the ETag. Two
+// writes at the same moment can both succeed despite that, and the later one wins. The settings are therefore read
+// again after a write.
+
+import { CALL, checked } from './checks.js';
+import { type Core, decodeSettings } from './core.js';
+import type { Reply } from './decode.js';
+import { RequestError, UnknownOutcomeError } from './errors.js';
+import { formatJson } from './json.js';
+import type { BucketSettings, CallOptions } from './options.js';
+import { backoff, checkDuration, formatDuration, parseDuration, sleep } from './time.js';
+
+const DEFAULT_TIMEOUT_MS = 30_000;
+const DURATIONS = ['ttl', 'negative_ttl', 'stale_while_revalidate', 'stale_if_error', 'origin_timeout'];
+const READ_ONLY = ['bucket', 'configured', 'defaults', 'generation', 'layout', 'waits_for', 'etag', 'max_clock_drift'];
+/** The mean time from a write to its check, in which a concurrent write completes. */
+const CHECK_DELAY_MS = 500;
+/** If this many writes leave the same settings, the node has them in another spelling, or a client restores them. */
+const MAX_FUTILE_WRITES = 2;
+
+type WireSettings = Record<string, unknown> & { regions?: Record<string, number> };
+type View = WireSettings & { configured: boolean; defaults: string[]; etag: string | null };
+
+function encode([option, value]: [string, unknown]): [string, unknown] {
+  const name = option.replace(/Ms$/, '').replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
+  if (name === 'regions' && typeof value !== 'object') {
+    throw new TypeError(`regions must map region names to replica counts, got a ${typeof value}`);
+  }
+  if (!option.endsWith('Ms')) {
+    // The node would take a number for seconds.
+    if (DURATIONS.includes(name)) throw new TypeError(`unknown setting ${option}; give the duration in milliseconds`);
+    return [name, value];
+  }
+  if (name === 'ttl' && value === Infinity) return [name, 'never'];
+  return [name, value === 0 ? '0ms' : formatDuration(checkDuration(option, value as number))];
+}
+
+/** Returns one form for a setting as it is sent and as a node reports it. */
+function comparable(name: string, value: unknown): unknown {
+  if (DURATIONS.includes(name)) return typeof value === 'string' && value !== 'never' ? parseDuration(value) : null;
+  if (name === 'changes') return value ?? false;
+  return name === 'r' || name === 'w' ? String(value) : JSON.stringify(value);
+}
+
+/** Returns the settings that a bucket does not inherit. */
+function ownSettings(view: View): WireSettings {
+  const isOwn = (name: string) => view.configured && !READ_ONLY.includes(name) && !view.defaults.includes(name);
+  return Object.fromEntries(Object.entries(view).filter(([name]) => isOwn(name)));
+}
+
+export async function ensure<T>(core: Core<T>, settings: BucketSettings, options: CallOptions): Promise<void> {
+  const given = Object.entries(settings).filter(([, value]) => value !== undefined && value !== null);
+  const named: WireSettings = Object.fromEntries(given.map(encode));
+  const { timeoutMs = DEFAULT_TIMEOUT_MS } = checked(options, CALL);
+  const deadline = performance.now() + checkDuration('timeoutMs', timeoutMs);
+  const timeLeft = () => Math.max(deadline - performance.now(), 1);
+  const { signal } = core.callOptions(options);
+  const path = `/v1/buckets/${core.name}`;
+  const decode = (reply: Reply) => {
+    core.settingsByBucket.set(core.name, decodeSettings(reply));
+    const view = JSON.parse(reply.body) as View;
+    return { etag: view.etag, own: ownSettings(view) };
+  };
+  const replaced: string[] = [];
+  const writeIfNeeded = async (): Promise<boolean> => {
+    const readTimeoutMs = Math.min(core.defaults.timeoutMs ?? core.nodes.timeoutMs, timeLeft());
+    const { etag, own } = await core.call({ method: 'GET', path }, decode, { timeoutMs: readTimeoutMs, signal });
+    const merged = { ...own, ...named };
+    if (named.regions) merged.regions = { ...own.regions, ...named.regions };
+    const holds = (name: string) => comparable(name, own[name]) === comparable(name, merged[name]);
+    if (etag && Object.keys(named).every(holds)) return false;
+    const before = JSON.stringify(own);
+    if (replaced.filter((earlier) => earlier === before).length >= MAX_FUTILE_WRITES) return false;
+    const headers = etag ? { 'if-match': `"${etag}"` } : { 'if-none-match': '*' };
+    const request = { method: 'PUT', path, headers, body: formatJson(merged), writes: true };
+    await core.call(request, decode, { timeoutMs: timeLeft(), signal });
+    replaced.push(before);
+    return true;
+  };
+  let mayApply = false;
+  for (let conflicts = 0; ; ) {
+    let delay = CHECK_DELAY_MS * (0.5 + Math.random());
+    try {
+      if (!(await writeIfNeeded()) || 2 * delay >= timeLeft()) return;
+      mayApply = true;
+    } catch (error) {
+      if (!(error instanceof RequestError)) throw error;
+      mayApply ||= error instanceof UnknownOutcomeError;
+      delay = error.retryAfterMs + backoff(conflicts++);
+      if (!(error.isTransient || error.code === 'precondition_failed') || delay >= timeLeft()) {
+        throw mayApply ? new UnknownOutcomeError({ ...error, mayApply }, {}) : error;
+      }
+    }
+    await sleep(delay, signal);
+  }
+}

@@ -1,0 +1,119 @@
+// Creating a bucket and changing only the named settings.
+
+import assert from 'node:assert/strict';
+import { randomUUID } from 'node:crypto';
+import { test } from 'node:test';
+
+import { type BucketSettings, Client, UnknownOutcomeError } from 'quorate';
+
+import { client, cluster, failure, intercept, problem } from './fixtures.js';
+
+async function view(name: string): Promise<Record<string, unknown>> {
+  return (await (await fetch(`${cluster.endpoints[0]}/v1/buckets/${name}`)).json()) as Record<string, unknown>;
+}
+
+function assertIncludes(actual: unknown, expected: object): void {
+  assert.deepEqual(actual, { ...(actual as object), ...expected });
+}
+
+function operatorSets(name: string, ...settings: string[]): Promise<string> {
+  const flags = [`--endpoint=${cluster.endpoints[0]}`, '--timeout=30s', '--wait=30s'];
+  return cluster.quorate('bucket', 'set', name, ...settings, ...flags);
+}
+
+/** Returns the PUT requests that `ensure` has made. */
+async function ensureThrough(respond: Parameters<typeof intercept>[0], name: string, settings: BucketSettings) {
+  const { client, requests } = intercept(respond);
+  await client.bucket(name).ensure(settings);
+  return requests.filter(({ method }) => method === 'PUT');
+}
+
+test('ensure creates a bucket and then writes nothing', async () => {
+  const name = randomUUID();
+  const settings = { role: 'cache', ttlMs: 90_000, staleIfErrorMs: 0, w: 2, changes: false } as const;
+  const [creation] = await ensureThrough(({ forward }) => forward(), name, settings);
+  assert.equal(creation?.headers.get('if-none-match'), '*');
+  assertIncludes(await view(name), { role: 'cache', ttl: '90s', w: '2' });
+  assert.deepEqual(await ensureThrough(({ forward }) => forward(), name, settings), []);
+});
+
+test("ensure keeps an operator's earlier and concurrent settings", async () => {
+  const name = randomUUID();
+  let change: Promise<string> | undefined;
+  await operatorSets(name, 'w=all', 'ttl=1h', 'changes=true');
+  await ensureThrough(
+    async ({ method, forward }) => {
+      if (method === 'PUT') await (change ??= operatorSets(name, 'max_siblings=9'));
+      return forward();
+    },
+    name,
+    { ttlMs: Infinity, r: 'quorum', w: undefined },
+  );
+  const defaults = ['blind_writes', 'max_value', 'max_object'];
+  assertIncludes(await view(name), { w: 'all', changes: true, max_siblings: 9, ttl: null, defaults });
+});
+
+test('clients that start at once all succeed', async () => {
+  const name = randomUUID();
+  const buckets = [...cluster.endpoints, ...cluster.endpoints].map((endpoint) => new Client(endpoint).bucket(name));
+  await Promise.all(buckets.map((bucket) => bucket.ensure({ mode: 'lww', ttlMs: 60_000 }, { timeoutMs: 100_000 })));
+  assertIncludes(await view(name), { mode: 'lww', ttl: '1m' });
+});
+
+test('ensure repeats a write that a simultaneous one replaced', async () => {
+  const name = randomUUID();
+  let change: Promise<string> | undefined;
+  await ensureThrough(
+    async ({ method, forward }) => {
+      const response = await forward();
+      if (method === 'PUT') await (change ??= operatorSets(name, 'ttl=never', 'w=all'));
+      return response;
+    },
+    name,
+    { ttlMs: 60_000 },
+  );
+  assertIncludes(await view(name), { ttl: '1m', w: 'all' });
+});
+
+test('ensure passes on unknown settings and other regions, and ends', async () => {
+  const stored = { ...(await view('feed')), regions: { eu: 2 }, newer: [1], etag: 'e' };
+  const settings = { regions: { us: 0 }, newestOne: true };
+  const puts = await ensureThrough(() => Response.json(stored), 'feed', settings);
+  assert.equal(puts.length, 2);
+  assert.equal(puts[0]?.headers.get('if-match'), '"e"');
+  assertIncludes(JSON.parse(puts[0].body as string), { regions: { eu: 2, us: 0 }, newer: [1], newest_one: true });
+});
+
+test('ensure outlasts a busy layout and a lost response', async () => {
+  const name = randomUUID();
+  let puts = 0;
+  await ensureThrough(
+    async ({ method, forward }) => {
+      if (method === 'PUT' && ++puts === 1) return problem(409, 'layout_refused', 'not_applied');
+      const response = await forward();
+      return method === 'PUT' && puts === 2 ? undefined : response;
+    },
+    name,
+    { ttlMs: 60_000 },
+  );
+  assert.equal((await view(name)).ttl, '1m');
+});
+
+test('an error of ensure after an unknown outcome stays unknown', async () => {
+  const responses = [
+    Response.json(await view('feed')),
+    problem(504, 'undecided', 'unknown'),
+    problem(412, 'precondition_failed', 'not_applied'),
+    problem(403, 'forbidden', 'not_applied'),
+  ];
+  const error = await failure(ensureThrough(() => responses.shift(), 'feed', { ttlMs: 60_000 }), UnknownOutcomeError);
+  assert.equal(error.code, 'forbidden');
+});
+
+test('a bad setting names its cause', async () => {
+  const bucket = client.bucket('atomic');
+  await assert.rejects(bucket.ensure({ mode: 'set' }), /NotAppliedError: bad_parameter: mode is fixed/);
+  await assert.rejects(bucket.ensure({ tll: 5 } as never), /`tll`/);
+  await assert.rejects(bucket.ensure({ ttl: 5 } as never), /in milliseconds/);
+  await assert.rejects(bucket.ensure({ ttlMs: NaN }), /ttlMs must be/);
+});
