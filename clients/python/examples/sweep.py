@@ -58,12 +58,12 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("endpoints", help="the nodes' URLs, separated by commas")
     parser.add_argument("--bucket", default="sweep", help="a bucket with mode=siblings (default: %(default)s)")
-    parser.add_argument("--n", type=int, default=3, help="its replication factor (default: %(default)s)")
+    parser.add_argument("--n", type=int, help="set its replication factor, which is otherwise taken to be 3")
     parser.add_argument("--samples", type=int, default=100, help="for each R and W (default: %(default)s)")
     parser.add_argument("--output", default="sweep.svg", help="the plot's file (default: %(default)s)")
     arguments = parser.parse_args()
     endpoints = arguments.endpoints.split(",")
-    if len(endpoints) < 2 or arguments.samples < 1 or arguments.n < 1:
+    if len(endpoints) < 2 or arguments.samples < 1 or (arguments.n is not None and arguments.n < 1):
         parser.error("give at least two endpoints, and positive numbers for --samples and --n")
 
     points = []
@@ -71,8 +71,12 @@ def main():
         # One client for each node, so that no request fails over to another.
         clients = [stack.enter_context(Client(endpoint, timeout=30)) for endpoint in endpoints]
         writer, *readers = [client.bucket(arguments.bucket, ttl=600) for client in clients]
+        try:
+            writer.ensure(mode="siblings", n=arguments.n)
+        except RequestError as error:
+            sys.exit(f"cannot set up {arguments.bucket}: {error}")
         print("R  W  read ms  write ms  stale %")
-        for r, w in itertools.product(range(1, arguments.n + 1), repeat=2):
+        for r, w in itertools.product(range(1, (arguments.n or 3) + 1), repeat=2):
             try:
                 point = measure(writer, readers, r, w, arguments.samples)
             except RequestError as error:

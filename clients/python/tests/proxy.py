@@ -1,7 +1,7 @@
 """An HTTP server on loopback that a test puts in front of a node, or in its place."""
 
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -45,8 +45,9 @@ def proxy(respond):
                 self.send_response_only(response.status_code)
                 for name, value in [*response.headers.items(), ("connection", "close")]:
                     self.send_header(name, value)
-                self.end_headers()
-                self.wfile.write(response.content)
+                with suppress(ConnectionError):  # The client may have given up.
+                    self.end_headers()
+                    self.wfile.write(response.content)
 
         do_GET = do_PUT = do_PATCH = do_POST = do_DELETE = serve  # noqa: N815
 

@@ -80,7 +80,7 @@ class Echo(BaseHTTPRequestHandler):
         value = json.dumps({"port": self.client_address[1], "floor": self.headers["quorate-floor"]})
         values = [{"value_b64": base64.urlsafe_b64encode(value.encode()).decode()}]
         entries = [{"key_b64": "aw", "etag": "1", "values": values}]
-        settings = {"w": "quorum", "mode": "lww", "role": "store", "blind_writes": "allow"}
+        settings = {"r": "quorum", "w": "quorum", "mode": "lww", "role": "store", "blind_writes": "allow"}
         page = {"keys": entries, "changes": entries, "gaps": [], "cursor": "next", "more": True}
         body = json.dumps({**entries[0], "siblings": values, "context": "c", **settings, **page}).encode()
         self.send_response_only(200)

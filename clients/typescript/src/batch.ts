@@ -45,7 +45,10 @@ export async function batch<T>(
     if (result instanceof ReadResult) write.document.context = result.context;
     else if (!core.maySkipContext(write.document)) write.result = result;
   }
-  for (const part of split(items.filter((item) => !item.result))) await sendWithRetries(core, part, options);
+  for (const part of split(items.filter((item) => !item.result))) {
+    const written = part.filter(({ document }) => document.op !== 'get').map(({ document }) => document.key_b64);
+    await core.invalidating(written, () => sendWithRetries(core, part, options));
+  }
   return items.map((item) => item.result!);
 }
 
@@ -81,7 +84,8 @@ async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: Call
       const inDoubt = ('value' in ending && ending.inDoubt) || item.result instanceof UnknownOutcomeError;
       const mayApply = op !== 'get' && (inDoubt || item.repeat || reply.mayApply);
       item.result = toError({ ...reply, mayApply }, idempotency_key, context);
-      if (isTransient(reply)) delays.set(item, reply.retryAfterMs ?? 0);
+      const isRetried = isTransient(reply) || core.dropRejectedFloor(item.document, reply.code);
+      if (isRetried) delays.set(item, reply.retryAfterMs ?? 0);
       isFull ||= reply.code === 'overloaded' && !reply.retryAfterMs;
     }
     if ('failure' in ending || delays.size === 0) return;
@@ -111,9 +115,10 @@ async function send<T>(
   }
   const decode = ({ body }: Reply) => {
     const { results } = JSON.parse(body) as { results: WireResult[] };
-    return items.map(({ document: { op, key_b64 } }, index) => {
+    return items.map(({ document }, index) => {
+      const { op, key_b64 } = document;
       const result = required('a result', results[index]);
-      if (result.floor) core.floors?.record(key_b64, held[index]!, result.floor);
+      core.record(document, held[index]!, result);
       if (result.error) return decodeProblem(result.error);
       return op === 'get' || op === 'patch' ? decodeRead(key_b64, result, core.codec) : decodeWrite(result);
     });

@@ -5,7 +5,9 @@ import type { Core } from './core.js';
 import { decodeEntry, required } from './decode.js';
 import { ensure } from './ensure.js';
 import { ConditionFailedError } from './errors.js';
+import { Load } from './load.js';
 import { type Lock, lock, tryLock } from './lock.js';
+import { nearRead } from './near-read.js';
 import type {
   BucketSettings,
   CallOptions,
@@ -13,6 +15,7 @@ import type {
   FeedOptions,
   Key,
   ListOptions,
+  LoadOptions,
   LockOptions,
   Operation,
   Patch,
@@ -53,8 +56,21 @@ export class Bucket<T> {
   }
 
   /** Reads all siblings of a key. A key without a value is no error. */
-  get(key: Key, options?: ReadOptions): Promise<ReadResult<T>> {
-    return this.#core.read({ ...options, op: 'get', key });
+  async get(key: Key, options?: ReadOptions): Promise<ReadResult<T>> {
+    return (await nearRead(this.#core, key, { ...options })) ?? this.#core.read({ ...options, op: 'get', key });
+  }
+
+  /**
+   * Returns the key's value. On a miss it stores what `loader` returns, which is `undefined` for "not found".
+   *
+   * In a cache bucket, one caller per region loads while the others wait.
+   */
+  async getOrLoad(
+    key: Key,
+    loader: () => T | undefined | Promise<T | undefined>,
+    options: LoadOptions = {},
+  ): Promise<T | undefined> {
+    return new Load(this.#core, key, loader, options).run();
   }
 
   /** Replaces the values that `context` covers or, without one, the current values. */
@@ -77,7 +93,7 @@ export class Bucket<T> {
     delete write.r;
     const read = { ...pick(options, [...CALL, ...READ]), r: await this.#core.versionedLevel(options) };
     for (let conflicts = 0; ; conflicts++) {
-      const { values, context } = await this.get(key, read);
+      const { values, context } = await this.#core.read({ ...read, op: 'get', key });
       const value = await change(values);
       try {
         await this.put(key, value, { ...write, context });

@@ -1,5 +1,6 @@
 // Run-time checks of options, so that a typo in untyped code cannot weaken a request.
 
+export const CLIENT = ['token', 'timeoutMs', 'maxAttempts', 'fetch', 'nearCache'];
 export const CALL = ['timeoutMs', 'signal'];
 export const READ = ['r', 'sloppy'];
 export const LEVELS = ['w', 'durable', 'sloppy'];

@@ -3,16 +3,31 @@ import { BUCKET, checked } from './checks.js';
 import { bytes, type Codec } from './codecs.js';
 import { Core, type Settings } from './core.js';
 import { type ClientOptions, Nodes } from './failover.js';
+import { NearCache } from './near-cache.js';
+import type { NearCacheStats } from './near-table.js';
 import type { BucketOptions } from './options.js';
 
-/** A client of one cluster. Its connections belong to `fetch`, so it needs no closing. */
+/** A client of one cluster. Its connections belong to `fetch`, so it needs closing only with a near cache. */
 export class Client {
   readonly #nodes: Nodes;
   readonly #settings = new Map<string, Settings>();
+  readonly #near: NearCache | undefined;
 
   /** Takes the nodes' URLs, as an array or separated by commas. It connects at the first request. */
   constructor(endpoints: string | readonly string[], options: ClientOptions = {}) {
     this.#nodes = new Nodes(endpoints, options);
+    this.#near = options.nearCache === undefined ? undefined : new NearCache(this.#nodes, options.nearCache);
+  }
+
+  /** Returns the counts and size of the near cache. */
+  nearCacheStats(): NearCacheStats {
+    if (!this.#near) throw new TypeError('the client has no near cache; create it with the nearCache option');
+    return this.#near.table.stats();
+  }
+
+  /** Ends the near cache's subscriptions, which keep the process running. Later reads go to the nodes. */
+  close(): void {
+    this.#near?.close();
   }
 
   /** Returns a handle whose values have the codec's type, and whose requests default to these options. */
@@ -24,6 +39,6 @@ export class Client {
     }
     if (codec && typeof codec.decode !== 'function') throw new TypeError('expected a codec: bytes, text or json()');
     const format = (codec ?? bytes) as Codec<T>;
-    return new Bucket(new Core(this.#nodes, this.#settings, name, format, checked(options, BUCKET)));
+    return new Bucket(new Core(this.#nodes, this.#settings, this.#near, name, format, checked(options, BUCKET)));
   }
 }

@@ -2,10 +2,19 @@
 
 import { CALL, pick } from './checks.js';
 import type { Codec } from './codecs.js';
-import { decodeRead, decodeWrite, type Reply, required, toResult, type WireResult } from './decode.js';
+import {
+  decodeRead,
+  decodeWrite,
+  type Reply,
+  required,
+  type SingleResult,
+  toResult,
+  type WireResult,
+} from './decode.js';
 import { type Document, encodeOperation, objectRequest, type Request } from './encode.js';
-import { NotAppliedError, unknownIfRepeat } from './errors.js';
+import { type ErrorCode, NotAppliedError, unknownIfRepeat } from './errors.js';
 import type { Nodes } from './failover.js';
+import { isSingleReplica, type NearCache } from './near-cache.js';
 import type { BucketOptions, CallOptions, Level, Operation } from './options.js';
 import type { ReadResult, WriteResult } from './results.js';
 import type { Floors } from './session.js';
@@ -17,6 +26,8 @@ const MAX_FLOORS = 8;
 
 /** The settings of a bucket that change what the client sends. */
 export interface Settings {
+  /** The default level of reads. In a cache, one replica answers at any level. */
+  r: Level;
   w: Level;
   /** Whether a write without a context would become a sibling or be rejected. */
   needsContext: boolean;
@@ -26,8 +37,10 @@ export interface Settings {
 }
 
 export function decodeSettings({ body }: Reply): Settings {
-  const { w, mode, role, blind_writes: policy, max_clock_drift: drift } = JSON.parse(body) as Record<string, string>;
+  const view = JSON.parse(body) as Record<string, string>;
+  const { r, w, mode, role, blind_writes: policy, max_clock_drift: drift } = view;
   return {
+    r: role === 'cache' ? 'one' : (required('r', r) as Level),
     w: required('w', w) as Level,
     needsContext: role !== 'cache' && (policy === 'reject' || (policy === 'sibling' && mode === 'siblings')),
     maxClockDriftMs: mode === 'linearizable' ? parseDuration(required('max_clock_drift', drift)) : undefined,
@@ -35,10 +48,20 @@ export function decodeSettings({ body }: Reply): Settings {
   };
 }
 
+/** The concurrent calls of `getOrLoad` for one key. */
+export interface LoadCallers {
+  count: number;
+  /** The failure of a loader since they began. */
+  failure?: { error: unknown };
+}
+
 export class Core<T> {
+  readonly loadCallers = new Map<string, LoadCallers>();
+
   constructor(
     readonly nodes: Nodes,
     readonly settingsByBucket: Map<string, Settings>,
+    readonly near: NearCache | undefined,
     readonly name: string,
     readonly codec: Codec<T>,
     readonly defaults: BucketOptions,
@@ -47,7 +70,7 @@ export class Core<T> {
 
   /** Returns a core for the same bucket. */
   derive<U>(codec: Codec<U>, defaults: BucketOptions, floors?: Floors): Core<U> {
-    return new Core(this.nodes, this.settingsByBucket, this.name, codec, defaults, floors);
+    return new Core(this.nodes, this.settingsByBucket, this.near, this.name, codec, defaults, floors);
   }
 
   callOptions(options: CallOptions): CallOptions {
@@ -76,9 +99,48 @@ export class Core<T> {
     return (await this.settings(options)).maxClockDriftMs === undefined ? options.r : 'quorum';
   }
 
-  /** Adds the session's floor to a document, and returns the tokens that the response will supersede. */
+  /** Returns the name of a key in the near cache. */
+  objectName(keyB64: string): string {
+    return `${this.name}/${keyB64}`;
+  }
+
+  /** Removes keys from the near cache after a write, which may take effect even if it fails or is aborted. */
+  async invalidating<R>(keysB64: string[], write: () => Promise<R>): Promise<R> {
+    try {
+      return await write();
+    } finally {
+      for (const keyB64 of keysB64) this.near?.table.remove(this.objectName(keyB64));
+    }
+  }
+
+  /** Returns the near cache's tokens if a request uses them, as writes and reads of one replica do. */
+  private nearFloors({ op, r }: Document): Floors | undefined {
+    const usesThem = op !== 'get' || isSingleReplica(r ?? this.settingsByBucket.get(this.name)?.r);
+    return usesThem ? this.near?.floors : undefined;
+  }
+
+  /** Returns whether to repeat a request. Tokens become invalid if a bucket is recreated with another role. */
+  dropRejectedFloor(document: Document, code: ErrorCode): boolean {
+    const floors = this.nearFloors(document);
+    if (!floors || code !== 'bad_floor') return false;
+    floors.forget(this.objectName(document.key_b64));
+    delete document.floor;
+    return true;
+  }
+
+  /** Applies a response to the session and the near cache. */
+  record(document: Document, sent: string[], { floor, etag }: WireResult): void {
+    if (!floor) return;
+    const name = this.objectName(document.key_b64);
+    this.floors?.record(document.key_b64, sent, floor);
+    this.nearFloors(document)?.record(name, sent, floor);
+    if (document.op === 'get') this.near?.table.removeIfDifferent(name, etag ?? undefined);
+  }
+
+  /** Adds the floors of the session and near cache, and returns the tokens that the response will supersede. */
   async addFloor(document: Document, options: CallOptions): Promise<string[]> {
-    const held = this.floors?.get(document.key_b64) ?? [];
+    const near = this.nearFloors(document)?.get(this.objectName(document.key_b64)) ?? [];
+    const held = [...new Set([...(this.floors?.get(document.key_b64) ?? []), ...near])];
     const tokens = [...held];
     while (tokens.length > MAX_FLOORS) {
       // The floor of a read stands for all the tokens that it sent.
@@ -90,14 +152,22 @@ export class Core<T> {
     return held;
   }
 
-  async send<R>(document: Document, decode: (result: WireResult) => R, options: CallOptions, waitMs = 0): Promise<R> {
-    const held = await this.addFloor(document, options);
-    const decodeReply = (reply: Reply) => {
-      const result = toResult(reply);
-      this.floors?.record(document.key_b64, held, result.floor);
-      return decode(result);
+  send<R>(document: Document, decode: (result: SingleResult) => R, options: CallOptions, waitMs = 0): Promise<R> {
+    const sendOnce = async () => {
+      const held = await this.addFloor(document, options);
+      const decodeReply = (reply: Reply) => {
+        const result = toResult(reply);
+        this.record(document, held, result);
+        return decode(result);
+      };
+      return this.call({ ...objectRequest(this.name, document), waitMs }, decodeReply, options);
     };
-    return this.call({ ...objectRequest(this.name, document), waitMs }, decodeReply, options);
+    return this.invalidating(document.op === 'get' ? [] : [document.key_b64], () =>
+      sendOnce().catch((error: unknown) => {
+        if (error instanceof NotAppliedError && this.dropRejectedFloor(document, error.code)) return sendOnce();
+        throw error;
+      }),
+    );
   }
 
   /** Returns the read whose context a write needs in order to replace the current values, if it needs one. */

@@ -4,7 +4,7 @@ import { type Codec, text } from './codecs.js';
 import { fromBase64 } from './encode.js';
 import { ERROR_CODES, ERROR_REASONS, type Failure } from './errors.js';
 import type { Key } from './options.js';
-import { Entry, ReadResult, WriteResult } from './results.js';
+import { Entry, ReadResult, type Sibling, WriteResult } from './results.js';
 
 /** A response that has been read to its end. */
 export interface Reply {
@@ -41,6 +41,13 @@ export interface WireResult {
   error?: Problem | null;
 }
 
+/** The result of a request for one operation. */
+export interface SingleResult extends WireResult {
+  floor: string;
+  cacheStatus?: string;
+  lease?: string;
+}
+
 /** Returns a field that the response must have. */
 export function required<V>(name: string, value: V | null | undefined): V {
   if (value === null || value === undefined) throw new TypeError(`${name} is missing`);
@@ -56,18 +63,29 @@ function decodeKey(encoded: string): Key {
   }
 }
 
+export function toSibling<T>(fields: Omit<Sibling<T>, 'value'>, codec: Codec<T>): Sibling<T> {
+  const { data, contentType, meta, expiresAt } = fields;
+  return {
+    data,
+    get value() {
+      return codec.decode(this.data);
+    },
+    contentType,
+    meta,
+    expiresAt,
+  };
+}
+
 export function decodeEntry<T>(keyB64: string, { siblings, etag }: WireResult, codec: Codec<T>): Entry<T> {
   const live = required('siblings', siblings)
     .filter((sibling) => !sibling.deleted)
     .map((sibling) => ({
       data: fromBase64(required('value_b64', sibling.value_b64)),
-      get value() {
-        return codec.decode(this.data);
-      },
       contentType: sibling.content_type ?? undefined,
       meta: sibling.meta ?? {},
       expiresAt: sibling.expires_at ? new Date(sibling.expires_at) : undefined,
-    }));
+    }))
+    .map((fields) => toSibling(fields, codec));
   return new Entry(decodeKey(keyB64), live, live.length > 0 ? (etag ?? undefined) : undefined);
 }
 
@@ -80,9 +98,11 @@ export function decodeWrite({ etag, context, replayed }: WireResult): WriteResul
 }
 
 /** Returns the response to a single operation in the form of a result in a batch. */
-export function toResult({ headers, body }: Reply): WireResult & { floor: string } {
+export function toResult({ headers, body }: Reply): SingleResult {
   const floor = required('Quorate-Floor', headers.get('quorate-floor'));
-  if (body) return { ...(JSON.parse(body) as WireResult), floor };
+  const cacheStatus = headers.get('cache-status') ?? undefined;
+  const lease = headers.get('quorate-lease') ?? undefined;
+  if (body) return { ...(JSON.parse(body) as WireResult), floor, cacheStatus, lease };
   const etag = headers.get('etag')?.replaceAll('"', '');
   return { floor, etag, context: headers.get('quorate-context'), replayed: headers.has('quorate-replayed') };
 }

@@ -24,6 +24,7 @@ export interface Document extends Patch {
   if_match?: string;
   if_none_match?: string;
   idempotency_key?: string;
+  lease?: string;
 }
 
 /** A request that can be sent more than once. */
@@ -37,6 +38,8 @@ export interface Request {
   idempotencyKey?: string;
   /** The time for which the node may hold the request, in addition to its timeout. */
   waitMs?: number;
+  /** Set for a route without the parameter `timeout`. */
+  omitsTimeout?: boolean;
 }
 
 /** Returns a string with one character for each byte, which is the form that `btoa` and `Headers` take. */
@@ -70,9 +73,10 @@ function encodeMembers(name: string, members: Iterable<string> | undefined): str
 }
 
 function checkIncrement(increment: NonNullable<Patch['increment']>): void {
-  for (const amount of increment && typeof increment === 'object' ? Object.values(increment) : [increment]) {
+  const isMap = typeof increment === 'object' && increment !== null;
+  for (const amount of isMap ? Object.values(increment) : [increment]) {
     if (typeof amount !== 'bigint' && !Number.isSafeInteger(amount)) {
-      throw new RangeError(`an increment must be a safe integer or a bigint, got ${amount as number}`);
+      throw new RangeError(`an increment must be a safe integer or a bigint, got ${amount}`);
     }
   }
 }
@@ -117,6 +121,7 @@ export function objectRequest(bucket: string, document: Document): Request {
     'content-type': document.content_type,
     'if-match': if_match && (if_match === '*' ? '*' : `"${if_match}"`),
     'if-none-match': document.if_none_match,
+    'quorate-lease': document.lease,
   };
   for (const [name, value] of Object.entries(document.meta ?? {})) headers[`quorate-meta-${name}`] = value;
   const value = value_b64 === undefined ? undefined : fromBase64(value_b64);

@@ -49,6 +49,9 @@ interface RetryOptions {
 
 export const isTransient = (failure: Failure): boolean => TRANSIENT.has(failure.code);
 
+/** Returns whether a call failed because the cluster is unavailable, and not because it was invalid or denied. */
+export const isOutage = (error: unknown): boolean => error instanceof RequestError && error.isTransient;
+
 /** Returns the error of a call that ended with this failure. Its `mayApply` must cover all the call's attempts. */
 export function toError(failure: Failure, idempotencyKey?: string, context?: string): RequestError {
   const retryOptions = { idempotencyKey, ...(context && { context }), repeat: true };

@@ -4,12 +4,12 @@
 // that coordinate one write at once could each create a version. While other nodes are untried, an attempt gets half of
 // the remaining time, which leaves the rest for them if its node is frozen.
 
-import { checked } from './checks.js';
+import { checked, CLIENT } from './checks.js';
 import { text } from './codecs.js';
 import { decodeFailure, type Reply } from './decode.js';
 import { type Request, toByteString } from './encode.js';
 import { type Failure, isTransient, toError } from './errors.js';
-import type { CallOptions } from './options.js';
+import type { CallOptions, NearCacheOptions } from './options.js';
 import { randomId } from './random.js';
 import { backoff, checkDuration, formatDuration, sleep } from './time.js';
 
@@ -27,6 +27,8 @@ export interface ClientOptions {
   maxAttempts?: number;
   /** Replaces the global `fetch`, for example to trust another CA. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
+  /** Answers reads of one replica from this process's memory. A client with it needs `close`. */
+  nearCache?: NearCacheOptions;
 }
 
 type Attempt<R> = { value: R } | { failure: Failure; timedOut?: boolean };
@@ -54,7 +56,7 @@ export class Nodes {
   private preferred = 0;
 
   constructor(endpoints: string | readonly string[], options: ClientOptions) {
-    const { token, timeoutMs, maxAttempts, fetch } = checked(options, ['token', 'timeoutMs', 'maxAttempts', 'fetch']);
+    const { token, timeoutMs, maxAttempts, fetch } = checked(options, CLIENT);
     const urls = typeof endpoints === 'string' ? endpoints.split(',') : endpoints;
     this.endpoints = [...new Set(urls.map(parseEndpoint))];
     if (this.endpoints.length === 0) throw new RangeError('a client needs at least one endpoint');
@@ -150,7 +152,7 @@ export class Nodes {
   }
 
   private build(endpoint: string, request: Request, limit: number): [string, RequestInit] {
-    const query = new URLSearchParams({ timeout: formatDuration(limit) });
+    const query = new URLSearchParams(request.omitsTimeout ? {} : { timeout: formatDuration(limit) });
     if (request.waitMs) query.set('wait', formatDuration(request.waitMs));
     for (const [name, value] of Object.entries(request.query ?? {})) {
       if (value !== undefined) query.set(name, String(value));

@@ -37,6 +37,17 @@ interface Description {
 export interface BucketOptions extends ReadOptions, WriteLevels, Expiry {}
 export interface UpdateOptions extends BucketOptions, Description {}
 
+export interface LoadOptions extends BucketOptions {
+  /** The longest wait for other callers' loaders. The default is 60,000. */
+  maxWaitMs?: number;
+}
+
+export interface NearCacheOptions {
+  maxBytes: number;
+  /** The longest time for which an entry is served, whatever happens to its invalidations. */
+  maxStalenessMs: number;
+}
+
 export interface DeleteOptions extends WriteLevels {
   context?: string;
   /** Sends no context, instead of reading one first. */

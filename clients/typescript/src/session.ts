@@ -1,3 +1,5 @@
+/** The floor of every key in a linearizable bucket. A read that sends it gets the latest state at any level. */
+export const LATEST = 'linearizable';
 const CAPACITY = 10_000;
 
 /**
@@ -17,5 +19,9 @@ export class Floors {
     this.tokens.delete(keyB64);
     this.tokens.set(keyB64, [...others, received]);
     if (this.tokens.size > CAPACITY) this.tokens.delete(this.tokens.keys().next().value!);
+  }
+
+  forget(keyB64: string): void {
+    this.tokens.delete(keyB64);
   }
 }

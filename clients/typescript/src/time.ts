@@ -14,17 +14,34 @@ export function parseDuration(text: string): number {
   return [...text.matchAll(/([\d.]+)([a-z]+)/g)].reduce((sum, [, count, unit]) => sum + +count! * UNITS[unit!]!, 0);
 }
 
-/** Waits, or rejects with the signal's reason. */
-export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
-  signal?.throwIfAborted();
-  await new Promise<void>((resolve) => {
-    const wake = () => {
-      clearTimeout(timer);
-      signal?.removeEventListener('abort', wake);
-      resolve();
-    };
-    const timer = setTimeout(wake, Math.ceil(ms));
-    signal?.addEventListener('abort', wake);
-  });
-  signal?.throwIfAborted();
+/** An event that happens once. */
+export class Latch {
+  isOpen = false;
+  readonly #waiters = new Set<() => void>();
+
+  open(): void {
+    this.isOpen = true;
+    for (const wake of this.#waiters) wake();
+  }
+
+  /** Waits for at most `ms`, or rejects with the signal's reason. */
+  async wait(ms: number, signal?: AbortSignal): Promise<void> {
+    signal?.throwIfAborted();
+    if (this.isOpen) return;
+    await new Promise<void>((resolve) => {
+      const wake = () => {
+        clearTimeout(timer);
+        signal?.removeEventListener('abort', wake);
+        this.#waiters.delete(wake);
+        resolve();
+      };
+      const timer = setTimeout(wake, Math.ceil(ms));
+      signal?.addEventListener('abort', wake);
+      this.#waiters.add(wake);
+    });
+    signal?.throwIfAborted();
+  }
 }
+
+/** Waits, or rejects with the signal's reason. */
+export const sleep = (ms: number, signal?: AbortSignal): Promise<void> => new Latch().wait(ms, signal);

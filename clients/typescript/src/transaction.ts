@@ -16,6 +16,7 @@ import type {
   TransactOptions,
 } from './options.js';
 import type { Entry } from './results.js';
+import { LATEST } from './session.js';
 import { backoff, sleep } from './time.js';
 
 interface WireOperation extends WireSibling {
@@ -55,7 +56,13 @@ function send<T>(core: Core<T>, ops: WireOperation[], options: TransactOptions):
     writes: ops.some(({ op }) => op !== 'get'),
     idempotencyKey: checkHeader('idempotencyKey', options.idempotencyKey),
   };
-  return unknownIfRepeat(core.call(request, decode, options), options);
+  const written = ops.filter(({ op }) => op !== 'get').map(({ key_b64 }) => key_b64);
+  return core.invalidating(written, async () => {
+    const entries = await unknownIfRepeat(core.call(request, decode, options), options);
+    // The response has no floor tokens.
+    for (const keyB64 of written) core.near?.floors.record(core.objectName(keyB64), [], LATEST);
+    return entries;
+  });
 }
 
 export async function transact<T>(

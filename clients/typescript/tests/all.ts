@@ -5,8 +5,10 @@ import './retries.test.js';
 import './streams.test.js';
 import './transactions.test.js';
 import './ensure.test.js';
+import './load.test.js';
 import './security.test.js';
 import './examples.test.js';
+import './near-cache.test.js';
 import './faults.test.js';
 
 // An orderly exit kills the nodes.

@@ -17,7 +17,7 @@ function program(page: string): string {
   return blocks
     .map(([, code]) => code)
     .join('\n')
-    .replace(/new Client\((.*)\)/g, 'new Client($1, { timeoutMs: 30_000, maxAttempts: 100 })')
+    .replace(/new Client\((.*?)(?:, \{(.*)\})?\)/g, 'new Client($1, { timeoutMs: 30_000, maxAttempts: 100, $2 })')
     .replace(/http:\/\/127\.0\.0\.1:74(\d)0/g, (_, node: string) => cluster.endpoints[+node]!);
 }
 

@@ -12,9 +12,7 @@ const BUCKETS = {
   sets: ['mode=set', 'blind_writes=reject'],
   maps: ['mode=map'],
   feed: ['changes=true'],
-  // The guide's buckets.
-  app: ['mode=linearizable', 'changes=true'],
-  tags: ['mode=set'],
+  cached: ['role=cache', 'ttl=1h', 'negative_ttl=1h', 'stale_if_error=1h'],
 };
 
 export const cluster = await Cluster.create();

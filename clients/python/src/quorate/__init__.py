@@ -15,6 +15,7 @@ from ._errors import (
     SiblingsError,
     UnknownOutcomeError,
 )
+from ._near_table import NearCacheStats
 from ._operations import Delete, Duration, Get, Increment, Key, Level, Operation, Patch, Put
 from ._results import ChangePage, Entry, ReadResult, Sibling, WriteResult
 from ._sync import Bucket, Client, Lock, Transaction
@@ -45,6 +46,7 @@ __all__ = [
     "Level",
     "Lock",
     "LockLostError",
+    "NearCacheStats",
     "NotAppliedError",
     "Operation",
     "Patch",

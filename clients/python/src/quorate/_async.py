@@ -1,19 +1,20 @@
 """The asyncio client. Its methods are those of the blocking client."""
 
 import asyncio
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from functools import partial
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
-
-import httpx
 
 from ._batch import BatchResult, batch
 from ._bucket import BucketCore, Settings
 from ._codecs import BYTES, Codec
-from ._deadline import send_in_time
 from ._ensure import BucketSettings, ensure
 from ._failover import ClientOptions, Nodes
+from ._load import Load, LoadOptions
 from ._lock import POLL_INTERVAL, BaseLock
+from ._near_cache import NearCache
+from ._near_read import get
+from ._near_table import NearCacheStats
 from ._operations import (
     BucketOptions,
     Delete,
@@ -32,9 +33,9 @@ from ._operations import (
     UpdateOptions,
     checked,
 )
-from ._plan import Plan, Reply, Sleep
-from ._process import PerProcess
+from ._plan import Plan
 from ._results import ChangePage, Entry, ReadResult, WriteResult
+from ._runners import AsyncRunner
 from ._streams import Feed, FeedOptions, Listing, ListOptions, Stream, Watch
 from ._transaction import BaseTransaction, Conditions, TransactOptions, transact
 
@@ -49,8 +50,11 @@ class AsyncClient:
         """Takes the nodes' URLs, as a list or separated by commas. It connects at the first request."""
         self._nodes = Nodes(endpoints, options)
         self._settings: dict[str, Settings] = {}
-        self._http = PerProcess(partial(httpx.AsyncClient, **self._nodes.httpx_options()))
-        self._is_closed = False
+        near = options.get("near_cache")
+        self._near = None if near is None else NearCache(self._nodes, near)
+        self._runner = AsyncRunner(self._nodes.httpx_options())
+        if self._near:
+            weakref.finalize(self, self._near.close)
 
     @overload
     def bucket(self, name: str, **options: Unpack[BucketOptions]) -> "AsyncBucket[bytes]": ...
@@ -58,11 +62,19 @@ class AsyncClient:
     def bucket(self, name: str, codec: Codec[T], **options: Unpack[BucketOptions]) -> "AsyncBucket[T]": ...
     def bucket(self, name: str, codec: Codec[Any] = BYTES, **options: Unpack[BucketOptions]) -> "AsyncBucket[Any]":
         """Returns a handle whose values have the codec's type, and whose requests default to these options."""
-        return AsyncBucket(self, BucketCore(self._nodes, self._settings, name, codec, checked(options, BucketOptions)))
+        defaults = checked(options, BucketOptions)
+        return AsyncBucket(self, BucketCore(self._nodes, self._settings, name, codec, defaults, self._near))
+
+    def near_cache_stats(self) -> NearCacheStats:
+        """Returns the counts and size of this process's near cache."""
+        if self._near is None:
+            raise RuntimeError("the client has no near cache; create it with the near_cache option")
+        return self._near.table.stats()
 
     async def close(self) -> None:
-        self._is_closed = True
-        await self._http.get().aclose()
+        if self._near:
+            self._near.close()
+        await self._runner.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -71,23 +83,7 @@ class AsyncClient:
         await self.close()
 
     async def _run(self, plan: Plan[R]) -> R:
-        reply: Reply = None
-        while True:
-            try:
-                step = plan.send(reply)
-            except StopIteration as end:
-                result: R = end.value
-                return result
-            if isinstance(step, Sleep):
-                await asyncio.sleep(step.seconds)
-                reply = None
-                continue
-            if self._is_closed:
-                raise RuntimeError("the client is closed; create a new one")
-            try:
-                reply = await send_in_time(self._http.get(), step.request)
-            except httpx.RequestError as error:
-                reply = error
+        return await self._runner.run(plan)
 
 
 class AsyncBucket(Generic[T]):
@@ -106,7 +102,16 @@ class AsyncBucket(Generic[T]):
 
     async def get(self, key: Key, **options: Unpack[ReadOptions]) -> ReadResult[T]:
         """Reads all siblings of a key. A key without a value is no error."""
-        return await self._client._run(self._core.read(Get(key, **options)))
+        return await self._client._run(get(self._core, Get(key, **options)))
+
+    async def get_or_load(
+        self, key: Key, loader: Callable[[], Awaitable[T | None]], **options: Unpack[LoadOptions]
+    ) -> T | None:
+        """Returns the key's value. On a miss it stores what `loader` returns, which is `None` for "not found".
+
+        In a cache bucket, one caller per region loads while the others wait.
+        """
+        return await self._client._run(Load(self._core, key, loader, options).run())
 
     async def put(self, key: Key, value: T, **options: Unpack[PutOptions]) -> WriteResult:
         """Replaces the values that `context` covers or, without one, the current values."""

@@ -69,7 +69,8 @@ def _send_all(bucket: BucketCore[T], documents: dict[int, Document]) -> Plan[dic
             document.setdefault("idempotency_key", uuid.uuid4().hex)
     results: dict[int, BatchResult[T]] = {}
     for part in _split(documents):
-        results |= yield from _send_with_retries(bucket, part)
+        with bucket.invalidating([document["key_b64"] for document in part.values() if document["op"] != "get"]):
+            results |= yield from _send_with_retries(bucket, part)
     return results
 
 
@@ -97,7 +98,7 @@ def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> P
                 idempotency_key=document.get("idempotency_key"),
                 context=document.get("context"),
             )
-            if reply.is_transient:
+            if reply.is_transient or bucket.drop_rejected_floor(document, reply.code):
                 delays[index] = reply.retry_after
                 is_full |= reply.code is ErrorCode.OVERLOADED and not reply.retry_after
         if node is None or not delays:
@@ -119,8 +120,8 @@ def _send(bucket: BucketCore[T], documents: list[Document], timeout: float) -> P
     def decode(response: httpx.Response) -> list[_Reply[T]]:
         replies: list[_Reply[T]] = []
         for document, sent, result in zip(documents, held, response.json()["results"], strict=True):
-            if bucket.floors and result.get("floor"):
-                bucket.floors.record(document["key_b64"], sent, result["floor"])
+            if result.get("floor"):
+                bucket.record(document, sent, result)
             if result.get("error"):
                 replies.append(wire.decode_problem(result["error"]))
             elif document["op"] in ("get", "patch"):

@@ -2,16 +2,19 @@
 
 import re
 import time
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
 from typing import Any, Generic, Self, TypeVar
+from weakref import WeakValueDictionary
 
 import httpx
 
 from . import _wire as wire
 from ._codecs import Codec
-from ._errors import ConditionFailedError, NotAppliedError, unknown_if_repeat
+from ._errors import ConditionFailedError, ErrorCode, NotAppliedError, unknown_if_repeat
 from ._failover import Nodes
+from ._near_cache import SINGLE_REPLICA, NearCache
 from ._operations import Duration, Get, Increment, Key, Operation, Put, UpdateOptions, checked
 from ._plan import Plan, Sleep, backoff
 from ._results import ReadResult, WriteResult
@@ -30,6 +33,8 @@ _MAX_FLOORS = 8
 class Settings:
     """The settings of a bucket that change what the client sends."""
 
+    r: str
+    """The default level of reads. In a cache, one replica answers at any level."""
     w: str
     needs_context: bool
     """Whether a write without a context would become a sibling or be rejected."""
@@ -43,7 +48,15 @@ class Settings:
         policy, drift = body["blind_writes"], body.get("max_clock_drift")
         needs_context = policy == "reject" or (policy == "sibling" and body["mode"] == "siblings")
         drift = wire.parse_duration(drift) if body["mode"] == "linearizable" else None
-        return cls(body["w"], needs_context and body["role"] != "cache", drift, time.monotonic())
+        is_cache = body["role"] == "cache"
+        return cls("one" if is_cache else body["r"], body["w"], needs_context and not is_cache, drift, time.monotonic())
+
+
+class LoadCallers:
+    """The concurrent calls of `get_or_load` for one key."""
+
+    error: Exception | None = None
+    """The error of a loader that has failed since they began."""
 
 
 @dataclass(frozen=True)
@@ -55,7 +68,9 @@ class BucketCore(Generic[T]):
     name: str
     codec: Codec[T]
     defaults: dict[str, Any]
+    near: NearCache | None
     floors: Floors | None = None
+    load_callers: WeakValueDictionary[str, LoadCallers] = field(default_factory=WeakValueDictionary)
 
     def __post_init__(self) -> None:
         if not re.fullmatch(r"[A-Za-z0-9._-]{1,128}", self.name) or self.name in (".", ".."):
@@ -77,9 +92,53 @@ class BucketCore(Generic[T]):
             self.settings_by_bucket[self.name] = settings
         return settings
 
+    def object_name(self, key_b64: str) -> str:
+        """Returns the name of a key in the near cache."""
+        return f"{self.name}/{key_b64}"
+
+    @contextmanager
+    def invalidating(self, keys_b64: list[str]) -> Iterator[None]:
+        """Removes keys from the near cache after a write, which may take effect even if it fails or is cancelled."""
+        try:
+            yield
+        finally:
+            if self.near:
+                for key_b64 in keys_b64:
+                    self.near.table.remove(self.object_name(key_b64))
+
+    def _near_floors(self, document: Document) -> Floors | None:
+        """Returns the near cache's tokens if a request uses them, as writes and reads of one replica do."""
+        if self.near is None:
+            return None
+        settings = self.settings_by_bucket.get(self.name)
+        level = document.get("r", settings and settings.r)
+        return self.near.floors if document["op"] != "get" or level in SINGLE_REPLICA else None
+
+    def drop_rejected_floor(self, document: Document, code: ErrorCode) -> bool:
+        """Returns whether to repeat a request. Tokens become invalid if a bucket is recreated with another role."""
+        floors = self._near_floors(document)
+        if floors is None or code is not ErrorCode.BAD_FLOOR:
+            return False
+        floors.forget(self.object_name(document["key_b64"]))
+        document.pop("floor", None)
+        return True
+
+    def record(self, document: Document, sent: list[str], result: Document) -> None:
+        """Applies a response to the session and the near cache."""
+        name = self.object_name(document["key_b64"])
+        if self.floors:
+            self.floors.record(document["key_b64"], sent, result["floor"])
+        if floors := self._near_floors(document):
+            floors.record(name, sent, result["floor"])
+        if self.near and document["op"] == "get":
+            self.near.table.remove_if_different(name, result.get("etag"))
+
     def session_floor(self, document: Document) -> Plan[list[str]]:
-        """Adds the session's floor to a document, and returns the tokens that the response will supersede."""
-        tokens = held = self.floors.get(document["key_b64"]) if self.floors else []
+        """Adds the floors of the session and near cache, and returns the tokens that the response will supersede."""
+        held = self.floors.get(document["key_b64"]) if self.floors else []
+        if floors := self._near_floors(document):
+            held = list(dict.fromkeys(held + floors.get(self.object_name(document["key_b64"]))))
+        tokens = held
         while len(tokens) > _MAX_FLOORS:
             # The floor of a read stands for all the tokens that it sent.
             read = {"op": "get", "key_b64": document["key_b64"], "r": "one", "floor": ",".join(tokens[:_MAX_FLOORS])}
@@ -91,12 +150,20 @@ class BucketCore(Generic[T]):
         return held
 
     def send(self, document: Document, decode: Callable[[Document], R], wait: float = 0) -> Plan[R]:
+        with self.invalidating([] if document["op"] == "get" else [document["key_b64"]]):
+            try:
+                return (yield from self._send(document, decode, wait))
+            except NotAppliedError as error:
+                if not self.drop_rejected_floor(document, error.code):
+                    raise
+            return (yield from self._send(document, decode, wait))
+
+    def _send(self, document: Document, decode: Callable[[Document], R], wait: float) -> Plan[R]:
         held = yield from self.session_floor(document)
 
         def decode_response(response: httpx.Response) -> R:
             result = wire.result_document(response)
-            if self.floors:
-                self.floors.record(document["key_b64"], held, result["floor"])
+            self.record(document, held, result)
             return decode(result)
 
         request = replace(wire.object_request(self.name, document), wait=wait)

@@ -28,11 +28,17 @@ _MAX_NODE_TIMEOUT = 30
 _GRACE = 0.25
 
 
+class NearCacheOptions(TypedDict):
+    max_bytes: int
+    max_staleness: Duration
+
+
 class ClientOptions(TypedDict, total=False):
     token: str
     ca_file: str | os.PathLike[str]
     timeout: Duration
     max_attempts: int
+    near_cache: NearCacheOptions
 
 
 def _parse_endpoint(text: str) -> str:
@@ -123,7 +129,10 @@ class Nodes:
             self._preferred = (node + 1) % len(self._endpoints)
 
     def _build(self, node: int, request: Request, limit: float) -> httpx.Request:
-        query, headers = {**request.query, "timeout": format_duration(limit)}, self._headers | request.headers
+        query = dict(request.query)
+        headers = self._headers | request.headers
+        if request.takes_timeout:
+            query["timeout"] = format_duration(limit)
         if request.wait:
             query["wait"] = format_duration(request.wait)
         if request.idempotency_key is not None:

@@ -5,6 +5,8 @@ from collections import OrderedDict
 
 from ._process import PerProcess
 
+LATEST = "linearizable"
+"""The floor of every key in a linearizable bucket. A read that sends it gets the latest state at any level."""
 _CAPACITY = 10_000
 
 
@@ -30,3 +32,7 @@ class Floors:
             self._tokens.move_to_end(key_b64)
             if len(self._tokens) > _CAPACITY:
                 self._tokens.popitem(last=False)
+
+    def forget(self, key_b64: str) -> None:
+        with self._mutex.get():
+            self._tokens.pop(key_b64, None)

@@ -12,6 +12,7 @@ from ._errors import ConditionFailedError, unknown_if_repeat
 from ._operations import Delete, Duration, Get, Key, Operation, Put, PutOptions, checked
 from ._plan import Plan, Sleep, backoff
 from ._results import Entry
+from ._session import LATEST
 from ._wire import Document
 
 T = TypeVar("T")
@@ -72,8 +73,14 @@ def _send(
     if "idempotency_key" in given:
         wire.check_header("idempotency_key", given["idempotency_key"])
         request.idempotency_key = given["idempotency_key"]
-    with unknown_if_repeat(given):
-        return (yield from bucket.nodes.call(request, decode, given.get("timeout")))
+    written = [document["key_b64"] for document in documents if document["op"] != "get"]
+    with unknown_if_repeat(given), bucket.invalidating(written):
+        entries = yield from bucket.nodes.call(request, decode, given.get("timeout"))
+        if bucket.near:
+            # The response has no floor tokens.
+            for key_b64 in written:
+                bucket.near.floors.record(bucket.object_name(key_b64), [], LATEST)
+        return entries
 
 
 class BaseTransaction(Generic[T]):

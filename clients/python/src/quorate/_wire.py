@@ -29,6 +29,7 @@ _HEADERS = {
     "floor": "quorate-floor",
     "content_type": "content-type",
     "if_none_match": "if-none-match",
+    "lease": "quorate-lease",
 }
 
 
@@ -45,9 +46,11 @@ class Request:
     idempotency_key: str | None = None
     wait: float = 0
     """Seconds for which the node may hold the request, in addition to its timeout."""
+    takes_timeout: bool = True
+    """Whether the route has the parameter `timeout`."""
 
 
-def seconds(name: str, duration: Duration) -> float:
+def seconds(name: str, duration: Duration | None) -> float:
     number = duration.total_seconds() if isinstance(duration, timedelta) else duration
     if not isinstance(number, int | float) or not 0 < number < math.inf:
         raise ValueError(f"{name} must be a positive number of seconds or a timedelta, got {duration!r}")
@@ -173,7 +176,8 @@ def result_document(response: httpx.Response) -> Document:
     headers = response.headers
     floor = headers["quorate-floor"]
     if response.content:
-        return {**response.json(), "floor": floor}
+        cache = {"cache_status": headers.get("cache-status"), "lease": headers.get("quorate-lease")}
+        return {**response.json(), "floor": floor, **cache}
     etag = headers.get("etag", "").strip('"') or None
     context, replayed = headers.get("quorate-context"), "quorate-replayed" in headers
     return {"floor": floor, "etag": etag, "context": context, "replayed": replayed}

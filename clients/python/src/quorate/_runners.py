@@ -1,0 +1,167 @@
+"""The runners, which carry out the steps of plans with threads or with asyncio."""
+
+import asyncio
+import inspect
+import threading
+import time
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any, TypeVar
+
+import httpx
+
+from ._deadline import blocking_client, send_in_time
+from ._plan import Call, Plan, Reply, Send, Sleep, Spawn
+from ._process import PerProcess
+
+R = TypeVar("R")
+
+_CLOSED = "the client is closed; create a new one"
+
+
+class BlockingRunner:
+    def __init__(self, httpx_options: dict[str, Any]) -> None:
+        self._new_pool = partial(blocking_client, **httpx_options)
+        self._pool = PerProcess(self._new_pool)
+        self._is_closed = False
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._pool.get().close()
+
+    def run(self, plan: Plan[R], pool: httpx.Client | None = None) -> R:
+        reply: Reply = None
+        # Closing runs the plan's `finally` blocks at once after an interrupt.
+        with closing(plan):
+            while True:
+                try:
+                    step = plan.send(reply)
+                except StopIteration as end:
+                    result: R = end.value
+                    return result
+                reply = None
+                match step:
+                    case Send():
+                        reply = self._send(step, pool or self._pool.get())
+                    case Sleep():
+                        self._sleep(step)
+                    case Spawn():
+                        self._spawn(step)
+                    case Call():
+                        self._call(step)
+
+    def _send(self, step: Send, pool: httpx.Client) -> Reply:
+        if self._is_closed:
+            raise RuntimeError(_CLOSED)
+        try:
+            return pool.send(step.request)
+        except httpx.RequestError as error:
+            return error
+
+    def _sleep(self, step: Sleep) -> None:
+        if step.until is None:
+            time.sleep(step.seconds)
+            return
+        event = threading.Event()
+        with step.until.notifying(event.set):
+            event.wait(step.seconds)
+
+    def _spawn(self, step: Spawn) -> None:
+        def run() -> None:
+            try:
+                # The thread has its own pool, because `close` must not close a socket that it is reading.
+                with self._new_pool() as pool:
+                    self.run(step.plan, pool)
+            except RuntimeError:
+                if not self._is_closed:
+                    raise
+            finally:
+                step.on_end()
+
+        try:
+            threading.Thread(target=run, name="quorate", daemon=True).start()
+        except RuntimeError:
+            step.on_end()
+            raise
+
+    def _call(self, step: Call) -> None:
+        try:
+            step.result = step.function()
+        except BaseException as error:
+            step.error = error
+
+
+class AsyncRunner:
+    def __init__(self, httpx_options: dict[str, Any]) -> None:
+        self._pool = PerProcess(partial(httpx.AsyncClient, **httpx_options))
+        self._tasks: PerProcess[set[asyncio.Task[None]]] = PerProcess(set)
+        self._is_closed = False
+
+    async def close(self) -> None:
+        self._is_closed = True
+        if tasks := self._tasks.get():
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+        await self._pool.get().aclose()
+
+    async def run(self, plan: Plan[R]) -> R:
+        # A hit in the near cache has no steps, so a loop of hits would otherwise keep its subscription from running.
+        await asyncio.sleep(0)
+        reply: Reply = None
+        # Closing runs the plan's `finally` blocks at once after a cancellation.
+        with closing(plan):
+            while True:
+                try:
+                    step = plan.send(reply)
+                except StopIteration as end:
+                    result: R = end.value
+                    return result
+                reply = None
+                match step:
+                    case Send():
+                        reply = await self._send(step)
+                    case Sleep():
+                        await self._sleep(step)
+                    case Spawn():
+                        self._spawn(step)
+                    case Call():
+                        await self._call(step)
+
+    async def _send(self, step: Send) -> Reply:
+        if self._is_closed:
+            raise RuntimeError(_CLOSED)
+        try:
+            return await send_in_time(self._pool.get(), step.request)
+        except httpx.RequestError as error:
+            return error
+
+    async def _sleep(self, step: Sleep) -> None:
+        if step.until is None:
+            await asyncio.sleep(step.seconds)
+            return
+        event = asyncio.Event()
+        with step.until.notifying(event.set), suppress(TimeoutError):
+            async with asyncio.timeout(step.seconds):
+                await event.wait()
+
+    def _spawn(self, step: Spawn) -> None:
+        async def run() -> None:
+            try:
+                await self.run(step.plan)
+            except RuntimeError:
+                if not self._is_closed:
+                    raise
+
+        tasks = self._tasks.get()
+        task = asyncio.create_task(run(), name="quorate")
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)
+        task.add_done_callback(lambda _: step.on_end())
+
+    async def _call(self, step: Call) -> None:
+        try:
+            result = step.function()
+            step.result = await result if inspect.isawaitable(result) else result
+        except BaseException as error:
+            step.error = error
