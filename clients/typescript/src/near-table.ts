@@ -5,7 +5,7 @@ import { LATEST } from './session.js';
 import { Latch } from './time.js';
 
 /** Estimated bytes in the objects of an entry, a sibling and a metadata item, besides their contents. */
-const ENTRY_OVERHEAD = 500;
+const ENTRY_OVERHEAD = 800;
 const SIBLING_OVERHEAD = 700;
 const META_OVERHEAD = 100;
 /** An eviction frees this share of the cache, because finding the oldest key of a `Map` takes linear time. */
