@@ -1,5 +1,6 @@
 """A near cache whose node is frozen or killed. Like the other tests with faults, this runs last."""
 
+import os
 from contextlib import suppress
 
 import pytest
@@ -8,8 +9,11 @@ from test_near_cache import NEAR, is_hit
 
 from quorate import JSON, Client, RequestError
 
+# Noticing a frozen node takes a whole poll, so only a full run waits for that.
+FAULTS = [("kill", "start")] + [("pause", "resume")] * (os.environ.get("QUORATE_FULL") == "1")
 
-@pytest.mark.parametrize(("fail", "heal"), [("pause", "resume"), ("kill", "start")])
+
+@pytest.mark.parametrize(("fail", "heal"), FAULTS)
 def test_a_near_caches_subscription_moves_on_from_a_failed_node(cluster, key, fail, heal, monkeypatch):
     monkeypatch.setattr("quorate._subscription._WAIT", 1)
 

@@ -298,7 +298,8 @@ test('a loop of hits sees a change', async (t) => {
   await write;
 });
 
-for (const fault of ['frozen', 'killed']) {
+// Noticing a frozen node takes a whole poll, so only a full run waits for that.
+for (const fault of process.env.QUORATE_FULL === '1' ? ['frozen', 'killed'] : ['killed']) {
   test(`the subscription moves on from a ${fault} node`, async (t) => {
     const near = new Client(cluster.endpoints, { nearCache: NEAR });
     t.after(() => near.close());
