@@ -186,6 +186,11 @@ def test_a_batch_returns_the_error_of_each_operation(client, key):
         (lambda client: client.bucket("b").put("k", b"", meta={"a": "x\r\ny"}), "control characters"),
         (lambda client: client.bucket("b").put("k", b"", idempotency_key="1"), "needs a context"),
         (lambda client: client.bucket("b").patch("k", add="ada"), "not one string"),
+        (lambda client: client.bucket("b").increment("k", None), "must be an int, got None"),
+        (lambda client: client.bucket("b").increment("k", float("nan")), "must be an int, got nan"),
+        (lambda client: client.bucket("b").patch("k", increment={"a": None}), "must be an int, got None"),
+        (lambda client: client.bucket("b").batch([Increment("k", None)]), "must be an int, got None"),
+        (lambda client: client.bucket("b").transact([Increment("k", None)]), "must be an int, got None"),
         (lambda client: client.bucket("b").transact([Put("k", b"", if_absent=True)]), "'if_absent'"),
     ],
 )
@@ -205,5 +210,5 @@ def test_error_codes_are_those_of_the_server(cluster):
     api = httpx.get(f"{cluster.endpoints[0]}/v1/openapi.json", trust_env=False, timeout=30).json()
     codes = {code["const"] for code in api["components"]["schemas"]["Code"]["oneOf"]}
     assert set(ErrorCode) - codes == {ErrorCode.UNREACHABLE, ErrorCode.UNEXPECTED}
-    administration = {"layout_conflict", "layout_refused", "paused", "precondition_required", "undecided"}
+    administration = {"paused", "precondition_required"}
     assert codes - set(ErrorCode) == administration | {"not_found", "siblings"}

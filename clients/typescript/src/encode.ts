@@ -24,6 +24,7 @@ export interface Document extends Patch {
   if_match?: string;
   if_none_match?: string;
   idempotency_key?: string;
+  lease?: string;
 }
 
 /** A request that can be sent more than once. */
@@ -37,6 +38,8 @@ export interface Request {
   idempotencyKey?: string;
   /** The time for which the node may hold the request, in addition to its timeout. */
   waitMs?: number;
+  /** Set for a route without the parameter `timeout`. */
+  omitsTimeout?: boolean;
 }
 
 /** Returns a string with one character for each byte, which is the form that `btoa` and `Headers` take. */
@@ -69,17 +72,22 @@ function encodeMembers(name: string, members: Iterable<string> | undefined): str
   return members && [...members];
 }
 
+function checkIncrement(increment: NonNullable<Patch['increment']>): void {
+  const isMap = typeof increment === 'object' && increment !== null;
+  for (const amount of isMap ? Object.values(increment) : [increment]) {
+    if (typeof amount !== 'bigint' && !Number.isSafeInteger(amount)) {
+      throw new RangeError(`an increment must be a safe integer or a bigint, got ${amount}`);
+    }
+  }
+}
+
 export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, defaults: BucketOptions): Document {
   const { op, key, ...fields } = operation;
   if (!Object.hasOwn(FIELDS, op)) throw new TypeError(`op must be one of ${Object.keys(FIELDS).join(', ')}, got ${op}`);
   const given: BucketOptions & PutOptions & Patch = { ...pick(defaults, FIELDS[op]), ...checked(fields, FIELDS[op]) };
   const { r, w, sloppy, durable, ttlMs, meta, set, clear } = given;
-  const increment = op === 'increment' ? (operation.amount ?? 1) : given.increment;
-  for (const amount of typeof increment === 'object' ? Object.values(increment) : [increment ?? 0]) {
-    if (typeof amount !== 'bigint' && !Number.isSafeInteger(amount)) {
-      throw new RangeError(`an increment must be a safe integer or a bigint, got ${amount}`);
-    }
-  }
+  const increment = op === 'increment' ? operation.amount : given.increment;
+  if (increment !== undefined) checkIncrement(increment);
   for (const [name, value] of Object.entries(meta ?? {})) {
     if (!/^[a-z0-9!#$%&'*+.^_`|~-]+$/.test(name)) {
       throw new TypeError(`a metadata name must be a lower-case HTTP header name, got ${name}`);
@@ -89,7 +97,8 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
   return {
     op: op === 'increment' ? 'patch' : op,
     key_b64: encodeKey(key),
-    ...{ r, w, sloppy, durable, meta, set, clear, increment },
+    ...{ r, w, sloppy, durable, meta, set, clear },
+    increment: op === 'increment' ? (increment ?? 1) : increment,
     ...(ttlMs !== undefined && { ttl: ttlMs === Infinity ? 'never' : formatDuration(checkDuration('ttlMs', ttlMs)) }),
     ...(op === 'put' && {
       value_b64: toBase64(codec.encode(operation.value)),
@@ -112,6 +121,7 @@ export function objectRequest(bucket: string, document: Document): Request {
     'content-type': document.content_type,
     'if-match': if_match && (if_match === '*' ? '*' : `"${if_match}"`),
     'if-none-match': document.if_none_match,
+    'quorate-lease': document.lease,
   };
   for (const [name, value] of Object.entries(document.meta ?? {})) headers[`quorate-meta-${name}`] = value;
   const value = value_b64 === undefined ? undefined : fromBase64(value_b64);

@@ -37,6 +37,17 @@ interface Description {
 export interface BucketOptions extends ReadOptions, WriteLevels, Expiry {}
 export interface UpdateOptions extends BucketOptions, Description {}
 
+export interface LoadOptions extends BucketOptions {
+  /** The longest wait for other callers' loaders. The default is 60,000. */
+  maxWaitMs?: number;
+}
+
+export interface NearCacheOptions {
+  maxBytes: number;
+  /** The longest time for which an entry is served, whatever happens to its invalidations. */
+  maxStalenessMs: number;
+}
+
 export interface DeleteOptions extends WriteLevels {
   context?: string;
   /** Sends no context, instead of reading one first. */
@@ -80,6 +91,31 @@ export interface FeedOptions extends CallOptions {
 export interface LockOptions extends CallOptions {
   /** The time after its last renewal at which the lock expires. */
   ttlMs: number;
+}
+
+/** The settings of a bucket. The node checks them, so those of a newer release work too. */
+export interface BucketSettings {
+  n?: number;
+  regions?: Record<string, number>;
+  mode?: 'siblings' | 'lww' | 'linearizable' | 'counter' | 'set' | 'map';
+  role?: 'store' | 'cache';
+  r?: Level;
+  w?: Level;
+  blindWrites?: 'sibling' | 'reject' | 'overwrite';
+  sloppy?: boolean;
+  changes?: boolean;
+  /** `Infinity` removes the default lifetime. */
+  ttlMs?: number;
+  maxValue?: number;
+  maxSiblings?: number;
+  maxObject?: number;
+  origin?: string;
+  backing?: string;
+  staleWhileRevalidateMs?: number;
+  staleIfErrorMs?: number;
+  negativeTtlMs?: number;
+  ttlJitter?: number;
+  originTimeoutMs?: number;
 }
 
 export type Condition = { key: Key; etag: string } | { key: Key; exists: boolean };

@@ -181,6 +181,12 @@ test('bad input names its cause', async () => {
     [() => bucket.put('k', empty, { meta: { a: 'x\r\ny' } }), /control characters/],
     [() => bucket.put('k', empty, { idempotencyKey: '1' }), /needs a context/],
     [() => bucket.increment('k', 2 ** 53), /safe integer or a bigint/],
+    [() => bucket.increment('k', NaN), /a bigint, got NaN/],
+    [() => bucket.increment('k', null as never), /a bigint, got null/],
+    [() => bucket.patch('k', { increment: null as never }), /a bigint, got null/],
+    [() => bucket.patch('k', { increment: { a: NaN } }), /a bigint, got NaN/],
+    [() => bucket.batch([{ op: 'increment', key: 'k', amount: null as never }]), /a bigint, got null/],
+    [() => bucket.transact([{ op: 'increment', key: 'k', amount: null as never }]), /a bigint, got null/],
     [() => bucket.patch('k', { add: 'ada' }), /not one string/],
     [() => bucket.transact([{ op: 'delete', key: 'k', ifMatch: '1' } as never]), /unknown option ifMatch/],
     [() => bucket.get('k', { r: 'most' as never }), /NotAppliedError: bad_parameter: .*most/],
@@ -192,6 +198,6 @@ test('error codes are those of the server', async () => {
   const response = await fetch(`${cluster.endpoints[0]}/v1/openapi.json`);
   const api = (await response.json()) as { components: { schemas: { Code: { oneOf: { const: string }[] } } } };
   const codes = [...api.components.schemas.Code.oneOf.map((code) => code.const), 'unreachable', 'unexpected'];
-  const administration = ['layout_conflict', 'layout_refused', 'paused', 'precondition_required', 'undecided'];
+  const administration = ['paused', 'precondition_required'];
   assert.deepEqual([...ERROR_CODES, ...administration, 'not_found', 'siblings'].sort(), codes.sort());
 });

@@ -29,6 +29,7 @@ _HEADERS = {
     "floor": "quorate-floor",
     "content_type": "content-type",
     "if_none_match": "if-none-match",
+    "lease": "quorate-lease",
 }
 
 
@@ -45,9 +46,11 @@ class Request:
     idempotency_key: str | None = None
     wait: float = 0
     """Seconds for which the node may hold the request, in addition to its timeout."""
+    takes_timeout: bool = True
+    """Whether the route has the parameter `timeout`."""
 
 
-def seconds(name: str, duration: Duration) -> float:
+def seconds(name: str, duration: Duration | None) -> float:
     number = duration.total_seconds() if isinstance(duration, timedelta) else duration
     if not isinstance(number, int | float) or not 0 < number < math.inf:
         raise ValueError(f"{name} must be a positive number of seconds or a timedelta, got {duration!r}")
@@ -93,6 +96,12 @@ def check_header(name: str, value: str) -> None:
         raise ValueError(f"{name} must be a str without control characters or surrounding spaces")
 
 
+def _check_increment(increment: object) -> None:
+    for amount in increment.values() if isinstance(increment, Mapping) else [increment]:
+        if not isinstance(amount, int) or isinstance(amount, bool):
+            raise TypeError(f"an increment must be an int, got {amount!r}")
+
+
 def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping[str, Any]) -> Document:
     """Returns the document, with the client's own options `timeout`, `blind` and `repeat` still in it."""
     document = {name: value for name, value in defaults.items() if name in operation.allowed.__annotations__}
@@ -104,6 +113,8 @@ def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping
         document["ttl"] = format_duration(seconds("ttl", document["ttl"]))
     if document.pop("if_absent", False):
         document["if_none_match"] = "*"
+    if "increment" in document:
+        _check_increment(document["increment"])
     for name in document.keys() & {"add", "remove"}:
         if isinstance(document[name], str):
             raise TypeError(f"{name} must be a collection of strings, not one string")
@@ -165,7 +176,8 @@ def result_document(response: httpx.Response) -> Document:
     headers = response.headers
     floor = headers["quorate-floor"]
     if response.content:
-        return {**response.json(), "floor": floor}
+        cache = {"cache_status": headers.get("cache-status"), "lease": headers.get("quorate-lease")}
+        return {**response.json(), "floor": floor, **cache}
     etag = headers.get("etag", "").strip('"') or None
     context, replayed = headers.get("quorate-context"), "quorate-replayed" in headers
     return {"floor": floor, "etag": etag, "context": context, "replayed": replayed}
