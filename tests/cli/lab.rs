@@ -27,10 +27,10 @@ faults = [
 "#;
 
 /// A working directory with a `spec.toml`.
-struct Lab(TempDir);
+pub(crate) struct Lab(TempDir);
 
 impl Lab {
-    fn new(spec: &str) -> Self {
+    pub(crate) fn new(spec: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("spec.toml"), spec).unwrap();
         Self(directory)
@@ -42,24 +42,24 @@ impl Lab {
         command
     }
 
-    fn expect(&self, code: i32, line: &str) -> Output {
+    pub(crate) fn expect(&self, code: i32, line: &str) -> Output {
         let output = self.command(line).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{line}\n{}", stderr(&output));
         output
     }
 
     /// Runs a command and returns its result for each setting.
-    fn settings(&self, line: &str) -> Vec<Value> {
+    pub(crate) fn settings(&self, line: &str) -> Vec<Value> {
         let _cpu = cpu::shared_blocking();
         json(&self.expect(0, &format!("{line} -o json")))["settings"].as_array().unwrap().clone()
     }
 
-    fn file(&self, name: &str) -> String {
+    pub(crate) fn file(&self, name: &str) -> String {
         fs::read_to_string(self.0.path().join("lab-results").join(name)).unwrap()
     }
 }
 
-fn number(setting: &Value, pointer: &str) -> f64 {
+pub(crate) fn number(setting: &Value, pointer: &str) -> f64 {
     setting.pointer(pointer).and_then(Value::as_f64).unwrap_or_else(|| panic!("no {pointer} in {setting}"))
 }
 
@@ -174,7 +174,7 @@ fn wars_predictions_are_within_one_point_of_the_paper() {
 
 #[test]
 fn every_preset_runs() {
-    for preset in ["teaching", "lan", "wan", "ssd", "disk", "ymmr"] {
+    for preset in ["teaching", "lan", "wan", "regions", "ssd", "disk", "ymmr"] {
         let line = format!("run --preset {preset} -r 1 -w 2 --duration 200ms --keys 5 --probes 5");
         assert!(number(&Lab::new("").settings(&line)[0], "/stale/samples") > 0.0, "{preset}");
     }

@@ -16,6 +16,7 @@ mod faults;
 mod import;
 mod import_detection;
 mod lab;
+mod lab_regions;
 mod layouts;
 mod linearizable;
 #[cfg(target_os = "linux")]

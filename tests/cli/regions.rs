@@ -97,6 +97,7 @@ fn invalid_topology_is_rejected_with_its_cause() {
         ("--regions eu=9,us=8", "at most 16"),
         ("--regions eu=3 --nodes 3", "cannot be used with"),
         ("--regions eu=1,us=1 --wan 2s", "at most 400ms"),
+        ("--regions eu=1,us=1,ap=1 --wan eu:us=80ms", "between eu and ap is missing"),
         ("--wan 80ms", "--regions"),
     ] {
         let output = quorate(["dev"]).args(flags.split(' ')).output().unwrap();

@@ -14,7 +14,6 @@ use crate::cli::daemon::running::{RunningNode, has_durable_storage};
 use crate::cli::support::args::DevArgs;
 use crate::cli::support::output::{Exit, Failure, OutputStyle, note, print};
 use crate::cli::support::signals::Signals;
-use crate::cli::support::topology::Topology;
 use crate::dynamo::cluster::JoinState;
 use crate::dynamo::replica::Reserve;
 use crate::node::FaultHost;
@@ -61,7 +60,12 @@ impl Drop for ScratchDir {
 }
 
 pub(super) async fn dev(mut args: DevArgs) -> Result<(), Failure> {
-    args.nodes = args.regions.as_ref().map_or(args.nodes, Topology::nodes);
+    if let Some(regions) = &args.regions {
+        args.nodes = u16::try_from(regions.nodes()).expect("the parser limits the nodes");
+        if let Some(Err(error)) = args.wan.as_ref().map(|wan| wan.check(regions)) {
+            return Err(Failure::new(Exit::Usage, format!("--wan: {error}"), "list each pair of the --regions once"));
+        }
+    }
     Logs::start(&LogSettings { filter: "warn".into(), format: LogFormat::Text })?;
     let mut signals = Signals::for_terminal()?;
     let last = u32::from(args.base_port) + 10 * u32::from(args.nodes - 1) + 3;
@@ -133,9 +137,10 @@ impl Member {
 }
 
 fn distant_peers(node: u16, args: &DevArgs, addresses: &[String]) -> Vec<(String, Duration)> {
-    let (Some(regions), Some(round_trip)) = (&args.regions, args.wan) else { return Vec::new() };
-    let distant = (0..).zip(addresses).filter(|(peer, _)| regions.region(*peer) != regions.region(node));
-    distant.map(|(_, address)| (address.clone(), round_trip)).collect()
+    let (Some(regions), Some(wan)) = (&args.regions, &args.wan) else { return Vec::new() };
+    let home = regions.region_of(node.into());
+    let distant = addresses.iter().enumerate().filter(|(peer, _)| regions.region_of(*peer) != home);
+    distant.map(|(peer, address)| (address.clone(), wan.between(home, regions.region_of(peer)))).collect()
 }
 
 /// Crashes or restarts a node. A crash discards its memory but keeps its data directory.
@@ -213,7 +218,7 @@ fn node_settings(
     settings.config.node.disk_reserve = Reserve::Bytes(64 << 20);
     settings.config.node.zone = char::from(b'a' + u8::try_from(node).unwrap_or_default()).to_string();
     if let Some(regions) = &args.regions {
-        settings.config.node.region = regions.region(node).to_owned();
+        settings.config.node.region = regions.region_of(node.into()).to_string();
     }
     settings.options_mut().cache.allowed_origins.clone_from(&args.allow_origin);
     settings.options_mut().redis.listen = Some(address(3));
@@ -228,8 +233,10 @@ fn welcome(args: &DevArgs) -> String {
     for node in 0..args.nodes {
         let port = args.base_port + 10 * node;
         let name = paint.bold(&format!("n{}", node + 1));
-        let region =
-            args.regions.as_ref().map_or_else(String::new, |regions| format!("  region {}", regions.region(node)));
+        let region = args
+            .regions
+            .as_ref()
+            .map_or_else(String::new, |regions| format!("  region {}", regions.region_of(node.into())));
         let (admin, redis) = (port + 1, port + 3);
         text += &format!("{name}  http://127.0.0.1:{port}  (admin http://127.0.0.1:{admin}, Redis :{redis}){region}\n");
     }

@@ -335,6 +335,7 @@ Examples:
   quorate dev
   quorate dev --nodes 5 --base-port 9000
   quorate dev --regions eu=3,us=3 --wan 80ms
+  quorate dev --regions eu=3,us=3,ap=3 --wan eu:us=72ms,eu:ap=191ms,us:ap=140ms
   quorate dev --data-dir ./dev-data";
 
 const DEMO: &str = "\

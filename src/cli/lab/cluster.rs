@@ -86,7 +86,7 @@ impl<'a, P: Platform> LabCluster<'a, P> {
     fn config(&self, node: usize) -> Config {
         let defaults = ClusterConfig::default();
         let replicas_max = defaults.replicas_max.max(self.n);
-        Config {
+        let mut config = Config {
             cluster: ClusterConfig { name: "lab".into(), partitions: PARTITIONS, n: self.n, replicas_max, ..defaults },
             node: NodeConfig {
                 name: NodeIndex(node).to_string(),
@@ -97,7 +97,11 @@ impl<'a, P: Platform> LabCluster<'a, P> {
                 slow: Duration::ZERO,
                 ..NodeConfig::default()
             },
+        };
+        if let Some(topology) = &self.spec.regions {
+            config.node.region = topology.region_of(node).to_string();
         }
+        config
     }
 
     async fn crash(&self, node: usize) {
@@ -107,7 +111,8 @@ impl<'a, P: Platform> LabCluster<'a, P> {
     }
 
     async fn crash_and_restart(&self, node: usize, start: Mono) -> Result<(), LabError> {
-        let crashes = self.spec.faults.iter().filter(|fault| fault.kind == FaultKind::Crash && fault.affects(node));
+        let crashes =
+            self.spec.faults.iter().filter(|fault| fault.kind == FaultKind::Crash && self.spec.affects(fault, node));
         let mut periods: Vec<_> = crashes.map(Fault::period).collect();
         periods.sort_by_key(|period| period.start);
         for period in periods {
@@ -128,7 +133,8 @@ impl<'a, P: Platform> LabCluster<'a, P> {
     /// Applies a disk fault to its nodes. The spec allows a disk only one fault at a time.
     async fn delay_flushes(&self, fault: &Fault, start: Mono) {
         let (period, time) = (fault.period(), fault.by.map_or(FlushDelay::HANG, |by| by.0));
-        let delays = || fault.nodes.iter().map(|node| &self.flush_delays[node.0]);
+        let nodes = || (0..self.nodes.len()).filter(|node| self.spec.affects(fault, *node));
+        let delays = || nodes().map(|node| &self.flush_delays[node]);
         sleep_until(&self.env, start + period.start).await;
         delays().for_each(|delay| delay.set(time, Some(start + period.end)));
         sleep_until(&self.env, start + period.end).await;
@@ -139,10 +145,6 @@ impl<'a, P: Platform> LabCluster<'a, P> {
 impl<P: Platform> Target for LabCluster<'_, P> {
     fn env(&self) -> &Env {
         &self.env
-    }
-
-    fn node_count(&self) -> usize {
-        self.nodes.len()
     }
 
     async fn connect(&self, node: usize) -> Option<Arc<dyn Kv>> {

@@ -10,11 +10,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::cluster::LabCluster;
 use super::error::LabError;
-use super::measure::{Plan, Target, measure};
+use super::measure::{Clients, Plan, Target, measure};
 use super::model::{DEFAULT_TRIALS, Model, predict};
 use super::platform::{Platform, Real, Simulated, precise_env};
 use super::results::{Engine, Measurement};
-use super::spec::{QuorumSetting, Spec};
+use super::spec::{MAX_ROUND_TRIP, Overlap, QuorumLevel, QuorumSetting, RegionName, Spec};
 use super::stats::{Sorted, round_up, rounded, to_ms};
 use crate::kv::Kv;
 use crate::platform::env::Env;
@@ -25,6 +25,8 @@ use crate::sim::time::run_ordered;
 const SIMULATED_CLIENT_DELAY: Duration = Duration::from_micros(100);
 /// Default number of probes where stale reads are expected and virtual time makes probes cheap.
 const MANY_PROBES: usize = 15_000;
+/// Default number where stale reads are expected in several regions. The fixed round trips leave little variance.
+const REGIONAL_PROBES: usize = 1000;
 const FEW_PROBES: usize = 200;
 const SIMULATED_PROBES_PER_SECOND: f64 = 200.0;
 /// The times of a probe's reads, as shares of its window.
@@ -58,16 +60,30 @@ pub(crate) async fn run_real(
     run_cluster(Real::new(directory, spec.node_count()), &plan(Engine::Real, spec, setting), stop).await
 }
 
-/// Measures a setting through one client per node. `bucket` must have the setting's N.
+/// A node of an existing cluster.
+pub(crate) struct Endpoint {
+    pub(crate) kv: Arc<dyn Kv>,
+    /// `None` in a cluster of one region.
+    pub(crate) region: Option<RegionName>,
+}
+
+/// Measures a setting on an existing cluster. `bucket` must have the setting's N, and each client region an endpoint.
 pub(crate) async fn run_on_endpoints(
     spec: &Spec,
     setting: QuorumSetting,
-    clients: &[Arc<dyn Kv>],
+    endpoints: &[Endpoint],
     bucket: Bucket,
     stop: &CancellationToken,
 ) -> Result<Measurement, LabError> {
-    let plan = Plan { bucket, key_prefix: format!("{setting}/"), ..plan(Engine::Endpoint, spec, setting) };
-    let target = Endpoints { clients, env: precise_env() };
+    let endpoints_in = |region: Option<&RegionName>| {
+        (0..endpoints.len()).filter(|index| endpoints[*index].region.as_ref() == region).collect()
+    };
+    let clients = Clients::new(match spec.regions {
+        Some(_) => spec.client_regions().map(|region| endpoints_in(Some(&region.name))).collect(),
+        None => vec![endpoints_in(None)],
+    });
+    let plan = Plan { clients, bucket, key_prefix: format!("{setting}/"), ..plan(Engine::Endpoint, spec, setting) };
+    let target = Endpoints { nodes: endpoints, env: precise_env() };
     stop.run_until_cancelled(Box::pin(measure(&target, &plan))).await.ok_or(LabError::Interrupted)?
 }
 
@@ -92,13 +108,18 @@ fn predicted_freshness(plan: &Plan<'_>) -> impl Iterator<Item = f64> {
     // The write also propagates while its acknowledgement and the read travel between client and node.
     let times: Vec<f64> = plan.probe_times_ms.iter().map(|time| time + 2.0 * to_ms(plan.client_delay)).collect();
     let trials = (plan.probes as u32 * TRIALS_PER_PROBE).min(2 * DEFAULT_TRIALS);
-    predict(Model::Quorate, plan.spec, plan.setting, trials, &times).p_consistent.into_iter().map(|(_, fresh)| fresh)
+    predict(Model::Quorate, plan.spec, plan.setting, trials, &times)
+        .overall
+        .p_consistent
+        .into_iter()
+        .map(|(_, fresh)| fresh)
 }
 
 fn plan(engine: Engine, spec: &Spec, setting: QuorumSetting) -> Plan<'_> {
     let simulated = engine == Engine::Sim;
     let window_ms = match spec.probes.window {
         Some(window) => to_ms(window.0),
+        None if engine == Engine::Endpoint && setting.regions > 1 => to_ms(MAX_ROUND_TRIP / 2),
         None if engine == Engine::Endpoint => ENDPOINT_WINDOW_MS,
         None => propagation_window_ms(spec),
     };
@@ -106,14 +127,16 @@ fn plan(engine: Engine, spec: &Spec, setting: QuorumSetting) -> Plan<'_> {
     let real_probe_rate = f64::from(spec.workload.rate) / (PROBE_READS.len() + 1) as f64;
     let real_probes = FEW_PROBES.min((real_probe_rate * spec.workload.duration.0.as_secs_f64()).ceil() as usize);
     let simulated_probes = match (setting.r, setting.w) {
-        _ if setting.overlaps() => FEW_PROBES,
+        _ if setting.overlap() == Overlap::AllRegions => FEW_PROBES,
+        _ if setting.regions > 1 => REGIONAL_PROBES,
         // This curve has the most variance, and the cheapest reads.
-        (1, 1) => 2 * MANY_PROBES,
+        (QuorumLevel::Count(1), QuorumLevel::Count(1)) => 2 * MANY_PROBES,
         _ => MANY_PROBES,
     };
     Plan {
         spec,
         setting,
+        clients: Clients::of(spec),
         bucket: Bucket::new("lab").expect("the name is valid"),
         key_prefix: String::new(),
         client_delay: if simulated { SIMULATED_CLIENT_DELAY } else { Duration::ZERO },
@@ -127,12 +150,15 @@ fn plan(engine: Engine, spec: &Spec, setting: QuorumSetting) -> Plan<'_> {
 fn propagation_window_ms(spec: &Spec) -> f64 {
     let mut rng = StdRng::seed_from_u64(0);
     let delays = Sorted::new((0..5000).map(|_| spec.network.write_delay().sample(&mut rng)));
-    round_up(delays.map_or(0.0, |delays| delays.quantile(0.99)).clamp(1.0, 10_000.0))
+    let nodes = 0..spec.node_count();
+    let round_trips = nodes.clone().flat_map(|one| nodes.clone().map(move |other| spec.round_trip(one, other)));
+    let farthest_ms = to_ms(round_trips.max().unwrap_or_default() / 2);
+    round_up((farthest_ms + delays.map_or(0.0, |delays| delays.quantile(0.99))).clamp(1.0, 10_000.0))
 }
 
 /// An existing cluster, into which the lab injects no delays or faults.
 struct Endpoints<'a> {
-    clients: &'a [Arc<dyn Kv>],
+    nodes: &'a [Endpoint],
     env: Env,
 }
 
@@ -141,12 +167,8 @@ impl Target for Endpoints<'_> {
         &self.env
     }
 
-    fn node_count(&self) -> usize {
-        self.clients.len()
-    }
-
     async fn connect(&self, node: usize) -> Option<Arc<dyn Kv>> {
-        self.clients.get(node).cloned()
+        Some(Arc::clone(&self.nodes.get(node)?.kv))
     }
 
     async fn run_faults(&self, _: Mono) -> Result<(), LabError> {

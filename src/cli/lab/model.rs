@@ -3,13 +3,15 @@
 //! The WARS model is from Bailis et al., "Probabilistically Bounded Staleness for Practical Partial Quorums" (VLDB
 //! 2012). A trial draws four delays per replica: the Write, its Ack, the Read and its reSponse. The read is fresh if
 //! one of the R replicas that it uses received the write first. Loss, faults, hedging and read repair are not modelled.
+//!
+//! With regions, a trial also draws the regions of the writer and the reader, and each delay includes the distance.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 
-use super::spec::{QuorumSetting, Spec};
-use super::stats::{Latency, Sorted};
+use super::spec::{Delay, Guarantees, Need, QuorumLevel, QuorumSetting, RegionName, Spec};
+use super::stats::{Latency, Sorted, to_ms};
 
 /// Enough trials for a standard error of at most 0.1 percentage points.
 pub(crate) const DEFAULT_TRIALS: u32 = 250_000;
@@ -20,7 +22,7 @@ pub(crate) const DEFAULT_TRIALS: u32 = 250_000;
 pub(crate) enum Model {
     /// The paper's model: a separate coordinator queries all N replicas and uses the first R responses.
     Wars,
-    /// The coordinator is a replica and queries only R replicas, including itself.
+    /// The coordinator is a replica and queries only the R nearest replicas, including itself.
     Quorate,
 }
 
@@ -28,8 +30,28 @@ pub(crate) enum Model {
 #[derive(Debug, Serialize)]
 pub(crate) struct Prediction {
     pub(crate) n: u8,
-    pub(crate) r: u8,
-    pub(crate) w: u8,
+    pub(crate) r: QuorumLevel,
+    pub(crate) w: QuorumLevel,
+    #[serde(flatten)]
+    pub(crate) overall: Estimate,
+    #[serde(flatten)]
+    pub(crate) guarantees: Option<Guarantees>,
+    /// Omits a region that no trial drew.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) by_region: Vec<RegionPrediction>,
+}
+
+/// The prediction for the clients in one region. Their reads follow writes from all regions with clients.
+#[derive(Debug, Serialize)]
+pub(crate) struct RegionPrediction {
+    pub(crate) region: RegionName,
+    #[serde(flatten)]
+    pub(crate) estimate: Estimate,
+}
+
+/// The freshness and latency in a set of trials.
+#[derive(Debug, Serialize)]
+pub(crate) struct Estimate {
     /// Pairs of milliseconds after a write's acknowledgement and the probability that a read started then is fresh.
     pub(crate) p_consistent: Vec<(f64, f64)>,
     /// Time after which 99.9 % of reads are fresh.
@@ -38,30 +60,53 @@ pub(crate) struct Prediction {
     pub(crate) write_ms: Latency,
 }
 
+impl Estimate {
+    /// Evaluates the reads and writes of clients in the selected regions. Returns `None` if either is missing.
+    fn new(trials: &[Trial], is_selected: impl Fn(usize) -> bool, times_ms: &[f64]) -> Option<Self> {
+        let reads = || trials.iter().filter(|trial| is_selected(trial.homes.reader));
+        let writes = trials.iter().filter(|trial| is_selected(trial.homes.writer));
+        let fresh_after = Sorted::new(reads().map(|trial| trial.fresh_after.max(0.0)))?;
+        Some(Self {
+            p_consistent: times_ms.iter().map(|&time| (time, fresh_after.share_at_most(time))).collect(),
+            t_visibility_ms: fresh_after.quantile(0.999),
+            read_ms: Sorted::new(reads().map(|trial| trial.read))?.latency(),
+            write_ms: Sorted::new(writes.map(|trial| trial.write))?.latency(),
+        })
+    }
+}
+
 /// Runs at least one trial, and evaluates freshness at `times_ms`.
 pub(crate) fn predict(model: Model, spec: &Spec, setting: QuorumSetting, trials: u32, times_ms: &[f64]) -> Prediction {
-    let QuorumSetting { n, r, w, .. } = setting;
-    let mut sampler = Sampler { spec, n: n.into(), r: r.into(), w: w.into(), rng: StdRng::seed_from_u64(spec.seed) };
+    let mut sampler = Sampler::new(spec, setting);
     let trial = match model {
         Model::Wars => Sampler::wars_trial,
         Model::Quorate => Sampler::quorate_trial,
     };
     let trials: Vec<Trial> = (0..trials.max(1)).map(|_| trial(&mut sampler)).collect();
-    let sorted = |field: fn(&Trial) -> f64| Sorted::new(trials.iter().map(field)).expect("there is a trial");
-    let fresh_after = sorted(|trial| trial.fresh_after.max(0.0));
+    let by_region = sampler.homes.iter().zip(spec.client_regions()).filter_map(|(home, region)| {
+        let estimate = Estimate::new(&trials, |other| other == *home, times_ms)?;
+        Some(RegionPrediction { region: region.name.clone(), estimate })
+    });
     Prediction {
-        n,
-        r,
-        w,
-        p_consistent: times_ms.iter().map(|&time| (time, fresh_after.share_at_most(time))).collect(),
-        t_visibility_ms: fresh_after.quantile(0.999),
-        read_ms: sorted(|trial| trial.read).latency(),
-        write_ms: sorted(|trial| trial.write).latency(),
+        n: setting.n,
+        r: setting.r,
+        w: setting.w,
+        overall: Estimate::new(&trials, |_| true, times_ms).expect("there is a trial"),
+        guarantees: setting.guarantees(),
+        by_region: by_region.collect(),
     }
+}
+
+/// The regions of a trial's two clients.
+#[derive(Clone, Copy)]
+struct Homes {
+    writer: usize,
+    reader: usize,
 }
 
 /// One write and one read, in milliseconds.
 struct Trial {
+    homes: Homes,
     write: f64,
     read: f64,
     /// The earliest time after the write's acknowledgement at which the read could start and be fresh.
@@ -75,66 +120,151 @@ struct RoundTrip {
     returns: f64,
 }
 
-impl Trial {
-    /// Evaluates a write to all replicas, and a read that uses the given replicas.
-    fn new(mut writes: Vec<RoundTrip>, w: usize, reads: &[(usize, RoundTrip)]) -> Self {
-        let lags = reads.iter().map(|(replica, read)| writes[*replica].arrives - read.arrives);
-        let lag = lags.fold(f64::INFINITY, f64::min);
-        writes.sort_unstable_by(|a, b| a.returns.total_cmp(&b.returns));
-        let write = writes[w - 1].returns;
-        Self { write, read: reads.iter().map(|(_, read)| read.returns).fold(0.0, f64::max), fresh_after: lag - write }
-    }
-}
-
+/// A source of trials. Replicas are numbered region by region, with `n` in each.
 struct Sampler<'a> {
     spec: &'a Spec,
+    setting: QuorumSetting,
     n: usize,
-    r: usize,
-    w: usize,
+    /// The number of nodes in each region.
+    nodes: Vec<usize>,
+    /// The regions with clients.
+    homes: Vec<usize>,
+    /// Half the round trip between each two regions, in milliseconds.
+    distances: Vec<Vec<f64>>,
     rng: StdRng,
 }
 
-impl Sampler<'_> {
+impl<'a> Sampler<'a> {
+    fn new(spec: &'a Spec, setting: QuorumSetting) -> Self {
+        let mut sampler = Self {
+            spec,
+            setting,
+            n: setting.n.into(),
+            nodes: vec![spec.node_count()],
+            homes: vec![0],
+            distances: vec![vec![0.0]],
+            rng: StdRng::seed_from_u64(spec.seed),
+        };
+        if let Some(topology) = &spec.regions {
+            let regions = topology.regions();
+            let first_nodes = || regions.iter().map(|region| region.nodes.start);
+            let distances_from = |one| first_nodes().map(|other| to_ms(spec.round_trip(one, other) / 2)).collect();
+            sampler.nodes = regions.iter().map(|region| region.nodes.len()).collect();
+            sampler.homes =
+                (0..regions.len()).filter(|home| spec.workload.has_clients_in(&regions[*home].name)).collect();
+            sampler.distances = first_nodes().map(distances_from).collect();
+        }
+        sampler
+    }
+
     fn wars_trial(&mut self) -> Trial {
-        let writes = (0..self.n).map(|_| self.write_trip()).collect();
-        let mut reads: Vec<_> = (0..self.n).map(|replica| (replica, self.trip())).collect();
-        reads.sort_unstable_by(|a, b| a.1.returns.total_cmp(&b.1.returns));
-        Trial::new(writes, self.w, &reads[..self.r])
+        let homes = self.draw_homes();
+        let replicas = 0..self.setting.replicas();
+        let writes: Vec<_> = replicas.clone().map(|replica| self.write_trip(homes.writer, replica)).collect();
+        let reads: Vec<_> = replicas.map(|replica| self.trip(homes.reader, replica)).collect();
+        let used = self.first_replies(self.setting.read_need(), homes.reader, &reads);
+        let used: Vec<_> = used.into_iter().map(|replica| (replica, reads[replica])).collect();
+        self.evaluate(homes, &writes, &used)
     }
 
     fn quorate_trial(&mut self) -> Trial {
-        let ((writer, write_hop), (reader, read_hop)) = (self.coordinator(), self.coordinator());
+        let homes = self.draw_homes();
+        let (writer, write_hop) = self.coordinator(homes.writer);
+        let (reader, read_hop) = self.coordinator(homes.reader);
         let local = RoundTrip::default();
-        let writes = (0..self.n).map(|replica| if replica == writer { local } else { self.write_trip() }).collect();
-        let mut reads = vec![(reader, local)];
-        reads.extend((1..self.r).map(|step| ((reader + step) % self.n, self.trip())));
-        let trial = Trial::new(writes, self.w, &reads);
+        let writes: Vec<_> = (0..self.setting.replicas())
+            .map(|replica| if replica == writer { local } else { self.write_trip(homes.writer, replica) })
+            .collect();
+        let reads: Vec<_> = self
+            .quorum(self.setting.read_need(), homes.reader, self.nearest_first(reader))
+            .into_iter()
+            .map(|replica| (replica, if replica == reader { local } else { self.trip(homes.reader, replica) }))
+            .collect();
+        let trial = self.evaluate(homes, &writes, &reads);
         Trial {
+            homes,
             write: trial.write + write_hop.returns,
             read: trial.read + read_hop.returns,
             fresh_after: trial.fresh_after - (write_hop.returns - write_hop.arrives) - read_hop.arrives,
         }
     }
 
-    /// Picks the replica that coordinates a request sent to a random node, and the forwarding hop to it, if any.
-    fn coordinator(&mut self) -> (usize, RoundTrip) {
-        match self.rng.random_range(0..self.spec.node_count()) {
-            owner if owner < self.n => (owner, RoundTrip::default()),
-            _ => (self.rng.random_range(0..self.n), self.trip()),
+    /// Evaluates a write to all replicas, and a read that uses the given replicas.
+    fn evaluate(&self, homes: Homes, writes: &[RoundTrip], reads: &[(usize, RoundTrip)]) -> Trial {
+        let lags = reads.iter().map(|(replica, read)| writes[*replica].arrives - read.arrives);
+        let lag = lags.fold(f64::INFINITY, f64::min);
+        let acks = self.first_replies(self.setting.write_need(), homes.writer, writes);
+        let write = acks.into_iter().map(|replica| writes[replica].returns).fold(0.0, f64::max);
+        let read = reads.iter().map(|(_, read)| read.returns).fold(0.0, f64::max);
+        Trial { homes, write, read, fresh_after: lag - write }
+    }
+
+    /// Returns the replicas whose replies are the first to meet a need, given a trip to every replica.
+    fn first_replies(&self, need: Need, home: usize, trips: &[RoundTrip]) -> Vec<usize> {
+        let mut replicas: Vec<usize> = (0..trips.len()).collect();
+        replicas.sort_by(|a, b| trips[*a].returns.total_cmp(&trips[*b].returns));
+        self.quorum(need, home, replicas)
+    }
+
+    /// Orders the replicas by their distance from one of them, which comes first.
+    fn nearest_first(&self, from: usize) -> Vec<usize> {
+        let home = from / self.n;
+        let key = |replica: usize| (replica / self.n != home, self.distances[home][replica / self.n]);
+        // Equally near replicas are taken in turn, starting at the coordinator's position in its region.
+        let in_turn = (0..self.n).flat_map(|step| (0..self.nodes.len()).map(move |region| (region, step)));
+        let mut replicas: Vec<usize> = in_turn.map(|(region, step)| region * self.n + (from + step) % self.n).collect();
+        replicas.sort_by(|a, b| key(*a).partial_cmp(&key(*b)).expect("distances are numbers"));
+        replicas
+    }
+
+    /// Keeps the first replicas that count towards the need of a client in region `home`.
+    fn quorum(&self, need: Need, home: usize, mut replicas: Vec<usize>) -> Vec<usize> {
+        match need {
+            Need::Anywhere(count) => replicas.truncate(count),
+            Need::Local(count) => {
+                replicas.retain(|replica| replica / self.n == home);
+                replicas.truncate(count);
+            }
+            Need::InEachRegion(count) => {
+                let mut seen = vec![0; self.nodes.len()];
+                replicas.retain(|replica| {
+                    seen[replica / self.n] += 1;
+                    seen[replica / self.n] <= count
+                });
+            }
         }
+        replicas
     }
 
-    fn write_trip(&mut self) -> RoundTrip {
-        let arrives = self.spec.network.write_delay().sample(&mut self.rng);
-        self.with_reply(arrives)
+    fn draw_homes(&mut self) -> Homes {
+        let mut draw = || match self.homes[..] {
+            [only] => only,
+            _ => self.homes[self.rng.random_range(0..self.homes.len())],
+        };
+        Homes { writer: draw(), reader: draw() }
     }
 
-    fn trip(&mut self) -> RoundTrip {
-        let arrives = self.spec.network.delay.sample(&mut self.rng);
-        self.with_reply(arrives)
+    /// Picks the replica that coordinates a request sent to a random node of a region, and the hop to it, if any.
+    fn coordinator(&mut self, home: usize) -> (usize, RoundTrip) {
+        let node = self.rng.random_range(0..self.nodes[home]);
+        if node < self.n {
+            return (home * self.n + node, RoundTrip::default());
+        }
+        let owner = home * self.n + self.rng.random_range(0..self.n);
+        (owner, self.trip(home, owner))
     }
 
-    fn with_reply(&mut self, arrives: f64) -> RoundTrip {
-        RoundTrip { arrives, returns: arrives + self.spec.network.delay.sample(&mut self.rng) }
+    fn write_trip(&mut self, home: usize, replica: usize) -> RoundTrip {
+        self.draw_trip(self.spec.network.write_delay(), home, replica)
+    }
+
+    fn trip(&mut self, home: usize, replica: usize) -> RoundTrip {
+        self.draw_trip(&self.spec.network.delay, home, replica)
+    }
+
+    fn draw_trip(&mut self, request_delay: &Delay, home: usize, replica: usize) -> RoundTrip {
+        let distance = self.distances[home][replica / self.n];
+        let arrives = distance + request_delay.sample(&mut self.rng);
+        RoundTrip { arrives, returns: arrives + distance + self.spec.network.delay.sample(&mut self.rng) }
     }
 }

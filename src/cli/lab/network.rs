@@ -1,4 +1,4 @@
-//! Applies a spec's delays, loss, partitions, pauses and slow nodes by wrapping each node's transport and clock.
+//! Applies a spec's distances, delays, loss, partitions, pauses and slow nodes by wrapping each node's transport and clock.
 //!
 //! Every message draws its own delay, so messages can overtake each other, as the WARS model assumes.
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::spec::{Delay, Fault, FaultKind, NetworkSpec, Spec};
+use super::spec::{Delay, Fault, FaultKind, Spec};
 use super::stats::from_ms;
 use crate::platform::env::{BoxFuture, Clock, Env};
 use crate::platform::transport::messages::{Request, RequestBody};
@@ -21,11 +21,10 @@ use crate::protocol::types::{Mono, StoreId, Wall};
 pub(super) struct Network {
     /// Peer address of each node.
     pub(super) addresses: Vec<String>,
-    links: NetworkSpec,
-    faults: Vec<Fault>,
+    spec: Spec,
     clock: Arc<dyn Clock>,
     rng: Mutex<StdRng>,
-    /// False during bootstrap, which is not measured.
+    /// False during bootstrap, which is not measured. Distances apply even then, so that nodes learn which are near.
     shaping: AtomicBool,
     timeline_start: OnceLock<Mono>,
 }
@@ -34,8 +33,7 @@ impl Network {
     pub(super) fn new(spec: &Spec, addresses: Vec<String>, env: &Env) -> Self {
         Self {
             addresses,
-            links: spec.network.clone(),
-            faults: spec.faults.clone(),
+            spec: spec.clone(),
             clock: Arc::clone(&env.clock),
             rng: Mutex::new(StdRng::seed_from_u64(env.entropy.u64())),
             shaping: AtomicBool::new(false),
@@ -48,6 +46,10 @@ impl Network {
         self.shaping.store(true, Ordering::Relaxed);
     }
 
+    fn is_shaping(&self) -> bool {
+        self.shaping.load(Ordering::Relaxed)
+    }
+
     /// Sets the time that the faults' periods are relative to.
     pub(super) fn start_timeline(&self, start: Mono) {
         self.timeline_start.get_or_init(|| start);
@@ -55,14 +57,14 @@ impl Network {
 
     /// Returns the active faults of one kind, each with its remaining time.
     fn active(&self, kind: FaultKind) -> impl Iterator<Item = (&Fault, Duration)> {
-        self.faults.iter().filter(move |fault| fault.kind == kind).filter_map(|fault| {
+        self.spec.faults.iter().filter(move |fault| fault.kind == kind).filter_map(|fault| {
             let (elapsed, period) = (self.clock.now().since(*self.timeline_start.get()?), fault.period());
             period.contains(&elapsed).then(|| (fault, period.end - elapsed))
         })
     }
 
     pub(super) async fn wait_while_paused(&self, node: usize) {
-        let pause = self.active(FaultKind::Pause).find(|(fault, _)| fault.affects(node));
+        let pause = self.active(FaultKind::Pause).find(|(fault, _)| self.spec.affects(fault, node));
         if let Some((_, remaining)) = pause {
             self.clock.sleep(remaining).await;
         }
@@ -70,12 +72,16 @@ impl Network {
 
     /// Completes when a message arrives, or never if it is lost.
     async fn transmit(&self, from: usize, to: usize, delay: &Delay) {
+        let distance = self.spec.round_trip(from, to) / 2;
+        if !self.is_shaping() {
+            return self.clock.sleep(distance).await;
+        }
         let (delay, lost) = {
             let mut rng = self.rng.lock();
-            (from_ms(delay.sample(&mut rng)), rng.random_bool(self.links.loss.fraction()))
+            (from_ms(delay.sample(&mut rng)), rng.random_bool(self.spec.network.loss.fraction()))
         };
         self.wait_while_paused(from).await;
-        self.clock.sleep(delay + self.slowdown(from, to)).await;
+        self.clock.sleep(distance + delay + self.slowdown(from, to)).await;
         if lost || self.is_partitioned(from, to) {
             std::future::pending::<()>().await;
         }
@@ -83,12 +89,15 @@ impl Network {
     }
 
     fn slowdown(&self, from: usize, to: usize) -> Duration {
-        let faults = self.active(FaultKind::Slow).filter(|(fault, _)| fault.affects(from) || fault.affects(to));
+        let faults = self
+            .active(FaultKind::Slow)
+            .filter(|(fault, _)| self.spec.affects(fault, from) || self.spec.affects(fault, to));
         faults.filter_map(|(fault, _)| Some(fault.by?.0)).sum()
     }
 
     fn is_partitioned(&self, from: usize, to: usize) -> bool {
-        self.active(FaultKind::Partition).any(|(fault, _)| fault.affects(from) != fault.affects(to))
+        self.active(FaultKind::Partition)
+            .any(|(fault, _)| self.spec.affects(fault, from) != self.spec.affects(fault, to))
     }
 }
 
@@ -114,12 +123,15 @@ impl Transport for ShapedTransport {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
         let peer = self.network.addresses.iter().position(|candidate| candidate == address);
-        let Some(peer) = peer.filter(|_| self.network.shaping.load(Ordering::Relaxed)) else {
+        let is_delayed =
+            |peer: &usize| self.network.is_shaping() || !self.network.spec.round_trip(self.node, *peer).is_zero();
+        let Some(peer) = peer.filter(is_delayed) else {
             return self.inner.call(address, expect, request, deadline);
         };
         let Self { inner, network, node, env } = self.clone();
         let call = Box::pin(async move {
-            let (links, is_write) = (&network.links, matches!(request.ask, Some(RequestBody::Write(_))));
+            let links = &network.spec.network;
+            let is_write = matches!(request.ask, Some(RequestBody::Write(_)));
             network.transmit(node, peer, if is_write { links.write_delay() } else { &links.delay }).await;
             let response = inner.call(&network.addresses[peer], expect, request, deadline).await;
             network.transmit(peer, node, &links.delay).await;

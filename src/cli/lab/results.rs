@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::spec::{QuorumSetting, Spec, Time};
+use super::spec::{Overlap, QuorumSetting, RegionName, Spec, Time};
 use super::stats::{Latency, Proportion, rounded};
 
 /// The kind of nodes that an experiment runs on.
@@ -44,7 +44,7 @@ impl Results {
             |own: &Measurement| any_differ && own.cost().is_some() && !comparable().any(|other| other.beats(own));
         let best: Vec<bool> = settings.iter().map(is_best).collect();
         settings.iter_mut().zip(best).for_each(|(measured, best)| measured.best = best);
-        let complete = settings.len() == spec.sweep.settings().len();
+        let complete = settings.len() == spec.settings().len();
         let simulated_flush = (engine == Engine::Sim).then_some(spec.disk.flush);
         Self { quorate_version: env!("CARGO_PKG_VERSION").into(), engine, complete, simulated_flush, spec, settings }
     }
@@ -61,6 +61,11 @@ impl Results {
             Engine::Real => "These nodes shared one process and one disk, and had no HTTP listener. Confirm the \
                              latency on your cluster with `quorate lab run --endpoint`."
                 .into(),
+            Engine::Endpoint if self.spec.regions.is_some() => {
+                "These results apply to this workload, on the cluster as it was during the run. Each region's latency \
+                 includes the round trip from this machine to its endpoints."
+                    .into()
+            }
             Engine::Endpoint => "These results apply to this workload, on the cluster as it was during the run.".into(),
         }
     }
@@ -88,6 +93,9 @@ pub(crate) struct Measurement {
     pub(crate) errors: BTreeMap<String, u64>,
     /// The longest time to converge after a fault or the workload, or `None` if convergence was not observed.
     pub(crate) converge_ms: Option<f64>,
+    /// The results of each region with clients. Empty if the spec names no regions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) by_region: Vec<RegionMeasurement>,
     pub(crate) faults: Vec<FaultMeasurement>,
     pub(crate) freshness: Vec<FreshnessPoint>,
     /// Root-mean-square difference between predicted and measured freshness.
@@ -96,14 +104,24 @@ pub(crate) struct Measurement {
 }
 
 impl Measurement {
-    /// Returns the higher of the read and write p99.
-    pub(crate) fn p99_ms(&self) -> Option<f64> {
-        self.read_ms.iter().chain(&self.write_ms).map(|latency| latency.p99).reduce(f64::max)
+    /// Returns the results of all clients together.
+    pub(crate) const fn overall(&self) -> ClientResults {
+        ClientResults {
+            read_ms: self.read_ms,
+            write_ms: self.write_ms,
+            stale: self.stale,
+            availability: self.availability,
+        }
     }
 
-    /// Returns whether the quorums rule out stale reads, and none occurred.
-    pub(crate) const fn is_never_stale(&self) -> bool {
-        self.setting.overlaps() && !self.setting.sloppy && self.stale.count == 0
+    /// Returns whether the quorums rule out stale reads for these clients, and none occurred.
+    pub(crate) fn is_never_stale(&self) -> bool {
+        let overlaps = match self.setting.overlap() {
+            Overlap::AllRegions => true,
+            Overlap::OwnRegion => self.by_region.len() == 1,
+            Overlap::None => false,
+        };
+        overlaps && !self.setting.sloppy && self.stale.count == 0
     }
 
     /// Returns whether the confidence interval of the p99 lies wholly below that of `other`.
@@ -129,7 +147,7 @@ impl Measurement {
 
     /// Returns the two quantities that are traded off: p99 latency and the share of stale reads.
     pub(super) fn cost(&self) -> Option<(f64, f64)> {
-        self.p99_ms().zip(self.stale.share)
+        self.overall().p99_ms().zip(self.stale.share)
     }
 
     pub(super) fn max_versions_behind(&self) -> usize {
@@ -148,8 +166,32 @@ impl Measurement {
     }
 }
 
-/// The shares of requests that succeeded.
+/// The latency, staleness and availability that a group of clients saw.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ClientResults {
+    pub(crate) read_ms: Option<Latency>,
+    pub(crate) write_ms: Option<Latency>,
+    pub(crate) stale: Proportion,
+    pub(crate) availability: Availability,
+}
+
+impl ClientResults {
+    /// Returns the higher of the read and write p99.
+    pub(crate) fn p99_ms(&self) -> Option<f64> {
+        self.read_ms.iter().chain(&self.write_ms).map(|latency| latency.p99).reduce(f64::max)
+    }
+}
+
+/// The results of the clients in one region.
 #[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RegionMeasurement {
+    pub(crate) region: RegionName,
+    #[serde(flatten)]
+    pub(crate) results: ClientResults,
+}
+
+/// The shares of requests that succeeded.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Availability {
     pub(crate) all: Proportion,
     pub(crate) reads: Proportion,
@@ -163,6 +205,8 @@ pub(crate) struct FaultMeasurement {
     pub(crate) availability: Availability,
     pub(crate) stale: Proportion,
     pub(crate) converge_ms: Option<f64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) by_region: Vec<RegionMeasurement>,
 }
 
 /// The probability of a fresh read at one time after a write's acknowledgement.

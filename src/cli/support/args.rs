@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use super::credentials::CredentialArgs;
-use super::topology::{Topology, parse_round_trip};
 use crate::cli::config;
+use crate::cli::lab::spec::{RoundTrips, Topology};
 use crate::kv::admin::plans::quoted;
 use crate::kv::{Condition, InvalidVersion, Lifetime};
 use crate::node::SampleRate;
@@ -163,11 +163,12 @@ pub(crate) struct DevArgs {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=16))]
     pub(crate) nodes: u16,
     /// Regions and their numbers of nodes, such as eu=3,us=3.
-    #[arg(long, value_name = "NAME=NODES,...", conflicts_with = "nodes")]
+    #[arg(long, value_name = "NAME=NODES,...", conflicts_with = "nodes", value_parser = Topology::parse_local)]
     pub(crate) regions: Option<Topology>,
-    /// Round-trip time to add between regions, up to 400ms.
-    #[arg(long, value_name = "TIME", requires = "regions", conflicts_with = "nodes", value_parser = parse_round_trip)]
-    pub(crate) wan: Option<Duration>,
+    /// Round trips to add between regions, up to 400ms: 80ms for all pairs, or a list such as
+    /// eu:us=72ms,eu:ap=191ms,us:ap=140ms.
+    #[arg(long, value_name = "[A:B=]TIME,...", requires = "regions", conflicts_with = "nodes")]
+    pub(crate) wan: Option<RoundTrips>,
     /// Share of weak reads to check for `quorate staleness`, such as 100%.
     #[arg(long, value_name = "PERCENT")]
     pub(crate) staleness_sample: Option<SampleRate>,

@@ -17,4 +17,3 @@ pub(super) mod signals;
 pub(super) mod staged_file;
 pub(super) mod terminal;
 pub(super) mod text_file;
-pub(super) mod topology;

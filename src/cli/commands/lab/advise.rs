@@ -5,21 +5,23 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args};
 use serde_json::json;
 
-use super::{DEFAULT_OUT, LEGEND, render};
+use super::instructions::Instructions;
+use super::{DEFAULT_OUT, LEGEND, render, render_guarantees, render_optional};
 use crate::cli::lab::report::RESULTS_FILE;
 use crate::cli::lab::report::format::{estimate, percent, time};
 use crate::cli::lab::report::tables::{self, Table};
-use crate::cli::lab::results::{Measurement, Results};
-use crate::cli::lab::spec::{QuorumSetting, ReadRepair, Share, Time};
+use crate::cli::lab::results::{ClientResults, Measurement, Results};
+use crate::cli::lab::spec::{Share, Time};
 use crate::cli::lab::stats::to_ms;
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Exit, Failure, json, note, print};
 use crate::cli::support::text_file;
 
 pub(super) const HELP: &str = "\
-A setting meets --stale if the upper end of its 95% confidence interval does, or if it is a strict quorum with R + W >
-N and had no stale read. Of the settings whose p99 ties with the fastest, the one with the fewest stale reads is
-recommended. The exit code is 1 if no setting qualifies.
+A setting meets --stale if the upper end of its 95% confidence interval does, or if its read and write quorums are
+strict and overlap, and it had no stale read. With regions, the clients of each region must be within the limits. Of
+the settings whose p99 ties with the fastest, the one with the fewest stale reads is recommended. The advice holds only
+for the regions that were measured. The exit code is 1 if no setting qualifies.
 
 Examples:
   quorate lab advise --p99 10ms --stale 0.1%
@@ -46,35 +48,46 @@ pub(super) struct AdviseArgs {
 }
 
 impl AdviseArgs {
-    /// Describes each limit that a setting misses.
+    /// Describes each limit that a setting misses, in the region that misses it most.
     fn missed_limits(&self, measured: &Measurement) -> Vec<String> {
-        let Measurement { stale, availability, .. } = measured;
         let mut objections = Vec::new();
-        if self.p99.is_some_and(|limit| p99(measured) > to_ms(limit.0)) {
-            objections.push(format!("p99 {}", time(measured.p99_ms())));
+        let (slowest, place) = worst(measured, p99);
+        if self.p99.is_some_and(|limit| p99(&slowest) > to_ms(limit.0)) {
+            objections.push(format!("p99 {}{place}", time(slowest.p99_ms())));
         }
         let guaranteed = measured.is_never_stale();
+        let (ClientResults { stale, .. }, place) = worst(measured, |results| results.stale.ci95[1]);
         if let Some(limit) = self.stale.map(Share::fraction).filter(|limit| !guaranteed && stale.ci95[1] > *limit) {
             objections.push(match stale.share {
-                Some(share) if share > limit => format!("stale {}", percent(share)),
-                _ => format!("too few reads to confirm stale {}", estimate(*stale)),
+                Some(share) if share > limit => format!("stale {}{place}", percent(share)),
+                _ => format!("too few reads to confirm stale {}{place}", estimate(stale)),
             });
         }
-        if availability.all.share.unwrap_or(0.0) < self.availability.fraction() {
-            objections.push(format!("available {}", percent(availability.all.share)));
+        let available = |results: &ClientResults| results.availability.all.share.unwrap_or(0.0);
+        let (least_available, place) = worst(measured, |results| -available(results));
+        if available(&least_available) < self.availability.fraction() {
+            objections.push(format!("available {}{place}", percent(least_available.availability.all.share)));
         }
         objections
+    }
+}
+
+/// Returns the results of the region with the highest cost, and a suffix that names it. Without regions, returns all.
+fn worst(measured: &Measurement, cost: impl Fn(&ClientResults) -> f64) -> (ClientResults, String) {
+    match measured.by_region.iter().max_by(|a, b| cost(&a.results).total_cmp(&cost(&b.results))) {
+        Some(region) => (region.results, format!(" in {}", region.region)),
+        None => (measured.overall(), String::new()),
     }
 }
 
 pub(super) fn advise(args: &AdviseArgs) -> Result<(), Failure> {
     let results = load(&args.results)?;
     let limits = results.limits();
-    let Results { mut settings, complete, .. } = results;
+    let Results { mut settings, complete, spec, .. } = results;
     if !complete {
         note("note: the run stopped early, so some settings were not measured");
     }
-    settings.sort_by(|a, b| p99(a).total_cmp(&p99(b)));
+    settings.sort_by(|a, b| p99(&a.overall()).total_cmp(&p99(&b.overall())));
     let (qualifying, rejected): (Vec<_>, Vec<_>) =
         settings.iter().partition(|measured| args.missed_limits(measured).is_empty());
     let recommended = recommend(&qualifying);
@@ -83,12 +96,21 @@ pub(super) fn advise(args: &AdviseArgs) -> Result<(), Failure> {
         let explain =
             |measured: &Measurement| json!({ "setting": measured.setting, "reasons": args.missed_limits(measured) });
         let rejected: Vec<_> = rejected.into_iter().map(explain).collect();
-        print(&json(
-            &json!({ "recommended": recommended, "qualifying": qualifying, "rejected": rejected, "limits": limits }),
-        )?)?;
-    } else if let Some(setting) = recommended {
-        let table = render(tables::settings(qualifying, args.output == Some(Format::Wide)));
-        print(format!("{}\nQualifying settings, fastest first:\n{table}{LEGEND}", instructions(setting)).as_bytes())?;
+        print(&json(&json!({
+            "recommended": recommended.map(|measured| measured.setting),
+            "instructions": recommended.map(|measured| Instructions::new(&spec, measured.setting)),
+            "qualifying": qualifying,
+            "rejected": rejected,
+            "limits": limits,
+        }))?)?;
+    } else if let Some(measured) = recommended {
+        let wide = args.output == Some(Format::Wide);
+        let instructions = Instructions::new(&spec, measured.setting);
+        let regions = render_optional(tables::regions([measured], wide));
+        let guarantees = render_guarantees([measured.setting]);
+        let table = render(tables::settings(qualifying, wide));
+        let advice = format!("Use {}:\n{instructions}{regions}{guarantees}", measured.setting);
+        print(format!("{advice}\nQualifying settings, fastest first:\n{table}{LEGEND}").as_bytes())?;
     } else {
         let rows =
             rejected.iter().map(|measured| vec![measured.setting.to_string(), args.missed_limits(measured).join("; ")]);
@@ -102,25 +124,22 @@ pub(super) fn advise(args: &AdviseArgs) -> Result<(), Failure> {
 }
 
 /// Returns the least stale of the settings that are not measurably slower than the first.
-fn recommend(fastest_first: &[&Measurement]) -> Option<QuorumSetting> {
+fn recommend<'a>(fastest_first: &[&'a Measurement]) -> Option<&'a Measurement> {
     let fastest = fastest_first.first()?;
-    let tied = fastest_first.iter().filter(|measured| !fastest.is_faster_than(measured));
-    let staleness = |measured: &Measurement| (!measured.is_never_stale(), measured.stale.share.unwrap_or(1.0));
-    let least_stale = tied.reduce(|best, other| if staleness(other) < staleness(best) { other } else { best });
-    least_stale.map(|measured| measured.setting)
+    let tied = fastest_first.iter().copied().filter(|measured| !fastest.is_faster_than(measured));
+    // Settings tie if their slower operation crosses to the same region, though the other may not cross at all.
+    let quicker_operation = |measured: &Measurement| {
+        let latencies = measured.read_ms.iter().chain(&measured.write_ms).filter(|_| measured.setting.regions > 1);
+        latencies.map(|latency| latency.p99).reduce(f64::min)
+    };
+    let cost = |measured: &Measurement| {
+        (!measured.is_never_stale(), measured.stale.share.unwrap_or(1.0), quicker_operation(measured))
+    };
+    tied.reduce(|best, other| if cost(other) < cost(best) { other } else { best })
 }
 
-fn p99(measured: &Measurement) -> f64 {
-    measured.p99_ms().unwrap_or(f64::INFINITY)
-}
-
-fn instructions(setting: QuorumSetting) -> String {
-    let QuorumSetting { n, r, w, sloppy, read_repair } = setting;
-    let mut text = format!("Use {setting}:\n  quorate bucket set BUCKET n={n} r={r} w={w} sloppy={sloppy}\n");
-    if read_repair != ReadRepair::Auto {
-        text += &format!("and send repair={read_repair} with each read.\n");
-    }
-    text
+fn p99(results: &ClientResults) -> f64 {
+    results.p99_ms().unwrap_or(f64::INFINITY)
 }
 
 fn load(path: &Path) -> Result<Results, Failure> {

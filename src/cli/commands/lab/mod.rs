@@ -1,6 +1,8 @@
 //! `quorate lab`: measures, predicts and recommends quorum settings. The experiments are in [`crate::cli::lab`].
 
 mod advise;
+mod cluster_regions;
+mod instructions;
 mod predict;
 mod run;
 mod runner;
@@ -9,7 +11,8 @@ mod spec_args;
 use clap::{Args, Subcommand};
 use comfy_table::Cell;
 
-use crate::cli::lab::report::tables::Table;
+use crate::cli::lab::report::tables::{self, Table};
+use crate::cli::lab::spec::QuorumSetting;
 use crate::cli::support::output::{Failure, OutputStyle, table};
 
 const DEFAULT_OUT: &str = "lab-results";
@@ -17,6 +20,7 @@ const DEFAULT_OUT: &str = "lab-results";
 pub(super) const LAB: &str = "\
 Examples:
   quorate lab run --preset teaching            measure every R and W for N = 3
+  quorate lab run --preset regions             compare the levels in three regions
   quorate lab advise --p99 50ms --stale 0.1%   choose among the measured settings
   quorate lab predict --preset ssd             estimate without running nodes";
 
@@ -53,6 +57,18 @@ const LEGEND: &str = "\
 STALE: share of the successful READS that missed an acknowledged write
 AVAILABLE: share of all requests that succeeded
 ";
+
+/// Renders a table that only some experiments have, after an empty line.
+fn render_optional(table: Option<Table>) -> String {
+    table.map(|table| format!("\n{}", render(table))).unwrap_or_default()
+}
+
+/// Renders what the levels guarantee in several regions, with a legend. Returns no text for one region.
+fn render_guarantees(settings: impl IntoIterator<Item = QuorumSetting>) -> String {
+    let Some(table) = tables::guarantees(settings) else { return String::new() };
+    let legend = tables::GUARANTEE_COLUMNS.map(|(heading, meaning)| format!("{heading}: {meaning}\n"));
+    format!("\nWhat the levels guarantee:\n{}{}", render(table), legend.concat())
+}
 
 fn render(Table { header, rows }: Table) -> String {
     let rows = rows.into_iter().map(|(_, cells)| cells.into_iter().map(Cell::new).collect());

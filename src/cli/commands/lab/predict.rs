@@ -4,21 +4,23 @@ use clap::Args;
 use comfy_table::Cell;
 use serde_json::json;
 
+use super::render_guarantees;
 use super::spec_args::{Preset, SpecArgs};
-use crate::cli::lab::model::{self, DEFAULT_TRIALS, Model, Prediction};
+use crate::cli::lab::model::{self, DEFAULT_TRIALS, Estimate, Model, Prediction};
 use crate::cli::lab::report::format::{percent, time};
-use crate::cli::lab::spec::Time;
+use crate::cli::lab::spec::{QuorumSetting, Time};
 use crate::cli::lab::stats::to_ms;
 use crate::cli::support::args::Format;
 use crate::cli::support::output::{Failure, OutputStyle, json, print, table};
 
 pub(super) const HELP: &str = "\
 Each column that is headed by a time shows the probability that a read is fresh, if it starts that long after a write
-was acknowledged. Only N, R, W, the cluster size and the delays affect the prediction.
+was acknowledged. Only N, R, W, the nodes, the regions and the delays affect the prediction.
 
 Examples:
   quorate lab predict --preset disk                   the PBS paper's model and delays
   quorate lab predict --preset disk --model quorate   Quorate with the same delays
+  quorate lab predict --preset regions --at 0ms,50ms  by the client's region
   quorate lab predict -n 5 -r 1,2 -w 1 --delay 'exp(2ms)' --at 0ms,3ms -o json";
 
 const BRIEF_TIMES_MS: [f64; 3] = [0.0, 1.0, 10.0];
@@ -51,10 +53,12 @@ pub(super) fn predict(args: &PredictArgs) -> Result<(), Failure> {
         (None, None | Some(Format::Table)) => BRIEF_TIMES_MS.to_vec(),
         (None, _) => ALL_TIMES_MS.to_vec(),
     };
-    let mut settings = spec.sweep.settings();
+    let mut settings = spec.settings();
+    // The models have only strict quorums.
+    settings.iter_mut().for_each(|setting| setting.sloppy = false);
     settings.dedup_by_key(|setting| (setting.n, setting.r, setting.w));
     let predictions: Vec<_> =
-        settings.into_iter().map(|setting| model::predict(model, &spec, setting, args.trials, &times)).collect();
+        settings.iter().map(|setting| model::predict(model, &spec, *setting, args.trials, &times)).collect();
     if args.output == Some(Format::Json) {
         return print(&json(
             &json!({ "model": model, "trials": args.trials, "seed": spec.seed, "settings": predictions }),
@@ -65,21 +69,29 @@ pub(super) fn predict(args: &PredictArgs) -> Result<(), Failure> {
         Model::Quorate => "Quorate",
     };
     let title = format!("Fresh reads by time since the write ({name} model, {} trials)", args.trials);
-    print(format!("{}\n\n{}", OutputStyle::stdout().wrapped(&title, 0), render(&predictions, &times)).as_bytes())
+    let title = OutputStyle::stdout().wrapped(&title, 0);
+    let table = render(&settings, &predictions, &times);
+    print(format!("{title}\n\n{table}{}", render_guarantees(settings)).as_bytes())
 }
 
-fn render(predictions: &[Prediction], times_ms: &[f64]) -> String {
+/// Renders one row per setting, followed by one per client region if there are regions.
+fn render(settings: &[QuorumSetting], predictions: &[Prediction], times_ms: &[f64]) -> String {
+    let has_regions = predictions.iter().any(|predicted| !predicted.by_region.is_empty());
     let times: Vec<String> = times_ms.iter().map(|ms| format!("{ms} MS")).collect();
     let mut header = vec!["N", "R", "W"];
+    header.extend(has_regions.then_some("CLIENTS"));
     header.extend(times.iter().map(String::as_str).chain(["99.9% AFTER", "READ P99.9", "WRITE P99.9"]));
-    let row = |predicted: &Prediction| {
-        let fresh = predicted.p_consistent.iter().map(|(_, share)| percent(*share));
-        let times = [predicted.t_visibility_ms, predicted.read_ms.p99_9, predicted.write_ms.p99_9].map(time);
-        [predicted.n, predicted.r, predicted.w]
-            .map(Cell::new)
-            .into_iter()
-            .chain(fresh.chain(times).map(Cell::new))
-            .collect()
-    };
-    table(&header, predictions.iter().map(row).collect(), OutputStyle::stdout())
+    let mut rows = Vec::new();
+    for (setting, predicted) in settings.iter().zip(predictions) {
+        let row = |clients: Option<&str>, estimate: &Estimate| {
+            let mut cells = vec![setting.n_label(), setting.r.to_string(), setting.w.to_string()];
+            cells.extend(clients.map(str::to_owned));
+            cells.extend(estimate.p_consistent.iter().map(|(_, share)| percent(*share)));
+            cells.extend([estimate.t_visibility_ms, estimate.read_ms.p99_9, estimate.write_ms.p99_9].map(time));
+            cells.into_iter().map(Cell::new).collect()
+        };
+        rows.push(row(has_regions.then_some("(all)"), &predicted.overall));
+        rows.extend(predicted.by_region.iter().map(|region| row(Some(region.region.as_str()), &region.estimate)));
+    }
+    table(&header, rows, OutputStyle::stdout())
 }

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use clap::{Arg, Args};
 
+use super::cluster_regions::ClusterRegions;
 use super::runner::measure_all;
 use super::spec_args::{SpecArgs, set};
-use super::{DEFAULT_OUT, LEGEND, render};
+use super::{DEFAULT_OUT, LEGEND, render, render_guarantees, render_optional};
 use crate::cli::lab::report::{self, PAGE_FILE, tables};
 use crate::cli::lab::results::{Engine, Results};
 use crate::cli::lab::spec::{Fault, KeyDistribution, ReadRepair, Share, Size, Spec, Switch, Time, ValueError};
@@ -27,6 +28,8 @@ Examples:
   quorate lab run --preset teaching
   quorate lab run -n 3 -r 1,2,3 -w 1,2,3 --delay 'exp(2ms)' --out quorums
   quorate lab run -r 2 -w 2 --sloppy off,on --fault 'crash n1,n2 at 2s for 5s'
+  quorate lab run --preset regions --fault 'partition ap at 5s for 10s'
+  quorate lab run --regions eu=3,us=3 --wan 80ms --delay 1ms
   quorate lab run lab-results/run-spec.toml --engine real --out real
   quorate lab run --endpoint http://n1:7400,http://n2:7400,http://n3:7400";
 
@@ -66,7 +69,7 @@ pub(super) struct RunArgs {
     #[arg(long, value_name = "TIME", conflicts_with = "endpoints")]
     flush: Option<Time>,
     /// A fault (crash, pause, partition, slow, slow-disk or hang-disk), such as 'partition n1,n2 at 2s for 5s' or
-    /// 'slow-disk n3 at 2s for 5s by 400ms'. May be repeated. Replaces the spec's faults.
+    /// 'slow-disk n3 at 2s for 5s by 400ms'. A region's name stands for its nodes. May be repeated. Replaces the spec's faults.
     #[arg(long = "fault", value_name = "FAULT")]
     faults: Option<Vec<Fault>>,
     /// Ignore the spec's faults.
@@ -88,7 +91,15 @@ pub(super) struct RunArgs {
 
 /// Removes the default and the environment variable, so that the lab loads a real cluster only on request.
 fn explicit_endpoints(arg: Arg) -> Arg {
-    let arg = arg.default_value(None).env(None).conflicts_with_all(["nodes", "delay", "write_delay", "loss", "faults"]);
+    let arg = arg.default_value(None).env(None).conflicts_with_all([
+        "nodes",
+        "regions",
+        "wan",
+        "delay",
+        "write_delay",
+        "loss",
+        "faults",
+    ]);
     arg.help("Measure an existing cluster, in temporary buckets. List the client URL of every node")
 }
 
@@ -146,18 +157,34 @@ impl RunArgs {
 
 pub(super) async fn run(args: &RunArgs) -> Result<(), Failure> {
     let engine = args.engine()?;
-    let spec = args.spec.load(|spec| args.apply(spec, engine))?;
-    if engine == Engine::Endpoint && !spec.faults.is_empty() {
+    let cluster = match engine {
+        Engine::Endpoint => Some(ClusterRegions::discover(&args.connection).await?),
+        Engine::Sim | Engine::Real => None,
+    };
+    let mut has_faults = false;
+    let spec = args.spec.load(|spec| {
+        args.apply(spec, engine);
+        if let Some(cluster) = &cluster {
+            // The faults may name regions that the cluster lacks, and are refused below for a better reason.
+            has_faults = !std::mem::take(&mut spec.faults).is_empty();
+            cluster.apply(spec);
+        }
+    })?;
+    if has_faults {
         let text = "the spec has faults, but the lab does not inject faults into an existing cluster";
         return Err(Failure::new(Exit::Usage, text, "add --no-faults, or replace --endpoint with --engine real"));
     }
+    let endpoints = match &cluster {
+        Some(cluster) => cluster.endpoints(&spec, &args.connection)?,
+        None => Vec::new(),
+    };
     let unwritable = |error| {
         let text = format!("cannot write the results to {}: {error}", args.out.display());
         Failure::new(Exit::Failed, text, "choose another directory with --out")
     };
     report::prepare(&args.out).map_err(unwritable)?;
 
-    let (measurements, ended) = Box::pin(measure_all(&spec, engine, &args.connection)).await;
+    let (measurements, ended) = Box::pin(measure_all(&spec, engine, &args.connection, &endpoints)).await;
     if !measurements.is_empty() {
         let results = Results::new(engine, spec, measurements);
         // Print the results even if they cannot be saved.
@@ -173,9 +200,12 @@ fn show(results: &Results, format: Option<Format>) -> Result<(), Failure> {
     if format == Some(Format::Json) {
         return print(&json(results)?);
     }
-    let settings = render(tables::settings(&results.settings, format == Some(Format::Wide)));
-    let faults = tables::faults(results).map(|table| format!("\n{}", render(table))).unwrap_or_default();
-    print(format!("{settings}{LEGEND}{faults}").as_bytes())?;
+    let wide = format == Some(Format::Wide);
+    let settings = render(tables::settings(&results.settings, wide));
+    let regions = render_optional(tables::regions(&results.settings, wide));
+    let guarantees = render_guarantees(results.settings.iter().map(|measured| measured.setting));
+    let faults = render_optional(tables::faults(results));
+    print(format!("{settings}{LEGEND}{regions}{guarantees}{faults}").as_bytes())?;
     note(&results.limits());
     Ok(())
 }

@@ -1,7 +1,6 @@
 //! Runs all settings of an experiment, shows progress, and stops cleanly on a signal.
 
 use std::io::IsTerminal;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -9,8 +8,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use super::cluster_regions::default_owners;
 use crate::cli::commands::dev::ScratchDir;
-use crate::cli::lab::engine::{run_on_endpoints, run_real, simulate};
+use crate::cli::lab::engine::{Endpoint, run_on_endpoints, run_real, simulate};
 use crate::cli::lab::error::LabError;
 use crate::cli::lab::results::{Engine, Measurement};
 use crate::cli::lab::spec::{QuorumSetting, Spec};
@@ -20,7 +20,6 @@ use crate::cli::support::output::{Exit, Failure, note};
 use crate::cli::support::scratch_bucket::{self, down_nodes, owners};
 use crate::cli::support::signals::Signals;
 use crate::client::Client;
-use crate::kv::Kv;
 use crate::platform::env::Env;
 use crate::protocol::types::Bucket;
 
@@ -30,13 +29,15 @@ const MAX_SIMULATIONS: usize = 8;
 const LAYOUT_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns the finished measurements, and the failure or signal that prevented the rest.
+/// Returns the finished measurements, and the failure or signal that prevented the rest. Only an existing
+/// cluster has `endpoints`.
 pub(super) async fn measure_all(
     spec: &Spec,
     engine: Engine,
     connection: &ConnectionArgs,
+    endpoints: &[Endpoint],
 ) -> (Vec<Measurement>, Result<(), Failure>) {
-    let (env, stop, settings) = (Env::real(), CancellationToken::new(), spec.sweep.settings());
+    let (env, stop, settings) = (Env::real(), CancellationToken::new(), spec.settings());
     let mut signals = match Signals::for_terminal() {
         Ok(signals) => signals,
         Err(failure) => return (Vec::new(), Err(failure)),
@@ -51,7 +52,7 @@ pub(super) async fn measure_all(
     let ended = match engine {
         Engine::Sim => runner.simulated().await,
         Engine::Real => runner.real().await,
-        Engine::Endpoint => runner.existing(connection).await,
+        Engine::Endpoint => runner.existing(connection, endpoints).await,
     };
     runner.progress.finish_and_clear();
     stop.cancel();
@@ -88,9 +89,9 @@ impl Runner<'_> {
         Ok(())
     }
 
-    async fn existing(&mut self, connection: &ConnectionArgs) -> Result<(), Failure> {
+    async fn existing(&mut self, connection: &ConnectionArgs, nodes: &[Endpoint]) -> Result<(), Failure> {
         let connection = ConnectionArgs { timeout: scratch_bucket::TIMEOUT, ..connection.clone() };
-        let (manager, nodes) = (client(&connection, |_| {})?, node_clients(&connection)?);
+        let manager = client(&connection, |_| {})?;
         self.check_members(&manager).await?;
         self.note("note: measuring the cluster as it is, without added delays, loss or faults");
         if nodes.len() == 1 {
@@ -101,9 +102,9 @@ impl Runner<'_> {
             let (bucket, _) = scratch_bucket::create(&manager, "lab", &json!({ "n": n })).await?;
             let measure = async {
                 self.wait_for_layout(&manager, &bucket).await?;
-                check_replicas(&manager, &bucket, n).await?;
+                check_replicas(&manager, &bucket, settings[0]).await?;
                 for &setting in settings {
-                    self.record(run_on_endpoints(self.spec, setting, &nodes, bucket.clone(), self.stop).await)?;
+                    self.record(run_on_endpoints(self.spec, setting, nodes, bucket.clone(), self.stop).await)?;
                 }
                 Ok::<_, Failure>(())
             };
@@ -118,11 +119,13 @@ impl Runner<'_> {
     /// Refuses an N above the cluster's size. Also refuses a non-default N while a member is down, because the layout
     /// change would stay pending until it returns.
     async fn check_members(&self, client: &Client) -> Result<(), Failure> {
-        let owners = owners(client, &Bucket::new("lab-unconfigured").expect("the name is valid")).await?;
-        let n = owners.owners.len();
-        let (largest, members) = (self.spec.sweep.largest_n(), n + owners.fallbacks.len());
-        // A key has at most N fallbacks, so only a shorter list reveals the cluster's size.
-        if owners.fallbacks.len() < n && usize::from(largest) > members {
+        let owners = default_owners(client).await?;
+        let n = owners.owners.len().div_ceil(self.spec.region_count().into());
+        let largest = self.spec.sweep.largest_n();
+        let members = n + owners.fallbacks.len();
+        // A key has at most N fallbacks, so only a shorter list reveals the cluster's size. A spec with regions has
+        // been checked against their sizes.
+        if self.spec.regions.is_none() && owners.fallbacks.len() < n && usize::from(largest) > members {
             let text = format!("cannot measure N = {largest} on a cluster of {members} nodes");
             return Err(Failure::new(Exit::Usage, text, format!("use -n {members} or lower")));
         }
@@ -169,22 +172,14 @@ impl Runner<'_> {
     }
 }
 
-async fn check_replicas(client: &Client, bucket: &Bucket, n: u8) -> Result<(), Failure> {
+async fn check_replicas(client: &Client, bucket: &Bucket, setting: QuorumSetting) -> Result<(), Failure> {
     let replicas = owners(client, bucket).await?.owners.len();
-    if replicas == usize::from(n) {
+    if replicas == setting.replicas() {
         return Ok(());
     }
+    let n = setting.n_label();
     let text = format!("cannot measure N = {n}, because this cluster stores {replicas} replicas of such a bucket");
-    Err(Failure::new(Exit::Usage, text, "use a single-region cluster, or measure with `quorate staleness`"))
-}
-
-/// Returns a client for each endpoint. They do not retry, and send no idempotency keys, which would add reads.
-fn node_clients(connection: &ConnectionArgs) -> Result<Vec<Arc<dyn Kv>>, Failure> {
-    let connect = |endpoint: &String| {
-        let single = ConnectionArgs { endpoints: vec![endpoint.clone()], ..connection.clone() };
-        Ok(Arc::new(client(&single, |config| (config.max_attempts, config.idempotent) = (1, false))?) as Arc<dyn Kv>)
-    };
-    connection.endpoints.iter().map(connect).collect()
+    Err(Failure::new(Exit::Usage, text, "choose another N, or measure with `quorate staleness`"))
 }
 
 /// Creates a progress bar, which is drawn only if stderr is a terminal.

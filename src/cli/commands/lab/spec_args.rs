@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 
-use crate::cli::lab::spec::{Delay, Spec, SpecError, line_of};
+use crate::cli::lab::spec::{Delay, RegionName, RoundTrips, Spec, SpecError, Topology, line_of};
 use crate::cli::support::output::{Exit, Failure};
 use crate::cli::support::text_file;
 use crate::protocol::quorum::Level;
@@ -18,6 +18,8 @@ pub(super) enum Preset {
     Lan,
     /// One region whose nodes are about 70 ms apart.
     Wan,
+    /// Three regions of three nodes, 72 to 191 ms apart.
+    Regions,
     /// LinkedIn's delays on SSDs, from the PBS paper.
     Ssd,
     /// LinkedIn's delays on spinning disks, from the PBS paper.
@@ -32,6 +34,7 @@ impl Preset {
             Self::Teaching => include_str!("presets/teaching.toml"),
             Self::Lan => include_str!("presets/lan.toml"),
             Self::Wan => include_str!("presets/wan.toml"),
+            Self::Regions => include_str!("presets/regions.toml"),
             Self::Ssd => include_str!("presets/ssd.toml"),
             Self::Disk => include_str!("presets/disk.toml"),
             Self::Ymmr => include_str!("presets/ymmr.toml"),
@@ -48,18 +51,29 @@ pub(super) struct SpecArgs {
     /// A built-in spec.
     #[arg(long, value_name = "NAME", ignore_case = true)]
     pub(super) preset: Option<Preset>,
-    /// Replication factors to compare. Default: 3.
+    /// Replication factors to compare, per region. Default: 3.
     #[arg(short, value_name = "N,...", value_delimiter = ',')]
     n: Option<Vec<u8>>,
-    /// Read levels to compare: numbers, quorum or all. Default: 1 to N.
+    /// Read levels to compare: numbers, local_one, local_quorum, quorum, each_quorum or all. Default: 1 to N, or
+    /// the first four names with --regions.
     #[arg(short, value_name = "R,...", value_delimiter = ',')]
     r: Option<Vec<Level>>,
-    /// Write levels to compare. Default: 1 to N.
+    /// Write levels to compare, with the same default.
     #[arg(short, value_name = "W,...", value_delimiter = ',')]
     w: Option<Vec<Level>>,
     /// Cluster size. Default: the largest N, at least 3, plus 2 with sloppy quorums.
     #[arg(long, value_name = "COUNT")]
     nodes: Option<u8>,
+    /// Regions and their numbers of nodes, such as eu=3,us=3.
+    #[arg(long, value_name = "NAME=NODES,...", conflicts_with = "nodes")]
+    regions: Option<Topology>,
+    /// Round trips between regions, in addition to --delay and up to 400ms: 80ms for all pairs, or a list such as
+    /// eu:us=72ms,eu:ap=191ms,us:ap=140ms.
+    #[arg(long, value_name = "[A:B=]TIME,...")]
+    wan: Option<RoundTrips>,
+    /// The regions that send requests, in equal shares. Default: all.
+    #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
+    clients: Option<Vec<RegionName>>,
     /// One-way delay between nodes: 2ms, 'uniform(1ms, 3ms)', 'lognormal(2ms, 0.5)' or 'pareto(1ms, 3)'. Default:
     /// 'exp(5ms)'.
     #[arg(long)]
@@ -85,6 +99,12 @@ impl SpecArgs {
         set(&mut spec.sweep.r, self.r.clone());
         set(&mut spec.sweep.w, self.w.clone());
         set(&mut spec.nodes, self.nodes.map(Some));
+        if self.regions.is_some() {
+            spec.nodes = None;
+        }
+        set(&mut spec.regions, self.regions.clone().map(Some));
+        set(&mut spec.network.wan, self.wan.clone().map(Some));
+        set(&mut spec.workload.clients, self.clients.clone());
         set(&mut spec.network.delay, self.delay.clone());
         set(&mut spec.network.write_delay, self.write_delay.clone().map(Some));
         set(&mut spec.seed, self.seed);

@@ -4,12 +4,12 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::clients::Clients;
 use super::history::KeyHistory;
 use crate::cli::lab::error::LabError;
 use crate::cli::lab::spec::{QuorumSetting, Spec};
 use crate::kv::{Error, ErrorCode, Kv, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions};
 use crate::platform::env::Env;
-use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Key, Mono, ObjectId};
 
 /// Maximum number of requests in flight. Later ones wait, and the wait counts as latency.
@@ -21,7 +21,6 @@ const GRACE: Duration = Duration::from_millis(250);
 pub(in crate::cli::lab) trait Target {
     /// Returns the client's environment.
     fn env(&self) -> &Env;
-    fn node_count(&self) -> usize;
     /// Returns a node's API, or `None` if it is not running. Waits while the node is paused.
     async fn connect(&self, node: usize) -> Option<Arc<dyn Kv>>;
     /// Applies the fault timeline, counted from `start`.
@@ -32,6 +31,7 @@ pub(in crate::cli::lab) trait Target {
 pub(in crate::cli::lab) struct Plan<'a> {
     pub(in crate::cli::lab) spec: &'a Spec,
     pub(in crate::cli::lab) setting: QuorumSetting,
+    pub(in crate::cli::lab) clients: Clients,
     pub(in crate::cli::lab) bucket: Bucket,
     /// Separates the keys of settings that share a bucket.
     pub(in crate::cli::lab) key_prefix: String,
@@ -74,7 +74,7 @@ impl<'a, T: Target> Driver<'a, T> {
     pub(super) fn read_options(&self) -> ReadOptions {
         let QuorumSetting { r, sloppy, read_repair, .. } = self.plan.setting;
         ReadOptions {
-            r: Level::Count(r),
+            r: r.level(),
             sloppy,
             repair: read_repair.mode(),
             timeout: self.timeout(),
@@ -84,21 +84,21 @@ impl<'a, T: Target> Driver<'a, T> {
 
     pub(super) fn write_options(&self) -> WriteOptions {
         let QuorumSetting { w, sloppy, .. } = self.plan.setting;
-        WriteOptions { w: Level::Count(w), sloppy, timeout: self.timeout(), ..WriteOptions::default() }
+        WriteOptions { w: w.level(), sloppy, timeout: self.timeout(), ..WriteOptions::default() }
     }
 
-    pub(super) async fn get(&self, node: usize, key: usize, options: &ReadOptions) -> Result<ReadAnswer, Error> {
-        self.send(node, async |kv| kv.get(self.object(key), options.clone()).await).await
+    pub(super) async fn get(&self, client: usize, key: usize, options: &ReadOptions) -> Result<ReadAnswer, Error> {
+        self.send(client, async |kv| kv.get(self.object(key), options.clone()).await).await
     }
 
     pub(super) async fn put(
         &self,
-        node: usize,
+        client: usize,
         key: usize,
         value: &Value,
         options: &WriteOptions,
     ) -> Result<WriteAnswer, Error> {
-        self.send(node, async |kv| kv.put(self.object(key), value.clone(), options.clone()).await).await
+        self.send(client, async |kv| kv.put(self.object(key), value.clone(), options.clone()).await).await
     }
 
     fn object(&self, key: usize) -> ObjectId {
@@ -110,23 +110,23 @@ impl<'a, T: Target> Driver<'a, T> {
         self.plan.spec.workload.timeout.0
     }
 
-    async fn send<A>(&self, node: usize, request: impl AsyncFn(Arc<dyn Kv>) -> Result<A, Error>) -> Result<A, Error> {
+    async fn send<A>(&self, client: usize, request: impl AsyncFn(Arc<dyn Kv>) -> Result<A, Error>) -> Result<A, Error> {
         self.sleep_until(self.now() + self.plan.client_delay).await;
-        let response = self.target.env().timeout(self.timeout() + GRACE, self.fail_over(node, request)).await;
+        let response = self.target.env().timeout(self.timeout() + GRACE, self.fail_over(client, request)).await;
         self.sleep_until(self.now() + self.plan.client_delay).await;
         response
             .unwrap_or_else(|_| Err(Error::new(ErrorCode::Unreachable, Outcome::Unknown, "the node did not respond")))
     }
 
-    /// Sends a request to the first node from `first` on that is serving. Other errors are not retried.
+    /// Sends a request to the first serving node of the client's region. Other errors are not retried.
     async fn fail_over<A>(
         &self,
-        first: usize,
+        client: usize,
         request: impl AsyncFn(Arc<dyn Kv>) -> Result<A, Error>,
     ) -> Result<A, Error> {
-        let (nodes, mut refusal) = (self.target.node_count(), None);
-        for node in first..first + nodes {
-            let Some(kv) = self.target.connect(node % nodes).await else { continue };
+        let mut refusal = None;
+        for node in self.plan.clients.nodes(client) {
+            let Some(kv) = self.target.connect(node).await else { continue };
             match request(kv).await {
                 Err(
                     error @ Error {

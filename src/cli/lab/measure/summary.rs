@@ -7,7 +7,10 @@ use std::time::Duration;
 use super::convergence::longest;
 use super::driver::Plan;
 use super::workload::{ReadQuality, Sample};
-use crate::cli::lab::results::{Availability, FaultMeasurement, FreshnessPoint, Measurement, TimelinePoint};
+use crate::cli::lab::results::{
+    Availability, ClientResults, FaultMeasurement, FreshnessPoint, Measurement, RegionMeasurement, TimelinePoint,
+};
+use crate::cli::lab::spec::Region;
 use crate::cli::lab::stats::{Latency, Proportion, Sorted, to_ms};
 
 const TIMELINE_POINTS: u32 = 40;
@@ -29,6 +32,7 @@ pub(super) fn summarize(
             availability: during.availability(),
             stale: during.stale(),
             converge_ms: recovery.map(to_ms),
+            by_region: during.by_region(plan),
         }
     });
     Measurement {
@@ -43,6 +47,7 @@ pub(super) fn summarize(
         availability: all.availability(),
         errors: histogram(samples.iter().filter_map(|sample| Some(sample.outcome.err()?.as_str().to_owned()))),
         converge_ms: longest(recoveries.iter().copied().chain([final_convergence])).map(to_ms),
+        by_region: all.by_region(plan),
         faults: faults.collect(),
         freshness,
         prediction_rmse: None,
@@ -77,6 +82,22 @@ impl Samples<'_> {
 
     fn availability(&self) -> Availability {
         Availability { all: succeeded(self.0.iter()), reads: succeeded(self.reads()), writes: succeeded(self.writes()) }
+    }
+
+    fn by_region(&self, plan: &Plan<'_>) -> Vec<RegionMeasurement> {
+        let measure = |(index, region): (usize, &Region)| {
+            let own = self.0.iter().filter(|sample| plan.clients.region(sample.request.client) == index);
+            let own: Vec<Sample> = own.copied().collect();
+            let own = Samples(&own);
+            let results = ClientResults {
+                read_ms: latency(own.reads()),
+                write_ms: latency(own.writes()),
+                stale: own.stale(),
+                availability: own.availability(),
+            };
+            RegionMeasurement { region: region.name.clone(), results }
+        };
+        plan.spec.client_regions().enumerate().map(measure).collect()
     }
 
     fn timeline(&self, step: Duration) -> Vec<TimelinePoint> {

@@ -25,11 +25,12 @@ pub(super) struct Request {
     /// Time from the start of the workload.
     pub(super) due: Duration,
     pub(super) is_read: bool,
-    node: usize,
+    pub(super) client: usize,
     key: usize,
 }
 
 /// A completed request.
+#[derive(Clone, Copy)]
 pub(super) struct Sample {
     pub(super) request: Request,
     /// Time from when the request was due, so that a stall shows in every request that it delays.
@@ -68,9 +69,9 @@ pub(super) async fn run(driver: &Driver<'_, impl Target>, start: Mono) -> Vec<Sa
     };
     let send = async |request: Request| {
         let outcome = if request.is_read {
-            read(driver, request.node, request.key).await.map(Some)
+            read(driver, request.client, request.key).await.map(Some)
         } else {
-            write(driver, request.node, request.key).await.map(|()| None)
+            write(driver, request.client, request.key).await.map(|()| None)
         };
         Sample {
             request,
@@ -78,11 +79,11 @@ pub(super) async fn run(driver: &Driver<'_, impl Target>, start: Mono) -> Vec<Sa
             outcome: outcome.map_err(|error| error.code),
         }
     };
-    let requests = stream::iter(schedule(driver.plan.spec, driver.target.node_count()));
+    let requests = stream::iter(schedule(driver.plan.spec, driver.plan.clients.count()));
     requests.then(when_due).map(send).buffer_unordered(MAX_IN_FLIGHT).collect().await
 }
 
-fn schedule(spec: &Spec, nodes: usize) -> impl Iterator<Item = Request> {
+fn schedule(spec: &Spec, clients: usize) -> impl Iterator<Item = Request> {
     let (workload, mut rng, mut due) = (&spec.workload, StdRng::seed_from_u64(spec.seed), Duration::ZERO);
     let mix = RequestMix::new(workload.reads.fraction(), workload.keys as u64, workload.distribution);
     std::iter::from_fn(move || {
@@ -90,25 +91,25 @@ fn schedule(spec: &Spec, nodes: usize) -> impl Iterator<Item = Request> {
         (due < workload.duration.0).then(|| Request {
             due,
             is_read: mix.draw_is_read(&mut rng),
-            node: rng.random_range(0..nodes),
+            client: rng.random_range(0..clients),
             key: mix.draw_key(&mut rng) as usize,
         })
     })
 }
 
-async fn read(driver: &Driver<'_, impl Target>, node: usize, key: usize) -> Result<ReadQuality, Error> {
+async fn read(driver: &Driver<'_, impl Target>, client: usize, key: usize) -> Result<ReadQuality, Error> {
     let started = driver.now();
-    let answer = driver.get(node, key, &driver.read_options()).await?;
+    let answer = driver.get(client, key, &driver.read_options()).await?;
     let mut history = driver.keys[key].borrow_mut();
     let siblings = history.observe(answer.context, &answer.siblings);
     Ok(ReadQuality { versions_behind: history.versions_behind(&siblings, started), siblings: siblings.len() })
 }
 
-async fn write(driver: &Driver<'_, impl Target>, node: usize, key: usize) -> Result<(), Error> {
+async fn write(driver: &Driver<'_, impl Target>, client: usize, key: usize) -> Result<(), Error> {
     let (version, context) = driver.keys[key].borrow_mut().begin_write();
     let value = encode_value(version, driver.plan.spec.workload.value_size.0);
     let options = WriteOptions { context, return_body: true, ..driver.write_options() };
-    let response = driver.put(node, key, &value, &options).await;
+    let response = driver.put(client, key, &value, &options).await;
     let mut history = driver.keys[key].borrow_mut();
     let answer = response.inspect_err(|_| history.end_write(version, WriteState::Failed))?;
     history.end_write(version, WriteState::Acknowledged(driver.now()));

@@ -51,7 +51,7 @@ fn label(results: &Results, Measurement { setting, best, .. }: &Measurement) -> 
     }
     let shares_n = results.settings.iter().all(|other| other.setting.n == setting.n);
     let name = setting.to_string();
-    Some(if shares_n { name.replace(&format!("N={} ", setting.n), "") } else { name })
+    Some(if shares_n { name.replace(&format!("N={} ", setting.n_label()), "") } else { name })
 }
 
 /// Charts measured and predicted freshness after a write.

@@ -21,6 +21,7 @@ pub(super) fn render(results: &Results, spec: &str) -> Result<String, DrawError>
         availability = figure(&figures::availability(results))?,
         staleness = figure(&figures::staleness(results))?,
         settings = table(tables::settings(&results.settings, true), &tables::SETTING_COLUMNS),
+        regions = regions(results),
         faults = tables::faults(results).map(|faults| table(faults, &tables::FAULT_COLUMNS)).unwrap_or_default(),
         spec = encode_text(spec),
         version = encode_text(&results.quorate_version),
@@ -34,11 +35,31 @@ fn summary(Results { engine, spec, complete, .. }: &Results) -> String {
         Engine::Real => format!("{nodes} real nodes with an added one-way delay of {delay}"),
         Engine::Endpoint => "An existing cluster, without the spec's network delays".to_owned(),
     };
+    let regions = match (&spec.regions, &spec.network.wan) {
+        (Some(regions), Some(wan)) => format!(" Nodes by region: {regions}. Round trips added between regions: {wan}."),
+        (Some(regions), None) => format!(" Nodes by region: {regions}."),
+        (None, _) => String::new(),
+    };
     let warning = if *complete { "" } else { " The run stopped early, so some settings are missing." };
     format!(
-        "{cluster}. {} requests per second for {}, {} reads, {} keys, {}. Seed {}.{warning}",
+        "{cluster}.{regions} {} requests per second for {}, {} reads, {} keys, {}. Seed {}.{warning}",
         load.rate, load.duration, load.reads, load.keys, load.distribution, spec.seed
     )
+}
+
+/// Returns the sections that only a cluster with regions has.
+fn regions(results: &Results) -> String {
+    let mut html = String::new();
+    if let Some(regions) = tables::regions(&results.settings, true) {
+        html += "\n<h2>By the client's region</h2>\n";
+        html += &table(regions, &tables::REGION_COLUMNS);
+    }
+    if let Some(guarantees) = tables::guarantees(results.settings.iter().map(|measured| measured.setting)) {
+        html +=
+            "\n<h2>What the levels guarantee</h2>\n<p>These follow from counting replicas, and are not measured.</p>\n";
+        html += &table(guarantees, &tables::GUARANTEE_COLUMNS);
+    }
+    html
 }
 
 fn choices(results: &Results) -> String {

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::io;
 
-use crate::cli::lab::results::{Measurement, Results};
+use crate::cli::lab::results::{ClientResults, Measurement, Results};
 use crate::cli::lab::stats::{Latency, Proportion};
 
 pub(super) fn render(results: &Results) -> io::Result<Vec<u8>> {
@@ -49,6 +49,18 @@ fn row(results: &Results, measured: &Measurement) -> Row {
     }
     row.user_text("experiment", &results.spec.name);
     row.value("seed", results.spec.seed);
+    if !measured.by_region.is_empty() {
+        row.value("replicas", measured.setting.replicas());
+    }
+    for (number, region) in (1..).zip(&measured.by_region) {
+        row.user_text(&format!("region{number}"), region.region.as_str());
+        row.client_results(&format!("region{number}"), &region.results);
+    }
+    for (fault_number, fault) in (1..).zip(&measured.faults) {
+        for (number, region) in (1..).zip(&fault.by_region) {
+            row.client_results(&format!("fault{fault_number}_region{number}"), &region.results);
+        }
+    }
     row
 }
 
@@ -81,6 +93,14 @@ impl Row {
         self.optional(column, proportion.share);
         self.value(&format!("{column}_low"), proportion.ci95[0]);
         self.value(&format!("{column}_high"), proportion.ci95[1]);
+    }
+
+    fn client_results(&mut self, prefix: &str, results: &ClientResults) {
+        self.value(&format!("{prefix}_requests"), results.availability.all.samples);
+        self.proportion(&format!("{prefix}_stale_share"), results.stale);
+        self.proportion(&format!("{prefix}_availability"), results.availability.all);
+        self.latency(&format!("{prefix}_read"), results.read_ms);
+        self.latency(&format!("{prefix}_write"), results.write_ms);
     }
 
     fn latency(&mut self, operation: &str, latency: Option<Latency>) {

@@ -1,7 +1,9 @@
 //! The tables shown in the terminal and on the page.
 
 use super::format::{interval, percent, time};
-use crate::cli::lab::results::{Measurement, Results};
+use crate::cli::lab::results::{Availability, ClientResults, Measurement, Results};
+use crate::cli::lab::spec::{Overlap, QuorumSetting, Serves};
+use crate::cli::lab::stats::Proportion;
 
 /// A table of text.
 pub(crate) struct Table {
@@ -11,9 +13,9 @@ pub(crate) struct Table {
 }
 
 /// A heading, whether the column appears only in the wide table, and the cell's text.
-type Column = (&'static str, bool, fn(&Measurement) -> String);
+type Column<Row> = (&'static str, bool, fn(&Row) -> String);
 
-const COLUMNS: [Column; 13] = [
+const COLUMNS: [Column<Measurement>; 13] = [
     ("SETTING", false, |row| format!("{}{}", row.setting, if row.best { " *" } else { "" })),
     ("READ P50", true, |row| time(row.read_ms.map(|latency| latency.p50))),
     ("READ P99", false, |row| time(row.read_ms.map(|latency| latency.p99))),
@@ -27,6 +29,16 @@ const COLUMNS: [Column; 13] = [
     ("AVAILABLE", false, |row| percent(row.availability.all.share)),
     ("CONVERGED", true, |row| time(row.converge_ms)),
     ("MODEL RMSE", true, |row| percent(row.prediction_rmse)),
+];
+
+const REGION_CELLS: [Column<ClientResults>; 7] = [
+    ("READ P50", true, |row| time(row.read_ms.map(|latency| latency.p50))),
+    ("READ P99", false, |row| time(row.read_ms.map(|latency| latency.p99))),
+    ("WRITE P50", true, |row| time(row.write_ms.map(|latency| latency.p50))),
+    ("WRITE P99", false, |row| time(row.write_ms.map(|latency| latency.p99))),
+    ("STALE", false, |row| percent(row.stale.share)),
+    ("95% CI", true, |row| interval(row.stale)),
+    ("AVAILABLE", false, |row| percent(row.availability.all.share)),
 ];
 
 /// The meaning of the columns of [`settings`].
@@ -50,6 +62,18 @@ pub(super) const FAULT_COLUMNS: [(&str, &str); 3] = [
     ("CONVERGED", "The time from the end of the fault until the replicas agreed; - if over 60 s."),
 ];
 
+/// The meaning of the columns of [`regions`] that [`settings`] lacks.
+pub(super) const REGION_COLUMNS: [(&str, &str); 1] =
+    [("CLIENTS", "The region that the requests came from. A client uses only the nodes of its own region.")];
+
+/// The meaning of the columns of [`guarantees`].
+pub(crate) const GUARANTEE_COLUMNS: [(&str, &str); 4] = [
+    ("REPLICAS", "Copies of each key. N=3x2 means 3 in each of 2 regions."),
+    ("FRESH FOR", "The regions whose acknowledged writes every read sees."),
+    ("ONE LOST", "Which of reads and writes the others serve while a region is down."),
+    ("CUT OFF", "Which of them a region serves while it is cut off from the others."),
+];
+
 /// Builds a table with one row per setting.
 pub(crate) fn settings<'a>(measurements: impl IntoIterator<Item = &'a Measurement>, wide: bool) -> Table {
     let columns = || COLUMNS.iter().filter(|(_, wide_only, _)| wide || !wide_only);
@@ -57,18 +81,70 @@ pub(crate) fn settings<'a>(measurements: impl IntoIterator<Item = &'a Measuremen
     Table { header: columns().map(|(heading, ..)| *heading).collect(), rows: rows.enumerate().collect() }
 }
 
-/// Builds a table with one row per fault and setting, or `None` without faults.
+/// Builds a table with one row per setting and client region, or `None` without regions.
+pub(crate) fn regions<'a>(measurements: impl IntoIterator<Item = &'a Measurement>, wide: bool) -> Option<Table> {
+    let columns = || REGION_CELLS.iter().filter(|(_, wide_only, _)| wide || !wide_only);
+    let mut rows = Vec::new();
+    for (index, measurement) in measurements.into_iter().enumerate() {
+        for region in &measurement.by_region {
+            let mut cells = vec![measurement.setting.to_string(), region.region.to_string()];
+            cells.extend(columns().map(|(.., cell)| cell(&region.results)));
+            rows.push((index, cells));
+        }
+    }
+    let header = ["SETTING", "CLIENTS"].into_iter().chain(columns().map(|(heading, ..)| *heading)).collect();
+    (!rows.is_empty()).then_some(Table { header, rows })
+}
+
+/// Builds a table of what follows from the levels of each strict setting, or `None` for one region.
+pub(crate) fn guarantees(settings: impl IntoIterator<Item = QuorumSetting>) -> Option<Table> {
+    let serves = |serves: Serves| match (serves.reads, serves.writes) {
+        (true, true) => "both",
+        (true, false) => "reads",
+        (false, true) => "writes",
+        (false, false) => "neither",
+    };
+    let row = |(index, setting): (usize, QuorumSetting)| {
+        let guarantees = setting.guarantees()?;
+        let fresh_for = match guarantees.overlap {
+            Overlap::AllRegions => "all",
+            Overlap::OwnRegion => "own",
+            Overlap::None => "none",
+        };
+        let mut cells = vec![setting.to_string(), guarantees.replicas.to_string()];
+        cells.extend(
+            [fresh_for, serves(guarantees.other_region_lost), serves(guarantees.own_region_cut_off)].map(str::to_owned),
+        );
+        Some((index, cells))
+    };
+    let rows: Vec<_> = settings.into_iter().enumerate().filter_map(row).collect();
+    let header = ["SETTING"].into_iter().chain(GUARANTEE_COLUMNS.map(|(heading, _)| heading)).collect();
+    (!rows.is_empty()).then_some(Table { header, rows })
+}
+
+/// Builds a table with one row per fault, setting and client region, or `None` without faults.
 pub(crate) fn faults(results: &Results) -> Option<Table> {
     let mut rows = Vec::new();
     for position in 0..results.spec.faults.len() {
         for (index, measurement) in results.settings.iter().enumerate() {
             let fault = &measurement.faults[position];
-            let shares = [fault.availability.reads, fault.availability.writes, fault.stale];
-            let [reads, writes, stale] = shares.map(|proportion| percent(proportion.share));
-            let setting = measurement.setting.to_string();
-            rows.push((index, vec![setting, fault.name.clone(), reads, writes, stale, time(fault.converge_ms)]));
+            let mut add_row = |region: Option<String>, availability: Availability, stale: Proportion| {
+                let mut cells = vec![measurement.setting.to_string(), fault.name.clone()];
+                cells.extend(region);
+                cells.extend([availability.reads, availability.writes, stale].map(|part| percent(part.share)));
+                cells.push(time(fault.converge_ms));
+                rows.push((index, cells));
+            };
+            if fault.by_region.is_empty() {
+                add_row(None, fault.availability, fault.stale);
+            }
+            for region in &fault.by_region {
+                add_row(Some(region.region.to_string()), region.results.availability, region.results.stale);
+            }
         }
     }
-    let header = vec!["SETTING", "DURING", "READS OK", "WRITES OK", "STALE", "CONVERGED"];
+    let mut header = vec!["SETTING", "DURING"];
+    header.extend(results.spec.regions.as_ref().map(|_| "CLIENTS"));
+    header.extend(["READS OK", "WRITES OK", "STALE", "CONVERGED"]);
     (!rows.is_empty()).then_some(Table { header, rows })
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::topology::RegionName;
 use super::values::{Time, ValueError, list, serde_as_text};
 use crate::protocol::types::parse::{self, ParseError};
 
-serde_as_text!(FaultKind, NodeIndex);
+serde_as_text!(FaultKind, FaultTarget);
 
 /// A fault that affects some nodes for part of the workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -18,8 +19,8 @@ serde_as_text!(FaultKind, NodeIndex);
 pub(crate) struct Fault {
     pub(crate) name: Option<String>,
     pub(crate) kind: FaultKind,
-    #[serde(alias = "node", deserialize_with = "list")]
-    pub(crate) nodes: Vec<NodeIndex>,
+    #[serde(alias = "node", alias = "region", alias = "regions", deserialize_with = "list")]
+    pub(crate) nodes: Vec<FaultTarget>,
     /// Time from the start of the workload.
     pub(crate) at: Time,
     #[serde(rename = "for", alias = "duration")]
@@ -31,10 +32,6 @@ pub(crate) struct Fault {
 impl Fault {
     pub(crate) fn period(&self) -> Range<Duration> {
         self.at.0..self.at.0.saturating_add(self.duration.0)
-    }
-
-    pub(crate) fn affects(&self, node: usize) -> bool {
-        self.nodes.contains(&NodeIndex(node))
     }
 
     /// Returns the fault's name, or a description such as `crash n3`.
@@ -104,6 +101,10 @@ impl FromStr for FaultKind {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
+        // `quorate fault` calls a partition a cut.
+        if parse::same_word("cut", text.trim()) {
+            return Ok(Self::Partition);
+        }
         parse::one_of(text, &Self::ALL.map(|kind| (kind.name(), kind)))
     }
 }
@@ -111,6 +112,31 @@ impl FromStr for FaultKind {
 impl Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
+    }
+}
+
+/// A node, or all nodes of a region.
+#[derive(Clone, Debug)]
+pub(crate) enum FaultTarget {
+    Node(NodeIndex),
+    Region(RegionName),
+}
+
+impl FromStr for FaultTarget {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let target = text.parse().map(Self::Node).or_else(|_| text.parse().map(Self::Region));
+        target.map_err(|_| ValueError::expected("a node name such as n1, or a region", text))
+    }
+}
+
+impl Display for FaultTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Node(node) => node.fmt(f),
+            Self::Region(region) => region.fmt(f),
+        }
     }
 }
 

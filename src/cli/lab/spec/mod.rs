@@ -4,7 +4,9 @@ mod check;
 mod delay;
 mod fault;
 mod file;
+mod setting;
 mod sweep;
+mod topology;
 mod values;
 
 use std::time::Duration;
@@ -12,9 +14,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use delay::Delay;
+use fault::FaultTarget;
 pub(crate) use fault::{Fault, FaultKind, NodeIndex};
 pub(crate) use file::{SpecError, line_of};
-pub(crate) use sweep::{QuorumSetting, Sweep};
+pub(crate) use setting::{Guarantees, Need, Overlap, QuorumLevel, QuorumSetting, Serves};
+pub(crate) use sweep::Sweep;
+pub(crate) use topology::{MAX_ROUND_TRIP, Region, RegionName, RoundTrips, Topology, TopologyError, list_names};
 pub(crate) use values::{KeyDistribution, ReadRepair, Share, Size, Switch, Time, ValueError};
 
 /// An experiment. Call [`Spec::check`] before running it.
@@ -24,6 +29,11 @@ pub(crate) struct Spec {
     pub(crate) name: String,
     pub(crate) seed: u64,
     pub(crate) nodes: Option<u8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) regions: Option<Topology>,
+    /// Whether `regions` describes an existing cluster, whose size and round trips the lab does not choose.
+    #[serde(skip)]
+    pub(crate) is_existing_cluster: bool,
     pub(crate) sweep: Sweep,
     pub(crate) workload: Workload,
     pub(crate) network: NetworkSpec,
@@ -35,16 +45,61 @@ pub(crate) struct Spec {
 
 impl Default for Spec {
     fn default() -> Self {
-        let (sweep, workload, network, disk, probes, faults) = Default::default();
-        Self { name: "experiment".into(), seed: 1, nodes: None, sweep, workload, network, disk, probes, faults }
+        Self {
+            name: "experiment".into(),
+            seed: 1,
+            nodes: None,
+            regions: None,
+            is_existing_cluster: false,
+            sweep: Sweep::default(),
+            workload: Workload::default(),
+            network: NetworkSpec::default(),
+            disk: DiskSpec::default(),
+            probes: Probes::default(),
+            faults: Vec::new(),
+        }
     }
 }
 
 impl Spec {
     /// Returns the cluster size. The default is the largest N, at least 3, plus two fallbacks for sloppy quorums.
     pub(crate) fn node_count(&self) -> usize {
+        if let Some(topology) = &self.regions {
+            return topology.nodes();
+        }
         let fallbacks = if self.sweep.sloppy.iter().any(|sloppy| sloppy.0) { 2 } else { 0 };
         self.nodes.map_or(usize::from(self.sweep.largest_n().max(3)) + fallbacks, usize::from)
+    }
+
+    /// Returns the number of regions, which is 1 if the spec names none.
+    pub(crate) fn region_count(&self) -> u8 {
+        self.regions.as_ref().map_or(1, |topology| u8::try_from(topology.regions().len()).unwrap_or(u8::MAX))
+    }
+
+    /// Returns the named regions that have clients.
+    pub(crate) fn client_regions(&self) -> impl Iterator<Item = &Region> {
+        self.regions.iter().flat_map(Topology::regions).filter(|region| self.workload.has_clients_in(&region.name))
+    }
+
+    /// Returns the round trip that the distance between two nodes' regions adds.
+    pub(crate) fn round_trip(&self, one: usize, other: usize) -> Duration {
+        match (&self.regions, &self.network.wan) {
+            (Some(topology), Some(wan)) => wan.between(topology.region_of(one), topology.region_of(other)),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Returns whether a fault names a node or its region.
+    pub(crate) fn affects(&self, fault: &Fault, node: usize) -> bool {
+        fault.nodes.iter().any(|target| match target {
+            FaultTarget::Node(index) => index.0 == node,
+            FaultTarget::Region(name) => self.regions.as_ref().is_some_and(|regions| regions.region_of(node) == name),
+        })
+    }
+
+    /// Returns the settings to compare, sorted and without duplicates.
+    pub(crate) fn settings(&self) -> Vec<QuorumSetting> {
+        self.sweep.settings(self.region_count())
     }
 
     /// Sets the workload's duration and scales the fault timeline to match.
@@ -69,6 +124,15 @@ pub(crate) struct Workload {
     pub(crate) distribution: KeyDistribution,
     pub(crate) value_size: Size,
     pub(crate) timeout: Time,
+    /// The regions that send requests, in equal shares. Empty means all.
+    #[serde(deserialize_with = "values::list", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) clients: Vec<RegionName>,
+}
+
+impl Workload {
+    pub(crate) fn has_clients_in(&self, region: &RegionName) -> bool {
+        self.clients.is_empty() || self.clients.contains(region)
+    }
 }
 
 impl Default for Workload {
@@ -81,6 +145,7 @@ impl Default for Workload {
             distribution: KeyDistribution::ZIPF,
             value_size: Size(100),
             timeout: Time(Duration::from_secs(1)),
+            clients: Vec::new(),
         }
     }
 }
@@ -93,12 +158,15 @@ pub(crate) struct NetworkSpec {
     /// Replaces `delay` for messages that replicate a write.
     pub(crate) write_delay: Option<Delay>,
     pub(crate) loss: Share,
+    /// The round trips between regions. Half of one is added to the delay of each message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) wan: Option<RoundTrips>,
 }
 
 impl Default for NetworkSpec {
     fn default() -> Self {
         let delay = "exp(5ms)".parse().expect("the default delay is valid");
-        Self { delay, write_delay: None, loss: Share { percent: 0.0 } }
+        Self { delay, write_delay: None, loss: Share { percent: 0.0 }, wan: None }
     }
 }
 

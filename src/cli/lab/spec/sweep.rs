@@ -1,14 +1,17 @@
 //! The quorum settings that an experiment compares.
 
 use std::collections::BTreeSet;
-use std::fmt::{self, Display};
 
 use serde::{Deserialize, Serialize};
 
+use super::setting::{QuorumLevel, QuorumSetting};
 use super::values::{ReadRepair, Switch, list};
 use crate::protocol::quorum::Level;
 
-/// The values to try for each parameter. An empty `r` or `w` means 1 to N.
+/// The levels that are compared by default in several regions.
+const REGIONAL_LEVELS: [Level; 4] = [Level::LocalOne, Level::LocalQuorum, Level::Quorum, Level::EachQuorum];
+
+/// The values to try for each parameter. An empty `r` or `w` means 1 to N, or [`REGIONAL_LEVELS`] in several regions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Sweep {
@@ -36,13 +39,15 @@ impl Sweep {
     }
 
     /// Returns every combination that a node accepts, sorted and without duplicates.
-    pub(crate) fn settings(&self) -> Vec<QuorumSetting> {
+    pub(super) fn settings(&self, regions: u8) -> Vec<QuorumSetting> {
         let mut settings = BTreeSet::new();
         for &n in &self.n {
-            for (r, w) in counts(&self.r, n).flat_map(|r| counts(&self.w, n).map(move |w| (r, w))) {
+            let writes = resolve_all(&self.w, n, regions);
+            for (r, w) in resolve_all(&self.r, n, regions).into_iter().flat_map(|r| writes.iter().map(move |w| (r, *w)))
+            {
                 for &Switch(sloppy) in &self.sloppy {
                     let modes = self.read_repair.iter().filter(|mode| !(sloppy && **mode == ReadRepair::Sync));
-                    settings.extend(modes.map(|&read_repair| QuorumSetting { n, r, w, sloppy, read_repair }));
+                    settings.extend(modes.map(|&read_repair| QuorumSetting { n, regions, r, w, sloppy, read_repair }));
                 }
             }
         }
@@ -50,44 +55,21 @@ impl Sweep {
     }
 }
 
-fn counts(levels: &[Level], n: u8) -> impl Iterator<Item = u8> {
-    (1..=n)
-        .filter(move |count| levels.is_empty() || levels.iter().any(|level| replica_count(*level, n) == Some(*count)))
+fn resolve_all(levels: &[Level], n: u8, regions: u8) -> BTreeSet<QuorumLevel> {
+    let levels = match levels {
+        [] if regions == 1 => return (1..=n).map(QuorumLevel::Count).collect(),
+        [] => &REGIONAL_LEVELS,
+        listed => listed,
+    };
+    levels.iter().filter_map(|level| resolve(*level, n, regions)).collect()
 }
 
-/// Returns the replicas that a level requires, or `None` if it exceeds N or is not a plain count.
-pub(super) fn replica_count(level: Level, n: u8) -> Option<u8> {
-    match level {
-        Level::Quorum => Some(n / 2 + 1),
-        Level::All => Some(n),
-        Level::Any => None,
-        _ => u8::try_from(level.number()?).ok().filter(|count| (1..=n).contains(count)),
+/// Returns the level to measure, or `None` if it is `any` or exceeds the replicas. In one region, a name means a count.
+pub(super) fn resolve(level: Level, n: u8, regions: u8) -> Option<QuorumLevel> {
+    let level = QuorumLevel::new(level)?;
+    let replies = level.need(n, regions).total(regions);
+    if !(1..=usize::from(n) * usize::from(regions)).contains(&replies) {
+        return None;
     }
-}
-
-/// One combination of the sweep.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(crate) struct QuorumSetting {
-    pub(crate) n: u8,
-    pub(crate) r: u8,
-    pub(crate) w: u8,
-    pub(crate) sloppy: bool,
-    pub(crate) read_repair: ReadRepair,
-}
-
-impl QuorumSetting {
-    /// Returns whether R + W > N.
-    pub(crate) const fn overlaps(self) -> bool {
-        self.r.saturating_add(self.w) > self.n
-    }
-}
-
-impl Display for QuorumSetting {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "N={} R={} W={}{}", self.n, self.r, self.w, if self.sloppy { " sloppy" } else { "" })?;
-        if self.read_repair != ReadRepair::Auto {
-            write!(f, " repair={}", self.read_repair)?;
-        }
-        Ok(())
-    }
+    if regions == 1 { u8::try_from(replies).ok().map(QuorumLevel::Count) } else { Some(level) }
 }

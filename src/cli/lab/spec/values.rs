@@ -60,7 +60,7 @@ pub(super) fn list<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(deserial
     items.iter().map(|item| item.trim().parse().map_err(D::Error::custom)).collect()
 }
 
-fn to_text(value: &toml::Value) -> String {
+pub(super) fn to_text(value: &toml::Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 

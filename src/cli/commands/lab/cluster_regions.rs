@@ -1,0 +1,89 @@
+//! Finds the regions of an existing cluster, and the region of each endpoint.
+
+use std::sync::Arc;
+
+use crate::cli::lab::engine::Endpoint;
+use crate::cli::lab::spec::{RegionName, Spec, Topology, TopologyError};
+use crate::cli::support::args::ConnectionArgs;
+use crate::cli::support::connect::client;
+use crate::cli::support::output::{Exit, Failure};
+use crate::cli::support::scratch_bucket::{self, owners};
+use crate::client::Client;
+use crate::kv::admin::Owners;
+use crate::protocol::types::Bucket;
+
+/// The regions of an existing cluster. The default is a cluster of one region.
+#[derive(Default)]
+pub(super) struct ClusterRegions {
+    topology: Option<Topology>,
+    /// The region of each endpoint, if there are several regions.
+    of_endpoints: Vec<RegionName>,
+}
+
+impl ClusterRegions {
+    pub(super) async fn discover(connection: &ConnectionArgs) -> Result<Self, Failure> {
+        let connection = ConnectionArgs { timeout: scratch_bucket::TIMEOUT, ..connection.clone() };
+        let owners = default_owners(&client(&connection, |_| {})?).await?.owners;
+        let mut found = Self::default();
+        if owners.iter().all(|owner| owner.region == owners[0].region) {
+            return Ok(found);
+        }
+        for node in node_clients(&connection)? {
+            let view = node.regions().await.map_err(|error| Failure::from_read_error(&error))?;
+            found.of_endpoints.push(view.region.parse().map_err(unsupported)?);
+            let mut topology = Topology::default();
+            for region in view.regions {
+                topology.add(region.name.parse().map_err(unsupported)?, region.members).map_err(unsupported)?;
+            }
+            found.topology = Some(topology);
+        }
+        Ok(found)
+    }
+
+    /// Replaces the spec's regions with the cluster's. By default, the regions with an endpoint have the clients.
+    pub(super) fn apply(&self, spec: &mut Spec) {
+        spec.is_existing_cluster = true;
+        spec.regions.clone_from(&self.topology);
+        spec.network.wan = None;
+        let Some(topology) = &self.topology else { return };
+        spec.nodes = None;
+        if spec.workload.clients.is_empty() {
+            spec.workload.clients = topology.names().filter(|name| self.of_endpoints.contains(name)).cloned().collect();
+        }
+    }
+
+    /// Connects to the endpoints, which must include one in each region with clients.
+    pub(super) fn endpoints(&self, spec: &Spec, connection: &ConnectionArgs) -> Result<Vec<Endpoint>, Failure> {
+        if let Some(region) = spec.client_regions().find(|region| !self.of_endpoints.contains(&region.name)) {
+            let text = format!("region {} has clients, but no --endpoint is in it", region.name);
+            return Err(Failure::new(Exit::Usage, text, "list the client URL of every node, or change --clients"));
+        }
+        let connection = ConnectionArgs { timeout: scratch_bucket::TIMEOUT, ..connection.clone() };
+        let nodes = node_clients(&connection)?.into_iter().enumerate();
+        Ok(nodes
+            .map(|(index, kv)| Endpoint { kv: Arc::new(kv), region: self.of_endpoints.get(index).cloned() })
+            .collect())
+    }
+}
+
+/// Returns the owners of a key in a bucket with the cluster's default N.
+pub(super) async fn default_owners(client: &Client) -> Result<Owners, Failure> {
+    owners(client, &Bucket::new("lab-unconfigured").expect("the name is valid")).await
+}
+
+/// Returns a client for each endpoint. They do not retry, and send no idempotency keys, which would add reads.
+fn node_clients(connection: &ConnectionArgs) -> Result<Vec<Client>, Failure> {
+    let connect = |endpoint: &String| {
+        let single = ConnectionArgs { endpoints: vec![endpoint.clone()], ..connection.clone() };
+        client(&single, |config| {
+            config.max_attempts = 1;
+            config.idempotent = false;
+        })
+    };
+    connection.endpoints.iter().map(connect).collect()
+}
+
+fn unsupported(error: TopologyError) -> Failure {
+    let text = format!("cannot measure this cluster's regions: {error}");
+    Failure::new(Exit::Usage, text, "simulate it with --regions and --wan, or measure it with `quorate staleness`")
+}

@@ -1,0 +1,58 @@
+//! The clients of an experiment, and the nodes that each may use.
+
+use crate::cli::lab::spec::Spec;
+
+/// Numbered clients, spread evenly over the regions with clients, and within a region over its nodes.
+pub(in crate::cli::lab) struct Clients {
+    /// The nodes of each region with clients, in the order of [`Spec::client_regions`]. None is empty.
+    regions: Vec<Vec<usize>>,
+}
+
+impl Clients {
+    /// Creates clients for lists of nodes, one list per region.
+    pub(in crate::cli::lab) fn new(regions: Vec<Vec<usize>>) -> Self {
+        Self { regions }
+    }
+
+    /// Creates the clients of a cluster that the lab starts.
+    pub(in crate::cli::lab) fn of(spec: &Spec) -> Self {
+        Self::new(match spec.regions {
+            Some(_) => spec.client_regions().map(|region| region.nodes.clone().collect()).collect(),
+            None => vec![(0..spec.node_count()).collect()],
+        })
+    }
+
+    /// Returns the number of clients after which the assignment of first nodes repeats.
+    pub(super) fn count(&self) -> usize {
+        let common_multiple = |multiple: usize, nodes: &Vec<usize>| {
+            (1..nodes.len()).find(|factor| (multiple * factor).is_multiple_of(nodes.len())).unwrap_or(nodes.len())
+                * multiple
+        };
+        self.regions.len() * self.regions.iter().fold(1, common_multiple)
+    }
+
+    pub(super) fn region(&self, client: usize) -> usize {
+        client % self.regions.len()
+    }
+
+    /// Returns the nodes of the client's region, in the order in which it tries them.
+    pub(super) fn nodes(&self, client: usize) -> impl Iterator<Item = usize> {
+        let nodes = &self.regions[self.region(client)];
+        let first = client / self.regions.len();
+        (first..first + nodes.len()).map(|position| nodes[position % nodes.len()])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn regions_of_different_sizes_get_equal_shares_spread_evenly_over_their_nodes() {
+        let clients = Clients::new(vec![vec![0, 1], vec![2, 3, 4]]);
+        let mut first_choices = [0; 5];
+        (0..clients.count()).for_each(|client| first_choices[clients.nodes(client).next().unwrap()] += 1);
+        assert_eq!(first_choices, [3, 3, 2, 2, 2]);
+        assert_eq!(clients.nodes(3).collect::<Vec<_>>(), [3, 4, 2]);
+    }
+}
