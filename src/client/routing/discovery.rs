@@ -92,8 +92,14 @@ impl Client {
         RETRY_INTERVAL
     }
 
+    /// Returns the table of the first endpoint that responds, without routing by it.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn routing_table(&self) -> Result<RoutingTable, crate::kv::Error> {
+        self.fetch_json(crate::client::Route::AnyNode, table_request()).await
+    }
+
     async fn fetch_table(&self, target: &Target<'_>) -> Result<RoutingTable, FetchError> {
-        let request = Request::new(Method::GET, ("/v1/routing".to_owned(), Vec::new()));
+        let request = table_request();
         match self.inner.env.timeout(TIMEOUT, target.send(&self.inner, &request, None)).await {
             Ok(Ok(response)) => decode_json(&response).map_err(|_| FetchError::Unsupported),
             Ok(Err(Failure::Rejected(error))) if !is_transient(error.code) => Err(FetchError::Unsupported),
@@ -118,4 +124,8 @@ impl Client {
         }
         member.record_check(passed, inner.env.clock.now());
     }
+}
+
+fn table_request() -> Request {
+    Request::new(Method::GET, ("/v1/routing".to_owned(), Vec::new()))
 }

@@ -23,21 +23,28 @@ pub(super) struct ClusterRegions {
 impl ClusterRegions {
     pub(super) async fn discover(connection: &ConnectionArgs) -> Result<Self, Failure> {
         let connection = ConnectionArgs { timeout: scratch_bucket::TIMEOUT, ..connection.clone() };
-        let owners = default_owners(&client(&connection, |_| {})?).await?.owners;
-        let mut found = Self::default();
+        let Owners { owners, fallbacks, .. } = default_owners(&client(&connection, |_| {})?).await?;
         if owners.iter().all(|owner| owner.region == owners[0].region) {
-            return Ok(found);
+            return Ok(Self::default());
         }
-        for node in node_clients(&connection)? {
-            let view = node.regions().await.map_err(|error| Failure::from_read_error(&error))?;
-            found.of_endpoints.push(view.region.parse().map_err(unsupported)?);
-            let mut topology = Topology::default();
-            for region in view.regions {
-                topology.add(region.name.parse().map_err(unsupported)?, region.members).map_err(unsupported)?;
+        let mut topology = Topology::default();
+        let mut add = |name: &str, nodes: usize| {
+            let name: RegionName = name.parse().map_err(unsupported)?;
+            if topology.find(&name).is_err() {
+                topology.add(name.clone(), nodes.max(1)).map_err(unsupported)?;
             }
-            found.topology = Some(topology);
+            Ok::<_, Failure>(name)
+        };
+        let mut of_endpoints = Vec::new();
+        for node in node_clients(&connection)? {
+            let table = node.routing_table().await.map_err(|error| Failure::from_read_error(&error))?;
+            of_endpoints.push(add(&table.region, table.members.len())?);
         }
-        Ok(found)
+        // Of a region without an endpoint, only the owners and fallbacks of one key are known.
+        for owner in &owners {
+            add(&owner.region, owners.iter().chain(&fallbacks).filter(|node| node.region == owner.region).count())?;
+        }
+        Ok(Self { topology: Some(topology), of_endpoints })
     }
 
     /// Replaces the spec's regions with the cluster's. By default, the regions with an endpoint have the clients.
