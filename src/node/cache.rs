@@ -297,8 +297,8 @@ impl CacheHost for WeakNode {
         }
     }
 
-    fn max_value(&self, bucket: &Bucket) -> u64 {
-        self.upgrade().map_or(0, |node| node.rules_of(bucket).max_value)
+    fn rules(&self, bucket: &Bucket) -> Option<BucketRules> {
+        Some(self.upgrade()?.rules_of(bucket))
     }
 
     fn options(&self) -> crate::features::cache::CacheOptions {

@@ -37,6 +37,7 @@ mod linearizable;
 mod lists;
 mod maintenance;
 mod mergeable;
+mod older_fields;
 mod operators;
 #[path = "../options/mod.rs"]
 mod options;

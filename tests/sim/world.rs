@@ -26,7 +26,7 @@ struct LossyTransport {
 }
 
 fn machine_of(name: &str) -> usize {
-    name[1..2].parse().unwrap()
+    name[1..].split(':').next().unwrap().parse().unwrap()
 }
 
 impl Transport for LossyTransport {
@@ -58,6 +58,11 @@ impl Transport for LossyTransport {
 
 pub(crate) fn id(bucket: &str, key: &str) -> ObjectId {
     ObjectId::new(Bucket::new(bucket).unwrap(), Key::new(key.to_owned()).unwrap())
+}
+
+/// Returns whether a request is the extension message with this name.
+pub(crate) fn is_message(body: &RequestBody, name: &str) -> bool {
+    matches!(body, RequestBody::ReadKept(read) if read.target.bucket.strip_prefix('/') == Some(name))
 }
 
 pub(crate) struct World {
@@ -95,10 +100,15 @@ impl World {
 
     /// Returns the machines of a four-node cluster: the key's owners in order, then the others.
     pub(crate) fn by_ownership(&self, bucket: &str) -> [usize; 4] {
-        let location = self.cluster.node(0).unwrap().owners(&id(bucket, "k")).unwrap();
-        let mut machines: Vec<_> = location.owners.iter().map(|owner| machine_of(&owner.node)).collect();
+        let mut machines = self.owners(&id(bucket, "k"));
         machines.extend((0..4).filter(|machine| !machines.contains(machine)).collect::<Vec<_>>());
         machines.try_into().unwrap()
+    }
+
+    /// Returns the machines that own a key, in order.
+    pub(crate) fn owners(&self, id: &ObjectId) -> Vec<usize> {
+        let node = (0..self.cluster.len()).find_map(|machine| self.cluster.node(machine)).unwrap();
+        node.owners(id).unwrap().owners.iter().map(|owner| machine_of(&owner.node)).collect()
     }
 
     /// Returns the siblings joined by `+`, which is empty if there is no value.

@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use super::backing::{announcement, write_marker};
 use super::catalog::Target;
+use super::gaps::Gap;
 use super::invalidate::{Delivery, Required, owner_wait};
 use super::state::{Cache, PEER_TIMEOUT};
 use crate::dynamo::replica::{Change, CommitObserver};
@@ -41,8 +42,8 @@ impl CommitObserver for Announcer {
             && let Some(cache) = self.cache.upgrade()
         {
             cache.metrics.cache.lost_invalidations.inc();
-            cache.contacts.suspect_all();
-            cache.other_members().into_iter().for_each(|member| cache.contacts.count_miss(member));
+            cache.contacts.record(Gap::AllKeys);
+            cache.other_members().into_iter().for_each(|member| cache.contacts.count_miss(member, None));
         }
     }
 }

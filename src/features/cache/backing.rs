@@ -10,6 +10,7 @@ use super::entry::{Entry, record_of};
 use super::messages::{AwaitedWrites, BackingVersion, CacheRecord};
 use super::state::Cache;
 use crate::dynamo::replica::Change;
+use crate::kv::admin::BucketRules;
 use crate::kv::{Error, FloorToken, ReadAnswer};
 use crate::platform::env::{BoxFuture, Clock, bugs};
 use crate::protocol::types::{Bucket, Key, Mono, ObjectId, Wall};
@@ -34,8 +35,8 @@ pub(crate) trait CacheHost: Send + Sync {
     fn covers(&self, id: &ObjectId, have: &str, wanted: &str) -> bool;
     /// Notifies the watchers of a key that reads on this node may now return another value.
     fn report_change(&self, bucket: &Bucket, key: &Key);
-    /// Returns the bucket's limit on value size.
-    fn max_value(&self, bucket: &Bucket) -> u64;
+    /// Returns the bucket's levels and limits, or `None` if the node has stopped.
+    fn rules(&self, bucket: &Bucket) -> Option<BucketRules>;
     /// Returns the node's current cache settings, which include the allowed origins and their request headers.
     fn options(&self) -> super::CacheOptions;
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::entry::millis;
 use super::messages::{CacheKey, CacheRecord};
+use super::moves::Moves;
 use super::settings::DEFAULT_TTL;
 use crate::dynamo::cluster::{BucketSettingsManager, LayoutSnapshot};
 use crate::kv::Counted;
@@ -34,9 +35,13 @@ pub(crate) struct CacheBucket {
     /// Prefix of the bucket's keys in memory. A purge or a new source changes it, which hides all earlier entries.
     pub(super) namespace: u64,
     pub(super) ttl: Duration,
+    /// This node's region.
+    pub(super) region: String,
+    pub(super) moves: Moves,
+    /// The moves of the backing bucket, if there is one.
+    pub(super) backing_moves: Moves,
     placement: BucketSettings,
     snapshot: Arc<LayoutSnapshot>,
-    region: String,
 }
 
 impl CacheBucket {
@@ -52,7 +57,10 @@ impl CacheBucket {
             Some(_) => Source::Callers,
             None => Source::Unknown,
         };
+        let moves = Moves::unknown(snapshot.newest());
         Self {
+            backing_moves: moves.clone(),
+            moves,
             name: name.clone(),
             namespace: namespace(name, &source, snapshot.newest()),
             ttl: gossiped.and_then(|gossiped| gossiped.values().ttl).unwrap_or(DEFAULT_TTL),
@@ -64,8 +72,21 @@ impl CacheBucket {
         }
     }
 
+    /// Continues the history of moves from an earlier view of the same entries.
+    fn inherit_moves(&mut self, earlier: &Self) {
+        let chain = &self.snapshot.chain;
+        self.moves = earlier.moves.advance(&self.name, earlier.layout(), chain);
+        if let Some(backing) = earlier.backing() {
+            self.backing_moves = earlier.backing_moves.advance(backing, earlier.layout(), chain);
+        }
+    }
+
     pub(crate) fn layout(&self) -> &Layout {
         self.snapshot.newest()
+    }
+
+    pub(super) fn live_layouts(&self) -> &[Layout] {
+        self.snapshot.chain.live()
     }
 
     pub(crate) fn backing(&self) -> Option<&Bucket> {
@@ -92,9 +113,8 @@ impl CacheBucket {
     /// Iterates over the replicas of a key in the backing bucket.
     pub(super) fn replicas(&self, key: &Key) -> impl Iterator<Item = StoreId> {
         let layout = self.layout();
-        let owners_of = |backing| layout.owners(layout.partition(Token::of(backing, key)), layout.settings(backing));
-        let owners = self.backing().map(owners_of).into_iter().flatten();
-        owners.flat_map(|(_, owners)| owners).map(|index| layout.member(*index).store)
+        let owners_of = |backing| layout.owner_stores(backing, layout.partition(Token::of(backing, key)));
+        self.backing().map(owners_of).into_iter().flatten()
     }
 
     /// Returns whether this node may keep a copy. Only owners receive invalidations.
@@ -164,14 +184,30 @@ pub(super) struct Catalog {
     pub(super) by_backing: BTreeMap<Bucket, Vec<Arc<CacheBucket>>>,
 }
 
-/// The layout version and the hash of the gossiped settings.
-pub(super) type CatalogVersion = (u64, [u8; 16]);
+/// The state from which a catalog is built.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct CatalogVersion {
+    /// The newest layout version.
+    pub(super) layout: u64,
+    /// The oldest live layout version.
+    pub(super) live_from: u64,
+    settings_hash: [u8; 16],
+}
 
 impl Catalog {
-    pub(super) fn new(snapshot: &Arc<LayoutSnapshot>, manager: &BucketSettingsManager, region: &str) -> Self {
+    pub(super) fn new(
+        snapshot: &Arc<LayoutSnapshot>,
+        manager: &BucketSettingsManager,
+        region: &str,
+        earlier: &Self,
+    ) -> Self {
         let mut catalog = Self { version: Self::version_of(snapshot, manager), ..Self::default() };
         for (name, _) in snapshot.newest().spec().buckets.iter().filter(|(_, settings)| settings.kind().is_cache()) {
-            let bucket = Arc::new(CacheBucket::new(name, snapshot, manager, region));
+            let mut bucket = CacheBucket::new(name, snapshot, manager, region);
+            if let Some(earlier) = earlier.buckets.get(name).filter(|earlier| earlier.namespace == bucket.namespace) {
+                bucket.inherit_moves(earlier);
+            }
+            let bucket = Arc::new(bucket);
             if let Some(backing) = bucket.backing() {
                 catalog.by_backing.entry(backing.clone()).or_default().push(Arc::clone(&bucket));
             }
@@ -181,6 +217,10 @@ impl Catalog {
     }
 
     pub(super) fn version_of(snapshot: &LayoutSnapshot, manager: &BucketSettingsManager) -> CatalogVersion {
-        (snapshot.newest().version(), manager.table_hash())
+        CatalogVersion {
+            layout: snapshot.newest().version(),
+            live_from: snapshot.chain.live_from(),
+            settings_hash: manager.table_hash(),
+        }
     }
 }

@@ -5,15 +5,18 @@ use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
+use super::gaps::{Exposure, Gap, Gaps};
 use super::messages::Status;
 use crate::platform::env::{Env, bugs};
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Mono, StoreId};
+use crate::protocol::types::{Mono, StoreId, Token};
 
 /// Silence after which this node has lost contact with a peer.
 pub(super) const CONTACT_TIME: Duration = Duration::from_secs(1);
 /// Consecutive timeouts after which nothing waits for a peer. One is not enough, because this node may have stalled.
 const MAX_TIMEOUTS: u32 = 2;
+/// Maximum number of missed invalidations that a status names, in 8 KiB. More make all of the peer's entries suspect.
+const MAX_MISSED_TOKENS: usize = 1024;
 
 #[derive(Default)]
 struct Peer {
@@ -28,6 +31,42 @@ struct Peer {
     missed_by_me: u64,
     /// Invalidations that the peer missed, as counted here.
     missed_by_peer: u64,
+    /// The key tokens of the latest of those, until the peer has seen them.
+    missed_tokens: Vec<u64>,
+    /// Whether the peer's release has neither the status exchange nor announcements.
+    lacks_status: bool,
+}
+
+impl Peer {
+    fn count_miss(&mut self, token: Option<Token>) {
+        self.missed_by_peer += 1;
+        match token.filter(|_| self.missed_tokens.len() < MAX_MISSED_TOKENS) {
+            Some(token) => self.missed_tokens.push(token.0),
+            None => self.missed_tokens.clear(),
+        }
+    }
+
+    /// Returns the part of a status that concerns missed invalidations.
+    fn misses(&self) -> Status {
+        Status {
+            missed: self.missed_by_peer,
+            missed_tokens: self.missed_tokens.clone(),
+            missed_seen: Some(self.missed_by_me),
+            ..Status::default()
+        }
+    }
+
+    /// Drops the tokens that the peer has seen, and returns the gaps that its status reports for the first time.
+    fn exchange_misses(&mut self, status: &Status) -> Vec<Gap> {
+        let unseen = status.missed_seen.map_or(0, |seen| self.missed_by_peer.saturating_sub(seen));
+        self.missed_tokens.drain(..(self.missed_tokens.len() as u64).saturating_sub(unseen) as usize);
+        let new = status.missed.saturating_sub(self.missed_by_me);
+        self.missed_by_me += new;
+        match (status.missed_tokens.len() as u64).checked_sub(new) {
+            Some(known) => status.missed_tokens[known as usize..].iter().map(|token| Gap::Key(Token(*token))).collect(),
+            None => vec![Gap::AllKeys],
+        }
+    }
 }
 
 /// This node's contact with each other member, and the clock from which versions are taken.
@@ -40,20 +79,26 @@ pub(super) struct Contacts {
     /// The clock's lead over the monotonic clock.
     offset: AtomicU64,
     last_reading: AtomicU64,
-    /// Entries that were last validated before this reading are suspect.
-    suspect_before: AtomicU64,
+    /// Locked after `peers`.
+    gaps: Mutex<Gaps>,
+    /// The reading of the latest gap. Entries that were validated since are not suspect.
+    latest_gap: AtomicU64,
     /// The earliest `contact_until`.
     next_expiry: AtomicU64,
 }
 
 impl Contacts {
     pub(super) fn new(env: &Env) -> Self {
+        // An entry that was never validated has the reading zero.
+        let mut gaps = Gaps::default();
+        gaps.record(Gap::AllKeys, 1);
         Self {
             env: env.clone(),
             peers: Mutex::default(),
             offset: AtomicU64::new(env.clock.wall().0.saturating_mul(1000).saturating_sub(env.clock.now().0)),
             last_reading: AtomicU64::new(0),
-            suspect_before: AtomicU64::new(1),
+            gaps: Mutex::new(gaps),
+            latest_gap: AtomicU64::new(1),
             next_expiry: AtomicU64::new(u64::MAX),
         }
     }
@@ -73,38 +118,52 @@ impl Contacts {
         }
     }
 
-    /// Returns whether an entry that was last validated at this reading must be revalidated before use.
-    pub(super) fn is_suspect(&self, validated: u64, now: Mono) -> bool {
-        validated < self.suspect_before(now)
+    /// Returns the reading of the latest gap of any kind.
+    pub(super) fn latest_gap(&self, now: Mono) -> u64 {
+        self.end_expired_contacts(now);
+        self.latest_gap.load(SeqCst)
     }
 
-    /// Returns the reading before which validated entries are suspect.
-    pub(super) fn suspect_before(&self, now: Mono) -> u64 {
-        // Checked on the read itself, because after a pause reads can run before any timer.
+    /// Returns the reading of the latest gap that concerns a key.
+    pub(super) fn latest_gap_for(&self, exposure: &Exposure, now: Mono) -> u64 {
+        self.end_expired_contacts(now);
+        self.gaps.lock().latest_for(exposure)
+    }
+
+    /// Runs on the read itself, because after a pause reads can run before any timer.
+    fn end_expired_contacts(&self, now: Mono) {
         if now.0 >= self.next_expiry.load(SeqCst) {
             drop(self.lock());
         }
-        self.suspect_before.load(SeqCst)
     }
 
-    /// Makes all current entries suspect.
-    pub(super) fn suspect_all(&self) {
-        self.suspect_before.fetch_max(self.tick(), SeqCst);
+    /// Makes the current entries that a gap concerns suspect.
+    pub(super) fn record(&self, gap: Gap) {
+        let mut gaps = self.gaps.lock();
+        let reading = self.tick();
+        gaps.record(gap, reading);
+        self.latest_gap.store(reading, SeqCst);
     }
 
-    /// Makes all current entries suspect, unless a simulation has removed this rule.
-    pub(super) fn suspect_all_unless(&self, bug: &'static str) {
+    /// Records a gap, unless a simulation has removed this rule.
+    pub(super) fn record_unless(&self, gap: Gap, bug: &'static str) {
         if !self.env.buggify.breaks(bug) {
-            self.suspect_all();
+            self.record(gap);
         }
+    }
+
+    pub(super) fn set_own_layout(&self, version: u64) {
+        self.gaps.lock().set_own_layout(version);
     }
 
     /// Locks the peers, after ending the contacts that have expired.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<StoreId, Peer>> {
         let (mut peers, now) = (self.peers.lock(), self.env.clock.now());
         if now.0 >= self.next_expiry.load(SeqCst) {
-            if peers.values_mut().filter_map(|peer| peer.contact_until.take_if(|until| *until <= now)).count() > 0 {
-                self.suspect_all_unless(bugs::CACHE_IGNORES_LOST_CONTACT);
+            for (store, peer) in peers.iter_mut() {
+                if peer.contact_until.take_if(|until| *until <= now).is_some() {
+                    self.record_unless(Gap::Member(*store), bugs::CACHE_IGNORES_LOST_CONTACT);
+                }
             }
             let next = peers.values().filter_map(|peer| peer.contact_until).min();
             self.next_expiry.store(next.map_or(u64::MAX, |next| next.0), SeqCst);
@@ -121,9 +180,15 @@ impl Contacts {
     /// Replaces the tracked members. A new one counts as in contact until it has had time to respond.
     pub(super) fn set_members(&self, members: &[StoreId]) {
         let mut peers = self.lock();
-        peers.retain(|store, _| members.contains(store));
+        let former: Vec<_> = peers.keys().copied().filter(|store| !members.contains(store)).collect();
+        for store in former {
+            peers.remove(&store);
+            self.record_unless(Gap::Member(store), bugs::CACHE_IGNORES_LOST_CONTACT);
+            self.gaps.lock().forget_member(store);
+        }
         for store in members {
             peers.entry(*store).or_insert_with(|| {
+                self.record_unless(Gap::Member(*store), bugs::CACHE_IGNORES_REGAINED_CONTACT);
                 let mut peer = Peer::default();
                 self.extend_contact(&mut peer);
                 peer
@@ -137,24 +202,35 @@ impl Contacts {
         let mut peers = self.lock();
         let Some(peer) = peers.get_mut(&from) else { return };
         if peer.contact_until.is_none() {
-            self.suspect_all_unless(bugs::CACHE_IGNORES_REGAINED_CONTACT);
+            self.record_unless(Gap::Member(from), bugs::CACHE_IGNORES_REGAINED_CONTACT);
         }
         self.extend_contact(peer);
+        peer.lacks_status = status.is_none();
         let Some(status) = status else { return };
         // The previous process may have had invalidations and counts that it never sent.
         if peer.boot.replace(status.boot).is_some_and(|boot| boot != status.boot) {
             peer.missed_by_me = 0;
-            self.suspect_all_unless(bugs::CACHE_IGNORES_RESTART);
+            self.record_unless(Gap::Member(from), bugs::CACHE_IGNORES_RESTART);
         }
         // Until now, the peer sent its invalidations to the owners in an older layout.
-        if peer.layout.is_some_and(|layout| layout < status.layout) {
-            self.suspect_all_unless(bugs::CACHE_IGNORES_LAYOUT_CHANGE);
+        if let Some(older) = peer.layout.filter(|layout| *layout < status.layout) {
+            self.record_unless(Gap::Layout(older), bugs::CACHE_IGNORES_LAYOUT_CHANGE);
         }
         peer.layout = peer.layout.max(Some(status.layout));
-        if status.missed > peer.missed_by_me {
-            peer.missed_by_me = status.missed;
-            self.suspect_all_unless(bugs::CACHE_IGNORES_MISSED_COUNT);
+        for gap in peer.exchange_misses(status) {
+            self.record_unless(gap, bugs::CACHE_IGNORES_MISSED_COUNT);
         }
+    }
+
+    /// Builds this node's status for a peer.
+    pub(super) fn status_for(&self, store: StoreId, boot: u64, layout: u64) -> Status {
+        let misses = self.lock().get(&store).map(Peer::misses).unwrap_or_default();
+        Status { boot, layout, clock: self.tick(), ..misses }
+    }
+
+    /// Returns `false` if a peer's release does not announce its commits.
+    pub(super) fn may_announce(&self, store: StoreId) -> bool {
+        self.lock().get(&store).is_none_or(|peer| !peer.lacks_status)
     }
 
     /// Records a failed status exchange. `was_refused` means that no process accepted it.
@@ -179,19 +255,68 @@ impl Contacts {
         self.lock().get(&store).is_some_and(|peer| peer.boot.is_some() && peer.contact_until.is_some())
     }
 
-    /// Counts an invalidation that a peer may have missed.
-    pub(super) fn count_miss(&self, store: StoreId) {
+    /// Counts an invalidation that a peer may have missed. `token` is `None` if the key is unknown.
+    pub(super) fn count_miss(&self, store: StoreId, token: Option<Token>) {
         if let Some(peer) = self.lock().get_mut(&store) {
-            peer.missed_by_peer += 1;
+            peer.count_miss(token);
         }
-    }
-
-    pub(super) fn missed_by(&self, store: StoreId) -> u64 {
-        self.lock().get(&store).map_or(0, |peer| peer.missed_by_peer)
     }
 
     /// Returns the peers that know of invalidations that this node missed.
     pub(super) fn peers_reporting_misses(&self) -> Vec<StoreId> {
         self.lock().iter().filter(|(_, peer)| peer.missed_by_me > 0).map(|(store, _)| *store).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs one order of misses, lost and late statuses, and acknowledgements. Returns whether every miss is covered
+    /// by a later gap, and whether some gap concerned all keys.
+    fn run(schedule: u32, steps: u32, has_unknown_keys: bool) -> (bool, bool) {
+        let mut writer = Peer::default();
+        let mut owner = Peer::default();
+        let mut in_flight = writer.misses();
+        let mut uncovered = Vec::new();
+        let mut has_widened = false;
+        let actions = (0..steps).map(|step| schedule / 5u32.pow(step) % 5).chain([2, 3]);
+        for (token, action) in (0..).map(Token).zip(actions) {
+            match action {
+                0 | 1 => {
+                    writer.count_miss(Some(token).filter(|_| action == 0 || !has_unknown_keys));
+                    uncovered.push(token);
+                }
+                2 => in_flight = writer.misses(),
+                3 => {
+                    for gap in owner.exchange_misses(&in_flight) {
+                        has_widened |= matches!(gap, Gap::AllKeys);
+                        uncovered.retain(|token| matches!(gap, Gap::Key(other) if other != *token));
+                    }
+                }
+                _ => drop(writer.exchange_misses(&owner.misses())),
+            }
+        }
+        writer.exchange_misses(&owner.misses());
+        assert!(writer.missed_tokens.is_empty(), "a status must not repeat what the peer has seen");
+        (uncovered.is_empty(), has_widened)
+    }
+
+    #[test]
+    fn every_miss_becomes_a_gap_that_is_no_wider_than_necessary() {
+        for schedule in 0..5u32.pow(7) {
+            assert_eq!(run(schedule, 7, false), (true, false), "{schedule}");
+            assert!(run(schedule, 7, true).0, "{schedule}");
+        }
+    }
+
+    #[test]
+    fn misses_without_tokens_concern_all_keys() {
+        let mut writer = Peer::default();
+        (0..MAX_MISSED_TOKENS as u64 + 9).for_each(|token| writer.count_miss(Some(Token(token))));
+        let from_older_release = Status { missed: 1, ..Status::default() };
+        for status in [writer.misses(), from_older_release] {
+            assert!(matches!(Peer::default().exchange_misses(&status)[..], [Gap::AllKeys]));
+        }
     }
 }

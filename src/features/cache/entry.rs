@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::contact::Contacts;
 use super::messages::CacheRecord;
 use crate::kv::{ContextToken, Counted, ETag, FloorToken, ReadAnswer, SiblingView, Value};
 use crate::protocol::causality::Dot;
@@ -99,8 +98,14 @@ impl Entry {
         self.recheck_at.load(Ordering::Relaxed) != u64::MAX
     }
 
-    pub(super) fn is_suspect(&self, contacts: &Contacts, now: Mono) -> bool {
-        contacts.is_suspect(self.validated(), now) || now.0 >= self.recheck_at.load(Ordering::Relaxed)
+    /// Records that no gap up to this reading concerns the entry.
+    pub(super) fn pass_gaps_until(&self, reading: u64) {
+        self.validated.fetch_max(reading, Ordering::Relaxed);
+    }
+
+    /// Returns whether the entry is provisional and must be checked again.
+    pub(super) fn is_due_for_recheck(&self, now: Mono) -> bool {
+        now.0 >= self.recheck_at.load(Ordering::Relaxed)
     }
 
     pub(super) fn age_ms(&self, now: Mono) -> u64 {

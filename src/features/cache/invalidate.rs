@@ -211,6 +211,6 @@ impl Cache {
         if change.written != 0 && !self.env.buggify.breaks(bugs::CACHE_FORGETS_MISSED_WRITES) {
             self.missed_writes().record(owner, target.token, change.written);
         }
-        self.contacts.count_miss(owner);
+        self.contacts.count_miss(owner, Some(target.token));
     }
 }

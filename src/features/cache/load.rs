@@ -37,7 +37,7 @@ impl Cache {
     /// Reloads a suspect entry. A node that is cut off from the store keeps serving it.
     async fn lookup_backed(self: &Arc<Self>, target: &Target, deadline: Mono) -> Result<Found, Error> {
         let (now, started) = (self.env.clock.now(), self.contacts.tick());
-        let suspect = self.table.peek(target).filter(|entry| entry.is_suspect(&self.contacts, now));
+        let suspect = self.table.peek(target).filter(|entry| self.table.is_suspect(target, entry, now));
         if let Some(entry) = suspect.filter(|entry| entry.is_usable_on_error(now)) {
             self.metrics.cache.revalidations.inc();
             let result =
@@ -157,7 +157,7 @@ impl Cache {
             template,
             previous: previous.map(|entry| &entry.record),
             options: &host.options(),
-            max_bytes: host.max_value(&target.bucket.name),
+            max_bytes: host.rules(&target.bucket.name).map_or(0, |rules| rules.max_value),
         };
         self.origins.fetch(&self.env, &request).await
     }

@@ -177,6 +177,12 @@ pub(crate) struct Status {
     /// Number of invalidations that the receiver may have missed since the sender started.
     #[prost(uint64, tag = "4")]
     pub(crate) missed: u64,
+    /// The key tokens of the latest of those invalidations, oldest first. The others may concern any key.
+    #[prost(fixed64, repeated, tag = "5")]
+    pub(crate) missed_tokens: Vec<u64>,
+    /// The receiver's `missed` as the sender last saw it, or `None` from a release that ignores `missed_tokens`.
+    #[prost(uint64, optional, tag = "6")]
+    pub(crate) missed_seen: Option<u64>,
 }
 
 impl Extension for Status {

@@ -3,9 +3,9 @@
 //! A write goes to all of the key's owners (`write`, `invalidate`). The first owner that responds runs the key's loads
 //! (`load`); the other owners copy its result, and non-owners forward every read (`read`). Nothing here touches the disk.
 //!
-//! Invalidations can be lost, so nodes stay in `contact`. One that may have missed an invalidation treats its entries
-//! as *suspect*, and checks each before its next use (`revalidate`). The guarantees are the `I-CACHE` invariants in
-//! `docs/internals/algorithm.md`.
+//! Invalidations can be lost, so nodes stay in `contact`. Each records the `gaps` in which it may have missed one,
+//! treats the entries that they concern as *suspect* (`suspicion`), and checks those before their next use
+//! (`revalidate`). The guarantees are the `I-CACHE` invariants in `docs/internals/algorithm.md`.
 
 mod announce;
 mod atomic;
@@ -13,6 +13,7 @@ mod backing;
 mod catalog;
 mod contact;
 mod entry;
+mod gaps;
 mod invalidate;
 mod list;
 mod load;
@@ -20,6 +21,7 @@ mod locks;
 mod memory;
 mod messages;
 mod missed;
+mod moves;
 mod options;
 mod origin;
 mod read;
@@ -29,6 +31,7 @@ mod settings;
 mod shared_runs;
 mod state;
 mod status;
+mod suspicion;
 mod table;
 mod write;
 

@@ -10,9 +10,11 @@ use tokio::sync::{Notify, Semaphore};
 use super::backing::CacheHost;
 use super::catalog::{CacheBucket, Catalog, CatalogVersion, Source, Target};
 use super::contact::Contacts;
+use super::gaps::Gap;
 use super::missed::MissedWrites;
 use super::options::CacheOptions;
 use super::origin::Origins;
+use super::suspicion::Suspicion;
 use super::table::Table;
 use crate::dynamo::cluster::{BucketSettingsManager, LayoutManager};
 use crate::dynamo::peers::Peers;
@@ -49,7 +51,7 @@ pub(crate) struct Cache {
     pub(super) operation_locks: [Mutex<()>; 256],
     pub(super) shared_runs: super::shared_runs::SharedRuns,
     pub(super) transactions: super::locks::TransactionState,
-    pub(super) host: OnceLock<Box<dyn CacheHost>>,
+    pub(super) host: Arc<OnceLock<Box<dyn CacheHost>>>,
     layouts: LayoutManager,
     settings: BucketSettingsManager,
     catalog: ArcSwap<Catalog>,
@@ -66,6 +68,8 @@ impl Cache {
         options: &CacheOptions,
     ) -> Arc<Self> {
         let (hello, contacts) = (peers.hello(), Arc::new(Contacts::new(env)));
+        let host = Arc::new(OnceLock::new());
+        let suspicion = Suspicion { contacts: Arc::clone(&contacts), host: Arc::clone(&host) };
         metrics.cache.capacity.set(gauge_value(options.size));
         Arc::new(Self {
             origins: Origins::default(),
@@ -75,7 +79,7 @@ impl Cache {
             me: hello.store,
             region: hello.region.clone(),
             boot: hello.boot,
-            table: Table::new(env, &contacts, metrics, options.size),
+            table: Table::new(env, suspicion, metrics, options.size),
             contacts,
             catalog_changed: Notify::new(),
             revalidations: Semaphore::new(MAX_REVALIDATIONS),
@@ -84,7 +88,7 @@ impl Cache {
             shared_runs: super::shared_runs::SharedRuns::default(),
             operation_locks: std::array::from_fn(|_| Mutex::default()),
             transactions: super::locks::TransactionState::default(),
-            host: OnceLock::new(),
+            host,
             layouts: layouts.clone(),
             settings: settings.clone(),
             catalog: ArcSwap::default(),
@@ -97,11 +101,8 @@ impl Cache {
         let catalog = self.catalog.load();
         match self.layouts.borrow_snapshot().as_ref() {
             Some(snapshot) if catalog.version != Catalog::version_of(snapshot, &self.settings) => {
-                let rebuilt = Arc::new(Catalog::new(snapshot, &self.settings, &self.region));
-                if catalog.version.0 != rebuilt.version.0 {
-                    // This node gets no invalidations for keys while it does not own them.
-                    self.contacts.suspect_all_unless(bugs::CACHE_IGNORES_LAYOUT_CHANGE);
-                }
+                let rebuilt = Arc::new(Catalog::new(snapshot, &self.settings, &self.region, &catalog));
+                self.record_layout_gaps(catalog.version, rebuilt.version);
                 self.catalog.store(Arc::clone(&rebuilt));
                 if !(catalog.buckets.is_empty() && rebuilt.buckets.is_empty()) {
                     self.catalog_changed.notify_one();
@@ -109,6 +110,18 @@ impl Cache {
                 Guard::from_inner(rebuilt)
             }
             _ => catalog,
+        }
+    }
+
+    fn record_layout_gaps(&self, before: CatalogVersion, after: CatalogVersion) {
+        self.contacts.set_own_layout(after.layout);
+        if before.layout != after.layout {
+            // This node gets no invalidations for keys while it does not own them.
+            self.contacts.record_unless(Gap::Layout(before.layout), bugs::CACHE_IGNORES_LAYOUT_CHANGE);
+        }
+        if before.live_from != after.live_from {
+            // From now on, the gaps of a key's former replicas no longer concern it.
+            self.contacts.record_unless(Gap::Layout(before.live_from), bugs::CACHE_IGNORES_LAYOUT_CHANGE);
         }
     }
 
@@ -132,9 +145,10 @@ impl Cache {
         self.catalog().buckets.get(name).is_some_and(|bucket| matches!(bucket.source, Source::Origin(_)))
     }
 
-    /// Returns a value that changes whenever all entries of a cache bucket are hidden or become suspect.
+    /// Returns a value that changes whenever the entries of a cache bucket are hidden, or any may have become suspect.
     pub(crate) fn validity_of(&self, name: &Bucket) -> Option<(u64, u64)> {
-        Some((self.bucket(name)?.namespace, self.contacts.suspect_before(self.env.clock.now())))
+        let bucket = self.bucket(name)?;
+        Some((bucket.namespace, self.table.suspicion.suspect_before(&bucket, None, self.env.clock.now())))
     }
 
     pub(super) fn report_change(&self, target: &Target) {

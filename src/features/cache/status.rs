@@ -57,11 +57,7 @@ impl Cache {
     }
 
     pub(super) fn status_for(&self, store: StoreId) -> Status {
-        Status {
-            boot: self.boot,
-            layout: self.catalog().version.0,
-            clock: self.contacts.tick(),
-            missed: self.contacts.missed_by(store),
-        }
+        let layout = self.catalog().version.layout;
+        self.contacts.status_for(store, self.boot, layout)
     }
 }

@@ -7,10 +7,10 @@ use std::sync::{Arc, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::catalog::{CacheBucket, Source, Target};
-use super::contact::Contacts;
 use super::entry::Entry;
 use super::memory::{self, KeyRef, Memory, OwnedKey};
 use super::messages::{CacheRecord, LookupOutcome};
+use super::suspicion::Suspicion;
 use crate::kv::cache::{LEASE_TIME, MAX_LOAD_TIME};
 use crate::kv::{Error, ErrorCode};
 use crate::platform::env::{Env, bugs};
@@ -94,7 +94,7 @@ pub(super) struct Table {
     stripes: Box<[Mutex<Stripe>]>,
     permits: Arc<Semaphore>,
     max_entry_size: u64,
-    contacts: Arc<Contacts>,
+    pub(super) suspicion: Suspicion,
     env: Env,
 }
 
@@ -108,14 +108,14 @@ fn rank(record: &CacheRecord) -> (u64, bool, &[u8]) {
 }
 
 impl Table {
-    pub(super) fn new(env: &Env, contacts: &Arc<Contacts>, metrics: &Metrics, bytes: usize) -> Self {
+    pub(super) fn new(env: &Env, suspicion: Suspicion, metrics: &Metrics, bytes: usize) -> Self {
         let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
         Self {
             memory: memory::with_capacity(bytes, metrics.cache.evictions.clone()),
             stripes,
             permits: Arc::new(Semaphore::new(MAX_LOADS)),
             max_entry_size: memory::max_entry_size(bytes),
-            contacts: Arc::clone(contacts),
+            suspicion,
             env: env.clone(),
         }
     }
@@ -127,7 +127,11 @@ impl Table {
     /// Returns the key's entry, whether or not it is fresh, unless it is suspect.
     pub(super) fn get(&self, bucket: &CacheBucket, key: &[u8], now: Mono) -> Option<Arc<Entry>> {
         let entry = self.memory.get(&KeyRef(bucket.namespace, key))?;
-        (bucket.is_owner(entry.partition) && !entry.is_suspect(&self.contacts, now)).then_some(entry)
+        (bucket.is_owner(entry.partition) && !self.suspicion.is_suspect(bucket, key, &entry, now)).then_some(entry)
+    }
+
+    pub(super) fn is_suspect(&self, target: &Target, entry: &Entry, now: Mono) -> bool {
+        self.suspicion.is_suspect(&target.bucket, target.key.as_bytes(), entry, now)
     }
 
     /// Returns the key's entry even if it is suspect, and does not count that as a use.
@@ -144,7 +148,7 @@ impl Table {
     pub(super) fn needs_peers(&self, target: &Target, now: Mono) -> bool {
         target.bucket.is_owner(target.partition)
             && match self.peek(target) {
-                Some(entry) => entry.is_suspect(&self.contacts, now),
+                Some(entry) => self.is_suspect(target, &entry, now),
                 None => !self.lock(target).grants.contains_key(&owned_key(target)),
             }
     }
@@ -190,7 +194,8 @@ impl Table {
         // A load from before a possible invalidation must not serve a reader from after it. Without a backing bucket, the
         // loaded entry is revalidated instead, which spares the source.
         let is_backed = target.bucket.backing().is_some();
-        let running = running.filter(|grant| !is_backed || !self.contacts.is_suspect(grant.version, now));
+        let suspect_before = || self.suspicion.suspect_before(&target.bucket, Some(&target.key), now);
+        let running = running.filter(|grant| !is_backed || grant.version >= suspect_before());
         if let Some(stale) = &entry
             && stale.is_usable_during_load(now)
             && (running.is_some() || stale.is_backing_off(now))
@@ -207,7 +212,7 @@ impl Table {
         // A node does not renew its own loads, which have a time limit.
         let is_own = target.bucket.source != Source::Callers;
         let expires = now + if is_own { LEASE_TIME + target.bucket.load_timeout() } else { LEASE_TIME };
-        let version = self.contacts.tick().max(self.peek(target).map_or(0, |entry| entry.record.version + 1));
+        let version = self.suspicion.contacts.tick().max(self.peek(target).map_or(0, |entry| entry.record.version + 1));
         stripe.grants.insert(key, Grant { load: Arc::clone(&load), started: now, expires, version });
         Ok(Step::Load(load, entry))
     }
@@ -312,7 +317,7 @@ impl Table {
         let Some(marker) = next(self.peek(target).as_deref()) else { return };
         stripe.invalidations += 1;
         stripe.grants.remove(&owned_key(target));
-        self.set(target, &Entry::new(marker, target.partition, self.contacts.tick(), now), now);
+        self.set(target, &Entry::new(marker, target.partition, self.suspicion.contacts.tick(), now), now);
     }
 
     /// Returns a counter that changes whenever this key, among others, is invalidated.

@@ -4,12 +4,11 @@
 //! would otherwise cause a reset with every request.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::follower::{PEER_TIMEOUT, PEER_WAIT};
 use super::messages::{ChangedKeys, LogPosition, PollKeys};
 use super::state::Watches;
-use super::subscription::{PEER_TIMEOUT, PEER_WAIT};
 use crate::kv::{Error, ErrorCode, Invalidations};
 use crate::protocol::types::{Bucket, Key, StoreId};
 
@@ -40,11 +39,11 @@ impl Watches {
         after: Option<LogPosition>,
         wait: Duration,
     ) -> Result<ChangedKeys, Error> {
-        let (_admitted, subscription) = self.admit(bucket)?;
-        subscription.has_log_reader.store(true, Ordering::SeqCst);
+        let _admitted = self.admit()?;
+        let subscription = self.subscription(bucket)?;
         if after.is_none() {
             // Waiting only saves the near cache a reset.
-            let _ = self.env.timeout(START_WAIT, subscription.started()).await;
+            let _ = self.env.timeout(START_WAIT, subscription.links.started()).await;
         }
         Ok(subscription.log.poll(after, wait).await)
     }
@@ -53,14 +52,15 @@ impl Watches {
     async fn forward(&self, home: StoreId, bucket: &Bucket, after: LogPosition, wait: Duration) -> Option<ChangedKeys> {
         let _permit = self.forwarded.try_acquire().ok().filter(|_| self.peers.up().is_up(home))?;
         let wait_ms = wait.min(PEER_WAIT).as_millis() as u64;
-        let request = PollKeys { bucket: bucket.to_string(), after: Some(after), wait_ms, merged: true };
+        let request =
+            PollKeys { bucket: bucket.to_string(), after: Some(after), wait_ms, merged: true, ..PollKeys::default() };
         let reply = self.peers.send(home, &request, PEER_TIMEOUT).await.ok()?;
         // A reset costs the same on any node, and one from here ends the forwarding.
         (reply.position.is_some() && !reply.reset).then_some(reply)
     }
 }
 
-fn to_invalidations(home: StoreId, ChangedKeys { position, reset, keys }: ChangedKeys) -> Invalidations {
+fn to_invalidations(home: StoreId, ChangedKeys { position, reset, keys, .. }: ChangedKeys) -> Invalidations {
     let LogPosition { log, next } = position.unwrap_or_default();
     let keys = keys.into_iter().filter_map(|key| Key::new(key).ok()).collect();
     Invalidations { keys, reset, cursor: format!("{:x}-{log:x}-{next:x}", home.bits()) }

@@ -6,13 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::messages::{ChangedKeys, LogPosition};
+use super::messages::{ChangedKeys, KeyFilter, LogPosition};
 use crate::platform::env::{Env, bugs};
 
 /// Estimated bytes of a key's slot and allocation.
-const KEY_OVERHEAD: usize = 64;
+pub(super) const KEY_OVERHEAD: usize = 64;
 /// Size at which a reply ends.
 const PAGE_BYTES: usize = 256 << 10;
+/// Pause between two scans for a filtered poll, so that a busy bucket does not wake it for each key.
+const SCAN_DELAY: Duration = Duration::from_millis(1);
 
 struct Keys {
     /// The sequence number of the oldest key.
@@ -87,7 +89,50 @@ impl KeyLog {
         self.read(after)
     }
 
-    fn read(&self, after: Option<LogPosition>) -> ChangedKeys {
+    /// Completes once the log has `count` keys after a position, or no longer continues from it.
+    pub(super) async fn has_keys(&self, after: LogPosition, count: u64) {
+        let is_ready = |log: &Keys| {
+            after.log != self.id || after.next < log.first || log.end().saturating_sub(after.next) >= count
+        };
+        // The sender lives as long as `self`.
+        let _ = self.keys.subscribe().wait_for(is_ready).await;
+    }
+
+    /// Returns the keys after a position that a filter selects, waiting until `end` if there are none.
+    pub(super) async fn poll_filtered(&self, after: LogPosition, filter: &KeyFilter, end: impl Future) -> ChangedKeys {
+        let mut appended = self.keys.subscribe();
+        let mut end = std::pin::pin!(end);
+        let mut from = filter.start(after);
+        let mut has_ended = false;
+        loop {
+            appended.mark_unchanged();
+            let reply = self.read_filtered(from, after, filter);
+            if has_ended || reply.reset || !reply.keys.is_empty() {
+                return reply;
+            }
+            from = reply.position.unwrap_or(from);
+            has_ended = tokio::select! {
+                biased;
+                _ = &mut end => true,
+                _ = async {
+                    self.env.clock.sleep(SCAN_DELAY).await;
+                    appended.changed().await
+                } => false,
+            };
+        }
+    }
+
+    /// Scans the log from `from` for a filtered poll whose position is `after`.
+    pub(super) fn read_filtered(&self, from: LogPosition, after: LogPosition, filter: &KeyFilter) -> ChangedKeys {
+        self.read_if(Some(from), |number, key| filter.selects(key, number >= after.next))
+    }
+
+    pub(super) fn read(&self, after: Option<LogPosition>) -> ChangedKeys {
+        self.read_if(after, |_, _| true)
+    }
+
+    /// Returns a page of the keys that `selects` accepts, given their sequence numbers.
+    fn read_if(&self, after: Option<LogPosition>, selects: impl Fn(u64, &[u8]) -> bool) -> ChangedKeys {
         let (log, breaks) = (self.keys.borrow(), |bug| self.env.buggify.breaks(bug));
         let at = |next| Some(LogPosition { log: self.id, next });
         let next = match after {
@@ -96,18 +141,19 @@ impl KeyLog {
             after => after.map(|after| after.next).filter(|next| (log.first..=log.end()).contains(next)),
         };
         let Some(mut next) = next else {
-            return ChangedKeys { position: at(log.end()), reset: true, keys: Vec::new() };
+            return ChangedKeys { position: at(log.end()), reset: true, ..ChangedKeys::default() };
         };
         let (mut keys, mut bytes) = (BTreeSet::new(), 0);
         for key in log.keys.range((next - log.first) as usize..) {
             if bytes >= PAGE_BYTES {
                 break;
             }
-            keys.insert(key.clone());
-            bytes += KEY_OVERHEAD + key.len();
+            if selects(next, key) && keys.insert(key.clone()) {
+                bytes += KEY_OVERHEAD + key.len();
+            }
             next += 1;
         }
-        ChangedKeys { position: at(next), reset: false, keys: keys.into_iter().collect() }
+        ChangedKeys { position: at(next), keys: keys.into_iter().collect(), ..ChangedKeys::default() }
     }
 }
 

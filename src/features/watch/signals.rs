@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::state::Watches;
-use super::subscription::KeyListener;
 use super::wait::POLL_INTERVAL;
+use super::waiters::KeyListener;
 use crate::kv::Error;
 use crate::kv::notifications::{KeySignal, KeySignals};
 use crate::platform::env::{BoxFuture, Env};
@@ -17,7 +17,7 @@ struct Signal {
 
 impl KeySignals for Watches {
     fn listen(self: Arc<Self>, id: &ObjectId) -> Result<Box<dyn KeySignal>, Error> {
-        Ok(Box::new(Signal { listener: self.subscribe(&id.bucket)?.listen(&id.key), env: self.env.clone() }))
+        Ok(Box::new(Signal { listener: self.waiters_of(&id.bucket)?.listen(&id.key), env: self.env.clone() }))
     }
 }
 
@@ -28,7 +28,7 @@ impl KeySignal for Signal {
 
     fn changed(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            match self.listener.subscription.has_silent_member() {
+            match self.listener.has_silent_member() {
                 true => drop(self.env.timeout(POLL_INTERVAL, self.listener.changed()).await),
                 false => self.listener.changed().await,
             }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::messages::{ChangedKeys, PollKeys};
+use super::messages::{ChangedKeys, EndPoll, PollKeys};
 use super::registry::{MAX_BUCKETS, Registry};
 use super::source::{CommitReporter, Source};
 use super::subscription::Subscription;
+use super::waiters::Waiters;
 use crate::dynamo::cluster::LayoutManager;
-use crate::dynamo::peers::Peers;
+use crate::dynamo::peers::{Caller, Peers};
 use crate::dynamo::replica::Replica;
 use crate::features::cache::Cache;
 use crate::kv::{Error, ErrorCode};
@@ -34,6 +35,7 @@ pub(crate) struct Watches {
     pub(super) me: StoreId,
     pub(super) sources: Registry<Source>,
     pub(super) subscriptions: Registry<Subscription>,
+    waiters: Registry<Waiters>,
     pub(super) forwarded: Semaphore,
     waiting: Semaphore,
 }
@@ -58,36 +60,46 @@ impl Watches {
             me: peers.hello().store,
             sources: Registry::new(),
             subscriptions: Registry::new(),
+            waiters: Registry::new(),
             forwarded: Semaphore::new(MAX_FORWARDED),
             waiting: Semaphore::new(MAX_WAITING),
         });
         replica
             .observe_commits(CommitReporter { watches: Arc::downgrade(&this), sources: Arc::clone(&this.sources.len) });
-        peers.register(Arc::clone(&this), |this, _, request| async move { this.serve(&request).await });
+        peers.register(Arc::clone(&this), |this, caller: Caller, request| async move {
+            this.serve(caller.hello.store, &request).await
+        });
+        peers.register(Arc::clone(&this), |this, caller: Caller, request: EndPoll| async move {
+            this.sources.peek(request.bucket.as_bytes(), |source| source.end_poll(caller.hello.store, request.poll));
+        });
         this
     }
 
     /// Answers a poll of a peer, or of this node.
-    pub(super) async fn serve(self: &Arc<Self>, request: &PollKeys) -> ChangedKeys {
+    pub(super) async fn serve(self: &Arc<Self>, caller: StoreId, request: &PollKeys) -> ChangedKeys {
         let Ok(bucket) = Bucket::new(&request.bucket) else { return ChangedKeys::default() };
         let wait = std::time::Duration::from_millis(request.wait_ms);
         match request.merged {
             true => self.poll_subscription(&bucket, request.after, wait).await.unwrap_or_default(),
-            false => self.poll_source(&bucket, request.after, wait).await.unwrap_or_default(),
+            false => self.poll_source(caller, &bucket, request).await.unwrap_or_default(),
         }
     }
 
-    /// Counts a waiting request, and subscribes to its bucket.
-    pub(super) fn admit(self: &Arc<Self>, bucket: &Bucket) -> Result<(Admitted<'_>, Arc<Subscription>), Error> {
+    /// Counts a waiting request.
+    pub(super) fn admit(&self) -> Result<Admitted<'_>, Error> {
         let permit = self.waiting.try_acquire().map_err(|_| self.refuse(MAX_WAITING, "waiting requests"))?;
-        let subscription = self.subscribe(bucket)?;
         self.metrics.watch.waiting.inc();
-        Ok((Admitted { _permit: permit, gauge: &self.metrics.watch.waiting }, subscription))
+        Ok(Admitted { _permit: permit, gauge: &self.metrics.watch.waiting })
     }
 
-    pub(super) fn subscribe(self: &Arc<Self>, bucket: &Bucket) -> Result<Arc<Subscription>, Error> {
+    pub(super) fn subscription(self: &Arc<Self>, bucket: &Bucket) -> Result<Arc<Subscription>, Error> {
         let subscription = self.subscriptions.open(bucket, self.env.clock.now(), || Subscription::start(self, bucket));
         subscription.ok_or_else(|| self.refuse(MAX_BUCKETS, "watched buckets"))
+    }
+
+    pub(super) fn waiters_of(self: &Arc<Self>, bucket: &Bucket) -> Result<Arc<Waiters>, Error> {
+        let waiters = self.waiters.open(bucket, self.env.clock.now(), || Waiters::start(self, bucket));
+        waiters.ok_or_else(|| self.refuse(MAX_BUCKETS, "watched buckets"))
     }
 
     fn refuse(&self, limit: usize, what: &str) -> Error {
@@ -100,7 +112,8 @@ impl Watches {
 
     /// Wakes every waiting request, so that it notices that the node is draining.
     pub(crate) fn interrupt(&self) {
-        self.subscriptions.for_each(|subscription| subscription.reset());
+        self.subscriptions.for_each(|subscription| subscription.log.reset());
+        self.waiters.for_each(Waiters::wake_all);
     }
 
     /// Frees the state of buckets that are no longer watched, and updates the gauges.
@@ -108,10 +121,11 @@ impl Watches {
         let (Self { sources, subscriptions, .. }, now, mut bytes) = (self, self.env.clock.now(), 0);
         sources.drop_idle(now);
         subscriptions.drop_idle(now);
+        self.waiters.drop_idle(now);
         sources.for_each(|source| bytes += source.log.trim(sources.max_log_bytes()));
         subscriptions.for_each(|subscription| bytes += subscription.log.trim(subscriptions.max_log_bytes()));
         self.metrics.watch.log_bytes.set(bytes as i64);
-        self.metrics.watch.buckets.set(subscriptions.len() as i64);
+        self.metrics.watch.buckets.set((subscriptions.len() + self.waiters.len()) as i64);
     }
 }
 

@@ -1,85 +1,60 @@
-//! The merged changes of all members in one bucket, and the task that polls for them.
+//! The merged changes of all members in one bucket, which near caches read.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
-use tokio::sync::watch;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio::sync::Notify;
+use tokio_util::sync::DropGuard;
 
+use super::follower::{Link, Links, follow_members, spawn_guarded};
 use super::log::KeyLog;
-use super::messages::{ChangedKeys, LogPosition, PollKeys};
+use super::messages::{ChangedKeys, PollKeys};
+use super::pending::{PendingKeys, Report};
 use super::state::Watches;
-use crate::dynamo::peers::ExtensionError;
-use crate::platform::env::bugs;
+use crate::protocol::ring::Layout;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Bucket, Key, StoreId};
+use crate::protocol::types::{Bucket, Key, StoreId, Token};
 
-/// Time for which a member holds a poll if it has no change.
-pub(super) const PEER_WAIT: Duration = Duration::from_secs(1);
-pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause between two polls, in which the changes of a busy bucket collect into one reply.
-const BATCH_DELAY: Duration = Duration::from_millis(1);
-/// The pause doubles up to this while another member reports only keys that no local waiter needs.
-const MAX_BATCH_DELAY: Duration = Duration::from_millis(16);
-const RETRY_DELAY: Duration = Duration::from_millis(250);
-
-/// The state of the polls to one member.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Link {
-    Starting,
-    Following,
-    Unreachable,
-    /// The member serves requests but reports no changes, because it is of an older release or at a limit.
-    Silent,
-}
+/// Time for which a key waits for the reports of its other owners, besides the time for which they collect a batch.
+const REPORT_WAIT: Duration = Duration::from_millis(10);
+/// Interval between scans for keys that have waited that long.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A bucket's subscription. Dropping it stops the polls.
 pub(super) struct Subscription {
     merged: Arc<Merged>,
-    _stop: DropGuard,
+    _tasks: [DropGuard; 2],
 }
 
-/// The part of a subscription that its task updates.
+/// The part of a subscription that its tasks update.
 pub(super) struct Merged {
     pub(super) log: KeyLog,
-    /// Set before the first position in the log is given out. Until then it needs no keys.
-    pub(super) has_log_reader: AtomicBool,
-    /// The keys that reads wait for.
-    waiters: Mutex<BTreeMap<Bytes, watch::Sender<()>>>,
-    links: watch::Sender<BTreeMap<StoreId, Link>>,
+    pub(super) links: Links,
+    bucket: Bucket,
+    pending: Mutex<PendingKeys>,
+    has_pending: Notify,
+    /// The time for which the other members collect a batch, as last reported by one.
+    delay_ms: AtomicU32,
 }
 
 impl Subscription {
     pub(super) fn start(watches: &Arc<Watches>, bucket: &Bucket) -> Self {
-        let links = watch::Sender::new(BTreeMap::from([(watches.me, Link::Starting)]));
         let merged = Arc::new(Merged {
             log: KeyLog::new(&watches.env),
-            has_log_reader: AtomicBool::new(false),
-            waiters: Mutex::default(),
-            links,
+            links: Links::new(watches.me),
+            bucket: bucket.clone(),
+            pending: Mutex::default(),
+            has_pending: Notify::new(),
+            delay_ms: AtomicU32::new(0),
         });
-        let follower = Follower { watches: Arc::clone(watches), bucket: bucket.clone(), merged: Arc::clone(&merged) };
-        let stop = CancellationToken::new();
-        let guard = stop.clone().drop_guard();
-        watches.env.tasks.spawn(async move {
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => {}
-                () = follower.run() => {}
-            }
-        });
-        Self { merged, _stop: guard }
-    }
-
-    /// Starts listening for the changes of one key.
-    pub(super) fn listen(self: &Arc<Self>, key: &Key) -> KeyListener {
-        let changes = self.waiters().entry(key.as_bytes().clone()).or_default().subscribe();
-        KeyListener { subscription: Arc::clone(self), key: key.clone(), changes: Some(changes) }
+        let shared = Arc::clone(&merged);
+        let follow = move |link| Arc::clone(&shared).follow(link);
+        let polls = follow_members(Arc::clone(watches), bucket.clone(), merged.links.clone(), follow);
+        let releases = Arc::clone(&merged).release_overdue(Arc::clone(watches));
+        Self { merged, _tasks: [spawn_guarded(watches, polls), spawn_guarded(watches, releases)] }
     }
 }
 
@@ -92,149 +67,68 @@ impl Deref for Subscription {
 }
 
 impl Merged {
-    fn waiters(&self) -> MutexGuard<'_, BTreeMap<Bytes, watch::Sender<()>>> {
-        self.waiters.lock()
-    }
-
-    /// Reports that any key may have changed.
-    pub(super) fn reset(&self) {
-        self.log.reset();
-        self.waiters().values().for_each(|waiter| waiter.send_replace(()));
-    }
-
-    /// Reports changed keys, and returns whether a watcher may care about one.
-    fn publish(&self, keys: &[Bytes], max_log_bytes: usize) -> bool {
-        let has_reader = self.has_log_reader.load(Ordering::SeqCst);
-        if has_reader {
-            self.log.append(keys, max_log_bytes);
-        }
-        let waiters = self.waiters();
-        let woken = keys.iter().filter_map(|key| waiters.get(key)).map(|waiter| waiter.send_replace(())).count();
-        has_reader || woken > 0
-    }
-
-    /// Completes once every member has responded or failed, after which the start causes no more resets.
-    pub(super) async fn started(&self) {
-        // The sender lives as long as `self`.
-        let _ = self.links.subscribe().wait_for(|links| links.values().all(|link| *link != Link::Starting)).await;
-    }
-
-    /// Returns whether a member can change keys without reporting it.
-    pub(super) fn has_silent_member(&self) -> bool {
-        self.links.borrow().values().any(|link| *link == Link::Silent)
-    }
-}
-
-/// A registration for the changes of one key.
-pub(super) struct KeyListener {
-    pub(super) subscription: Arc<Subscription>,
-    key: Key,
-    /// `None` only while this is dropped.
-    changes: Option<watch::Receiver<()>>,
-}
-
-impl KeyListener {
-    /// Forgets the changes so far.
-    pub(super) fn clear(&mut self) {
-        self.changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
-    }
-
-    /// Completes if the key may have changed since the last [`Self::clear`].
-    pub(super) async fn changed(&mut self) {
-        if let Some(changes) = &mut self.changes {
-            // The sender is kept while it has a receiver.
-            let _ = changes.changed().await;
-        }
-    }
-}
-
-impl Drop for KeyListener {
-    fn drop(&mut self) {
-        let mut waiters = self.subscription.waiters();
-        self.changes = None;
-        if waiters.get(self.key.as_bytes()).is_some_and(watch::Sender::is_closed) {
-            waiters.remove(self.key.as_bytes());
-        }
-    }
-}
-
-/// The task that keeps one poll open to each member, this node included.
-struct Follower {
-    watches: Arc<Watches>,
-    bucket: Bucket,
-    merged: Arc<Merged>,
-}
-
-impl Follower {
-    async fn run(&self) {
-        let mut layouts = self.watches.layouts.changes();
+    async fn follow(self: Arc<Self>, mut link: Link) {
+        // The first change after a quiet poll is reported at once.
+        let mut accepts_delay = false;
         loop {
-            let members = self.members();
-            self.merged.links.send_replace(members.iter().map(|member| (*member, Link::Starting)).collect());
-            let is_fixed = self.watches.env.buggify.breaks(bugs::WATCH_IGNORES_NEW_MEMBER);
-            tokio::select! {
-                biased;
-                Ok(_) = layouts.wait_for(|_| !is_fixed && self.members() != members) => {}
-                _ = join_all(members.iter().map(|member| self.follow(*member))) => {}
+            let request = PollKeys { accepts_delay, ..link.request() };
+            let reply = link.poll(&request, || self.log.reset()).await;
+            if link.member != link.watches.me && !reply.reset && reply.position.is_some() {
+                self.delay_ms.store(reply.delay_ms, Relaxed);
             }
+            accepts_delay = !reply.keys.is_empty();
+            if accepts_delay {
+                self.merge(&link, reply);
+            }
+            link.pause().await;
         }
     }
 
-    fn members(&self) -> BTreeSet<StoreId> {
-        let snapshot = self.watches.layouts.snapshot();
-        let members = snapshot.iter().flat_map(|snapshot| snapshot.chain.live()).flat_map(|layout| layout.members());
-        members.map(|member| member.store).chain([self.watches.me]).collect()
+    /// Logs the keys whose other owners have reported too, and keeps the rest pending.
+    fn merge(&self, link: &Link, reply: ChangedKeys) {
+        let Watches { env, layouts, subscriptions, .. } = &*link.watches;
+        let snapshot = layouts.snapshot();
+        let max_bytes = subscriptions.max_log_bytes();
+        let mut pending = self.pending.lock();
+        let due = env.clock.now() + REPORT_WAIT + Duration::from_millis(self.delay_ms.load(Relaxed).into());
+        let complete = reply.keys.into_iter().filter_map(|key| {
+            let group = snapshot.as_ref().and_then(|snapshot| self.group_of(snapshot.newest(), &key, link.member));
+            pending.add(Report { key, from: link.member, group: group.unwrap_or_default(), due }, max_bytes)
+        });
+        let complete: Vec<_> = complete.collect();
+        if !pending.is_empty() {
+            self.has_pending.notify_one();
+        }
+        drop(pending);
+        self.append(&complete, max_bytes);
     }
 
-    async fn follow(&self, member: StoreId) {
-        let Watches { env, metrics, subscriptions, me, .. } = &*self.watches;
-        let (mut position, mut previous, mut delay) = (None, Link::Starting, BATCH_DELAY);
+    /// Returns the key's owners in the region of `member` that report changes, or `None` if it is not an owner.
+    /// Waiting for other regions would delay every invalidation by their distance.
+    fn group_of(&self, layout: &Layout, key: &Bytes, member: StoreId) -> Option<Vec<StoreId>> {
+        let partition = layout.partition(Token::of(&self.bucket, &Key::new(key.clone()).ok()?));
+        let index = layout.member_by_store(member)?;
+        let mut regions = layout.owners(partition, layout.settings(&self.bucket));
+        let (_, owners) = regions.find(|(_, owners)| owners.contains(&index))?;
+        let owners = owners.iter().map(|owner| layout.member(*owner).store);
+        Some(owners.filter(|owner| self.links.is_following(*owner)).collect())
+    }
+
+    async fn release_overdue(self: Arc<Self>, watches: Arc<Watches>) {
         loop {
-            let (link, reply) = self.poll(member, position).await;
-            // A lost member may have answered reads with older values than the other replicas will.
-            let is_lost = link != previous && link != Link::Following;
-            // Mark a silent member before the reset, so that the waiters that it wakes start to poll. Set any other
-            // state after it, so that `started` completes only when the first resets are in the log.
-            if is_lost && link == Link::Silent {
-                self.set_link(member, link);
+            self.has_pending.notified().await;
+            while !self.pending.lock().is_empty() {
+                watches.env.clock.sleep(RELEASE_INTERVAL).await;
+                let due = self.pending.lock().take_due(watches.env.clock.now());
+                self.append(&due, watches.subscriptions.max_log_bytes());
             }
-            if (is_lost && !env.buggify.breaks(bugs::WATCH_IGNORES_LOST_MEMBER))
-                || (reply.reset && !env.buggify.breaks(bugs::WATCH_IGNORES_MEMBER_RESET))
-            {
-                metrics.watch.resets.inc();
-                self.merged.reset();
-            } else if !reply.keys.is_empty() {
-                metrics.watch.notifications.inc_by(reply.keys.len() as u64);
-                let is_wanted = self.merged.publish(&reply.keys, subscriptions.max_log_bytes());
-                delay = if is_wanted || member == *me { BATCH_DELAY } else { MAX_BATCH_DELAY.min(2 * delay) };
-            } else {
-                delay = BATCH_DELAY;
-            }
-            if link != previous {
-                self.set_link(member, link);
-            }
-            (position, previous) = (reply.position, link);
-            env.clock.sleep(if link == Link::Following { delay } else { RETRY_DELAY }).await;
         }
     }
 
-    fn set_link(&self, member: StoreId, link: Link) {
-        self.merged.links.send_modify(|links| links.extend([(member, link)]));
-    }
-
-    async fn poll(&self, member: StoreId, after: Option<LogPosition>) -> (Link, ChangedKeys) {
-        let Watches { peers, me, .. } = &*self.watches;
-        let wait_ms = PEER_WAIT.as_millis() as u64;
-        let request = PollKeys { bucket: self.bucket.to_string(), after, wait_ms, merged: false };
-        let reply = match member {
-            _ if member == *me => Ok(self.watches.serve(&request).await),
-            _ if peers.may_support::<PollKeys>(member) => peers.send(member, &request, PEER_TIMEOUT).await,
-            _ => Err(ExtensionError::Unsupported),
-        };
-        match reply {
-            Ok(reply) if reply.position.is_some() => (Link::Following, reply),
-            Err(ExtensionError::Call(_)) => (Link::Unreachable, ChangedKeys::default()),
-            Ok(_) | Err(_) => (Link::Silent, ChangedKeys::default()),
+    fn append(&self, keys: &[Bytes], max_bytes: usize) {
+        // An empty append would end the readers' polls.
+        if !keys.is_empty() {
+            self.log.append(keys, max_bytes);
         }
     }
 }

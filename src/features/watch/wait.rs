@@ -37,8 +37,11 @@ impl Watches {
         KeyWait { id, until, wait, options }: KeyWait,
     ) -> Result<Option<ReadAnswer>, Error> {
         let (clock, breaks) = (&self.env.clock, |bug| self.env.buggify.breaks(bug));
-        let (deadline, (_admitted, subscription)) = (clock.now() + wait, self.admit(&id.bucket)?);
-        let (mut listener, mut pause, mut failures) = (subscription.listen(&id.key), Duration::ZERO, 0);
+        let deadline = clock.now() + wait;
+        let _admitted = self.admit()?;
+        let mut listener = self.waiters_of(&id.bucket)?.listen(&id.key);
+        let mut pause = Duration::ZERO;
+        let mut failures = 0;
         loop {
             listener.clear();
             let result = kv.get(id.clone(), options.clone()).await;
@@ -52,7 +55,7 @@ impl Watches {
                     // No replica reports hints, changes at an origin, or expiry.
                     let polls = options.sloppy
                         || self.cache.has_origin(&id.bucket)
-                        || (subscription.has_silent_member() && !breaks(bugs::WAIT_TRUSTS_SILENT_MEMBER));
+                        || (listener.has_silent_member() && !breaks(bugs::WAIT_TRUSTS_SILENT_MEMBER));
                     let expiry = time_to_expiry(&answer, wall()).filter(|_| !breaks(bugs::WAIT_IGNORES_EXPIRY));
                     expiry.into_iter().chain(polls.then_some(POLL_INTERVAL)).min().unwrap_or(Duration::MAX)
                 }

@@ -369,6 +369,17 @@ impl Layout {
         self.owners(partition, settings).any(|(_, owners)| owners.contains(&member))
     }
 
+    /// Iterates over a bucket's owners of `partition` in all regions.
+    pub(crate) fn owner_stores(&self, bucket: &Bucket, partition: PartitionId) -> impl Iterator<Item = StoreId> {
+        let owners = self.owners(partition, self.settings(bucket)).flat_map(|(_, owners)| owners);
+        owners.map(|index| self.member(*index).store)
+    }
+
+    /// Returns whether a bucket's `partition` has the same owners, in the same order, in `other`.
+    pub(crate) fn has_same_owners(&self, other: &Self, bucket: &Bucket, partition: PartitionId) -> bool {
+        self.owner_stores(bucket, partition).eq(other.owner_stores(bucket, partition))
+    }
+
     /// Returns the partitions whose owner list contains `store` at any position, in order.
     #[must_use]
     pub fn partitions_of(&self, store: StoreId) -> Vec<PartitionId> {

@@ -4,6 +4,7 @@ mod atomic;
 mod backed;
 mod random;
 mod rules;
+mod scope;
 
 use std::time::Duration;
 

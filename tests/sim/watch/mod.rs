@@ -3,6 +3,8 @@
 //! On four nodes, `a`, `b` and `c` are the key's owners in order, and `d` is no owner. Each scenario returns whether
 //! the guarantee held.
 
+mod traffic;
+
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -24,7 +26,7 @@ use serde_json::json;
 
 use crate::sloppy::{SECOND, sim, start_cluster};
 use crate::sweep::{is_full, quick_or_full};
-use crate::world::{World, id, needs};
+use crate::world::{World, id, is_message, needs};
 
 type Bug = Option<&'static str>;
 
@@ -89,10 +91,6 @@ fn at(r: Level) -> ReadOptions {
 
 fn next_state(answer: &ReadAnswer) -> Until {
     answer.etag.filter(|_| !answer.siblings.is_empty()).map_or(Until::Present, Until::ChangedFrom)
-}
-
-fn is_message(body: &RequestBody, name: &str) -> bool {
-    matches!(body, RequestBody::ReadKept(read) if read.target.bucket.strip_prefix('/') == Some(name))
 }
 
 /// Waits for a key on `node` while `change` runs. Returns the new value, if the wait ends within `bound` of that.

@@ -1,0 +1,214 @@
+//! The entries of a backed cache that an event makes suspect: no more than necessary, and no fewer.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate::kv::admin::NodeView as _;
+use quorate::sim::cluster::Setup;
+use quorate::sim::time::SimTime;
+use quorate::transport::messages::RequestBody;
+use quorate::{Level, WriteOptions};
+use serde_json::json;
+
+use super::{BOUND, Topology, World, at_level, id, needs};
+use crate::older_fields::with_older_fields;
+use crate::relay::{EU, US};
+use crate::sloppy::{SECOND, sim};
+use crate::world::is_message;
+
+type Bug = Option<&'static str>;
+
+const KEYS: usize = 100;
+
+needs! {
+    replica_restarts_before_its_announcement: CACHE_IGNORES_RESTART;
+    replicas_fall_silent_with_their_announcements: CACHE_IGNORES_LOST_CONTACT;
+    coordinator_dies_and_only_another_region_has_the_write: CACHE_IGNORES_LOST_CONTACT;
+    coordinator_falls_silent_and_only_a_fallback_has_the_write: CACHE_IGNORES_LOST_CONTACT;
+    lost_invalidation_names_its_key: CACHE_IGNORES_MISSED_COUNT;
+}
+
+fn keys() -> impl Iterator<Item = String> {
+    (1..KEYS).map(|number| number.to_string()).chain(["k".to_owned()])
+}
+
+/// Creates a cache in which every node has a copy of each key, with the value `old`.
+async fn fill(world: World, store: serde_json::Value) -> World {
+    world.configure("store", store).await;
+    world.create_cache(json!({"backing": "store", "n": if world.cluster.len() == 4 { 4 } else { 3 }})).await;
+    let put = |key: String| world.write(0, id("store", &key), Some("old"), at_level(Level::All));
+    join_all(keys().map(put)).await.into_iter().for_each(Result::unwrap);
+    world.time.sleep(SECOND).await;
+    for machine in 0..world.cluster.len() {
+        let values = join_all(keys().map(|key| world.read(machine, id("cache", &key)))).await;
+        assert!(values.into_iter().all(|value| value.unwrap() == "old"));
+    }
+    world
+}
+
+async fn filled(time: SimTime, topology: Topology, bug: Bug, store: serde_json::Value) -> World {
+    fill(World::start(time, 1, topology, bug).await, store).await
+}
+
+/// Sums the loads and revalidations of the running nodes.
+fn checks(world: &World) -> u64 {
+    let nodes = (0..world.cluster.len()).filter_map(|machine| world.cluster.node(machine));
+    let text: String = nodes.map(|node| node.metrics_text()).collect();
+    let names = ["quorate_cache_loads_total ", "quorate_cache_revalidations_total "];
+    let values = text.lines().filter_map(|line| names.iter().find_map(|name| line.strip_prefix(name)));
+    values.map(|value| value.parse::<u64>().unwrap()).sum()
+}
+
+/// Reads these keys through one node, and returns whether any was loaded or checked.
+async fn reloads(world: &World, machine: usize, keys: impl Iterator<Item = String>) -> bool {
+    let before = checks(world);
+    join_all(keys.map(|key| world.read(machine, id("cache", &key))))
+        .await
+        .into_iter()
+        .for_each(|read| drop(read.unwrap()));
+    checks(world) > before
+}
+
+/// Runs `event` while `reader` reads `keys`, also in the moments after it. Fails if one is loaded or checked.
+async fn survives(world: &World, reader: usize, keys: &[String], event: impl Future<Output = ()>) {
+    let reads = async {
+        loop {
+            assert!(!reloads(world, reader, keys.iter().cloned()).await, "reload at {} us", world.time.now());
+            world.time.sleep(SECOND / 5).await;
+        }
+    };
+    let event = async {
+        event.await;
+        world.time.sleep(2 * BOUND).await;
+    };
+    tokio::select! {
+        biased;
+        () = event => {}
+        () = reads => {}
+    }
+}
+
+/// Restarts, pauses and cuts off a node, which then stays down.
+async fn disturb(world: &World, machine: usize) {
+    world.kill(machine);
+    world.revive(machine).await;
+    world.cluster.pause(machine);
+    world.time.sleep(BOUND).await;
+    world.cluster.resume(machine);
+    world.time.sleep(SECOND).await;
+    world.isolate(&[machine]).await;
+    world.time.sleep(BOUND).await;
+    world.heal();
+    world.time.sleep(SECOND).await;
+    world.kill(machine);
+}
+
+#[test]
+fn creating_or_changing_another_bucket_reloads_nothing() {
+    sim(1, |time| async move {
+        let world = filled(time, Topology::FourNodes, None, json!({})).await;
+        let changes = async {
+            world.configure("other", json!({"n": 2})).await;
+            world.configure("other", json!({"n": 3})).await;
+            world.configure("second", json!({"role": "cache"})).await;
+        };
+        survives(&world, 1, &keys().collect::<Vec<_>>(), Box::pin(changes)).await;
+    });
+}
+
+#[test]
+fn faults_of_a_node_reload_only_the_keys_that_it_replicates() {
+    sim(1, |time| async move {
+        let world = filled(time, Topology::FourNodes, None, json!({})).await;
+        let (related, unrelated): (Vec<_>, Vec<_>) =
+            keys().partition(|key| world.owners(&id("store", key)).contains(&3));
+        assert!(unrelated.len() > KEYS / 10);
+        survives(&world, 0, &unrelated, Box::pin(disturb(&world, 3))).await;
+        assert!(reloads(&world, 0, related.into_iter()).await);
+    });
+}
+
+#[test]
+fn faults_in_a_region_that_loads_do_not_read_reload_nothing() {
+    for (store, victim) in [(json!({"regions": {"us": 0}}), US[2]), (json!({"r": "local_quorum"}), EU[2])] {
+        sim(1, |time| async move {
+            let world = filled(time, Topology::TwoRegions, None, store).await;
+            survives(&world, US[0], &keys().collect::<Vec<_>>(), Box::pin(disturb(&world, victim))).await;
+        });
+    }
+}
+
+async fn put_hastily(world: &World, machine: usize, w: Level) {
+    let options = WriteOptions { timeout: Duration::from_millis(150), ..at_level(w) };
+    world.write(machine, id("store", "k"), Some("new"), options).await.unwrap();
+}
+
+fn is_cache_notice(body: &RequestBody) -> bool {
+    is_message(body, "cache.invalidate") || is_message(body, "cache.status")
+}
+
+async fn replica_restarts_before_its_announcement(time: SimTime, bug: Bug) -> bool {
+    let world = filled(time, Topology::FourNodes, bug, json!({"n": 1, "mode": "lww"})).await;
+    let [replica, reader, ..] = world.by_ownership("store");
+    world.cut(replica, reader);
+    put_hastily(&world, replica, Level::Quorum).await;
+    world.kill(replica);
+    world.heal();
+    world.revive(replica).await;
+    world.get_after_bound(reader).await == "new"
+}
+
+async fn replicas_fall_silent_with_their_announcements(time: SimTime, bug: Bug) -> bool {
+    let world = filled(time, Topology::FourNodes, bug, json!({"mode": "lww"})).await;
+    let [replica, .., reader] = world.by_ownership("store");
+    world.lose(move |from, to, body| (from == reader || to == reader) && is_cache_notice(body));
+    put_hastily(&world, replica, Level::Quorum).await;
+    world.get_after_bound(reader).await == "new"
+}
+
+async fn coordinator_dies_and_only_another_region_has_the_write(time: SimTime, bug: Bug) -> bool {
+    let world = filled(time, Topology::TwoRegions, bug, json!({"n": 1, "mode": "lww"})).await;
+    let replicas = world.owners(&id("store", "k"));
+    let [writer, reader] = [EU, US].map(|region| region.into_iter().find(|node| !replicas.contains(node)).unwrap());
+    world.lose(move |from, to, body| {
+        let is_contact = is_message(body, "cache.status") || matches!(body, RequestBody::Heartbeat(_));
+        (EU.contains(&from) && US.contains(&to) && (from == writer || !is_contact))
+            || (US.contains(&from) && to == writer)
+    });
+    put_hastily(&world, writer, Level::LocalQuorum).await;
+    world.kill(writer);
+    world.get_after_bound(reader).await == "new"
+}
+
+async fn coordinator_falls_silent_and_only_a_fallback_has_the_write(time: SimTime, bug: Bug) -> bool {
+    let world = filled(time, Topology::FourNodes, bug, json!({"n": 1, "mode": "lww", "sloppy": true})).await;
+    let [replica, reader, _, writer] = world.by_ownership("store");
+    world.kill(replica);
+    time.sleep(15 * SECOND).await;
+    world.put(writer, "hinted").await;
+    assert_eq!(world.get_after_bound(reader).await, "hinted");
+    world.lose(move |from, to, body| (from == writer || to == writer) && is_cache_notice(body));
+    put_hastily(&world, writer, Level::Quorum).await;
+    world.get_after_bound(reader).await == "new"
+}
+
+/// Writes `k` while a node loses its invalidations. Returns whether it gets the value, and whether it reloads others.
+async fn lose_invalidation(world: &World) -> (bool, bool) {
+    let [replica, .., reader] = world.by_ownership("store");
+    world.lose(move |_, to, body| to == reader && is_message(body, "cache.invalidate"));
+    put_hastily(world, replica, Level::Quorum).await;
+    let is_fresh = world.get_after_bound(reader).await == "new";
+    (is_fresh, reloads(world, reader, keys().filter(|key| key != "k")).await)
+}
+
+async fn lost_invalidation_names_its_key(time: SimTime, bug: Bug) -> bool {
+    lose_invalidation(&filled(time, Topology::FourNodes, bug, json!({"mode": "lww"})).await).await == (true, false)
+}
+
+#[test]
+fn invalidation_lost_by_an_older_release_concerns_all_keys() {
+    sim(1, |time| async move {
+        let world = World::of(time, Setup { wraps: with_older_fields(), lag: 0.0, ..Setup::new(1, 4) }).await;
+        assert_eq!(lose_invalidation(&fill(world, json!({"mode": "lww"})).await).await, (true, true));
+    });
+}
