@@ -39,6 +39,7 @@ mod lists;
 mod maintenance;
 mod mergeable;
 mod nearest;
+mod older_fields;
 mod operators;
 #[path = "../options/mod.rs"]
 mod options;
