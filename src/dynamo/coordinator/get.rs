@@ -473,6 +473,12 @@ impl ReadAttempt {
             };
             let now = self.now();
             let actions = match event {
+                // The caller retries in the new layouts, instead of waiting for the remaining replicas of the old ones.
+                Some(Event::Replied(_, ReplicaReply::NoVote(_), _))
+                    if self.coordinator.layouts_changed(&self.located.snapshot) =>
+                {
+                    self.core.on_deadline(now)
+                }
                 Some(event) => self.handle_event(now, event),
                 None if hedge.take().is_some() => {
                     timer = clock.sleep(time_left(self.deadline, now));
