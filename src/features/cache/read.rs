@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::backing::Recency;
 use super::catalog::{CacheBucket, Source, Target};
+use super::contact::CONTACT_TIME;
 use super::entry::{Entry, answer_of, millis};
 use super::messages::{CacheRecord, Lookup, LookupOutcome, LookupReply, Ping};
 use super::revalidate::REVALIDATION_WAIT;
@@ -14,7 +15,7 @@ use super::state::{Cache, PEER_TIMEOUT};
 use super::table::Found;
 use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, Lease, OnMiss};
 use crate::kv::{Error, ErrorCode, FloorToken, ReadOptions};
-use crate::platform::env::bugs;
+use crate::platform::env::{bugs, unstable};
 use crate::protocol::types::{Bucket, Key, Mono, PartitionId, StoreId};
 
 impl Cache {
@@ -166,10 +167,23 @@ impl Cache {
         let entry = Entry::new(record, target.partition, requested, now);
         if reply.is_provisional {
             entry.mark_provisional(requested, now);
-        } else if outcome != LookupOutcome::LoadedOnce && recency == Recency::Current {
+        } else if outcome != LookupOutcome::LoadedOnce
+            && recency == Recency::Current
+            && !self.may_be_unaware_of_gap(target, &entry, requested, now)
+        {
             self.table.store_copy(target, &entry, invalidations, now);
         }
         Some(Ok(Found::new(outcome, entry)))
+    }
+
+    /// Returns whether another owner's entry predates a gap that this node has recorded, and that owner perhaps not yet.
+    /// Nothing would invalidate a copy of it.
+    fn may_be_unaware_of_gap(&self, target: &Target, entry: &Entry, requested: u64, now: Mono) -> bool {
+        if target.bucket.backing().is_none() || self.env.buggify.breaks(unstable::CACHE_COPIES_AFTER_GAP) {
+            return false;
+        }
+        let gap = self.table.suspicion.suspect_before(&target.bucket, Some(&target.key), now);
+        entry.record.version < gap && Duration::from_micros(requested.saturating_sub(gap)) < 2 * CONTACT_TIME
     }
 
     /// Returns whether an owner that the reply's sender cannot reach has, or may have, a newer record.

@@ -45,6 +45,11 @@ pub const ACCEPT_ANY_PAGE: &str = "accept any page";
 /// A sweeper deletes a tree because an outdated head named another key.
 pub const SWEEP_WITHOUT_CHECK: &str = "sweep without check";
 
+// Caches
+
+/// An owner copies an entry from another that has yet to learn of a lost invalidation.
+pub const CACHE_COPIES_AFTER_GAP: &str = "cache copies after gap";
+
 // Blocking commands, and publish and subscribe
 
 /// A waiter forgets the changes that were reported while it read the key.

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::env::unstable::CACHE_COPIES_AFTER_GAP;
 use quorate::kv::admin::NodeView as _;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
 use quorate::transport::messages::RequestBody;
-use quorate::{Level, WriteOptions};
+use quorate::{Level, ReadOptions, WriteOptions};
 use serde_json::json;
 
 use super::{BOUND, Topology, World, at_level, id, needs};
@@ -183,12 +184,19 @@ async fn coordinator_dies_and_only_another_region_has_the_write(time: SimTime, b
 async fn coordinator_falls_silent_and_only_a_fallback_has_the_write(time: SimTime, bug: Bug) -> bool {
     let world = filled(time, Topology::FourNodes, bug, json!({"n": 1, "mode": "lww", "sloppy": true})).await;
     let [replica, reader, _, writer] = world.by_ownership("store");
+    let kv = world.cluster.kv(writer).unwrap();
+    // A load needs a version that covers the cached one.
+    let put = async |value: &'static str, context| {
+        let options = WriteOptions { context, sloppy: true, timeout: SECOND / 5, ..WriteOptions::default() };
+        kv.put(id("store", "k"), value.into(), options).await.unwrap().context
+    };
+    let context = kv.get(id("store", "k"), ReadOptions::default()).await.unwrap().context;
     world.kill(replica);
     time.sleep(15 * SECOND).await;
-    world.put(writer, "hinted").await;
+    let context = put("hinted", Some(context)).await;
     assert_eq!(world.get_after_bound(reader).await, "hinted");
     world.lose(move |from, to, body| (from == writer || to == writer) && is_cache_notice(body));
-    put_hastily(&world, writer, Level::Quorum).await;
+    put("new", context).await;
     world.get_after_bound(reader).await == "new"
 }
 
@@ -210,5 +218,50 @@ fn invalidation_lost_by_an_older_release_concerns_all_keys() {
     sim(1, |time| async move {
         let world = World::of(time, Setup { wraps: with_older_fields(), lag: 0.0, ..Setup::new(1, 4) }).await;
         assert_eq!(lose_invalidation(&fill(world, json!({"mode": "lww"})).await).await, (true, true));
+    });
+}
+
+/// Both owners lose an invalidation, and the second learns of that before the first.
+async fn owners_learn_of_a_miss_in_turn(time: SimTime, bug: Bug, phase: u32) -> bool {
+    let world = filled(time, Topology::FourNodes, bug, json!({"n": 1, "mode": "lww"})).await;
+    let owners = |bucket, key: &str| world.owners(&id(bucket, key));
+    let key = keys().find(|key| !owners("cache", key)[..2].contains(&owners("store", key)[0])).unwrap();
+    let replica = owners("store", &key)[0];
+    let [first, second, ..] = owners("cache", &key)[..] else { panic!("the cache has four owners") };
+    time.sleep(SECOND / 20 * phase).await;
+    world.lose(move |from, to, body| {
+        let is_between = [from, to].contains(&first) && [from, to].contains(&replica);
+        is_message(body, "cache.invalidate") || is_between && is_cache_notice(body)
+    });
+    let options = WriteOptions { timeout: Duration::from_millis(150), ..WriteOptions::default() };
+    let write = world.write(replica, id("store", &key), Some("new"), options);
+    // The loss ends before either side counts the other as unreachable.
+    let reads = async {
+        let until = time.now() + 240_000;
+        while time.now() < until {
+            world.read(second, id("cache", &key)).await.unwrap();
+            time.sleep(SECOND / 200).await;
+        }
+    };
+    tokio::join!(write, reads).0.unwrap();
+    world.heal();
+    time.sleep(BOUND).await;
+    world.read(second, id("cache", &key)).await.unwrap() == "new"
+}
+
+#[test]
+fn owner_does_not_copy_an_entry_from_before_its_gap() {
+    // The write falls into each part of the interval between two statuses.
+    let holds = |bug| (0..5).all(|phase| sim(1, |time| Box::pin(owners_learn_of_a_miss_in_turn(time, bug, phase))));
+    assert!(holds(None));
+    assert!(!holds(Some(CACHE_COPIES_AFTER_GAP)));
+}
+
+#[test]
+fn moving_the_replicas_of_the_store_makes_entries_suspect() {
+    sim(1, |time| async move {
+        let world = filled(time, Topology::FourNodes, None, json!({})).await;
+        world.configure("store", json!({"n": 2})).await;
+        assert!(reloads(&world, 0, keys()).await);
     });
 }
