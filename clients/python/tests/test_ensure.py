@@ -112,3 +112,16 @@ def test_the_node_rejects_a_bad_setting(client, settings, cause):
     with pytest.raises(NotAppliedError, match=cause) as refused:
         client.bucket("atomic").ensure(**settings)
     assert refused.value.code is ErrorCode.BAD_PARAMETER
+
+
+def test_it_keeps_a_bucket_in_its_listed_regions(cluster, key):
+    def forward(request):
+        return request.forward(cluster.endpoints[0])
+
+    operator_sets(cluster, key, "w=all")
+    [region] = view(cluster, key)["placement"]["replicas"]
+    settings = {"regions": {region: 3}, "only_listed_regions": True, "n": 3}
+    ensure_through(forward, key, **settings)
+    assert ensure_through(forward, key, **settings) == []
+    ensure_through(forward, key, r="one")
+    assert view(cluster, key).items() >= {"only_listed_regions": True, "r": "one", "w": "all"}.items()

@@ -136,6 +136,17 @@ def test_a_write_during_a_load_wins(client, key, name):
     assert bucket.get_or_load(f"{key}/other", never) == "loaded"
 
 
+@pytest.mark.parametrize("name", ["cached", "plain", "atomic"])
+def test_a_delete_during_a_load_wins(client, key, name):
+    def load():
+        bucket.delete(key, context=bucket.put(key, "written").context)
+        return "loaded"
+
+    bucket = client.bucket(name, JSON)
+    bucket.get_or_load(key, load)
+    assert not bucket.get(key).exists
+
+
 def test_the_loader_answers_in_an_outage_but_not_after_a_rejection(cluster, client, key):
     with Client(cluster.unused_endpoint, max_attempts=1) as cut_off:
         assert cut_off.bucket("cached", JSON).get_or_load(key, lambda: 1) == 1

@@ -14,7 +14,17 @@ import { backoff, checkDuration, formatDuration, parseDuration, sleep } from './
 
 const DEFAULT_TIMEOUT_MS = 30_000;
 const DURATIONS = ['ttl', 'negative_ttl', 'stale_while_revalidate', 'stale_if_error', 'origin_timeout'];
-const READ_ONLY = ['bucket', 'configured', 'defaults', 'generation', 'layout', 'waits_for', 'etag', 'max_clock_drift'];
+const READ_ONLY = [
+  'bucket',
+  'configured',
+  'defaults',
+  'generation',
+  'layout',
+  'waits_for',
+  'etag',
+  'max_clock_drift',
+  'placement',
+];
 /** The mean time from a write to its check, in which a concurrent write completes. */
 const CHECK_DELAY_MS = 500;
 /** If this many writes leave the same settings, the node has them in another spelling, or a client restores them. */
@@ -40,7 +50,7 @@ function encode([option, value]: [string, unknown]): [string, unknown] {
 /** Returns one form for a setting as it is sent and as a node reports it. */
 function comparable(name: string, value: unknown): unknown {
   if (DURATIONS.includes(name)) return typeof value === 'string' && value !== 'never' ? parseDuration(value) : null;
-  if (name === 'changes') return value ?? false;
+  if (name === 'changes' || name === 'only_listed_regions') return value ?? false;
   return name === 'r' || name === 'w' ? String(value) : JSON.stringify(value);
 }
 
@@ -69,6 +79,8 @@ export async function ensure<T>(core: Core<T>, settings: BucketSettings, options
     const { etag, own } = await core.call({ method: 'GET', path }, decode, { timeoutMs: readTimeoutMs, signal });
     const merged = { ...own, ...named };
     if (named.regions) merged.regions = { ...own.regions, ...named.regions };
+    // The node would ignore any other.
+    if (own.only_listed_regions && merged.only_listed_regions) merged.n = 0;
     const holds = (name: string) => comparable(name, own[name]) === comparable(name, merged[name]);
     if (etag && Object.keys(named).every(holds)) return false;
     const before = JSON.stringify(own);

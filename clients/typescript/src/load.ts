@@ -93,7 +93,7 @@ export class Load<T> {
       const { result, cacheStatus, lease } = found;
       if (lease) return this.#loadWithLease(lease, result);
       if (!cacheStatus?.includes('detail=pending')) {
-        return result.exists || cacheStatus ? latest(result) : this.#storeUnlessWritten(await this.#load());
+        return result.exists || cacheStatus ? latest(result) : this.#loadWithoutLease();
       }
       if (this.#callers.failure) throw this.#callers.failure.error;
       if (performance.now() >= deadline) {
@@ -189,18 +189,32 @@ export class Load<T> {
     return this.core.nodes.call(request, ignore, { timeoutMs: RENEW_TIMEOUT_MS }).catch(ignore);
   }
 
-  /** Stores a loaded value in a store bucket. It would hide a write made during the load, so that one wins. */
-  async #storeUnlessWritten(value: T | undefined): Promise<T | undefined> {
-    if (value === undefined) return undefined;
-    const { core, key } = this;
+  /** Loads a value into a store bucket. It would hide a write or delete made during the load, so that one wins. */
+  async #loadWithoutLease(): Promise<T | undefined> {
+    let before: ReadResult<T>;
     try {
-      const read = { ...this.#read, ...this.#call };
-      const current = await core.read({ ...read, r: await core.versionedLevel(read), op: 'get', key });
+      before = await this.#readVersion();
+    } catch (error) {
+      return this.#loadInOutage(error);
+    }
+    if (before.exists) return latest(before);
+    const value = await this.#load();
+    if (value === undefined) return undefined;
+    try {
+      const current = await this.#readVersion();
       if (current.exists) return latest(current);
-      await core.write({ ...this.#write, ...this.#call, op: 'put', key, value, context: current.context });
+      if (current.context === before.context) {
+        const { context } = before;
+        await this.core.write({ ...this.#write, ...this.#call, op: 'put', key: this.key, value, context });
+      }
     } catch (error) {
       if (!(isOutage(error) || error instanceof ConditionFailedError)) throw error;
     }
     return this.#asStored(value);
+  }
+
+  async #readVersion(): Promise<ReadResult<T>> {
+    const read = { ...this.#read, ...this.#call };
+    return this.core.read({ ...read, r: await this.core.versionedLevel(read), op: 'get', key: this.key });
   }
 }

@@ -97,6 +97,7 @@ export interface LockOptions extends CallOptions {
 export interface BucketSettings {
   n?: number;
   regions?: Record<string, number>;
+  onlyListedRegions?: boolean;
   mode?: 'siblings' | 'lww' | 'linearizable' | 'counter' | 'set' | 'map';
   role?: 'store' | 'cache';
   r?: Level;

@@ -111,6 +111,19 @@ test('a write during a load wins', async () => {
   }
 });
 
+test('a delete during a load wins', async () => {
+  for (const name of ['cached', 'plain', 'atomic']) {
+    const bucket = client.bucket(name, json());
+    const key = randomUUID();
+    await bucket.getOrLoad(key, async () => {
+      const { context } = await bucket.put(key, 'written');
+      await bucket.delete(key, { context });
+      return 'loaded';
+    });
+    assert.equal((await bucket.get(key)).exists, false, name);
+  }
+});
+
 test('the loader answers in an outage, but not after a rejection', async () => {
   const cutOff = new Client(cluster.unusedEndpoint, { maxAttempts: 1 }).bucket('cached', json());
   assert.equal(await cutOff.getOrLoad('k', () => 1), 1);

@@ -27,7 +27,7 @@ _ERRORS: list[tuple[type[Exception], type[httpx.TransportError]]] = [
 
 
 def _limit_of(request: httpx.Request) -> float:
-    return float(request.extensions["timeout"]["read"])
+    return float(request.extensions["time_limit"])
 
 
 def _time_left(timeout: float | None) -> float:

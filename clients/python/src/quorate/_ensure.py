@@ -21,7 +21,17 @@ from ._plan import Plan, Sleep, backoff
 from ._wire import Document
 
 _DURATIONS = ("ttl", "negative_ttl", "stale_while_revalidate", "stale_if_error", "origin_timeout")
-_READ_ONLY = ("bucket", "configured", "defaults", "generation", "layout", "waits_for", "etag", "max_clock_drift")
+_READ_ONLY = (
+    "bucket",
+    "configured",
+    "defaults",
+    "generation",
+    "layout",
+    "waits_for",
+    "etag",
+    "max_clock_drift",
+    "placement",
+)
 
 # The range of seconds from a write to its check, in which a concurrent write completes.
 _CHECK_DELAY = (0.25, 0.75)
@@ -34,6 +44,7 @@ class BucketSettings(TypedDict, total=False):
 
     n: int
     regions: Mapping[str, int]
+    only_listed_regions: bool
     mode: Literal["siblings", "lww", "linearizable", "counter", "set", "map"]
     role: Literal["store", "cache"]
     r: Level
@@ -66,7 +77,7 @@ def _comparable(name: str, value: Any) -> Any:
     """Returns one form for a setting as it is sent and as a node reports it."""
     if name in _DURATIONS:
         return None if value in (None, "never") else round(wire.parse_duration(value) * 1000)
-    if name == "changes":
+    if name in ("changes", "only_listed_regions"):
         return value or False
     return str(value) if name in ("r", "w") else value
 
@@ -100,6 +111,8 @@ def ensure(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration)
             merged = own | named
             if "regions" in named:
                 merged["regions"] = {**own.get("regions", {}), **named["regions"]}
+            if own.get("only_listed_regions") and merged["only_listed_regions"]:
+                merged["n"] = 0  # The node would ignore any other.
             holds = all(_comparable(name, own.get(name)) == _comparable(name, merged[name]) for name in named)
             if (etag and holds) or replaced.count(own) >= _MAX_FUTILE_WRITES:
                 return

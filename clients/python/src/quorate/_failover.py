@@ -97,7 +97,7 @@ class Nodes:
             attempts += 1
             started = time.monotonic()
             limit = max(deadline - started, 0.001) / (2 if attempts < min(count, self.max_attempts) else 1)
-            reply = yield Send(self._build(node, request, min(limit, _MAX_NODE_TIMEOUT)))
+            reply = yield Send(self._build(node, request, limit))
             if isinstance(reply, httpx.Response) and (reply.is_success or (request.wait and reply.status_code == 304)):
                 try:
                     return decode(reply), may_apply, node
@@ -128,7 +128,9 @@ class Nodes:
         if self._preferred == node:
             self._preferred = (node + 1) % len(self._endpoints)
 
-    def _build(self, node: int, request: Request, limit: float) -> httpx.Request:
+    def _build(self, node: int, request: Request, attempt_limit: float) -> httpx.Request:
+        limit = min(attempt_limit, _MAX_NODE_TIMEOUT)
+        wait_and_grace = request.wait + min(_GRACE, limit / 4)
         query = dict(request.query)
         headers = self._headers | request.headers
         if request.takes_timeout:
@@ -137,14 +139,15 @@ class Nodes:
             query["wait"] = format_duration(request.wait)
         if request.idempotency_key is not None:
             headers["idempotency-key"] = request.idempotency_key
-        timeout = httpx.Timeout(limit, read=request.wait + limit + min(_GRACE, limit / 4))
+        timeout = httpx.Timeout(limit, read=limit + wait_and_grace)
         return httpx.Request(
             request.method,
             self._endpoints[node] + request.path,
             params=query,
             headers=[(name.encode(), value.encode()) for name, value in headers.items()],
             content=request.body,
-            extensions={"timeout": timeout.as_dict()},
+            # A large value on a slow link can take longer than a node may.
+            extensions={"timeout": timeout.as_dict(), "time_limit": attempt_limit + wait_and_grace},
         )
 
     def _failure(self, node: int, reply: Reply) -> Failure:

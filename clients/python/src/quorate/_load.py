@@ -99,7 +99,7 @@ class Load(Generic[T]):
             yield Sleep(backoff(0))
         if found.result.exists or found.cache_status:
             return _latest(found.result)
-        return (yield from self._store_unless_written((yield from self._load(callers))))
+        return (yield from self._load_without_lease(callers))
 
     def _read(self) -> Plan[_Found[T]]:
         def decode(body: Document) -> _Found[T]:
@@ -182,18 +182,27 @@ class Load(Generic[T]):
         request = wire.object_request(self._bucket.name, {**document, "lease": report})
         return self._bucket.nodes.call(request, lambda _: None, timeout)
 
-    def _store_unless_written(self, value: T | None) -> Plan[T | None]:
-        """Stores a loaded value in a store bucket. It would hide a write made during the load, so that one wins."""
+    def _load_without_lease(self, callers: LoadCallers) -> Plan[T | None]:
+        """Loads a value into a store bucket. It would hide a write or delete made during the load, so that one wins."""
+        try:
+            before = yield from self._read_version()
+        except RequestError as error:
+            return (yield from self._load_in_outage(error, callers))
+        if before.exists:
+            return _latest(before)
+        value = yield from self._load(callers)
         if value is None:
             return None
         try:
-            current = yield from self._bucket.read(
-                (yield from self._bucket.versioned_get(self._key, self._get.options))
-            )
+            current = yield from self._read_version()
             if current.exists:
                 return _latest(current)
-            yield from self._bucket.write(Put(self._key, value, context=current.context, **self._put_options))
+            if current.context == before.context:
+                yield from self._bucket.write(Put(self._key, value, context=before.context, **self._put_options))
         except RequestError as error:
             if not (error.is_transient or isinstance(error, ConditionFailedError)):
                 raise
         return self._as_stored(value)
+
+    def _read_version(self) -> Plan[ReadResult[T]]:
+        return (yield from self._bucket.read((yield from self._bucket.versioned_get(self._key, self._get.options))))
