@@ -1,5 +1,5 @@
-//! The file format of `quorate export`: one JSON object per key, or per part of a large collection. It has no causal history, which is meaningful only in
-//! the cluster that created it.
+//! The file format of `quorate export`: one JSON object per key, or per part of a large collection. It has no
+//! causal history, which is meaningful only in the cluster that created it.
 
 use std::collections::BTreeMap;
 

@@ -12,6 +12,7 @@ mod commands;
 mod compat;
 pub mod config;
 mod daemon;
+mod export_format;
 mod lab;
 mod support;
 

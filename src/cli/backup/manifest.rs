@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::BackupError;
-use crate::cli::support::export_format::ExportedSettings;
+use crate::cli::export_format::ExportedSettings;
 use crate::kv::admin::BucketDetails;
 use crate::kv::admin::backups::SnapshotFile;
 use crate::kv::wire::date;

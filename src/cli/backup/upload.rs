@@ -10,7 +10,7 @@ use object_store::{MultipartUpload, ObjectStoreExt, PutPayload};
 use super::manifest::ManifestError;
 use super::repository::{complete, file_path, spare_id};
 use super::{BackupError, Manifest, Meter, Part, Record, Repository};
-use crate::cli::support::export_format::ExportedSettings;
+use crate::cli::export_format::ExportedSettings;
 use crate::client::{Client, is_transient};
 use crate::kv::Error;
 use crate::kv::admin::SnapshotView;

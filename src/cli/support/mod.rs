@@ -4,7 +4,6 @@ pub(super) mod args;
 pub(super) mod connect;
 pub(super) mod credentials;
 pub(super) mod degraded;
-pub(super) mod export_format;
 pub(super) mod help;
 pub(super) mod help_groups;
 pub(super) mod levels;

@@ -155,8 +155,8 @@ fn next_step(code: ErrorCode) -> &'static str {
         ErrorCode::Overloaded => "retry shortly; `quorate status` shows whether members are down",
         ErrorCode::NotYet => "this feature is not implemented; `quorate help` lists the available commands",
         ErrorCode::Unauthorized => {
-            "pass --token-file (QUORATE_TOKEN_FILE) with a token that has the right (`quorate token list`); only the \
-             admin port also accepts --admin-token-file"
+            "pass --token-file (QUORATE_TOKEN_FILE) with a token that has the right (`quorate token list`), or, for the \
+             admin port only, --admin-token-file with the admin token"
         }
         ErrorCode::Unexpected => {
             "check that --endpoint is a client address and --admin an admin address; compare `quorate \

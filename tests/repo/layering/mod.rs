@@ -27,7 +27,7 @@ const FOLDERS: [(&str, &[&str]); 11] = [
     ("client", &["*"]),
     ("node", &["inspect", "*"]),
     ("sim", &["*"]),
-    ("cli", &["lab", "backup", "*"]),
+    ("cli", &["export_format", "lab", "backup", "*"]),
 ];
 
 /// Folders that use no runtime, clock, randomness or I/O.

@@ -11,7 +11,7 @@ use super::restore::RestoreArgs;
 use super::target::Target;
 use crate::cli::backup::{BackupError, Contents};
 use crate::cli::commands::import::{BATCH_BYTES, Batch, Limits, Loader, Progress, Row, Totals};
-use crate::cli::support::export_format::ExportedSettings;
+use crate::cli::export_format::ExportedSettings;
 use crate::cli::support::levels::Levels;
 use crate::cli::support::output::Failure;
 use crate::client::Client;

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::restore::RestoreArgs;
 use crate::cli::backup::Manifest;
 use crate::cli::commands::import::has_keys;
-use crate::cli::support::export_format::ExportedSettings;
+use crate::cli::export_format::ExportedSettings;
 use crate::cli::support::output::{Exit, Failure, note, warn};
 use crate::client::Client;
 use crate::kv::ErrorCode;

@@ -5,7 +5,7 @@ use std::{fmt, io};
 use thiserror::Error;
 
 use super::gzip::Damaged;
-use crate::cli::support::export_format::FieldError;
+use crate::cli::export_format::FieldError;
 use crate::protocol::causality::mergeable::InvalidUpdate;
 use crate::protocol::types::InvalidKey;
 

@@ -13,7 +13,7 @@ use super::json::{DocumentReader, LinesReader, NestedReader};
 use super::key::KeySpec;
 use super::row::{Row, RowReader};
 use super::table::TableReader;
-use crate::cli::support::export_format::{ExportedKey, INCOMPLETE_MARKER};
+use crate::cli::export_format::{ExportedKey, INCOMPLETE_MARKER};
 use crate::cli::support::output::note;
 use crate::protocol::types::parse::excerpt;
 

@@ -5,7 +5,7 @@ use super::error::{FileError, RowError};
 use super::input::Input;
 use super::key::KeySpec;
 use super::row::{ParsedRow, Row, RowReader};
-use crate::cli::support::export_format::INCOMPLETE_MARKER;
+use crate::cli::export_format::INCOMPLETE_MARKER;
 use crate::protocol::types::json;
 use crate::protocol::types::parse::excerpt;
 

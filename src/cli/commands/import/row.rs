@@ -2,7 +2,7 @@
 
 use super::error::{FileError, RowError};
 use super::mergeable::is_part_of;
-use crate::cli::support::export_format::{ExportedKey, ExportedSettings, FieldError};
+use crate::cli::export_format::{ExportedKey, ExportedSettings, FieldError};
 use crate::kv::{Error, Lifetime, SiblingView, Update, Value, WriteOptions, check_expiry, check_write};
 use crate::protocol::types::{Key, Wall};
 use crate::server::http::check_header_safe;

@@ -10,7 +10,7 @@ use super::input::Input;
 use super::mergeable::MergeableBucket;
 use super::progress::Progress;
 use super::row::{Expiry, ParsedRow, Row, RowReader};
-use crate::cli::support::export_format::ExportedSettings;
+use crate::cli::export_format::ExportedSettings;
 use crate::kv::admin::{BucketView, LARGEST_MERGED_OBJECT};
 use crate::kv::batch::MAX_BATCH_OPS;
 use crate::node::Config;

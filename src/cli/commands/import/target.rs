@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::args::ImportArgs;
 use super::source::Limits;
-use crate::cli::support::export_format::ExportedSettings;
+use crate::cli::export_format::ExportedSettings;
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::client::Client;
 use crate::kv::admin::{BucketView, Precondition};

@@ -30,8 +30,8 @@ impl Instructions {
         let fits_default_cluster = n <= DEFAULT_REPLICAS_MAX;
         if !fits_default_cluster {
             conditions.push(format!(
-                "No setting gives this result unless the cluster was created with cluster.replicas_max of at least \
-                 {n}. The default is {DEFAULT_REPLICAS_MAX}."
+                "This needs a cluster that was created with cluster.replicas_max of at least {n}. The default \
+                 is {DEFAULT_REPLICAS_MAX}."
             ));
         }
         conditions.push(placement(spec, setting));
