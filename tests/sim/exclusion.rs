@@ -5,7 +5,6 @@ use quorate::kv::{Error, WriteOptions};
 use quorate::node::Config;
 use quorate::quorum::Level;
 use quorate::sim::cluster::{Cluster, Setup};
-use quorate::sim::net::CrashKind;
 use serde_json::{Value, json};
 
 use crate::sloppy::{SECOND, id, kill_and_wait, read, sim, start_cluster, values};
@@ -92,9 +91,8 @@ fn write_that_the_search_for_data_missed_is_handed_over() {
             let others: Vec<_> = [0, 1, 2, 4, 5].map(|machine| cluster.address(machine)).into();
             cluster.net().partition(&[&cluster.address(3)], &Vec::from_iter(others.iter().map(String::as_str)));
             put(&cluster, 3, "k", Level::One).await.unwrap();
-            cluster.crash(3, CrashKind::Killed);
+            kill_and_wait(&cluster, &[3]).await;
             cluster.net().heal();
-            kill_and_wait(&cluster, &[]).await;
             assert_eq!(set(&cluster, json!({"regions": {"us": 0}})).await, [""; 0], "seed {seed}");
             cluster.start(3).await.unwrap();
             assert!(cluster.until(300 * SECOND, || records_in_us(&cluster) == 0).await, "seed {seed}");
@@ -109,7 +107,7 @@ async fn put_in_us_alone(cluster: &Cluster) {
     let address = |machine| cluster.address(machine);
     cluster.net().partition(&[&address(0), &address(1), &address(2)], &[&address(3), &address(4), &address(5)]);
     put(cluster, 3, "k", Level::LocalQuorum).await.unwrap();
-    cluster.crash(3, CrashKind::Killed);
+    kill_and_wait(cluster, &[3]).await;
     cluster.net().heal();
     cluster.start(3).await.unwrap();
 }

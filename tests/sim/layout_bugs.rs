@@ -81,6 +81,21 @@ fn misses_during_the_join(wraps: NodeWrappers) -> bool {
     })
 }
 
+/// Writes to nodes 0 and 1 while two nodes join, and reads from the joiners afterwards.
+fn misses_after_two_joins(wraps: NodeWrappers) -> bool {
+    sim(1, |time| async move {
+        let world = start(time, Setup { wraps, ..Setup::new(1, 3) }).await;
+        let split = Split { writers: [0, 1], readers: [JOINER, JOINER + 1] };
+        separate(&world, split, true);
+        tokio::join!(admit(&world), admit(&world));
+        time.sleep(5 * SECOND).await;
+        let written = acknowledged_writes(&world, split).await;
+        separate(&world, split, false);
+        complete(&world, 5).await;
+        misses_a_write(&world, split, &written).await
+    })
+}
+
 fn inject(bug: &'static str) -> NodeWrappers {
     NodeWrappers { broken: Some(bug), ..NodeWrappers::default() }
 }
@@ -95,6 +110,12 @@ fn a_write_needs_a_quorum_in_the_newest_layout() {
 fn a_write_needs_a_quorum_in_the_older_layout() {
     assert!(!misses_during_the_join(NodeWrappers::default()));
     assert!(misses_during_the_join(inject(bugs::WRITE_IGNORES_OLDER_LAYOUTS)));
+}
+
+#[test]
+fn a_write_quorum_includes_owners_that_are_still_syncing() {
+    assert!(!misses_after_two_joins(NodeWrappers::default()));
+    assert!(misses_after_two_joins(inject(bugs::WRITE_SKIPS_UNSYNCED_OWNERS)));
 }
 
 #[test]

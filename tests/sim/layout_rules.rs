@@ -6,7 +6,6 @@
 //! | A transfer waits for its source to ack the layout | Sources miss the layout and keep accepting writes |
 //! | Former owners do not count in the new layout | A member leaves, the change stalls, owners miss writes |
 //! | Each layout's quorum uses its own N | N goes from 1 to 3, the change stalls, owners miss writes |
-//! | Write quorums include owners that are still syncing | Two members leave, a source is down, owners miss writes |
 //! | A new store serves reads only once synced | A wiped node rejoins as its own replacement |
 
 use std::future::Future;
@@ -241,19 +240,6 @@ fn former_owner_ack_must_not_count_toward_new_layout_quorum() {
         38,
         "count an ex-owner",
         &inject_bug(bugs::FORMER_OWNER_ACK_COUNTS),
-        &["stale", "lost"],
-        scenario,
-    );
-}
-
-#[test]
-fn write_quorum_must_include_syncing_owners() {
-    // Node 5 is a transfer source, so its targets stay unsynced while it is down.
-    let scenario = |seed, wraps| stalled_change(seed, wraps, |_, _| None, |w, chain| leaves(w, chain, &[3, 4]));
-    assert_bug_caught(
-        22,
-        "forget a pending owner",
-        &inject_bug(bugs::WRITE_SKIPS_UNSYNCED_OWNERS),
         &["stale", "lost"],
         scenario,
     );

@@ -131,6 +131,8 @@ fn linearizable_writes_use_a_near_proposer_and_progress_when_regions_contend() {
             let cluster = three_regions(time, seed).await;
             let settings = json!({"mode": "linearizable"});
             cluster.kv(0).unwrap().ensure_bucket(id("k").bucket, settings).await.unwrap();
+            // A node that lacks the new layout would fetch it first.
+            time.sleep(3 * SECOND).await;
             for (machine, nearest) in [(0, 72_000), (3, 72_000), (6, 150_000)] {
                 for key in 0..5 {
                     let key = format!("{machine}-{key}");

@@ -340,6 +340,14 @@ impl TestCluster {
 
     /// Runs a case and returns its snapshot text and any violated output rules.
     fn capture(&self, case: &Case) -> (String, Vec<String>) {
+        let captures = std::iter::repeat_with(|| self.capture_once(case));
+        // A periodic worker can start between the wait and the command.
+        let is_disturbed = |text: &str| case.line.starts_with("workers") && text.contains("  running  ");
+        let undisturbed = captures.take(3).find(|(text, _)| !is_disturbed(text));
+        undisturbed.unwrap_or_else(|| self.capture_once(case))
+    }
+
+    fn capture_once(&self, case: &Case) -> (String, Vec<String>) {
         let (text, problems) = capture(case, self.base, || {
             for line in case.before {
                 self.run(line);

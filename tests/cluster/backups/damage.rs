@@ -11,7 +11,7 @@ async fn no_single_object_keeps_a_bucket_with_three_replicas_from_being_restored
     let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
     let directory = root.path().join("backups");
     let (cluster, store) = (Cluster::new(3, root.path()).start().await, Store::directory(&directory));
-    cluster.run("bucket set single n=1 --wait 30s");
+    cluster.create_single_replica_bucket().await;
     for key in 0..20 {
         cluster.send("PUT", &format!("carts/{key}?w=all"), "tea").await;
         cluster.send("PUT", &format!("single/{key}"), "tea").await;

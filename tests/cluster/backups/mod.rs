@@ -124,6 +124,16 @@ impl Cluster {
         stdout(&succeed(command))
     }
 
+    /// Creates `single`, and waits until reads use its one replica.
+    async fn create_single_replica_bucket(&self) {
+        self.run("bucket set single n=1");
+        for server in &self.servers {
+            server
+                .wait_for("the bucket is placed", |status| status.change.as_ref().is_some_and(|change| change.complete))
+                .await;
+        }
+    }
+
     fn backup(&self, store: &Store, line: &str) -> Command {
         self.aim(store.command(line))
     }

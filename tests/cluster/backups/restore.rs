@@ -80,12 +80,7 @@ async fn restore_has_writes_that_only_a_fallback_stored() {
     let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
     let (mut cluster, store) =
         (Cluster::new(3, root.path()).start().await, Store::directory(&root.path().join("backups")));
-    cluster.run("bucket set single n=1");
-    for server in &cluster.servers {
-        server
-            .wait_for("the bucket is placed", |status| status.change.as_ref().is_some_and(|change| change.complete))
-            .await;
-    }
+    cluster.create_single_replica_bucket().await;
     for server in &cluster.servers[..2] {
         server.client().control_worker("hints", "pause".parse().unwrap()).await.unwrap();
     }

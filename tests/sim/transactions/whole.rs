@@ -1,6 +1,7 @@
 //! Snapshots and purges under load hold or drop each transaction as a whole.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::env::unstable;
@@ -36,7 +37,7 @@ async fn under_load(cluster: &Cluster, event: impl Future<Output = ()>) -> u64 {
 }
 
 /// Returns the sum of the balances in a cluster restored from a snapshot whose copies are made at different times.
-fn restored_total(seed: u64, bug: Option<&'static str>) -> i64 {
+fn restored_total(seed: u64, stall: Duration, bug: Option<&'static str>) -> i64 {
     sim(seed, |time| async move {
         let (cluster, late) = bootstrap(time, Setup::new(seed, 5), bug).await;
         let (node, bucket) = (cluster.node(0).unwrap(), Bucket::new(BUCKET).unwrap());
@@ -44,7 +45,7 @@ fn restored_total(seed: u64, bug: Option<&'static str>) -> i64 {
         let snapshot = async {
             late.set([cluster.address(1 + seed as usize % 4)]);
             let id = begin(&cluster, 0, "busy");
-            time.sleep(3 * SECOND).await;
+            time.sleep(stall).await;
             late.set([]);
             await_success(&cluster, 0, &id).await;
         };
@@ -63,9 +64,12 @@ fn restored_total(seed: u64, bug: Option<&'static str>) -> i64 {
 #[test]
 fn snapshot_restores_whole_transactions_only_if_they_pause() {
     for seed in scenario_seeds(1) {
-        assert_eq!(restored_total(seed, None), 0, "seed {seed}");
+        // The longer stall outlasts the pause, so the snapshot starts again.
+        for stall in [SECOND, 3 * SECOND] {
+            assert_eq!(restored_total(seed, stall, None), 0, "seed {seed}, {stall:?}");
+        }
     }
-    assert!((0..8).any(|seed| restored_total(seed, Some(unstable::COMMIT_DURING_SNAPSHOT)) != 0));
+    assert!((0..8).any(|seed| restored_total(seed, SECOND, Some(unstable::COMMIT_DURING_SNAPSHOT)) != 0));
 }
 
 #[test]

@@ -416,15 +416,15 @@ async fn stalled_near_cache_costs_a_bounded_log_and_is_reset(time: SimTime, bug:
     time.sleep(PROMPT).await;
     client.poll_delay_ms.store(0, Relaxed);
     put(&writer, key(), "new").await;
-    for batch in 0..20 {
+    for batch in 0..100 {
         join_all((0..40).map(|number| put(&writer, id("b", &format!("{batch:0990}/{number}")), ""))).await;
     }
     time.sleep(SECOND).await;
     assert_eq!(cached(&near, key()).await, "old", "every write finished while the subscriber was stalled");
     let metrics = node(&world, d).metrics().text();
     let bytes = metrics.lines().find_map(|line| line.strip_prefix("quorate_watch_log_bytes ")).unwrap();
-    // The merged log is full. Beside it, the node's own log has each key at most once.
-    assert!((2 << 20..(2 << 20) + 800 * 1060).contains(&bytes.parse::<u64>().unwrap()), "{bytes} bytes");
+    // The merged log and the node's own are both full.
+    assert!((3 << 20..=4 << 20).contains(&bytes.parse::<u64>().unwrap()), "{bytes} bytes");
     time.sleep(10 * SECOND).await;
     cached(&near, key()).await == "new"
 }
