@@ -9,7 +9,7 @@ group! {
         rejected: Counter = Counter::default(), "watch_rejected",
             "Waits, near cache requests and streams rejected at a limit";
         buckets: Gauge = Gauge::default(), "watch_buckets",
-            "Buckets for which this node collects changed keys";
+            "Buckets with waiting reads on this node, plus those with near caches";
         notifications: Counter = Counter::default(), "watch_notifications",
             "Changed keys that members reported to this node";
         resets: Counter = Counter::default(), "watch_resets",
