@@ -83,7 +83,7 @@ pub mod transactions {
 /// Listing keys, and the elements of a Redis collection.
 pub mod listing {
     #[doc(inline)]
-    pub use crate::kv::{ElementPage, KeyPage, ListOptions, Pages};
+    pub use crate::kv::{ElementPage, KeyPage, ListOptions, ListRange, Pages, RangeKey, RangePage, Scan, ScanEntry};
 }
 
 /// Reading an embedded node's metrics, and testing an application against a region cut.
@@ -131,6 +131,11 @@ pub use compat::*;
 #[cfg(all(doctest, feature = "cli"))]
 #[doc = include_str!("../docs/guides/embedding.md")]
 pub struct Guide;
+
+/// Runs the example in the data modelling guide as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/guides/data-modelling.md")]
+pub struct DataModellingGuide;
 
 /// Runs the example in the caching guide as a doctest.
 #[cfg(doctest)]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::kv::admin::BucketView;
+use crate::kv::admin::{BucketDetails, BucketView};
 use crate::kv::wire::{date, from_base64, to_base64};
 use crate::kv::{SiblingView, Value};
 use crate::node::Config;
@@ -41,6 +41,8 @@ pub(crate) struct ExportedSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     mode: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    group_by: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     max_value: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_object: Option<u64>,
@@ -49,11 +51,13 @@ pub(crate) struct ExportedSettings {
 }
 
 impl ExportedSettings {
-    pub(crate) fn of(bucket: &BucketView) -> Self {
+    pub(crate) fn of(details: &BucketDetails) -> Self {
+        let bucket = &details.view;
         let usual = Config::default().node;
         let is_large = bucket.max_value > usual.max_value as u64 || bucket.max_object > usual.max_object as u64;
         Self {
             mode: Some(bucket.mode.clone()).filter(|_| bucket.kind() != Some(BucketKind::Siblings)),
+            group_by: details.group_by.clone(),
             max_value: is_large.then_some(bucket.max_value),
             max_object: is_large.then_some(bucket.max_object),
             max_siblings: Some(bucket.max_siblings).filter(|max| *max > usual.max_siblings),
@@ -72,7 +76,13 @@ impl ExportedSettings {
     #[cfg(feature = "backup")]
     pub(crate) const fn limits_of(bucket: &BucketView) -> Self {
         let BucketView { max_value, max_object, max_siblings, .. } = *bucket;
-        Self { mode: None, max_value: Some(max_value), max_object: Some(max_object), max_siblings: Some(max_siblings) }
+        Self {
+            mode: None,
+            group_by: None,
+            max_value: Some(max_value),
+            max_object: Some(max_object),
+            max_siblings: Some(max_siblings),
+        }
     }
 
     /// Returns whether these limits are at least those of the exported bucket.

@@ -6,19 +6,40 @@ use reqwest::Method;
 use super::attempt::{Request, SuccessResponse};
 use super::target::Route;
 use super::{Client, decode_json};
-use crate::kv::wire::{self, KeyDocument, PageDocument};
-use crate::kv::{Error, ErrorCode, KeyPage, ListOptions, Outcome};
+use crate::kv::wire;
+use crate::kv::wire::range::{RangeKeyDocument, RangePageDocument};
+use crate::kv::{Error, ErrorCode, ListOptions, ListRange, Outcome, RangePage};
+use crate::protocol::quorum::Level;
 use crate::protocol::types::Bucket;
 
 impl Client {
-    pub(super) async fn fetch_page(&self, bucket: &Bucket, options: &ListOptions) -> Result<KeyPage, Error> {
+    /// Fetches a page at the level `r`, or at the node's default for that range.
+    pub(crate) async fn fetch_page(
+        &self,
+        bucket: &Bucket,
+        range: &ListRange,
+        options: &ListOptions,
+        r: Option<Level>,
+    ) -> Result<RangePage, Error> {
         options.check()?;
+        range.check()?;
         let mut request = Request::new(Method::GET, (super::buckets::path(bucket, "/keys")?, Vec::new()));
         if !options.prefix.is_empty() {
             request.param("prefix_b64", wire::to_base64(&options.prefix));
         }
         request.param("limit", options.limit.to_string());
-        request.param("r", options.r.to_string());
+        if !range.start.is_empty() {
+            request.param("start_b64", wire::to_base64(&range.start));
+        }
+        if let Some(end) = &range.end {
+            request.param("end_b64", wire::to_base64(end));
+        }
+        if range.reverse {
+            request.param("reverse", "1");
+        }
+        if let Some(r) = r {
+            request.param("r", r.to_string());
+        }
         if options.values {
             request.param("values", "1");
         }
@@ -27,9 +48,9 @@ impl Client {
         }
         request.trace(options.trace);
         let answer: SuccessResponse = self.execute(Route::AnyNode, request, options.timeout, true, true).await?;
-        let PageDocument { keys, cursor, gaps, layout, .. } = decode_json(&answer)?;
-        let keys: Option<Vec<_>> = keys.into_iter().map(KeyDocument::view).collect();
+        let RangePageDocument { keys, cursor, gaps, layout, .. } = decode_json(&answer)?;
+        let keys: Option<Vec<_>> = keys.into_iter().map(RangeKeyDocument::decode).collect();
         let malformed = || Error::new(ErrorCode::Internal, Outcome::Unknown, "the response has a malformed key entry");
-        Ok(KeyPage { keys: keys.ok_or_else(malformed)?, cursor, gaps, layout })
+        Ok(RangePage { keys: keys.ok_or_else(malformed)?, cursor, gaps, layout })
     }
 }

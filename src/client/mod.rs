@@ -31,8 +31,8 @@ use crate::kv::cache::CacheKv;
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::wire::date;
 use crate::kv::{
-    BucketDefaults, ChangeOptions, ChangePage, Condition, Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome,
-    ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
+    BucketDefaults, ChangeOptions, ChangePage, Condition, Error, ErrorCode, Kv, ListOptions, ListRange, Outcome,
+    RangePage, ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
 };
 use crate::kv::{ElementPage, Value};
 use crate::platform::env::{BoxFuture, Env};
@@ -547,8 +547,15 @@ impl Kv for Client {
 
     writes_through_submit!();
 
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        Box::pin(async move { self.fetch_page(&bucket, &options).await })
+    crate::kv::lists_through_range!();
+
+    fn list_range(
+        &self,
+        bucket: Bucket,
+        range: ListRange,
+        options: ListOptions,
+    ) -> BoxFuture<'_, Result<RangePage, Error>> {
+        Box::pin(async move { self.fetch_page(&bucket, &range, &options, Some(options.r)).await })
     }
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {

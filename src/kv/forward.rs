@@ -44,6 +44,11 @@ macro_rules! forward {
             bucket: $crate::protocol::types::Bucket, options: $crate::kv::ListOptions
         ) -> $crate::kv::KeyPage);
     };
+    (@list_range $to:tt) => {
+        forward!(@request $to list_range(
+            bucket: $crate::protocol::types::Bucket, range: $crate::kv::ListRange, options: $crate::kv::ListOptions
+        ) -> $crate::kv::RangePage);
+    };
     (@changes $to:tt) => {
         forward!(@request $to changes(
             bucket: $crate::protocol::types::Bucket, options: $crate::kv::ChangeOptions
@@ -129,8 +134,24 @@ macro_rules! writes_through_submit {
 }
 pub(crate) use writes_through_submit;
 
+/// Implements `list` with the type's own `list_range`.
+macro_rules! lists_through_range {
+    () => {
+        fn list(
+            &self,
+            bucket: $crate::protocol::types::Bucket,
+            options: $crate::kv::ListOptions,
+        ) -> $crate::platform::env::BoxFuture<'_, Result<$crate::kv::KeyPage, $crate::kv::Error>> {
+            let page = self.list_range(bucket, $crate::kv::ListRange::default(), options);
+            Box::pin(async move { page.await.map(Into::into) })
+        }
+    };
+}
+pub(crate) use lists_through_range;
+
 #[deny(clippy::missing_trait_methods)]
 impl<K: Kv + ?Sized> Kv for Arc<K> {
-    forward!([this => **this] get, put, put_until, delete, submit, list, changes, transact, elements, append_elements);
+    forward!([this => **this] get, put, put_until, delete, submit, list, list_range, changes, transact);
+    forward!([this => **this] elements, append_elements);
     forward!([this => **this] bucket_defaults, configure_bucket, ensure_bucket, as_cache, as_watch);
 }

@@ -22,8 +22,8 @@ use crate::kv::admin::{
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::{
     BucketDefaults, BucketHandle, ChangeOptions, ChangePage, ContextToken, Counted, Error, ErrorCode, FloorToken,
-    HandleError, KeyGap, KeyPage, KeyView, Kv, LIST_BYTES, ListCursor, ListOptions, Outcome, ReadAnswer, ReadOptions,
-    WriteAnswer, WriteOptions, WriteRequest, check_write, etag_of, open_context, open_floor, payload_of, request_of,
+    HandleError, KeyGap, Kv, ListOptions, ListRange, Outcome, RangePage, ReadAnswer, ReadOptions, WriteAnswer,
+    WriteOptions, WriteRequest, check_write, etag_of, open_context, open_floor, payload_of, request_of,
     requested_lifetime, views, writes_through_submit,
 };
 use crate::platform::env::BoxFuture;
@@ -33,12 +33,13 @@ use crate::protocol::causality::{
 use crate::protocol::quorum::{Level, LevelError};
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{ActorId, Bucket, Key, ObjectId, Setting, Stamp, Wall};
+use crate::protocol::types::{ActorId, Bucket, ObjectId, Setting, Stamp, Wall};
 
 mod atomic;
 mod buckets;
 mod changes;
 mod layouts;
+mod list;
 mod mergeable;
 mod transaction;
 
@@ -227,45 +228,6 @@ impl MockKv {
         Ok(opened.map(|(_, seen)| seen).unwrap_or_default())
     }
 
-    fn page(&self, bucket: &Bucket, options: &ListOptions) -> Result<KeyPage, Error> {
-        let mut state = self.state();
-        state.calls += 1;
-        let failure = state.failures.pop_front();
-        if let Some((error, _)) = failure {
-            return Err(error);
-        }
-        options.check()?;
-        read_quorum(options.r)?;
-        let (after, now) = (options.start_after(bucket)?, state.wall);
-        let mut page = KeyPage { gaps: state.gaps.clone(), layout: 1, ..KeyPage::default() };
-        let (mut bytes, mut last) = (0, None);
-        let in_scope = |id: &ObjectId| {
-            id.bucket == *bucket && id.key.as_bytes().starts_with(&options.prefix) && *id.key.as_bytes() > after
-        };
-        let objects = state.objects.iter().filter(|(id, _)| in_scope(id));
-        let objects = objects.map(|(id, object)| (id, (views(object, now), etag_of(object, now))));
-        // A bucket has either objects or registers, so the keys stay in order.
-        let registers = state.registers.iter().filter(|(id, _)| in_scope(id));
-        let registers = registers.filter_map(|(id, register)| Some((id, atomic::listed(register, now)?)));
-        for (id, (shown, etag)) in objects.chain(registers) {
-            if shown.is_empty() {
-                continue;
-            }
-            if page.keys.len() >= options.limit || bytes >= LIST_BYTES {
-                page.cursor = last.map(|key: Key| ListCursor::after(bucket, &options.prefix, key.as_bytes()));
-                break;
-            }
-            let siblings = u32::try_from(shown.len()).unwrap_or(u32::MAX);
-            let live: Vec<_> = shown.into_iter().filter(|sibling| sibling.value.is_some()).collect();
-            let values = options.values.then_some(live);
-            let sizes = values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
-            bytes += id.key.as_bytes().len() + sizes.map(|value| value.bytes.len()).sum::<usize>();
-            page.keys.push(KeyView { key: id.key.clone(), etag, siblings, values });
-            last = Some(id.key.clone());
-        }
-        Ok(page)
-    }
-
     /// Makes every subsequent list page report these gaps.
     pub fn leave_gaps(&self, gaps: Vec<KeyGap>) {
         self.state().gaps = gaps;
@@ -392,8 +354,15 @@ impl Kv for MockKv {
 
     writes_through_submit!();
 
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        Box::pin(async move { self.page(&bucket, &options) })
+    crate::kv::lists_through_range!();
+
+    fn list_range(
+        &self,
+        bucket: Bucket,
+        range: ListRange,
+        options: ListOptions,
+    ) -> BoxFuture<'_, Result<RangePage, Error>> {
+        Box::pin(async move { list::page(self, &bucket, &range, &options) })
     }
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
@@ -581,6 +550,7 @@ pub fn write_timeout() -> Error {
 mod tests {
     use super::super::{Lifetime, Value};
     use super::*;
+    use crate::protocol::types::Key;
 
     fn id(key: &str) -> ObjectId {
         ObjectId::new(Bucket::new("b").unwrap(), Key::new(key.as_bytes().to_vec()).unwrap())
@@ -664,7 +634,12 @@ mod tests {
         put(&kv, "1", None).unwrap();
         let any = kv.read(&id("k"), &ReadOptions { r: Level::Any, ..ReadOptions::default() });
         assert_eq!(any.unwrap_err().code, ErrorCode::BadParameter);
-        let any = kv.page(&id("k").bucket, &ListOptions { r: Level::Any, ..ListOptions::default() });
+        let any = list::page(
+            &kv,
+            &id("k").bucket,
+            &ListRange::default(),
+            &ListOptions { r: Level::Any, ..ListOptions::default() },
+        );
         assert_eq!(any.unwrap_err().code, ErrorCode::BadParameter);
         let refused = |value: Value, key: usize| {
             let options = WriteOptions { idempotency_key: Some(vec![1; key].into()), ..WriteOptions::default() };

@@ -43,6 +43,7 @@ pub mod mock;
 mod near_cache;
 #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only the Redis listener calls it"))]
 pub(crate) mod notifications;
+mod range;
 mod reason;
 mod request;
 mod session;
@@ -54,6 +55,7 @@ pub mod wire;
 pub use crate::datatypes::atomic::{Condition, InvalidVersion, Version};
 pub use crate::protocol::causality::mergeable::Update;
 pub use crate::protocol::quorum::{Counted, Repair as RepairMode};
+pub use crate::protocol::types::ListRange;
 pub use changes::{Change, ChangeCursor, ChangeOptions, ChangePage, MAX_CHANGES_WAIT};
 pub use compat::*;
 pub(crate) use convert::{check_expiry, requested_lifetime};
@@ -61,13 +63,16 @@ pub use convert::{check_write, etag_of, expired, open_context, open_floor, paylo
 pub use defaults::BucketDefaults;
 pub use elements::ElementPage;
 pub use error::{Error, ErrorCode, ReplicaReport};
-pub(crate) use forward::{forward, writes_through_submit};
+pub(crate) use forward::{forward, lists_through_range, writes_through_submit};
 pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set, Transaction};
+pub use handle::{Scan, ScanEntry};
 pub use lifetime::{LONGEST_TTL, Lifetime, LifetimeError};
 pub use list::{
     GapsSeen, KeyGap, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, Pages,
 };
 pub use near_cache::{NearCache, NearCacheStats};
+pub(crate) use range::SMALL_PAGE_BYTES;
+pub use range::{RangeKey, RangePage};
 pub use reason::ErrorReason;
 pub use request::{Patch, WriteRequest};
 pub use session::Session;
@@ -306,6 +311,28 @@ pub trait Kv: Send + Sync {
     fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>>;
     /// Returns one page of a bucket's keys. Use [`Pages`] to iterate over all pages.
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>>;
+
+    /// Like [`list`](Self::list), between bounds or in reverse. Values come with their contexts.
+    ///
+    /// A range within one group of a bucket with `group_by` reads only that group's replicas, and has no gaps. Set
+    /// [`ListOptions::r`], which defaults to `one`, to `quorum` for it to have every acknowledged write.
+    ///
+    /// The default implementation serves only the default range, without contexts.
+    fn list_range(
+        &self,
+        bucket: Bucket,
+        range: ListRange,
+        options: ListOptions,
+    ) -> BoxFuture<'_, Result<RangePage, Error>> {
+        Box::pin(async move {
+            if !range.is_plain() {
+                let detail = format!("cannot list a range of {bucket}: this Kv implementation lacks list_range");
+                return Err(Error::refused(ErrorCode::NotYet, detail));
+            }
+            self.list(bucket, options).await.map(RangePage::from)
+        })
+    }
+
     /// Returns the operations specific to cache buckets, if supported.
     fn as_cache(&self) -> Option<&dyn cache::CacheKv> {
         None

@@ -344,7 +344,8 @@ impl<K: Kv> Kv for Session<K> {
         })
     }
 
-    forward!([this => this.kv] list, changes, bucket_defaults, configure_bucket, ensure_bucket, as_watch);
+    forward!([this => this.kv] list, list_range, changes);
+    forward!([this => this.kv] bucket_defaults, configure_bucket, ensure_bucket, as_watch);
 }
 
 impl<K: Kv> CacheKv for Session<K> {

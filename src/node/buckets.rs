@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use super::Node;
 use super::exclusion::Exclusion;
 use super::linearizable::{check_majority_defaults, with_majority_defaults};
 use super::special_modes::FIRST_RELEASE;
+use super::{Node, grouping};
 use crate::dynamo::cluster::{LayoutSnapshot, ProposalOutcome, ProposeError, SettingsUpdateError};
 use crate::features::cache::{Source, parse_settings};
 use crate::kv::admin::{
@@ -190,6 +190,7 @@ impl Node {
         let Some(gossiped) = self.inner.buckets.settings(bucket, current.gossip_id()) else { return Ok(false) };
         let wanted = spec.layout_settings(current, &layout.spec().default_bucket)?;
         Ok(matches!(set_with_kind(&layout, bucket, &wanted, spec.kind(current)?, spec.changes), Ok(None))
+            && spec.delimiter(current)? == current.delimiter()
             && spec.values(&self.default_rules(), current.replicas_in(&layout))? == gossiped.values()
             && parse_settings(spec, wanted.role)? == gossiped.cache())
     }
@@ -223,6 +224,7 @@ impl Node {
         let defaults = self.default_rules();
         let cache = Box::pin(self.check_cache_spec(&bucket, &spec, &before, left())).await?;
         Box::pin(self.check_special_mode(&bucket, &spec, &before, left())).await?;
+        Box::pin(grouping::check_empty(self, &bucket, &spec, left())).await?;
         let exclusion = Box::pin(Exclusion::prepare(self, &bucket, &spec, deadline)).await;
         let decided = self.propose_bucket_change(deadline, |newest| {
             let current = newest.settings(&bucket);
@@ -249,7 +251,8 @@ impl Node {
                 );
                 return Err(Error::refused(ErrorCode::BadParameter, detail));
             }
-            next.map(|next| exclusion.finish(newest, next)).transpose()
+            spec.delimiter(current)?;
+            next.map(|next| exclusion.finish(newest, grouping::apply(self, &bucket, &spec, newest, next)?)).transpose()
         });
         let decided = decided.await?;
         let layout = decided.clone().map_or_else(|| self.newest_layout(), Ok)?;
@@ -317,6 +320,10 @@ impl BucketAdmin for Node {
             let own = self.inner.buckets.values(bucket, settings.gossip_id());
             self.with_kind_defaults(bucket, settings.kind(), own)
         })
+    }
+
+    fn group_by(&self, bucket: &Bucket) -> Option<char> {
+        Some(self.inner.layout_manager.newest()?.settings(bucket).delimiter()?.byte().into())
     }
 
     fn is_linearizable(&self, bucket: &Bucket) -> bool {

@@ -16,8 +16,8 @@ use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheKv, CacheOutcome, CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
 use crate::kv::keyspace::{KeyRange, Keys, Keyspace as _};
 use crate::kv::{
-    ContextToken, Error, ErrorCode, FloorToken, Lifetime, ListCursor, ListOptions, Outcome, ReadAnswer, ReadOptions,
-    Value, WriteAnswer, WriteOptions, check_write, open_floor,
+    ContextToken, Error, ErrorCode, FloorToken, Lifetime, ListCursor, ListOptions, ListRange, Outcome, ReadAnswer,
+    ReadOptions, Value, WriteAnswer, WriteOptions, check_write, open_floor,
 };
 use crate::platform::env::{BoxFuture, Env, bugs};
 use crate::protocol::causality::{BlindWrites, VersionVector};
@@ -48,25 +48,30 @@ impl CacheKv for Node {
         })
     }
 
-    fn cached_keys(
+    fn cached_range(
         &self,
         bucket: Bucket,
+        bounds: ListRange,
         options: ListOptions,
     ) -> BoxFuture<'_, Result<(Vec<Bytes>, Option<ListCursor>), Error>> {
         Box::pin(async move {
-            options.check()?;
-            if !self.kind(&bucket)?.is_cache() {
+            let after = bounds.resume_after(&bucket, &options)?;
+            self.wait_while_paused().await;
+            self.ensure_serving()?;
+            let Some(cache) = self.inner.cache.bucket(&bucket) else {
                 let detail = format!("{bucket} is not a cache; list /v1/buckets/{bucket}/keys instead");
                 return Err(Error::refused(ErrorCode::BadParameter, detail));
-            }
-            let range = KeyRange { after: options.start_after(&bucket)?, prefix: options.prefix, limit: options.limit };
-            let Keys { mut keys, mut resume_after } = self.keys(&bucket, &range, options.timeout).await?;
+            };
+            let range = KeyRange { after, prefix: options.prefix, limit: options.limit };
+            let Keys { mut keys, mut resume_after } =
+                self.inner.cache.list(&cache, &range, &bounds, options.timeout).await?;
             // Each member replies with up to a page.
             if keys.len() > range.limit {
                 keys.truncate(range.limit);
                 resume_after = keys.last().cloned();
             }
-            Ok((keys, resume_after.map(|key| ListCursor::after(&bucket, &range.prefix, &key))))
+            let cursor = resume_after.map(|position| bounds.cursor_after(&bucket, &range.prefix, position));
+            Ok((keys.into_iter().map(|position| bounds.key_at(position)).collect(), cursor))
         })
     }
 

@@ -6,6 +6,7 @@ use super::Node;
 use crate::features::cache::{DEFAULT_TTL, Source, check_origin, parse_settings};
 use crate::kv::admin::{BucketSpec, BucketValues, CacheSettings};
 use crate::kv::{Error, ErrorCode, ListOptions};
+use crate::protocol::quorum::Level;
 use crate::protocol::ring::Layout;
 use crate::protocol::types::Bucket;
 
@@ -70,7 +71,7 @@ impl Node {
              name and backing={bucket}"
         );
         loop {
-            match self.check_no_stored_data(bucket, &has_data, timeout / 2).await {
+            match self.check_no_stored_data(bucket, &has_data, Level::One, timeout / 2).await {
                 // A concurrent request created the cache. The precondition decides whether this one may change it.
                 Err(_) if self.inner.cache.bucket(bucket).is_some() => return Ok(()),
                 // A node that has just started does not see its peers as up yet.
@@ -87,9 +88,10 @@ impl Node {
         &self,
         bucket: &Bucket,
         has_data: &str,
+        r: Level,
         timeout: Duration,
     ) -> Result<(), Error> {
-        let mut options = ListOptions { limit: 1, timeout, ..ListOptions::default() };
+        let mut options = ListOptions { limit: 1, r, timeout, ..ListOptions::default() };
         loop {
             let page = self.list_page(bucket, options.clone()).await?;
             if !page.keys.is_empty() {

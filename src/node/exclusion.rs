@@ -13,7 +13,7 @@ use crate::protocol::ring::exclusion::{mark_empty, only_excludes};
 use crate::protocol::types::{Bucket, Mono};
 
 /// The first release that reads format version 4, as major and minor version.
-const FIRST_RELEASE: (u64, u64) = (0, 5);
+pub(super) const FIRST_RELEASE: (u64, u64) = (0, 5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Longest wait for a member's bucket names. A member that is slower counts as down.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(3);

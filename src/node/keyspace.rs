@@ -13,7 +13,7 @@ use crate::kv::{Error, ErrorCode, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_
 use crate::platform::env::BoxFuture;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::BucketKind;
-use crate::protocol::types::{Bucket, Wall};
+use crate::protocol::types::{Bucket, ListRange, Wall};
 
 impl Keyspace for Node {
     fn kind(&self, bucket: &Bucket) -> Result<KeyspaceKind, Error> {
@@ -58,7 +58,7 @@ impl Keyspace for Node {
             };
             self.wait_while_paused().await;
             self.ensure_serving()?;
-            self.inner.cache.list(&cache, range, timeout).await
+            self.inner.cache.list(&cache, range, &ListRange::default(), timeout).await
         })
     }
 
@@ -114,12 +114,12 @@ impl Node {
         let KeyRange { prefix, after, limit } = range.clone();
         let cursor = (!after.is_empty()).then(|| ListCursor::after(bucket, &prefix, &after));
         let options = ListOptions { prefix, limit, cursor, r: Level::Quorum, timeout, ..ListOptions::default() };
-        let page = self.list_with_metrics(bucket.clone(), options).await?;
+        let page = self.list_with_metrics(bucket.clone(), ListRange::default(), options).await?;
         if !page.gaps.is_empty() {
             return Err(incomplete_error(bucket));
         }
         Ok(Keys {
-            keys: page.keys.into_iter().map(|view| view.key.as_bytes().clone()).collect(),
+            keys: page.keys.into_iter().map(|listed| listed.view.key.as_bytes().clone()).collect(),
             resume_after: page.cursor.map(|cursor| cursor.start_after(bucket, &range.prefix)).transpose()?,
         })
     }

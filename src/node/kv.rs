@@ -23,9 +23,10 @@ use crate::kv::cache::{CacheKv, OnMiss};
 use crate::kv::mergeable::{not_mergeable_error, tokens_of};
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::{
-    BucketDefaults, ChangeOptions, ChangePage, ContextToken, ETag, ElementPage, Error, ErrorCode, FloorToken, KeyPage,
-    Kv, ListOptions, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions, WriteRequest, check_write,
-    expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views, writes_through_submit,
+    BucketDefaults, ChangeOptions, ChangePage, ContextToken, ETag, ElementPage, Error, ErrorCode, FloorToken, Kv,
+    ListOptions, ListRange, Outcome, RangePage, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions,
+    WriteRequest, check_write, expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
+    writes_through_submit,
 };
 use crate::platform::env::BoxFuture;
 use crate::platform::metrics::{OperationMetrics, OutcomeLabel};
@@ -65,10 +66,17 @@ impl Kv for Node {
 
     writes_through_submit!();
 
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
+    crate::kv::lists_through_range!();
+
+    fn list_range(
+        &self,
+        bucket: Bucket,
+        range: ListRange,
+        options: ListOptions,
+    ) -> BoxFuture<'_, Result<RangePage, Error>> {
         match self.start_span(options.trace, "list", &bucket) {
-            None => Box::pin(self.list_with_metrics(bucket, options)),
-            Some(traced) => Box::pin(traced.run(self.list_with_metrics(bucket, options))),
+            None => Box::pin(self.list_with_metrics(bucket, range, options)),
+            Some(traced) => Box::pin(traced.run(self.list_with_metrics(bucket, range, options))),
         }
     }
 

@@ -1,23 +1,37 @@
-//! Key listing: validates the options and converts the coordinator's page into a client response.
+//! Key listing: validates the options, and converts the coordinator's page into a client response.
 
 use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
 
 use super::{Node, elements};
 use crate::datatypes::atomic::Register;
 use crate::datatypes::redis::paged;
-use crate::dynamo::coordinator::{ListPlan, PlannedGap, PlannedPage};
+use crate::dynamo::coordinator::{FoundKey, GroupPage, GroupRead, ListPlan, PlannedGap, time_left};
+use crate::kv::admin::BucketAdmin as _;
+use crate::kv::mergeable::tokens_of;
 use crate::kv::{
-    ETag, Error, ErrorCode, KeyGap, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, Outcome, ReplicaReport,
-    views,
+    ETag, Error, ErrorCode, KeyGap, KeyPage, KeyView, LIST_BYTES, ListOptions, Outcome, RangeKey, RangePage,
+    ReadOptions, ReplicaReport, SMALL_PAGE_BYTES, SiblingView, views,
 };
-use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
+use crate::protocol::causality::TokenKeys;
+use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, ObjectId, Trace};
+
+/// Number of keys of a page that are read or assembled at once.
+const CONCURRENT_READS: usize = 8;
 
 impl Node {
-    pub(super) async fn list_with_metrics(&self, bucket: Bucket, options: ListOptions) -> Result<KeyPage, Error> {
+    pub(super) async fn list_with_metrics(
+        &self,
+        bucket: Bucket,
+        range: ListRange,
+        options: ListOptions,
+    ) -> Result<RangePage, Error> {
         self.wait_while_paused().await;
         let (clock, lists) = (&self.inner.env.clock, &self.inner.metrics.lists);
         let began = clock.now();
-        let page = self.list_page(&bucket, options).await;
+        let page = list_range(self, &bucket, &range, options).await;
         match &page {
             Ok(_) => lists.pages.inc(),
             Err(_) => lists.failures.inc(),
@@ -27,96 +41,171 @@ impl Node {
     }
 
     pub(super) async fn list_page(&self, bucket: &Bucket, options: ListOptions) -> Result<KeyPage, Error> {
-        self.ensure_serving()?;
-        options.check()?;
-        if let Some(cache) = self.inner.cache.bucket(bucket) {
-            let advice = cache.backing().map(|backing| format!("; list {backing} instead")).unwrap_or_default();
-            let detail = format!("{bucket} is a cache bucket, whose keys cannot be listed{advice}");
-            return Err(Error::refused(ErrorCode::BadParameter, detail));
-        }
-        let (now, after) = (self.inner.peers.corrected_wall_time(), options.start_after(bucket)?);
-        let ListOptions { prefix, limit, values, r, timeout, trace, .. } = options;
-        let plan = ListPlan {
-            bucket: bucket.clone(),
-            prefix: prefix.clone(),
-            after,
-            keys: limit,
-            bytes: LIST_BYTES,
-            values,
-            r,
-            timeout,
-            trace: trace.map(|trace| trace.id),
-            now,
-        };
-        let PlannedPage { keys, mut upto, gaps, layout } = self.inner.coordinator.list(&plan).await?;
-        let roots: Vec<_> = keys.iter().map(|(_, found)| root_state(found.object.as_ref())).collect();
-        let view = |(key, found): (bytes::Bytes, crate::dynamo::coordinator::FoundKey)| {
-            let key = Key::new(key).map_err(|_| {
-                Error::new(
-                    ErrorCode::Internal,
-                    Outcome::Unknown,
-                    "a replica listed an invalid key; this is a bug, please report it",
-                )
-            })?;
-            let live = |object: &crate::protocol::causality::Object, now: Wall| {
-                let mut live = views(object, now);
-                live.retain(|sibling| sibling.value.is_some());
-                live
-            };
-            Ok(KeyView {
-                key,
-                etag: ETag { digest: found.digest, expired: found.expired as usize },
-                siblings: found.siblings,
-                values: found.object.filter(|_| values).map(|object| live(&object, now)),
-            })
-        };
-        let gap = |PlannedGap { partitions, silent }| KeyGap {
-            partitions: partitions.iter().map(|partition| partition.0).collect(),
-            replicas: silent.into_iter().map(|(node, state)| ReplicaReport { node, state: state.to_owned() }).collect(),
-        };
-        let mut keys = keys.into_iter().map(view).collect::<Result<_, Error>>()?;
-        if roots.iter().any(Option::is_some) {
-            upto = Box::pin(assemble_values(self, bucket, &mut keys, roots, timeout)).await?.or(upto);
-        }
-        Ok(KeyPage {
-            keys,
-            cursor: upto.map(|key| ListCursor::after(bucket, &prefix, &key)),
-            gaps: gaps.into_iter().map(gap).collect(),
-            layout,
-        })
+        list_range(self, bucket, &ListRange::default(), options).await.map(KeyPage::from)
     }
+}
+
+async fn list_range(node: &Node, bucket: &Bucket, range: &ListRange, options: ListOptions) -> Result<RangePage, Error> {
+    let token_keys = node.ensure_serving()?;
+    let after = range.resume_after(bucket, &options)?;
+    if let Some(cache) = node.inner.cache.bucket(bucket) {
+        let advice = cache.backing().map(|backing| format!("; list {backing} instead")).unwrap_or_default();
+        let detail = format!("{bucket} is a cache bucket, whose keys cannot be listed{advice}");
+        return Err(Error::refused(ErrorCode::BadParameter, detail));
+    }
+    let bytes = if range.has_small_pages(&options, node.group_by(bucket)) { SMALL_PAGE_BYTES } else { LIST_BYTES };
+    let ListOptions { prefix, limit, values, r, timeout, trace, .. } = options;
+    let plan = ListPlan {
+        bucket: bucket.clone(),
+        prefix,
+        after,
+        keys: limit,
+        bytes,
+        values,
+        r,
+        timeout,
+        trace: trace.map(|trace| trace.id),
+        now: node.inner.peers.corrected_wall_time(),
+    };
+    let builder = PageBuilder {
+        node,
+        plan: &plan,
+        range,
+        token_keys: &token_keys,
+        // Taken first: after a purge, a context of the older generation replaces nothing.
+        generation: node.newest_layout()?.settings(bucket).generation,
+        deadline: node.inner.env.clock.now() + timeout,
+        trace,
+    };
+    let coordinator = &node.inner.coordinator;
+    if let Some(GroupPage { keys, upto, layout }) = GroupRead::page(coordinator, &plan, range).await? {
+        node.inner.metrics.lists.keys.inc_by(keys.len() as u64);
+        return Ok(RangePage { layout, ..builder.build(keys, upto).await? });
+    }
+    let page = coordinator.list_keys(&plan, range, false).await?;
+    let keys = page.keys.into_iter().map(|(position, found)| (position, Some(found))).collect();
+    let gaps = page.gaps.into_iter().map(to_gap).collect();
+    Ok(RangePage { gaps, layout: page.layout, ..builder.build(keys, page.upto).await? })
+}
+
+fn to_gap(PlannedGap { partitions, silent }: PlannedGap) -> KeyGap {
+    KeyGap {
+        partitions: partitions.iter().map(|partition| partition.0).collect(),
+        replicas: silent.into_iter().map(|(node, state)| ReplicaReport { node, state: state.to_owned() }).collect(),
+    }
+}
+
+/// Turns listed keys into a page. Those on which the replicas differ, and large collections, need further reads.
+struct PageBuilder<'a> {
+    node: &'a Node,
+    plan: &'a ListPlan,
+    range: &'a ListRange,
+    token_keys: &'a TokenKeys,
+    generation: u64,
+    deadline: Mono,
+    trace: Option<Trace>,
+}
+
+impl PageBuilder<'_> {
+    /// Ends the page before `upto` if those reads take too many bytes or too long.
+    async fn build(&self, listed: Vec<(Bytes, Option<FoundKey>)>, mut upto: Option<Bytes>) -> Result<RangePage, Error> {
+        let mut keys = Vec::with_capacity(listed.len());
+        if listed.iter().all(|(_, found)| found.as_ref().is_some_and(|found| root_state(found).is_none())) {
+            for (position, found) in listed {
+                let id = self.id_at(position)?;
+                keys.extend(found.map(|found| self.describe(id, &found)));
+            }
+        } else {
+            let reads = listed.into_iter().map(|(position, found)| self.complete(position, found));
+            let mut reads = Box::pin(stream::iter(reads.collect::<Vec<_>>()).buffered(CONCURRENT_READS));
+            let mut bytes = 0;
+            while let Some(read) = reads.next().await {
+                let (position, key) = read?;
+                let values = key.iter().flat_map(|key| key.view.values.iter().flatten());
+                bytes += values.filter_map(|sibling| Some(sibling.value.as_ref()?.bytes.len())).sum::<usize>();
+                keys.extend(key);
+                if bytes >= self.plan.bytes || self.time_left() < self.plan.timeout / 4 {
+                    upto = Some(position);
+                    break;
+                }
+            }
+        }
+        let cursor = upto.map(|position| self.range.cursor_after(&self.plan.bucket, &self.plan.prefix, position));
+        Ok(RangePage { keys, cursor, ..RangePage::default() })
+    }
+
+    fn time_left(&self) -> Duration {
+        time_left(self.deadline, self.node.inner.env.clock.now())
+    }
+
+    fn id_at(&self, position: Bytes) -> Result<ObjectId, Error> {
+        let key = Key::new(self.range.key_at(position)).map_err(|_| {
+            let detail = "a replica listed an invalid key; this is a bug, please report it";
+            Error::new(ErrorCode::Internal, Outcome::Unknown, detail)
+        })?;
+        Ok(ObjectId::new(self.plan.bucket.clone(), key))
+    }
+
+    fn describe(&self, id: ObjectId, found: &FoundKey) -> RangeKey {
+        let object = found.object.as_ref().filter(|_| self.plan.values);
+        let context = object.and_then(|object| match object.is_register() {
+            false => Some(tokens_of(self.token_keys, &id, self.generation, object).0),
+            // The coordinator gives a version that is known to be chosen as the ETag.
+            true if found.digest == ETag::from(object.register_version()).digest => {
+                Some(Register::to_read(object).into_read().into_read_answer(Default::default(), None).context)
+            }
+            true => None,
+        });
+        let view = KeyView {
+            key: id.key,
+            etag: ETag { digest: found.digest, expired: found.expired as usize },
+            siblings: found.siblings,
+            values: object.map(|object| live(views(object, self.plan.now))),
+        };
+        RangeKey { view, context }
+    }
+
+    /// Returns a key after any further read that it needs, or `None` if that finds it deleted.
+    async fn complete(&self, position: Bytes, found: Option<FoundKey>) -> Result<(Bytes, Option<RangeKey>), Error> {
+        let id = self.id_at(position.clone())?;
+        let timeout = self.time_left().max(self.plan.timeout / 4);
+        let Some(found) = found else { return Ok((position, self.read(id, timeout).await?)) };
+        let mut key = self.describe(id.clone(), &found);
+        if let Some(state) = root_state(&found) {
+            let version = state.version;
+            let read = elements::assemble(self.node, &id, state.into_read(), timeout).await?;
+            if read.version != version {
+                key.view.etag = read.version.into();
+                key.context = None;
+            }
+            key.view.values = Some(read.into_read_answer(Default::default(), None).siblings);
+        }
+        Ok((position, Some(key).filter(|key| key.view.values.as_ref().is_none_or(|values| !values.is_empty()))))
+    }
+
+    /// Reads one key, which merges and repairs its copies.
+    async fn read(&self, id: ObjectId, timeout: Duration) -> Result<Option<RangeKey>, Error> {
+        let options = ReadOptions { r: self.plan.r, timeout, trace: self.trace, ..ReadOptions::default() };
+        let answer = self.node.read_store(id.clone(), options).await?;
+        let siblings = u32::try_from(answer.siblings.len()).unwrap_or(u32::MAX);
+        if siblings == 0 {
+            return Ok(None);
+        }
+        let context = answer.etag.filter(|_| self.plan.values).map(|_| answer.context);
+        // A linearizable key that was read from a minority has no ETag. This one matches no condition.
+        let etag = answer.etag.unwrap_or(ETag { digest: Digest([0; _]), expired: 0 });
+        let values = self.plan.values.then(|| live(answer.siblings));
+        Ok(Some(RangeKey { view: KeyView { key: id.key, etag, siblings, values }, context }))
+    }
+}
+
+fn live(mut siblings: Vec<SiblingView>) -> Vec<SiblingView> {
+    siblings.retain(|sibling| sibling.value.is_some());
+    siblings
 }
 
 /// Returns the state of a listed key, if it holds a collection that has pages.
-fn root_state(object: Option<&crate::protocol::causality::Object>) -> Option<Register> {
-    let state = Register::to_read(object.filter(|object| object.is_register())?);
+fn root_state(found: &FoundKey) -> Option<Register> {
+    let state = Register::to_read(found.object.as_ref().filter(|object| object.is_register())?);
     state.entry.as_ref().and_then(paged::tree_of).map(|_| state)
-}
-
-/// Replaces the summaries of collections by their JSON. Returns the last key if the page has to end earlier.
-async fn assemble_values(
-    node: &Node,
-    bucket: &Bucket,
-    keys: &mut Vec<KeyView>,
-    roots: Vec<Option<Register>>,
-    timeout: Duration,
-) -> Result<Option<bytes::Bytes>, Error> {
-    let (clock, mut bytes) = (&node.inner.env.clock, 0);
-    let began = clock.now();
-    for (mut listed, root) in std::mem::take(keys).into_iter().zip(roots) {
-        let id = ObjectId::new(bucket.clone(), listed.key.clone());
-        if let Some(state) = root {
-            let version = state.version;
-            let read = elements::assemble(node, &id, state.into_read(), timeout).await?;
-            listed.etag = if read.version == version { listed.etag } else { read.version.into() };
-            listed.values = Some(read.into_read_answer(Default::default(), None).siblings);
-        }
-        let values = listed.values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
-        bytes += values.map(|value| value.bytes.len()).sum::<usize>();
-        keys.extend(Some(listed).filter(|listed| listed.values.as_ref().is_none_or(|values| !values.is_empty())));
-        if bytes >= LIST_BYTES || clock.now().since(began) > timeout / 2 {
-            return Ok(Some(id.key.as_bytes().clone()));
-        }
-    }
-    Ok(None)
 }

@@ -19,6 +19,7 @@ mod drain;
 mod elements;
 mod exclusion;
 mod faults;
+mod grouping;
 mod handle;
 mod health;
 mod hints;
@@ -327,6 +328,7 @@ impl Node {
         let broker = Broker::start(&env, &peers, &metrics);
         let gossip = Arc::new(gossiper.clone());
         coordinator.serve_relayed_writes();
+        coordinator.serve_ranges();
         coordinator.serve_expiring_writes();
         coordinator.serve_merkle_slices();
         let page_cache_bytes = node_options.resources.responses / 2;

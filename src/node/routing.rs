@@ -56,7 +56,11 @@ impl RoutingSource for Node {
         };
         let default_n = layout.spec().default_bucket.n_in(region);
         let buckets = layout.spec().buckets.iter().map(|(name, bucket)| (name.to_string(), bucket.n_in(region)));
+        let delimiters = snapshot.newest().spec().buckets.iter();
+        let delimiters =
+            delimiters.filter_map(|(name, bucket)| Some((name.to_string(), bucket.delimiter()?.to_string())));
         Ok(RoutingTable {
+            group_by: delimiters.collect(),
             cluster: layout.cluster().to_string(),
             region: region.clone(),
             member: member_id(layout, snapshot.me),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Node;
 use crate::kv::admin::BucketSpec;
 use crate::kv::{Error, ErrorCode};
+use crate::protocol::quorum::Level;
 use crate::protocol::ring::Layout;
 use crate::protocol::types::Bucket;
 
@@ -33,7 +34,7 @@ impl Node {
         let deadline = clock.now() + timeout / 2;
         loop {
             let checked = match self.check_members_support(&setting, FIRST_RELEASE, layout) {
-                Ok(()) if mode.is_some() => self.check_no_stored_data(bucket, &has_data, timeout / 2).await,
+                Ok(()) if mode.is_some() => self.check_no_stored_data(bucket, &has_data, Level::One, timeout / 2).await,
                 checked => checked,
             };
             match checked {

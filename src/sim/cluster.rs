@@ -683,7 +683,7 @@ impl ClientLink {
 
 #[deny(clippy::missing_trait_methods)]
 impl Kv for ClientLink {
-    forward!([this => this.kv, with_latency] get, put, put_until, delete, submit, list, changes, transact);
+    forward!([this => this.kv, with_latency] get, put, put_until, delete, submit, list, list_range, changes, transact);
     forward!([this => this.kv, with_latency] elements, append_elements, bucket_defaults, configure_bucket, ensure_bucket);
 
     // Calls through these two would have no latency, and would not wait while the process is paused.

@@ -172,3 +172,29 @@ async fn client_pagination_matches_the_store() {
     let error = client.list(bucket, ListOptions { limit: 0, ..ListOptions::default() }).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::BadParameter);
 }
+
+#[tokio::test]
+async fn ranges_have_bounds_and_a_direction_in_pages_and_streams() {
+    let server = Server::with(&[b"a", b"b", b"b\0", b"c", b"d"]).await;
+    let page = async |query: &str| serde_json::from_slice::<Value>(&server.get(query).await.body).unwrap();
+    assert_eq!(names(&page("?start=b%00&end=d").await["keys"]), ["b\0", "c"]);
+    assert_eq!(names(&page("?start_b64=Yg&end_b64=Yw&reverse=1").await["keys"]), ["b\0", "b"]);
+    assert_eq!(names(&page("?start=b&end=b").await["keys"]), [""; 0]);
+    let lines = server.lines("?reverse=true&end=d&limit=2&values=1").await;
+    assert_eq!(names(&json!(lines[..2])), ["c", "b\0"]);
+    assert!(lines[0]["context"].is_string() && page("").await["keys"][0].get("context").is_none());
+    let cursor = lines[2]["trailer"]["cursor"].as_str().unwrap();
+    assert_eq!(names(&page(&format!("?reverse=true&cursor={cursor}")).await["keys"]), ["b", "a"]);
+
+    let refusals = [
+        (format!("?cursor={cursor}"), "direction"),
+        ("?start=c&end=b&reverse=1".to_owned(), "start is the lower bound"),
+        ("?end=a+b".to_owned(), "a + in end"),
+        ("?start=a&start_b64=YQ".to_owned(), "given twice"),
+        (format!("?start={}", "k".repeat(1025)), "at most 1024 bytes"),
+    ];
+    for (query, cause) in refusals {
+        let problem = page(&query).await;
+        assert!(problem["status"] == 400 && problem["detail"].as_str().unwrap().contains(cause), "{problem}");
+    }
+}

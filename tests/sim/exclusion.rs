@@ -38,8 +38,7 @@ fn records_in_us(cluster: &Cluster) -> usize {
 
 #[test]
 fn no_write_reaches_a_region_once_an_empty_bucket_excludes_it() {
-    for (seed, down) in scenario_seeds(1).into_iter().flat_map(|seed| [None, Some(1), Some(4)].map(|down| (seed, down)))
-    {
+    for (seed, down) in scenario_seeds(1).flat_map(|seed| [None, Some(1), Some(4)].map(|down| (seed, down))) {
         sim(seed, |time| async move {
             let cluster = start_cluster(time, Setup::new(seed, 6), place).await;
             kill_and_wait(&cluster, down.as_slice()).await;

@@ -45,6 +45,7 @@ mod operators;
 mod options;
 mod queues;
 mod random_faults;
+mod ranges;
 mod readiness;
 #[allow(dead_code, reason = "simulations open no socket")]
 #[path = "../support/redis.rs"]

@@ -52,8 +52,9 @@ pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
 async fn write_keys(client: &Client, bucket: &Bucket, args: ExportArgs) -> Result<(), Failure> {
     let failed = |error: Error| Failure::from_read_error(&error);
     let timeout = args.reach.timeout.max(ListOptions::default().timeout);
-    let view = client.bucket(bucket, timeout).await.map_err(failed)?;
-    let (r, settings) = (args.r.or(view.r.parse().ok()).unwrap_or(Level::Quorum), ExportedSettings::of(&view));
+    let details = client.bucket_details(bucket, timeout).await.map_err(failed)?;
+    let (r, settings) =
+        (args.r.or(details.view.r.parse().ok()).unwrap_or(Level::Quorum), ExportedSettings::of(&details));
     let prefix = args.prefix.unwrap_or_default().into();
     let mut pages =
         Pages::new(client, bucket.clone(), ListOptions { prefix, values: true, r, timeout, ..ListOptions::default() });

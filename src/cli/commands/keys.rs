@@ -14,18 +14,21 @@ use crate::cli::support::output::{Exit, Failure, OutputStyle, json, note, print,
 use crate::client::Client;
 use crate::kv::admin::BucketView;
 use crate::kv::wire::KeyDocument;
-use crate::kv::{GapsSeen, KeyGap, KeyView, ListOptions, MAX_PAGE_KEYS, Pages};
+use crate::kv::wire::range::RangeKeyDocument;
+use crate::kv::{GapsSeen, KeyGap, KeyView, ListOptions, ListRange, MAX_PAGE_KEYS, RangeKey};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::escape;
 
 pub(super) const KEYS: &str = "\
 Prints one key per line, in byte order, with control characters escaped; -o json is unambiguous and prints one JSON
 object per line. If too few replicas respond for some partitions, their keys are omitted, a note lists the partitions,
-and the exit code is 4.
+and the exit code is 4. A range within one group of a bucket with group_by has no gaps: it fails as a whole.
 
 Examples:
   quorate keys greetings
   quorate keys carts --prefix 'JP/' --limit 100
+  quorate keys chat/lobby/ --reverse --limit 20 --values  the last 20 keys with that prefix
+  quorate keys carts --start DE --end FR                  from DE up to, but not including, FR
   quorate keys carts --count
   quorate ls carts/JP/                                    the same as --prefix JP/
   quorate keys carts --values -o json                     each key with its siblings' values
@@ -43,6 +46,15 @@ pub(super) struct KeysArgs {
     /// List only keys with this prefix.
     #[arg(long, value_name = "PREFIX", default_value = "", requires = "bucket")]
     prefix: String,
+    /// List only this key and those above it, also with --reverse.
+    #[arg(long, value_name = "KEY", requires = "bucket")]
+    start: Option<String>,
+    /// List only the keys below this one, also with --reverse.
+    #[arg(long, value_name = "KEY", requires = "bucket")]
+    end: Option<String>,
+    /// List the highest key first.
+    #[arg(long, requires = "bucket")]
+    reverse: bool,
     /// Maximum number of keys. Default: all.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
@@ -55,9 +67,9 @@ pub(super) struct KeysArgs {
     /// Write the exact bytes of each key to a pipe or file.
     #[arg(long)]
     raw: bool,
-    /// How many replicas must answer for each partition: a number, one, quorum, all.
-    #[arg(short, value_name = "R", default_value = "one")]
-    r: Level,
+    /// How many replicas must answer for each partition: a number, one, quorum, all. Default: the bucket's r within one group, and otherwise one.
+    #[arg(short, value_name = "R")]
+    r: Option<Level>,
     #[command(flatten)]
     reach: ConnectionArgs,
 }
@@ -69,29 +81,35 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
     let bucket = parse_bucket(bucket)?;
     let (mut left, mut count) = (args.limit.unwrap_or(u64::MAX), 0);
     let page_of = |left: u64| usize::try_from(left).unwrap_or(MAX_PAGE_KEYS).min(PAGE_SIZE);
-    let options = ListOptions {
+    let range = ListRange {
+        start: args.start.unwrap_or_default().into(),
+        end: args.end.map(Into::into),
+        reverse: args.reverse,
+    };
+    let mut options = ListOptions {
         prefix: format!("{prefix}{}", args.prefix).into(),
         limit: page_of(left),
-        cursor: None,
         values: args.values,
-        r: args.r,
         // A page takes longer than a single-key read, so allow at least the default list timeout.
         timeout: args.reach.timeout.max(ListOptions::default().timeout),
-        trace: None,
+        ..ListOptions::default()
     };
-    let mut pages = Pages::new(&client, bucket, options);
     let mut gaps = GapsSeen::default();
-    while left > 0
-        && let Some(page) = pages.next().await
-    {
+    while left > 0 {
+        let page = client.fetch_page(&bucket, &range, &options, args.r).await;
         let page = page.map_err(|error| Failure::from_read_error(&error))?;
-        count += page.keys.len();
-        if !args.count && !print_if_open(&render_page(&page.keys, args.reach.output, args.raw)?)? {
+        let listed = page.keys.len();
+        count += listed;
+        if !args.count && !print_if_open(&render_range(page.keys, args.reach.output, args.raw)?)? {
             return Ok(());
         }
         gaps.add(&page.gaps);
-        left = left.saturating_sub(page.keys.len() as u64);
-        pages.limit(page_of(left.max(1)));
+        left = left.saturating_sub(listed as u64);
+        options.limit = page_of(left);
+        options.cursor = page.cursor;
+        if options.cursor.is_none() {
+            break;
+        }
     }
     if gaps.count() == 0 {
         // An incomplete count is not printed, because it would look like a complete one.
@@ -120,20 +138,31 @@ async fn list_buckets(client: &Client, connection: &ConnectionArgs) -> Result<()
     print(list.buckets.iter().map(line).collect::<String>().as_bytes())
 }
 
+/// Like [`render_page`], with each key's context in JSON.
+fn render_range(keys: Vec<RangeKey>, output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
+    match output {
+        Some(Format::Json) => json_lines(keys.iter().map(RangeKeyDocument::from)),
+        _ => render_page(&keys.into_iter().map(|key| key.view).collect::<Vec<_>>(), output, raw),
+    }
+}
+
+fn json_lines(documents: impl Iterator<Item = impl serde::Serialize>) -> Result<Vec<u8>, Failure> {
+    let mut text = Vec::new();
+    for document in documents {
+        serde_json::to_writer(&mut text, &document)
+            .map_err(|error| Failure::new(Exit::Failed, format!("cannot encode the key as JSON: {error}"), ""))?;
+        text.push(b'\n');
+    }
+    Ok(text)
+}
+
 /// Formats one page of keys for stdout.
 pub(super) fn render_page(keys: &[KeyView], output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
     let mut text = Vec::new();
     let is_terminal = std::io::stdout().is_terminal();
     let show: fn(&[u8]) -> String = if is_terminal { preview } else { escaped };
     match output {
-        Some(Format::Json) => {
-            for key in keys {
-                serde_json::to_writer(&mut text, &KeyDocument::from(key)).map_err(|error| {
-                    Failure::new(Exit::Failed, format!("cannot encode the key as JSON: {error}"), "")
-                })?;
-                text.push(b'\n');
-            }
-        }
+        Some(Format::Json) => return json_lines(keys.iter().map(KeyDocument::from)),
         Some(format) if !keys.is_empty() => {
             let row = |key: &KeyView| {
                 let mut row = vec![Cell::new(show(key.key.as_bytes())), Cell::new(key.siblings)];

@@ -9,6 +9,7 @@ use reqwest::Url;
 use super::member::Member;
 use crate::kv::admin::{RoutingMember, RoutingTable};
 use crate::protocol::ring::Grid;
+use crate::protocol::ring::grouping::{Delimiter, group_token};
 use crate::protocol::types::ObjectId;
 
 /// Number of members that one call tries before the configured endpoints.
@@ -90,7 +91,10 @@ impl Topology {
     pub(super) fn choose(&self, id: Option<&ObjectId>) -> Vec<Arc<Member>> {
         let owners = id.into_iter().flat_map(|id| {
             let n = self.table.buckets.get(id.bucket.as_str()).unwrap_or(&self.table.default_n);
-            self.table.partitions[self.grid.partition(id.token()).0 as usize].iter().take(usize::from(*n))
+            let delimiter = self.table.group_by.get(id.bucket.as_str()).and_then(|text| Delimiter::parse(text));
+            self.table.partitions[self.grid.partition(group_token(&id.bucket, &id.key, delimiter)).0 as usize]
+                .iter()
+                .take(usize::from(*n))
         });
         let order = owners.map(|owner| usize::from(*owner)).chain(self.source).chain(0..self.members.len());
         let mut chosen = Vec::new();

@@ -274,14 +274,7 @@ impl Coordinator {
         deadline: Mono,
     ) -> Result<Result<(CoordinatedRead, bool), Epoch>, Error> {
         let up = self.inner.peers.up();
-        // During a layout change, prefer nodes that are owners in every live layout: their copies count in each.
-        let apart = |store| match located.route.live.len() {
-            1 => 0,
-            _ => requirements.hold.groups().iter().filter(|group| !group.members.contains(&store)).count(),
-        };
-        let distances = self.inner.peers.distances();
-        let far = |store| (apart(store), distances.of(store), spread(located, &distances, store));
-        let candidates = order_read_candidates(self.inner.me, &located.route.stores, |store| up.rank(store), far);
+        let candidates = nearest_replicas(self, located, &requirements.hold);
         // The local replica is the nearest, unless its disk is slow. It then also lacks recent writes.
         let own = Some(self.inner.me).filter(|me| up.degradation(*me) != Some(Cause::SlowDisk));
         let ReadRequirements { votes, hold, repair, floor } = requirements;
@@ -336,6 +329,19 @@ impl Coordinator {
         }
         answer
     }
+}
+
+/// Returns an object's replicas in the order in which a read asks them.
+pub(super) fn nearest_replicas(coordinator: &Coordinator, located: &ObjectRoute, hold: &Requirement) -> Vec<StoreId> {
+    let up = coordinator.inner.peers.up();
+    // During a layout change, prefer nodes that are owners in every live layout: their copies count in each.
+    let apart = |store| match located.route.live.len() {
+        1 => 0,
+        _ => hold.groups().iter().filter(|group| !group.members.contains(&store)).count(),
+    };
+    let distances = coordinator.inner.peers.distances();
+    let far = |store| (apart(store), distances.of(store), spread(located, &distances, store));
+    order_read_candidates(coordinator.inner.me, &located.route.stores, |store| up.rank(store), far)
 }
 
 /// Orders replicas for a read: by rank, then nearest first, then by store ID, wrapping around from this node's.

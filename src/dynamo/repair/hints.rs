@@ -436,7 +436,7 @@ impl Hints {
             return false;
         };
         let newest = snapshot.newest();
-        let partition = newest.partition(id.token());
+        let partition = newest.partition_of(&id.bucket, &id.key);
         generation < newest.settings(&id.bucket).generation
             || layouts_owning(&snapshot, partition, &id, target).is_empty()
     }

@@ -11,6 +11,7 @@
 
 mod deferred;
 mod next_keys;
+mod range;
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -19,7 +20,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
 
 pub(super) use self::next_keys::NextKeys;
-use super::class::{bucket_prefix, prefix_end};
+use self::range::RangeQuery;
+use super::class::bucket_prefix;
 use super::index::{ListVisibility, index_visibility};
 use super::place::Place;
 use super::shard::{Op, Shard};
@@ -27,7 +29,7 @@ use super::{Replica, ReplicaError};
 use crate::platform::storage::Keyspace;
 use crate::protocol::causality::{decode_object, digest_of_record};
 use crate::protocol::quorum::list::{Merge, MergeStep};
-use crate::protocol::types::{Bucket, Digest, Mono, PartitionId, Wall};
+use crate::protocol::types::{Bucket, Digest, ListRange, Mono, PartitionId, Wall};
 
 /// Maximum index entries scanned per storage job. Small in tests, so that a listing takes several jobs.
 const SCANNED: usize = if cfg!(test) { 64 } else { 2048 };
@@ -110,6 +112,18 @@ impl Replica {
         wanted: &LocalListQuery,
         deadline: Mono,
     ) -> Result<Listing, ReplicaError> {
+        self.list_range(partitions, wanted, &ListRange::default(), deadline).await
+    }
+
+    /// Like [`Self::list`], within `range`. The query's `after` and the listed keys are positions in it.
+    pub(crate) async fn list_range(
+        &self,
+        partitions: &[PartitionId],
+        wanted: &LocalListQuery,
+        range: &ListRange,
+        deadline: Mono,
+    ) -> Result<Listing, ReplicaError> {
+        let wanted = &RangeQuery { query: wanted.clone(), range: range.clone() };
         let mut listing = Listing::default();
         let (mut merge, mut streams) = (Merge::<LocalListEntry>::default(), Vec::with_capacity(partitions.len()));
         for &partition in partitions {
@@ -118,7 +132,7 @@ impl Replica {
                 None => streams.push(partition),
             }
         }
-        let end = self.inner.next_keys.narrow(&mut streams, wanted);
+        let end = range.is_plain().then(|| self.inner.next_keys.narrow(&mut streams, wanted)).flatten();
         streams.iter().for_each(|_| _ = merge.open(wanted.after.clone()));
         let likely = wanted.keys.div_ceil(streams.len().max(1));
         let piece = (likely + 2 * likely.isqrt() + 1).min(wanted.keys.max(1));
@@ -149,7 +163,8 @@ impl Replica {
                     };
                     let requested = wants.into_iter().map(chunk_request).collect();
                     let records = wanted.records && loaded_bytes < wanted.bytes;
-                    let query = LocalListQuery { records, ..wanted.clone() };
+                    let mut query = wanted.clone();
+                    query.query.records = records;
                     for (at, read) in self.read_list_chunks(requested, &query, (piece, end.as_ref())).await? {
                         match read {
                             Ok((keys, whole)) => {
@@ -183,7 +198,7 @@ impl Replica {
     }
 
     /// Returns an error if the partition is unsynced or has a quarantined key in the requested range.
-    fn cannot_list(&self, partition: PartitionId, wanted: &LocalListQuery) -> Option<ReplicaError> {
+    fn cannot_list(&self, partition: PartitionId, wanted: &RangeQuery) -> Option<ReplicaError> {
         let health = &self.inner.health;
         if !self.inner.identity.may_vote() || !health.is_synced(partition) {
             return Some(ReplicaError::Syncing);
@@ -193,7 +208,8 @@ impl Replica {
         }
         let prefix = query_prefix(partition, wanted);
         let damaged = health.quarantined().into_iter().any(|(_, stored)| {
-            stored.starts_with(&prefix) && stored.get(prefix.len() - wanted.prefix.len()..) > Some(&wanted.after[..])
+            let key = stored.starts_with(&prefix).then(|| stored.slice(prefix.len() - wanted.prefix.len()..));
+            key.is_some_and(|key| wanted.range.contains(&key) && wanted.range.position_of(key) > wanted.after)
         });
         damaged.then_some(ReplicaError::Damaged)
     }
@@ -203,7 +219,7 @@ impl Replica {
     async fn read_list_chunks(
         &self,
         requested: Vec<(usize, PartitionId, Bytes)>,
-        wanted: &LocalListQuery,
+        wanted: &RangeQuery,
         (max, end): (usize, Option<&Bytes>),
     ) -> Result<ListChunks, ReplicaError> {
         let threads = self.inner.queues.len();
@@ -229,7 +245,7 @@ impl Replica {
 }
 
 /// Returns the storage key prefix that a query covers in a partition.
-fn query_prefix(partition: PartitionId, wanted: &LocalListQuery) -> Bytes {
+fn query_prefix(partition: PartitionId, wanted: &RangeQuery) -> Bytes {
     let front = bucket_prefix(partition, &wanted.bucket);
     let mut prefix = BytesMut::with_capacity(front.len() + 8 + wanted.prefix.len());
     prefix.put_slice(&front);
@@ -254,7 +270,7 @@ impl Shard {
     fn read_list_chunks(
         &self,
         requested: Vec<(usize, PartitionId, Bytes)>,
-        wanted: &LocalListQuery,
+        wanted: &RangeQuery,
         limits: (usize, Option<&Bytes>),
     ) -> ListChunks {
         let mut budget = JobBudget { entries: SCANNED, bytes: BYTES };
@@ -273,25 +289,29 @@ impl Shard {
         &self,
         partition: PartitionId,
         behind: &Bytes,
-        wanted: &LocalListQuery,
+        wanted: &RangeQuery,
         (max, last_key): (usize, Option<&Bytes>),
         budget: &mut JobBudget,
     ) -> Result<ListChunk, ReplicaError> {
         let prefix = query_prefix(partition, wanted);
         let head = prefix.len() - wanted.prefix.len();
-        let last = [&prefix[..head], &behind[..]].concat();
-        let from = if *behind < wanted.prefix { Included(&prefix[..]) } else { Excluded(&last[..]) };
-        let end = prefix_end(&prefix);
-        let to = end.as_deref().map_or(Unbounded, Excluded);
+        let (from, to) = wanted.stored_bounds(&prefix, behind);
+        let (from, to) = (Included(&from[..]), to.as_deref().map_or(Unbounded, Excluded));
+        let entries = match wanted.range.reverse {
+            false => self.storage.scan(Keyspace::Index, from, to),
+            true => self.storage.scan_reverse(Keyspace::Index, from, to),
+        };
         let (mut keys, mut passed) = (Vec::with_capacity(max.min(SCANNED)), Vec::new());
         let remember = |passed: &[Bytes], is_complete| {
-            self.next_keys.record((partition, prefix.clone()), (wanted, behind), passed, is_complete);
+            if wanted.range.is_plain() {
+                self.next_keys.record((partition, prefix.clone()), (wanted, behind), passed, is_complete);
+            }
         };
         // Charge for the seek.
         budget.entries = budget.entries.saturating_sub(8);
-        for (scanned, entry) in (1..).zip(self.storage.scan(Keyspace::Index, from, to)) {
+        for (scanned, entry) in (1..).zip(entries) {
             let (stored, entry) = entry.map_err(ReplicaError::from)?;
-            let key = stored.slice(head..);
+            let key = wanted.range.position_of(stored.slice(head..));
             passed.push(key.clone());
             if last_key.is_some_and(|last_key| key > last_key) {
                 remember(&passed, false);
@@ -316,7 +336,7 @@ impl Shard {
         partition: PartitionId,
         stored: &Bytes,
         entry: &[u8],
-        wanted: &LocalListQuery,
+        wanted: &RangeQuery,
         budget: &mut JobBudget,
     ) -> Result<Option<LocalListEntry>, ReplicaError> {
         if self.health.is_quarantined(stored) {
@@ -324,6 +344,9 @@ impl Shard {
         }
         match index_visibility(entry) {
             Some((_, ListVisibility::Dead)) if !wanted.dead => return Ok(None),
+            Some((digest, ListVisibility::Dead)) if !wanted.records => {
+                return Ok(Some(LocalListEntry { digest, siblings: 0, expired: 0, record: None }));
+            }
             Some((digest, ListVisibility::Lasts(siblings))) if !wanted.records => {
                 return Ok(Some(LocalListEntry { digest, siblings, expired: 0, record: None }));
             }

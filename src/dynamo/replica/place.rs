@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::protocol::merkle::leaf_of;
 use crate::protocol::ring::Grid;
+use crate::protocol::ring::grouping::{Delimiter, group_token};
 use crate::protocol::types::{Bucket, Key, ObjectId, PartitionId};
 
 /// An object's location in storage.
@@ -25,7 +26,9 @@ impl Place {
     #[must_use]
     pub fn of(grid: Grid, id: &ObjectId, generation: u64) -> Self {
         let token = id.token();
-        let partition = grid.partition(token);
+        // The leaf follows from the whole key, so that a large group does not fill one.
+        let group = Delimiter::of(generation).map(|delimiter| group_token(&id.bucket, &id.key, Some(delimiter)));
+        let partition = grid.partition(group.unwrap_or(token));
         let bucket = id.bucket.as_str().as_bytes();
         let mut stored = BytesMut::with_capacity(4 + 1 + bucket.len() + 8 + id.key.as_bytes().len());
         stored.put_u32(partition.0);

@@ -218,7 +218,8 @@ impl<'a> Batch<'a> {
             gc_epoch: if inner.env.buggify.breaks(bugs::VERSION_OMITS_EPOCH) { 0 } else { gc_epoch.0 },
             version_floor: match is_restored(located.snapshot.newest().cluster()) {
                 true => {
-                    Version::floor_after_restore(adopted.ballot, located.generation, inner.replica.max_clock_drift())
+                    let generation = located.snapshot.newest().settings(&self.id.bucket).generation_count();
+                    Version::floor_after_restore(adopted.ballot, generation, inner.replica.max_clock_drift())
                 }
                 false => 0,
             },

@@ -113,7 +113,7 @@ impl CacheBucket {
     /// Iterates over the replicas of a key in the backing bucket.
     pub(super) fn replicas(&self, key: &Key) -> impl Iterator<Item = StoreId> {
         let layout = self.layout();
-        let owners_of = |backing| layout.owner_stores(backing, layout.partition(Token::of(backing, key)));
+        let owners_of = |backing| layout.owner_stores(backing, layout.partition_of(backing, key));
         self.backing().map(owners_of).into_iter().flatten()
     }
 

@@ -16,20 +16,27 @@ use super::state::Cache;
 use crate::dynamo::peers::Caller;
 use crate::kv::keyspace::{KeyRange, Keys};
 use crate::kv::{Error, ErrorCode, MAX_PAGE_KEYS};
-use crate::protocol::types::Bucket;
+use crate::protocol::types::{Bucket, ListRange};
 
 /// Number of entries that a scan visits before it lets other tasks run.
 const ENTRIES_PER_YIELD: usize = 4096;
 
 impl Cache {
-    /// Returns one page of the keys that have a fresh value in this region.
-    pub(crate) async fn list(&self, bucket: &CacheBucket, range: &KeyRange, timeout: Duration) -> Result<Keys, Error> {
+    /// Returns one page of the keys that have a fresh value in this region, as positions in `bounds`.
+    pub(crate) async fn list(
+        &self,
+        bucket: &CacheBucket,
+        range: &KeyRange,
+        bounds: &ListRange,
+        timeout: Duration,
+    ) -> Result<Keys, Error> {
         let request = &ListCached {
             bucket: bucket.name.to_string(),
             namespace: bucket.namespace,
             prefix: range.prefix.clone(),
             after: range.after.clone(),
             limit: range.limit as u64,
+            range: Some(bounds.into()),
         };
         let members = bucket.layout().members().iter();
         let members = members.filter(|member| member.region == self.region);
@@ -38,7 +45,11 @@ impl Cache {
                 return Ok(self.list_here(request).await);
             }
             match self.peers.send(member.store, request, timeout).await {
-                Ok(reply) => Ok(reply),
+                Ok(reply) if reply.has_range || bounds.is_plain() => Ok(reply),
+                Ok(_) => {
+                    let detail = format!("{} runs a release without start, end and reverse; upgrade it", member.name);
+                    Err(Error::refused(ErrorCode::ReplicasFailed, detail))
+                }
                 Err(error) if error.is_refused() => Ok(ListCachedReply::default()),
                 Err(error) => {
                     let detail = format!("{} did not list its cached keys: {error}", member.name);
@@ -56,20 +67,24 @@ impl Cache {
     /// Returns this node's first keys in the range, including those that it knows to have no value.
     async fn list_here(&self, request: &ListCached) -> ListCachedReply {
         let Some(bucket) = Bucket::new(&request.bucket).ok().and_then(|name| self.bucket(&name)) else {
-            return ListCachedReply::default();
+            return ListCachedReply { has_range: true, ..ListCachedReply::default() };
         };
+        let range = request.range.clone().map(ListRange::from).unwrap_or_default();
         let limit = usize::try_from(request.limit).unwrap_or(usize::MAX).clamp(1, MAX_PAGE_KEYS);
         let (now, mut first, mut has_more) = (self.env.clock.now(), BTreeMap::new(), false);
         for (index, (key, entry)) in self.table.memory.iter().enumerate() {
             if (index + 1) % ENTRIES_PER_YIELD == 0 {
                 tokio::task::yield_now().await;
             }
-            let is_in_range = key.1.starts_with(&request.prefix) && *key.1 > *request.after;
+            let is_in_range = key.1.starts_with(&request.prefix) && range.contains(&key.1);
             if key.0 != request.namespace || !is_in_range || !bucket.is_owner(entry.partition) {
                 continue;
             }
-            if !has_more || first.last_key_value().is_some_and(|(last, _)| key.1 < *last) {
-                first.insert(key.1, entry);
+            let position = range.position_of(key.1.into());
+            if position > request.after
+                && (!has_more || first.last_key_value().is_some_and(|(last, _)| position < *last))
+            {
+                first.insert(position, entry);
             }
             if first.len() > limit {
                 first.pop_last();
@@ -77,11 +92,11 @@ impl Cache {
             }
         }
         let keys = first.into_iter().map(|(key, entry)| CachedKey {
-            key: key.into(),
+            key,
             version: entry.record.version,
             has_value: entry.record.value.is_some() && entry.is_fresh(now),
         });
-        ListCachedReply { keys: keys.collect(), has_more }
+        ListCachedReply { keys: keys.collect(), has_more, has_range: true }
     }
 }
 
@@ -107,7 +122,7 @@ mod tests {
 
     fn reply(keys: &[(&'static str, u64, bool)], has_more: bool) -> ListCachedReply {
         let keys = keys.iter().map(|&(key, version, has_value)| CachedKey { key: key.into(), version, has_value });
-        ListCachedReply { keys: keys.collect(), has_more }
+        ListCachedReply { keys: keys.collect(), has_more, has_range: true }
     }
 
     #[test]

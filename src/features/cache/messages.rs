@@ -7,6 +7,7 @@ use prost::{Enumeration, Message};
 
 use crate::features::atomic::messages::{OperationReply, WireOperation};
 use crate::platform::transport::messages::extension::{Extension, forwarded_writes};
+use crate::platform::transport::messages::lists::WireRange;
 use crate::protocol::types::StoreId;
 
 pub(crate) fn store_to_wire(store: StoreId) -> Vec<u8> {
@@ -343,6 +344,9 @@ pub(crate) struct ListCached {
     pub(crate) after: Bytes,
     #[prost(uint64, tag = "5")]
     pub(crate) limit: u64,
+    /// `after` and the reply's keys are positions in this range.
+    #[prost(message, optional, tag = "6")]
+    pub(crate) range: Option<WireRange>,
 }
 
 impl Extension for ListCached {
@@ -357,6 +361,9 @@ pub(crate) struct ListCachedReply {
     pub(crate) keys: Vec<CachedKey>,
     #[prost(bool, tag = "2")]
     pub(crate) has_more: bool,
+    /// Whether the receiver kept to the range, which releases before 0.5.0 ignore.
+    #[prost(bool, tag = "3")]
+    pub(crate) has_range: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

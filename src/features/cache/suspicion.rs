@@ -45,7 +45,7 @@ impl Suspicion {
         let mut exposure =
             Exposure { token, moved_in: owners_moved_in, senders: Senders::AnyMember, layout: layout.version() };
         if let Some(store) = bucket.backing() {
-            let partition = key.map(|key| layout.partition(Token::of(store, key)));
+            let partition = key.map(|key| layout.partition_of(store, key));
             let moves = &bucket.backing_moves;
             exposure.moved_in = owners_moved_in.max(partition.map_or_else(|| moves.latest(), |at| moves.of(at)));
             exposure.senders = self.announcers(bucket, store, partition).map_or(Senders::AnyMember, Senders::Replicas);

@@ -135,7 +135,7 @@ impl PageBuilder<'_> {
         };
         // A listing repairs nothing, so a tombstone in it may yet be lost with its only replica.
         let keeps_disputed = !self.feeds.env.buggify.breaks(bugs::FEED_SCAN_TRUSTS_TOMBSTONE);
-        let page = self.feeds.proposer.coordinator().list_keys(&plan, keeps_disputed).await?;
+        let page = self.feeds.proposer.coordinator().list_keys(&plan, &Default::default(), keeps_disputed).await?;
         if !page.gaps.is_empty() {
             return Err(self.unavailable(false));
         }

@@ -14,7 +14,7 @@ use crate::platform::env::{Buggify, bugs};
 use crate::platform::transport::messages::changes::{LogPage, LogPosition, LogStatus};
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::live::replicas_of;
-use crate::protocol::types::{Bucket, Key, PartitionId, StoreId, Token};
+use crate::protocol::types::{Bucket, Key, PartitionId, StoreId};
 
 /// The cause of an expired cursor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -113,7 +113,7 @@ impl<'a> Round<'a> {
             round.has_layout_mismatch |= is_ahead || page.status() == LogStatus::UnknownFeed;
             let page = Some(page).filter(|page| page.status() == LogStatus::Read && !is_ahead);
             let is_deferred = |key: &Bytes| {
-                let partition = |key| newest.partition(Token::of(placement.bucket, &key));
+                let partition = |key| newest.partition_of(placement.bucket, &key);
                 placement.snapshot.chain.live().len() > 1
                     && !buggify.breaks(bugs::FEED_READS_NEW_OWNER_EARLY)
                     && Key::new(key.clone()).is_ok_and(|key| placement.is_deferred(store, partition(key)))

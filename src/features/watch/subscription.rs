@@ -16,7 +16,7 @@ use super::pending::{PendingKeys, Report};
 use super::state::Watches;
 use crate::protocol::ring::Layout;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Bucket, Key, StoreId, Token};
+use crate::protocol::types::{Bucket, Key, StoreId};
 
 /// Time for which a key waits for the reports of its other owners, besides the time for which they collect a batch.
 const REPORT_WAIT: Duration = Duration::from_millis(10);
@@ -106,7 +106,7 @@ impl Merged {
     /// Returns the key's owners in the region of `member` that report changes, or `None` if it is not an owner.
     /// Waiting for other regions would delay every invalidation by their distance.
     fn group_of(&self, layout: &Layout, key: &Bytes, member: StoreId) -> Option<Vec<StoreId>> {
-        let partition = layout.partition(Token::of(&self.bucket, &Key::new(key.clone()).ok()?));
+        let partition = layout.partition_of(&self.bucket, &Key::new(key.clone()).ok()?);
         let index = layout.member_by_store(member)?;
         let mut regions = layout.owners(partition, layout.settings(&self.bucket));
         let (_, owners) = regions.find(|(_, owners)| owners.contains(&index))?;

@@ -14,7 +14,7 @@ use super::messages::{ChangedKeys, EndPoll, PollKeys};
 use super::state::Watches;
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Bucket, Key, StoreId, Token};
+use crate::protocol::types::{Bucket, Key, StoreId};
 
 /// Time for which a member is still polled after the last wait for one of its keys. The next wait then needs no reset.
 const IDLE_TIME: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ pub(super) struct Waiters {
 }
 
 struct AwaitedKey {
-    token: Token,
+    key: Key,
     hash: u32,
     changes: watch::Sender<()>,
 }
@@ -72,29 +72,29 @@ impl Waiters {
 
 impl AwaitedKeys {
     fn add(&self, key: &Key) -> watch::Receiver<()> {
-        let token = Token::of(&self.bucket, key);
         let mut keys = self.keys.lock();
         if let Some(awaited) = keys.get(key.as_bytes()) {
             return awaited.changes.subscribe();
         }
         let (changes, receiver) = watch::channel(());
-        keys.insert(key.as_bytes().clone(), AwaitedKey { token, hash: hash_key(key.as_bytes()), changes });
+        keys.insert(key.as_bytes().clone(), AwaitedKey { key: key.clone(), hash: hash_key(key.as_bytes()), changes });
         drop(keys);
         if let Some(snapshot) = self.layouts.snapshot() {
             let added = self.added.lock();
-            self.owners(&snapshot, token).filter_map(|owner| added.get(&owner)).for_each(|link| link.notify_one());
+            self.owners(&snapshot, key).filter_map(|owner| added.get(&owner)).for_each(|link| link.notify_one());
         }
         receiver
     }
 
     /// Iterates over a key's owners in all live layouts.
-    fn owners(&self, snapshot: &LayoutSnapshot, token: Token) -> impl Iterator<Item = StoreId> {
-        snapshot.chain.live().iter().flat_map(move |layout| layout.owner_stores(&self.bucket, layout.partition(token)))
+    fn owners(&self, snapshot: &LayoutSnapshot, key: &Key) -> impl Iterator<Item = StoreId> {
+        let partition = snapshot.newest().partition_of(&self.bucket, key);
+        snapshot.chain.live().iter().flat_map(move |layout| layout.owner_stores(&self.bucket, partition))
     }
 
     fn for_each_key_of(&self, member: StoreId, visit: impl FnMut(&AwaitedKey)) {
         let Some(snapshot) = self.layouts.snapshot() else { return };
-        let is_owned = |key: &&AwaitedKey| self.owners(&snapshot, key.token).any(|owner| owner == member);
+        let is_owned = |key: &&AwaitedKey| self.owners(&snapshot, &key.key).any(|owner| owner == member);
         self.keys.lock().values().filter(is_owned).for_each(visit);
     }
 

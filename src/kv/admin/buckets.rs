@@ -18,6 +18,7 @@ use crate::protocol::causality::BlindWrites;
 use crate::protocol::causality::mergeable::DataType;
 use crate::protocol::quorum::{Level, LevelError};
 use crate::protocol::ring::buckets::BucketLayoutSpec;
+use crate::protocol::ring::grouping::Delimiter;
 use crate::protocol::ring::{BucketKind, BucketSettings, Mode, Role};
 use crate::protocol::types::{Bucket, json, parse};
 
@@ -168,6 +169,9 @@ pub struct BucketDetails {
     /// Whether only the regions in `regions` have replicas. Absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_listed_regions: bool,
+    /// The character up to which keys must agree to share a partition. Absent if the bucket has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group_by: Option<String>,
     /// The replicas that the settings amount to. Absent if the node runs release 0.4.0 or older.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
@@ -183,6 +187,7 @@ impl BucketDetails {
             max_clock_drift: drift.map(|drift| format!("{}ms", drift.as_micros().div_ceil(1_000))),
             changes: bucket.is_some_and(|bucket| admin.has_change_feed(bucket)),
             only_listed_regions: view.n == 0 && !view.regions.is_empty(),
+            group_by: bucket.and_then(|bucket| admin.group_by(bucket)).map(String::from),
             placement: bucket.and_then(|bucket| admin.placement(bucket)),
             view,
         }
@@ -240,8 +245,8 @@ impl From<Buckets> for BucketList {
 }
 
 /// The complete desired settings of a bucket. Omitted settings revert to the cluster default, except mode, role,
-/// changes and `only_listed_regions`, which are kept. Read-only fields are ignored, so a response can be edited and sent
-/// back.
+/// changes, `group_by` and `only_listed_regions`, which are kept. Read-only fields are ignored, so a response can be
+/// edited and sent back.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "BucketWish")]
@@ -258,6 +263,9 @@ pub struct BucketSpec {
     /// `store` or `cache`.
     #[schemars(extend("enum" = ["store", "cache", null]))]
     pub role: Option<String>,
+    /// Store only: one character, such as `/`. Keys that agree up to its first occurrence share a partition. Fixed at
+    /// creation.
+    pub group_by: Option<String>,
     /// Default read consistency level, as a name or a number.
     pub r: Option<LevelValue>,
     /// Default write consistency level, as a name or a number.
@@ -400,6 +408,23 @@ impl BucketSpec {
         }
     }
 
+    /// Returns the requested delimiter, given the bucket's current settings.
+    pub(crate) fn delimiter(&self, now: &BucketSettings) -> Result<Option<Delimiter>, Error> {
+        let invalid =
+            |text| bad_parameter(format!("group_by must be one printable ASCII character, such as /, got {text:?}"));
+        let named = self.group_by.as_deref().map(|text| Delimiter::parse(text).ok_or_else(|| invalid(text)));
+        let delimiter = named.transpose()?.or(now.delimiter());
+        if delimiter.is_some() && self.kind(now)?.is_cache() {
+            return Err(bad_parameter("a cache cannot have group_by; set it on the store bucket behind the cache"));
+        }
+        if delimiter != now.delimiter() && now.is_configured() {
+            return Err(bad_parameter(
+                "group_by is fixed when a bucket is created; create another bucket, or delete this one first",
+            ));
+        }
+        Ok(delimiter)
+    }
+
     /// Returns a setting that this request would add to the bucket and that releases before 0.3.0 lack.
     pub(crate) fn newer_setting(&self, now: &BucketSettings) -> Result<Option<String>, Error> {
         let mode = self.kind(now)?.special_mode().filter(|_| !now.is_configured());
@@ -475,7 +500,7 @@ impl BucketView {
             max_object: rules.max_object,
             sloppy: rules.sloppy,
             defaults: unset.into_iter().filter(|(_, unset)| *unset).map(|(name, _)| name.to_owned()).collect(),
-            generation: chained.generation,
+            generation: chained.generation_count(),
             ..Self::default()
         }
     }
@@ -526,6 +551,10 @@ pub trait BucketAdmin: Send + Sync {
     }
     /// Returns the replicas that a bucket has. Does not block.
     fn placement(&self, _bucket: &Bucket) -> Option<Placement> {
+        None
+    }
+    /// Returns the bucket's `group_by`. Does not block.
+    fn group_by(&self, _bucket: &Bucket) -> Option<char> {
         None
     }
     /// Returns whether the bucket has `mode=linearizable`. Does not block.

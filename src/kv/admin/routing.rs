@@ -58,6 +58,10 @@ pub struct RoutingTable {
     pub default_n: u8,
     /// N in this region for each bucket that differs from `default_n` and on which the caller has a right.
     pub buckets: BTreeMap<String, u8>,
+    /// The delimiter of each bucket that has one and on which the caller has a right. The partition of its keys follows
+    /// from the part before the first delimiter.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub group_by: BTreeMap<String, String>,
 }
 
 /// A member in a [`RoutingTable`].

@@ -85,7 +85,7 @@ pub trait NodeView:
 /// Placement of an object.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Owners {
-    /// Ring token, as 16 hexadecimal digits.
+    /// Ring token, as 16 hexadecimal digits. In a bucket with `group_by`, it is that of the key's group.
     pub token: String,
     /// Partition number.
     pub partition: u32,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::kv::{Error, ErrorCode, Lifetime, ListCursor, ListOptions, ReadAnswer, ReadOptions, Value};
+use crate::kv::{Error, ErrorCode, Lifetime, ListCursor, ListOptions, ListRange, ReadAnswer, ReadOptions, Value};
 use crate::platform::env::{BoxFuture, Env};
 use crate::protocol::types::{Bucket, ObjectId, StoreId};
 
@@ -128,7 +128,13 @@ pub trait CacheKv: Send + Sync {
     /// Lists a page of the keys that have a fresh value in this region, and returns the cursor of the next. Of `options`, it
     /// uses the prefix, cursor, limit and timeout.
     #[doc(hidden)]
-    fn cached_keys(&self, bucket: Bucket, _: ListOptions) -> BoxFuture<'_, Result<CachedKeys, Error>> {
+    fn cached_keys(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<CachedKeys, Error>> {
+        self.cached_range(bucket, ListRange::default(), options)
+    }
+
+    /// Like `cached_keys`, between bounds or in reverse.
+    #[doc(hidden)]
+    fn cached_range(&self, bucket: Bucket, _: ListRange, _: ListOptions) -> BoxFuture<'_, Result<CachedKeys, Error>> {
         let detail = format!("the cached keys of {bucket} can be listed only by a node");
         Box::pin(std::future::ready(Err(Error::refused(ErrorCode::BadParameter, detail))))
     }

@@ -7,6 +7,7 @@ mod failures;
 mod lock;
 mod mergeable;
 mod options;
+mod range;
 mod transaction;
 mod watch;
 
@@ -24,6 +25,7 @@ pub use error::{BoxError, HandleError};
 use failures::LoadFailures;
 pub use lock::LockGuard;
 use options::{DefaultsCache, Overrides};
+pub use range::{Scan, ScanEntry};
 pub use transaction::Transaction;
 
 use super::cache::{DEFAULT_MAX_WAIT, LoadError, Waiting, get_or_load_with, is_outage};

@@ -23,9 +23,9 @@ impl State {
 }
 
 /// Returns the siblings and entity tag that a listing shows for a register, unless it has no value.
-pub(super) fn listed(register: &Register, now: Wall) -> Option<(Vec<SiblingView>, ETag)> {
+pub(super) fn listed(register: &Register, now: Wall) -> Option<(Vec<SiblingView>, ETag, crate::kv::ContextToken)> {
     let answer = read(register.clone(), now).into_read_answer(Counted::default(), None);
-    Some((answer.siblings, answer.etag?))
+    Some((answer.siblings, answer.etag?, answer.context))
 }
 
 fn read(mut register: Register, now: Wall) -> Applied {

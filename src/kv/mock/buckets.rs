@@ -39,7 +39,14 @@ impl MockBuckets {
             let detail = format!("the mode of {bucket} is fixed; only an empty bucket can get this one");
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
-        let mut settings = BucketSettings { role: wanted.role, id: current.id | kind.id_bits(), ..current };
+        let delimiter = spec.delimiter(&current)?;
+        let keeps_delimiter = delimiter == current.delimiter();
+        if !keeps_delimiter && (has_data || self.settings.contains_key(&bucket)) {
+            let detail = format!("group_by is fixed when a bucket is created, and {bucket} has keys or settings");
+            return Err(Error::refused(ErrorCode::BadParameter, detail));
+        }
+        let generation = if keeps_delimiter { current.generation } else { current.next_generation(delimiter) };
+        let mut settings = BucketSettings { role: wanted.role, id: current.id | kind.id_bits(), generation, ..current };
         settings.set_changes(spec.changes.unwrap_or(settings.feed().is_some()));
         let backing = spec.backing.as_deref().filter(|_| settings.kind().is_cache()).map(Bucket::new).transpose();
         match backing.map_err(|error| Error::refused(ErrorCode::BadParameter, format!("backing: {error}")))? {

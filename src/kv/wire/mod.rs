@@ -26,6 +26,8 @@ pub mod date;
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) mod elements;
 #[cfg(any(feature = "http", feature = "client"))]
+pub(crate) mod range;
+#[cfg(any(feature = "http", feature = "client"))]
 pub(crate) mod transaction;
 
 /// `Quorate-Context`: the versions a response returned, or that a write supersedes.

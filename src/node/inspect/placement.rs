@@ -14,7 +14,8 @@ impl Inspector {
         };
         let layout = snapshot.newest();
         let settings = layout.settings(&id.bucket);
-        let partition = layout.partition(id.token());
+        let token = layout.group_token(&id.bucket, &id.key);
+        let partition = layout.partition(token);
         let region = &self.region;
         let view = |index| {
             let member: &Member = layout.member(index);
@@ -27,7 +28,7 @@ impl Inspector {
             }
         };
         Ok(Owners {
-            token: id.token().to_string(),
+            token: token.to_string(),
             partition: partition.0,
             layout: layout.version(),
             owners: layout.preference_list(region, partition, settings).into_iter().map(view).collect(),

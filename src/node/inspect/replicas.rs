@@ -28,7 +28,7 @@ impl Inspector {
             let detail = format!("bucket {} is a cache, which stores no replicas", id.bucket);
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
-        let (partition, settings) = (layout.partition(id.token()), layout.settings(&id.bucket));
+        let (partition, settings) = (layout.partition_of(&id.bucket, &id.key), layout.settings(&id.bucket));
         let owners = layout.preference_list(&self.region, partition, settings);
         let copies = owners.into_iter().map(|owner| self.copy_of(layout.member(owner), &layout, &id, timeout));
         Ok(ReplicasView { replicas: join_all(copies).await })

@@ -45,6 +45,11 @@ pub const ACCEPT_ANY_PAGE: &str = "accept any page";
 /// A sweeper deletes a tree because an outdated head named another key.
 pub const SWEEP_WITHOUT_CHECK: &str = "sweep without check";
 
+// Range reads
+
+/// A range within a group takes a key from one reply although the others differ.
+pub const RANGE_TRUSTS_ONE_REPLY: &str = "range trusts one reply";
+
 // Caches
 
 /// An owner copies an entry from another that has yet to learn of a lost invalidation.

@@ -106,6 +106,15 @@ impl Storage for DelayedStorage {
         self.store.scan(keyspace, from, to)
     }
 
+    fn scan_reverse<'a>(
+        &'a self,
+        keyspace: Keyspace,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        self.store.scan_reverse(keyspace, from, to)
+    }
+
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
         if durability == Durability::Flush {
             self.delay.wait();

@@ -370,6 +370,15 @@ impl Storage for MemoryStorage {
         Box::new(MemoryScan::new(self, keyspace, from, to))
     }
 
+    fn scan_reverse<'a>(
+        &'a self,
+        keyspace: Keyspace,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        Box::new(MemoryScan::new(self, keyspace, from, to).reversed())
+    }
+
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
         let mut state = self.writable()?;
         let faults = state.faults.clone();

@@ -187,6 +187,19 @@ pub trait Storage: Send + Sync + 'static {
         to: Bound<&[u8]>,
     ) -> Box<dyn Iterator<Item = Entry> + 'a>;
 
+    /// Like [`Storage::scan`], from the highest key down. The default implementation first reads the whole range.
+    fn scan_reverse<'a>(
+        &'a self,
+        keyspace: Keyspace,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        match self.scan(keyspace, from, to).collect::<Result<Vec<_>, _>>() {
+            Ok(entries) => Box::new(entries.into_iter().rev().map(Ok)),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        }
+    }
+
     /// Applies a batch atomically and in order. The batch becomes readable, and the call returns, only once it has the
     /// requested durability.
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError>;

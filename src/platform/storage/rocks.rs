@@ -27,6 +27,7 @@ mod garbage;
 mod lock;
 mod maintenance;
 mod open;
+mod scan;
 mod tables;
 mod tuning;
 mod watermark;
@@ -40,15 +41,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rocksdb::{
-    ColumnFamily, DB, DBRawIterator, Error, ErrorKind, Range, ReadOptions, WriteBatch, WriteOptions,
+    ColumnFamily, DB, Direction, Error, ErrorKind, Range, ReadOptions, WriteBatch, WriteOptions,
     checkpoint::Checkpoint, properties,
 };
+
+use self::scan::{Scan, successor};
 use tracing::warn;
 
 use super::directories::{self, Directories};
 use super::{
     Batch, Change, Committed, Copies, CopyFile, CopySize, Durability, EngineStats, Entry, Keyspace, Maintenance, Space,
-    Storage, StorageError, is_empty_range,
+    Storage, StorageError,
 };
 use crate::protocol::types::sync::Mutex;
 use cache_policy::CachePolicy;
@@ -240,31 +243,16 @@ impl Storage for RocksStorage {
         from: Bound<&[u8]>,
         to: Bound<&[u8]>,
     ) -> Box<dyn Iterator<Item = Entry> + 'a> {
-        if is_empty_range(from, to) {
-            return Box::new(std::iter::empty());
-        }
-        let family = match self.family(keyspace) {
-            Ok(family) => family,
-            Err(error) => return Box::new(std::iter::once(Err(error))),
-        };
-        let mut options = ReadOptions::default();
-        options.set_total_order_seek(true);
-        // Caching a long scan of values would evict the blocks that point reads need.
-        options.fill_cache(keyspace != Keyspace::Objects);
-        match from {
-            Bound::Included(key) => options.set_iterate_lower_bound(key),
-            Bound::Excluded(key) => options.set_iterate_lower_bound(successor(key)),
-            Bound::Unbounded => {}
-        }
-        match to {
-            Bound::Included(key) => options.set_iterate_upper_bound(successor(key)),
-            Bound::Excluded(key) => options.set_iterate_upper_bound(key),
-            Bound::Unbounded => {}
-        }
-        // The iterator reads an implicit snapshot, unaffected by later commits.
-        let mut iterator = self.db.raw_iterator_cf_opt(family, options);
-        iterator.seek_to_first();
-        Box::new(Scan { store: self, iterator, keyspace, ended: false })
+        Scan::open(self, keyspace, from, to, Direction::Forward)
+    }
+
+    fn scan_reverse<'a>(
+        &'a self,
+        keyspace: Keyspace,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+    ) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        Scan::open(self, keyspace, from, to, Direction::Reverse)
     }
 
     fn commit(&self, batch: Batch, durability: Durability) -> Result<Committed, StorageError> {
@@ -415,39 +403,6 @@ impl Stall {
             );
         }
     }
-}
-
-/// A running scan.
-struct Scan<'a> {
-    store: &'a RocksStorage,
-    iterator: DBRawIterator<'a>,
-    keyspace: Keyspace,
-    ended: bool,
-}
-
-impl Iterator for Scan<'_> {
-    type Item = Entry;
-
-    fn next(&mut self) -> Option<Entry> {
-        if self.ended {
-            return None;
-        }
-        if let Some((key, value)) = self.iterator.item() {
-            let entry = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-            self.iterator.next();
-            return Some(Ok(entry));
-        }
-        self.ended = true;
-        self.iterator.status().err().map(|error| Err(read_error(self.keyspace, self.store.observe(&error))))
-    }
-}
-
-/// Returns the smallest key greater than `key`.
-fn successor(key: &[u8]) -> Vec<u8> {
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    next
 }
 
 /// Estimates the size of a batch's WAL record.

@@ -201,7 +201,8 @@ pub(crate) fn set_with_kind(
         }
     }
     let id = if before.is_configured() { before.id } else { kind.id_bits() | (newest.version() + 1) };
-    let generation = before.generation + u64::from(!before.is_configured() && kind.special_mode().is_some());
+    let starts_generation = !before.is_configured() && kind.special_mode().is_some();
+    let generation = if starts_generation { before.next_generation(before.delimiter()) } else { before.generation };
     let mut after = BucketSettings { id, generation, mode: wanted.mode, role: wanted.role, ..before.clone() };
     after.set_replica_counts(wanted.n, n_in_region);
     after.set_changes(changes.unwrap_or(before.feed().is_some()));
@@ -212,7 +213,8 @@ pub(crate) fn set_with_kind(
 pub fn purge(newest: &Layout, bucket: &Bucket) -> Result<Layout, BucketError> {
     let before = newest.settings(bucket);
     let id = if before.is_configured() { before.id } else { PLACEHOLDER_BIT | (newest.version() + 1) };
-    successor_with_bucket(newest, bucket, BucketSettings { id, generation: before.generation + 1, ..before.clone() })
+    let generation = before.next_generation(before.delimiter());
+    successor_with_bucket(newest, bucket, BucketSettings { id, generation, ..before.clone() })
 }
 
 /// Builds the successor layout that deletes `bucket` and its data. Later writes to the name use the cluster defaults.
@@ -222,7 +224,7 @@ pub fn delete(newest: &Layout, bucket: &Bucket) -> Result<Layout, BucketError> {
         return Err(BucketError::NotConfigured(bucket.clone()));
     }
     let id = PLACEHOLDER_BIT | (newest.version() + 1);
-    let generation = before.generation + 1;
+    let generation = before.next_generation(None);
     successor_with_bucket(newest, bucket, BucketSettings { id, generation, ..newest.spec().default_bucket.clone() })
 }
 

@@ -27,7 +27,7 @@ impl BucketSettings {
 
     /// Returns whether releases before 0.5.0 would misread these settings.
     pub(super) const fn needs_format_4(&self) -> bool {
-        self.has_only_listed_regions() || self.was_empty()
+        self.has_only_listed_regions() || self.was_empty() || self.has_wide_generation()
     }
 
     pub(super) fn set_replica_counts(&mut self, n: u8, n_in_region: Vec<(String, u8)>) {

@@ -37,6 +37,7 @@ pub(crate) mod confirmation;
 pub(crate) mod exclusion;
 mod feed;
 mod grid;
+pub(crate) mod grouping;
 pub(crate) mod hold;
 pub(crate) mod holders;
 mod kind;

@@ -137,11 +137,16 @@ impl fmt::Display for ObjectId {
 pub struct Token(pub u64);
 
 impl Token {
-    /// Hashes a bucket and key. The input is at most 129 + 1 + 1,024 bytes, so it is assembled on the stack.
+    /// Hashes a bucket and key. In a bucket with `group_by`, the partition follows from the token of the key's group.
     #[must_use]
     pub fn of(bucket: &Bucket, key: &Key) -> Self {
+        Self::of_bytes(bucket, key.as_bytes())
+    }
+
+    /// Hashes a key or the start of one. The input is at most 129 + 1 + 1,024 bytes, so it is assembled on the stack.
+    pub(crate) fn of_bytes(bucket: &Bucket, key: &[u8]) -> Self {
         let mut buffer = [0u8; MAX_BUCKET_LEN + 2 + MAX_KEY_LEN];
-        let (name, key) = (bucket.as_str().as_bytes(), key.as_bytes());
+        let name = bucket.as_str().as_bytes();
         let len = name.len() + 1 + key.len();
         buffer[..name.len()].copy_from_slice(name);
         buffer[name.len() + 1..len].copy_from_slice(key);

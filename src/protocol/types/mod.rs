@@ -12,6 +12,7 @@ mod key;
 pub(crate) mod lock;
 mod nearest;
 pub(crate) mod parse;
+mod range;
 pub(crate) mod secret;
 mod setting;
 mod stamp;
@@ -25,6 +26,7 @@ pub use key::{Bucket, InvalidBucket, InvalidKey, Key, MAX_BUCKET_LEN, MAX_KEY_LE
 #[cfg(feature = "http")]
 pub(crate) use nearest::closest;
 pub use nearest::nearest;
+pub use range::ListRange;
 pub use setting::Setting;
 pub use stamp::Stamp;
 pub use time::{Mono, Wall};

@@ -11,7 +11,7 @@ use crate::kv::wire::to_base64;
 /// A page of the keys that a region has cached.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct CachedKeysPage {
-    /// The keys, in byte order.
+    /// The keys, in byte order or in reverse.
     keys: Vec<CachedKey>,
     /// The cursor of the next page, or `null` on the last.
     cursor: Option<ListCursor>,
@@ -29,9 +29,10 @@ struct CachedKey {
 
 pub(super) async fn cached_keys(call: Call<'_>) -> Result<Reply, Problem> {
     let (api, bucket, (options, _)) = (call.api, call.bucket()?, call.query.list_options(false)?);
+    let range = call.query.list_range()?;
     drop(call);
     let cache = api.kv.as_cache().ok_or_else(|| Problem::not_implemented("caching in this store"))?;
-    let (keys, cursor) = cache.cached_keys(bucket, options).await.map_err(Problem::of_read)?;
+    let (keys, cursor) = cache.cached_range(bucket, range, options).await.map_err(Problem::of_read)?;
     let describe = |key: &[u8]| CachedKey { key: String::from_utf8(key.to_vec()).ok(), key_b64: to_base64(key) };
     json(&CachedKeysPage { keys: keys.iter().map(|key| describe(key)).collect(), cursor })
 }

@@ -17,8 +17,9 @@ use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Ow
 use crate::kv::wire::batch::{BatchDocument, Results};
 use crate::kv::wire::changes::{ChangeDocument, ChangePageDocument, CursorLine, InvalidationsDocument};
 use crate::kv::wire::elements::{AppendDocument, ElementsDocument};
+use crate::kv::wire::range::{RangeKeyDocument, RangePageDocument};
 use crate::kv::wire::transaction::{TransactionDocument, TransactionResults};
-use crate::kv::wire::{ENVELOPE_TYPE, Envelope, KeyDocument, LINES_TYPE, PageDocument, TrailerLine};
+use crate::kv::wire::{ENVELOPE_TYPE, Envelope, LINES_TYPE, TrailerLine};
 use crate::platform::security::tokens::Right;
 use crate::server::listener::access::Requirement;
 
@@ -80,7 +81,7 @@ fn any_schema(_: &mut SchemaGenerator) -> Schema {
 
 /// Returns the schema of a streamed key listing.
 fn ndjson_schema(generator: &mut SchemaGenerator) -> Schema {
-    let (key, trailer) = (schema::<KeyDocument>(generator), schema::<TrailerLine>(generator));
+    let (key, trailer) = (schema::<RangeKeyDocument>(generator), schema::<TrailerLine>(generator));
     json_schema!({"type": "string", "description": "One key per line, followed by a trailer line.", "x-lines": [key, trailer]})
 }
 
@@ -362,7 +363,18 @@ pub(super) const TABLE: &[Endpoint] = &[
         requires: Requirement::Bucket(Right::Read),
         description: "List a page of the keys that a cache holds in this region, in byte order. Each page scans the \
          nodes' memory",
-        parameters: &["prefix", "prefix_b64", "cursor", "limit", "timeout"],
+        parameters: &[
+            "prefix",
+            "prefix_b64",
+            "start",
+            "start_b64",
+            "end",
+            "end_b64",
+            "reverse",
+            "cursor",
+            "limit",
+            "timeout",
+        ],
         answers: &[ok(&[json_of::<super::cached_keys::CachedKeysPage>()])],
         serve: Some(|call| Box::pin(super::cached_keys::cached_keys(call))),
         ..GET
@@ -371,7 +383,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         path: "/v1/buckets/{bucket}/keys",
         id: "listKeys",
         requires: Requirement::Bucket(Right::Read),
-        description: "List a page of a bucket's keys in byte order, or stream all of them with `Accept: \
+        description: "List a page of a bucket's keys in byte order or in reverse, or stream all of them with `Accept: \
          application/x-ndjson`",
         parameters: fields::LIST,
         headers: fields::LIST_REQUEST_HEADERS,
@@ -381,7 +393,7 @@ pub(super) const TABLE: &[Endpoint] = &[
                 with: &[("bucket", "$request.path.bucket"), ("cursor", "$response.body#/cursor")],
                 body: None,
             }],
-            ..ok(&[json_of::<PageDocument>(), BodyFormat { media_type: LINES_TYPE, schema: ndjson_schema }])
+            ..ok(&[json_of::<RangePageDocument>(), BodyFormat { media_type: LINES_TYPE, schema: ndjson_schema }])
         }],
         problems: &[BUCKET, QUORUM],
         serve: Some(|call| Box::pin(lists::keys(call))),

@@ -19,6 +19,7 @@ fn source(api: &Api) -> Result<&dyn RoutingSource, Problem> {
 pub(super) fn routing_table(call: &Call<'_>) -> Result<Reply, Problem> {
     let mut table = source(call.api)?.routing_table()?;
     table.buckets.retain(|bucket, _| call.caller.can_see(bucket));
+    table.group_by.retain(|bucket, _| call.caller.can_see(bucket));
     json(&table)
 }
 

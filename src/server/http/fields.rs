@@ -91,6 +91,11 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
          plus sign",
     ),
     field("prefix_b64", ValueFormat::Pattern(BASE64), "the key prefix in base64url or base64"),
+    field("start", ValueFormat::Text, "inclusive lower bound of the keys, also with `reverse`; encoded like `prefix`"),
+    field("start_b64", ValueFormat::Pattern(BASE64), "`start` in base64url or base64"),
+    field("end", ValueFormat::Text, "exclusive upper bound of the keys, also with `reverse`; encoded like `prefix`"),
+    field("end_b64", ValueFormat::Pattern(BASE64), "`end` in base64url or base64"),
+    field("reverse", BOOLEAN, "list the highest key first"),
     field(
         "limit",
         ValueFormat::Number(1, 10_000),
@@ -102,7 +107,11 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
         "the `cursor` from the previous page; use the same bucket and prefix. In a change feed, `now` skips the existing keys",
     ),
     field("all", BOOLEAN, "also list the buckets that have data but no settings, by querying every member"),
-    field("values", BOOLEAN, "include the values of live siblings"),
+    field(
+        "values",
+        BOOLEAN,
+        "include the values of live siblings; in a key listing, also the context that replaces them",
+    ),
     field(
         "wait",
         ValueFormat::Pattern("^([0-9]{1,5}ms|([12]?[0-9]{1,2}|300)s|[0-5]m)$"),
@@ -144,7 +153,21 @@ pub(super) const WRITE: &[&str] = &[
 pub(super) const DELETE: &[&str] =
     &["consistency", "w", "sloppy", "timeout", "explain", "key_b64", "durable", "return"];
 /// Parameters of lists.
-pub(super) const LIST: &[&str] = &["prefix", "prefix_b64", "limit", "cursor", "values", "consistency", "r", "timeout"];
+pub(super) const LIST: &[&str] = &[
+    "prefix",
+    "prefix_b64",
+    "start",
+    "start_b64",
+    "end",
+    "end_b64",
+    "reverse",
+    "limit",
+    "cursor",
+    "values",
+    "consistency",
+    "r",
+    "timeout",
+];
 /// Parameters of change feeds.
 pub(super) const CHANGES: &[&str] = &["prefix", "prefix_b64", "limit", "cursor", "values", "wait", "timeout"];
 /// Parameters that apply to every operation of a batch.

@@ -17,8 +17,9 @@ use super::negotiation;
 use super::problem::Problem;
 use super::response_size;
 use super::route_table::{Call, Reply, json, typed_response};
-use crate::kv::wire::{KeyDocument, LINES_TYPE, ListTrailer, PageDocument, TrailerLine};
-use crate::kv::{Error, GapsSeen, KeyPage, ListOptions, MAX_PAGE_KEYS};
+use crate::kv::wire::range::{RangeKeyDocument, RangePageDocument};
+use crate::kv::wire::{LINES_TYPE, ListTrailer, TrailerLine};
+use crate::kv::{Error, GapsSeen, ListOptions, ListRange, MAX_PAGE_KEYS, RangePage};
 use crate::protocol::types::Bucket;
 use crate::server::listener::response_budget::Reservation;
 
@@ -26,10 +27,14 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     let (api, bucket) = (call.api, call.bucket()?);
     let by_line = negotiation::alternative(&call.parts.headers, "application/json", &[LINES_TYPE]).is_some();
     let (options, limit) = call.query.list_options(by_line)?;
-    let options = ListOptions { trace: call.begun.trace(&call.parts.headers), ..options };
+    let range = call.query.list_range()?;
+    // A range within one group is a read like any other, so it has the bucket's level.
+    let is_in_group = range.is_in_one_group(&options, group_by(api, &bucket));
+    let r = if is_in_group { call.query.read_level(api.limits_of(&bucket).r)? } else { options.r };
+    let options = ListOptions { r, trace: call.begun.trace(&call.parts.headers), ..options };
     let to_head = call.parts.method == Method::HEAD;
     drop(call);
-    let (page, _reservation) = fetch_page(api, &bucket, &options).await.map_err(Problem::of_read)?;
+    let (page, _reservation) = fetch_page(api, &bucket, &range, &options).await.map_err(Problem::of_read)?;
     if !by_line {
         return json(&document(&bucket, &page));
     }
@@ -38,6 +43,7 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
         let lines = KeyStream {
             api: Arc::clone(api),
             bucket,
+            range,
             options,
             left: limit.unwrap_or(u64::MAX),
             page: Some(page),
@@ -49,20 +55,27 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     Ok(answer)
 }
 
+fn group_by(api: &Api, bucket: &Bucket) -> Option<char> {
+    api.node.bucket_admin()?.group_by(bucket)
+}
+
 /// Fetches a page and reserves the memory of its response.
 async fn fetch_page<'a>(
     api: &'a Api,
     bucket: &Bucket,
+    range: &ListRange,
     options: &ListOptions,
-) -> Result<(KeyPage, Reservation<'a>), Error> {
-    let list = |timeout| api.kv.list(bucket.clone(), ListOptions { timeout, ..options.clone() });
-    api.responses.load(response_size::expected_of_page(options), options.timeout, list, response_size::of_page).await
+) -> Result<(RangePage, Reservation<'a>), Error> {
+    let list = |timeout| api.kv.list_range(bucket.clone(), range.clone(), ListOptions { timeout, ..options.clone() });
+    let is_small = range.has_small_pages(options, group_by(api, bucket));
+    let expected = if is_small { 0 } else { response_size::expected_of_page(options) };
+    api.responses.load(expected, options.timeout, list, response_size::of_page).await
 }
 
-fn document(bucket: &Bucket, page: &KeyPage) -> PageDocument {
-    PageDocument {
+fn document(bucket: &Bucket, page: &RangePage) -> RangePageDocument {
+    RangePageDocument {
         bucket: bucket.to_string(),
-        keys: page.keys.iter().map(KeyDocument::from).collect(),
+        keys: page.keys.iter().map(RangeKeyDocument::from).collect(),
         cursor: page.cursor.clone(),
         gaps: page.gaps.clone(),
         layout: page.layout,
@@ -73,11 +86,12 @@ fn document(bucket: &Bucket, page: &KeyPage) -> PageDocument {
 struct KeyStream {
     api: Arc<Api>,
     bucket: Bucket,
+    range: ListRange,
     options: ListOptions,
     /// Number of keys remaining under the request's limit.
     left: u64,
     /// The first page, fetched before the response started.
-    page: Option<KeyPage>,
+    page: Option<RangePage>,
     gaps: GapsSeen,
     keys: u64,
 }
@@ -98,14 +112,14 @@ impl KeyStream {
                 Some(page) => Ok(page),
                 None => {
                     self.options.limit = usize::try_from(self.left).unwrap_or(MAX_PAGE_KEYS).min(self.options.limit);
-                    fetch_page(&self.api, &self.bucket, &self.options).await.map(|(page, _)| page)
+                    fetch_page(&self.api, &self.bucket, &self.range, &self.options).await.map(|(page, _)| page)
                 }
             };
             let page = match page {
                 Ok(page) => page,
                 Err(error) => return self.end(text, Some(error)),
             };
-            page.keys.iter().for_each(|key| append_json_line(&mut text, &KeyDocument::from(key)));
+            page.keys.iter().for_each(|key| append_json_line(&mut text, &RangeKeyDocument::from(key)));
             let listed = page.keys.len() as u64;
             self.gaps.add(&page.gaps);
             self.keys += listed;

@@ -14,7 +14,7 @@ use super::uri::percent_decode;
 use crate::kv::wire::batch::BatchDefaults;
 use crate::kv::{
     ChangeCursor, ChangeOptions, ContextToken, Error, ErrorCode, FloorToken, Lifetime, LifetimeError, ListCursor,
-    ListOptions, MAX_PAGE_KEYS, ReadOptions, RepairMode, Value, WriteOptions, check_wait, wire,
+    ListOptions, ListRange, MAX_PAGE_KEYS, ReadOptions, RepairMode, Value, WriteOptions, check_wait, wire,
 };
 use crate::protocol::causality::MAX_CONTEXT_LEN;
 use crate::protocol::quorum::{Level, LevelError};
@@ -206,23 +206,42 @@ impl<'a> Query<'a> {
         Ok(wait)
     }
 
+    pub(super) fn list_range(&self) -> Result<ListRange, Problem> {
+        let range = ListRange {
+            start: self.key_bytes("start", "start_b64")?.unwrap_or_default(),
+            end: self.key_bytes("end", "end_b64")?,
+            reverse: self.boolean("reverse")?.unwrap_or(false),
+        };
+        range.check()?;
+        Ok(range)
+    }
+
+    /// Returns the requested read level, or `default`.
+    pub(super) fn read_level(&self, default: Level) -> Result<Level, Problem> {
+        self.level("r", default)
+    }
+
     fn prefix(&self) -> Result<Bytes, Problem> {
-        Ok(match (self.get("prefix"), self.get("prefix_b64")) {
-            (None, None) => Bytes::new(),
-            (Some(_), Some(_)) => {
-                return Err(Problem::bad_parameter("the prefix is given twice: as prefix and as prefix_b64"));
-            }
+        Ok(self.key_bytes("prefix", "prefix_b64")?.unwrap_or_default())
+    }
+
+    /// Returns a key or a part of one, which is given either percent-encoded or in base64.
+    fn key_bytes(&self, name: &str, name_b64: &str) -> Result<Option<Bytes>, Problem> {
+        let decoded = match (self.get(name), self.get(name_b64)) {
+            (None, None) => return Ok(None),
+            (Some(_), Some(_)) => Err(format!("the {name} is given twice: as {name} and as {name_b64}")),
             // `+` is a space in forms and a plus sign in URLs. Either guess would give some clients an empty list.
             (Some(raw), None) if raw.contains('+') => {
-                return Err(Problem::bad_parameter(
-                    "a + in prefix is ambiguous; use %20 for a space or %2B for a plus sign",
-                ));
+                Err(format!("a + in {name} is ambiguous; use %20 for a space or %2B for a plus sign"))
             }
-            (Some(raw), None) => percent_decode(raw)
-                .ok_or_else(|| Problem::bad_parameter("a % in prefix is not followed by two hexadecimal digits"))?,
-            (None, Some(text)) => wire::from_base64(text)
-                .ok_or_else(|| Problem::bad_parameter("prefix_b64 is not base64 or base64url"))?,
-        })
+            (Some(raw), None) => {
+                percent_decode(raw).ok_or_else(|| format!("a % in {name} is not followed by two hexadecimal digits"))
+            }
+            (None, Some(text)) => {
+                wire::from_base64(text).ok_or_else(|| format!("{name_b64} is not base64 or base64url"))
+            }
+        };
+        decoded.map(Some).map_err(Problem::bad_parameter)
     }
 
     fn limit(&self, max: u64) -> Result<Option<u64>, Problem> {

@@ -1,7 +1,7 @@
 //! Estimates of the memory that responses take, for the [response budget](crate::server::listener::response_budget).
 
 use crate::kv::batch::BatchResult;
-use crate::kv::{ChangeOptions, ChangePage, KeyPage, LIST_BYTES, ListOptions, SiblingView, WriteAnswer};
+use crate::kv::{ChangeOptions, ChangePage, LIST_BYTES, ListOptions, RangeKey, RangePage, SiblingView, WriteAnswer};
 use crate::protocol::types::Key;
 use crate::server::listener::response_budget::{Reservation, value_bytes};
 
@@ -43,8 +43,9 @@ pub(super) fn of_write(answer: &WriteAnswer, as_envelope: bool) -> usize {
     of_object(answer.siblings.as_deref().unwrap_or_default(), as_envelope)
 }
 
-pub(super) fn of_page(page: &KeyPage) -> usize {
-    page.keys.iter().map(|listed| of_entry(&listed.key, listed.values.as_deref())).sum()
+pub(super) fn of_page(page: &RangePage) -> usize {
+    let context = |listed: &RangeKey| listed.context.as_ref().map_or(0, |context| context.0.len());
+    page.keys.iter().map(|listed| of_entry(&listed.view.key, listed.view.values.as_deref()) + context(listed)).sum()
 }
 
 pub(super) fn of_changes(page: &ChangePage) -> usize {

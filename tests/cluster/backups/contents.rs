@@ -108,3 +108,23 @@ async fn restore_does_not_read_the_large_values_of_other_buckets_again_and_again
     assert!(read < 3 * created["bytes"].as_u64().unwrap(), "{read} bytes for {created}");
     assert_eq!(cluster.export("copy"), cluster.export("carts"));
 }
+
+#[tokio::test]
+async fn export_import_backup_and_restore_keep_a_grouped_bucket() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let (cluster, store) = (Cluster::new(3, root.path()).start().await, Store::directory(&root.path().join("backups")));
+    cluster.run("bucket set chat group_by=/");
+    for number in 0..30 {
+        cluster.send("PUT", &format!("chat/room{}/{number:02}?w=all", number % 3), "hello").await;
+    }
+    let file = root.path().join("chat.ndjson");
+    std::fs::write(&file, cluster.run("export chat")).unwrap();
+    cluster.run(&format!("import imported {}", file.display()));
+    succeed(cluster.backup(&store, "create --name monday"));
+    succeed(cluster.backup(&store, "restore --name monday --bucket chat --into restored"));
+    for bucket in ["imported", "restored"] {
+        assert_eq!(cluster.export(bucket), cluster.export("chat"), "{bucket}");
+        assert!(cluster.run(&format!("bucket show {bucket}")).contains("group_by"), "{bucket}");
+        assert_eq!(cluster.run(&format!("keys {bucket}/room1/ --reverse --limit 2")), "room1/28\nroom1/25\n");
+    }
+}

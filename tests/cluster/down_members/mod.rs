@@ -6,6 +6,8 @@
 mod cluster;
 mod data;
 mod failed_joins;
+#[cfg(target_os = "linux")]
+mod large_group;
 mod slow_join;
 mod twelve_nodes;
 mod upkeep;

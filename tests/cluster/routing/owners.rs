@@ -118,3 +118,25 @@ async fn client_stays_in_its_region_while_a_member_there_is_up() {
     until("the client moves to the other region", async || client.discover().await == ["n0", "n1"]).await;
     stop(nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_of_a_group_go_to_its_owners_and_any_node_serves_them() {
+    let _cpu = cpu::exclusive().await;
+    let nodes = cluster(5).await;
+    // All keys start with the delimiter, so they are one group.
+    nodes[0].open_bucket("chat").unwrap().ensure(json!({"group_by": "k"})).await.unwrap();
+    settle(&nodes).await;
+    let client = Client::connect([address(&nodes[0])]).unwrap();
+    discover(&client, 5).await;
+    write_and_read(&client, "chat", 0..30).await;
+    assert_eq!(forwarded(&nodes), 0);
+
+    // A client that does not know the delimiter can choose any node.
+    for (number, node) in (30..).zip(&nodes) {
+        let client = Client::connect([address(node)]).unwrap().without_routing();
+        write_and_read(&client, "chat", number..number + 1).await;
+    }
+    assert_eq!(forwarded(&nodes), 4, "two nodes are no owners");
+    assert_eq!(client.open_bucket("chat").unwrap().scan("k").keys().await.unwrap().len(), 35);
+    stop(nodes).await;
+}

@@ -83,6 +83,8 @@ pub(crate) fn scans_keep_their_bounds(backend: &dyn Backend) {
             };
             let expected: Vec<_> = all.iter().filter(|key| after(key) && before(key)).cloned().collect();
             assert_eq!(keys(&*storage, Keyspace::Index, from, to), expected, "{from:?} to {to:?}");
+            let reversed = storage.scan_reverse(Keyspace::Index, from, to).map(|entry| entry.unwrap().0.to_vec());
+            assert!(reversed.eq(expected.into_iter().rev()), "{to:?} down to {from:?}");
         }
     }
 }

@@ -88,7 +88,11 @@ impl<'a> Target<'a> {
         }
         let guard = Precondition { matches: None, absent: true };
         let create = async |settings| client.set_bucket(bucket, &Value::Object(settings), &guard, TIMEOUT).await;
-        let settings = self.settings(&view);
+        let mut settings = self.settings(&view);
+        if settings.contains_key("group_by") && has_keys(client, bucket, "", TIMEOUT).await? {
+            warn("note:", &format!("{bucket} has keys, so it does not get the backup's group_by"));
+            settings.remove("group_by");
+        }
         let mut portable = settings.clone();
         portable.retain(|name, _| !PLACEMENT.contains(&name.as_str()));
         let excludes_region = self.recorded().is_some_and(|details| {
@@ -142,6 +146,7 @@ impl<'a> Target<'a> {
         // The settings were read after the snapshot, whose layout decides how its records are to be read.
         settings.insert("mode".to_owned(), original.mode_name().into());
         settings.insert("role".to_owned(), original.role.as_str().into());
+        settings.extend(original.delimiter().map(|delimiter| ("group_by".to_owned(), delimiter.to_string().into())));
         settings
     }
 }

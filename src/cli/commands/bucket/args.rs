@@ -31,7 +31,8 @@ Examples:
 
 const SET: &str = "\
 Settings: n, regions.REGION (replica counts); mode (siblings, lww, linearizable, counter, set, map; fixed at
-creation); r, w (default consistency levels); blind_writes (sibling, reject, overwrite); max_value, max_object (sizes
+creation); group_by (a character such as /; fixed at creation); r, w (default consistency levels);
+blind_writes (sibling, reject, overwrite); max_value, max_object (sizes
 such as 64KiB); max_siblings; ttl (60s, 7d, never); sloppy, changes, only_listed_regions (true, false). The value
 `default` resets a setting. Omitted settings are unchanged.
 
@@ -47,6 +48,7 @@ Examples:
   quorate bucket set orders w=all blind_writes=reject
   quorate bucket set orders changes=true              keep a change feed
   quorate bucket set users regions.eu=3 only_listed_regions=true
+  quorate bucket set chat group_by=/                  keep the keys of each room together
   quorate bucket set sessions mode=lww
   quorate bucket set locks mode=linearizable
   quorate bucket set carts mode=set                   change its keys with `quorate patch`

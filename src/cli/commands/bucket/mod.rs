@@ -37,10 +37,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Setting names accepted by `bucket set`.
-const SETTINGS: [&str; 21] = [
+const SETTINGS: [&str; 22] = [
     "n",
     "regions.REGION",
     "mode",
+    "group_by",
     "role",
     "r",
     "w",
@@ -317,6 +318,7 @@ mod tests {
             max_clock_drift: None,
             changes: false,
             only_listed_regions: false,
+            group_by: None,
             placement: None,
         }
     }

@@ -67,6 +67,7 @@ fn format_exact_size(bytes: u64) -> String {
 pub(super) fn render_bucket(details: &BucketDetails) -> String {
     let view = &details.view;
     let mut lines = details.cache.as_ref().map_or_else(|| store_settings(view), |cache| cache_settings(view, cache));
+    lines.extend(details.group_by.clone().map(|delimiter| ("group_by", delimiter)));
     let switches = [("changes", details.changes), ("only_listed_regions", details.only_listed_regions)];
     lines.extend(switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| (name, true.to_string())));
     lines.extend(details.placement.iter().flat_map(|placement| placement_lines(view, placement)));

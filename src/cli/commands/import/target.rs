@@ -70,6 +70,11 @@ impl<'a> Target<'a> {
             );
             return Err(Failure::new(Exit::Usage, text, next));
         }
+        let mut document = document;
+        if document.get("group_by").is_some() && has_keys(client, bucket, "", timeout).await? {
+            note(&format!("note: {bucket} has keys, so it does not get the export's group_by"));
+            document.as_object_mut().map(|document| document.remove("group_by"));
+        }
         if self.args.dry_run {
             note(&format!("note: the import would create {bucket} with {document}"));
             settings.apply_to(view);

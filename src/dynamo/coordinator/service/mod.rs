@@ -22,7 +22,7 @@ use crate::platform::transport::messages::{
     MAX_WRITES_PER_REQUEST, RefusalCode, Reply, ReplyBody, Request, RequestBody, WriteBatchReply, WriteOutcome,
 };
 use crate::protocol::ring::validation::RequestLayouts;
-use crate::protocol::types::TraceId;
+use crate::protocol::types::{ListRange, TraceId};
 
 /// The handler for data RPCs from peers.
 #[derive(Clone, Debug)]
@@ -112,7 +112,9 @@ impl Coordinator {
                 let Inner { env, replica, layout_manager, .. } = &*self.inner;
                 Reply::new(ReplyBody::Snapshot(handle_snapshot_request(env, replica, layout_manager, request).await))
             }
-            Some(RequestBody::List(request)) => self.serve_list(snapshot, named, &request, budget).await,
+            Some(RequestBody::List(request)) => {
+                self.serve_list(snapshot, named, &request, &ListRange::default(), budget).await
+            }
             Some(RequestBody::HandedRead(read)) => self.serve_forwarded_read(from, read, budget, trace).await,
             Some(RequestBody::HandedWrite(write)) => self.serve_forwarded_write(from, write, None, budget, trace).await,
             _ => Reply::refused(RefusalCode::Unknown, "this node does not support the request type"),

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{BYTES, JobBudget, Listing, LocalListEntry, LocalListQuery, READ_COSTS, SCANNED, query_prefix};
+use super::{BYTES, JobBudget, Listing, LocalListEntry, READ_COSTS, RangeQuery, SCANNED, query_prefix};
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::platform::storage::Keyspace;
@@ -25,7 +25,7 @@ impl Replica {
     pub(super) async fn load_deferred_records(
         &self,
         keys: Vec<Merged>,
-        wanted: &LocalListQuery,
+        wanted: &RangeQuery,
         deadline: Mono,
         listing: &mut Listing,
     ) -> Result<Vec<Merged>, ReplicaError> {
@@ -67,11 +67,10 @@ impl Replica {
 
 impl Shard {
     /// Loads the entries of the first keys, and at least one.
-    fn load_list_entries(&self, keys: Vec<(PartitionId, Bytes)>, wanted: &LocalListQuery) -> VecDeque<Loaded> {
+    fn load_list_entries(&self, keys: Vec<(PartitionId, Bytes)>, wanted: &RangeQuery) -> VecDeque<Loaded> {
         let (mut budget, mut loaded) = (JobBudget { entries: SCANNED, bytes: BYTES }, VecDeque::new());
         for (partition, key) in keys {
-            let prefix = query_prefix(partition, wanted);
-            let stored = Bytes::from([&prefix[..prefix.len() - wanted.prefix.len()], &key[..]].concat());
+            let stored = Bytes::from(wanted.stored_key(&query_prefix(partition, wanted), &wanted.range.key_at(key)));
             loaded.push_back(match self.storage.get(Keyspace::Index, &stored) {
                 Ok(Some(entry)) => self.list_entry(partition, &stored, &entry, wanted, &mut budget),
                 Ok(None) => Ok(None),

@@ -4,6 +4,7 @@
 //! cost is proportional to the concurrent changes, and zero when no scan is open.
 
 use std::collections::BTreeMap;
+use std::iter::Peekable;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -61,6 +62,7 @@ pub(super) struct MemoryScan<'a> {
     keyspace: Keyspace,
     from: Bound<Bytes>,
     to: Bound<Bytes>,
+    is_reversed: bool,
     chunk: std::vec::IntoIter<Entry>,
     chunk_len: usize,
     /// Entries left before a simulated read error.
@@ -79,11 +81,17 @@ impl<'a> MemoryScan<'a> {
             keyspace,
             from: from.map(Bytes::copy_from_slice),
             to: to.map(Bytes::copy_from_slice),
+            is_reversed: false,
             chunk: Vec::new().into_iter(),
             chunk_len: FIRST_CHUNK,
             fails_after,
             ended: is_empty_range(from, to),
         }
+    }
+
+    pub(super) const fn reversed(mut self) -> Self {
+        self.is_reversed = true;
+        self
     }
 
     /// Loads the next chunk, using the saved values of keys changed since the scan began.
@@ -94,14 +102,17 @@ impl<'a> MemoryScan<'a> {
             return Err(StorageError::Io("the scan ended when its process died".to_owned()));
         };
         let range = || (self.from.as_ref(), self.to.as_ref());
-        let mut now = state.live.entries(self.keyspace).range::<Bytes, _>(range()).peekable();
-        let mut previous = before.range::<Bytes, _>(range()).peekable();
+        let mut now = directed(state.live.entries(self.keyspace).range::<Bytes, _>(range()), self.is_reversed);
+        let mut previous = directed(before.range::<Bytes, _>(range()), self.is_reversed);
+        let precedes = |key: &Bytes, other: &Bytes| if self.is_reversed { key > other } else { key < other };
         let mut chunk = Vec::new();
         let mut last = None;
         while chunk.len() < self.chunk_len {
             let (key, entry) = match (now.peek(), previous.peek()) {
                 (None, None) => break,
-                (Some((key, _)), Some((changed, _))) if key < changed => entry(&state.live, self.keyspace, now.next()),
+                (Some((key, _)), Some((changed, _))) if precedes(key, changed) => {
+                    entry(&state.live, self.keyspace, now.next())
+                }
                 (Some(_), None) => entry(&state.live, self.keyspace, now.next()),
                 (live, Some((changed, value))) => {
                     let (changed, value) = (*changed, *value);
@@ -116,14 +127,21 @@ impl<'a> MemoryScan<'a> {
             last = key;
             chunk.extend(entry);
         }
+        let has_more = now.peek().is_some() || previous.peek().is_some();
+        drop((now, previous));
         match last {
-            Some(key) if now.peek().is_some() || previous.peek().is_some() => self.from = Bound::Excluded(key),
+            Some(key) if has_more && self.is_reversed => self.to = Bound::Excluded(key),
+            Some(key) if has_more => self.from = Bound::Excluded(key),
             _ => self.ended = true,
         }
         self.chunk = chunk.into_iter();
         self.chunk_len = CHUNK.min(2 * self.chunk_len);
         Ok(())
     }
+}
+
+fn directed<I: DoubleEndedIterator>(mut entries: I, is_reversed: bool) -> Peekable<impl Iterator<Item = I::Item>> {
+    std::iter::from_fn(move || if is_reversed { entries.next_back() } else { entries.next() }).peekable()
 }
 
 fn entry(live: &Image, keyspace: Keyspace, next: Option<(&Bytes, &Bytes)>) -> (Option<Bytes>, Option<Entry>) {

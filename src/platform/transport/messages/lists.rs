@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::extension::Extension;
 pub use crate::platform::transport::compat::messages_lists_aliases::*;
+use crate::protocol::types::ListRange;
 
 /// Request for a page of a bucket's keys from one replica.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -100,4 +102,44 @@ pub struct UnlistedPartition {
     /// Reason code.
     #[prost(enumeration = "super::Refusal", tag = "2")]
     pub why: i32,
+}
+
+/// A [`ListRange`] on the wire.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct WireRange {
+    #[prost(bytes = "bytes", tag = "1")]
+    start: Bytes,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    end: Option<Bytes>,
+    #[prost(bool, tag = "3")]
+    reverse: bool,
+}
+
+impl From<&ListRange> for WireRange {
+    fn from(range: &ListRange) -> Self {
+        Self { start: range.start.clone(), end: range.end.clone(), reverse: range.reverse }
+    }
+}
+
+impl From<WireRange> for ListRange {
+    fn from(WireRange { start, end, reverse }: WireRange) -> Self {
+        Self { start, end, reverse }
+    }
+}
+
+/// A [`List`] with bounds or in reverse. Its `after` and the reply's keys are positions in that range.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct ListInRange {
+    #[prost(message, required, tag = "1")]
+    pub(crate) list: List,
+    #[prost(message, required, tag = "2")]
+    pub(crate) range: WireRange,
+    /// The layout in which the reply counts.
+    #[prost(uint64, tag = "3")]
+    pub(crate) read_layout: u64,
+}
+
+impl Extension for ListInRange {
+    const NAME: &'static str = "list.range";
+    type Reply = super::Reply;
 }

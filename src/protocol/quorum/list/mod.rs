@@ -5,13 +5,17 @@
 //! - A truncated reply reports the key up to which it is complete. The page ends at the lowest such bound unless more
 //!   is fetched.
 //! - A partition with too few responses is reported as a gap, with reasons, and none of its keys is on the page.
+//!
+//! A range within one group needs only one partition, and `agreement` compares its replies instead.
 
+mod agreement;
 mod core;
 mod cover;
 mod merge;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use agreement::compare;
 pub use core::{KeyRangeReply, KeyRangeRequest, Keys, ListCore, ListPage, ListStep, PageBounds};
 pub use cover::{Cover, Gap};
 pub use merge::{Merge, MergeStep};

@@ -11,6 +11,10 @@
 //! Limits: [`MAX_CONCURRENT_PAGES`] (then 503 `overloaded`), and the caller's key and byte limits per page. Each
 //! replica's share of a page is proportional to the partitions requested from it.
 
+mod calls;
+mod group;
+mod serve;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,27 +22,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::calls::{ListCall, ListReply};
+pub(crate) use self::group::{GroupPage, GroupRead};
 use super::pending::Pending;
-use super::replies::{classify_call_error, classify_refusal, is_layout_mismatch};
 use super::route::Routes;
 use super::state::{Coordinator, Inner, time_left};
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::dynamo::replica::{Listing, LocalListQuery, ReplicaError};
 use crate::kv::{ETag, Error, ErrorCode, Outcome, expired, views};
 use crate::platform::env::bugs;
-use crate::platform::transport::messages::lists::{
-    List, ListKeysReply, ListedKey, UnlistedPartition, WirePartitionEpochs,
-};
-use crate::platform::transport::messages::{RefusalCode, RefusalReply, Reply, ReplyBody, RequestBody};
-use crate::protocol::causality::{MergeRules, Object, decode_object};
-use crate::protocol::quorum::list::{
-    Cover, Gap, KeyRangeReply, KeyRangeRequest, Keys, ListCore, ListPage, ListStep, PageBounds,
-};
+use crate::platform::transport::messages::lists::{List, WirePartitionEpochs};
+use crate::protocol::causality::{MergeRules, Object};
+use crate::protocol::quorum::list::{Cover, Gap, Keys, ListCore, ListPage, ListStep, PageBounds};
 use crate::protocol::quorum::{Level, LevelError, NoVote};
-use crate::protocol::ring::BucketKind;
-use crate::protocol::ring::Grid;
-use crate::protocol::ring::validation::{LayoutRejectionReason, RequestLayouts};
-use crate::protocol::types::{Bucket, Digest, Key, Mono, PartitionId, Token, TraceId, Wall};
+use crate::protocol::ring::{BucketKind, Layout};
+use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, PartitionId, TraceId, Wall};
 
 /// Maximum number of pages that a node builds at once. Each may use twice its byte limit in memory.
 const MAX_CONCURRENT_PAGES: usize = 64;
@@ -76,6 +73,21 @@ pub struct ListPlan {
     pub trace: Option<TraceId>,
     /// The time against which TTLs are evaluated.
     pub now: Wall,
+}
+
+impl ListPlan {
+    /// Returns a request to a replica for keys alone, without its partitions and position.
+    fn request(&self, generation: u64, keys: usize, bytes: usize) -> List {
+        List {
+            bucket: self.bucket.as_str().to_owned(),
+            generation,
+            prefix: self.prefix.clone(),
+            now_ms: self.now.0,
+            keys: u32::try_from(keys).unwrap_or(u32::MAX).clamp(1, MAX_REPLY_KEYS),
+            max_bytes: u32::try_from(bytes).unwrap_or(u32::MAX).min(MAX_REPLY_BYTES),
+            ..List::default()
+        }
+    }
 }
 
 /// The metadata, and optionally the object, of a listed key.
@@ -118,7 +130,8 @@ pub struct PlannedPage {
 /// A bucket's rules for partitioning and merging listed keys.
 struct ListRules {
     bucket: Bucket,
-    grid: Grid,
+    layout: Layout,
+    range: ListRange,
     merge: MergeRules,
     now: Wall,
     /// Whether to keep objects in the page after merging.
@@ -129,12 +142,29 @@ struct ListRules {
     keeps_disputed: bool,
 }
 
+impl ListRules {
+    fn new(coordinator: &Coordinator, snapshot: &LayoutSnapshot, plan: &ListPlan, range: &ListRange) -> Self {
+        let layout = snapshot.newest();
+        Self {
+            bucket: plan.bucket.clone(),
+            layout: layout.clone(),
+            range: range.clone(),
+            merge: layout.settings(&plan.bucket).kind().merge_rules(coordinator.inner.idempotency_window),
+            now: plan.now,
+            values: plan.values,
+            is_majority: matches!(plan.r, Level::Quorum | Level::All) && snapshot.chain.live().len() == 1,
+            keeps_disputed: false,
+        }
+    }
+}
+
 impl Keys for ListRules {
     type Said = FoundKey;
 
-    fn partition_of(&self, key: &Bytes) -> PartitionId {
+    fn partition_of(&self, position: &Bytes) -> PartitionId {
         // Map an invalid key to a partition that is never requested.
-        Key::new(key.clone()).map_or(PartitionId(u32::MAX), |key| self.grid.partition(Token::of(&self.bucket, &key)))
+        Key::new(self.range.key_at(position.clone()))
+            .map_or(PartitionId(u32::MAX), |key| self.layout.partition_of(&self.bucket, &key))
     }
 
     fn join(&self, _: &Bytes, reply: Vec<FoundKey>) -> Option<FoundKey> {
@@ -178,16 +208,6 @@ impl FoundKey {
         let (siblings, expired) = (count(views(&object, now).len()), count(expired(&object, now)));
         Self { digest: object.digest(), siblings, expired, object: Some(object), bytes }
     }
-
-    /// Decodes a key from a replica's reply. Returns `None` if it is malformed.
-    fn decode(reply: ListedKey, wants_object: bool) -> Option<(Bytes, Self)> {
-        let ListedKey { key, digest, siblings, expired, record } = reply;
-        let bytes = record.as_ref().map_or(0, Bytes::len);
-        let object = record.map(decode_object).transpose().ok()?;
-        let is_well_formed = object.is_some() || !wants_object;
-        let digest = Digest::from_slice(&digest)?;
-        is_well_formed.then_some((key, Self { digest, siblings, expired, object, bytes }))
-    }
 }
 
 /// Guard that counts one page against the concurrent page limit.
@@ -197,13 +217,6 @@ impl Drop for PageSlot {
     fn drop(&mut self) {
         self.0.lists.fetch_sub(1, Ordering::Relaxed);
     }
-}
-
-/// The result of one list request to a replica.
-struct StreamReply {
-    stream: usize,
-    reply: Result<KeyRangeReply<FoundKey>, NoVote>,
-    read: Vec<WirePartitionEpochs>,
 }
 
 /// The lowest GC epoch read and the highest epoch sealed among the replies, by partition.
@@ -227,11 +240,18 @@ impl PartitionEpochs {
 impl Coordinator {
     /// Returns one page of a bucket's keys.
     pub async fn list(&self, plan: &ListPlan) -> Result<PlannedPage, Error> {
-        self.list_keys(plan, false).await
+        self.list_keys(plan, &ListRange::default(), false).await
     }
 
+    /// Lists within `range`, so the plan's `after` and the page's keys are positions in that.
+    ///
     /// With `keeps_disputed`, also lists the deleted keys for which some replica still has a value, with no siblings.
-    pub(crate) async fn list_keys(&self, plan: &ListPlan, keeps_disputed: bool) -> Result<PlannedPage, Error> {
+    pub(crate) async fn list_keys(
+        &self,
+        plan: &ListPlan,
+        range: &ListRange,
+        keeps_disputed: bool,
+    ) -> Result<PlannedPage, Error> {
         let _admitted = self.admit()?;
         let _page = self.begin_page()?;
         let deadline = self.inner.env.clock.now() + plan.timeout;
@@ -246,7 +266,8 @@ impl Coordinator {
                     format!("this node was removed from the cluster by layout {}", snapshot.newest().version());
                 return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
             }
-            let (mut page, across) = self.build_page(plan, keeps_disputed, &snapshot, &routes, deadline).await?;
+            let rules = || ListRules { keeps_disputed, ..ListRules::new(self, &snapshot, plan, range) };
+            let (mut page, across) = self.build_page(plan, rules(), &snapshot, &routes, deadline).await?;
             if !across.is_empty() {
                 let clock = &self.inner.env.clock;
                 again += 1;
@@ -254,7 +275,7 @@ impl Coordinator {
                     clock.sleep(GC_RETRY_DELAY.min(time_left(deadline, clock.now()))).await;
                     continue;
                 }
-                mark_as_gaps(&mut page, &across, snapshot.newest().grid(), &plan.bucket);
+                mark_as_gaps(&mut page, &across, &rules());
             }
             if !page.gaps.is_empty() && self.can_retry_in_new_layout(&snapshot, deadline) {
                 continue;
@@ -278,7 +299,7 @@ impl Coordinator {
     async fn build_page(
         &self,
         plan: &ListPlan,
-        keeps_disputed: bool,
+        rules: ListRules,
         snapshot: &Arc<LayoutSnapshot>,
         routes: &Routes,
         deadline: Mono,
@@ -296,24 +317,14 @@ impl Coordinator {
         let requirements = requirements.map_err(to_error)?;
         let votes = |groups: &[crate::protocol::quorum::Group]| groups.iter().map(|group| group.need).sum::<usize>();
         let joins = requirements.iter().any(|requirement| votes(requirement.groups()) > 1);
-        let is_majority = matches!(plan.r, Level::Quorum | Level::All) && snapshot.chain.live().len() == 1;
-        let merge = settings.kind().merge_rules(self.inner.idempotency_window);
-        let rules = ListRules {
-            bucket: plan.bucket.clone(),
-            grid,
-            merge,
-            now: plan.now,
-            values: plan.values,
-            is_majority,
-            keeps_disputed,
-        };
+        let call = ListCall::new(self, plan, &rules.range, Arc::clone(snapshot));
         let wanted = PageBounds { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes };
         let distances = self.inner.peers.distances();
         let cover = Cover::new(self.inner.me, requirements)
             .avoiding(self.inner.peers.up().avoided())
             .with_tiers(distances.tiers());
         let mut core = ListCore::new(rules, wanted, cover, grid.q());
-        let (mut pending, mut under): (Pending<StreamReply>, PartitionEpochs) =
+        let (mut pending, mut under): (Pending<(usize, ListReply)>, PartitionEpochs) =
             (Pending::new(), PartitionEpochs::default());
         let clock = Arc::clone(&self.inner.env.clock);
         let (mut late, mut is_late) = (clock.sleep(time_left(deadline, clock.now())), false);
@@ -327,20 +338,15 @@ impl Coordinator {
                 ListStep::Ask(queries) => {
                     for request in queries {
                         let list = List {
-                            bucket: plan.bucket.as_str().to_owned(),
-                            generation: settings.generation,
                             partitions: request.partitions.iter().map(|partition| partition.0).collect(),
-                            prefix: plan.prefix.clone(),
-                            after: request.after.clone(),
-                            now_ms: plan.now.0,
-                            keys: u32::try_from(request.keys).unwrap_or(u32::MAX).clamp(1, MAX_REPLY_KEYS),
-                            max_bytes: u32::try_from(request.bytes).unwrap_or(u32::MAX).min(MAX_REPLY_BYTES),
+                            after: request.after,
                             // A linearizable key's ETag is in its record.
                             records: plan.values || joins || settings.kind() == BucketKind::Linearizable,
                             dead: joins,
+                            ..plan.request(settings.generation, request.keys, request.bytes)
                         };
-                        let call = self.request_keys(request, list, plan, Arc::clone(snapshot), deadline);
-                        pending.push(Box::pin(call));
+                        let reply = call.clone().send(request.store, list, deadline);
+                        pending.push(Box::pin(async move { (request.stream, reply.await) }));
                     }
                 }
                 ListStep::Wait => {
@@ -349,12 +355,12 @@ impl Coordinator {
                         answered = pending.next(), if !pending.is_empty() => answered,
                         () = &mut late => None,
                     };
-                    if let Some(StreamReply { read, .. }) = &answered {
-                        under.record(read);
-                    }
                     match answered {
-                        Some(StreamReply { stream, reply: Ok(answer), .. }) => core.on_answer(stream, answer),
-                        Some(StreamReply { stream, reply: Err(reason), .. }) => core.on_failed(stream, reason),
+                        Some((stream, Ok((answer, epochs)))) => {
+                            under.record(&epochs);
+                            core.on_answer(stream, answer);
+                        }
+                        Some((stream, Err(reason))) => core.on_failed(stream, reason),
                         None => {
                             is_late = true;
                             core.on_deadline();
@@ -389,168 +395,6 @@ impl Coordinator {
         Ok(page)
     }
 
-    /// Requests keys from one replica, which may be the local one.
-    fn request_keys(
-        &self,
-        request: KeyRangeRequest,
-        list: List,
-        plan: &ListPlan,
-        snapshot: Arc<LayoutSnapshot>,
-        deadline: Mono,
-    ) -> impl Future<Output = StreamReply> + Send + use<> {
-        let (this, values, peers) = (self.clone(), plan.values, self.inner.peers.traced(plan.trace));
-        async move {
-            let KeyRangeRequest { stream, store, .. } = request;
-            let wants_objects = list.records;
-            let env = &this.inner.env;
-            let budget = (time_left(deadline, env.clock.now()) / 2).clamp(RPC_TIMEOUT_RANGE.0, RPC_TIMEOUT_RANGE.1);
-            let listed = if store == this.inner.me {
-                let own = env.timeout(budget, this.request_local_keys(&snapshot, &list, budget)).await;
-                own.unwrap_or(Err(NoVote::TimedOut))
-            } else {
-                this.inner.metrics.lists.asked.inc();
-                match peers.call(store, RequestBody::List(list), snapshot.read_version(), budget).await {
-                    Err(error) => Err(classify_call_error(&error)),
-                    Ok(reply) => match reply.tell {
-                        Some(ReplyBody::Listed(listed)) => Ok(listed),
-                        Some(ReplyBody::Refused(refused)) => {
-                            if is_layout_mismatch(refused.why()) {
-                                this.sync_layouts_with(store).await;
-                            }
-                            Err(classify_refusal(refused.why()))
-                        }
-                        _ => Err(NoVote::Failed),
-                    },
-                }
-            };
-            let read = listed.as_ref().map(|listed| listed.read.clone()).unwrap_or_default();
-            let reply = listed.and_then(|listed| {
-                let key = |reply| {
-                    let (key, mut found) = FoundKey::decode(reply, wants_objects)?;
-                    // Values count against the page's byte limit only if they are returned.
-                    found.bytes = if values { found.bytes } else { 0 };
-                    Some((key, found))
-                };
-                let keys: Option<Vec<_>> = listed.keys.into_iter().map(key).collect();
-                let from_wire =
-                    |unlisted: UnlistedPartition| (PartitionId(unlisted.partition), classify_refusal(unlisted.why()));
-                Ok(KeyRangeReply {
-                    keys: keys.ok_or(NoVote::Failed)?,
-                    whole: listed.whole,
-                    unable: listed.unable.into_iter().map(from_wire).collect(),
-                })
-            });
-            StreamReply { stream, reply, read }
-        }
-    }
-
-    /// Lists the local replica, with the same layout checks as for a peer's request.
-    async fn request_local_keys(
-        &self,
-        snapshot: &LayoutSnapshot,
-        list: &List,
-        budget: Duration,
-    ) -> Result<ListKeysReply, NoVote> {
-        let current_layouts = self.inner.layout_manager.snapshot().ok_or(NoVote::Syncing)?;
-        let counted = [snapshot.read_version()];
-        let named =
-            RequestLayouts { sender: self.inner.me, newest: current_layouts.newest().version(), counted: &counted };
-        self.scan_local_keys(&current_layouts, named, list, budget).await.map_err(|refused| match refused.tell {
-            Some(ReplyBody::Refused(refused)) => classify_refusal(refused.why()),
-            _ => NoVote::Failed,
-        })
-    }
-
-    pub(super) async fn serve_list(
-        &self,
-        snapshot: &LayoutSnapshot,
-        named: RequestLayouts<'_>,
-        request: &List,
-        budget: Duration,
-    ) -> Reply {
-        self.inner.metrics.lists.served.inc();
-        match self.scan_local_keys(snapshot, named, request, budget).await {
-            Ok(listed) => Reply::new(ReplyBody::Listed(listed)),
-            Err(refused) => refused,
-        }
-    }
-
-    /// Validates a list request and scans the local store. The error is the refusal to send.
-    async fn scan_local_keys(
-        &self,
-        snapshot: &LayoutSnapshot,
-        named: RequestLayouts<'_>,
-        request: &List,
-        budget: Duration,
-    ) -> Result<ListKeysReply, Reply> {
-        let malformed = |detail: String| Reply::refused(RefusalCode::Malformed, detail);
-        let bucket = Bucket::or_hidden(&request.bucket).map_err(|error| malformed(error.to_string()))?;
-        let layout = snapshot.newest();
-        let (grid, generation) = (layout.grid(), layout.settings(&bucket).generation);
-        if request.generation != generation {
-            let detail = format!("bucket generation mismatch: this node has generation {generation}");
-            return Err(Reply::new(ReplyBody::Refused(RefusalReply::new(RefusalCode::Layout, detail))));
-        }
-        let (mut partitions, mut unlisted) = (Vec::with_capacity(request.partitions.len()), Vec::new());
-        for &partition in &request.partitions {
-            if partition >= grid.q() || partitions.last().is_some_and(|PartitionId(last)| *last >= partition) {
-                return Err(malformed(format!(
-                    "partitions must be below {} and in ascending order, got {partition}",
-                    grid.q()
-                )));
-            }
-            match snapshot.validate_read(named, PartitionId(partition), &bucket) {
-                Ok(_) => partitions.push(PartitionId(partition)),
-                Err(refusal) => match refusal.why {
-                    LayoutRejectionReason::NotOwner => {
-                        unlisted.push(UnlistedPartition { partition, why: RefusalCode::NotOwner.into() })
-                    }
-                    LayoutRejectionReason::Syncing => {
-                        unlisted.push(UnlistedPartition { partition, why: RefusalCode::Syncing.into() })
-                    }
-                    _ => return Err(self.layout_refusal_reply(refusal)),
-                },
-            }
-        }
-        let wanted = LocalListQuery {
-            bucket,
-            generation,
-            prefix: request.prefix.clone(),
-            after: request.after.clone(),
-            now: Wall(request.now_ms),
-            keys: request.keys.clamp(1, MAX_REPLY_KEYS) as usize,
-            bytes: request.max_bytes.min(MAX_REPLY_BYTES) as usize,
-            records: request.records,
-            dead: request.dead && request.records,
-        };
-        // Leave time for the reply to reach the coordinator.
-        let deadline = self.inner.env.clock.now() + budget / 4 * 3;
-        let replica = &self.inner.replica;
-        let mut read: Vec<WirePartitionEpochs> = Vec::new();
-        if wanted.dead {
-            let under =
-                |at: &PartitionId| WirePartitionEpochs { partition: at.0, epoch: replica.epoch(*at).0, sealed: 0 };
-            read.extend(partitions.iter().map(under));
-        }
-        let listing = replica.list(&partitions, &wanted, deadline).await;
-        let listing = listing.map_err(|error| Reply::refused(error.refusal(), error.to_string()))?;
-        // Check ownership again: data removed during the scan would be missing from the listing.
-        let current_layouts = self.inner.layout_manager.snapshot();
-        let counts = |at: &PartitionId| {
-            let owned = current_layouts
-                .as_ref()
-                .is_some_and(|current_layouts| current_layouts.validate_read(named, *at, &wanted.bucket).is_ok());
-            owned && replica.counts_toward_quorum(*at)
-        };
-        let gone = partitions.iter().filter(|at| !counts(at));
-        unlisted.extend(gone.map(|at| UnlistedPartition { partition: at.0, why: RefusalCode::Syncing.into() }));
-        read.iter_mut().for_each(|under| under.sealed = replica.sealed(PartitionId(under.partition)).0);
-        let mut listed = listed_message(listing, unlisted);
-        read.retain(|under| listed.unable.iter().all(|unlisted| unlisted.partition != under.partition));
-        listed.read = read;
-        Ok(listed)
-    }
-
     fn finish_page(&self, page: ListPage<FoundKey>, snapshot: &LayoutSnapshot) -> PlannedPage {
         let ListPage { keys, upto, gaps } = page;
         let mut alike: BTreeMap<Vec<(String, &'static str)>, Vec<PartitionId>> = BTreeMap::new();
@@ -574,27 +418,9 @@ impl Coordinator {
 }
 
 /// Removes the keys of the `across` partitions from the page and reports those partitions as gaps.
-fn mark_as_gaps(page: &mut ListPage<FoundKey>, across: &BTreeSet<PartitionId>, grid: Grid, bucket: &Bucket) {
-    let partition_of = |key: &Bytes| Key::new(key.clone()).map(|key| grid.partition(Token::of(bucket, &key)));
-    page.keys.retain(|(key, _)| partition_of(key).is_ok_and(|at| !across.contains(&at)));
+fn mark_as_gaps(page: &mut ListPage<FoundKey>, across: &BTreeSet<PartitionId>, rules: &ListRules) {
+    page.keys.retain(|(key, _)| !across.contains(&rules.partition_of(key)));
     let named: BTreeSet<PartitionId> = page.gaps.iter().map(|gap| gap.partition).collect();
     let more = across.iter().filter(|at| !named.contains(at));
     page.gaps.extend(more.map(|at| Gap { partition: *at, silent: Vec::new() }));
-}
-
-fn listed_message(listing: Listing, mut unable: Vec<UnlistedPartition>) -> ListKeysReply {
-    let Listing { keys, whole, unable: faults } = listing;
-    let to_wire = |(partition, error): (PartitionId, ReplicaError)| UnlistedPartition {
-        partition: partition.0,
-        why: error.refusal().into(),
-    };
-    unable.extend(faults.into_iter().map(to_wire));
-    let key = |(key, listed): (Bytes, crate::dynamo::replica::LocalListEntry)| ListedKey {
-        key,
-        digest: Bytes::copy_from_slice(&listed.digest.0),
-        siblings: listed.siblings,
-        expired: listed.expired,
-        record: listed.record,
-    };
-    ListKeysReply { keys: keys.into_iter().map(key).collect(), whole, unable, read: Vec::new() }
 }

@@ -1,0 +1,120 @@
+//! Requests a page of keys from one replica, which may be the local one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::serve::scan_local_keys;
+use super::{FoundKey, ListPlan, RPC_TIMEOUT_RANGE};
+use crate::dynamo::cluster::LayoutSnapshot;
+use crate::dynamo::coordinator::replies::{classify_call_error, classify_refusal, is_layout_mismatch};
+use crate::dynamo::coordinator::state::{Coordinator, time_left};
+use crate::dynamo::peers::ExtensionError;
+use crate::platform::transport::messages::lists::{
+    List, ListInRange, ListKeysReply, ListedKey, UnlistedPartition, WirePartitionEpochs,
+};
+use crate::platform::transport::messages::{ReplyBody, RequestBody};
+use crate::protocol::causality::decode_object;
+use crate::protocol::quorum::NoVote;
+use crate::protocol::quorum::list::KeyRangeReply;
+use crate::protocol::ring::validation::RequestLayouts;
+use crate::protocol::types::{Digest, ListRange, Mono, PartitionId, StoreId, TraceId};
+
+/// A replica's keys, and the GC epochs in which it read them.
+pub(super) type ListReply = Result<(KeyRangeReply<FoundKey>, Vec<WirePartitionEpochs>), NoVote>;
+
+/// What all requests for one page have in common.
+#[derive(Clone)]
+pub(super) struct ListCall {
+    coordinator: Coordinator,
+    snapshot: Arc<LayoutSnapshot>,
+    range: ListRange,
+    /// Whether the page returns the values, which then count against its size.
+    values: bool,
+    trace: Option<TraceId>,
+}
+
+impl ListCall {
+    pub(super) fn new(
+        coordinator: &Coordinator,
+        plan: &ListPlan,
+        range: &ListRange,
+        snapshot: Arc<LayoutSnapshot>,
+    ) -> Self {
+        Self {
+            coordinator: coordinator.clone(),
+            snapshot,
+            range: range.clone(),
+            values: plan.values,
+            trace: plan.trace,
+        }
+    }
+
+    pub(super) async fn send(self, store: StoreId, list: List, deadline: Mono) -> ListReply {
+        let inner = &self.coordinator.inner;
+        let budget = (time_left(deadline, inner.env.clock.now()) / 2).clamp(RPC_TIMEOUT_RANGE.0, RPC_TIMEOUT_RANGE.1);
+        let wants_objects = list.records;
+        let listed = match store == inner.me {
+            true => {
+                inner.env.timeout(budget, self.list_locally(&list, budget)).await.unwrap_or(Err(NoVote::TimedOut))?
+            }
+            false => self.list_at_peer(store, list, budget).await?,
+        };
+        let keys: Option<Vec<_>> = listed.keys.into_iter().map(|key| self.decode(key, wants_objects)).collect();
+        let from_wire =
+            |unlisted: UnlistedPartition| (PartitionId(unlisted.partition), classify_refusal(unlisted.why()));
+        let unable = listed.unable.into_iter().map(from_wire).collect();
+        Ok((KeyRangeReply { keys: keys.ok_or(NoVote::Failed)?, whole: listed.whole, unable }, listed.read))
+    }
+
+    async fn list_at_peer(&self, store: StoreId, list: List, budget: Duration) -> Result<ListKeysReply, NoVote> {
+        let inner = &self.coordinator.inner;
+        let peers = inner.peers.traced(self.trace);
+        let read_layout = self.snapshot.read_version();
+        inner.metrics.lists.asked.inc();
+        let body = if self.range.is_plain() {
+            let reply = peers.call(store, RequestBody::List(list), read_layout, budget).await;
+            reply.map_err(|error| classify_call_error(&error))?.tell
+        } else {
+            match peers.send(store, &ListInRange { list, range: (&self.range).into(), read_layout }, budget).await {
+                Ok(reply) => reply.tell,
+                Err(ExtensionError::Call(error)) => return Err(classify_call_error(&error)),
+                Err(ExtensionError::Unsupported | ExtensionError::Refused(_)) => return Err(NoVote::Refused),
+            }
+        };
+        match body {
+            Some(ReplyBody::Listed(listed)) => Ok(listed),
+            Some(ReplyBody::Refused(refused)) => {
+                if is_layout_mismatch(refused.why()) {
+                    self.coordinator.sync_layouts_with(store).await;
+                }
+                Err(classify_refusal(refused.why()))
+            }
+            _ => Err(NoVote::Failed),
+        }
+    }
+
+    /// Lists the local replica, with the same layout checks as for a peer's request.
+    async fn list_locally(&self, list: &List, budget: Duration) -> Result<ListKeysReply, NoVote> {
+        let inner = &self.coordinator.inner;
+        let current = inner.layout_manager.snapshot().ok_or(NoVote::Syncing)?;
+        let counted = [self.snapshot.read_version()];
+        let named = RequestLayouts { sender: inner.me, newest: current.newest().version(), counted: &counted };
+        let listed = scan_local_keys(&self.coordinator, &current, named, list, &self.range, budget).await;
+        listed.map_err(|refused| match refused.tell {
+            Some(ReplyBody::Refused(refused)) => classify_refusal(refused.why()),
+            _ => NoVote::Failed,
+        })
+    }
+
+    /// Decodes a key from a replica's reply. Returns `None` if it is malformed.
+    fn decode(&self, reply: ListedKey, wants_object: bool) -> Option<(Bytes, FoundKey)> {
+        let ListedKey { key, digest, siblings, expired, record } = reply;
+        let bytes = record.as_ref().filter(|_| self.values).map_or(0, Bytes::len);
+        let object = record.map(decode_object).transpose().ok()?;
+        let is_well_formed = object.is_some() || !wants_object;
+        let digest = Digest::from_slice(&digest)?;
+        is_well_formed.then_some((key, FoundKey { digest, siblings, expired, object, bytes }))
+    }
+}

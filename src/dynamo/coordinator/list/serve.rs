@@ -1,0 +1,143 @@
+//! Answers a coordinator's request for keys from the local replica.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{MAX_REPLY_BYTES, MAX_REPLY_KEYS};
+use crate::dynamo::cluster::LayoutSnapshot;
+use crate::dynamo::coordinator::state::Coordinator;
+use crate::dynamo::peers::Caller;
+use crate::dynamo::replica::{Listing, LocalListQuery, ReplicaError};
+use crate::platform::transport::messages::lists::{
+    List, ListInRange, ListKeysReply, ListedKey, UnlistedPartition, WirePartitionEpochs,
+};
+use crate::platform::transport::messages::{RefusalCode, RefusalReply, Reply, ReplyBody};
+use crate::protocol::ring::validation::{LayoutRejectionReason, RequestLayouts};
+use crate::protocol::types::{Bucket, ListRange, PartitionId, Wall};
+
+impl Coordinator {
+    /// Registers the handler for listings with bounds or in reverse.
+    pub(crate) fn serve_ranges(&self) {
+        self.inner.peers.register(self.clone(), serve_range);
+    }
+
+    pub(in crate::dynamo::coordinator) async fn serve_list(
+        &self,
+        snapshot: &LayoutSnapshot,
+        named: RequestLayouts<'_>,
+        request: &List,
+        range: &ListRange,
+        budget: Duration,
+    ) -> Reply {
+        self.inner.metrics.lists.served.inc();
+        match scan_local_keys(self, snapshot, named, request, range, budget).await {
+            Ok(listed) => Reply::new(ReplyBody::Listed(listed)),
+            Err(refused) => refused,
+        }
+    }
+}
+
+async fn serve_range(coordinator: Coordinator, caller: Caller, request: ListInRange) -> Reply {
+    coordinator.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
+    let snapshot = match coordinator.check_sender(&caller.hello) {
+        Ok(snapshot) => snapshot,
+        Err(refused) => return Reply::new(ReplyBody::Refused(refused)),
+    };
+    let counted = [request.read_layout];
+    let named = RequestLayouts { sender: caller.hello.store, newest: caller.newest_layout, counted: &counted };
+    coordinator.serve_list(&snapshot, named, &request.list, &request.range.into(), caller.budget).await
+}
+
+/// Validates a list request and scans the local store. The error is the refusal to send.
+pub(super) async fn scan_local_keys(
+    coordinator: &Coordinator,
+    snapshot: &LayoutSnapshot,
+    named: RequestLayouts<'_>,
+    request: &List,
+    range: &ListRange,
+    budget: Duration,
+) -> Result<ListKeysReply, Reply> {
+    let malformed = |detail: String| Reply::refused(RefusalCode::Malformed, detail);
+    let bucket = Bucket::or_hidden(&request.bucket).map_err(|error| malformed(error.to_string()))?;
+    let layout = snapshot.newest();
+    let (grid, generation) = (layout.grid(), layout.settings(&bucket).generation);
+    if request.generation != generation {
+        let detail = format!("bucket generation mismatch: this node has generation {generation}");
+        return Err(Reply::new(ReplyBody::Refused(RefusalReply::new(RefusalCode::Layout, detail))));
+    }
+    let (mut partitions, mut unlisted) = (Vec::with_capacity(request.partitions.len()), Vec::new());
+    for &partition in &request.partitions {
+        if partition >= grid.q() || partitions.last().is_some_and(|PartitionId(last)| *last >= partition) {
+            return Err(malformed(format!(
+                "partitions must be below {} and in ascending order, got {partition}",
+                grid.q()
+            )));
+        }
+        match snapshot.validate_read(named, PartitionId(partition), &bucket) {
+            Ok(_) => partitions.push(PartitionId(partition)),
+            Err(refusal) => match refusal.why {
+                LayoutRejectionReason::NotOwner => {
+                    unlisted.push(UnlistedPartition { partition, why: RefusalCode::NotOwner.into() })
+                }
+                LayoutRejectionReason::Syncing => {
+                    unlisted.push(UnlistedPartition { partition, why: RefusalCode::Syncing.into() })
+                }
+                _ => return Err(coordinator.layout_refusal_reply(refusal)),
+            },
+        }
+    }
+    let wanted = LocalListQuery {
+        bucket,
+        generation,
+        prefix: request.prefix.clone(),
+        after: request.after.clone(),
+        now: Wall(request.now_ms),
+        keys: request.keys.clamp(1, MAX_REPLY_KEYS) as usize,
+        bytes: request.max_bytes.min(MAX_REPLY_BYTES) as usize,
+        records: request.records,
+        dead: request.dead,
+    };
+    // Leave time for the reply to reach the coordinator.
+    let deadline = coordinator.inner.env.clock.now() + budget / 4 * 3;
+    let replica = &coordinator.inner.replica;
+    let mut read: Vec<WirePartitionEpochs> = Vec::new();
+    if wanted.dead {
+        let under = |at: &PartitionId| WirePartitionEpochs { partition: at.0, epoch: replica.epoch(*at).0, sealed: 0 };
+        read.extend(partitions.iter().map(under));
+    }
+    let listing = replica.list_range(&partitions, &wanted, range, deadline).await;
+    let listing = listing.map_err(|error| Reply::refused(error.refusal(), error.to_string()))?;
+    // Check ownership again: data removed during the scan would be missing from the listing.
+    let current_layouts = coordinator.inner.layout_manager.snapshot();
+    let counts = |at: &PartitionId| {
+        let owned = current_layouts
+            .as_ref()
+            .is_some_and(|current_layouts| current_layouts.validate_read(named, *at, &wanted.bucket).is_ok());
+        owned && replica.counts_toward_quorum(*at)
+    };
+    let gone = partitions.iter().filter(|at| !counts(at));
+    unlisted.extend(gone.map(|at| UnlistedPartition { partition: at.0, why: RefusalCode::Syncing.into() }));
+    read.iter_mut().for_each(|under| under.sealed = replica.sealed(PartitionId(under.partition)).0);
+    let mut listed = listed_message(listing, unlisted);
+    read.retain(|under| listed.unable.iter().all(|unlisted| unlisted.partition != under.partition));
+    listed.read = read;
+    Ok(listed)
+}
+
+fn listed_message(listing: Listing, mut unable: Vec<UnlistedPartition>) -> ListKeysReply {
+    let Listing { keys, whole, unable: faults } = listing;
+    let to_wire = |(partition, error): (PartitionId, ReplicaError)| UnlistedPartition {
+        partition: partition.0,
+        why: error.refusal().into(),
+    };
+    unable.extend(faults.into_iter().map(to_wire));
+    let key = |(key, listed): (Bytes, crate::dynamo::replica::LocalListEntry)| ListedKey {
+        key,
+        digest: Bytes::copy_from_slice(&listed.digest.0),
+        siblings: listed.siblings,
+        expired: listed.expired,
+        record: listed.record,
+    };
+    ListKeysReply { keys: keys.into_iter().map(key).collect(), whole, unable, read: Vec::new() }
+}

@@ -1,0 +1,42 @@
+//! The part of a partition's index that a listing scans.
+
+use bytes::Bytes;
+
+use super::LocalListQuery;
+use crate::dynamo::replica::class::prefix_end;
+use crate::protocol::types::ListRange;
+
+/// A query with bounds and a direction.
+#[derive(Clone)]
+pub(super) struct RangeQuery {
+    pub(super) query: LocalListQuery,
+    pub(super) range: ListRange,
+}
+
+impl std::ops::Deref for RangeQuery {
+    type Target = LocalListQuery;
+
+    fn deref(&self) -> &LocalListQuery {
+        &self.query
+    }
+}
+
+impl RangeQuery {
+    /// Returns the storage key of `key`, given that of the query's prefix.
+    pub(super) fn stored_key(&self, stored_prefix: &[u8], key: &[u8]) -> Vec<u8> {
+        [&stored_prefix[..stored_prefix.len() - self.prefix.len()], key].concat()
+    }
+
+    /// Returns the inclusive and the exclusive bound of the storage keys that follow the position `after`.
+    pub(super) fn stored_bounds(&self, stored_prefix: &[u8], after: &Bytes) -> (Vec<u8>, Option<Vec<u8>>) {
+        let stored = |key: &[u8]| self.stored_key(stored_prefix, key);
+        let last = (!after.is_empty()).then(|| stored(&self.range.key_at(after.clone())));
+        let (above_last, below_last) = match self.range.reverse {
+            false => (last.map(|last| [&last[..], &[0]].concat()), None),
+            true => (None, last),
+        };
+        let from = stored((&self.prefix).max(&self.range.start)).max(above_last.unwrap_or_default());
+        let ends = [prefix_end(stored_prefix), self.range.end.as_deref().map(stored), below_last];
+        (from, ends.into_iter().flatten().min())
+    }
+}

@@ -1,0 +1,172 @@
+//! Reads the keys of a bucket in order.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use bytes::Bytes;
+
+use super::{BucketHandle, Codec, HandleError};
+use crate::kv::{ContextToken, Error, ErrorCode, ListCursor, ListOptions, RangeKey, WriteOptions};
+use crate::protocol::types::{Key, ListRange, ObjectId};
+
+/// Number of keys per request, unless the limit is lower.
+const PAGE_KEYS: usize = 1000;
+
+/// A key and its values, from a [`Scan`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ScanEntry<T> {
+    /// The key.
+    pub key: Key,
+    /// The values, newest first. There are several only after concurrent writes.
+    pub values: Vec<T>,
+    context: Option<ContextToken>,
+}
+
+/// The keys of a bucket, in byte order or in reverse, from [`BucketHandle::scan`].
+///
+/// It reads at the handle's level, and fails instead of leaving out the keys of unavailable replicas. Within one group of
+/// a bucket with `group_by`, it asks only that group's replicas.
+#[must_use = "a scan reads nothing until it is asked for entries"]
+pub struct Scan<C = Bytes> {
+    handle: BucketHandle<C>,
+    prefix: Bytes,
+    range: ListRange,
+    left: usize,
+    cursor: Option<ListCursor>,
+    page: VecDeque<RangeKey>,
+    is_done: bool,
+}
+
+impl<C> BucketHandle<C> {
+    /// Starts a scan of the keys that begin with `prefix`.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), quorate::HandleError> {
+    /// let chat = quorate::BucketHandle::new(quorate::MockKv::default(), "chat")?.json::<String>();
+    /// for (key, text) in [("lobby/001", "hello"), ("lobby/002", "hi"), ("other/001", "hm")] {
+    ///     chat.put(key, &text.to_owned()).await?;
+    /// }
+    /// let newest = chat.scan("lobby/").reverse().limit(20).entries().await?;
+    /// assert_eq!(newest[0].values, ["hi"]);
+    /// assert_eq!(chat.scan("lobby/").end("lobby/002").keys().await?.len(), 1);
+    /// # Ok(()) }
+    /// ```
+    pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Scan<C> {
+        Scan {
+            handle: self.clone(),
+            prefix: Bytes::copy_from_slice(prefix.as_ref()),
+            range: ListRange::default(),
+            left: usize::MAX,
+            cursor: None,
+            page: VecDeque::new(),
+            is_done: false,
+        }
+    }
+}
+
+impl<C: Codec> BucketHandle<C> {
+    /// Replaces the values that a scan has returned, without reading the key again. A write since then remains as a
+    /// sibling. In a linearizable bucket it makes this one fail.
+    pub async fn replace_entry(&self, entry: &ScanEntry<C::Item>, value: &C::Item) -> Result<(), HandleError> {
+        let Some(context) = entry.context.clone() else {
+            let detail = format!("the version of {} is unconfirmed; scan at quorum, or read the key again", entry.key);
+            return Err(Error::refused(ErrorCode::ContextRequired, detail).into());
+        };
+        let options = WriteOptions { context: Some(context), ..self.overrides.write(self.defaults().await?) };
+        let id = ObjectId::new(self.bucket.clone(), entry.key.clone());
+        self.kv.put(id, C::encode(value).map_err(HandleError::Encode)?, options).await?;
+        Ok(())
+    }
+}
+
+impl<C> Scan<C> {
+    /// Leaves out the keys below `start`.
+    pub fn start(mut self, start: impl AsRef<[u8]>) -> Self {
+        self.range.start = Bytes::copy_from_slice(start.as_ref());
+        self
+    }
+
+    /// Leaves out `end` and the keys above it.
+    pub fn end(mut self, end: impl AsRef<[u8]>) -> Self {
+        self.range.end = Some(Bytes::copy_from_slice(end.as_ref()));
+        self
+    }
+
+    /// Returns the highest key first. `start` is still the lower bound.
+    pub const fn reverse(mut self) -> Self {
+        self.range.reverse = true;
+        self
+    }
+
+    /// Ends the scan after `limit` keys.
+    pub const fn limit(mut self, limit: usize) -> Self {
+        self.left = limit;
+        self
+    }
+
+    /// Returns all remaining keys, without reading their values.
+    pub async fn keys(mut self) -> Result<Vec<Key>, HandleError> {
+        let mut keys = Vec::new();
+        while let Some(listed) = self.next_listed(false).await? {
+            keys.push(listed.view.key);
+        }
+        Ok(keys)
+    }
+
+    async fn next_listed(&mut self, values: bool) -> Result<Option<RangeKey>, Error> {
+        while self.page.is_empty() && !self.is_done && self.left > 0 {
+            let BucketHandle { kv, bucket, overrides, .. } = &self.handle;
+            let options = ListOptions {
+                prefix: self.prefix.clone(),
+                limit: self.left.min(PAGE_KEYS),
+                cursor: self.cursor.clone(),
+                values,
+                r: overrides.read(self.handle.defaults().await?).r,
+                timeout: overrides.timeout.unwrap_or(ListOptions::default().timeout),
+                trace: None,
+            };
+            let page = kv.list_range(bucket.clone(), self.range.clone(), options).await?;
+            if !page.gaps.is_empty() {
+                let detail = format!("too few replicas of {bucket} responded to list all its keys; retry");
+                return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
+            }
+            self.left = self.left.saturating_sub(page.keys.len());
+            self.is_done = page.cursor.is_none();
+            self.cursor = page.cursor;
+            self.page = page.keys.into();
+        }
+        Ok(self.page.pop_front())
+    }
+}
+
+impl<C: Codec> Scan<C> {
+    /// Returns the next entry, or `None` at the end. After a failed request, calling it again retries.
+    pub async fn next(&mut self) -> Result<Option<ScanEntry<C::Item>>, HandleError> {
+        let Some(RangeKey { view, context }) = self.next_listed(true).await? else { return Ok(None) };
+        let name = String::from_utf8_lossy(view.key.as_bytes()).into_owned();
+        let values = view.values.into_iter().flatten().filter_map(|sibling| sibling.value);
+        let values = values.map(|value| BucketHandle::<C>::decode(&name, value.bytes)).collect::<Result<_, _>>()?;
+        Ok(Some(ScanEntry { key: view.key, values, context }))
+    }
+
+    /// Returns all remaining entries.
+    pub async fn entries(mut self) -> Result<Vec<ScanEntry<C::Item>>, HandleError> {
+        let mut entries = Vec::new();
+        while let Some(entry) = self.next().await? {
+            entries.push(entry);
+        }
+        Ok(entries)
+    }
+}
+
+impl<C> fmt::Debug for Scan<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { handle, prefix, range, .. } = self;
+        f.debug_struct("Scan")
+            .field("bucket", &handle.bucket)
+            .field("prefix", prefix)
+            .field("range", range)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,93 @@
+//! Listings with bounds, in either direction, whose values come with their contexts.
+
+use bytes::Bytes;
+
+use super::{ContextToken, Error, ErrorCode, KeyGap, KeyPage, KeyView, ListCursor, ListOptions, MAX_PREFIX_BYTES};
+use crate::protocol::types::{Bucket, ListRange};
+
+/// A page of up to this many keys within one group ends at [`SMALL_PAGE_BYTES`], so it needs no more memory than a read.
+const FEW_KEYS: usize = 100;
+pub(crate) const SMALL_PAGE_BYTES: usize = 256 << 10;
+
+/// A key in a [`RangePage`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct RangeKey {
+    /// The key, and its values if they were requested.
+    pub view: KeyView,
+    /// The context with which a write replaces those values. A linearizable key has one only if a majority has confirmed
+    /// its version.
+    pub context: Option<ContextToken>,
+}
+
+/// One page of [`Kv::list_range`](super::Kv::list_range).
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct RangePage {
+    /// The keys, in the range's order.
+    pub keys: Vec<RangeKey>,
+    /// Cursor for the next page, or `None` on the last. A page can be short or empty and still have one.
+    pub cursor: Option<ListCursor>,
+    /// Partitions that could not be read. A range within one group has none: it fails instead.
+    pub gaps: Vec<KeyGap>,
+    /// Layout version used for the read.
+    pub layout: u64,
+}
+
+impl From<KeyPage> for RangePage {
+    fn from(KeyPage { keys, cursor, gaps, layout }: KeyPage) -> Self {
+        Self { keys: keys.into_iter().map(|view| RangeKey { view, context: None }).collect(), cursor, gaps, layout }
+    }
+}
+
+impl From<RangePage> for KeyPage {
+    fn from(RangePage { keys, cursor, gaps, layout }: RangePage) -> Self {
+        Self { keys: keys.into_iter().map(|key| key.view).collect(), cursor, gaps, layout }
+    }
+}
+
+impl ListRange {
+    /// Validates the bounds.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        let refused = |detail: String| Err(Error::refused(ErrorCode::BadParameter, detail));
+        for (name, bound) in [("start", Some(&self.start)), ("end", self.end.as_ref())] {
+            if let Some(bound) = bound.filter(|bound| bound.len() > MAX_PREFIX_BYTES) {
+                return refused(format!("{name} must be at most {MAX_PREFIX_BYTES} bytes, got {}", bound.len()));
+            }
+        }
+        match &self.end {
+            Some(end) if *end < self.start => refused(format!(
+                "start \"{}\" is above end \"{}\"; start is the lower bound, also with reverse",
+                self.start.escape_ascii(),
+                end.escape_ascii()
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether the keys are all in one group, given the bucket's `group_by`.
+    pub(crate) fn is_in_one_group(&self, options: &ListOptions, group_by: Option<char>) -> bool {
+        group_by.and_then(|delimiter| self.common_group(&options.prefix, delimiter.try_into().ok()?)).is_some()
+    }
+
+    pub(crate) fn has_small_pages(&self, options: &ListOptions, group_by: Option<char>) -> bool {
+        options.limit <= FEW_KEYS && self.is_in_one_group(options, group_by)
+    }
+
+    /// Validates a request, and returns the position after which its page starts.
+    pub(crate) fn resume_after(&self, bucket: &Bucket, options: &ListOptions) -> Result<Bytes, Error> {
+        options.check()?;
+        self.check()?;
+        let key = options.cursor.as_ref().map(|cursor| cursor.start_after(bucket, &self.cursor_scope(&options.prefix)));
+        Ok(self.position_of(key.transpose()?.unwrap_or_default()))
+    }
+
+    pub(crate) fn cursor_after(&self, bucket: &Bucket, prefix: &[u8], position: Bytes) -> ListCursor {
+        ListCursor::after(bucket, &self.cursor_scope(prefix), &self.key_at(position))
+    }
+
+    /// Returns what a cursor is bound to. Used in the other direction, it would repeat the keys that it has passed.
+    fn cursor_scope(&self, prefix: &[u8]) -> Vec<u8> {
+        [prefix, if self.reverse { b"\xFFreverse" } else { b"" }].concat()
+    }
+}

@@ -1,0 +1,135 @@
+//! The bounds and the direction of a key listing.
+//!
+//! Merges, pages and peer messages order keys by *position*, which always rises. Going forward it is the key itself. In
+//! reverse it is an encoding with the opposite order, so the same code serves both directions.
+
+use bytes::Bytes;
+
+/// Follows `0xFF` in a reversed key, to stand for a zero byte or for the key's end. The end sorts last, because a
+/// shorter key comes after its extensions.
+const ZERO: u8 = 0;
+const END: u8 = 1;
+
+/// The bounds and the direction of a listing. The default is every key, in ascending byte order.
+///
+/// The bounds mean the same in both directions: `start` is the lower one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct ListRange {
+    /// The inclusive lower bound. Empty for none.
+    pub start: Bytes,
+    /// The exclusive upper bound.
+    pub end: Option<Bytes>,
+    /// Whether the highest key comes first.
+    pub reverse: bool,
+}
+
+impl ListRange {
+    /// Leaves out the keys below `start`.
+    #[must_use]
+    pub fn with_start(self, start: impl Into<Bytes>) -> Self {
+        Self { start: start.into(), ..self }
+    }
+
+    /// Leaves out `end` and the keys above it.
+    #[must_use]
+    pub fn with_end(self, end: impl Into<Bytes>) -> Self {
+        Self { end: Some(end.into()), ..self }
+    }
+
+    /// Lists the highest key first.
+    #[must_use]
+    pub fn reversed(self) -> Self {
+        Self { reverse: true, ..self }
+    }
+
+    /// Returns whether this is the default, which releases before 0.5.0 can list too.
+    pub(crate) fn is_plain(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        *self.start <= *key && self.end.as_ref().is_none_or(|end| *key < **end)
+    }
+
+    pub(crate) fn position_of(&self, key: Bytes) -> Bytes {
+        if !self.reverse || key.is_empty() {
+            return key;
+        }
+        let mut position = Vec::with_capacity(key.len() + 2);
+        for byte in key {
+            position.push(!byte);
+            position.extend((byte == 0).then_some(ZERO));
+        }
+        position.extend([u8::MAX, END]);
+        position.into()
+    }
+
+    /// Inverts [`Self::position_of`]. The empty position, which precedes all keys, stays empty.
+    pub(crate) fn key_at(&self, position: Bytes) -> Bytes {
+        if !self.reverse {
+            return position;
+        }
+        let mut key = Vec::with_capacity(position.len());
+        let mut bytes = position.into_iter();
+        while let Some(byte) = bytes.next() {
+            if byte == u8::MAX && bytes.next() != Some(ZERO) {
+                break;
+            }
+            key.push(!byte);
+        }
+        key.into()
+    }
+
+    /// Returns the start of every key with `prefix` in this range, up to and including the first `delimiter`, if they
+    /// all have the same.
+    pub(crate) fn common_group<'a>(&'a self, prefix: &'a [u8], delimiter: u8) -> Option<&'a [u8]> {
+        let group_of = |key: &'a [u8]| key.iter().position(|byte| *byte == delimiter).map(|at| &key[..=at]);
+        group_of(prefix).or_else(|| {
+            let group = group_of(&self.start)?;
+            let next_group = [&group[..group.len() - 1], &[delimiter.checked_add(1)?]].concat();
+            (**self.end.as_ref()? <= *next_group).then_some(group)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn key() -> impl Strategy<Value = Bytes> {
+        prop::collection::vec(prop::sample::select(&[0, 1, b'/', b'0', 0xFE, 0xFF][..]), 1..5).prop_map(Bytes::from)
+    }
+
+    proptest! {
+        #[test]
+        fn reversed_positions_have_the_opposite_order(one in key(), other in key()) {
+            let range = ListRange::default().reversed();
+            let [first, second] = [&one, &other].map(|key| range.position_of(key.clone()));
+            prop_assert_eq!(first.cmp(&second), other.cmp(&one));
+            prop_assert_eq!(range.key_at(first), one);
+        }
+
+        #[test]
+        fn every_key_of_a_range_starts_with_its_common_group(start in key(), end in key(), key in key()) {
+            let range = ListRange::default().with_start(start).with_end(end);
+            if let Some(group) = range.common_group(b"", b'/') {
+                prop_assert!(!range.contains(&key) || key.starts_with(group));
+            }
+        }
+    }
+
+    #[test]
+    fn a_prefix_or_two_bounds_select_a_group() {
+        let between = |start: &'static str, end: &'static str| ListRange::default().with_start(start).with_end(end);
+        let group = |range: ListRange, prefix: &str| range.common_group(prefix.as_bytes(), b'/').map(<[u8]>::to_vec);
+        assert_eq!(group(ListRange::default(), "a/b/c"), Some(b"a/".to_vec()));
+        assert_eq!(group(between("a/1", "a/9"), ""), Some(b"a/".to_vec()));
+        assert_eq!(group(between("a/", "a0"), ""), Some(b"a/".to_vec()));
+        assert_eq!(group(between("a/", "a00"), ""), None);
+        assert_eq!(group(between("a", "a/9"), "a"), None);
+        assert_eq!(group(ListRange::default().with_start("a/1"), ""), None);
+    }
+}
