@@ -51,7 +51,8 @@ function Buckets({ selected, changes }) {
 }
 
 function Bucket({ params, cluster, changes, onChange }) {
-  const { bucket, prefix, cursor, ...selection } = params;
+  const { bucket, prefix, start, end, reverse, cursor, ...selection } = params;
+  const range = { start, end, reverse };
   const { key } = selection;
   const settings = useResource(() => getBucket(bucket), []);
   const key_b64 = key ? toBase64(key) : params.key_b64;
@@ -63,7 +64,7 @@ function Bucket({ params, cluster, changes, onChange }) {
   return html`<${Card} title=${bucket} aside=${settings.data && summary(settings.data)}>
       ${settings.data && html`<${Settings} settings=${settings.data} />`}
       <${Loaded} resource=${settings}>
-        ${(data) => html`<${KeyList} settings=${data} selected=${key_b64} ...${{ prefix, cursor, selection, changes }} />`}
+        ${(data) => html`<${KeyList} settings=${data} selected=${key_b64} ...${{ prefix, range, cursor, selection, changes }} />`}
       <//>
     <//>
     <div class="stack detail">

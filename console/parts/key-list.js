@@ -5,15 +5,15 @@ import { escapeBytes, listKeys } from '../lib/objects.js';
 import { useResource } from '../lib/resource.js';
 import { link, setParams } from '../lib/route.js';
 import { html, submitting, useEffect, useState } from '../lib/ui.js';
-import { Empty, Loaded, Notice, Pill, TextField } from './basics.js';
+import { Checkbox, Empty, Loaded, Notice, Pill, TextField } from './basics.js';
 
 const PAGE_KEYS = 50;
 const TYPING_PAUSE_MS = 200;
 
 /** The list is loaded again whenever `changes` rises. */
-export function KeyList({ settings: { bucket, role, backing }, prefix = '', cursor, selected, selection, changes }) {
-  const load = () => listKeys(bucket, role, { prefix, cursor, limit: PAGE_KEYS });
-  const page = useResource(load, [bucket, prefix, cursor], { refreshOn: [changes] });
+export function KeyList({ settings: { bucket, role, backing }, prefix = '', range, cursor, selected, selection, changes }) {
+  const load = () => listKeys(bucket, role, { prefix, ...range, cursor, limit: PAGE_KEYS });
+  const page = useResource(load, [bucket, prefix, range.start, range.end, range.reverse, cursor], { refreshOn: [changes] });
   const [typed, setTyped] = useState(prefix);
   useEffect(() => setTyped(prefix), [prefix]);
   useEffect(() => {
@@ -21,7 +21,7 @@ export function KeyList({ settings: { bucket, role, backing }, prefix = '', curs
     return () => clearTimeout(timer);
   }, [typed]);
 
-  const here = (params) => link('data', { bucket, prefix, ...params });
+  const here = (params) => link('data', { bucket, prefix, ...range, ...params });
   const open = () => typed && (location.hash = here({ prefix: typed, key: typed }));
   const item = ({ key, key_b64, siblings }) =>
     html`<li>
@@ -44,10 +44,31 @@ export function KeyList({ settings: { bucket, role, backing }, prefix = '', curs
   return html`<form class="fields" onSubmit=${submitting(open)}>
       <${TextField} label="Key or prefix" value=${typed} onValue=${setTyped} /><button>Open</button>
     </form>
+    <${RangeForm} range=${range} />
     ${!backing && html`<a href=${here({ cursor, add: 1 })}>Add a key</a>`}
     ${role === 'cache' &&
     html`<p class="muted">
       These keys are cached in this region. ${backing && html`<a href=${link('data', { bucket: backing })}>Browse all of ${backing}</a>`}
     </p>`}
     <${Loaded} resource=${page}>${list}<//>`;
+}
+
+/** The bounds apply when the form is submitted, because half-typed ones are often in the wrong order. */
+function RangeForm({ range }) {
+  const [start, setStart] = useState(range.start ?? '');
+  const [end, setEnd] = useState(range.end ?? '');
+  useEffect(() => setStart(range.start ?? ''), [range.start]);
+  useEffect(() => setEnd(range.end ?? ''), [range.end]);
+  return html`<details open=${Boolean(range.start || range.end || range.reverse)}>
+    <summary>Range</summary>
+    <form class="fields" onSubmit=${submitting(() => setParams({ start, end, cursor: '' }))}>
+      <${TextField} label="From" value=${start} onValue=${setStart} />
+      <${TextField} label="Before" value=${end} onValue=${setEnd} /><button>Apply</button>
+    </form>
+    <${Checkbox}
+      label="Highest first"
+      checked=${Boolean(range.reverse)}
+      onValue=${(checked) => setParams({ reverse: checked && 'true', cursor: '' })}
+    />
+  </details>`;
 }

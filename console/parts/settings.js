@@ -14,11 +14,12 @@ const OVERLAPS = {
 };
 
 /** Describes a bucket's replicas and levels in one line. A node of release 0.4.0 or older reports no placement. */
-export function summary({ n, r, w, ttl, placement }) {
+export function summary({ n, r, w, ttl, group_by, placement }) {
   const regions = Object.entries(placement?.replicas ?? {}).map(([region, count]) => `${region} ${count}`);
   const replicas = `N ${placement?.total ?? n}${regions.length > 1 ? ` (${regions.join(', ')})` : ''}`;
   const leaving = placement?.leaving && `still written to ${placement.leaving.join(', ')}`;
-  return [replicas, `R ${r}`, `W ${w}`, ttl && `TTL ${ttl}`, OVERLAPS[placement?.overlap], leaving]
+  const groups = group_by && `grouped by ${group_by}`;
+  return [replicas, `R ${r}`, `W ${w}`, ttl && `TTL ${ttl}`, groups, OVERLAPS[placement?.overlap], leaving]
     .filter(Boolean)
     .join(' · ');
 }

@@ -45,6 +45,19 @@ describe('the data page', () => {
     }
   });
 
+  test('the keys of a group are listed between bounds and in reverse', async (page) => {
+    await cluster.run('bucket', 'set', 'rooms', 'group_by=/');
+    for (const key of ['a/1', 'a/2', 'a/3', 'b/1']) await cluster.put('rooms', key, 'hello');
+    await visit(page, { bucket: 'rooms', prefix: 'a/' });
+    await page.getByText('grouped by /').waitFor();
+    await page.getByText('Range', { exact: true }).click();
+    await fill(page, 'From', 'a/2');
+    await click(page, 'Apply');
+    await labelled(page, 'Highest first').check();
+    await see(labelled(page, 'Keys').locator('li:first-child'), 'a/3');
+    assert.deepEqual(await labelled(page, 'Keys').locator('code').allTextContents(), ['a/3', 'a/2']);
+  });
+
   test('a bucket shows its settings, and a cache its source', async (page) => {
     await cluster.run('bucket', 'set', 'tuned', 'mode=lww', 'ttl=1h', 'max_siblings=7');
     await cluster.run('bucket', 'set', 'front', 'role=cache', 'backing=tuned');

@@ -76,3 +76,18 @@ def test_feed_errors_are_typed(client):
     gone = problem(410, "cursor_expired", "not_applied")
     with proxy(lambda _: gone) as (url, _), Client(url, timeout=60) as stale, pytest.raises(CursorExpiredError):
         next(stale.bucket("feed").changes(cursor="old"))
+
+
+def test_a_range_has_bounds_a_direction_and_contexts(client, key):
+    bucket = client.bucket(key, JSON)
+    bucket.ensure(group_by="/")
+    bucket.batch([Put(f"{room}/{number}", number) for room in "ab" for number in range(5)])
+    assert list(bucket.keys("a/", start="a/1", end="a/4", page_size=2)) == ["a/1", "a/2", "a/3"]
+    assert list(bucket.keys(start="a/4", end="b/1", reverse=True, r="quorum")) == ["b/0", "a/4"]
+    assert list(bucket.keys(end="")) == list(bucket.keys(limit=0)) == []
+    newest = list(bucket.entries("a/", reverse=True, limit=3, page_size=2))
+    assert [entry.value for entry in newest] == [4, 3, 2]
+    bucket.put(newest[0].key, 9, context=newest[0].context)
+    assert bucket.get("a/4").values == [9]
+    with pytest.raises(NotAppliedError, match="start is the lower bound"):
+        list(bucket.keys(start="b", end="a", reverse=True))

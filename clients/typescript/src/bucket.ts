@@ -146,12 +146,12 @@ export class Bucket<T> {
     return tryLock(this.#core, key, options);
   }
 
-  /** Lists keys in byte order. */
+  /** Lists keys in byte order, or in reverse. */
   async *keys(options: ListOptions = {}): AsyncGenerator<Key, void> {
     for await (const { key } of list(this.#core, options, false)) yield key;
   }
 
-  /** Lists keys in byte order, with their values. */
+  /** Lists keys like `keys`, with their values and contexts. */
   entries(options: ListOptions = {}): AsyncGenerator<Entry<T>, void> {
     return list(this.#core, options, true);
   }

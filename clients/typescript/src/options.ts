@@ -77,6 +77,13 @@ export interface ListOptions extends CallOptions {
   pageSize?: number;
   r?: Level;
   allowGaps?: boolean;
+  /** The inclusive lower bound, also with `reverse`. */
+  start?: Key;
+  /** The exclusive upper bound, also with `reverse`. */
+  end?: Key;
+  reverse?: boolean;
+  /** The most keys to return. */
+  limit?: number;
 }
 
 export interface FeedOptions extends CallOptions {
@@ -99,6 +106,7 @@ export interface BucketSettings {
   regions?: Record<string, number>;
   onlyListedRegions?: boolean;
   mode?: 'siblings' | 'lww' | 'linearizable' | 'counter' | 'set' | 'map';
+  groupBy?: string;
   role?: 'store' | 'cache';
   r?: Level;
   w?: Level;

@@ -24,6 +24,8 @@ export class Entry<T> {
     readonly siblings: Sibling<T>[],
     /** `undefined` if the key has no value. In a linearizable bucket this is its version. */
     readonly etag: string | undefined,
+    /** In a listing with values, the context with which a write replaces them. */
+    readonly context?: string,
   ) {}
 
   get exists(): boolean {
@@ -49,7 +51,7 @@ export class Entry<T> {
 export class ReadResult<T> extends Entry<T> {
   constructor(
     entry: Entry<T>,
-    readonly context: string,
+    override readonly context: string,
   ) {
     super(entry.key, entry.siblings, entry.etag);
   }

@@ -7,7 +7,7 @@ import { decodeEntry, decodeRead, type Reply, required, type WireResult, type Wi
 import { encodeKey } from './encode.js';
 import { IncompleteListingError, RequestError } from './errors.js';
 import type { CallOptions, FeedOptions, Key, ListOptions, ReadOptions } from './options.js';
-import type { ChangePage, Entry, ReadResult } from './results.js';
+import { type ChangePage, Entry, type ReadResult } from './results.js';
 import { Floors } from './session.js';
 import { backoff, sleep } from './time.js';
 
@@ -15,15 +15,21 @@ import { backoff, sleep } from './time.js';
 const WAIT_MS = 5000;
 /** The time for which a stream that has started retries before it throws. */
 const MAX_OUTAGE_MS = 30_000;
+const PAGE_SIZE = 1000;
+const LIST = [...CALL, 'prefix', 'start', 'end', 'reverse', 'limit', 'pageSize', 'r', 'allowGaps'];
 
 interface WireEntry {
   key_b64: string;
   etag: string | null;
   values?: WireSibling[] | null;
+  context?: string;
 }
 
 const decodeEntries = <T>(items: WireEntry[], codec: Codec<T>) =>
-  items.map(({ key_b64, etag, values }) => decodeEntry(key_b64, { siblings: values ?? [], etag }, codec));
+  items.map(({ key_b64, etag, values, context }) => {
+    const entry = decodeEntry(key_b64, { siblings: values ?? [], etag }, codec);
+    return new Entry(entry.key, entry.siblings, entry.etag, context);
+  });
 
 const encodePrefix = (prefix: Key | undefined) =>
   prefix === undefined || prefix.length === 0 ? undefined : encodeKey(prefix);
@@ -49,8 +55,15 @@ function outlastingOutages({ signal }: CallOptions) {
 }
 
 export async function* list<T>(core: Core<T>, options: ListOptions, values: boolean): AsyncGenerator<Entry<T>, void> {
-  const { prefix, pageSize, r, allowGaps } = checked(options, [...CALL, 'prefix', 'pageSize', 'r', 'allowGaps']);
-  const query = { prefix_b64: encodePrefix(prefix), limit: pageSize, r: r ?? core.defaults.r, values };
+  const { prefix, start, end, reverse, limit, pageSize = PAGE_SIZE, r, allowGaps } = checked(options, LIST);
+  const query = {
+    prefix_b64: encodePrefix(prefix),
+    start_b64: encodePrefix(start),
+    end_b64: end === undefined ? undefined : (encodePrefix(end) ?? ''),
+    reverse: reverse || undefined,
+    r: r ?? core.defaults.r,
+    values,
+  };
   const decode = ({ body }: Reply) => {
     const page = JSON.parse(body) as { keys: WireEntry[]; cursor: string | null; gaps: { partitions: number[] }[] };
     const missing = page.gaps.flatMap((gap) => gap.partitions).length;
@@ -58,8 +71,9 @@ export async function* list<T>(core: Core<T>, options: ListOptions, values: bool
   };
   const persist = outlastingOutages(core.callOptions(options));
   let cursor: string | undefined;
-  do {
-    const request = { method: 'GET', path: `/v1/buckets/${core.name}/keys`, query: { ...query, cursor } };
+  for (let left = limit ?? Infinity; left !== 0; ) {
+    const position = { cursor, limit: Math.min(left, pageSize) };
+    const request = { method: 'GET', path: `/v1/buckets/${core.name}/keys`, query: { ...query, ...position } };
     const page = await persist(() => core.call(request, decode, options));
     if (page.missing > 0 && !allowGaps) {
       throw new IncompleteListingError(
@@ -67,8 +81,10 @@ export async function* list<T>(core: Core<T>, options: ListOptions, values: bool
       );
     }
     yield* page.entries;
+    if (page.cursor === undefined) return;
     cursor = page.cursor;
-  } while (cursor !== undefined);
+    left -= page.entries.length;
+  }
 }
 
 export async function* changes<T>(core: Core<T>, options: FeedOptions): AsyncGenerator<ChangePage<T>, void> {

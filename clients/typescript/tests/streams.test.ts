@@ -73,3 +73,20 @@ test('feed errors are typed', async () => {
   const stale = intercept(() => problem(410, 'cursor_expired', 'not_applied')).client;
   await failure(next(stale.bucket('feed').changes({ cursor: 'old' })), CursorExpiredError);
 });
+
+test('a range has bounds, a direction and contexts', async () => {
+  const bucket = client.bucket(randomUUID(), json<number>());
+  await bucket.ensure({ groupBy: '/' });
+  for (const room of ['a', 'b']) {
+    await bucket.batch([0, 1, 2, 3, 4].map((value) => ({ op: 'put', key: `${room}/${value}`, value })));
+  }
+  const keys = (options: Parameters<typeof bucket.keys>[0]) => collect(bucket.keys(options));
+  assert.deepEqual(await keys({ prefix: 'a/', start: 'a/1', end: 'a/4', pageSize: 2 }), ['a/1', 'a/2', 'a/3']);
+  assert.deepEqual(await keys({ start: 'a/4', end: 'b/1', reverse: true, r: 'quorum' }), ['b/0', 'a/4']);
+  assert.deepEqual([await keys({ end: '' }), await keys({ limit: 0 })], [[], []]);
+  const newest = await collect(bucket.entries({ prefix: 'a/', reverse: true, limit: 3, pageSize: 2 }));
+  assert.deepEqual(newest.map(({ value }) => value), [4, 3, 2]);
+  await bucket.put('a/4', 9, { context: newest[0]?.context });
+  assert.deepEqual((await bucket.get('a/4')).values, [9]);
+  await assert.rejects(keys({ start: 'b', end: 'a', reverse: true }), /start is the lower bound/);
+});

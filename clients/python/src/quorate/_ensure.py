@@ -46,6 +46,7 @@ class BucketSettings(TypedDict, total=False):
     regions: Mapping[str, int]
     only_listed_regions: bool
     mode: Literal["siblings", "lww", "linearizable", "counter", "set", "map"]
+    group_by: str
     role: Literal["store", "cache"]
     r: Level
     w: Level

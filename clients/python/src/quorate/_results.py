@@ -38,6 +38,8 @@ class Entry(Generic[T]):
     """The live values, newest first. Concurrent writes leave several."""
     etag: str | None
     """`None` if the key has no value. In a linearizable bucket this is its version."""
+    context: str | None = field(default=None, compare=False)
+    """In a listing with values, the context with which a write replaces them."""
 
     @property
     def exists(self) -> bool:
@@ -59,7 +61,7 @@ class Entry(Generic[T]):
 class ReadResult(Entry[T]):
     """The state of a key, with the context that makes a write replace exactly these siblings."""
 
-    context: str
+    context: str = field()
 
 
 @dataclass(frozen=True)

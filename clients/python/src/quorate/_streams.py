@@ -2,6 +2,7 @@
 
 import time
 from abc import ABC, abstractmethod
+from dataclasses import replace
 from typing import Any, Generic, TypedDict, TypeVar
 
 import httpx
@@ -22,6 +23,7 @@ Item = TypeVar("Item")
 _WAIT = 5
 # Seconds for which a stream that has started retries before it raises an error.
 _MAX_OUTAGE = 30
+_PAGE_SIZE = 1000
 
 
 class _PageOptions(TypedDict, total=False):
@@ -32,6 +34,13 @@ class _PageOptions(TypedDict, total=False):
 class ListOptions(_PageOptions, total=False):
     r: Level
     allow_gaps: bool
+    start: Key
+    """The inclusive lower bound, also with `reverse`."""
+    end: Key
+    """The exclusive upper bound, also with `reverse`."""
+    reverse: bool
+    limit: int
+    """The most keys to return."""
 
 
 class FeedOptions(_PageOptions, total=False):
@@ -71,13 +80,24 @@ def _page_query(prefix: Key, options: dict[str, Any], *, values: bool) -> dict[s
 
 
 def _decode_entries(items: list[Document], codec: Codec[T]) -> list[Entry[T]]:
-    return [wire.decode_entry(item["key_b64"], item.get("values") or [], item["etag"], codec) for item in items]
+    def decode(item: Document) -> Entry[T]:
+        entry = wire.decode_entry(item["key_b64"], item.get("values") or [], item["etag"], codec)
+        return replace(entry, context=item.get("context"))
+
+    return [decode(item) for item in items]
 
 
 class Listing(Stream[Entry[T]]):
     def __init__(self, bucket: BucketCore[T], prefix: Key, options: ListOptions, *, values: bool) -> None:
         self._bucket, self._options = bucket, bucket.defaults | checked(options, ListOptions)
         self._query = _page_query(prefix, self._options, values=values)
+        for bound in ("start", "end"):
+            if self._options.get(bound) is not None:
+                self._query[f"{bound}_b64"] = wire.encode_key(self._options[bound], is_prefix=True)
+        if self._options.get("reverse"):
+            self._query["reverse"] = True
+        self._left: int | None = self._options.get("limit")
+        self.is_done = self._left == 0
 
     def _request(self) -> Plan[list[Entry[T]]]:
         def decode(response: httpx.Response) -> tuple[list[Entry[T]], str | None, list[int]]:
@@ -85,13 +105,17 @@ class Listing(Stream[Entry[T]]):
             missing = [partition for gap in page["gaps"] for partition in gap["partitions"]]
             return _decode_entries(page["keys"], self._bucket.codec), page["cursor"], missing
 
+        if self._left is not None:
+            self._query["limit"] = min(self._left, self._options.get("page_size") or _PAGE_SIZE)
         request = wire.Request("GET", f"/v1/buckets/{self._bucket.name}/keys", self._query)
         entries, cursor, missing = yield from self._bucket.nodes.call(request, decode, self._options.get("timeout"))
         if missing and not self._options.get("allow_gaps"):
             raise IncompleteListingError(
                 f"{len(missing)} partitions have too few reachable replicas; list again later, or pass allow_gaps=True"
             )
-        self._query["cursor"], self.is_done = cursor, cursor is None
+        if self._left is not None:
+            self._left -= len(entries)
+        self._query["cursor"], self.is_done = cursor, cursor is None or self._left == 0
         return entries
 
 

@@ -172,11 +172,11 @@ class Bucket(Generic[T]):
         return Lock(self._client, self._core, key, ttl)
 
     def keys(self, prefix: Key = "", **options: Unpack[ListOptions]) -> Iterator[Key]:
-        """Lists keys in byte order."""
+        """Lists keys in byte order, or in reverse."""
         return (entry.key for entry in self._iterate(Listing(self._core, prefix, options, values=False)))
 
     def entries(self, prefix: Key = "", **options: Unpack[ListOptions]) -> Iterator[Entry[T]]:
-        """Lists keys in byte order, with their values."""
+        """Lists keys like `keys`, with their values and contexts."""
         return self._iterate(Listing(self._core, prefix, options, values=True))
 
     def watch(self, key: Key, **options: Unpack[ReadOptions]) -> Iterator[ReadResult[T]]:
