@@ -31,6 +31,8 @@ pub(crate) enum Request {
     IdempotentPut,
     /// An increment with a new idempotency key.
     IdempotentIncrement,
+    /// A read of the newest keys of a group, whose prefix is the target.
+    Newest,
 }
 
 /// One row of the results.
@@ -87,6 +89,7 @@ impl Case {
             Request::Put => client.send("PUT", target, VALUE).await,
             Request::PutPair => client.put_pair(target, VALUE).await,
             Request::Get => client.send("GET", target, &[]).await,
+            Request::Newest => client.read_newest(target).await,
             Request::Increment => client.send("PATCH", target, INCREMENT).await,
             Request::IdempotentPut => client.send_with("PUT", target, &idempotency_header(), VALUE).await,
             Request::IdempotentIncrement => client.send_with("PATCH", target, &idempotency_header(), INCREMENT).await,

@@ -1,5 +1,5 @@
 //! Benchmarks of real server processes: `scripts/bench peers`, `release`, `scale`, `join`, `hints`, `sick`,
-//! `linearizable` and `counters`.
+//! `linearizable`, `counters` and `ranges`.
 //!
 //! They use no code of the `quorate` library, so they can measure any build. `docs/performance.md` has the method.
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
@@ -25,6 +25,7 @@ mod peers;
 #[path = "../support/process.rs"]
 #[allow(dead_code, reason = "each benchmark uses a subset")]
 mod process;
+mod ranges;
 mod release;
 mod report;
 mod scale;
@@ -89,6 +90,8 @@ enum Benchmark {
     Linearizable(Options),
     /// Compare the increments of a counter bucket with quorum writes
     Counters(Options),
+    /// Compare reading the newest keys of a group with a quorum GET
+    Ranges(Options),
 }
 
 async fn run(benchmark: Benchmark) -> Result<()> {
@@ -98,11 +101,13 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Scale { part, options } => (options, part.is_empty()),
         Benchmark::Sick { system, options } => (options, system.is_empty()),
         Benchmark::Join(options) | Benchmark::Hints(options) => (options, true),
-        Benchmark::Linearizable(options) | Benchmark::Counters(options) => (options, false),
+        Benchmark::Linearizable(options) | Benchmark::Counters(options) | Benchmark::Ranges(options) => {
+            (options, false)
+        }
     };
     check_disk_space(match benchmark {
         _ if options.quick => 2.0,
-        Benchmark::Counters(_) | Benchmark::Sick { .. } => 2.0,
+        Benchmark::Counters(_) | Benchmark::Ranges(_) | Benchmark::Sick { .. } => 2.0,
         Benchmark::Release { .. } => 24.0,
         _ => 12.0,
     })?;
@@ -116,6 +121,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Sick { system, .. } => sick::run(options, system, &mut report).await?,
         Benchmark::Linearizable(_) => linearizable::run(options, &report).await?,
         Benchmark::Counters(_) => counters::run(options, &report).await?,
+        Benchmark::Ranges(_) => ranges::run(options, &report).await?,
     }
     eprintln!("finished in {} s", started.elapsed().as_secs());
     report.finish()

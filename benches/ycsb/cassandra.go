@@ -22,6 +22,8 @@ var schema = []string{
 	 WITH compression = {'class': 'LZ4Compressor', 'chunk_length_in_kb': 4}`,
 	`CREATE TABLE IF NOT EXISTS bench.registers (key varchar PRIMARY KEY, value varchar)`,
 	`CREATE TABLE IF NOT EXISTS bench.counters (key varchar PRIMARY KEY, value counter)`,
+	`CREATE TABLE IF NOT EXISTS bench.timelines (room bigint, number bigint, text varchar, PRIMARY KEY (room, number))
+	 WITH CLUSTERING ORDER BY (number DESC) AND compression = {'class': 'LZ4Compressor', 'chunk_length_in_kb': 4}`,
 }
 
 // connect opens a session to the given nodes only.

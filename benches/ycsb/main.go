@@ -32,7 +32,7 @@ var (
 	systemName   = flag.String("system", "", "cassandra or quorate")
 	addresses    = flag.String("nodes", "", "the CQL or Redis address of each node, separated by commas")
 	httpNodes    = flag.String("http", "", "the HTTP address of each Quorate node, separated by commas")
-	workloadName = flag.String("workload", "", "prepare, load, a, b, c, cas or counter")
+	workloadName = flag.String("workload", "", "prepare, load, a, b, c, cas, counter, post or newest")
 	keys         = flag.Int64("keys", 1000, "the number of records")
 	clients      = flag.Int("clients", 64, "the most requests in flight")
 	duration     = flag.Duration("time", time.Second, "how long to send requests; a load also ends at its last key")
@@ -78,7 +78,7 @@ func (c *client) run(send func() error, started time.Time, sent *atomic.Int64) {
 			due = time.Duration(number) * time.Second / time.Duration(*rate)
 		}
 		// go-ycsb's Zipfian range includes the record count itself, so a load needs one more record.
-		if due >= *duration || *workloadName == "load" && number > *keys {
+		if due >= *duration || *workloadName == "load" && number > *keys || *workloadName == "post" && number >= roomCount()*roomSize {
 			return
 		}
 		if *workloadName == "load" && number > 0 && number%100_000 == 0 {

@@ -73,14 +73,15 @@ func call(method, url, body string, header ...string) (http.Header, string, erro
 
 func (quorate) prepare() error {
 	for index, node := range strings.Split(*httpNodes, ",") {
-		for bucket, mode := range map[string]string{"redis0": "lww", "redis1": "counter", "registers": "linearizable"} {
+		for bucket, mode := range map[string]string{"redis0": "lww", "redis1": "counter", "registers": "linearizable", "timelines": "lww"} {
 			url := node + "/v1/buckets/" + bucket
 			_, settings, err := call("GET", url, "")
 			if err == nil && !strings.Contains(settings, `"`+mode+`"`) {
 				if index > 0 {
 					return fmt.Errorf("%s does not know the bucket %s", node, bucket)
 				}
-				_, _, err = call("PUT", url, `{"mode":"`+mode+`"}`)
+				grouping := map[string]string{"timelines": `,"group_by":"/"`}[bucket]
+				_, _, err = call("PUT", url, `{"mode":"`+mode+`"`+grouping+`}`)
 			}
 			if err != nil {
 				return err

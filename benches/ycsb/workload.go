@@ -21,6 +21,7 @@ type system interface {
 	fieldLength() int
 	openRecords(*properties.Properties) (ycsb.DB, error)
 	openAtomics() (atomics, error)
+	openTimelines() (timelines, error)
 }
 
 // atomics are the requests that go-ycsb lacks.
@@ -36,6 +37,10 @@ type senderFactory func(ctx context.Context) func() error
 func openWorkload(system system) (senderFactory, error) {
 	if updateShare, found := map[string]float64{"load": 1, "a": 0.5, "b": 0.05, "c": 0}[*workloadName]; found {
 		return openCore(system, updateShare)
+	}
+	if start, found := map[string]func(timelines) senderFactory{"post": poster, "newest": newestReader}[*workloadName]; found {
+		db, err := system.openTimelines()
+		return start(db), err
 	}
 	newSender := map[string]func(context.Context, atomics) func() error{"cas": swapper, "counter": counter}[*workloadName]
 	if newSender == nil {

@@ -62,8 +62,21 @@ impl Client {
     }
 
     pub(crate) async fn create_bucket(&mut self, name: &str, mode: &str) -> Result<(), RequestError> {
-        let (path, settings) = (format!("/v1/buckets/{name}?timeout=20s"), format!(r#"{{"mode":"{mode}"}}"#));
+        self.configure(name, &format!(r#"{{"mode":"{mode}"}}"#)).await
+    }
+
+    pub(crate) async fn configure(&mut self, name: &str, settings: &str) -> Result<(), RequestError> {
+        let path = format!("/v1/buckets/{name}?timeout=20s");
         http::call(self.quorate()?, "PUT", &path, settings.as_bytes()).await.map(drop)
+    }
+
+    /// Reads the values of the highest keys with this prefix.
+    pub(crate) async fn read_newest(&mut self, prefix: &str) -> Result<(), RequestError> {
+        use crate::ranges::{NEWEST, TIMELINES};
+        let path = format!("/v1/buckets/{TIMELINES}/keys?prefix={prefix}&reverse=true&limit={NEWEST}&values=true");
+        let body = http::call(self.quorate()?, "GET", &path, &[]).await?;
+        let text = std::str::from_utf8(&body).map_err(RequestError::unexpected)?;
+        if text.matches("value_b64").count() == NEWEST { Ok(()) } else { Err(RequestError::unexpected(text)) }
     }
 
     /// Returns the name of the first owner of a key in the linearizable bucket.

@@ -69,7 +69,7 @@ pub(crate) async fn run(options: &Options, with_quorate: bool, report: &mut Repo
         runner.subjects.extend(runner.report.check(&step, restarted).map(|()| subject));
     }
     runner.run_ycsb(Durability::Flush).await;
-    for workload in [Workload::CompareAndSet, Workload::Increment] {
+    for workload in [Workload::CompareAndSet, Workload::Increment, Workload::Newest] {
         runner.warm_up(Durability::Flush, workload).await;
         runner.run_case(Durability::Flush, workload, schedule.atomic_time).await;
     }

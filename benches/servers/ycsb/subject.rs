@@ -74,6 +74,7 @@ pub(super) enum Workload {
     C,
     CompareAndSet,
     Increment,
+    Newest,
 }
 
 impl Workload {
@@ -84,6 +85,7 @@ impl Workload {
             Self::C => "YCSB C",
             Self::CompareAndSet => "Compare-and-set",
             Self::Increment => "Increment",
+            Self::Newest => "Newest 20 of a room",
         }
     }
 
@@ -94,6 +96,7 @@ impl Workload {
             Self::C => "c",
             Self::CompareAndSet => "cas",
             Self::Increment => "counter",
+            Self::Newest => "newest",
         };
         format!("-workload {name} -time {}ms", time.as_millis())
     }
@@ -167,6 +170,8 @@ impl Subject {
         // The generator needs one spare record.
         subject.keys = loading.latencies.len() as u64 - 1;
         eprintln!("loaded {} of {keys} keys into {}: {loading}", subject.keys, system.name());
+        let arguments = format!("-workload post -time {}s -clients {LOADING_CLIENTS}", LOADING_LIMIT.as_secs());
+        subject.measure_usage(&arguments).await?;
         subject.nodes.settle().await;
         Ok(subject)
     }

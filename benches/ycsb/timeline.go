@@ -1,0 +1,105 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math/rand"
+	"strings"
+	"sync/atomic"
+)
+
+const (
+	// roomSize is the number of messages in each room. There is a room for every 10,000 records.
+	roomSize = 1000
+	newest   = 20
+)
+
+// timelines are chat rooms whose messages are stored together, in order.
+type timelines interface {
+	post(room, number int64, text string) error
+	// readNewest returns how many of the room's newest messages it has read.
+	readNewest(room int64) (int, error)
+}
+
+func roomCount() int64 { return max(*keys/10/roomSize, 1) }
+
+// poster fills the rooms in turn.
+func poster(db timelines) senderFactory {
+	var posted atomic.Int64
+	text := strings.Repeat("m", valueSize)
+	return func(ctx context.Context) func() error {
+		return func() error {
+			number := posted.Add(1) - 1
+			return retry(ctx, func() error { return db.post(number%roomCount(), number/roomCount(), text) })
+		}
+	}
+}
+
+func newestReader(db timelines) senderFactory {
+	return func(ctx context.Context) func() error {
+		return func() error {
+			room := rand.Int63n(roomCount())
+			return retry(ctx, func() error {
+				count, err := db.readNewest(room)
+				if err == nil && count != newest {
+					return fmt.Errorf("%w: room %d has %d messages", errWrongResult, room, count)
+				}
+				return err
+			})
+		}
+	}
+}
+
+type quorateTimelines struct{ *balancer[string] }
+
+func (quorate) openTimelines() (timelines, error) {
+	return quorateTimelines{newBalancer(strings.Split(*httpNodes, ","))}, nil
+}
+
+func (db quorateTimelines) post(room, number int64, text string) error {
+	return db.send(func(node string) error {
+		_, _, err := call("PUT", fmt.Sprintf("%s/v1/kv/timelines/%d/%09d", node, room, number), text)
+		return err
+	})
+}
+
+func (db quorateTimelines) readNewest(room int64) (int, error) {
+	var page struct {
+		Keys []struct {
+			Values []struct {
+				Value string `json:"value_b64"`
+			}
+		}
+	}
+	err := db.send(func(node string) error {
+		query := fmt.Sprintf("prefix=%d/&reverse=true&limit=%d&values=true", room, newest)
+		_, body, err := call("GET", node+"/v1/buckets/timelines/keys?"+query, "")
+		if err != nil {
+			return err
+		}
+		return json.Unmarshal([]byte(body), &page)
+	})
+	return len(page.Keys), err
+}
+
+type cassandraTimelines cassandraAtomics
+
+func (nodes cassandra) openTimelines() (timelines, error) {
+	session, err := connect(nodes...)
+	return cassandraTimelines{session}, err
+}
+
+func (db cassandraTimelines) post(room, number int64, text string) error {
+	return db.Query(`INSERT INTO bench.timelines (room, number, text) VALUES (?, ?, ?)`, room, number, text).Exec()
+}
+
+func (db cassandraTimelines) readNewest(room int64) (count int, err error) {
+	rows := db.Query(`SELECT number, text FROM bench.timelines WHERE room = ? ORDER BY number DESC LIMIT ?`, room, newest).Iter()
+	var number int64
+	var text string
+	for rows.Scan(&number, &text) {
+		count++
+	}
+	return count, rows.Close()
+}
