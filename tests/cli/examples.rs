@@ -113,6 +113,12 @@ fn the_examples_of_counters_sets_and_maps_work() {
 }
 
 #[test]
+fn the_recipes_for_data_modelling_work() {
+    let (_dev, base) = Process::dev();
+    run_page_at("docs/guides/data-modelling.md", include_str!("../../docs/guides/data-modelling.md"), 8, base);
+}
+
+#[test]
 fn the_guide_to_changes_works() {
     let (_dev, base) = Process::dev();
     run_page_at("docs/guides/changes.md", include_str!("../../docs/guides/changes.md"), 10, base);
