@@ -11,7 +11,7 @@ use super::backing::CacheHost;
 use super::catalog::Target;
 use super::invalidate::Required;
 use super::messages::{
-    CacheKey, Invalidate, Lookup, LookupReply, Ping, Probe, ProbeReply, Status, UpdateLease, store_to_wire,
+    CacheKey, CacheRecord, Invalidate, Lookup, LookupReply, Ping, Probe, ProbeReply, Status, UpdateLease, store_to_wire,
 };
 use super::state::{Cache, PEER_TIMEOUT};
 use super::table::ChangeFrom;
@@ -136,6 +136,24 @@ impl Cache {
             return u32::try_from(delivery.confirmed.len()).unwrap_or(u32::MAX);
         }
         let from = if caller.hello.region == self.region { ChangeFrom::ThisRegion } else { ChangeFrom::OtherRegion };
-        u32::from(self.receive(&target, change, &message.missed_by, from) && is_same_bucket)
+        let is_kept = self.receive(&target, change.clone(), &message.missed_by, from) && is_same_bucket;
+        // The sender may have new owners, to which this node must pass on the changes of senders that are behind.
+        self.layouts.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
+        let has_moved = target.bucket.moves.of(target.partition) > caller.newest_layout;
+        u32::from(is_kept && (!has_moved || Box::pin(self.pass_on(&target, change, caller.budget / 2)).await))
+    }
+
+    /// Delivers a change from a sender with an older layout to this region's owners. Returns whether all have it.
+    async fn pass_on(self: &Arc<Self>, target: &Target, change: CacheRecord, wait: Duration) -> bool {
+        let now = self.env.clock.now();
+        // Applying a change from another region may have raised its version.
+        let applied = self.table.peek(target).filter(|_| target.bucket.backing().is_none());
+        let change = applied.map_or(change, |entry| entry.to_wire(now));
+        let others = || self.local_owners(target).filter(|owner| *owner != self.me);
+        let mut delivery = self.deliver(target, &change, others(), PEER_TIMEOUT);
+        let deadline = now + wait.min(PEER_TIMEOUT / 2);
+        // Cannot fail, because no owner is required.
+        let _ = self.confirm(target, &mut delivery, &Required::default(), (deadline, deadline)).await;
+        others().all(|owner| delivery.confirmed.contains(&owner))
     }
 }

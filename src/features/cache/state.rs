@@ -52,7 +52,7 @@ pub(crate) struct Cache {
     pub(super) shared_runs: super::shared_runs::SharedRuns,
     pub(super) transactions: super::locks::TransactionState,
     pub(super) host: Arc<OnceLock<Box<dyn CacheHost>>>,
-    layouts: LayoutManager,
+    pub(super) layouts: LayoutManager,
     settings: BucketSettingsManager,
     catalog: ArcSwap<Catalog>,
     last_sweep: Mutex<(CatalogVersion, Mono)>,

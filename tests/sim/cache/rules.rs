@@ -206,17 +206,18 @@ async fn isolated_owner_passes_nothing_on(time: SimTime, bug: Bug) -> bool {
     world.get(d).await == "new"
 }
 
+/// The writer is the only old owner, so no other can pass its write on.
 async fn new_owner_drops_what_a_lagging_writer_replaced(time: SimTime, bug: Bug) -> bool {
-    let (world, [a, b, _, d]) = four_nodes(time, bug, 3).await;
+    let (world, [a, b, ..]) = four_nodes(time, bug, 3).await;
     world.create_cache(json!({"n": 1})).await;
     world.lose(move |from, to, body| {
-        (from == d || to == d) && !matches!(body, RequestBody::ReadKept(_) | RequestBody::Heartbeat(_))
+        (from == a || to == a) && !matches!(body, RequestBody::ReadKept(_) | RequestBody::Heartbeat(_))
     });
-    let cache = world.cluster.node(a).unwrap().open_bucket("cache").unwrap();
-    // The change is decided, but cannot complete without `d`.
+    let cache = world.cluster.node(b).unwrap().open_bucket("cache").unwrap();
+    // The change is decided, but cannot complete without `a`.
     let _ = cache.configure(json!({"role": "cache", "ttl": "1h", "n": 3})).await;
     assert_eq!(world.get_after_bound(b).await, "old");
-    world.put(d, "new").await;
+    world.put(a, "new").await;
     world.heal();
     world.get_after_bound(b).await == "new"
 }
