@@ -1,4 +1,5 @@
 //! JSON that users write: fields that may be a number or a string, and errors that name the field.
+#![cfg_attr(not(feature = "http"), allow(dead_code, reason = "only the listeners read request bodies"))]
 
 use serde::de::{Deserialize, Deserializer, Error};
 use serde_json::Value;
