@@ -132,7 +132,7 @@ fn ranges_equal_a_sorted_map_in_both_directions_and_across_pages() {
     }
 }
 
-/// What one writer has done to a key. Its writes are numbered in order.
+/// The write history of one key. It has one writer, whose writes are numbered in order.
 #[derive(Clone, Default, Debug)]
 struct History {
     /// The last acknowledged write, and whether it was a put.

@@ -13,7 +13,7 @@ use crate::protocol::ring::DEFAULT_REPLICAS_MAX;
 pub(super) struct Instructions {
     /// The command that configures a bucket.
     bucket: String,
-    /// What the result depends on that no bucket setting provides.
+    /// Requirements of the result that no bucket setting can meet.
     conditions: Vec<String>,
     /// The command that starts a cluster with the measured regions, if `quorate dev` can.
     dev: Option<String>,

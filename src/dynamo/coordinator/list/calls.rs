@@ -24,7 +24,7 @@ use crate::protocol::types::{Digest, ListRange, Mono, PartitionId, StoreId, Trac
 /// A replica's keys, and the GC epochs in which it read them.
 pub(super) type ListReply = Result<(KeyRangeReply<FoundKey>, Vec<WirePartitionEpochs>), NoVote>;
 
-/// What all requests for one page have in common.
+/// The parameters that all list requests for one page share.
 #[derive(Clone)]
 pub(super) struct ListCall {
     coordinator: Coordinator,
