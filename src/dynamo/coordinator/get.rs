@@ -10,11 +10,11 @@ use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedRead, ReadRequirements, SessionFloor};
 use super::pending::Pending;
+use super::ranking::Ranking;
 use super::read_memory::RecordPermit;
 use super::replies::{classify_call_error, is_layout_mismatch, reply_of_body, reply_of_read};
 use super::state::{Coordinator, Inner, time_left};
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::dynamo::peers::{Rank, UpSet};
 use crate::dynamo::replica::{MergeCause, MergeRequest, ReplicaError};
 use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::platform::env::{BoxFuture, bugs};
@@ -22,13 +22,9 @@ use crate::platform::transport::messages::gc::GcRequest;
 use crate::platform::transport::messages::{Read, RefusalCode, ReplyBody, RequestBody, Write};
 use crate::protocol::causality::{Object, encode_object};
 use crate::protocol::gc::Epoch;
-use crate::protocol::membership::degradation::Cause;
-use crate::protocol::membership::proximity::{Distances, Neighbourhood};
-use crate::protocol::quorum::Group;
 use crate::protocol::quorum::{Explain, GetAction, GetCore, GetFailure, Level, ReadPlan, ReplicaReply, Requirement};
 use crate::protocol::types::{Digest, Mono, ObjectId, StoreId};
 
-const MIN_HEDGE_DELAY: Duration = Duration::from_millis(1);
 const BACKGROUND_REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Initial delay before retrying a read that raced with a tombstone GC seal. Doubles on each retry.
@@ -273,10 +269,8 @@ impl Coordinator {
         began: Mono,
         deadline: Mono,
     ) -> Result<Result<(CoordinatedRead, bool), Epoch>, Error> {
-        let up = self.inner.peers.up();
-        let candidates = nearest_replicas(self, located, &requirements.hold);
-        // The local replica is the nearest, unless its disk is slow. It then also lacks recent writes.
-        let own = Some(self.inner.me).filter(|me| up.degradation(*me) != Some(Cause::SlowDisk));
+        let ranking = Ranking::new(self, located, &requirements.hold);
+        let (candidates, own) = (ranking.stores().collect(), ranking.local());
         let ReadRequirements { votes, hold, repair, floor } = requirements;
         // Register the open quorum before any replica responds. Only blocking read repair promises that replicas store
         // the result, so only it must delay replica recovery.
@@ -317,7 +311,7 @@ impl Coordinator {
             invalidated: false,
             memory: RecordPermit::default(),
         };
-        run.run_until_answered(options.hedge.then_some(options.r)).await;
+        run.run_until_answered(&ranking, options.hedge.then_some(options.r)).await;
         drop((counting, std::mem::take(&mut run.memory)));
         let answer = match run.answer.take() {
             None => Ok(Err(run.epochs.sealed)),
@@ -329,55 +323,6 @@ impl Coordinator {
         }
         answer
     }
-}
-
-/// Returns an object's replicas in the order in which a read asks them.
-pub(super) fn nearest_replicas(coordinator: &Coordinator, located: &ObjectRoute, hold: &Requirement) -> Vec<StoreId> {
-    let up = coordinator.inner.peers.up();
-    // During a layout change, prefer nodes that are owners in every live layout: their copies count in each.
-    let apart = |store| match located.route.live.len() {
-        1 => 0,
-        _ => hold.groups().iter().filter(|group| !group.members.contains(&store)).count(),
-    };
-    let distances = coordinator.inner.peers.distances();
-    let far = |store| (apart(store), distances.of(store), spread(located, &distances, store));
-    order_read_candidates(coordinator.inner.me, &located.route.stores, |store| up.rank(store), far)
-}
-
-/// Orders replicas for a read: by rank, then nearest first, then by store ID, wrapping around from this node's.
-///
-/// A node therefore prefers the same neighbour, which batches its requests into fewer socket writes and wakeups. Load
-/// stays even, because each owner is the first choice of one other owner.
-fn order_read_candidates<F: Ord>(
-    me: StoreId,
-    stores: &[StoreId],
-    rank: impl Fn(StoreId) -> Rank,
-    far: impl Fn(StoreId) -> F,
-) -> Vec<StoreId> {
-    let mut candidates = stores.to_vec();
-    candidates.sort_unstable_by_key(|store| (rank(*store), far(*store), store.bits().wrapping_sub(me.bits())));
-    candidates
-}
-
-/// Orders the equally near owners of other regions differently for each partition, because they do not choose this node
-/// in return.
-fn spread(located: &ObjectRoute, distances: &Distances, store: StoreId) -> u32 {
-    match distances.of(store).neighbourhood {
-        Neighbourhood::OtherRegion => (store.bits() as u32 ^ located.place.partition.0).wrapping_mul(0x9e37_79b9),
-        Neighbourhood::SameZone | Neighbourhood::SameRegion => 0,
-    }
-}
-
-/// Returns the farthest tier that a quorum of healthy members needs.
-fn tier_of_nearest_quorum(quorum: &Requirement, up: &UpSet, distances: &Distances) -> u16 {
-    let of_group = |group: &Group| {
-        let tiers = || {
-            let healthy = group.members.iter().filter(|store| up.rank(**store) == Rank::Healthy);
-            healthy.map(|store| distances.of(*store).tier)
-        };
-        tiers().filter(|tier| tiers().filter(|other| other <= tier).count() >= group.need).min().unwrap_or(u16::MAX)
-    };
-    quorum.groups().iter().map(of_group).max().unwrap_or(0)
 }
 
 /// Chooses blocking read repair if any two read quorums overlap (I-MONO), and background repair otherwise.
@@ -433,30 +378,8 @@ impl ReadAttempt {
         }
     }
 
-    /// Returns the delay before a hedged request: the highest p95 latency of the nearest healthy owners. Without samples
-    /// it is half the `timeout`, so that one silent replica cannot fail a read on a quiet node. Returns `None` at level `all`.
-    /// Also credits the hedge budget.
-    fn hedge_delay(&self, level: Level, timeout: Duration) -> Option<Duration> {
-        let inner = &self.coordinator.inner;
-        let mut hedges = inner.hedges.lock();
-        hedges.deposit();
-        if matches!(level, Level::All) {
-            return None;
-        }
-        let up = inner.peers.up();
-        let distances = inner.peers.distances();
-        let others =
-            || self.hold.members().iter().filter(|store| **store != inner.me && up.rank(**store) != Rank::Degraded);
-        // A distant owner that the read does not need must not delay its hedge.
-        let nearest_other = others().map(|store| distances.of(*store).tier).min().unwrap_or(0);
-        let farthest = tier_of_nearest_quorum(&self.hold, &up, &distances).max(nearest_other);
-        let near = others().filter(|store| distances.of(**store).tier <= farthest);
-        let slowest = near.filter_map(|store| inner.peers.p95(*store)).max();
-        Some(slowest.unwrap_or(timeout / 2).max(MIN_HEDGE_DELAY))
-    }
-
     /// Runs until the read has a result or must restart. `hedged` is the read's level if hedging is enabled.
-    async fn run_until_answered(&mut self, hedged: Option<Level>) {
+    async fn run_until_answered(&mut self, ranking: &Ranking, hedged: Option<Level>) {
         let now = self.now();
         let actions = self.core.start(now);
         self.perform(now, actions);
@@ -466,7 +389,11 @@ impl ReadAttempt {
         let clock = Arc::clone(&self.coordinator.inner.env.clock);
         let whole = time_left(self.deadline, now);
         // One timer serves first the hedge and then the deadline.
-        let mut hedge = hedged.and_then(|level| self.hedge_delay(level, whole)).filter(|after| *after < whole);
+        let inner = &self.coordinator.inner;
+        hedged.inspect(|_| inner.hedges.lock().deposit());
+        let hedge =
+            hedged.filter(|level| *level != Level::All).map(|_| ranking.hedge_delay(&inner.peers, &self.hold, whole));
+        let mut hedge = hedge.filter(|after| *after < whole);
         let mut timer = clock.sleep(hedge.unwrap_or(whole));
         while self.answer.is_none() && !self.must_restart() {
             let event = tokio::select! {
@@ -826,10 +753,6 @@ mod tests {
         StoreId::from_bits(number)
     }
 
-    fn down_if(is_down: bool) -> Rank {
-        if is_down { Rank::Down } else { Rank::Healthy }
-    }
-
     #[test]
     fn global_and_regional_quorum_reads_default_to_blocking_repair() {
         let region = |region: &str, from: u128| {
@@ -844,30 +767,5 @@ mod tests {
         for level in [Level::One, Level::LocalOne, Level::Three] {
             assert_eq!(repair(level), RepairMode::Async, "{level}");
         }
-    }
-
-    #[test]
-    fn each_owner_is_the_first_read_choice_of_another_owner() {
-        for order in [[7, 40, 900], [900, 7, 40], [40, 900, 7]] {
-            let owners = order.map(store);
-            let mut first: Vec<StoreId> = owners
-                .iter()
-                .map(|me| order_read_candidates(*me, &owners, |other| down_if(other == *me), |_| 0)[0])
-                .collect();
-            first.sort_unstable();
-            assert_eq!(first, [7, 40, 900].map(store), "{order:?}");
-        }
-    }
-
-    #[test]
-    fn read_candidates_are_ordered_by_rank_then_distance() {
-        let owners = [5, 1, 4, 2].map(store);
-        let rank = |queried: StoreId| down_if([store(4), store(1)].contains(&queried));
-        let far = |queried: StoreId| ![store(2), store(1)].contains(&queried);
-        assert_eq!(order_read_candidates(store(3), &owners, rank, |_| 0), [5, 2, 4, 1].map(store));
-        assert_eq!(order_read_candidates(store(3), &owners, rank, far), [2, 5, 1, 4].map(store));
-        assert_eq!(order_read_candidates(store(9), &[], rank, far), []);
-        let degraded = |queried: StoreId| if queried == store(2) { Rank::Degraded } else { rank(queried) };
-        assert_eq!(order_read_candidates(store(3), &owners, degraded, far), [5, 2, 1, 4].map(store));
     }
 }

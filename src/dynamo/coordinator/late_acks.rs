@@ -32,7 +32,7 @@ impl LateAckWait {
         let inner = &coordinator.inner;
         let others = inner.late.fetch_add(1, Ordering::Relaxed);
         let limit = if inner.peers.up().has_slow_disk() { SLOW_DISK_ACK_WAIT } else { MAX_LATE_ACK_WAIT };
-        Self { inner: Arc::clone(inner), timeout: late_ack_timeout(others, inner.max_in_flight.get()).min(limit) }
+        Self { inner: Arc::clone(inner), timeout: late_ack_timeout(others, inner.max_in_flight()).min(limit) }
     }
 
     /// Returns the additional time to wait for the local commit, which is in progress regardless.

@@ -32,6 +32,7 @@ pub(crate) mod object_route;
 mod operation;
 pub(crate) mod pending;
 mod put;
+mod ranking;
 mod read_memory;
 mod relay;
 mod relay_buffer;

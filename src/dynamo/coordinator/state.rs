@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -25,7 +25,7 @@ use crate::protocol::pacing::Budget;
 use crate::protocol::quorum::{Level, LevelError, Recorder, Requirement, Unavailable, requirement};
 use crate::protocol::ring::validation::RequestLayouts;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Mono, ObjectId, Setting, StoreId};
+use crate::protocol::types::{Mono, ObjectId, StoreId};
 
 /// Limits and thresholds of a coordinator.
 #[derive(Clone, Debug)]
@@ -58,9 +58,9 @@ pub(super) struct Inner {
     pub(super) routes: ArcSwapOption<Routes>,
     pub(super) me: StoreId,
     pub(super) region: String,
-    pub(super) max_in_flight: Setting<usize>,
+    pub(super) max_in_flight: AtomicUsize,
     pub(super) idempotency_window: Duration,
-    pub(super) slow_threshold: Setting<Duration>,
+    slow_threshold_ns: AtomicU64,
     pub(super) in_flight: AtomicUsize,
     /// Number of in-flight writes that have responded and are waiting for late acks.
     pub(super) late: AtomicUsize,
@@ -72,6 +72,16 @@ pub(super) struct Inner {
     pub(super) relay_buffer: Mutex<RelayBuffer>,
     pub(super) hedges: Mutex<Budget>,
     pub(super) metrics: Arc<Metrics>,
+}
+
+impl Inner {
+    pub(super) fn max_in_flight(&self) -> usize {
+        self.max_in_flight.load(Ordering::Relaxed)
+    }
+}
+
+fn nanoseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl std::fmt::Debug for Coordinator {
@@ -112,7 +122,7 @@ impl Coordinator {
             region,
             max_in_flight: limits.operations.into(),
             idempotency_window: limits.idempotency_window,
-            slow_threshold: limits.slow.into(),
+            slow_threshold_ns: AtomicU64::new(nanoseconds(limits.slow)),
             in_flight: AtomicUsize::new(0),
             late: AtomicUsize::new(0),
             reads: Arc::default(),
@@ -144,18 +154,18 @@ impl Coordinator {
 
     /// Sets the maximum number of in-flight operations.
     pub fn set_max_in_flight(&self, max: usize) {
-        self.inner.max_in_flight.set(max);
+        self.inner.max_in_flight.store(max, Ordering::Relaxed);
     }
 
     /// Returns the latency from which every response gets an explain trace. Zero means disabled.
     #[must_use]
     pub fn slow_threshold(&self) -> Duration {
-        self.inner.slow_threshold.get()
+        Duration::from_nanos(self.inner.slow_threshold_ns.load(Ordering::Relaxed))
     }
 
     /// Sets the latency from which every response gets an explain trace. Zero disables this.
     pub fn set_slow_threshold(&self, slow: Duration) {
-        self.inner.slow_threshold.set(slow);
+        self.inner.slow_threshold_ns.store(nanoseconds(slow), Ordering::Relaxed);
     }
 
     /// Returns an operation's explain recorder and the time from which its trace is included in the response.
@@ -168,20 +178,20 @@ impl Coordinator {
 
     pub(crate) fn admit(&self) -> Result<InFlightSlot, Error> {
         let admitted = InFlightSlot(Arc::clone(&self.inner));
-        if self.inner.in_flight.fetch_add(1, Ordering::Relaxed) < self.inner.max_in_flight.get() {
+        if self.inner.in_flight.fetch_add(1, Ordering::Relaxed) < self.inner.max_in_flight() {
             return Ok(admitted);
         }
         Err(self.overloaded_error(self.in_flight_limit_message()))
     }
 
     fn in_flight_limit_message(&self) -> String {
-        format!("this node is at its limit of {} in-flight operations; retry later", self.inner.max_in_flight.get())
+        format!("this node is at its limit of {} in-flight operations; retry later", self.inner.max_in_flight())
     }
 
     /// Returns and counts an `overloaded` error if a read (or, with `writes`, a write) would not be admitted now.
     /// Calling this before parsing a request makes load shedding cheaper.
     pub fn reject_if_overloaded(&self, writes: bool) -> Result<(), Error> {
-        if self.in_flight() >= self.inner.max_in_flight.get() {
+        if self.in_flight() >= self.inner.max_in_flight() {
             return Err(self.overloaded_error(self.in_flight_limit_message()));
         }
         self.admission(writes).refuse_if_full().map_err(|detail| self.overloaded_error(detail))
@@ -360,9 +370,10 @@ impl Coordinator {
 
     /// Returns whether to forward an operation that this node could coordinate. True only in simulation.
     pub(super) fn should_force_forward(&self, located: &ObjectRoute) -> bool {
-        let up = self.inner.peers.up();
-        located.stores().any(|store| store != self.inner.me && up.is_up(store))
-            && self.inner.env.buggify.at(rare_paths::OWNER_FORWARDS)
+        let Inner { env, peers, me, .. } = &*self.inner;
+        env.buggify.has_rare_paths()
+            && located.stores().any(|store| store != *me && peers.up().is_up(store))
+            && env.buggify.at(rare_paths::OWNER_FORWARDS)
     }
 
     pub(super) fn claim_idempotency_key(&self, id: RequestId) -> Result<IdempotencyClaim, Error> {

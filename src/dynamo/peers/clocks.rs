@@ -19,19 +19,23 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Clocks {
     rule: DriftRule,
     readings: BTreeMap<StoreId, ClockSample>,
+    /// The result of [`Clocks::median_offset`], which every request needs.
+    offset: Option<(i64, bool)>,
 }
 
 impl Clocks {
     pub(super) fn new(max_clock_drift: Duration) -> Self {
-        Self { rule: DriftRule { max_clock_drift }, readings: BTreeMap::new() }
+        Self { rule: DriftRule { max_clock_drift }, readings: BTreeMap::new(), offset: None }
     }
 
     pub(super) fn record(&mut self, store: StoreId, reading: ClockSample) {
         self.readings.insert(store, reading);
+        self.offset = self.compute_offset();
     }
 
     pub(super) fn forget(&mut self, store: StoreId) {
         self.readings.remove(&store);
+        self.offset = self.compute_offset();
     }
 
     /// Returns the maximum offset at which two clocks count as agreeing.
@@ -54,7 +58,11 @@ impl Clocks {
 
     /// Returns the milliseconds by which this clock is ahead of the members' lower median, and whether the drift limit
     /// is exceeded. Returns `None` if no member is reachable.
-    pub(super) fn median_offset(&self) -> Option<(i64, bool)> {
+    pub(super) const fn median_offset(&self) -> Option<(i64, bool)> {
+        self.offset
+    }
+
+    fn compute_offset(&self) -> Option<(i64, bool)> {
         let mut ahead: Vec<i64> = self.readings.values().map(|reading| -reading.ahead_ms).collect();
         if ahead.is_empty() {
             return None;

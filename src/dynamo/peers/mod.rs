@@ -527,6 +527,12 @@ impl Peers {
         latencies.get(&store).and_then(LatencyWindow::p95)
     }
 
+    /// Returns the highest [`Peers::p95`] of `stores`.
+    pub(crate) fn highest_p95(&self, stores: impl Iterator<Item = StoreId>) -> Option<Duration> {
+        let latencies = self.inner.latencies.lock();
+        stores.filter_map(|store| latencies.get(&store)?.p95()).max()
+    }
+
     /// Returns the median of a member's recent RPC latencies.
     #[must_use]
     pub fn median(&self, store: StoreId) -> Option<Duration> {

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -55,6 +55,8 @@ pub enum Renewal {
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of past process runs recorded in the data directory.
 const HISTORY_KEPT: usize = 64;
+/// Number of partitions whose actor IDs are cached.
+const CACHED_ACTORS: usize = 4096;
 /// Bit among the write blocks that keeps [`WriteBlockReason::Impostor`] set.
 const PROVEN_COPY: u8 = 1 << 7;
 
@@ -108,6 +110,8 @@ pub struct Opened {
 struct ActorState {
     incarnation: Incarnation,
     ownership_ids: BTreeMap<PartitionId, OwnershipId>,
+    /// The actor IDs that follow from the two fields above, by partition. Deriving one takes two hashes.
+    actors: Box<[OnceLock<ActorId>]>,
     floors: BTreeMap<PartitionId, Stamp>,
     lease: TimestampLease,
     /// Number of clock resets in this process. A storage thread restarts its hybrid logical clock when this changes.
@@ -216,6 +220,7 @@ impl Identity {
             current: RwLock::new(ActorState {
                 incarnation: Incarnation(incarnation.unwrap_or(0)),
                 ownership_ids: tenures,
+                actors: (0..CACHED_ACTORS).map(|_| OnceLock::new()).collect(),
                 floors,
                 lease: TimestampLease { until: Stamp(leased) },
                 era: 0,
@@ -380,7 +385,7 @@ impl Identity {
         }
         self.storage.commit(batch, Durability::Flush)?;
         let mut current = self.write();
-        current.incarnation = incarnation;
+        current.set_incarnation(incarnation);
         if reason == Renewal::ClockReset {
             current.lease = TimestampLease { until: Stamp(0) };
             current.clock_base = Stamp(0);
@@ -410,7 +415,7 @@ impl Identity {
             batch.put(Keyspace::Meta, partition_key(TENURE, *partition), tenure.0.to_be_bytes().to_vec());
         }
         self.storage.commit(batch, Durability::Flush)?;
-        self.write().ownership_ids.extend(tenures);
+        self.write().set_ownership_ids(tenures);
         Ok(())
     }
 
@@ -553,7 +558,23 @@ impl Identity {
 
 impl ActorState {
     fn actor(&self, partition: PartitionId) -> ActorId {
-        actor_of(self.incarnation, partition, self.ownership_ids.get(&partition).copied().unwrap_or_default())
+        let ownership_id = || self.ownership_ids.get(&partition).copied().unwrap_or_default();
+        let derive = || actor_of(self.incarnation, partition, ownership_id());
+        self.actors.get(partition.0 as usize).map_or_else(derive, |cached| *cached.get_or_init(derive))
+    }
+
+    fn set_incarnation(&mut self, incarnation: Incarnation) {
+        self.incarnation = incarnation;
+        self.actors.fill_with(OnceLock::new);
+    }
+
+    fn set_ownership_ids(&mut self, ids: Vec<(PartitionId, OwnershipId)>) {
+        for (partition, id) in ids {
+            self.ownership_ids.insert(partition, id);
+            if let Some(cached) = self.actors.get_mut(partition.0 as usize) {
+                cached.take();
+            }
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! The top four bits of the sibling count are flags that let listings and tombstone GC skip reading the object. Version
 //! 1 entries have no flags, so their objects are always read.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
 use crate::protocol::causality::{Horizon, Object, Sibling};
 use crate::protocol::merkle::hour_of;
@@ -62,12 +62,12 @@ pub(super) fn index_visibility(entry: &[u8]) -> Option<(Digest, ListVisibility)>
 /// Encodes an index entry: version (u8) | digest (16) | [`pack_count_and_flags`] (u32) | maximum expiry time (u64), big
 /// endian.
 pub(super) fn index_entry(digest: &Digest, object: &Object) -> Bytes {
-    let mut entry = BytesMut::with_capacity(29);
+    let mut entry = Vec::with_capacity(29);
     entry.put_u8(2);
     entry.put_slice(&digest.0);
     entry.put_u32(pack_count_and_flags(object));
     entry.put_u64(object.horizon().0);
-    entry.freeze()
+    entry.into()
 }
 
 /// Returns whether the object will need tombstone GC. Values in an object that expires as a whole do not.

@@ -3,7 +3,7 @@
 //! Storage key: partition (u32) | bucket length (u8) | bucket | bucket generation (u64) | key, big endian. Each
 //! partition, and each bucket within it, is a contiguous range in key order.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
 use crate::protocol::merkle::leaf_of;
 use crate::protocol::ring::Grid;
@@ -30,13 +30,13 @@ impl Place {
         let group = Delimiter::of(generation).map(|delimiter| group_token(&id.bucket, &id.key, Some(delimiter)));
         let partition = grid.partition(group.unwrap_or(token));
         let bucket = id.bucket.as_str().as_bytes();
-        let mut stored = BytesMut::with_capacity(4 + 1 + bucket.len() + 8 + id.key.as_bytes().len());
-        stored.put_u32(partition.0);
-        stored.put_u8(u8::try_from(bucket.len()).unwrap_or(u8::MAX));
-        stored.put_slice(bucket);
-        stored.put_u64(generation);
-        stored.put_slice(id.key.as_bytes());
-        Self { partition, leaf: leaf_of(token, grid.q().trailing_zeros()), stored: stored.freeze() }
+        let mut stored = Vec::with_capacity(4 + 1 + bucket.len() + 8 + id.key.as_bytes().len());
+        stored.extend_from_slice(&partition.0.to_be_bytes());
+        stored.push(u8::try_from(bucket.len()).unwrap_or(u8::MAX));
+        stored.extend_from_slice(bucket);
+        stored.extend_from_slice(&generation.to_be_bytes());
+        stored.extend_from_slice(id.key.as_bytes());
+        Self { partition, leaf: leaf_of(token, grid.q().trailing_zeros()), stored: stored.into() }
     }
 }
 
@@ -72,12 +72,12 @@ pub fn range_of(partition: PartitionId) -> (Bytes, Option<Bytes>) {
 /// [`MAIN`](crate::protocol::merkle::MAIN) if the object never expires) | leaf (u8).
 #[must_use]
 pub(super) fn leaf_key(partition: PartitionId, class: u16, hour: u32, leaf: u8) -> Bytes {
-    let mut key = BytesMut::with_capacity(11);
+    let mut key = Vec::with_capacity(11);
     key.put_u32(partition.0);
     key.put_u16(class);
     key.put_u32(hour);
     key.put_u8(leaf);
-    key.freeze()
+    key.into()
 }
 
 #[cfg(test)]

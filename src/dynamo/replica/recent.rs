@@ -1,52 +1,69 @@
 //! Tracks recently written keys. Anti-entropy skips them, because their replication may still be in flight.
 //!
-//! A key's 32-bit hash is kept for 10 to 20 seconds; a collision only delays repair by that long. Above [`MOST`] keys
-//! in 10 seconds, all keys count as recent.
+//! A key sets one bit of a bitmap for 10 to 20 seconds. A collision only delays repair by that long, because each
+//! bitmap maps keys to bits differently.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::protocol::types::Mono;
 
 /// Minimum time for which a written key counts as recent.
 pub(super) const FRESH: Duration = Duration::from_secs(10);
-const MOST: usize = 1 << 18;
+/// A bitmap has two to this power of bits, which is 512 KiB.
+const INDEX_BITS: u32 = 22;
+const WORDS: usize = (1 << INDEX_BITS) / u64::BITS as usize;
 
-/// Hashes of the keys written in the current and previous [`FRESH`] windows.
+/// The keys written in the current and previous [`FRESH`] windows.
 #[derive(Debug, Default)]
 pub(super) struct RecentWrites {
-    now: BTreeSet<u32>,
-    before: BTreeSet<u32>,
-    since: Mono,
+    current: Window,
+    previous: Window,
 }
 
-fn hash(stored: &[u8]) -> u32 {
-    crc32fast::hash(stored)
+#[derive(Debug, Default)]
+struct Window {
+    start: Mono,
+    /// Empty until the first write.
+    bitmap: Vec<u64>,
+}
+
+impl Window {
+    /// Returns the index of a key's word, and its bit.
+    fn position(&self, stored: &[u8]) -> (usize, u64) {
+        let multiplier = (self.start.0 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let index = u64::from(crc32fast::hash(stored)).wrapping_mul(multiplier) >> (u64::BITS - INDEX_BITS);
+        (index as usize / 64, 1 << (index % 64))
+    }
+
+    fn contains(&self, stored: &[u8]) -> bool {
+        let (word, bit) = self.position(stored);
+        self.bitmap.get(word).is_some_and(|word| word & bit != 0)
+    }
 }
 
 impl RecentWrites {
     fn rotate(&mut self, now: Mono) {
-        let passed = now.since(self.since);
+        let passed = now.since(self.current.start);
         if passed < FRESH {
             return;
         }
-        let last = std::mem::take(&mut self.now);
-        self.before = if passed < 2 * FRESH { last } else { BTreeSet::new() };
-        self.since = now;
+        let last = std::mem::replace(&mut self.current, Window { start: now, bitmap: Vec::new() });
+        self.previous = if passed < 2 * FRESH { last } else { Window::default() };
     }
 
     pub(super) fn record_write(&mut self, now: Mono, stored: &[u8]) {
         self.rotate(now);
-        if self.now.len() < MOST {
-            self.now.insert(hash(stored));
+        if self.current.bitmap.is_empty() {
+            self.current.bitmap = vec![0; WORDS];
         }
+        let (word, bit) = self.current.position(stored);
+        self.current.bitmap[word] |= bit;
     }
 
     /// Returns whether the key was written recently. May give false positives.
     pub(super) fn has(&mut self, now: Mono, stored: &[u8]) -> bool {
         self.rotate(now);
-        let full = self.now.len().max(self.before.len()) >= MOST;
-        full || self.now.contains(&hash(stored)) || self.before.contains(&hash(stored))
+        self.current.contains(stored) || self.previous.contains(stored)
     }
 }
 
@@ -71,13 +88,16 @@ mod tests {
     }
 
     #[test]
-    fn all_keys_count_as_recent_after_overflow() {
+    fn busy_keys_do_not_hide_the_same_other_keys_in_every_window() {
         let mut recent = RecentWrites::default();
-        for key in 0..2 * MOST as u64 {
-            recent.record_write(at(1), &key.to_be_bytes());
+        let mut hidden: Vec<u64> = (1_000_000..1_020_000).collect();
+        let mut counts = Vec::new();
+        for seconds in [1, 31, 61, 91] {
+            (0..100_000_u64).for_each(|key| recent.record_write(at(seconds), &key.to_be_bytes()));
+            assert!((0..100_000_u64).all(|key| recent.has(at(seconds), &key.to_be_bytes())));
+            hidden.retain(|key| recent.has(at(seconds), &key.to_be_bytes()));
+            counts.push(hidden.len());
         }
-        assert!(recent.has(at(2), b"never written"));
-        assert!(recent.now.len() <= MOST);
-        assert!(!recent.has(at(40), b"never written"));
+        assert!((1..1_000).contains(&counts[0]) && counts[3] == 0, "{counts:?}");
     }
 }

@@ -221,6 +221,11 @@ impl Buggify {
         self.decide.as_ref().is_some_and(|decide| decide(name))
     }
 
+    /// Returns whether [`Buggify::at`] can ever be true, so that a caller can skip its preconditions.
+    pub(crate) const fn has_rare_paths(&self) -> bool {
+        self.decide.is_some()
+    }
+
     /// Returns whether the injected bug that violates `rule` is enabled.
     #[must_use]
     pub fn breaks(&self, rule: &'static str) -> bool {
@@ -339,7 +344,8 @@ impl Default for SystemClock {
 
 impl Clock for SystemClock {
     fn now(&self) -> Mono {
-        Mono(u64::try_from(self.origin.elapsed().as_micros()).unwrap_or(u64::MAX))
+        let elapsed = self.origin.elapsed();
+        Mono(elapsed.as_secs() * 1_000_000 + u64::from(elapsed.subsec_micros()))
     }
 
     #[allow(clippy::disallowed_methods, reason = "the one place where real time enters")]

@@ -23,7 +23,7 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use thiserror::Error;
 
 use super::{
@@ -109,8 +109,7 @@ pub fn encode_object(object: &Object) -> Bytes {
     let payloads = || object.siblings().iter().flat_map(|sibling| &sibling.payloads);
     let values = || payloads().filter_map(|payload| payload.value.as_ref());
     let body: usize = values().map(Bytes::len).sum();
-    let mut out =
-        BytesMut::with_capacity(body + 64 + 16 * object.context().len() + 48 * object.recent().as_slice().len());
+    let mut out = Vec::with_capacity(body + 64 + 16 * object.context().len() + 48 * object.recent().as_slice().len());
     out.put_u8(VERSION);
     match object.horizon() {
         Horizon::NOTHING => out.put_u8(HORIZON_NOTHING),
@@ -139,7 +138,7 @@ pub fn encode_object(object: &Object) -> Bytes {
         out.put_slice(&recent.fingerprint.0);
     }
     values().for_each(|value| out.put_slice(value));
-    out.freeze()
+    out.into()
 }
 
 /// Decodes a record. The object's values share the record's buffer.
@@ -211,10 +210,10 @@ pub fn horizon_of_record(record: &[u8]) -> Option<Horizon> {
 /// Encodes a version vector for peer messages: a version byte, then each entry's actor and timestamp.
 #[must_use]
 pub fn encode_vector(vector: &VersionVector) -> Bytes {
-    let mut out = BytesMut::with_capacity(1 + 16 * vector.len());
+    let mut out = Vec::with_capacity(1 + 16 * vector.len());
     out.put_u8(VERSION);
     vector.iter().for_each(|dot| put_dot(&mut out, dot));
-    out.freeze()
+    out.into()
 }
 
 /// Decodes the output of [`encode_vector`].
@@ -236,7 +235,7 @@ pub(super) fn decode_entries(bytes: &[u8]) -> Result<VersionVector, RecordError>
     if input.0.is_empty() { Ok(vector) } else { Err(RecordError::Truncated) }
 }
 
-pub(super) fn put_int(out: &mut BytesMut, mut n: u64) {
+pub(super) fn put_int(out: &mut Vec<u8>, mut n: u64) {
     while n >= 0x80 {
         out.put_u8(n as u8 | 0x80);
         n >>= 7;
@@ -244,11 +243,11 @@ pub(super) fn put_int(out: &mut BytesMut, mut n: u64) {
     out.put_u8(n as u8);
 }
 
-pub(super) fn put_len(out: &mut BytesMut, len: usize) {
+pub(super) fn put_len(out: &mut Vec<u8>, len: usize) {
     put_int(out, len as u64);
 }
 
-pub(super) fn put_text(out: &mut BytesMut, text: &str) {
+pub(super) fn put_text(out: &mut Vec<u8>, text: &str) {
     put_len(out, text.len());
     out.put_slice(text.as_bytes());
 }
@@ -258,7 +257,7 @@ pub(super) fn put_dot(out: &mut impl BufMut, dot: Dot) {
     out.put_u64(dot.stamp.0);
 }
 
-fn put_payload_head(out: &mut BytesMut, payload: &Payload) {
+fn put_payload_head(out: &mut Vec<u8>, payload: &Payload) {
     let flag = |enabled: bool, bit: u8| if enabled { bit } else { 0 };
     out.put_u8(
         flag(payload.value.is_some(), HAS_VALUE)

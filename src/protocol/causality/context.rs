@@ -213,10 +213,8 @@ fn hash(key: &[u8; 32], version: u8, id: &ObjectId, body: &[u8]) -> blake3::Hash
     let object_key = id.key.as_bytes();
     // A key has at most 1,024 bytes.
     let key_len = u32::try_from(object_key.len()).unwrap_or(u32::MAX);
-    let mut hasher = blake3::Hasher::new_keyed(key);
-    hasher.update(&[version]).update(id.bucket.as_str().as_bytes()).update(&[0]);
-    hasher.update(&key_len.to_be_bytes()).update(object_key).update(body);
-    hasher.finalize()
+    let bucket = id.bucket.as_str().as_bytes();
+    blake3::keyed_hash(key, &[&[version], bucket, &[0], &key_len.to_be_bytes(), object_key, body].concat())
 }
 
 /// Returns the half of the hash that authenticates this kind of token.

@@ -20,10 +20,10 @@ pub fn leaf_of(token: Token, partition_bits: u32) -> u8 {
 /// A leaf is the wrapping sum of these elements, so a write can update it without reading the leaf's other keys.
 #[must_use]
 pub fn leaf_element(stored: &[u8], digest: &Digest) -> u128 {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(stored).update(&digest.0);
+    // Copying the input costs less than an incremental hash.
+    let hash = blake3::hash(&[stored, &digest.0].concat());
     let mut half = [0; 16];
-    half.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+    half.copy_from_slice(&hash.as_bytes()[..16]);
     u128::from_le_bytes(half)
 }
 

@@ -10,9 +10,9 @@ use bytes::Bytes;
 
 use super::calls::ListCall;
 use super::{FoundKey, ListPlan, ListRules};
-use crate::dynamo::coordinator::get::nearest_replicas;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::pending::Pending;
+use crate::dynamo::coordinator::ranking::Ranking;
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
 use crate::kv::{Error, ErrorCode, Outcome, SMALL_PAGE_BYTES};
 use crate::platform::env::unstable;
@@ -186,7 +186,7 @@ impl<'a> GroupRead<'a> {
     async fn ask_quorum(&mut self, round: &Round) -> Result<Vec<KeyRangeReply<FoundKey>>, Error> {
         let inner = &self.coordinator.inner;
         let clock = &inner.env.clock;
-        let mut unasked = nearest_replicas(self.coordinator, &self.located, &self.requirement);
+        let mut unasked: Vec<_> = Ranking::new(self.coordinator, &self.located, &self.requirement).stores().collect();
         let up = inner.peers.up();
         unasked.retain(|store| up.is_up(*store) && self.failed.iter().all(|(failed, _)| failed != store));
         let mut pending = Pending::new();

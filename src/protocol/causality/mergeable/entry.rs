@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use bytes::{BufMut, BytesMut};
+use bytes::BufMut;
 
 use super::DataType;
 use super::ledger::{Ledger, RETENTION};
@@ -54,7 +54,7 @@ impl<'a> Entry<'a> {
     }
 
     pub(super) fn into_payload(self, written_at: Wall) -> Payload {
-        let mut out = BytesMut::with_capacity(self.name().len() + 24);
+        let mut out = Vec::with_capacity(self.name().len() + 24);
         out.put_u8(match self {
             Self::Member(_) => MEMBER,
             Self::Field { .. } => FIELD,
@@ -69,7 +69,7 @@ impl<'a> Entry<'a> {
                 put_signed(&mut out, total);
             }
         }
-        Payload { value: Some(out.freeze()), written_at, expires_at: Some(LONG_AGO), ..Payload::default() }
+        Payload { value: Some(out.into()), written_at, expires_at: Some(LONG_AGO), ..Payload::default() }
     }
 
     pub(super) fn decode(payload: &'a Payload) -> Result<Self, RecordError> {
@@ -95,12 +95,12 @@ pub(super) struct Head {
 
 impl Head {
     pub(super) fn into_payload(self, data_type: DataType, written_at: Wall, expires_at: Option<Wall>) -> Payload {
-        let mut out = BytesMut::new();
+        let mut out = Vec::new();
         put_int(&mut out, self.began.0);
         put_int(&mut out, self.expiry_set.0);
         self.ledger.encode(&mut out);
         let meta = [(HEAD.to_owned(), data_type.name().to_owned())].into();
-        Payload { value: Some(out.freeze()), content_type: None, meta, written_at, expires_at }
+        Payload { value: Some(out.into()), content_type: None, meta, written_at, expires_at }
     }
 
     pub(super) fn decode(payload: &Payload) -> Result<Self, RecordError> {
@@ -144,7 +144,7 @@ impl Object {
 }
 
 /// Writes a zigzag-encoded integer as its low and high halves. The high half is one zero byte for any 64-bit amount.
-pub(super) fn put_signed(out: &mut BytesMut, n: i128) {
+pub(super) fn put_signed(out: &mut Vec<u8>, n: i128) {
     let zigzag = ((n << 1) ^ (n >> 127)) as u128;
     put_int(out, zigzag as u64);
     put_int(out, (zigzag >> 64) as u64);

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::{BufMut, BytesMut};
+use bytes::BufMut;
 
 use super::entry::{put_signed, signed};
 use crate::protocol::causality::codec::{Input, put_dot, put_int, put_len};
@@ -188,8 +188,8 @@ impl Ledger {
         }
     }
 
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        let (mut shares, mut log, mut last) = (Vec::new(), BytesMut::with_capacity(24 * self.log.len()), 0);
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        let (mut shares, mut log, mut last) = (Vec::new(), Vec::with_capacity(24 * self.log.len()), 0);
         for item in &self.log {
             let share = Dot::new(item.actor, item.increment.map_or(Stamp(0), |increment| increment.first));
             let index = shares.iter().rposition(|known| *known == share).unwrap_or_else(|| {
