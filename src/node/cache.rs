@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::TryFutureExt as _;
 
 use super::{Inner, Node};
 use crate::dynamo::replica::Change;
@@ -32,7 +31,7 @@ impl CacheKv for Node {
     fn read_or(&self, id: ObjectId, options: ReadOptions, on_miss: OnMiss) -> BoxFuture<'_, Result<CacheRead, Error>> {
         match self.inner.cache.bucket(&id.bucket) {
             Some(bucket) => self.read_cache(bucket, id, options, on_miss),
-            None => Box::pin(self.read_store(id, options).map_ok(CacheRead::from)),
+            None => self.read_store(id, options),
         }
     }
 
@@ -134,7 +133,7 @@ impl Node {
     ) -> Result<ReadAnswer, Error> {
         let (stored, r) = self.backing_request(bucket, id, self.rules_of(&id.bucket).r)?;
         let overwrites = self.rules_of(&stored.bucket).blind_writes != BlindWrites::Reject;
-        let mut answer = self.read_store(stored.clone(), ReadOptions { r, ..options }).await?;
+        let mut answer: ReadAnswer = self.read_store(stored.clone(), ReadOptions { r, ..options }).await?;
         if overwrites {
             self.hide_older_siblings(&stored, &mut answer);
         }
@@ -218,7 +217,7 @@ impl Node {
             Some(w) => w >= quorum.unwrap_or(2) as usize,
             None => options.w != Level::LocalOne,
         };
-        let floor = match self.read_store(stored.clone(), read).await {
+        let floor = match self.read_store::<ReadAnswer>(stored.clone(), read).await {
             Ok(read) => Some(options.floor.iter().fold(read.floor, |floor, own| floor.and(own))),
             Err(error) if needs_quorum(error.required) && !options.sloppy => return Err(error),
             // A weaker write stays available without a quorum.

@@ -212,7 +212,11 @@ impl FeedHost for Node {
 }
 
 impl Node {
-    pub(super) fn read_store(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
+    pub(super) fn read_store<T: From<ReadAnswer> + 'static>(
+        &self,
+        id: ObjectId,
+        options: ReadOptions,
+    ) -> BoxFuture<'_, Result<T, Error>> {
         match self.start_span(options.trace, "get", &id.bucket) {
             None => Box::pin(self.read_with_metrics(id, options)),
             Some(served) => Box::pin(served.run(self.read_with_metrics(id, options))),
@@ -225,7 +229,7 @@ impl Node {
         Some(RequestSpan::to_client(&self.inner.env, trace.id, verb, bucket))
     }
 
-    async fn read_with_metrics(&self, id: ObjectId, options: ReadOptions) -> Result<ReadAnswer, Error> {
+    async fn read_with_metrics<T: From<ReadAnswer>>(&self, id: ObjectId, options: ReadOptions) -> Result<T, Error> {
         self.wait_while_paused().await;
         let info = RequestInfo { verb: "get", id: &id, level: options.r, trace: options.trace };
         let counted = OperationTimer::begin(self, &self.inner.metrics.reads, info);
@@ -243,7 +247,7 @@ impl Node {
             Ok(answer) => answer.explain = answer.explain.take().filter(|_| options.explain),
             Err(error) => error.explain = None,
         }
-        result
+        result.map(T::from)
     }
 
     pub(super) async fn read(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {

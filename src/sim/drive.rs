@@ -114,7 +114,10 @@ impl Options {
         profile.every = Duration::from_millis(150 + entropy.below(600));
         let think = Duration::from_millis(100 + entropy.below(500));
         let lag = if entropy.chance(0.3) { 0.5 } else { 0.05 };
-        let (rare, wraps, variety) = (rare::choose(&entropy), NodeWrappers::default(), RunScenario::Members);
+        let (mut rare, wraps, variety) = (rare::choose(&entropy), NodeWrappers::default(), RunScenario::Members);
+        if seed % 4 == 3 {
+            rare.insert(crate::platform::env::unstable::NO_SHORT_READ_PATH, 1.0);
+        }
         // Use a separate generator so that this choice does not shift the others.
         let collects = Entropy::seeded(seed ^ 0x0063_6f6c_6c65_6374).chance(0.5);
         let linger = collects.then_some(LINGER);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::platform::env::{Entropy, rare_paths};
+use crate::platform::env::{Entropy, rare_paths, unstable};
 
 /// Rare path that delays the coordinator's local commit, so replicas learn a dot that the coordinator may still lose.
 pub const LAG: &str = rare_paths::DELAY_LOCAL_COMMIT;
@@ -35,5 +35,6 @@ pub fn choose(entropy: &Entropy) -> Chances {
 /// Returns whether `name` is a registered rare path.
 #[must_use]
 pub fn is_known(name: &str) -> bool {
-    [LAG, rare_paths::RIVAL_PROPOSER].contains(&name) || PATHS.iter().any(|(path, _)| *path == name)
+    [LAG, rare_paths::RIVAL_PROPOSER, unstable::NO_SHORT_READ_PATH].contains(&name)
+        || PATHS.iter().any(|(path, _)| *path == name)
 }

@@ -5,18 +5,15 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::dynamo::replica::ReplicaError;
+use crate::dynamo::replica::LocalRead;
 
 /// The default limit on a value. A larger record counts as this size.
 const ASSUMED_BYTES: usize = 1 << 20;
 const SMALL_RECORD_BYTES: usize = 64 << 10;
 /// The limit is at least this, so that disk reads can always overlap.
 const MIN_LIMIT: usize = 8 * ASSUMED_BYTES;
-
-type LocalRead = Result<Option<Bytes>, ReplicaError>;
 
 /// Clones share the limits.
 #[derive(Clone)]

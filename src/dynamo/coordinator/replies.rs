@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 
-use crate::dynamo::replica::ReplicaError;
+use crate::dynamo::replica::{LocalRead, ReplicaError};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::transport::CallError;
 use crate::platform::transport::messages::{CopyStatus, RefusalCode, ReplyBody};
 use crate::protocol::causality::{decode_object, digest_of_record};
 use crate::protocol::quorum::{NoVote, ReplicaReply};
+use crate::protocol::types::Digest;
 
 /// Maps a failed RPC to the reason that the replica does not count towards the quorum.
 pub(crate) fn classify_call_error(failed: &CallError) -> NoVote {
@@ -69,16 +70,17 @@ pub(super) fn not_applied_error(error: &ReplicaError) -> Error {
     Error::new(code, Outcome::NotApplied, detail)
 }
 
-pub(super) fn reply_of_read(found: Result<Option<Bytes>, ReplicaError>) -> ReplicaReply {
+/// Converts the result of a local read. `digest` is that of its record, if known.
+pub(super) fn reply_of_read(found: LocalRead, digest: Option<Digest>) -> ReplicaReply {
     match found {
-        Ok(Some(record)) => reply_of_record(record),
+        Ok(Some(record)) => reply_of_record(record, digest),
         Ok(None) => ReplicaReply::Nothing,
         Err(error) => ReplicaReply::NoVote(classify_replica_error(&error)),
     }
 }
 
-fn reply_of_record(record: Bytes) -> ReplicaReply {
-    let digest = digest_of_record(&record);
+fn reply_of_record(record: Bytes, digest: Option<Digest>) -> ReplicaReply {
+    let digest = digest.unwrap_or_else(|| digest_of_record(&record));
     decode_object(record).map_or(ReplicaReply::NoVote(NoVote::Failed), |object| ReplicaReply::Record(object, digest))
 }
 
@@ -86,7 +88,7 @@ pub(super) fn reply_of_body(body: Option<ReplyBody>) -> ReplicaReply {
     match body {
         Some(ReplyBody::Copy(copy)) => match (copy.held(), copy.record) {
             (CopyStatus::Same, _) => ReplicaReply::Same,
-            (CopyStatus::Object, Some(record)) => reply_of_record(record),
+            (CopyStatus::Object, Some(record)) => reply_of_record(record, None),
             (CopyStatus::Nothing, _) => ReplicaReply::Nothing,
             _ => ReplicaReply::NoVote(NoVote::Failed),
         },

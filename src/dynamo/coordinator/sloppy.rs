@@ -213,7 +213,7 @@ impl Coordinator {
         if store == self.inner.me {
             let found = self.inner.replica.read_value_hints(located.place.clone(), located.rules).await;
             let epoch = found.as_ref().ok().and_then(|kept| kept.as_ref()).map_or(nothing, |(_, epoch)| Epoch(*epoch));
-            return (reply_of_read(found.map(|kept| kept.map(|(record, _)| record))), epoch);
+            return (reply_of_read(found.map(|kept| kept.map(|(record, _)| record)), None), epoch);
         }
         let read = Read { target: located.target(), have: None, to_mend: false };
         match self

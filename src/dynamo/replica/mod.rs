@@ -74,7 +74,7 @@ pub(crate) use mergeable::WriteFailure;
 pub(crate) use observer::{Change, CommitObserver};
 pub use page::{InvalidInventory, Inventory, PartitionPage};
 pub use place::{Place, name_of, range_of};
-pub(crate) use read::DigestRead;
+pub(crate) use read::{DigestRead, LocalRead};
 pub(crate) use register::{Phase, Vote};
 pub use restored::{clear_meta, copied_from, restore};
 pub use scrub::{Leaves, Scrubbed};

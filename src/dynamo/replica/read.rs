@@ -18,10 +18,13 @@ const LARGE_RECORD: usize = 8 << 10;
 /// One in this many digest reads of uncached records loads the record, so that popular ones reach the cache.
 const LOAD_EVERY: u32 = 16;
 
+/// The result of a point read. `None` is an authoritative "not found".
+pub(crate) type LocalRead = Result<Option<Bytes>, ReplicaError>;
+
 /// The result of a digest read.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum DigestRead {
-    /// The key index shows that the local record has the coordinator's digest.
+    /// The record cache or the key index shows that the local record has the coordinator's digest.
     Matches,
     /// The local record, which the caller has to compare.
     Loaded(Option<Bytes>),
@@ -71,10 +74,18 @@ impl Replica {
     /// Returns the result of [`Replica::read`] if it is available without disk I/O or a storage thread.
     #[must_use]
     pub fn read_cached(&self, place: &Place) -> Option<Result<Option<Bytes>, ReplicaError>> {
+        self.read_cached_with_digest(place).map(|(found, _)| found)
+    }
+
+    /// Like [`Replica::read_cached`], but also returns the record's digest if that is known without hashing.
+    pub(crate) fn read_cached_with_digest(&self, place: &Place) -> Option<(LocalRead, Option<Digest>)> {
         if !self.can_serve_key(place) {
-            return Some(Err(ReplicaError::Syncing));
+            return Some((Err(ReplicaError::Syncing), None));
         }
-        self.cached(place).map(|found| Ok(self.hide_if_expired(found)))
+        let (found, digest) = self.cached(place)?;
+        let found = self.hide_if_expired(found);
+        let digest = digest.filter(|_| found.is_some());
+        Some((Ok(found), digest))
     }
 
     /// Like [`Replica::read`], but does not search the caches again after [`Replica::read_cached`] has missed.
@@ -86,12 +97,18 @@ impl Replica {
         self.finish_read(partition, self.read_uncached(place).await?)
     }
 
-    fn cached(&self, place: &Place) -> Option<Option<Bytes>> {
+    fn cached(&self, place: &Place) -> Option<(Option<Bytes>, Option<Digest>)> {
         if self.inner.health.is_quarantined(&place.stored) || self.inner.buggify.at(rare_paths::RECORD_CACHE_MISS) {
             return None;
         }
-        let found = self.inner.storage.get_cached(Keyspace::Objects, &place.stored)?.ok()?;
-        Some(found.and_then(|record| self.inner.gc_states.filter_outgoing(place.partition, &place.stored, record)))
+        let Some((record, digest)) = self.inner.storage.get_cached_record(&place.stored)?.ok()? else {
+            return Some((None, None));
+        };
+        let gc_states = &self.inner.gc_states;
+        Some(match gc_states.filters_dots(place.partition) {
+            true => (gc_states.filter_outgoing(place.partition, &place.stored, record), None),
+            false => (Some(record), digest),
+        })
     }
 
     /// Returns whether neither quarantine nor tombstone GC changes what a read of this key returns.
@@ -101,7 +118,7 @@ impl Replica {
 
     /// Reads a record for another replica's recovery, even from an unsynced partition. Must not count toward a quorum.
     pub async fn read_for_recovery(&self, place: Place) -> Result<Option<Bytes>, ReplicaError> {
-        if let Some(found) = self.cached(&place) {
+        if let Some((found, _)) = self.cached(&place) {
             return Ok(found);
         }
         self.read_uncached(place).await
@@ -125,7 +142,10 @@ impl Replica {
 
     /// Like [`Replica::read`], but avoids loading or hashing a record whose digest is `expected`.
     pub(crate) async fn read_unless_digest(&self, place: Place, expected: Digest) -> Result<DigestRead, ReplicaError> {
-        let cached = self.read_cached(&place).transpose()?;
+        let cached = match self.read_cached_with_digest(&place) {
+            Some((_, Some(digest))) if digest == expected => return Ok(DigestRead::Matches),
+            cached => cached.map(|(found, _)| found).transpose()?,
+        };
         let use_index = match &cached {
             Some(record) => record.as_ref().is_some_and(|record| record.len() >= LARGE_RECORD),
             None => !self.inner.digest_misses.fetch_add(1, Ordering::Relaxed).is_multiple_of(LOAD_EVERY),

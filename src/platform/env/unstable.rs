@@ -3,6 +3,11 @@
 //! The module is public only with the feature `unstable`, and is outside the compatibility promise.
 #![allow(unreachable_pub, reason = "the module is private without the feature")]
 
+// Rare paths
+
+/// A read runs its state machine from the start, although its replicas may agree.
+pub const NO_SHORT_READ_PATH: &str = "no_short_read_path";
+
 // Degraded nodes
 
 /// Requests use a degraded node like any other.

@@ -12,6 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use thiserror::Error;
 
+use crate::protocol::types::Digest;
+
 mod compat;
 mod copies;
 #[cfg(feature = "rocksdb")]
@@ -104,6 +106,11 @@ impl Batch {
         self.changes.push(Change::Add(keyspace, key.into(), delta));
     }
 
+    /// Adds the changes of `other` after this batch's own.
+    pub(crate) fn append(&mut self, mut other: Self) {
+        self.changes.append(&mut other.changes);
+    }
+
     /// Returns the changes in order.
     #[must_use]
     pub fn changes(&self) -> &[Change] {
@@ -176,6 +183,12 @@ pub trait Storage: Send + Sync + 'static {
     fn get_cached(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, StorageError>> {
         let _ = (keyspace, key);
         None
+    }
+
+    /// Like [`Storage::get_cached`] for a record. Also returns its digest if that is known without hashing.
+    #[doc(hidden)]
+    fn get_cached_record(&self, key: &[u8]) -> Option<Result<Option<(Bytes, Option<Digest>)>, StorageError>> {
+        Some(self.get_cached(Keyspace::Objects, key)?.map(|found| found.map(|record| (record, None))))
     }
 
     /// Iterates over a range in key order, as of the time of the call. An error ends the scan early. An inverted range

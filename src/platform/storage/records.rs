@@ -27,18 +27,25 @@ use super::{
     StorageError,
 };
 use crate::platform::metrics::Metrics;
+use crate::protocol::causality::digest_of_record;
+use crate::protocol::types::Digest;
 
 /// Number of counters of in-flight commits. Each key hashes to one.
 const MARKS: usize = 4096;
 /// Number of cache shards, each with its own lock and capacity. A record larger than a shard is not cached.
 const CACHE_SHARDS: usize = 8;
 /// Bytes used by a cache entry in addition to its key and value.
-const OVERHEAD: usize = 160;
+const OVERHEAD: usize = 184;
+/// Size above which a record is not hashed when it is cached. Digest reads of such a record use the key index.
+const MAX_HASHED_BYTES: usize = 64 << 10;
+
+/// A record and, if known, its digest, which both nodes of a quorum read need.
+type Record = (Bytes, Option<Digest>);
 
 /// A store wrapper that caches recently read records.
 pub struct RecordCache {
     store: Arc<dyn Storage>,
-    cache: Cache<Bytes, Bytes, Size, Seeded, DefaultLifecycle<Bytes, Bytes>>,
+    cache: Cache<Bytes, Record, Size, Seeded, DefaultLifecycle<Bytes, Record>>,
     marks: Box<[AtomicU32]>,
     metrics: Arc<Metrics>,
 }
@@ -87,7 +94,7 @@ impl Storage for RecordCache {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         if keyspace == Keyspace::Objects
             && !self.is_marked(key)
-            && let Some(kept) = self.cache.get(key)
+            && let Some((kept, _)) = self.cache.get(key)
         {
             return Ok(Some(kept));
         }
@@ -99,8 +106,15 @@ impl Storage for RecordCache {
     }
 
     fn get_cached(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, StorageError>> {
-        if keyspace != Keyspace::Objects || self.is_marked(key) {
+        if keyspace != Keyspace::Objects {
             return self.store.get_cached(keyspace, key);
+        }
+        Some(self.get_cached_record(key)?.map(|found| found.map(|(record, _)| record)))
+    }
+
+    fn get_cached_record(&self, key: &[u8]) -> Option<Result<Option<Record>, StorageError>> {
+        if self.is_marked(key) {
+            return self.store.get_cached_record(key);
         }
         if let Some(kept) = self.cache.get(key) {
             self.metrics.replica.cache_hits.inc();
@@ -111,12 +125,13 @@ impl Storage for RecordCache {
         match self.cache.get_value_or_guard(&Bytes::copy_from_slice(key), Some(Duration::ZERO)) {
             GuardResult::Value(kept) => Some(Ok(Some(kept))),
             // Another reader is already loading this key.
-            GuardResult::Timeout => self.store.get_cached(keyspace, key),
+            GuardResult::Timeout => self.store.get_cached_record(key),
             GuardResult::Guard(place) => {
-                let found = self.store.get_cached(keyspace, key)?;
-                if let Ok(Some(record)) = &found {
+                let mut found = self.store.get_cached_record(key)?;
+                if let Ok(Some((record, digest))) = &mut found {
+                    *digest = (record.len() <= MAX_HASHED_BYTES).then(|| digest_of_record(record));
                     // Fails if a commit removed the placeholder in the meantime.
-                    let _ = place.insert(record.clone());
+                    let _ = place.insert((record.clone(), *digest));
                 }
                 Some(found)
             }
@@ -195,8 +210,8 @@ impl Storage for RecordCache {
 #[derive(Clone, Copy, Debug)]
 struct Size;
 
-impl Weighter<Bytes, Bytes> for Size {
-    fn weight(&self, key: &Bytes, value: &Bytes) -> u64 {
+impl Weighter<Bytes, Record> for Size {
+    fn weight(&self, key: &Bytes, (value, _): &Record) -> u64 {
         (key.len() + value.len() + OVERHEAD) as u64
     }
 }
@@ -260,6 +275,18 @@ mod tests {
         cache.commit(batch, Durability::Os).unwrap();
         assert_eq!(read(&cache, KEY), None);
         assert_eq!(metrics.replica.cache_hits.get(), 1);
+    }
+
+    #[test]
+    fn cached_digest_follows_the_record() {
+        let (cache, _) = cache_over(&disk(), 1 << 20);
+        for value in [b"one", b"two"] {
+            put(&cache, KEY, value.to_vec()).unwrap();
+            for _ in 0..2 {
+                let (record, digest) = cache.get_cached_record(KEY).unwrap().unwrap().unwrap();
+                assert_eq!((&record[..], digest), (&value[..], Some(digest_of_record(value))));
+            }
+        }
     }
 
     #[test]

@@ -585,7 +585,7 @@ impl GetCore {
 
     fn answer(&mut self, now: Mono, object: Option<Arc<Object>>, divergent: bool, actions: &mut Vec<GetAction>) {
         self.decide(now);
-        let object = object.map(|object| object.resolved_by_lww(&self.rules).map_or(object, Arc::new));
+        let object = object.map(|object| resolved(object, &self.rules));
         actions.push(GetAction::Answer(QuorumRead { object, counted: self.tally.counted(), divergent }));
     }
 
@@ -620,6 +620,11 @@ impl Member {
             && !self.holds(object, rules)
             && !self.sent.as_ref().is_some_and(|sent| includes(sent, object, rules))
     }
+}
+
+/// Returns the merged responses as the client sees them.
+pub(super) fn resolved(object: Arc<Object>, rules: &MergeRules) -> Arc<Object> {
+    object.resolved_by_lww(rules).map_or(object, Arc::new)
 }
 
 /// Returns whether merging `part` into `whole` would change nothing.

@@ -6,6 +6,7 @@
 //!
 //! Ownership is defined in `ring`, liveness in `peers` and merging in `causality`.
 
+mod agreement;
 mod compat;
 mod explain;
 mod fallbacks;
@@ -24,6 +25,7 @@ mod tables;
 #[cfg(test)]
 mod testing;
 
+pub(crate) use agreement::SimpleQuorum;
 pub use explain::{Explain, ExplainedReplica, Recorder, ReplicaDescription, ReplicaResult, Role};
 pub use fallbacks::Fallbacks;
 pub use get::{GetAction, GetCore, GetFailure, QuorumRead, ReadFloor, ReadPlan, Repair, ReplicaReply};

@@ -5,6 +5,7 @@ mod partitions;
 mod replica;
 mod validation;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,7 +52,10 @@ impl Service for DataService {
                 Ok(snapshot) => snapshot,
                 Err(refused) => return refusal_reply(refused),
             };
-            let counted: Vec<u64> = std::iter::once(request.counted).chain(request.also).collect();
+            let counted = match request.also.is_empty() {
+                true => Cow::Borrowed(std::slice::from_ref(&request.counted)),
+                false => std::iter::once(request.counted).chain(request.also).collect(),
+            };
             let named = RequestLayouts { sender: from.store, newest: request.head, counted: &counted };
             match request.ask {
                 Some(RequestBody::Read(read)) => this.serve_read(&snapshot, named, read).await,

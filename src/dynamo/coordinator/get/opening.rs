@@ -1,0 +1,167 @@
+//! The first steps of a read at an owner, which are all its steps if the replicas agree.
+
+use std::time::Duration;
+
+use super::calls::{self, Event, LocalReply};
+use crate::dynamo::cluster::QuorumGuard;
+use crate::dynamo::coordinator::object_route::ObjectRoute;
+use crate::dynamo::coordinator::operation::{CoordinatedRead, ReadRequirements};
+use crate::dynamo::coordinator::pending::Pending;
+use crate::dynamo::coordinator::ranking::Ranking;
+use crate::dynamo::coordinator::state::{Coordinator, time_left};
+use crate::kv::{ReadOptions, RepairMode};
+use crate::platform::env::{BoxFuture, Clock, unstable};
+use crate::protocol::quorum::{Level, Requirement, SimpleQuorum};
+use crate::protocol::types::{Mono, StoreId};
+
+/// The parts of a read that are the same in all its attempts.
+#[derive(Clone, Copy)]
+pub(super) struct Read<'a> {
+    pub(super) coordinator: &'a Coordinator,
+    pub(super) options: &'a ReadOptions,
+    pub(super) began: Mono,
+    pub(super) deadline: Mono,
+}
+
+/// The outcome of looking for the local copy in memory.
+#[derive(Default)]
+pub(super) enum LocalCopy {
+    #[default]
+    Unread,
+    Uncached,
+    Read(LocalReply),
+}
+
+/// What an attempt has done before it has a state machine.
+pub(super) struct Opening {
+    pub(super) ranking: Ranking,
+    pub(super) open_quorum: Option<QuorumGuard>,
+    pub(super) started: Mono,
+    pub(super) local: LocalCopy,
+    /// The peers that have been asked.
+    pub(super) asked: Vec<StoreId>,
+    pub(super) pending: Pending<Event>,
+    /// The replies so far, with their times.
+    pub(super) received: Vec<(Mono, Event)>,
+    pub(super) timer: Option<ReadTimer>,
+}
+
+impl Opening {
+    pub(super) fn begin(coordinator: &Coordinator, located: &ObjectRoute, requirements: &ReadRequirements) -> Self {
+        let in_flight = coordinator.inner.layout_manager.in_flight();
+        Self {
+            ranking: Ranking::new(coordinator, located, &requirements.hold),
+            // Register the open quorum before any replica responds. Only blocking read repair promises that replicas
+            // store the result, so only it must delay replica recovery.
+            open_quorum: (requirements.repair == RepairMode::Sync)
+                .then(|| in_flight.begin_quorum(located.place.partition)),
+            started: coordinator.inner.env.clock.now(),
+            local: LocalCopy::Unread,
+            asked: Vec::new(),
+            pending: Pending::new(),
+            received: Vec::new(),
+            timer: None,
+        }
+    }
+
+    /// Returns the result if the local copy is in memory, and R - 1 peers confirm it before the timer fires. Otherwise
+    /// keeps what it has learnt for the state machine.
+    pub(super) async fn read_if_replicas_agree(
+        &mut self,
+        read: Read<'_>,
+        located: &ObjectRoute,
+        requirements: &ReadRequirements,
+    ) -> Option<CoordinatedRead> {
+        let Read { coordinator, options, began, deadline } = read;
+        let env = &coordinator.inner.env;
+        let (_, explain_from) = coordinator.recorder(options.explain, began);
+        let needs_explain = |now| explain_from.is_some_and(|from| from <= now);
+        if requirements.floor.is_some() || needs_explain(self.started) || env.buggify.at(unstable::NO_SHORT_READ_PATH) {
+            return None;
+        }
+        let quorum = SimpleQuorum::new(&requirements.votes, &requirements.hold, self.ranking.local()?)?;
+        self.local = calls::read_local(coordinator, located).map_or(LocalCopy::Uncached, LocalCopy::Read);
+        let LocalCopy::Read(local) = &self.local else { return None };
+        let (confirmation, digest) = local.reply.confirmation()?;
+        let mut epochs = local.epochs;
+        if epochs.spans_seal() {
+            return None;
+        }
+        let timeout = time_left(deadline, self.started);
+        for peer in quorum.peers(self.ranking.stores()) {
+            self.asked.push(peer);
+            self.pending.push(calls::ask_peer(coordinator, located, peer, digest, timeout));
+        }
+        if self.asked.len() < quorum.peer_count() {
+            return None;
+        }
+        while !self.pending.is_empty() {
+            let start_timer = || ReadTimer::start(read, &self.ranking, &requirements.hold, timeout);
+            let event = self.timer.get_or_insert_with(start_timer).next_event(&mut self.pending).await?;
+            let now = env.clock.now();
+            let confirms = match &event {
+                Event::Replied(_, reply, theirs) => {
+                    epochs = epochs.combine(*theirs);
+                    *reply == confirmation && !epochs.spans_seal()
+                }
+                _ => false,
+            };
+            if !confirms || needs_explain(now) {
+                self.received.push((now, event));
+                return None;
+            }
+            if !self.pending.is_empty() {
+                self.received.push((now, event));
+            }
+        }
+        let LocalCopy::Read(local) = std::mem::take(&mut self.local) else { return None };
+        let (result, digest) = quorum.result(local.reply, &located.rules);
+        Some(CoordinatedRead {
+            object: result.object,
+            digest,
+            epoch: epochs.epoch,
+            generation: located.generation,
+            counted: result.counted,
+            explain: None,
+        })
+    }
+}
+
+/// One timer, which serves first a read's hedge and then its deadline.
+pub(super) struct ReadTimer {
+    /// `None` once it has fired.
+    sleep: Option<BoxFuture<'static, ()>>,
+    is_for_hedge: bool,
+}
+
+impl ReadTimer {
+    /// Starts the timer of a read that has `timeout` left, and credits the hedge budget.
+    pub(super) fn start(read: Read<'_>, ranking: &Ranking, quorum: &Requirement, timeout: Duration) -> Self {
+        let inner = &read.coordinator.inner;
+        if read.options.hedge {
+            inner.hedges.lock().deposit();
+        }
+        let hedges = read.options.hedge && read.options.r != Level::All;
+        let delay = hedges.then(|| ranking.hedge_delay(&inner.peers, quorum, timeout)).filter(|delay| *delay < timeout);
+        Self { sleep: Some(inner.env.clock.sleep(delay.unwrap_or(timeout))), is_for_hedge: delay.is_some() }
+    }
+
+    /// Waits for the next event, or returns `None` once the timer has fired.
+    pub(super) async fn next_event(&mut self, pending: &mut Pending<Event>) -> Option<Event> {
+        let sleep = self.sleep.as_mut()?;
+        tokio::select! {
+            biased;
+            Some(event) = pending.next() => return Some(event),
+            () = sleep => {}
+        }
+        self.sleep = None;
+        None
+    }
+
+    /// Restarts a timer that has fired for the hedge. Returns `false` if it has fired for the deadline.
+    pub(super) fn restart_for_deadline(&mut self, clock: &dyn Clock, timeout: Duration) -> bool {
+        let was_for_hedge = std::mem::take(&mut self.is_for_hedge);
+        self.sleep = was_for_hedge.then(|| clock.sleep(timeout));
+        was_for_hedge
+    }
+}
