@@ -17,6 +17,7 @@
 //! for late acks (`late_acks`).
 
 mod admission;
+mod alarm;
 mod anti_entropy;
 mod compat;
 mod floor;

@@ -13,7 +13,11 @@ pub(crate) struct Pending<T>(Vec<BoxFuture<'static, T>>);
 
 impl<T> Pending<T> {
     pub(crate) fn new() -> Self {
-        Self(Vec::with_capacity(2))
+        Self(Vec::new())
+    }
+
+    pub(crate) fn with_capacity(capacity: usize) -> Self {
+        Self(Vec::with_capacity(capacity))
     }
 
     pub(crate) fn push(&mut self, future: BoxFuture<'static, T>) {

@@ -11,6 +11,7 @@ use tracing::debug;
 use super::admission::{Admission, Permit};
 use super::injected_bugs;
 use super::object_route::ObjectRoute;
+use super::put::WriteDrivers;
 use super::read_memory::ReadMemory;
 use super::relay_buffer::RelayBuffer;
 use super::route::Routes;
@@ -67,6 +68,7 @@ pub(super) struct Inner {
     pub(super) reads: Arc<Admission>,
     pub(super) read_memory: ReadMemory,
     pub(super) writes: Arc<Admission>,
+    pub(super) write_drivers: WriteDrivers,
     pub(super) lists: AtomicUsize,
     pub(super) requests: Mutex<BTreeSet<RequestId>>,
     pub(super) relay_buffer: Mutex<RelayBuffer>,
@@ -115,6 +117,7 @@ impl Coordinator {
         let inner = Inner {
             env: env.clone(),
             me: replica.identity().store(),
+            write_drivers: WriteDrivers::new(replica.storage_threads()),
             replica,
             peers,
             layout_manager,

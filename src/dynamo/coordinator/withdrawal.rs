@@ -4,9 +4,10 @@
 //! proposal, so sending it elsewhere cannot apply it twice. A node withdraws a write only while another owner reports a
 //! much quicker disk.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
+use super::alarm::Alarm;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedWrite, WritePlan};
 use super::replies::can_retry_elsewhere;
@@ -74,13 +75,27 @@ impl Withdrawal<'_> {
         claim: &Claim,
         deadline: Mono,
     ) -> Result<T, Interrupted> {
-        let (env, mut result) = (&self.coordinator.inner.env, pin!(result));
+        self.wait_with(&mut Alarm::default(), pin!(result), claim, deadline).await
+    }
+
+    /// Like [`Withdrawal::wait`], with an alarm that the write uses again.
+    pub(super) async fn wait_with<T>(
+        self,
+        alarm: &mut Alarm,
+        mut result: Pin<&mut impl Future<Output = T>>,
+        claim: &Claim,
+        deadline: Mono,
+    ) -> Result<T, Interrupted> {
+        let env = &self.coordinator.inner.env;
         loop {
-            let left = time_left(deadline, env.clock.now());
-            match env.timeout(left.min(CHECK_INTERVAL), &mut result).await {
-                Ok(result) => return Ok(result),
-                Err(_) if left <= CHECK_INTERVAL => return Err(Interrupted::TimedOut),
-                Err(_) => {}
+            let next_check = deadline.min(env.clock.now() + CHECK_INTERVAL);
+            tokio::select! {
+                biased;
+                result = &mut result => return Ok(result),
+                () = alarm.sleep_until(&*env.clock, next_check) => {}
+            }
+            if next_check == deadline {
+                return Err(Interrupted::TimedOut);
             }
             if let Err(error) = self.check()
                 && (env.buggify.breaks(unstable::WITHDRAW_WITHOUT_CLAIM) || claim.take())

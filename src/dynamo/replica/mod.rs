@@ -314,6 +314,11 @@ impl Replica {
         &self.inner.health
     }
 
+    /// Returns the number of storage threads. A partition belongs to the thread of its number modulo this.
+    pub(crate) fn storage_threads(&self) -> usize {
+        self.inner.queues.len()
+    }
+
     /// Returns the underlying store.
     #[must_use]
     pub fn storage(&self) -> &Arc<dyn Storage> {

@@ -107,13 +107,13 @@ impl PutCore {
         own: Option<StoreId>,
         recorder: Option<Recorder>,
     ) -> Self {
-        let mut all_members = requirement.members().to_vec();
+        let mut states: Vec<_> = requirement.members().iter().map(|id| (*id, AckState::Sent)).collect();
         for owner in owners {
-            if !all_members.contains(&owner) {
-                all_members.push(owner);
+            if states.iter().all(|(id, _)| *id != owner) {
+                states.push((owner, AckState::Sent));
             }
         }
-        let owners: Vec<_> = all_members.into_iter().map(|id| (id, AckState::Sent)).collect();
+        let owners = states;
         let mut recorder = recorder.map(Box::new);
         if let Some(recorder) = &mut recorder {
             recorder.expect(owners.iter().map(|(id, _)| *id));
@@ -324,16 +324,18 @@ impl PutCore {
         if self.decided {
             return None;
         }
+        let verdict = self.tally.verdict();
+        if verdict == QuorumVerdict::Open && failure.is_none() {
+            return None;
+        }
         let instead = |assignment: &&FallbackAssignment| {
             assignment.state == AckState::Acked && !self.owners.contains(&(assignment.owner, AckState::Acked))
         };
         let sloppy = u32::try_from(self.assignments.iter().filter(instead).count()).unwrap_or(u32::MAX);
         let counted = Counted { sloppy, ..self.tally.counted() };
-        let action = match (self.tally.verdict(), failure) {
-            (QuorumVerdict::Met, _) => PutAction::Answer(counted),
-            (_, Some(why)) => PutAction::Fail { why, counted },
-            (QuorumVerdict::Hopeless, None) => PutAction::Fail { why: PutFailure::TooFewAcks, counted },
-            (QuorumVerdict::Open, None) => return None,
+        let action = match verdict {
+            QuorumVerdict::Met => PutAction::Answer(counted),
+            _ => PutAction::Fail { why: failure.unwrap_or(PutFailure::TooFewAcks), counted },
         };
         self.decided = true;
         if let Some(recorder) = &mut self.recorder {

@@ -1,10 +1,11 @@
 //! Coordinated writes: assigns a version locally, replicates to all owners and counts acks with `quorum::PutCore`.
 //!
 //! The storage thread reads, merges and assigns the dot. The result is sent to the other owners while the local commit
-//! is in progress. Replication runs in its own task (`replicate`), so it continues after the client disconnects or gets its
+//! is in progress. Replication (`replicate`) runs in a `driver` task, so it continues after the client disconnects or gets its
 //! response. An owner that fails or times out gets a hint, which `repair` replays later.
 
 mod catch_up;
+mod driver;
 mod replicate;
 mod send;
 mod task;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+pub(super) use self::driver::WriteDrivers;
 use self::task::WriteTask;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedWrite, WritePlan};
@@ -168,14 +170,14 @@ impl Coordinator {
             };
             // After a timeout, version assignment reports the failure.
             if let Err(Interrupted::Withdrawn(error)) =
-                withdrawal.wait(Box::pin(caught_up), &Claim::default(), deadline).await
+                Box::pin(withdrawal.wait(caught_up, &Claim::default(), deadline)).await
             {
                 return Err(error);
             }
         }
         if plan.floor.is_some() {
-            let met = Box::pin(self.meet_floor(&located, &plan, fallback_for, deadline));
-            match withdrawal.wait(met, &Claim::default(), deadline).await {
+            let met = self.meet_floor(&located, &plan, fallback_for, deadline);
+            match Box::pin(withdrawal.wait(met, &Claim::default(), deadline)).await {
                 Ok(met) => met?,
                 Err(Interrupted::Withdrawn(error)) => return Err(error),
                 Err(Interrupted::TimedOut) => {
@@ -208,28 +210,27 @@ impl Coordinator {
             })
             .map_err(|fault| self.client_error(&fault))?;
         let (answer, answered) = oneshot::channel();
-        let (answer, refused) = (Some((answer, counting)), Vec::new());
         if fallback_for.is_some() {
             self.inner.metrics.quorum.stood_in.inc();
         }
-        let coordinator = self.clone();
-        let explain_from = None;
+        let partition = located.place.partition;
         let mut task = WriteTask {
-            coordinator,
-            located,
+            coordinator: self.clone(),
+            located: Arc::new(located),
             plan,
             fallback_for,
             began,
             deadline,
-            answer,
+            answer: Some((answer, counting)),
             idempotency_claim,
-            explain_from,
-            layout_retries: refused,
+            explain_from: None,
+            layout_retries: Vec::new(),
         };
-        self.inner.env.tasks.spawn(async move {
+        let write = Box::pin(async move {
+            let _guard = guard;
             task.run(minting).await;
-            drop((task, guard));
         });
+        self.inner.write_drivers.run(&env.tasks, partition, write);
         let answered = answered.await;
         answered.unwrap_or_else(|_| {
             Err(Error::new(ErrorCode::NotServing, Outcome::Unknown, "the node stopped before the write was answered"))

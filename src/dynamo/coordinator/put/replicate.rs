@@ -1,10 +1,13 @@
 //! A write's event loop: waits for its version, replicates it, counts acks and stores hints.
 
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::debug;
 
 use super::task::{Event, WriteTask};
+use crate::dynamo::coordinator::alarm::Alarm;
 use crate::dynamo::coordinator::injected_bugs;
 use crate::dynamo::coordinator::late_acks::{LateAckWait, MAX_LATE_ACK_WAIT};
 use crate::dynamo::coordinator::pending::Pending;
@@ -25,7 +28,8 @@ struct Timers {
     /// Fires halfway to the deadline of a sloppy write, when silent owners are assigned fallbacks.
     fallback: Option<BoxFuture<'static, ()>>,
     /// The client's deadline; after the response, the end of the wait for late acks.
-    deadline: BoxFuture<'static, ()>,
+    deadline: Mono,
+    alarm: Alarm,
     /// Set once the write is decided.
     late: Option<LateAckWait>,
     /// Whether the wait for remote acks is over, so that only the local commit is still awaited.
@@ -46,13 +50,14 @@ struct Replication {
 impl WriteTask {
     /// Runs the write to completion, responding to the client as soon as it is decided.
     pub(super) async fn run(&mut self, mut minting: PendingWrite) {
-        let Some(coordinated) = self.wait_for_version(&mut minting).await else { return };
+        let mut alarm = Alarm::default();
+        let Some(coordinated) = self.wait_for_version(&mut minting, &mut alarm).await else { return };
         let Some(mut write) = self.send_to_owners(coordinated) else { return };
         write.pending.push(self.local_commit(minting, &write.core));
         if self.plan.sloppy {
             self.replace_unavailable_owners(&mut write);
         }
-        let mut timers = self.start_timers();
+        let mut timers = self.start_timers(alarm);
         while let Some(actions) = self.next_actions(&mut write, &mut timers).await {
             self.perform(actions, &mut write, &mut timers);
             self.hint_failed_owners(&mut write);
@@ -69,11 +74,10 @@ impl WriteTask {
     }
 
     /// Waits for the local replica to assign the write's version. On failure, responds to the client and returns `None`.
-    async fn wait_for_version(&mut self, minting: &mut PendingWrite) -> Option<VersionedWrite> {
-        let env = self.coordinator.inner.env.clone();
+    async fn wait_for_version(&mut self, minting: &mut PendingWrite, alarm: &mut Alarm) -> Option<VersionedWrite> {
         let (claim, deadline) = (minting.claim(), self.deadline);
         let withdrawal = Withdrawal { coordinator: &self.coordinator, located: &self.located, level: self.plan.w };
-        let waited = withdrawal.wait(minting.versioned_or_rejected(), &claim, deadline).await;
+        let waited = withdrawal.wait_with(alarm, pin!(minting.versioned_or_rejected()), &claim, deadline).await;
         let minted = match waited {
             Ok(minted) => minted,
             Err(Interrupted::Withdrawn(error)) => {
@@ -87,7 +91,8 @@ impl WriteTask {
                 let detail = "the coordinator's disk did not accept the write in time; it may still be applied";
                 self.respond(Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)));
                 // A write that gets its version late must still be replicated.
-                env.timeout(MAX_LATE_ACK_WAIT, minting.versioned_or_rejected()).await.ok()?
+                let late = self.coordinator.inner.env.timeout(MAX_LATE_ACK_WAIT, minting.versioned_or_rejected());
+                Box::pin(late).await.ok()?
             }
         };
         match minted {
@@ -118,7 +123,7 @@ impl WriteTask {
         let fallbacks = self.coordinator.fallbacks_for(&self.located, &self.plan);
         let mut core = PutCore::new(requirement, self.located.stores(), self.plan.durable as usize, own, recorder)
             .sloppy(fallbacks, self.fallback_for.map(|owner| (owner, me)));
-        let mut pending = Pending::new();
+        let mut pending = Pending::with_capacity(self.located.route.stores.len());
         let now = env.clock.now();
         let relays = self.coordinator.plan_relays(&self.located, &coordinated, time_left(self.deadline, now));
         for (sent, action) in core.start(now).into_iter().enumerate() {
@@ -163,11 +168,12 @@ impl WriteTask {
         }
     }
 
-    fn start_timers(&self) -> Timers {
+    fn start_timers(&self, alarm: Alarm) -> Timers {
         let clock = &self.coordinator.inner.env.clock;
         Timers {
             fallback: self.plan.sloppy.then(|| clock.sleep(time_left(self.deadline, clock.now()) / 2)),
-            deadline: clock.sleep(time_left(self.deadline, clock.now())),
+            deadline: self.deadline,
+            alarm,
             late: None,
             remote_wait_over: false,
         }
@@ -192,12 +198,12 @@ impl WriteTask {
                 let silent: Vec<StoreId> = core.pending_owners().filter(|owner| *owner != me).collect();
                 core.assign_fallbacks(clock.now(), &silent)
             }
-            () = &mut timers.deadline => match &timers.late {
+            () = timers.alarm.sleep_until(&**clock, timers.deadline) => match &timers.late {
                 None => core.on_deadline(clock.now()).into_iter().collect(),
                 Some(_) if timers.remote_wait_over => return None,
                 Some(late) => {
                     timers.remote_wait_over = true;
-                    timers.deadline = clock.sleep(late.local_commit_wait());
+                    timers.deadline = clock.now() + late.local_commit_wait();
                     Vec::new()
                 }
             },
@@ -213,7 +219,7 @@ impl WriteTask {
                 PutAction::Hint { .. } => self.send_hint(action, core, pending, coordinated),
                 PutAction::Answer(_) | PutAction::Fail { .. } => {
                     let wait = timers.late.insert(LateAckWait::begin(&self.coordinator));
-                    timers.deadline = self.coordinator.inner.env.clock.sleep(wait.timeout);
+                    timers.deadline = self.coordinator.inner.env.clock.now() + wait.timeout;
                     self.finish(action, core, coordinated);
                 }
             }
@@ -243,8 +249,8 @@ impl WriteTask {
         if !write.core.is_decided() || write.hints_finished.len() != write.hints_started.len() {
             return false;
         }
-        let (me, up) = (self.coordinator.inner.me, self.coordinator.inner.peers.up());
-        let abandoned = |store: StoreId| store != me && (timers.remote_wait_over || !up.is_up(store));
+        let (me, peers) = (self.coordinator.inner.me, &self.coordinator.inner.peers);
+        let abandoned = |store: StoreId| store != me && (timers.remote_wait_over || !peers.up().is_up(store));
         write.core.pending_owners().all(abandoned) && write.core.pending_fallbacks().all(abandoned)
     }
 
@@ -346,7 +352,7 @@ impl WriteTask {
         let requirement = requirement.or_else(|_| self.coordinator.write_requirement(&located, Level::All)).ok()?;
         self.coordinator.inner.metrics.layout.retries.inc();
         let owners: Vec<StoreId> = located.stores().collect();
-        self.located = located;
+        self.located = Arc::new(located);
         let fallbacks = self.coordinator.fallbacks_for(&self.located, &self.plan);
         Some(core.on_layouts(now, requirement, owners, fallbacks))
     }

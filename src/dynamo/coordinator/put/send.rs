@@ -8,6 +8,7 @@ use tracing::debug;
 
 use super::task::{Event, WriteTask};
 use crate::dynamo::coordinator::late_acks::MAX_LATE_ACK_WAIT;
+use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::relay::RelayStep;
 use crate::dynamo::coordinator::replies::{
@@ -18,12 +19,15 @@ use crate::dynamo::replica::{
     MergeCause, MergeRequest, Place, ReplicaError, ValueHintRequest, VersionedWrite, name_of,
 };
 use crate::platform::env::BoxFuture;
-use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, RequestBody, StoreHintRequest, Write};
+use crate::platform::transport::CallError;
+use crate::platform::transport::messages::{
+    RefusalCode, Reply, ReplyBody, RequestBody, StoreHintRequest, Write, WriteAck,
+};
 use crate::protocol::causality::{Dot, decode_head};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::quorum::{NoVote, PutAction, PutCore};
-use crate::protocol::types::{Digest, StoreId};
+use crate::protocol::types::{Digest, StoreId, TraceId};
 
 /// Maximum number of times to reread and resend a write that a replica rejects because of a GC seal.
 const MAX_GC_RESENDS: usize = 3;
@@ -44,49 +48,25 @@ impl WriteTask {
         if to == inner.me {
             return self.write_to_local_replica(coordinated, flush);
         }
-        let write = Write {
-            target: self.located.target(),
-            record: coordinated.record.clone(),
-            epoch: coordinated.epoch.0,
+        let call = OwnerCall {
+            coordinator: self.coordinator.clone(),
+            located: Arc::clone(&self.located),
+            to,
             flush,
-            repair: false,
+            budget: time_left(self.deadline, inner.env.clock.now()) + MAX_LATE_ACK_WAIT,
+            trace: self.plan.trace,
         };
-        let (place, dot) = (self.located.place.clone(), coordinated.dot);
-        let budget = time_left(self.deadline, inner.env.clock.now()) + MAX_LATE_ACK_WAIT;
-        let (version, older) = (self.located.version(), self.located.older_versions());
-        let again = Write { record: Bytes::new(), ..write.clone() };
-        let peers = inner.peers.traced(self.plan.trace);
-        let call = match relays.iter().find(|step| step.owner == to) {
-            Some(step) => self.coordinator.send_relayed(&self.located, step, write, budget),
-            None => Box::pin(peers.call_in(to, RequestBody::Write(write), version, older.clone(), budget)),
-        };
-        let coordinator = self.coordinator.clone();
+        let VersionedWrite { epoch, dot, .. } = *coordinated;
+        let record = coordinated.record.clone();
+        if let Some(step) = relays.iter().find(|step| step.owner == to) {
+            let relayed = self.coordinator.send_relayed(&self.located, step, call.message(record, epoch), call.budget);
+            return Box::pin(async move { call.handle_reply(relayed.await, dot).await });
+        }
         Box::pin(async move {
-            let mut reply = call.await;
-            for _ in 0..MAX_GC_RESENDS {
-                if !is_rejected_by_gc_seal(&reply) {
-                    break;
-                }
-                // The replica has sealed a GC epoch since the record was read. Resend the current record.
-                let Some((record, Epoch(epoch))) = coordinator.reread_for_resend(&place, dot).await else { break };
-                let write = Write { record, epoch, ..again.clone() };
-                reply = Box::pin(peers.call_in(to, RequestBody::Write(write), version, older.clone(), budget)).await;
-            }
-            match reply {
-                Ok(reply) => match reply.tell {
-                    Some(ReplyBody::Written(written)) => {
-                        Event::Acked { from: to, layouts: written.layouts, flushed: written.flushed }
-                    }
-                    Some(ReplyBody::Refused(refused)) if is_layout_mismatch(refused.why()) => {
-                        coordinator.sync_layouts_with(to).await;
-                        Event::LayoutMismatch { from: to }
-                    }
-                    Some(ReplyBody::Refused(refused)) => {
-                        Event::Failed { from: to, why: classify_refusal(refused.why()) }
-                    }
-                    _ => Event::Failed { from: to, why: NoVote::Failed },
-                },
-                Err(error) => Event::Failed { from: to, why: classify_call_error(&error) },
+            match call.send(record, epoch).await {
+                Ok(Reply { tell: Some(ReplyBody::Written(ack)), .. }) => call.acked(ack),
+                // Boxed, so that the usual write does not allocate and copy the state for failures.
+                reply => Box::pin(call.handle_reply(reply, dot)).await,
             }
         })
     }
@@ -223,6 +203,57 @@ impl WriteTask {
     fn must_flush(&self, to: StoreId, core: &PutCore) -> bool {
         let me = self.coordinator.inner.me;
         if to == me { self.plan.durable > 0 } else { core.needs_remote_flush(me) }
+    }
+}
+
+/// The replication of a write to one other owner.
+struct OwnerCall {
+    coordinator: Coordinator,
+    located: Arc<ObjectRoute>,
+    to: StoreId,
+    flush: bool,
+    budget: Duration,
+    trace: Option<TraceId>,
+}
+
+impl OwnerCall {
+    fn message(&self, record: Bytes, Epoch(epoch): Epoch) -> Write {
+        Write { target: self.located.target(), record, epoch, flush: self.flush, repair: false }
+    }
+
+    fn send(&self, record: Bytes, epoch: Epoch) -> impl Future<Output = Result<Reply, CallError>> + use<> {
+        let body = RequestBody::Write(self.message(record, epoch));
+        let peers = self.coordinator.inner.peers.traced(self.trace);
+        peers.call_in(self.to, body, self.located.version(), self.located.older_versions(), self.budget)
+    }
+
+    fn acked(&self, ack: WriteAck) -> Event {
+        Event::Acked { from: self.to, layouts: ack.layouts, flushed: ack.flushed }
+    }
+
+    /// Converts the owner's reply to the write with `dot`, after any resends or layout fetch that it calls for.
+    async fn handle_reply(&self, mut reply: Result<Reply, CallError>, dot: Dot) -> Event {
+        for _ in 0..MAX_GC_RESENDS {
+            if !is_rejected_by_gc_seal(&reply) {
+                break;
+            }
+            // The replica has sealed a GC epoch since the record was read. Resend the current record.
+            let Some((record, epoch)) = self.coordinator.reread_for_resend(&self.located.place, dot).await else {
+                break;
+            };
+            reply = self.send(record, epoch).await;
+        }
+        let from = self.to;
+        match reply.map(|reply| reply.tell) {
+            Ok(Some(ReplyBody::Written(ack))) => self.acked(ack),
+            Ok(Some(ReplyBody::Refused(refused))) if is_layout_mismatch(refused.why()) => {
+                self.coordinator.sync_layouts_with(from).await;
+                Event::LayoutMismatch { from }
+            }
+            Ok(Some(ReplyBody::Refused(refused))) => Event::Failed { from, why: classify_refusal(refused.why()) },
+            Ok(_) => Event::Failed { from, why: NoVote::Failed },
+            Err(error) => Event::Failed { from, why: classify_call_error(&error) },
+        }
     }
 }
 

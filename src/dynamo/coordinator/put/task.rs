@@ -1,5 +1,7 @@
 //! The state of a write's background task, and its response to the client.
 
+use std::sync::Arc;
+
 use tokio::sync::oneshot;
 
 use crate::dynamo::cluster::QuorumGuard;
@@ -50,7 +52,7 @@ pub(super) enum Event {
 /// A write that has been submitted to the local replica.
 pub(super) struct WriteTask {
     pub(super) coordinator: Coordinator,
-    pub(super) located: ObjectRoute,
+    pub(super) located: Arc<ObjectRoute>,
     pub(super) plan: WritePlan,
     /// The owner for which this node acts as fallback, if any.
     pub(super) fallback_for: Option<StoreId>,
@@ -121,11 +123,10 @@ impl WriteTask {
     /// Reports an internal error if the client has no response yet. This should not happen: once all owners have
     /// replied, the quorum is either met or impossible.
     pub(super) fn fail_if_unanswered(&mut self) {
-        self.respond(Err(Error::new(
-            ErrorCode::Internal,
-            Outcome::Unknown,
-            "the write finished without a quorum decision; this is a bug, please report it",
-        )));
+        if self.answer.is_some() {
+            let detail = "the write finished without a quorum decision; this is a bug, please report it";
+            self.respond(Err(Error::new(ErrorCode::Internal, Outcome::Unknown, detail)));
+        }
     }
 
     pub(super) fn respond(&mut self, result: Result<CoordinatedWrite, Error>) {
