@@ -45,6 +45,7 @@ mod runner;
 pub(crate) mod salvage;
 mod scrub;
 mod shard;
+mod shared_commit;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -89,6 +90,7 @@ use readers::Readers;
 use replies::ReplySender;
 use runner::{run_inline, run_on_thread};
 use shard::{Op, QUEUE, Shard};
+use shared_commit::SharedCommits;
 
 pub use compat::*;
 
@@ -216,7 +218,7 @@ impl Replica {
         let mut readers = Readers::default();
         let queue_memory = Arc::<queue_memory::QueueMemory>::default();
         let spawn_error = |error| StorageError::Io(format!("cannot start a storage thread: {error}"));
-        for index in 0..options.threads.max(1) {
+        for (index, committer) in SharedCommits::committers(&storage, options.threads.max(1)).into_iter().enumerate() {
             let (queue, ops) = mpsc::channel(QUEUE);
             let mut shard = Shard::new(
                 Arc::clone(&storage),
@@ -246,6 +248,7 @@ impl Replica {
                 Blocking::Inline => env.tasks.spawn(run_inline(shard, ops, activity, memory)),
                 Blocking::Threads => {
                     shard.replies = ReplySender::through_runtime();
+                    shard.committer = (options.threads > 1).then_some(committer);
                     for _ in 0..READERS_PER_SHARD {
                         let reader =
                             readers.add(Arc::clone(&storage), shard.replies.clone(), Activity::new(&env.clock));

@@ -16,6 +16,10 @@ impl ReplySender {
         Self(Handle::try_current().ok())
     }
 
+    pub(super) fn runtime(&self) -> Option<Handle> {
+        self.0.clone()
+    }
+
     pub(super) fn send<T: Send + 'static>(&self, replies: Vec<(oneshot::Sender<T>, T)>) {
         let replies = SendOnDrop(replies);
         if let Some(runtime) = self.0.as_ref().filter(|_| replies.0.len() > 1) {

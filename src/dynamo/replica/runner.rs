@@ -1,7 +1,10 @@
 //! The loops that feed a shard from its queue: on a storage thread, or inline in simulation.
 
 use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::Thread;
 
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::activity::Activity;
@@ -9,6 +12,7 @@ use super::health::Health;
 use super::identity::{Identity, WriteBlockReason};
 use super::queue_memory::QueueMemory;
 use super::shard::{BATCH, Op, Shard};
+use super::shared_commit::Committer;
 use crate::platform::env::rare_paths;
 
 /// Guard that makes the replica read-only and prevents a clean-shutdown marker if a storage thread panics. The thread
@@ -27,6 +31,36 @@ impl Drop for PanicGuard {
     }
 }
 
+/// Wakes an idle storage thread once the runtime has run its ready tasks. The writes of one socket read, or of clients that
+/// arrived together, thus make one batch, instead of the first one getting a flush of its own.
+struct Wakeup {
+    thread: Thread,
+    runtime: Option<Handle>,
+    committer: Option<Committer>,
+}
+
+/// Guard that wakes a thread even if a stopping runtime discards its task.
+struct UnparkOnDrop(Thread);
+
+impl Drop for UnparkOnDrop {
+    fn drop(&mut self) {
+        self.0.unpark();
+    }
+}
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        self.committer.as_ref().inspect(|committer| committer.expect_batch());
+        let unpark = UnparkOnDrop(self.thread.clone());
+        if let Some(runtime) = &self.runtime {
+            runtime.spawn(async move {
+                tokio::task::yield_now().await;
+                drop(unpark);
+            });
+        }
+    }
+}
+
 pub(super) fn run_on_thread(
     mut shard: Shard,
     mut queue: mpsc::Receiver<Op>,
@@ -34,13 +68,31 @@ pub(super) fn run_on_thread(
     memory: &QueueMemory,
 ) {
     let mut ops = Vec::with_capacity(BATCH);
-    while queue.blocking_recv_many(&mut ops, BATCH) > 0 {
+    let committer = shard.committer.clone();
+    let wakeup =
+        Wakeup { thread: std::thread::current(), runtime: shard.replies.runtime(), committer: committer.clone() };
+    let waker = Waker::from(Arc::new(wakeup));
+    loop {
+        match queue.poll_recv_many(&mut Context::from_waker(&waker), &mut ops, BATCH) {
+            Poll::Ready(0) => return,
+            Poll::Ready(_) => {}
+            Poll::Pending => {
+                committer.as_ref().inspect(|committer| committer.expect_nothing());
+                std::thread::park();
+                continue;
+            }
+        }
         let stop = ops.iter().any(|op| matches!(op, Op::Stop));
         let (health, identity) = (Arc::clone(&shard.health), Arc::clone(&shard.identity));
         let guard = PanicGuard { health, identity };
         while !ops.is_empty() {
             let _running = activity.begin();
             let batch = next_batch(&mut ops);
+            match (&committer, batch.first()) {
+                (Some(committer), Some(Op::Run(_))) => committer.expect_nothing(),
+                (Some(committer), _) => committer.expect_batch(),
+                (None, _) => {}
+            }
             let bytes = batch.iter().map(Op::bytes).sum();
             let prepared = shard.prepare(batch);
             let (_, finished) = shard.commit(prepared);

@@ -32,6 +32,7 @@ use super::place::{self, Place};
 use super::recent::RecentWrites;
 use super::register::{Added, Phase, Vote};
 use super::replies::ReplySender;
+use super::shared_commit::{CommitRole, Committer};
 use super::snapshot::Snapshotting;
 use super::{Claim, ReplicaError, ReplicaOptions, WriteFailure};
 use crate::platform::env::{Env, bugs};
@@ -50,6 +51,8 @@ use crate::protocol::types::{Digest, Mono, PartitionId, Stamp, StoreId, Wall};
 pub(super) const QUEUE: usize = 4096;
 /// Maximum operations per batch.
 pub(super) const BATCH: usize = 256;
+/// Size above which a batch is worth its own commit, in which its thread inserts in parallel with the others.
+const MAX_SHARED_CHANGES: usize = 3 * 64;
 
 /// A client write that this node is to assign a version (dot) and store.
 #[derive(Clone, Debug)]
@@ -221,6 +224,8 @@ pub(super) struct Shard {
     /// Maximum clock difference between nodes.
     pub(super) drift: Duration,
     pub(super) replies: ReplySender,
+    /// `None` if no other thread commits.
+    pub(super) committer: Option<Committer>,
     pub(super) observers: Observers,
     pub(super) change_logs: Arc<ChangeLogs>,
     pub(super) next_keys: Arc<super::list::NextKeys>,
@@ -257,6 +262,7 @@ impl Shard {
             snapshotting: Arc::default(),
             drift,
             replies: ReplySender::default(),
+            committer: None,
             observers: Observers::default(),
             change_logs: Arc::default(),
             next_keys: Arc::default(),
@@ -374,16 +380,16 @@ impl Shard {
         let committed = match durability {
             // An earlier commit of the same data may still be unflushed.
             Durability::Flush if nothing_new && (always_flushes || self.durability == Durability::Os) => {
-                self.storage.flush()
+                self.storage.flush().map(|committed| (committed, CommitRole::Leader))
             }
-            _ if nothing_new => Ok(Committed::default()),
-            _ => self.storage.commit(batch, durability),
+            _ if nothing_new => Ok((Committed::default(), CommitRole::Leader)),
+            _ => self.commit_batch(batch, durability),
         };
         match committed {
-            Ok(committed) => {
+            Ok((committed, role)) => {
                 let replica = &self.metrics.replica;
                 replica.commit_seconds.observe(self.env.clock.now().since(began).as_secs_f64());
-                if durability == Durability::Flush {
+                if durability == Durability::Flush && role == CommitRole::Leader {
                     replica.flushes.inc();
                 }
                 if !mended.is_empty() {
@@ -399,6 +405,17 @@ impl Shard {
                 (std::time::Duration::ZERO, CommitReplies { waiting, result: Err(ReplicaError::from_commit(&error)) })
             }
         }
+    }
+
+    /// Commits a batch, together with those of other threads if it is small and needs a flush.
+    fn commit_batch(&self, batch: Batch, durability: Durability) -> Result<(Committed, CommitRole), StorageError> {
+        if let Some(committer) = &self.committer {
+            if durability == Durability::Flush && batch.changes().len() <= MAX_SHARED_CHANGES {
+                return committer.commit(batch).map(|role| (Committed::default(), role));
+            }
+            committer.expect_nothing();
+        }
+        self.storage.commit(batch, durability).map(|committed| (committed, CommitRole::Leader))
     }
 
     /// Sends a commit's result to all waiting callers.
