@@ -186,7 +186,7 @@ impl PageBuilder<'_> {
     /// Reads one key, which merges and repairs its copies.
     async fn read(&self, id: ObjectId, timeout: Duration) -> Result<Option<RangeKey>, Error> {
         let options = ReadOptions { r: self.plan.r, timeout, trace: self.trace, ..ReadOptions::default() };
-        let answer: ReadAnswer = self.node.read_store(id.clone(), options).await?;
+        let answer: crate::kv::ReadAnswer = self.node.read_store(id.clone(), options).await?;
         let siblings = u32::try_from(answer.siblings.len()).unwrap_or(u32::MAX);
         if siblings == 0 {
             return Ok(None);

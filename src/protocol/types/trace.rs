@@ -36,13 +36,13 @@ impl RequestName {
     pub fn text(self) -> String {
         let Self { boot, count } = self;
         // Every response has this header, and `format!` would cost more than the rest of building it.
-        let digit = |number: u64, at: u32| char::from_digit((number >> (4 * at)) as u32 & 15, 16);
+        let digit = |number: u64, at: u32| b"0123456789abcdef"[(number >> (4 * at)) as usize & 15];
         let digits = (64 - count.leading_zeros()).div_ceil(4).max(1);
-        let mut text = String::with_capacity(13 + 16);
-        text.extend((0..12).rev().filter_map(|at| digit(boot, at)));
-        text.push('-');
-        text.extend((0..digits).rev().filter_map(|at| digit(count, at)));
-        text
+        let mut text = Vec::with_capacity(13 + digits as usize);
+        text.extend((0..12).rev().map(|at| digit(boot, at)));
+        text.push(b'-');
+        text.extend((0..digits).rev().map(|at| digit(count, at)));
+        String::from_utf8(text).unwrap_or_default()
     }
 
     /// Derives a trace ID for a request that has none: the same digits, with zeros in place of the dash.

@@ -38,7 +38,7 @@ pub(super) struct RequestStart {
 impl RequestStart {
     /// Returns the trace context from a valid `traceparent` header, or derives one from the request ID.
     pub(super) fn trace(&self, headers: &HeaderMap) -> Option<Trace> {
-        let mut given = headers.get_all(headers::TRACEPARENT).iter();
+        let mut given = headers::values(headers, crate::kv::wire::TRACEPARENT);
         let (one, more) = (given.next(), given.next());
         let theirs = one.filter(|_| more.is_none()).and_then(|given| TraceId::of_traceparent(given.as_bytes()));
         let id = theirs.or_else(|| self.name.as_trace())?;
@@ -154,14 +154,15 @@ impl Api {
             Err(problem) => problem.into_response(&id, &self.env.entropy),
         };
         let headers = response.headers_mut();
-        if let Ok(id) = HeaderValue::try_from(id) {
+        if let Ok(id) = HeaderValue::from_maybe_shared(Bytes::from(id)) {
             headers.insert(headers::REQUEST_ID, id);
         }
         discovery::report_degradation(self, headers);
-        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        headers.insert(header::CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
         // A stored value can be HTML or SVG, which must not run scripts or submit forms with this node's origin.
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") });
+        headers
+            .insert(header::CONTENT_SECURITY_POLICY, const { HeaderValue::from_static("sandbox; default-src 'none'") });
         let (method, status) = (method.as_str(), response.status().as_u16());
         match start.waits {
             true => self.metrics.http.record_without_latency(method, status),

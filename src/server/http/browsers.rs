@@ -12,8 +12,8 @@ use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
-use super::codes;
 use super::problem::Problem;
+use super::{codes, headers};
 use crate::platform::security::Security;
 
 /// Request extension with the `Origin` header of a page that may make changes.
@@ -105,7 +105,7 @@ pub(super) fn check_origin(request: &Parts) -> Result<(), Problem> {
         return Ok(());
     }
     let advice = "node.access.allowed_origins lists the pages that may use the client API";
-    if request.headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site") {
+    if headers::values(&request.headers, "sec-fetch-site").next().is_some_and(|site| site == "cross-site") {
         let detail = format!("cross-site browser requests cannot make changes (Sec-Fetch-Site); {advice}");
         return Err(Problem::bad_parameter(detail));
     }

@@ -1,14 +1,14 @@
 //! The parts of object requests that are specific to cache buckets: status headers and load leases.
 
 use futures_util::TryFutureExt;
-use futures_util::future::Either;
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, HeaderName, header};
 
 use super::api::Api;
+use super::headers::{CACHE_STATUS, Headers};
 use super::params::header_text;
 use super::problem::Problem;
-use crate::kv::cache::{CacheRead, Lease, LeaseUpdate, OnMiss};
-use crate::kv::wire::cache::{CACHE_STATUS, LEASE, status_text};
+use crate::kv::cache::{CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
+use crate::kv::wire::cache::{LEASE, status_text};
 use crate::kv::{Lifetime, ReadAnswer, ReadOptions, Value};
 use crate::protocol::types::{Bucket, ObjectId};
 use crate::server::listener::limits::RequestLimits;
@@ -25,14 +25,14 @@ pub(super) fn read_limits(api: &Api, bucket: &Bucket) -> RequestLimits {
     api.limits.get().for_read(&*api.node, bucket)
 }
 
-/// Reads an object and reserves the `size` of its response. For a cache bucket, also returns the headers to add.
+/// Reads an object and reserves the `size` of its response.
 pub(super) async fn read<'a>(
     api: &'a Api,
     id: &ObjectId,
-    options: ReadOptions,
+    options: &ReadOptions,
     request: &HeaderMap,
     size: impl Fn(&ReadAnswer) -> usize,
-) -> Result<(ReadAnswer, Option<HeaderMap>, Reservation<'a>), Problem> {
+) -> Result<(CacheRead, Reservation<'a>), Problem> {
     let on_miss = match header_text(request, LEASE)? {
         None => OnMiss::Report,
         Some("acquire") => OnMiss::Lease,
@@ -41,27 +41,28 @@ pub(super) async fn read<'a>(
     let read = |timeout| {
         let (id, options) = (id.clone(), ReadOptions { timeout, ..options.clone() });
         match api.kv.as_cache() {
-            Some(cache) => Either::Left(cache.read_or(id, options, on_miss)),
-            None => Either::Right(api.kv.get(id, options).map_ok(CacheRead::from)),
+            Some(cache) => cache.read_or(id, options, on_miss),
+            None => Box::pin(api.kv.get(id, options).map_ok(CacheRead::from)),
         }
     };
     // A granted lease must reach its holder. If the stale value beside it does not fit, the lease is sent alone.
     let size_without_lease = |read: &CacheRead| if read.lease.is_some() { 0 } else { size(&read.answer) };
-    let (CacheRead { mut answer, status, lease }, mut reservation) =
+    let (mut read, mut reservation) =
         api.responses.load(0, options.timeout, read, size_without_lease).await.map_err(Problem::of_read)?;
-    if lease.is_some() && reservation.grow_to(size(&answer)).is_err() {
-        (answer.siblings, answer.etag) = (Vec::new(), None);
+    if read.lease.is_some() && reservation.grow_to(size(&read.answer)).is_err() {
+        (read.answer.siblings, read.answer.etag) = (Vec::new(), None);
     }
-    let headers = status.map(|status| {
-        let mut headers = HeaderMap::new();
-        headers.insert(CACHE_STATUS, HeaderValue::from_static(status_text(status.outcome)));
-        headers.insert(header::AGE, status.age.as_secs().into());
-        if let Some(lease) = lease.and_then(|lease| HeaderValue::try_from(lease.to_string()).ok()) {
-            headers.insert(LEASE, lease);
-        }
-        headers
-    });
-    Ok((answer, headers, reservation))
+    Ok((read, reservation))
+}
+
+/// Adds the headers of a read from a cache bucket, which has a `status`.
+pub(super) fn add_headers(headers: &mut Headers, status: Option<CacheStatus>, lease: Option<Lease>) {
+    let Some(status) = status else { return };
+    headers.text(CACHE_STATUS, status_text(status.outcome));
+    headers.numbers(header::AGE, [status.age.as_secs()]);
+    if let Some(lease) = lease {
+        headers.text(HeaderName::from_static(LEASE), &lease.to_string());
+    }
 }
 
 /// Handles a PUT or DELETE whose `Quorate-Lease` header is `text`. Such a request never acts as an ordinary write.

@@ -8,7 +8,6 @@ use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
 use crate::kv::admin::{DEGRADED_HEADER, MEMBER_HEADER, RoutingSource, STALLING_HEADER};
 
-const MEMBER: HeaderName = HeaderName::from_static(MEMBER_HEADER);
 const DEGRADED: HeaderName = HeaderName::from_static(DEGRADED_HEADER);
 const STALLING: HeaderName = HeaderName::from_static(STALLING_HEADER);
 
@@ -41,7 +40,7 @@ pub(super) fn report_degradation(api: &Api, response: &mut HeaderMap) {
 
 /// Rejects a routed request that this node must not serve.
 pub(super) fn check_member(api: &Api, request: &Parts) -> Result<(), Problem> {
-    let Some(member) = request.headers.get(MEMBER) else { return Ok(()) };
+    let Some(member) = super::headers::values(&request.headers, MEMBER_HEADER).next() else { return Ok(()) };
     let writes = !matches!(request.method, Method::GET | Method::HEAD);
     Ok(source(api)?.check_routed_request(member.as_bytes(), writes)?)
 }

@@ -10,8 +10,9 @@ use crate::kv::wire::date;
 use crate::kv::{ETag, wire};
 use crate::protocol::types::Wall;
 
+pub(super) const CACHE_STATUS: HeaderName = HeaderName::from_static(wire::cache::CACHE_STATUS);
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static(wire::CONTEXT);
-pub(super) const EXPIRES_AT: HeaderName = HeaderName::from_static(wire::EXPIRES_AT);
+const EXPIRES_AT: HeaderName = HeaderName::from_static(wire::EXPIRES_AT);
 pub(super) const EXPLAIN: HeaderName = HeaderName::from_static(wire::EXPLAIN);
 pub(super) const FLOOR: HeaderName = HeaderName::from_static(wire::FLOOR);
 pub(super) const LAYOUT: HeaderName = HeaderName::from_static(wire::LAYOUT);
@@ -20,14 +21,24 @@ pub(super) const REPLAYED: HeaderName = HeaderName::from_static(wire::REPLAYED);
 pub(super) const REPLICAS: HeaderName = HeaderName::from_static(wire::REPLICAS);
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static(wire::REQUEST_ID);
 pub(super) const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
-pub(super) const TRACEPARENT: HeaderName = HeaderName::from_static(wire::TRACEPARENT);
 pub(super) const SIBLINGS: HeaderName = HeaderName::from_static(wire::SIBLINGS);
 pub(super) const VERSION: HeaderName = HeaderName::from_static(wire::VERSION);
 
 /// Buffer capacity that fits the header values of a typical response.
 const TYPICAL_BYTES: usize = 384;
 /// Number of header values in a typical response.
-const TYPICAL_COUNT: usize = 8;
+const TYPICAL_COUNT: usize = 10;
+
+/// Returns the values of a request header. For the few headers of a request, a scan costs less than parsing and hashing
+/// `name`.
+pub(super) fn values<'a>(request: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a HeaderValue> {
+    request.iter().filter(move |(own, _)| own.as_str().eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+/// Returns whether the request belongs to a cache's load lease.
+pub(super) fn has_lease(request: &HeaderMap) -> bool {
+    values(request, wire::cache::LEASE).next().is_some()
+}
 
 /// Builder for response headers.
 pub(super) struct Headers {
@@ -79,6 +90,10 @@ impl Headers {
     /// Sets `Quorate-Version`, which is the ETag of a linearizable key without quotes.
     pub(super) fn version(&mut self, etag: ETag) {
         self.write(VERSION, |out| out.extend_from_slice(&digest_in_hex(etag)));
+    }
+
+    pub(super) fn expires_at(&mut self, at: Wall) {
+        self.write(EXPIRES_AT, |out| out.extend_from_slice(&date::rfc3339_bytes(at)));
     }
 
     pub(super) fn last_modified(&mut self, at: Wall) {

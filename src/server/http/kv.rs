@@ -31,7 +31,7 @@ use super::response_size;
 use super::uri::object_id;
 use super::watch;
 use crate::kv::admin::LARGEST_OBJECT;
-use crate::kv::wire::date;
+use crate::kv::cache::CacheRead;
 use crate::kv::wire::{self, Envelope};
 use crate::kv::{
     Counted, ETag, Error, ErrorCode, FloorToken, Lifetime, ReadAnswer, SiblingView, WriteAnswer, WriteRequest,
@@ -73,7 +73,8 @@ impl ShedRequest {
     /// Returns a rejection if this is an object request and the node is too overloaded to admit it.
     pub(super) fn if_overloaded(api: &Arc<Api>, method: &str, target: &str) -> Option<Self> {
         let method = Method::from_bytes(method.as_bytes()).ok()?;
-        let writes = is_write(&method).filter(|_| is_object_path(split_target(target).0))?;
+        let is_object = |rest: &str| matches!(rest.as_bytes().first(), None | Some(b'/' | b'?'));
+        let writes = is_write(&method).filter(|_| target.strip_prefix(PATH).is_some_and(is_object))?;
         let overload = api.node.refuse_if_behind(writes).err()?;
         Some(Self { api: Arc::clone(api), method, begun: api.start_request(), overload })
     }
@@ -84,7 +85,7 @@ impl ShedRequest {
 
     /// Returns the longest time this rejection may be delayed.
     pub(super) fn max_delay(&self, target: &str) -> Duration {
-        max_rejection_delay(&self.api, split_target(target).1)
+        max_rejection_delay(&self.api, target.split_once('?').map(|(_, query)| query))
     }
 
     /// Renders the raw 503 response and records it in the metrics.
@@ -102,11 +103,6 @@ impl ShedRequest {
 fn max_rejection_delay(api: &Api, query: Option<&str>) -> Duration {
     let usual = api.limits.get().timeout;
     Query::parse(query, &[]).and_then(|query| query.timeout(usual)).unwrap_or(usual) * 2 / 3
-}
-
-/// Splits a request target into path and query.
-fn split_target(target: &str) -> (&str, Option<&str>) {
-    target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)))
 }
 
 pub(super) async fn route(api: &Api, connection: &Connection, request: Request<Incoming>) -> ObjectResponse {
@@ -142,11 +138,14 @@ async fn handle_object(
     let id = object_id(parts.uri.path(), PATH, query.get("key_b64"))?;
     caller.require(if writes { Right::Write } else { Right::Read }, &id.bucket)?;
     // A lease lets its holder fill a cache entry.
-    if parts.headers.contains_key(wire::cache::LEASE) {
+    if headers::has_lease(&parts.headers) {
         caller.require(Right::Write, &id.bucket)?;
     }
     if writes {
-        let condition = atomic::condition(api, &caller, &id, &parts.headers).await?;
+        let condition = match parts.headers.keys().any(|name| name.as_str().starts_with("if-")) {
+            true => Box::pin(atomic::condition(api, &caller, &id, &parts.headers)).await?,
+            false => None,
+        };
         let limits = api.limits_of(&id.bucket);
         let mut options = query.write_options(&parts.headers, &limits)?;
         options.trace = start.trace(&parts.headers);
@@ -154,7 +153,7 @@ async fn handle_object(
         if parts.method == Method::DELETE && parts.headers.contains_key(fields::TTL.name) {
             options.ttl = Lifetime::Unsaid;
         }
-        let stores_value = || parts.method != Method::DELETE && !parts.headers.contains_key(wire::cache::LEASE);
+        let stores_value = || parts.method != Method::DELETE && !headers::has_lease(&parts.headers);
         let expires_at = query.get("expires_at").map(|text| params::expires_at(text, stores_value())).transpose()?;
         let ignores_limits = query.boolean("ignore_limits")?.unwrap_or(false);
         let request = WriteRequest { options, expires_at, condition, ignores_limits, ..WriteRequest::delete(id) };
@@ -189,16 +188,9 @@ async fn handle_object(
         let has_no_body = show.head || (answer.siblings.len() == 1 && unchanged());
         if has_no_body { 0 } else { response_size::of_object(&answer.siblings, show.envelope) }
     };
-    let (mut answer, cache_headers, _reservation) = cache::read(api, &id, options, &headers, size).await?;
-    let explain = Explanation::take(api, &mut answer.explain, start.at);
-    match (read_response(&id, answer, show, headers, explain), cache_headers) {
-        (result, None) => result,
-        (Err(problem), Some(headers)) => Err(problem.headers(headers)),
-        (Ok(mut response), Some(headers)) => {
-            response.headers_mut().extend(headers);
-            Ok(response)
-        }
-    }
+    let (mut read, _reservation) = cache::read(api, &id, &options, &headers, size).await?;
+    let explain = Explanation::take(api, &mut read.answer.explain, start.at);
+    read_response(&id, read, show, headers, explain)
 }
 
 /// Discards the body of a request rejected for overload and paces the response. Most such requests are handled earlier,
@@ -291,17 +283,23 @@ struct ReadFormat {
 
 fn read_response(
     id: &ObjectId,
-    answer: ReadAnswer,
+    read: CacheRead,
     show: ReadFormat,
     request: HeaderMap,
     explain: Option<Explanation>,
 ) -> Result<ObjectResponse, Problem> {
+    let CacheRead { answer, status, lease } = read;
     // A wait that ends without a change gets 304 even if a plain read would get 404 or 409.
     let is_wait_over = show.has_waited && watch::is_unchanged(&request, &answer);
     let ReadAnswer { siblings, context, floor, etag, counted, explain: _ } = answer;
-    check_if_match(id, &request, etag.filter(|_| !siblings.is_empty()))?;
+    if let Err(problem) = check_if_match(id, &request, etag.filter(|_| !siblings.is_empty())) {
+        let mut headers = Headers::new(request);
+        cache::add_headers(&mut headers, status, lease);
+        return Err(problem.headers(headers.finish()));
+    }
     let unchanged = !show.has_waited && etag.is_some_and(|etag| matches_etag(&request, &header::IF_NONE_MATCH, etag));
     let mut headers = common_headers(request, &floor, etag, show.has_version, counted);
+    cache::add_headers(&mut headers, status, lease);
     if siblings.len() > 1 {
         headers.numbers(headers::SIBLINGS, [siblings.len() as u64]);
     }
@@ -404,7 +402,7 @@ fn write_response(
     let Some(siblings) = siblings else {
         insert_explain(&mut headers, explain.as_ref());
         if let Some(at) = expires_at {
-            headers.text(headers::EXPIRES_AT, &date::rfc3339(at));
+            headers.expires_at(at);
         }
         return Ok(with_headers(StatusCode::NO_CONTENT, headers, Bytes::new()));
     };
@@ -414,7 +412,7 @@ fn write_response(
         return Ok(with_headers(StatusCode::OK, headers, value.bytes.clone()));
     }
     if let Some(at) = expires_at {
-        headers.text(headers::EXPIRES_AT, &date::rfc3339(at));
+        headers.expires_at(at);
     }
     let body = Envelope { context, write: Some(counted), ..Envelope::new(id, Some(etag), &siblings) };
     envelope_response(headers, &siblings, &Explained { body, explain })
@@ -484,7 +482,7 @@ fn insert_explain(headers: &mut Headers, explain: Option<&Explanation>) {
 fn add_value_headers(headers: &mut Headers, sibling: &SiblingView) {
     headers.last_modified(sibling.written_at);
     if let Some(at) = sibling.expires_at {
-        headers.text(headers::EXPIRES_AT, &date::rfc3339(at));
+        headers.expires_at(at);
     }
     headers.fixed(header::CONTENT_TYPE, OPAQUE);
     let Some(value) = &sibling.value else {

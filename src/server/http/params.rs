@@ -323,7 +323,7 @@ fn unknown_parameter(name: &str, allowed: &[&str]) -> Problem {
 
 /// Returns a header's value, rejecting repeated and non-UTF-8 headers.
 pub(super) fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
-    let mut values = headers.get_all(name).iter();
+    let mut values = super::headers::values(headers, name);
     match (values.next(), values.next()) {
         (None, _) => Ok(None),
         (Some(_), Some(_)) => Err(Problem::bad_parameter(format!("the header {name} is given twice"))),
@@ -352,7 +352,7 @@ fn floor(headers: &HeaderMap) -> Result<Option<FloorToken>, Problem> {
 }
 
 pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>, Problem> {
-    let mut values = headers.get_all(wire::IDEMPOTENCY_KEY).iter();
+    let mut values = super::headers::values(headers, wire::IDEMPOTENCY_KEY);
     match (values.next(), values.next()) {
         (None, _) => Ok(None),
         (Some(key), None) if (1..=wire::MAX_IDEMPOTENCY_KEY).contains(&key.len()) => {

@@ -147,10 +147,11 @@ impl<Io> Shed<Io> {
                 return;
             }
         }
-        self.line = match rest.find(|byte| matches!(byte, b'#' | b' ' | b'\n')) {
+        let rest = rest.as_slice();
+        self.line = match memchr::memchr3(b'#', b' ', b'\n', rest) {
             None => RequestLineState::Target,
             Some(end) => {
-                if *end == b'#' {
+                if rest[end] == b'#' {
                     self.connection.mark_malformed();
                 }
                 RequestLineState::Read(answers)

@@ -44,8 +44,11 @@ pub(super) fn object_id(path: &str, prefix: &str, key_b64: Option<&str>) -> Resu
         None => (rest, None),
     };
     let bad_escape = || Problem::bad_key("a % in the path is not followed by two hexadecimal digits");
-    let bucket = percent_decode(bucket).ok_or_else(bad_escape)?;
-    let bucket = Bucket::new(&String::from_utf8_lossy(&bucket)).map_err(|invalid| Problem::bad_bucket(&invalid))?;
+    // A valid name has no escapes.
+    let bucket = Bucket::new(bucket).or_else(|_| {
+        let decoded = percent_decode(bucket).ok_or_else(bad_escape)?;
+        Bucket::new(&String::from_utf8_lossy(&decoded)).map_err(|invalid| Problem::bad_bucket(&invalid))
+    })?;
     let key = match (key, key_b64) {
         (Some(_), Some(_)) => return Err(Problem::bad_key("the key is given twice; use either the path or key_b64")),
         (Some(raw), None) => percent_decode(raw).ok_or_else(bad_escape)?,

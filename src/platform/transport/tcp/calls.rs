@@ -351,7 +351,8 @@ impl State {
 
     fn push(&mut self, kind: FrameKind, id: u64, message: &impl Message) {
         let at = frame::begin(&mut self.out);
-        message.encode(&mut self.out).expect("encoding into a Vec cannot fail");
+        // `encode` would compute the length again.
+        message.encode_raw(&mut self.out);
         frame::finish(&mut self.out, at, kind, false, id);
         self.frames += 1;
     }
