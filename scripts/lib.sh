@@ -331,6 +331,8 @@ need_released_binary() {
     cd "$sources" || exit
     # Sharing the target directory reuses unchanged dependencies.
     ROOT=$sources take_over_target
+    # Benchmarks compare a release with this checkout, so it gets the same number of codegen units.
+    export CARGO_PROFILE_RELEASE_CODEGEN_UNITS=${CARGO_PROFILE_RELEASE_CODEGEN_UNITS:-4}
     cargo build --release --locked --bin quorate --example placement >&2
   )
   mkdir -p "$QUORATE_RELEASES"

@@ -1,13 +1,15 @@
 //! Benchmarks of real server processes: `scripts/bench peers`, `release`, `scale`, `join`, `hints`, `sick`,
-//! `linearizable`, `counters` and `ranges`.
+//! `linearizable`, `counters`, `ranges` and `cost`.
 //!
 //! They use no code of the `quorate` library, so they can measure any build. `docs/performance.md` has the method.
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]
 
+mod callgrind;
 mod case;
 mod chart;
 mod client;
 mod cluster;
+mod cost;
 mod counters;
 #[path = "../../tests/support/faults.rs"]
 #[allow(dead_code, reason = "the tests use further faults")]
@@ -92,6 +94,14 @@ enum Benchmark {
     Counters(Options),
     /// Compare reading the newest keys of a group with a quorum GET
     Ranges(Options),
+    /// Count the instructions and allocations of small requests, and measure their CPU time and latency
+    Cost {
+        /// Compare with this binary
+        #[arg(long, value_name = "FILE")]
+        baseline: Option<PathBuf>,
+        #[command(flatten)]
+        options: Options,
+    },
 }
 
 async fn run(benchmark: Benchmark) -> Result<()> {
@@ -101,13 +111,14 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Scale { part, options } => (options, part.is_empty()),
         Benchmark::Sick { system, options } => (options, system.is_empty()),
         Benchmark::Join(options) | Benchmark::Hints(options) => (options, true),
+        Benchmark::Cost { options, .. } => (options, false),
         Benchmark::Linearizable(options) | Benchmark::Counters(options) | Benchmark::Ranges(options) => {
             (options, false)
         }
     };
     check_disk_space(match benchmark {
         _ if options.quick => 2.0,
-        Benchmark::Counters(_) | Benchmark::Ranges(_) | Benchmark::Sick { .. } => 2.0,
+        Benchmark::Counters(_) | Benchmark::Ranges(_) | Benchmark::Cost { .. } | Benchmark::Sick { .. } => 2.0,
         Benchmark::Release { .. } => 24.0,
         _ => 12.0,
     })?;
@@ -122,6 +133,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Linearizable(_) => linearizable::run(options, &report).await?,
         Benchmark::Counters(_) => counters::run(options, &report).await?,
         Benchmark::Ranges(_) => ranges::run(options, &report).await?,
+        Benchmark::Cost { baseline, .. } => cost::run(options, baseline.as_deref(), &report).await?,
     }
     eprintln!("finished in {} s", started.elapsed().as_secs());
     report.finish()

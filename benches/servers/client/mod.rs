@@ -85,6 +85,14 @@ pub(crate) async fn metric(admin_port: u16, name: &str) -> Result<f64, RequestEr
     values.reduce(|sum, value| sum + value).ok_or_else(|| RequestError::Unexpected(format!("no metric {name}")))
 }
 
+pub(crate) async fn pause_workers(admin_port: u16, names: &[&str]) -> Result<(), RequestError> {
+    let socket = &mut Socket::connect(admin_port).await?;
+    for name in names {
+        http::call(socket, "POST", &format!("/admin/workers/{name}/pause"), &[]).await?;
+    }
+    Ok(())
+}
+
 /// Makes a PUT replace the value instead of adding a sibling, unless an earlier attempt has done so.
 async fn configure_bucket(socket: &mut Socket) -> Result<(), RequestError> {
     let path = format!("/v1/buckets/{BUCKET}");
