@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use quorate::env::unstable::NO_SHORT_READ_PATH;
 use quorate::sim::drive::{Options, Report, RunScenario, run};
 use quorate::sim::history;
 use quorate::sim::tally::SimStats;
@@ -72,6 +73,21 @@ fn the_same_seed_is_the_same_run_byte_for_byte() {
     }
     let other = run_default(13, Duration::from_secs(20));
     assert_ne!(other.trace, run_default(11, Duration::from_secs(20)).trace);
+}
+
+#[test]
+fn the_short_read_path_changes_no_response_and_no_message() {
+    let varieties = [RunScenario::Members, RunScenario::Layouts, RunScenario::Sloppy, RunScenario::Everything];
+    for (seed, variety) in (1..=quick_or_full(4, 40)).zip(varieties.into_iter().cycle()) {
+        let [short, long] = [0.0, 1.0].map(|chance| {
+            let mut options = Options::with(variety, seed, Duration::from_secs(20));
+            options.rare.insert(NO_SHORT_READ_PATH, chance);
+            run(&options).unwrap()
+        });
+        assert!(long.tally.forced.contains_key(NO_SHORT_READ_PATH), "seed {seed}: no read could take the short path");
+        assert!(short.history == long.history, "seed {seed}: the responses differ");
+        assert_eq!(short.trace, long.trace, "seed {seed}: the network");
+    }
 }
 
 #[test]
