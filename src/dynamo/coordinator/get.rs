@@ -1,11 +1,11 @@
 //! Coordinated reads: routes a read, and repeats it after a layout change or a GC seal.
 //!
-//! An owner begins with an [`Opening`], which returns the result if the first R replicas agree. Otherwise a
+//! An owner begins with a [`FirstRound`], which returns the result if the first R replicas agree. Otherwise a
 //! [`ReadAttempt`] continues with the same replies, calls and timer.
 
 mod attempt;
 mod calls;
-mod opening;
+mod first_round;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use self::attempt::ReadAttempt;
-use self::opening::{Opening, Read};
+use self::first_round::{FirstRound, ReadContext};
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedRead, ReadRequirements, SessionFloor};
@@ -179,32 +179,32 @@ impl Coordinator {
         began: Mono,
         deadline: Mono,
     ) -> Result<(CoordinatedRead, bool), Error> {
-        let read = Read { coordinator: self, options, began, deadline };
-        let mut opening = Opening::begin(self, &located, &requirements);
+        let read = ReadContext { coordinator: self, options, began, deadline };
+        let mut first_round = FirstRound::begin(self, &located, &requirements);
         if hints.answered.is_empty()
-            && let Some(found) = opening.read_if_replicas_agree(read, &located, &requirements).await
+            && let Some(found) = first_round.read_if_replicas_agree(read, &located, &requirements).await
         {
             return Ok((found, false));
         }
         // Boxed to keep the future small for reads whose replicas agree.
-        Box::pin(self.merge_replies(read, opening, Arc::new(located), requirements, hints)).await
+        Box::pin(self.merge_replies(read, first_round, Arc::new(located), requirements, hints)).await
     }
 
     /// Continues a read with its state machine, and starts it again if it races with a GC seal.
     async fn merge_replies(
         &self,
-        read: Read<'_>,
-        mut opening: Opening,
+        read: ReadContext<'_>,
+        mut first_round: FirstRound,
         located: Arc<ObjectRoute>,
         requirements: ReadRequirements,
         hints: HintReplies,
     ) -> Result<(CoordinatedRead, bool), Error> {
-        let Read { options, deadline, .. } = read;
+        let ReadContext { options, deadline, .. } = read;
         let mut beside = (!hints.answered.is_empty()).then(|| (requirements.clone(), hints.clone()));
         let floor = requirements.floor.clone();
         let (mut requirements, mut kept, mut pause) = (requirements, hints, GC_RETRY_DELAY);
         loop {
-            let sealed = match ReadAttempt::run(read, opening, &located, requirements, kept).await? {
+            let sealed = match ReadAttempt::run(read, first_round, &located, requirements, kept).await? {
                 Ok(found) => return Ok(found),
                 Err(sealed) => sealed,
             };
@@ -232,7 +232,7 @@ impl Coordinator {
                     (requirements.clone(), kept.clone())
                 }
             };
-            opening = Opening::begin(self, &located, &requirements);
+            first_round = FirstRound::begin(self, &located, &requirements);
         }
     }
 

@@ -70,7 +70,7 @@ impl Ranking {
         self.candidates.iter().map(|candidate| candidate.store)
     }
 
-    /// Returns this node, whose replica is read first, unless its disk is slow. It then also lacks recent writes.
+    /// Returns this node, whose replica is read first, unless its disk is slow and so may lack recent writes.
     pub(super) fn local(&self) -> Option<StoreId> {
         Some(self.me).filter(|me| self.up.degradation(*me) != Some(Cause::SlowDisk))
     }

@@ -117,7 +117,7 @@ impl Coordinator {
         let inner = Inner {
             env: env.clone(),
             me: replica.identity().store(),
-            write_drivers: WriteDrivers::new(replica.storage_threads()),
+            write_drivers: WriteDrivers::start(&env.tasks, replica.storage_threads()),
             replica,
             peers,
             layout_manager,

@@ -1,7 +1,7 @@
 //! Tracks recently written keys. Anti-entropy skips them, because their replication may still be in flight.
 //!
-//! A key sets one bit of a bitmap for 10 to 20 seconds. A collision only delays repair by that long, because each
-//! bitmap maps keys to bits differently.
+//! A key stays in a Bloom filter for 10 to 20 seconds. A false positive leaves a key to the next round of anti-entropy.
+//! At 10,000 writes per second that is one key in a thousand, and each filter errs on other keys.
 
 use std::time::Duration;
 
@@ -9,9 +9,8 @@ use crate::protocol::types::Mono;
 
 /// Minimum time for which a written key counts as recent.
 pub(super) const FRESH: Duration = Duration::from_secs(10);
-/// A bitmap has two to this power of bits, which is 512 KiB.
-const INDEX_BITS: u32 = 22;
-const WORDS: usize = (1 << INDEX_BITS) / u64::BITS as usize;
+/// The size of a filter, which is 512 KiB. All bits of a key are in one word.
+const WORDS: usize = 1 << 16;
 
 /// The keys written in the current and previous [`FRESH`] windows.
 #[derive(Debug, Default)]
@@ -24,20 +23,20 @@ pub(super) struct RecentWrites {
 struct Window {
     start: Mono,
     /// Empty until the first write.
-    bitmap: Vec<u64>,
+    filter: Vec<u64>,
 }
 
 impl Window {
-    /// Returns the index of a key's word, and its bit.
+    /// Returns the index of a key's word, and its four bits.
     fn position(&self, stored: &[u8]) -> (usize, u64) {
         let multiplier = (self.start.0 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let index = u64::from(crc32fast::hash(stored)).wrapping_mul(multiplier) >> (u64::BITS - INDEX_BITS);
-        (index as usize / 64, 1 << (index % 64))
+        let hash = u64::from(crc32fast::hash(stored)).wrapping_mul(multiplier);
+        ((hash >> 48) as usize, [42, 36, 30, 24].iter().fold(0, |bits, shift| bits | 1 << ((hash >> shift) % 64)))
     }
 
     fn contains(&self, stored: &[u8]) -> bool {
-        let (word, bit) = self.position(stored);
-        self.bitmap.get(word).is_some_and(|word| word & bit != 0)
+        let (word, bits) = self.position(stored);
+        self.filter.get(word).is_some_and(|word| word & bits == bits)
     }
 }
 
@@ -47,17 +46,17 @@ impl RecentWrites {
         if passed < FRESH {
             return;
         }
-        let last = std::mem::replace(&mut self.current, Window { start: now, bitmap: Vec::new() });
+        let last = std::mem::replace(&mut self.current, Window { start: now, filter: Vec::new() });
         self.previous = if passed < 2 * FRESH { last } else { Window::default() };
     }
 
     pub(super) fn record_write(&mut self, now: Mono, stored: &[u8]) {
         self.rotate(now);
-        if self.current.bitmap.is_empty() {
-            self.current.bitmap = vec![0; WORDS];
+        if self.current.filter.is_empty() {
+            self.current.filter = vec![0; WORDS];
         }
-        let (word, bit) = self.current.position(stored);
-        self.current.bitmap[word] |= bit;
+        let (word, bits) = self.current.position(stored);
+        self.current.filter[word] |= bits;
     }
 
     /// Returns whether the key was written recently. May give false positives.
@@ -88,9 +87,9 @@ mod tests {
     }
 
     #[test]
-    fn busy_keys_do_not_hide_the_same_other_keys_in_every_window() {
+    fn busy_keys_hide_few_others_and_not_the_same_in_every_window() {
         let mut recent = RecentWrites::default();
-        let mut hidden: Vec<u64> = (1_000_000..1_020_000).collect();
+        let mut hidden: Vec<u64> = (1_000_000..1_200_000).collect();
         let mut counts = Vec::new();
         for seconds in [1, 31, 61, 91] {
             (0..100_000_u64).for_each(|key| recent.record_write(at(seconds), &key.to_be_bytes()));
@@ -98,6 +97,6 @@ mod tests {
             hidden.retain(|key| recent.has(at(seconds), &key.to_be_bytes()));
             counts.push(hidden.len());
         }
-        assert!((1..1_000).contains(&counts[0]) && counts[3] == 0, "{counts:?}");
+        assert!(counts[0] < 200 && counts[3] == 0, "{counts:?}");
     }
 }

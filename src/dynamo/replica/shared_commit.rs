@@ -104,7 +104,7 @@ impl Drop for Outcome<'_> {
 }
 
 impl Committer {
-    /// Has other threads wait for this one's next batch.
+    /// Makes other threads wait for this one's next batch.
     pub(super) fn expect_batch(&self) {
         if let thread @ ThreadState::Idle = &mut self.commits.state.lock().threads[self.thread] {
             *thread = ThreadState::Preparing;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::calls::{self, Event, GcEpochs, LocalReply, NO_EPOCHS};
-use super::opening::{LocalCopy, Opening, Read, ReadTimer};
+use super::first_round::{FirstRound, LocalCopy, ReadContext, ReadTimer};
 use crate::dynamo::coordinator::hint_replies::HintReplies;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedRead, ReadRequirements};
@@ -23,7 +23,7 @@ use crate::protocol::types::{Digest, Mono, StoreId};
 
 const BACKGROUND_REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One attempt of a read, from its [`Opening`] to its last read repair.
+/// One attempt of a read, from its [`FirstRound`] to its last read repair.
 pub(super) struct ReadAttempt {
     coordinator: Coordinator,
     located: Arc<ObjectRoute>,
@@ -31,9 +31,9 @@ pub(super) struct ReadAttempt {
     hold: Requirement,
     core: GetCore,
     pending: Pending<Event>,
-    /// The local copy, if the opening has looked for it and the state machine has not yet asked for it.
+    /// The local copy, if the first round has looked for it and the state machine has not yet asked for it.
     local: LocalCopy,
-    /// The peers that the opening has asked before the state machine.
+    /// The peers that the first round has asked before the state machine.
     asked: Vec<StoreId>,
     deadline: Mono,
     explain: bool,
@@ -56,13 +56,13 @@ impl ReadAttempt {
     /// Runs an attempt until it has a result, and says whether the replies differed. Returns `Ok(Err(sealed))` if a reply
     /// predates another replica's GC seal, which invalidates the attempt.
     pub(super) async fn run(
-        read: Read<'_>,
-        opening: Opening,
+        read: ReadContext<'_>,
+        first_round: FirstRound,
         located: &Arc<ObjectRoute>,
         requirements: ReadRequirements,
         hints: HintReplies,
     ) -> Result<Result<(CoordinatedRead, bool), Epoch>, Error> {
-        let Opening { ranking, open_quorum, started, local, asked, pending, received, timer } = opening;
+        let FirstRound { ranking, open_quorum, started, local, asked, pending, received, timer } = first_round;
         let ReadRequirements { votes, hold, repair, floor } = requirements;
         let plan = ReadPlan {
             hold: hold.clone(),

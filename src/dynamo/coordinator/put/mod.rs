@@ -230,7 +230,7 @@ impl Coordinator {
             let _guard = guard;
             task.run(minting).await;
         });
-        self.inner.write_drivers.run(&env.tasks, partition, write);
+        self.inner.write_drivers.run(partition, write);
         let answered = answered.await;
         answered.unwrap_or_else(|_| {
             Err(Error::new(ErrorCode::NotServing, Outcome::Unknown, "the node stopped before the write was answered"))

@@ -16,7 +16,7 @@ use crate::protocol::types::{Mono, StoreId};
 
 /// The parts of a read that are the same in all its attempts.
 #[derive(Clone, Copy)]
-pub(super) struct Read<'a> {
+pub(super) struct ReadContext<'a> {
     pub(super) coordinator: &'a Coordinator,
     pub(super) options: &'a ReadOptions,
     pub(super) began: Mono,
@@ -33,7 +33,7 @@ pub(super) enum LocalCopy {
 }
 
 /// What an attempt has done before it has a state machine.
-pub(super) struct Opening {
+pub(super) struct FirstRound {
     pub(super) ranking: Ranking,
     pub(super) open_quorum: Option<QuorumGuard>,
     pub(super) started: Mono,
@@ -46,7 +46,7 @@ pub(super) struct Opening {
     pub(super) timer: Option<ReadTimer>,
 }
 
-impl Opening {
+impl FirstRound {
     pub(super) fn begin(coordinator: &Coordinator, located: &ObjectRoute, requirements: &ReadRequirements) -> Self {
         let in_flight = coordinator.inner.layout_manager.in_flight();
         Self {
@@ -68,11 +68,11 @@ impl Opening {
     /// keeps what it has learnt for the state machine.
     pub(super) async fn read_if_replicas_agree(
         &mut self,
-        read: Read<'_>,
+        read: ReadContext<'_>,
         located: &ObjectRoute,
         requirements: &ReadRequirements,
     ) -> Option<CoordinatedRead> {
-        let Read { coordinator, options, began, deadline } = read;
+        let ReadContext { coordinator, options, began, deadline } = read;
         let env = &coordinator.inner.env;
         let (_, explain_from) = coordinator.recorder(options.explain, began);
         let needs_explain = |now| explain_from.is_some_and(|from| from <= now);
@@ -136,7 +136,7 @@ pub(super) struct ReadTimer {
 
 impl ReadTimer {
     /// Starts the timer of a read that has `timeout` left, and credits the hedge budget.
-    pub(super) fn start(read: Read<'_>, ranking: &Ranking, quorum: &Requirement, timeout: Duration) -> Self {
+    pub(super) fn start(read: ReadContext<'_>, ranking: &Ranking, quorum: &Requirement, timeout: Duration) -> Self {
         let inner = &read.coordinator.inner;
         if read.options.hedge {
             inner.hedges.lock().deposit();
