@@ -218,6 +218,7 @@ fn describe(command: &Command) -> Reply {
     let (first, last, step) = match command.scope {
         Scope::Key | Scope::Across(KeyPositions::First | KeyPositions::Counted(1)) => (1, 1, 1),
         Scope::Across(KeyPositions::Second) => (2, 2, 1),
+        Scope::Across(KeyPositions::AllButFirst) => (2, -1, 1),
         Scope::Across(KeyPositions::AllButLast) => (1, -2, 1),
         Scope::Across(KeyPositions::FirstTwo) => (1, 2, 1),
         Scope::Keys { step } | Scope::Across(KeyPositions::Every(step)) => (1, -1, step),

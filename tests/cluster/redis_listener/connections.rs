@@ -22,7 +22,7 @@ async fn handshake_commands_work_without_creating_a_bucket() {
         ("AUTH secret", "-ERR AUTH"),
         ("SELECT 16", "-ERR DB index is out of range"),
         ("ECHO", "-ERR wrong number of arguments"),
-        ("SETBIT bits 1 1", "-ERR"),
+        ("PFADD visitors ada", "-ERR"),
         ("FLUSHALL", "OK"),
         ("RESET", "RESET"),
         ("CLIENT GETNAME", "nil"),

@@ -2,6 +2,8 @@
 
 mod algebra;
 mod args;
+mod bitfield;
+mod bitmap;
 mod blocking;
 mod decimal;
 mod expiry;

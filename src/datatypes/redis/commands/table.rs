@@ -5,10 +5,14 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use self::KeyPositions::{AllButLast, Counted, CountedAfterTimeout, Every, First, FirstTwo, Second, Streams};
+use self::KeyPositions::{
+    AllButFirst, AllButLast, Counted, CountedAfterTimeout, Every, First, FirstTwo, Second, Streams,
+};
 use super::args::{Keyword, integer};
 use super::mergeable::Merging::{self, Always, Delete, Edit, Expiry, Increment, Never, Read};
-use super::{algebra, blocking, expiry, hash, keys, list, mergeable, moves, set, sorted_set, stream, string};
+use super::{
+    algebra, bitfield, bitmap, blocking, expiry, hash, keys, list, mergeable, moves, set, sorted_set, stream, string,
+};
 use crate::datatypes::redis::error::{CommandError, Outcome};
 use crate::datatypes::redis::slot::Slot;
 use crate::protocol::causality::mergeable::DataType::{Counter, Map, Set};
@@ -50,6 +54,7 @@ pub(crate) enum KeyPositions {
     /// The argument after a subcommand.
     Second,
     Every(usize),
+    AllButFirst,
     AllButLast,
     /// The first half of the arguments after `STREAMS`.
     Streams,
@@ -126,6 +131,7 @@ impl Command {
         let (keys, step) = match self.scope {
             Scope::Key | Scope::Across(First) => (&args[1..2], 1),
             Scope::Across(Second) => (args.get(2..3).unwrap_or_default(), 1),
+            Scope::Across(AllButFirst) => (&args[2..], 1),
             Scope::Across(AllButLast) => (&args[1..args.len() - 1], 1),
             Scope::Across(Streams) => (stream::stream_keys(&args[1..]), 1),
             Scope::Across(CountedAfterTimeout) => (counted(2), 1),
@@ -248,6 +254,7 @@ const fn script(name: &'static str, access: Access) -> Command {
 const PER_KEY: &str = "[Not atomic](../guides/redis.md#transactions) beyond 1,024 keys";
 const WATCHED_KEY: &str = "Up to 1,024 keys of one database. A cache compares contents, and can miss a change";
 const DECIMAL_SUM: &str = "Adds in decimal with 17 places, so the last digits can differ";
+const WHOLE_STRING: &str = "Writes the whole string, which must fit `max_value`";
 const BYTE_ORDER: &str = "Fields are in byte order, not in order of insertion";
 const SCAN_PAGES: &str = "`COUNT` is 100 to 10,000. A collection without pages is returned at once";
 const BLOCKS: &str = "See [blocking](../guides/redis-queues.md#blocking-commands)";
@@ -257,6 +264,7 @@ const SAMPLE_LIMIT: &str = "A negative count is at least -100,000";
 /// The supported commands, under the headings of the reference.
 pub(super) static GROUPS: &[(&str, &[Command])] = &[
     ("Strings", STRINGS),
+    ("Bitmaps", BITMAPS),
     ("Keys", KEYS),
     ("Expiry", EXPIRY),
     ("Hashes", HASHES),
@@ -291,6 +299,16 @@ const STRINGS: &[Command] = &[
     write("setrange", 4, string::setrange).linear(),
     read("strlen", 2, string::strlen).merges(Read(Counter)).plain(),
     read("substr", 4, string::getrange).merges(Read(Counter)).plain(),
+];
+
+const BITMAPS: &[Command] = &[
+    read("bitcount", -2, bitmap::bitcount).linear().plain(),
+    write("bitfield", -2, bitfield::bitfield).linear().differs(WHOLE_STRING),
+    read("bitfield_ro", -2, bitfield::bitfield_ro).plain(),
+    write("bitop", -4, bitmap::bitop).across(AllButFirst),
+    read("bitpos", -3, bitmap::bitpos).linear().plain(),
+    read("getbit", 3, bitmap::getbit).plain(),
+    write("setbit", 4, bitmap::setbit).linear().differs(WHOLE_STRING),
 ];
 
 const KEYS: &[Command] = &[
@@ -502,7 +520,6 @@ const CONNECTION: &[Command] = &[
 /// The commands of Redis that Quorate refuses, by reason.
 pub(super) static UNSUPPORTED: &[(&str, &str)] = &[
     ("commands are atomic within one database only", "move swapdb"),
-    ("Quorate has no bit operations", "bitcount bitfield bitfield_ro bitop bitpos getbit setbit"),
     ("Quorate has no HyperLogLog", "pfadd pfcount pfdebug pfmerge pfselftest"),
     (
         "Quorate has no geospatial indexes",

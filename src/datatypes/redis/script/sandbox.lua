@@ -236,6 +236,9 @@ end
 -- The `redis` table
 
 redis = { LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3 }
+redis.REPL_NONE, redis.REPL_AOF, redis.REPL_REPLICA, redis.REPL_SLAVE, redis.REPL_ALL = 0, 1, 2, 2, 3
+-- The version that `INFO` reports.
+redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = "7.0.0", 0x070000
 
 function redis.pcall(...)
   return call({ ... }, select("#", ...))
@@ -264,6 +267,15 @@ end
 -- A script's effects are always what is replicated.
 function redis.replicate_commands()
   return true
+end
+
+-- Replicas must stay equal, so the flags have no effect.
+function redis.set_repl(...)
+  if select("#", ...) ~= 1 then error { err = "ERR redis.set_repl() requires one argument." } end
+  local flags = tonumber((...)) or 0
+  if flags <= -1 or flags >= 4 then
+    error { err = "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE." }
+  end
 end
 
 -- A script has no access to the node's log.

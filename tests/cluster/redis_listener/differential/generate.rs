@@ -22,7 +22,9 @@ const TEMPLATES: &[(&str, &str)] = &[
         "SET @ value; SET @ int; SET @ value set_option*; SETNX @ value; SETEX @ time value; PSETEX @ time value; \
          GET @; GETSET @ value; GETDEL @; GETEX @ set_option*; APPEND @ value; STRLEN @; GETRANGE @ int int; \
          SUBSTR @ int int; SETRANGE @ int value; INCR @; DECR @; INCRBY @ int; DECRBY @ int; INCRBYFLOAT @ float; \
-         MGET @ key*; MSET @ value",
+         MGET @ key*; MSET @ value; \
+         SETBIT @ offset bit; GETBIT @ offset; BITCOUNT @ int?; BITCOUNT @ index index unit?; BITPOS @ bit index?; \
+         BITPOS @ bit index index unit?; BITFIELD @ bit_field*; BITFIELD @ bit_field+; BITFIELD_RO @ bit_field?",
     ),
     (
         "any",
@@ -68,7 +70,7 @@ const TEMPLATES: &[(&str, &str)] = &[
 /// Commands on several keys, and those that fill the keys.
 const ACROSS_KEYS: &str = "RPUSH a_list member+; SADD a_set member+; ZADD a_zset positive member positive member; \
     PEXPIREAT other LATER000; MSET other member other member; MSETNX other member other member; MGET other+; DEL other+; \
-    EXISTS other+; RENAME other other; RENAMENX other other; COPY other other copy_option?; \
+    BITOP logic other other+; EXISTS other+; RENAME other other; RENAMENX other other; COPY other other copy_option?; \
     LMOVE a_list a_list end end; RPOPLPUSH a_list a_list; LMPOP two a_list a_list end count?; SMOVE a_set a_set member; \
     SDIFF a_set+; SINTER a_set+; SUNION a_set+; SDIFFSTORE other a_set+; SINTERSTORE other a_set+; \
     SUNIONSTORE a_set a_set+; SINTERCARD two a_set a_set limit*; ZMPOP two a_zset a_zset extreme count?; \
@@ -97,6 +99,16 @@ const POOLS: &[(&str, &str)] = &[
     ("undelivered", ">|>|>|>|>|>|>|>|0|id|$"),
     ("read_option", "COUNT 2|COUNT 3|COUNT small|NOACK"),
     ("timeout", "0.001|0.001|0.001|0.001|0.001|0.001|-1|x"),
+    ("offset", "0|1|7|8|9|15|23|100|0|3|-1|x|4294967296"),
+    ("bit", "0|1|0|1|0|1|2|x"),
+    ("index", "small|small|small|9|-9|17|-17|100|-100|x"),
+    ("unit", "BIT|BIT|BIT|BYTE|x"),
+    ("logic", "AND|OR|XOR|NOT|x"),
+    ("bit_field", "GET encoding place|SET encoding place amount|INCRBY encoding place amount|OVERFLOW overflow"),
+    ("encoding", "u8|i8|u1|i1|i5|u16|u63|i64|u8|i8|u4|u64|i0|x"),
+    ("place", "offset|0|5|#0|#1|#2|#-1"),
+    ("amount", "small|small|100|-100|255|128|-129|999|x"),
+    ("overflow", "WRAP|SAT|FAIL|SAT|FAIL|x"),
     ("key", "string|hash|list|set|zset"),
     ("other", "l1|l2|s1|s2|z1|z2"),
     ("a_list", "l1|l2|l1|l2|l1|l2|other"),
@@ -275,7 +287,8 @@ fn is_comparable(args: &[Text]) -> bool {
     let has = |range: std::ops::RangeInclusive<i64>| {
         args.iter().filter_map(Text::number).any(|number| range.contains(&number))
     };
-    let is_large = is_one_of(args, "SETRANGE") && has(1000..=i64::MAX);
+    let is_large = is_one_of(args, "SETRANGE") && has(1000..=i64::MAX)
+        || is_one_of(args, "SETBIT BITFIELD") && has(1000..=u32::MAX.into());
     let repeats_much = is_one_of(args, "SRANDMEMBER HRANDFIELD ZRANDMEMBER") && has(i64::MIN + 1..=-1000);
     let is_soon = sets_relative_expiry(args) && has(1..=1_000_000);
     // Other arguments of these commands would become keys of their own.

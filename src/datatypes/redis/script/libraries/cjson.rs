@@ -127,7 +127,8 @@ impl Parser<'_> {
             Some(b'"') => self.string(),
             _ => {
                 let rest = &self.text[self.at..];
-                let len = rest.iter().take_while(|byte| byte.is_ascii_digit() || b"+-.eE".contains(byte)).count();
+                // Letters are for exponents, and for the `NaN` and `Infinity` that Python's encoder writes.
+                let len = rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte)).count();
                 let Ok(number) = String::from_utf8_lossy(&rest[..len]).parse() else { return self.expected("value") };
                 self.at += len;
                 Ok(Value::Number(number))
