@@ -15,9 +15,11 @@ use crate::raw_http;
 use crate::support::{embedded, isolation, ports};
 
 // Keep each limit 5 to 10 % above the measured count.
-const PUT_LIMIT: usize = 142;
-const IDEMPOTENT_PUT_LIMIT: usize = 186;
-const GET_LIMIT: usize = 71;
+const PUT_LIMIT: usize = 136;
+const IDEMPOTENT_PUT_LIMIT: usize = 170;
+const GET_LIMIT: usize = 51;
+const CACHED_GET_LIMIT: usize = 40;
+const CACHE_HIT_LIMIT: usize = 17;
 
 const SAMPLES: usize = 150;
 const REQUESTS_PER_SAMPLE: usize = 2;
@@ -95,11 +97,16 @@ async fn quorum_requests_stay_within_their_allocation_limits() {
     let nodes = three_durable_nodes(dir.path()).await;
     let mut stream = TcpStream::connect(nodes[0].client_addr().unwrap()).await.unwrap();
     let idempotent_put = |key| put("idempotent", key, &format!("Idempotency-Key: request-{key}\r\n"));
-    let get = |key| format!("GET /v1/kv/plain/{key}?timeout=30s HTTP/1.1\r\nHost: x\r\n\r\n");
+    let get = |bucket, key| format!("GET /v1/kv/{bucket}/{key}?timeout=30s HTTP/1.1\r\nHost: x\r\n\r\n");
+    let cache = nodes[0].open_bucket("cache").unwrap();
+    cache.configure(serde_json::json!({"role": "cache", "ttl": "1h"})).await.unwrap();
+    count(&mut stream, |key| put("cache", key, "")).await;
     let counts = [
         ("PUT", count(&mut stream, |key| put("plain", key, "")).await, PUT_LIMIT),
         ("PUT with an Idempotency-Key", count(&mut stream, idempotent_put).await, IDEMPOTENT_PUT_LIMIT),
-        ("GET", count(&mut stream, get).await, GET_LIMIT),
+        ("GET", count(&mut stream, |key| get("plain", key)).await, GET_LIMIT),
+        ("second GET", count(&mut stream, |key| get("plain", key)).await, CACHED_GET_LIMIT),
+        ("cache hit", count(&mut stream, |key| get("cache", key)).await, CACHE_HIT_LIMIT),
     ];
     drop(stream);
     embedded::stop(nodes).await;

@@ -79,9 +79,11 @@ fn the_same_seed_is_the_same_run_byte_for_byte() {
 fn the_short_read_path_changes_no_response_and_no_message() {
     let varieties = [RunScenario::Members, RunScenario::Layouts, RunScenario::Sloppy, RunScenario::Everything];
     for (seed, variety) in (1..=quick_or_full(4, 40)).zip(varieties.into_iter().cycle()) {
-        let [short, long] = [0.0, 1.0].map(|chance| {
+        let [short, long] = [false, true].map(|is_long| {
             let mut options = Options::with(variety, seed, Duration::from_secs(20));
-            options.rare.insert(NO_SHORT_READ_PATH, chance);
+            // Neither a missing path nor a certain one draws a random number.
+            options.rare.remove(NO_SHORT_READ_PATH);
+            options.rare.extend(is_long.then_some((NO_SHORT_READ_PATH, 1.0)));
             run(&options).unwrap()
         });
         assert!(long.tally.forced.contains_key(NO_SHORT_READ_PATH), "seed {seed}: no read could take the short path");
