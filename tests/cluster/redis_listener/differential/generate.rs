@@ -24,7 +24,8 @@ const TEMPLATES: &[(&str, &str)] = &[
          SUBSTR @ int int; SETRANGE @ int value; INCR @; DECR @; INCRBY @ int; DECRBY @ int; INCRBYFLOAT @ float; \
          MGET @ key*; MSET @ value; \
          SETBIT @ offset bit; GETBIT @ offset; BITCOUNT @ int?; BITCOUNT @ index index unit?; BITPOS @ bit index?; \
-         BITPOS @ bit index index unit?; BITFIELD @ bit_field*; BITFIELD @ bit_field+; BITFIELD_RO @ bit_field?",
+         BITPOS @ bit index index unit?; BITFIELD @ bit_field*; BITFIELD @ bit_field+; BITFIELD_RO @ bit_field?; \
+         BITFIELD_RO @ GET encoding place",
     ),
     (
         "any",
@@ -57,7 +58,8 @@ const TEMPLATES: &[(&str, &str)] = &[
          ZRANK @ member; ZREVRANK @ member; ZCOUNT @ bound bound; ZPOPMIN @ int?; ZPOPMAX @ int?; \
          ZRANGE @ int int range_option*; ZRANGE @ bound bound BYSCORE range_option*; \
          ZREVRANGE @ int int range_option?; ZRANGEBYSCORE @ bound bound range_option*; \
-         ZREVRANGEBYSCORE @ bound bound range_option*; ZREMRANGEBYRANK @ int int; ZREMRANGEBYSCORE @ bound bound; \
+         ZREVRANGEBYSCORE @ bound bound range_option*; ZREVRANGEBYSCORE @ small small; \
+         ZREMRANGEBYRANK @ int int; ZREMRANGEBYSCORE @ bound bound; \
          ZRANDMEMBER @ int?; ZRANDMEMBER @ int WITHSCORES; ZSCAN @ 0 scan_option*",
     ),
     (
@@ -223,6 +225,7 @@ impl Generator {
                     "a" | "b" | "c" if self.1 && self.below(4) > 0 => {
                         Text(format!("{word}-member-{}", self.below(25)).into())
                     }
+                    "BITFIELD_RO" => word.into(),
                     "LONG" => Text(vec![b'z'; 60]),
                     _ if word.starts_with("LATER") => Text(format!("{}{}", later_seconds(), &word[5..]).into()),
                     _ => word.replace('_', "").replace('~', " ").as_str().into(),
