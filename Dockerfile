@@ -22,13 +22,12 @@ COPY src src
 COPY console console
 COPY data data
 COPY config/quorate.toml config/quorate.toml
-# sed removes the targets whose files are not copied. touch stops cargo, which compares modification times, from reusing
-# the cached binary of another checkout.
+COPY scripts/build-dist scripts/lib.sh scripts/
+# sed removes the targets whose files are not copied.
 RUN --mount=type=cache,id=quorate-registry,target=/usr/local/cargo/registry \
     --mount=type=cache,id=quorate-target,target=/src/target,sharing=locked \
     sed -E -i '/^\[\[(bench|test|example)\]\]/,/^$/d' Cargo.toml \
-    && touch src/lib.rs \
-    && cargo build --profile dist --locked --bin quorate \
+    && CARGO_TARGET_DIR=/src/target scripts/build-dist \
     && cp target/dist/quorate /quorate
 
 FROM ${RUNTIME_IMAGE}
