@@ -66,16 +66,20 @@ async fn replies_agree(settings: serde_json::Value, default_first_seed: u64) -> 
     let seeds = variable("QUORATE_SEEDS").unwrap_or(if is_full_run() { 20 } else { 2 });
     let requests = if is_full_run() { 3000 } else { 800 };
     let mut succeeded = BTreeSet::new();
-    for seed in first..first + seeds {
+    let missing = |succeeded: &BTreeSet<Text>| -> Vec<_> {
+        let names = Generator::names().chain(streams::names());
+        names.filter(|name| seeds > 1 && !succeeded.contains(&Text::from(*name))).collect()
+    };
+    // A command can fail by chance in every request of a few seeds.
+    for seed in first..first + 3 * seeds {
+        if seed >= first + seeds && missing(&succeeded).is_empty() {
+            break;
+        }
         let (ours, theirs) = (nodes[seed as usize % 3].redis_addr().unwrap().to_string(), redis.address.clone());
         let run = move || compare::run(&ours, &theirs, 2 + (seed % 2) as u8, (seed, is_wide), requests);
         succeeded.extend(tokio::task::spawn_blocking(run).await.unwrap());
     }
-    if seeds > 1 {
-        let missing: Vec<_> =
-            Generator::names().chain(streams::names()).filter(|name| !succeeded.contains(&Text::from(*name))).collect();
-        assert!(missing.is_empty(), "these commands never succeeded: {missing:?}");
-    }
+    assert_eq!(missing(&succeeded), [""; 0], "these commands never succeeded");
     nodes
 }
 
