@@ -168,6 +168,9 @@ pub enum StorageError {
 /// One entry of a scan.
 pub type Entry = Result<(Bytes, Bytes), StorageError>;
 
+/// A record and, if known, its digest, which both nodes of a quorum read need.
+type Record = (Bytes, Option<Digest>);
+
 /// An ordered, durable set of keyspaces.
 pub trait Storage: Send + Sync + 'static {
     /// Returns the value of `key`.
@@ -187,7 +190,7 @@ pub trait Storage: Send + Sync + 'static {
 
     /// Like [`Storage::get_cached`] for a record. Also returns its digest if that is known without hashing.
     #[doc(hidden)]
-    fn get_cached_record(&self, key: &[u8]) -> Option<Result<Option<(Bytes, Option<Digest>)>, StorageError>> {
+    fn get_cached_record(&self, key: &[u8]) -> Option<Result<Option<Record>, StorageError>> {
         Some(self.get_cached(Keyspace::Objects, key)?.map(|found| found.map(|record| (record, None))))
     }
 

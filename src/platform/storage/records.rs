@@ -23,12 +23,11 @@ use quick_cache::sync::{Cache, DefaultLifecycle, GuardResult};
 use quick_cache::{OptionsBuilder, Weighter};
 
 use super::{
-    Batch, Change, Committed, Copies, Durability, EngineStats, Entry, Keyspace, Maintenance, Space, Storage,
+    Batch, Change, Committed, Copies, Durability, EngineStats, Entry, Keyspace, Maintenance, Record, Space, Storage,
     StorageError,
 };
 use crate::platform::metrics::Metrics;
 use crate::protocol::causality::digest_of_record;
-use crate::protocol::types::Digest;
 
 /// Number of counters of in-flight commits. Each key hashes to one.
 const MARKS: usize = 4096;
@@ -38,9 +37,6 @@ const CACHE_SHARDS: usize = 8;
 const OVERHEAD: usize = 184;
 /// Size above which a record is not hashed when it is cached. Digest reads of such a record use the key index.
 const MAX_HASHED_BYTES: usize = 64 << 10;
-
-/// A record and, if known, its digest, which both nodes of a quorum read need.
-type Record = (Bytes, Option<Digest>);
 
 /// A store wrapper that caches recently read records.
 pub struct RecordCache {
