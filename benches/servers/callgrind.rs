@@ -13,7 +13,7 @@ use crate::{Result, process};
 /// The functions through which Rust code allocates from mimalloc. RocksDB uses the system's allocator.
 const ALLOCATORS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
 
-/// What a process has done in user space.
+/// User-space instructions and heap allocations of one process.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Counts {
     pub(crate) instructions: u64,

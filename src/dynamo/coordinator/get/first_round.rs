@@ -32,7 +32,7 @@ pub(super) enum LocalCopy {
     Read(LocalReply),
 }
 
-/// What an attempt has done before it has a state machine.
+/// The replica requests, replies and timer of a read before the coordinator starts the quorum state machine.
 pub(super) struct FirstRound {
     pub(super) ranking: Ranking,
     pub(super) open_quorum: Option<QuorumGuard>,
