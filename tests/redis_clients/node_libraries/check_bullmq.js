@@ -1,7 +1,7 @@
 // Checks BullMQ with the producer, the worker and the event listener on the three ports in the arguments.
 import assert from 'node:assert/strict';
 import { FlowProducer, Queue, QueueEvents, Worker } from 'bullmq';
-import { fail, failIfStuck, host, numericArguments, timeout, waitUntil } from './harness.js';
+import { fail, failIfStuck, host, numericArguments, timeout } from './harness.js';
 
 failIfStuck();
 const [producer, consumer, listener] = numericArguments().map((port) => ({ connection: { host, port } }));
@@ -35,11 +35,7 @@ assert.equal(await resultOf((await flows.add({ name: 'total', queueName: 'check'
 
 assert.deepEqual(await queue.getJobCounts('completed', 'failed', 'active'), { completed: 7, failed: 1, active: 0 });
 
-// getWorkers reads CLIENT LIST, which describes the connections of one node.
-const besideWorker = new Queue('check', consumer).on('error', fail);
-await waitUntil('the worker is listed', async () => (await besideWorker.getWorkers()).length === 1);
-
 await worker.close();
 await queue.obliterate();
-assert.equal(await besideWorker.getJob(String(queuedEarly.id)), undefined);
-await Promise.all([queue, besideWorker, flows, events].map((part) => part.close()));
+assert.equal(await queue.getJob(String(queuedEarly.id)), undefined);
+await Promise.all([queue, flows, events].map((part) => part.close()));

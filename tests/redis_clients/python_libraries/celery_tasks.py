@@ -1,8 +1,10 @@
-"""The Celery application of check_celery.py, at default settings. REDIS_URL is its broker and result backend."""
+"""The Celery application of the checks, at default settings. REDIS_URL is its broker and result backend."""
 
 import os
 
 from celery import Celery
+
+from recorded_job import record
 
 app = Celery("celery_tasks", broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
 
@@ -17,3 +19,4 @@ def total(numbers: list[int]) -> int:
 
 divide_task = app.task(divide)
 total_task = app.task(total)
+record_task = app.task(record)

@@ -1,4 +1,4 @@
-"""The Dramatiq application of check_dramatiq.py, at default settings. REDIS_URL is its broker and result backend."""
+"""The Dramatiq application of the checks, at default settings. REDIS_URL is its broker and result backend."""
 
 import os
 

@@ -2,40 +2,9 @@
 
 # Checks Sidekiq with the producer on the first port in the arguments and the worker on the second.
 
-require 'tempfile'
-require 'sidekiq/api'
-require_relative 'divide_job'
-
-TIMEOUT = 90
-
-def url(port) = "redis://127.0.0.1:#{port}/0"
-
-def now = Process.clock_gettime(Process::CLOCK_MONOTONIC)
-
-def wait_until(description)
-  deadline = now + TIMEOUT
-  until yield
-    raise "timed out waiting until #{description}" if now > deadline
-
-    sleep 0.1
-  end
-end
-
-# Runs a worker during the block, and prints its output if the block fails.
-def with_worker(port)
-  log = Tempfile.new
-  pid = spawn({ 'REDIS_URL' => url(port) }, 'sidekiq', '--require', "#{__dir__}/divide_job.rb", %i[out err] => log.path)
-  yield
-rescue StandardError
-  warn "output of sidekiq:\n#{log.read}"
-  raise
-ensure
-  Process.kill('KILL', pid) && Process.wait(pid) if pid
-end
+require_relative 'harness'
 
 ENV['REDIS_URL'] = url(ARGV.fetch(0))
-# Sidekiq 6.4 calls redis-rb 4.8 in ways that print a warning each time.
-Redis.silence_deprecations = true
 results = Tempfile.new
 computed = -> { File.readlines(results.path).map(&:to_i).sort }
 
