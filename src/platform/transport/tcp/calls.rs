@@ -32,6 +32,8 @@ const SLOT_BITS: u32 = 20;
 pub(super) const MAX_SLOTS: usize = 1 << SLOT_BITS;
 /// Sentinel batch number for a fragmented message whose first fragment is still queued.
 const NOT_TAKEN: u64 = u64::MAX;
+/// The timeout above which a forwarded write stays pending although a ping goes unanswered.
+const LONG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Per-connection limits.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +57,7 @@ struct PendingCall {
     batch: u64,
     queued_at: Mono,
     deadline: Mono,
+    outlasts_silence: bool,
     reply: oneshot::Sender<Result<Bytes, CallError>>,
 }
 
@@ -152,7 +155,8 @@ impl ConnectionHandle {
             state.push(FrameKind::Request, id, request);
             state.batch
         };
-        state.slots[slot] = Some(PendingCall { id, batch, queued_at: now, deadline, reply });
+        let outlasts_silence = deadline.since(now) > LONG_TIMEOUT && request.is_forwarded_write();
+        state.slots[slot] = Some(PendingCall { id, batch, queued_at: now, deadline, outlasts_silence, reply });
         state.in_flight += 1;
         state.next_deadline = state.next_deadline.min(deadline);
         wake(state);
@@ -223,6 +227,19 @@ impl ConnectionHandle {
             drop(waiting.reply.send(Err(CallError::TimedOut)));
         }
         silent
+    }
+
+    /// If some writes have a long timeout, fails the other calls, stops accepting calls and returns the last deadline.
+    pub(super) fn keep_only_long_writes(&self, reason: &str) -> Option<Mono> {
+        let mut state = self.lock();
+        let calls = || state.slots.iter().flatten();
+        let last_deadline = calls().filter(|call| call.outlasts_silence).map(|call| call.deadline).max()?;
+        let others: Vec<u64> = calls().filter(|call| !call.outlasts_silence).map(|call| call.id).collect();
+        let failed: Vec<PendingCall> = others.into_iter().filter_map(|id| state.take(id)).collect();
+        state.retired = true;
+        drop(state);
+        failed.into_iter().for_each(|call| drop(call.reply.send(Err(CallError::Lost(reason.to_owned())))));
+        Some(last_deadline)
     }
 
     /// Stops accepting calls. The task exits once the in-flight calls finish.

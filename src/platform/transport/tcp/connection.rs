@@ -13,6 +13,9 @@
 //! most [`Tuning::idle_probe`], because a corrupt length makes later frames look like its body and so delays checksum
 //! verification.
 //!
+//! A forwarded write cannot be sent again, and the peer may only be paused. If one has a long timeout, the silent connection
+//! is retired instead, and stays open for those writes alone.
+//!
 //! **Backpressure.** The serving side stops reading while [`Tuning::serving`] requests are in progress or
 //! [`HIGH_WATER`] bytes of replies are queued. It never drops requests.
 
@@ -122,6 +125,8 @@ pub(super) struct Connection {
     /// When the incomplete frame in `input` began to arrive.
     frame_started: Mono,
     probe_until: Option<Mono>,
+    /// Whether the ping has gone unanswered, so that only long writes still wait.
+    is_silent: bool,
     drain_until: Option<Mono>,
     timer: Option<(Mono, BoxFuture<'static, ()>)>,
 }
@@ -164,6 +169,7 @@ impl Connection {
             last_received,
             frame_started: last_received,
             probe_until: None,
+            is_silent: false,
             drain_until: None,
             timer: None,
         }
@@ -256,6 +262,7 @@ impl Connection {
         if now <= self.frame_started + self.tuning.idle_probe {
             self.last_received = now;
             self.probe_until = None;
+            self.is_silent = false;
         }
         // Read again, because only a pending read registers a waker.
         Ok(true)
@@ -353,8 +360,13 @@ impl Connection {
         self.timer = None;
         let now = self.env.clock.now();
         if self.probe_until.is_some_and(|until| until <= now) {
+            if self.is_silent {
+                return Err(CloseReason::PingTimeout);
+            }
             count(&self.counters.silent_peers);
-            return Err(CloseReason::PingTimeout);
+            let last_deadline = self.calls.keep_only_long_writes(&CloseReason::PingTimeout.to_string());
+            self.probe_until = Some(last_deadline.ok_or(CloseReason::PingTimeout)?);
+            self.is_silent = true;
         }
         if self.drain_until.is_some_and(|until| until <= now) {
             return Err(CloseReason::Superseded);
