@@ -138,7 +138,19 @@ impl AwaitedKeys {
         let mut interest = Interest::new(self, link.member);
         let mut filters = Filters::default();
         let mut poll_until = env.clock.now();
+        // The number of awaited keys when the member last owned too many for a filter.
+        let mut crowded_at = None;
         loop {
+            // Finding the member's keys among so many would cost more than its poll.
+            if crowded_at.is_some_and(|then| self.keys.lock().len() > then / 4 * 3) {
+                let request = link.request();
+                let reply = self.poll_owner(&mut link, &request, std::future::pending::<()>()).await;
+                self.wake(&reply.keys);
+                filters.on_reply(Vec::new(), &request, &reply);
+                env.clock.sleep(UNFILTERED_DELAY).await;
+                link.pause().await;
+                continue;
+            }
             let wanted = self.wanted_from(link.member);
             if !wanted.is_empty() {
                 poll_until = env.clock.now() + IDLE_TIME;
@@ -154,6 +166,7 @@ impl AwaitedKeys {
             if !reply.keys.is_empty() && !reply.keys.iter().any(is_wanted) {
                 env.clock.sleep(UNFILTERED_DELAY).await;
             }
+            crowded_at = (wanted.len() > MAX_FILTER_KEYS).then(|| self.keys.lock().len());
             filters.on_reply(wanted, &request, &reply);
             link.pause().await;
         }
