@@ -7,7 +7,7 @@ use std::ops::Bound::Unbounded;
 use bytes::Bytes;
 
 use super::class::{bucket_prefix_of, load_classes};
-use super::index::{index_digest, index_entry};
+use super::index::{index_digest, is_entry_of};
 use super::place::{Place, leaf_key, name_of};
 use crate::platform::storage::{Keyspace, Storage, StorageError};
 use crate::protocol::causality::{decode_object, digest_of_record};
@@ -39,7 +39,7 @@ pub fn audit(storage: &dyn Storage, grid: Grid) -> Result<Audit, StorageError> {
             (Ok(object), Some((id, generation))) => {
                 let hour = hour_of(object.horizon());
                 let indexed = entry.as_deref().and_then(index_digest);
-                let whole = entry.as_ref().is_none_or(|entry| entry[0] < 2 || *entry == index_entry(&digest, &object));
+                let whole = entry.as_ref().is_none_or(|entry| entry[0] < 2 || is_entry_of(entry, &digest, &object));
                 if indexed != Some((digest, hour)) || !whole {
                     audit.wrong.push(format!("{key}: the index entry does not match the record"));
                 }

@@ -1,13 +1,14 @@
 //! The key index: per-object metadata that is readable without the value.
 //!
 //! The top four bits of the sibling count are flags that let listings and tombstone GC skip reading the object. Version
-//! 1 entries have no flags, so their objects are always read.
+//! 1 entries have no flags, so their objects are always read. For an object whose only value expires, the count's
+//! bits hold a coarse expiry time instead. Release 0.4.0 ignores them in that case.
 
 use bytes::{BufMut, Bytes};
 
 use crate::protocol::causality::{Horizon, Object, Sibling};
 use crate::protocol::merkle::hour_of;
-use crate::protocol::types::Digest;
+use crate::protocol::types::{Digest, Wall};
 
 /// GC flag: all siblings are tombstones or values that will expire.
 const GC_CANDIDATE: u32 = 1 << 31;
@@ -18,6 +19,15 @@ const NEVER_EXPIRES: u32 = 1 << 29;
 /// GC flag: the version vector has more than [`UNUSED`] unused entries.
 const NEEDS_PRUNING: u32 = 1 << 28;
 const COUNT_MASK: u32 = NEEDS_PRUNING - 1;
+/// The count's top bit. The others then hold the tick in which the only value expires.
+const HAS_EXPIRY: u32 = 1 << 27;
+/// The length of a tick, and the start of the first, which is 2024-01-01. The ticks last for 17 years.
+const TICK_MS: u64 = 4000;
+const FIRST_TICK: Wall = Wall(1_704_067_200_000);
+
+fn tick_of(time: Wall) -> Option<u32> {
+    u32::try_from(time.0.checked_sub(FIRST_TICK.0)? / TICK_MS).ok().filter(|tick| *tick < HAS_EXPIRY)
+}
 
 /// Number of unused version-vector entries tolerated before pruning. The other replicas of a healthy cluster account
 /// for this many, and their next writes would add them back.
@@ -37,14 +47,19 @@ pub(super) enum ListVisibility {
 /// Packs an object's sibling count with its listing and GC flags.
 fn pack_count_and_flags(object: &Object) -> u32 {
     let payloads = || object.siblings().iter().flat_map(|sibling| &sibling.payloads);
-    let count = u32::try_from(payloads().count()).unwrap_or(COUNT_MASK).min(COUNT_MASK);
+    let count = u32::try_from(payloads().count()).unwrap_or(u32::MAX).min(HAS_EXPIRY - 1);
+    let expiry =
+        payloads().next().filter(|only| count == 1 && !only.is_tombstone()).and_then(|only| tick_of(only.expires_at?));
     let shown = match () {
         () if payloads().all(crate::protocol::causality::Payload::is_tombstone) => ALL_TOMBSTONES,
         () if payloads().all(|payload| payload.expires_at.is_none()) => NEVER_EXPIRES,
         () => 0,
     };
     let deletion = if needs_tombstone_gc(object) { GC_CANDIDATE } else { 0 };
-    count | shown | deletion | if needs_pruning(object) { NEEDS_PRUNING } else { 0 }
+    expiry.map_or(count, |tick| HAS_EXPIRY | tick)
+        | shown
+        | deletion
+        | if needs_pruning(object) { NEEDS_PRUNING } else { 0 }
 }
 
 /// Decodes the digest and listing visibility from an index entry.
@@ -59,6 +74,15 @@ pub(super) fn index_visibility(entry: &[u8]) -> Option<(Digest, ListVisibility)>
     Some((digest, shown))
 }
 
+/// Returns whether an object's only value has expired by `now`, if its index entry tells.
+pub(super) fn has_expired(entry: &[u8], now: Wall) -> Option<bool> {
+    let [2, rest @ ..] = entry else { return None };
+    let word = u32::from_be_bytes(*rest.get(16..)?.first_chunk()?);
+    let start = FIRST_TICK.0 + u64::from(word & (HAS_EXPIRY - 1)) * TICK_MS;
+    let is_known = word & HAS_EXPIRY != 0 && !(start..start + TICK_MS).contains(&now.0);
+    is_known.then_some(now.0 > start)
+}
+
 /// Encodes an index entry: version (u8) | digest (16) | [`pack_count_and_flags`] (u32) | maximum expiry time (u64), big
 /// endian.
 pub(super) fn index_entry(digest: &Digest, object: &Object) -> Bytes {
@@ -68,6 +92,16 @@ pub(super) fn index_entry(digest: &Digest, object: &Object) -> Bytes {
     entry.put_u32(pack_count_and_flags(object));
     entry.put_u64(object.horizon().0);
     entry.into()
+}
+
+/// Returns whether `entry` is that of the object. Release 0.4.0 wrote a count of one in the place of an expiry time.
+pub(super) fn is_entry_of(entry: &[u8], digest: &Digest, object: &Object) -> bool {
+    let mut expected = index_entry(digest, object).to_vec();
+    let word = pack_count_and_flags(object);
+    if *entry != expected && word & HAS_EXPIRY != 0 {
+        expected[17..21].copy_from_slice(&(word & !COUNT_MASK | 1).to_be_bytes());
+    }
+    *entry == expected
 }
 
 /// Returns whether the object will need tombstone GC. Values in an object that expires as a whole do not.
@@ -157,6 +191,22 @@ mod tests {
         assert_eq!(shown(&[(Some("a"), None), (None, None)]).1, ListVisibility::Lasts(2));
         assert_eq!(shown(&[(None, None)]).1, ListVisibility::Dead);
         assert_eq!(shown(&[(Some("a"), None), (Some("b"), Some(9))]).1, ListVisibility::Read);
+    }
+
+    #[test]
+    fn index_entry_tells_the_expiry_of_a_lone_value_outside_its_tick() {
+        let (digest, start) = (Digest([7; 16]), FIRST_TICK.0 + 1000 * TICK_MS);
+        let lone = object(&[(Some("a"), Some(start + 1))]);
+        let entry = index_entry(&digest, &lone);
+        let times = [start - 1, start, start + TICK_MS - 1, start + TICK_MS];
+        assert_eq!(times.map(|now| has_expired(&entry, Wall(now))), [Some(false), None, None, Some(true)]);
+        assert_eq!(index_visibility(&entry), Some((digest, ListVisibility::Read)));
+        let mut older = entry.to_vec();
+        older[17..21].copy_from_slice(&(pack_count_and_flags(&lone) & !COUNT_MASK | 1).to_be_bytes());
+        assert!(is_entry_of(&older, &digest, &lone) && has_expired(&older, Wall(u64::MAX)).is_none());
+        for values in [&[(Some("a"), Some(start)), (Some("b"), None)][..], &[(Some("a"), Some(u64::MAX / 4))]] {
+            assert_eq!(has_expired(&index_entry(&digest, &object(values)), Wall(u64::MAX)), None);
+        }
     }
 
     #[test]

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 pub(super) use self::next_keys::NextKeys;
 use self::range::RangeQuery;
 use super::class::bucket_prefix;
-use super::index::{ListVisibility, index_visibility};
+use super::index::{ListVisibility, has_expired, index_visibility};
 use super::place::Place;
 use super::shard::{Op, Shard};
 use super::{Replica, ReplicaError};
@@ -350,6 +350,13 @@ impl Shard {
             Some((digest, ListVisibility::Lasts(siblings))) if !wanted.records => {
                 return Ok(Some(LocalListEntry { digest, siblings, expired: 0, record: None }));
             }
+            Some((digest, ListVisibility::Read)) => match has_expired(entry, wanted.now) {
+                Some(true) if !wanted.dead => return Ok(None),
+                Some(false) if !wanted.records => {
+                    return Ok(Some(LocalListEntry { digest, siblings: 1, expired: 0, record: None }));
+                }
+                _ => {}
+            },
             _ => {}
         }
         budget.entries = budget.entries.saturating_sub(READ_COSTS);
