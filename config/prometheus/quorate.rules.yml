@@ -165,7 +165,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} answers more than 1 % of the Redis commands with TRYAGAIN."
+          summary: "{{ $labels.instance }} fails more than 1 % of the Redis commands without effect."
       # The total includes reads, so the threshold is lower than that of QuorateUnknownWrites.
       - alert: QuorateRedisUnknownWrites
         expr: rate(quorate_redis_unknown_outcomes_total[5m]) > 0.001 * rate(quorate_redis_commands_total[5m])
@@ -173,7 +173,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} answers more than 0.1 % of the Redis commands with UNKNOWN."
+          summary: "{{ $labels.instance }} fails more than 0.1 % of the Redis commands with an unknown outcome."
       - alert: QuorateRedisProtocolErrors
         expr: rate(quorate_redis_protocol_errors_total[5m]) > 0
         for: 15m

@@ -38,11 +38,14 @@ pub(crate) trait AtomicKv: Send + Sync {
     fn has_transactions(&self, bucket: &Bucket) -> bool;
 
     /// Runs `body` as a transaction on a bucket that has atomic operations.
+    ///
+    /// `timeout` grows with the number of keys, and the commit gets it anew. A step is tried again after `step_timeout`.
     fn run_transaction<'a>(
         &'a self,
         bucket: &'a Bucket,
         body: &'a dyn Body,
         timeout: Duration,
+        step_timeout: Duration,
     ) -> BoxFuture<'a, Result<Output, Error>>;
 
     /// Calls `evaluate` until it lacks no page. Returns `false` if one cannot be had, in which case a transaction must do it.

@@ -26,6 +26,8 @@ pub(crate) mod availability;
 pub mod batch;
 pub mod cache;
 mod changes;
+#[cfg(feature = "redis")]
+pub(crate) mod clients;
 mod compat;
 mod convert;
 pub(crate) mod defaults;

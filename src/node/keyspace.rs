@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Node;
-use crate::dynamo::coordinator::ListPlan;
+use crate::dynamo::coordinator::{ListMode, ListPlan};
 use crate::features::cache::Source;
 use crate::kv::keyspace::{KeyCount, KeyRange, Keys, Keyspace, KeyspaceKind};
 use crate::kv::{Error, ErrorCode, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS};
@@ -95,7 +95,7 @@ async fn count_lasting(node: &Node, bucket: &Bucket, timeout: Duration) -> Resul
             trace: None,
             now: Wall(u64::MAX / 2),
         };
-        let page = node.inner.coordinator.list(&plan).await?;
+        let page = node.inner.coordinator.list_keys(&plan, &ListRange::default(), ListMode::OnlyKeys).await?;
         if !page.gaps.is_empty() {
             return Err(incomplete_error(bucket));
         }
@@ -114,7 +114,7 @@ impl Node {
         let KeyRange { prefix, after, limit } = range.clone();
         let cursor = (!after.is_empty()).then(|| ListCursor::after(bucket, &prefix, &after));
         let options = ListOptions { prefix, limit, cursor, r: Level::Quorum, timeout, ..ListOptions::default() };
-        let page = self.list_with_metrics(bucket.clone(), ListRange::default(), options).await?;
+        let page = self.list_with_metrics(bucket.clone(), ListRange::default(), options, ListMode::OnlyKeys).await?;
         if !page.gaps.is_empty() {
             return Err(incomplete_error(bucket));
         }

@@ -9,14 +9,17 @@ use futures_util::TryFutureExt as _;
 
 use super::readiness::MISSES_LAYOUT;
 use super::slow_log::RequestInfo;
+use super::transactions::TransactionOptions;
 use super::{Node, elements, transactions};
 use crate::datatypes::atomic::{Applied, Operation};
 use crate::datatypes::btree::Pages;
 use crate::dynamo::cluster::JoinState;
+use crate::dynamo::coordinator::ListMode;
 use crate::dynamo::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 use crate::dynamo::peers::trace::{RequestSpan, is_on};
 use crate::features::atomic::AtomicPlan;
 use crate::features::feed::FeedHost;
+use crate::features::transactions::Timing;
 use crate::kv::admin::{BucketAdmin, BucketRules};
 use crate::kv::atomic::{AtomicKv, Backlog, Body, Output};
 use crate::kv::cache::{CacheKv, OnMiss};
@@ -75,8 +78,8 @@ impl Kv for Node {
         options: ListOptions,
     ) -> BoxFuture<'_, Result<RangePage, Error>> {
         match self.start_span(options.trace, "list", &bucket) {
-            None => Box::pin(self.list_with_metrics(bucket, range, options)),
-            Some(traced) => Box::pin(traced.run(self.list_with_metrics(bucket, range, options))),
+            None => Box::pin(self.list_with_metrics(bucket, range, options, ListMode::Usual)),
+            Some(traced) => Box::pin(traced.run(self.list_with_metrics(bucket, range, options, ListMode::Usual))),
         }
     }
 
@@ -153,8 +156,10 @@ impl AtomicKv for Node {
         bucket: &'a Bucket,
         body: &'a dyn Body,
         timeout: Duration,
+        step_timeout: Duration,
     ) -> BoxFuture<'a, Result<Output, Error>> {
-        Box::pin(timed_transaction(self, bucket, body, (timeout, 0, None)))
+        let options = TransactionOptions { timeout, timing: Timing::Persistent(step_timeout), durable: 0, trace: None };
+        Box::pin(timed_transaction(self, bucket, body, options))
     }
 
     fn with_pages<'a>(
@@ -180,13 +185,16 @@ pub(super) async fn timed_transaction(
     node: &Node,
     bucket: &Bucket,
     body: &dyn Body,
-    options @ (_, _, trace): (Duration, u32, Option<Trace>),
+    options: TransactionOptions,
 ) -> Result<Output, Error> {
     node.wait_while_paused().await;
     let metrics = if body.is_read_only() { &node.inner.metrics.reads } else { &node.inner.metrics.writes };
     let id = ObjectId::new(bucket.clone(), Key::new("*").expect("the key is valid"));
-    let timer =
-        OperationTimer::begin(node, metrics, RequestInfo { verb: "transaction", id: &id, level: Level::Quorum, trace });
+    let timer = OperationTimer::begin(
+        node,
+        metrics,
+        RequestInfo { verb: "transaction", id: &id, level: Level::Quorum, trace: options.trace },
+    );
     let result = transactions::run(node, bucket, body, options).await;
     timer.end(result.as_ref().map_or_else(error_outcome, |_| OutcomeLabel::Ok), None, result.as_ref().err());
     result

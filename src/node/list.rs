@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use super::{Node, elements};
 use crate::datatypes::atomic::Register;
 use crate::datatypes::redis::paged;
-use crate::dynamo::coordinator::{FoundKey, GroupPage, GroupRead, ListPlan, PlannedGap, time_left};
+use crate::dynamo::coordinator::{FoundKey, GroupPage, GroupRead, ListMode, ListPlan, PlannedGap, time_left};
 use crate::kv::admin::BucketAdmin as _;
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
@@ -27,11 +27,12 @@ impl Node {
         bucket: Bucket,
         range: ListRange,
         options: ListOptions,
+        mode: ListMode,
     ) -> Result<RangePage, Error> {
         self.wait_while_paused().await;
         let (clock, lists) = (&self.inner.env.clock, &self.inner.metrics.lists);
         let began = clock.now();
-        let page = list_range(self, &bucket, &range, options).await;
+        let page = list_range(self, &bucket, &range, options, mode).await;
         match &page {
             Ok(_) => lists.pages.inc(),
             Err(_) => lists.failures.inc(),
@@ -41,11 +42,17 @@ impl Node {
     }
 
     pub(super) async fn list_page(&self, bucket: &Bucket, options: ListOptions) -> Result<KeyPage, Error> {
-        list_range(self, bucket, &ListRange::default(), options).await.map(KeyPage::from)
+        list_range(self, bucket, &ListRange::default(), options, ListMode::Usual).await.map(KeyPage::from)
     }
 }
 
-async fn list_range(node: &Node, bucket: &Bucket, range: &ListRange, options: ListOptions) -> Result<RangePage, Error> {
+async fn list_range(
+    node: &Node,
+    bucket: &Bucket,
+    range: &ListRange,
+    options: ListOptions,
+    mode: ListMode,
+) -> Result<RangePage, Error> {
     let token_keys = node.ensure_serving()?;
     let after = range.resume_after(bucket, &options)?;
     if let Some(cache) = node.inner.cache.bucket(bucket) {
@@ -82,8 +89,12 @@ async fn list_range(node: &Node, bucket: &Bucket, range: &ListRange, options: Li
         node.inner.metrics.lists.keys.inc_by(keys.len() as u64);
         return Ok(RangePage { layout, ..builder.build(keys, upto).await? });
     }
-    let page = coordinator.list_keys(&plan, range, false).await?;
-    let keys = page.keys.into_iter().map(|(position, found)| (position, Some(found))).collect();
+    let page = coordinator.list_keys(&plan, range, mode).await?;
+    let keys = page
+        .keys
+        .into_iter()
+        .map(|(position, found)| (position, Some(found).filter(|found| found.siblings > 0)))
+        .collect();
     let gaps = page.gaps.into_iter().map(to_gap).collect();
     Ok(RangePage { gaps, layout: page.layout, ..builder.build(keys, page.upto).await? })
 }

@@ -131,7 +131,8 @@ impl BoundListeners {
 
 #[cfg(feature = "redis")]
 pub(super) fn redis_services(node: &Node) -> crate::server::redis::Services {
-    (Arc::new(node.clone()), Arc::clone(&node.inner.watches) as _, Arc::clone(&node.inner.broker) as _)
+    let directory = Arc::new(crate::features::clients::Directory(node.inner.peers.clone()));
+    (Arc::new(node.clone()), Arc::clone(&node.inner.watches) as _, Arc::clone(&node.inner.broker) as _, directory)
 }
 
 /// The running listeners, with the limits that a reload can change.

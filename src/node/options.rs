@@ -39,7 +39,9 @@ impl NodeOptions {
             return Err(ConfigError::new(setting, problem));
         }
         #[cfg(feature = "redis")]
-        self.redis.buckets().map_err(|error| ConfigError::new("node.redis.databases", error.to_string()))?;
+        if let Some((setting, problem)) = self.redis.problem() {
+            return Err(ConfigError::new(setting, problem));
+        }
         if let Some((setting, problem)) = self.changes.problem() {
             return Err(ConfigError::new(setting, problem));
         }

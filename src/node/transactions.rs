@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Node;
 use super::buckets::bucket_error;
 use crate::features::cache::Source;
-use crate::features::transactions::{self, Registers, TransactionHost};
+use crate::features::transactions::{self, Registers, Timing, TransactionHost};
 use crate::kv::atomic::{Body, Output};
 use crate::kv::transaction::{TransactionPlan, not_linearizable_error};
 use crate::kv::{Error, ErrorReason, TransactionAnswer, TransactionRequest};
@@ -16,6 +16,15 @@ use crate::protocol::types::{Bucket, Mono, Trace};
 
 /// The first release that has transactions, as major and minor version.
 const FIRST_RELEASE: (u64, u64) = (0, 4);
+
+#[derive(Clone, Copy)]
+pub(super) struct TransactionOptions {
+    pub(super) timeout: Duration,
+    pub(super) timing: Timing,
+    /// Number of replicas that must flush each step.
+    pub(super) durable: u32,
+    pub(super) trace: Option<Trace>,
+}
 
 /// Checks that the bucket has atomic operations, and that no member would ignore its locks.
 pub(super) fn check_available(node: &Node, bucket: &Bucket) -> Result<(), Error> {
@@ -40,12 +49,12 @@ pub(super) async fn run(
     node: &Node,
     bucket: &Bucket,
     body: &dyn Body,
-    (timeout, durable, trace): (Duration, u32, Option<Trace>),
+    options: TransactionOptions,
 ) -> Result<Output, Error> {
     node.ensure_serving()?;
     check_available(node, bucket)?;
-    let registers = Registers::new(&node.inner.transactor, bucket.clone(), timeout);
-    transactions::run(&registers.with(durable, trace.map(|trace| trace.id)), node, body).await
+    let registers = Registers::new(&node.inner.transactor, bucket.clone(), options.timeout).with_timing(options.timing);
+    transactions::run(&registers.with(options.durable, options.trace.map(|trace| trace.id)), node, body).await
 }
 
 pub(super) async fn transact(node: &Node, request: TransactionRequest) -> Result<TransactionAnswer, Error> {
@@ -59,7 +68,12 @@ pub(super) async fn transact(node: &Node, request: TransactionRequest) -> Result
     if node.inner.env.buggify.breaks(unstable::IGNORE_RECEIPT) {
         plan = plan.without_receipt();
     }
-    let options = (request.timeout, request.durable, request.trace);
+    let options = TransactionOptions {
+        timeout: request.timeout,
+        timing: Timing::Fixed,
+        durable: request.durable,
+        trace: request.trace,
+    };
     plan.answer(super::kv::timed_transaction(node, bucket, &plan, options).await?)
 }
 

@@ -81,6 +81,8 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     ("node.access.tokens_file", Reload, |s, v| set(&mut s.options_mut().access.tokens_file, v.path().map(Some))),
     ("node.access.allowed_origins", Reload, |s, v| set(&mut s.options_mut().access.allowed_origins, v.list())),
     ("node.redis.databases", Restart, |s, v| set(&mut s.options_mut().redis.databases, v.list())),
+    ("node.redis.timeout", Restart, |s, v| set(&mut s.options_mut().redis.timeout, v.duration())),
+    ("node.redis.error_replies", Restart, |s, v| set(&mut s.options_mut().redis.error_replies, v.boolean())),
     ("node.redis.refuse_cross_key", Restart, |s, v| set(&mut s.options_mut().redis.refuse_cross_key, v.boolean())),
     ("node.redis.redeliver_pops", Restart, |s, v| set(&mut s.options_mut().redis.redeliver_pops, v.boolean())),
     ("node.redis.unordered_pipelines", Restart, |s, v| {

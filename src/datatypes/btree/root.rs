@@ -21,8 +21,10 @@ use crate::protocol::types::Key;
 pub(crate) const PAGE_BYTES: usize = 8 << 10;
 /// The backlog from which every writer waits for a flush.
 pub(crate) const LARGE_BACKLOG: usize = 64 << 10;
-/// Number of pages after which a flush stops, because writers wait for it.
+/// Number of pages after which a flush stops, because writers wait for it. It takes more from a large buffer, whose rest it
+/// must write again.
 const FLUSH_PAGES: usize = 64;
+const MAX_FLUSH_PAGES: usize = 384;
 /// Number of removed bytes that count as one buffered byte.
 const GARBAGE_PER_BYTE: usize = 8;
 
@@ -137,9 +139,10 @@ impl Root {
     /// If `pages` is incomplete afterwards, the root and the writes must be discarded.
     pub(crate) fn flush(&mut self, pages: &Pages, Flush { stamp, page_bytes }: Flush) -> Vec<(usize, Option<Bytes>)> {
         pages.begin_flush();
+        let max_pages = (self.buffered_bytes() / PAGE_BYTES).clamp(FLUSH_PAGES, MAX_FLUSH_PAGES);
         let (mut editor, count) = (Editor::new(pages, self.tree, self.next_page, stamp, page_bytes), self.parts.len());
         for (done, part) in (1..).zip(&mut self.parts) {
-            let limit = (FLUSH_PAGES * done / count).max(editor.cost() + 1);
+            let limit = (max_pages * done / count).max(editor.cost() + 1);
             // A random splice is probably where the buffer is dense, so each page takes more changes.
             part.flush(&mut editor, stamp as usize % (part.splices.len() + 1), limit);
             part.flush(&mut editor, part.splices.len(), limit);

@@ -14,6 +14,7 @@
 // Without the listener, a node only runs the programs that its peers forward.
 #![cfg_attr(not(feature = "redis"), allow(dead_code, unused_imports))]
 
+mod budget;
 mod collection;
 mod commands;
 mod error;
@@ -40,9 +41,12 @@ pub(crate) use commands::{
 };
 pub(crate) use error::CommandError;
 pub(crate) use glob::{glob_matches, search_cost};
+pub(crate) use limits::MAX_KEYS;
 pub(crate) use number::parse_integer;
 pub(crate) use outside::{Listings, Requests};
-pub(crate) use program::{Context, Program, exceeded_limit, is_cancelled, needed_room, needs_other_keys};
+pub(crate) use program::{
+    Context, Program, exceeded_limit, is_cancelled, may_be_cancelled, needed_room, needs_other_keys,
+};
 pub(crate) use reply::{Protocol, Reply, split_replies};
 #[cfg(feature = "redis")]
 pub(crate) use script::{check_script, sha1_hex};

@@ -65,12 +65,14 @@ pub(crate) fn exceeded_limit(output: &[u8]) -> Option<CommandError> {
 /// Returns whether every reply is the same error, which says that nothing was changed. A script can return such a text, so
 /// [`Program::run_across`] makes it true.
 pub(crate) fn is_cancelled(output: &[u8]) -> bool {
-    const CANCELLED: &[u8] = b", so nothing was changed";
     let first = output.strip_prefix(b"-ERR ").and_then(|_| output.split_inclusive(|byte| *byte == b'\n').next());
-    first.is_some_and(|first| {
-        first.windows(CANCELLED.len()).any(|text| text == CANCELLED)
-            && output.chunks(first.len()).all(|reply| reply == first)
-    })
+    first.is_some_and(|first| may_be_cancelled(first) && output.chunks(first.len()).all(|reply| reply == first))
+}
+
+/// Returns whether some part of an output can count as [cancelled](is_cancelled).
+pub(crate) fn may_be_cancelled(output: &[u8]) -> bool {
+    const CANCELLED: &[u8] = b", so nothing was changed";
+    output.windows(CANCELLED.len()).any(|text| text == CANCELLED)
 }
 
 impl Program {
@@ -110,20 +112,19 @@ impl Program {
         self.run(current, version, Context::unlimited(now, pages)).map(|(_, output)| output)
     }
 
-    /// Returns the keys that the scripts declare.
-    pub(crate) fn script_keys(&self) -> impl Iterator<Item = &Bytes> {
-        let keys = |args| lookup(args).ok().filter(|command| command.scope == Scope::Script)?.keys(args).ok();
-        self.commands.iter().map(Vec::as_slice).filter_map(keys).flatten()
+    pub(crate) fn has_script(&self) -> bool {
+        self.commands.iter().filter_map(|args| find(args.first()?)).any(|command| command.scope == Scope::Script)
+    }
+
+    /// Returns the keys that the commands declare.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.commands.iter().filter_map(|args| lookup(args).ok()?.keys(args).ok()).flatten()
     }
 
     /// Returns whether the program only stores a string, whatever the key holds.
     pub(crate) fn only_overwrites(&self) -> bool {
         let ([args], None) = (&self.commands[..], self.watched) else { return false };
         lookup(args).is_ok_and(|command| matches!(command.name, "set" | "setex" | "psetex") && command.is_plain(args))
-    }
-
-    fn first_key(&self) -> Option<&Bytes> {
-        self.commands.iter().find_map(|args| lookup(args).ok()?.keys(args).ok()?.next())
     }
 
     /// Computes the change and the output. `current` is the unexpired value of the first key that a command declares.
@@ -136,7 +137,7 @@ impl Program {
         if self.watched.is_some_and(|watched| watched != version) {
             return Err(Rejection::ConditionFailed);
         }
-        let (pages, mut slot) = (context.pages, Slot::new(Keys::One(self.first_key(), current), context));
+        let (pages, mut slot) = (context.pages, Slot::new(Keys::One(self.keys().next(), current), context));
         match self.execute(&mut slot) {
             Ok(output) => match slot.into_change() {
                 _ if pages.is_incomplete() => Ok((Change::Keep, OTHER_KEYS.into())),
@@ -154,7 +155,7 @@ impl Program {
         context: Context<'_>,
     ) -> Option<(Change, Vec<Bytes>)> {
         let pages = context.pages;
-        let mut slot = Slot::new(Keys::One(Some(programs.first()?.first_key()?), current), context);
+        let mut slot = Slot::new(Keys::One(Some(programs.first()?.keys().next()?), current), context);
         let outputs: Vec<_> = programs.iter().map(|program| program.execute(&mut slot)).collect();
         if slot.lacks_pages() {
             return Some((Change::Keep, vec![OTHER_KEYS.into(); programs.len()]));
@@ -164,11 +165,14 @@ impl Program {
     }
 
     /// Computes the changes and the output on any keys, and ignores `watched`. `read` is called once for each key.
+    ///
+    /// `tree_seed` is a random number, if the collections may get pages.
     pub(crate) fn run_across(
         &self,
         read: Source<'_>,
         (listings, requests): (&Listings, &mut Requests),
         context: Context<'_>,
+        tree_seed: Option<u128>,
     ) -> Result<(Vec<(Bytes, Change)>, Bytes), Rejection> {
         let mut slot = Slot::new(Keys::Any(read, listings), context);
         let output = self.execute(&mut slot);
@@ -176,7 +180,7 @@ impl Program {
         *requests = Requests { messages: Vec::new(), patterns };
         match output {
             Ok(output) if requests.patterns.is_empty() && !is_cancelled(&output) => {
-                let changes = slot.into_changes()?;
+                let changes = slot.into_changes(tree_seed)?;
                 requests.messages = messages;
                 Ok((changes, output))
             }
@@ -193,8 +197,9 @@ impl Program {
 
     fn execute_commands(&self, slot: &mut Slot<'_>) -> Result<Bytes, Bytes> {
         let mut output = Vec::new();
+        let mut scripts = Scripts::new(self.commands.len() > 1);
         for args in &self.commands {
-            match self.reply_to(args, slot, output.len()) {
+            match Self::reply_to(args, slot, &mut scripts, output.len()) {
                 Ok(reply) => reply.encode(self.protocol, &mut output),
                 Err(CommandError::OtherKey) => return Err(OTHER_KEYS.into()),
                 Err(error) if error.aborts_program() => return Err(self.fail_all(error)),
@@ -207,10 +212,10 @@ impl Program {
         Ok(output.into())
     }
 
-    fn reply_to(&self, args: &[Bytes], slot: &mut Slot<'_>, output_len: usize) -> Outcome {
+    fn reply_to(args: &[Bytes], slot: &mut Slot<'_>, scripts: &mut Scripts, output_len: usize) -> Outcome {
         let command = lookup(args)?;
         let reply = match command.scope {
-            Scope::Script => run_script(slot, command, args)?,
+            Scope::Script => scripts.run(slot, command, args)?,
             Scope::Connection if command.publishes() => slot.publish(args).map(|()| Reply::Integer(0))?,
             _ => command.execute(slot, args)?,
         };
@@ -226,9 +231,19 @@ impl Program {
 }
 
 #[cfg(feature = "redis")]
-use super::script::run as run_script;
+use super::script::Scripts;
 
 #[cfg(not(feature = "redis"))]
-fn run_script(_: &mut Slot<'_>, command: &Command, _: &[Bytes]) -> Outcome {
-    Err(CommandError::Unsupported { name: command.name, reason: "the key's node was built without the redis feature" })
+struct Scripts;
+
+#[cfg(not(feature = "redis"))]
+impl Scripts {
+    const fn new(_: bool) -> Self {
+        Self
+    }
+
+    fn run(&mut self, _: &mut Slot<'_>, command: &Command, _: &[Bytes]) -> Outcome {
+        let reason = "the key's node was built without the redis feature";
+        Err(CommandError::Unsupported { name: command.name, reason })
+    }
 }

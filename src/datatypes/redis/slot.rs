@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::budget::Budget;
 use super::collection::paged::{Opened, set_json, tree_of};
 use super::collection::{Collection, Variant};
 use super::error::{CommandError, Outcome};
 use super::glob::glob_matches;
-use super::limits::{BYTES_PER_STEP, MAX_OUTPUT_BYTES, MAX_STEPS, PAGED_OUTPUT_BYTES};
+use super::limits::{ALLOWANCE_PER_KEY, BYTES_PER_STEP, MAX_KEYS, MAX_OUTPUT_BYTES, PAGED_OUTPUT_BYTES};
 use super::outside::{Listings, Requests};
 use super::random::Random;
 use super::value_type::ValueType;
-use crate::datatypes::btree::{Items, Pages, Sequence};
+use crate::datatypes::btree::{Items, Pages, Sequence, TreeId};
 use crate::protocol::types::Wall;
 use crate::protocol::types::entry::{Change, Entry, Rejection};
 
@@ -29,7 +30,7 @@ const MAX_VALUE_OUTPUT: usize = 64 << 20;
 
 /// Number of a sequence's pieces that take one step to pass.
 const PIECES_PER_STEP: usize = 128;
-/// Number of steps for which a program goes on to find more missing pages. It runs on made-up elements by then.
+/// Least number of steps for which a program goes on to find more missing pages. It runs on made-up elements by then.
 const STEPS_WITHOUT_PAGES: u64 = 200_000;
 /// Size that an element adds to a reply, beyond its own.
 const ELEMENT_FRAMING: usize = 8;
@@ -112,9 +113,7 @@ pub(super) struct Slot<'a> {
     pages: &'a Pages,
     pub(super) now: Wall,
     pub(super) random: Random,
-    pub(super) steps_left: u64,
-    /// The CPU time that the program's scripts have used.
-    pub(super) script_time: Duration,
+    pub(super) budget: Budget,
 }
 
 impl<'a> Slot<'a> {
@@ -135,14 +134,14 @@ impl<'a> Slot<'a> {
             pages,
             now,
             random: Random::new(0),
-            steps_left: 0,
-            script_time: Duration::ZERO,
+            budget: Budget::FULL,
         }
     }
 
     /// Starts a program, which continues on the working copies of any earlier one.
     pub(super) const fn begin(&mut self, seed: u64) {
-        (self.random, self.steps_left, self.script_time) = (Random::new(seed), MAX_STEPS, Duration::ZERO);
+        self.random = Random::new(seed);
+        self.budget = Budget::FULL;
     }
 
     /// Returns whether a page was missing, so that the results mean nothing.
@@ -158,13 +157,16 @@ impl<'a> Slot<'a> {
         }
         let (source, _) = self.source.as_mut().ok_or(CommandError::OtherKey)?;
         let copy = self.others.remove(key).unwrap_or_else(|| {
+            if self.others.len() < MAX_KEYS && !self.pages.is_incomplete() {
+                self.budget.grant(ALLOWANCE_PER_KEY);
+            }
             let entry = source(key);
             self.original_bytes += entry.as_ref().map_or(0, readable_bytes);
             KeyCopy { original: entry.clone().map(Cow::Owned), entry, ..KeyCopy::default() }
         });
         let (key, copy) = (self.selected.replace(Cow::Owned(key.clone())), std::mem::replace(&mut self.copy, copy));
         self.others.extend(key.map(|key| (key.into_owned(), copy)));
-        self.spend(STEPS_PER_KEY)?;
+        self.budget.spend_allowance(STEPS_PER_KEY)?;
         Ok(self)
     }
 
@@ -330,7 +332,7 @@ impl<'a> Slot<'a> {
         let pieces = self.copy.collection.as_ref().map(|opened| opened.collection.elements().piece_count());
         self.create_or_remove_collection();
         if pieces.is_some() && self.lacks_pages() {
-            self.steps_left = self.steps_left.min(STEPS_WITHOUT_PAGES);
+            self.budget.restrict(STEPS_WITHOUT_PAGES);
         }
         let string =
             self.copy.entry.as_ref().filter(|_| is_linear).map_or(0, |entry| entry.value.len() / BYTES_PER_STEP);
@@ -339,8 +341,7 @@ impl<'a> Slot<'a> {
 
     /// Counts work towards the program's limit.
     pub(super) fn spend(&mut self, steps: usize) -> Outcome<()> {
-        self.steps_left = self.steps_left.checked_sub(steps as u64).ok_or(CommandError::TooManySteps)?;
-        Ok(())
+        self.budget.spend(steps)
     }
 
     /// Returns the limit on the program's output. It allows any value to be read whole.
@@ -358,33 +359,46 @@ impl<'a> Slot<'a> {
 
     /// Returns the program's effect on its only key.
     pub(super) fn into_change(self) -> Result<Change, Rejection> {
-        self.copy.into_change(self.now, self.max_value)
+        self.copy.into_change(self.now, self.max_value, || None)
     }
 
-    /// Returns the keys that the program has changed.
-    pub(super) fn into_changes(self) -> Result<Vec<(Bytes, Change)>, Rejection> {
+    /// Returns the keys that the program has changed. With a `tree_seed`, a collection can outgrow `max_value` at once.
+    pub(super) fn into_changes(self, tree_seed: Option<u128>) -> Result<Vec<(Bytes, Change)>, Rejection> {
         let copies = self.others.into_iter().chain(self.selected.map(|key| (key.into_owned(), self.copy)));
-        let changes = copies.map(|(key, copy)| Ok((key, copy.into_change(self.now, self.max_value)?)));
+        let changes = copies.map(|(key, copy)| {
+            let change = copy.into_change(self.now, self.max_value, || tree_seed.map(|seed| new_tree(seed, &key)))?;
+            Ok((key, change))
+        });
         changes.filter(|change| !matches!(change, Ok((_, Change::Keep)))).collect()
     }
 }
 
 impl KeyCopy<'_> {
-    fn into_change(self, now: Wall, max_value: u64) -> Result<Change, Rejection> {
+    fn into_change(
+        self,
+        now: Wall,
+        max_value: u64,
+        new_tree: impl FnOnce() -> Option<TreeId>,
+    ) -> Result<Change, Rejection> {
         let original = self.original.as_deref();
         let Some(mut entry) = self.entry else {
             return Ok(if original.is_some() { Change::Delete } else { Change::Keep });
         };
+        let mut max_len = max_value;
         if let Some(collection) = self.collection.filter(|_| self.is_edited) {
             collection.store(&mut entry, max_value)?;
+            if entry.value.len() as u64 > max_value && tree_of(&entry).is_none() {
+                max_len = collection.max_json(max_value);
+                if let Some(tree) = new_tree() {
+                    collection.store_in_new_tree(&mut entry, tree, max_value);
+                }
+            }
         }
         if !self.is_overwritten && original == Some(&entry) {
             return Ok(Change::Keep);
         }
         let len = entry.value.len();
-        if len as u64 > max_value
-            && tree_of(&entry).is_none()
-            && original.is_none_or(|original| has_grown(original, len))
+        if len as u64 > max_len && tree_of(&entry).is_none() && original.is_none_or(|original| has_grown(original, len))
         {
             return Err(Rejection::ValueTooLarge);
         }
@@ -394,6 +408,12 @@ impl KeyCopy<'_> {
         }
         Ok(Change::Put(Entry { written_at: now, ..entry }))
     }
+}
+
+fn new_tree(seed: u128, key: &[u8]) -> TreeId {
+    let mut id = [0; 16];
+    blake3::Hasher::new().update(&seed.to_be_bytes()).update(key).finalize_xof().fill(&mut id);
+    TreeId(u128::from_be_bytes(id))
 }
 
 fn readable_bytes(entry: &Entry) -> usize {

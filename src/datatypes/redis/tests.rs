@@ -295,6 +295,30 @@ mod scripts {
         }
     }
 
+    #[test]
+    fn script_cannot_affect_a_later_one_of_its_program() {
+        let check = "return {string.rep('a', 2), ('a'):rep(2), cjson.encode(1), type(rawget(_G, 'x')), type(math.x), \
+                     tostring(pcall(function() y = 1 end)), redis.call('GET', 'k') or 'none'}";
+        let alone = eval(check);
+        for change in [
+            "string.rep = nil",
+            "getmetatable('').__index = {}",
+            "cjson.encode = tostring",
+            "rawset(_G, 'x', 1)",
+            "rawset(_G, 'cjson', {})",
+            "setmetatable(math, {__index = function() return 1 end})",
+            "setmetatable(_G, {__metatable = getmetatable(_G)})",
+            "getmetatable(_G).__newindex = nil",
+            "redis.call = nil",
+            "local meta = {__eq = function() return true end} setmetatable(string, meta) string = setmetatable({}, meta)",
+            "KEYS[1] = 'other'",
+        ] {
+            let commands = [change, check].into_iter().flat_map(|source| script(source).commands).collect();
+            let replies = Key::new().apply(Program { commands, ..script(check) }).unwrap();
+            assert_eq!(replies, format!("$-1 {alone}"), "{change}");
+        }
+    }
+
     /// Lua's hash of these strings skips their digits, so interning each compares it with all the others.
     #[test]
     fn script_whose_time_is_not_counted_in_steps_is_stopped() {
@@ -399,6 +423,41 @@ fn oversized_reply_is_refused_before_its_pages_are_read() {
     let ((_, output), pages_read) = run(&disk, entry.as_ref(), "LRANGE k 0 -1");
     assert!(output.starts_with(b"-ERR the reply would exceed") && pages_read == 0);
     assert_eq!(run(&disk, entry.as_ref(), "LRANGE k 3 4").1, 3);
+}
+
+#[test]
+fn consumer_finds_its_pending_entries_without_reading_those_of_another() {
+    use crate::datatypes::btree::{PAGE_BYTES, TreeId, tests::Disk};
+
+    let mut key = Key::new();
+    let read = |consumer, count| format!("; XREADGROUP GROUP g {consumer} COUNT {count} STREAMS k >");
+    let reads = [read("quiet", 1), read("busy", 4000), read("quiet", 2)].concat();
+    key.run(&format!("XGROUP CREATE k g 0 MKSTREAM{}{reads}", "; XADD k * f v".repeat(4003)));
+    let (mut disk, mut entry) = (Disk::default(), key.entry.unwrap());
+    while super::paged::backlog_of(&entry) > 0 {
+        let flush = disk.next_flush(PAGE_BYTES / 8);
+        let (flushed, _) = disk.read(|pages| super::paged::flush(&entry, pages, TreeId(1), flush).unwrap());
+        disk.write(flushed.pages);
+        entry = flushed.entry;
+    }
+    let run = |command: &str| {
+        let run =
+            |pages: &Pages| program(command).run(Some(&entry), Version::default(), Context::unlimited(NOW, pages));
+        let (result, pages_read) = disk.read(run);
+        (String::from_utf8_lossy(&result.unwrap().1).replace("\r\n", " "), pages_read)
+    };
+    let all_pages = run("XPENDING k g - + 5000").1;
+    for (command, start) in [
+        ("XREADGROUP GROUP g quiet STREAMS k 0", "*1 *2 $1 k *3 "),
+        ("XPENDING k g - + 10 quiet", "*3 "),
+        ("XGROUP DELCONSUMER k g quiet", ":3 "),
+    ] {
+        let (reply, pages_read) = run(command);
+        assert!(
+            reply.starts_with(start) && pages_read < all_pages / 5,
+            "{command}: {pages_read} of {all_pages}: {reply}"
+        );
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! commits by storing a [`CommitRecord`] in its slot. `features::transactions` performs the I/O, and
 //! `docs/internals/transactions.md` describes the protocol.
 
+mod discovery;
 #[cfg(feature = "redis")]
 mod program;
 mod record;
@@ -12,7 +13,8 @@ mod view;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use discovery::{Fetch, KeyState};
 #[cfg(feature = "redis")]
 pub(crate) use program::{Backlogs, BoundProgram, Findings};
 pub(crate) use record::{CommitRecord, Writes};
-pub(crate) use view::{Isolation, KeyState, MAX_KEYS, MAX_WRITTEN_BYTES, Need, TooLarge, View};
+pub(crate) use view::{Isolation, MAX_RESULT_BYTES, Need, TooLarge, View};

@@ -11,9 +11,6 @@ use crate::datatypes::redis::{Context, Listings, Program, Reply, Requests, paged
 use crate::protocol::types::entry::{Change, Rejection};
 use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
 
-/// Maximum number of declared keys that are loaded before a script asks for them.
-const MAX_PREFETCHED: usize = 64;
-
 /// A program with its bucket's limits.
 pub(crate) struct BoundProgram<'a> {
     pub(crate) program: Program,
@@ -21,6 +18,8 @@ pub(crate) struct BoundProgram<'a> {
     pub(crate) max_value: u64,
     pub(crate) default_ttl: Option<Duration>,
     pub(crate) listings: &'a Listings,
+    /// A random number from which new trees get their IDs, if the bucket can have pages.
+    pub(crate) tree_seed: Option<u128>,
 }
 
 /// The keys that hold collections, with their backlogs.
@@ -47,26 +46,28 @@ impl BoundProgram<'_> {
         let (now, pages) = (view.now(), &view.pages().clone());
         let id_of = |key: &Bytes| Key::new(key.clone()).map(|key| ObjectId::new(self.bucket.clone(), key));
         // A script that finds nothing often ends early, so it would reach its keys only over several runs.
-        if !view.has_loaded() {
-            self.program.script_keys().take(MAX_PREFETCHED).flat_map(id_of).for_each(|id| view.mark_used(&id));
+        if self.program.has_script() && view.prefetch(self.program.keys().flat_map(id_of)) {
+            return Ok(Bytes::new());
         }
         // A script can name a key that cannot exist.
         let mut read = |key: &Bytes| {
             let id = id_of(key).ok()?;
+            let entry = view.discover(&id);
             on_read(view, &id);
-            let entry = view.get(&id).cloned()?;
+            let entry = entry?;
             expiries.insert(key.clone(), entry.expires_at);
             backlogs.extend(Some((id, paged::backlog_of(&entry))).filter(|(_, backlog)| *backlog > 0));
             Some(entry)
         };
         let context = Context { now, max_value: self.max_value, default_ttl: self.default_ttl, pages };
-        let (changes, output) = self.program.run_across(&mut read, (self.listings, requests), context)?;
+        let (changes, output) =
+            self.program.run_across(&mut read, (self.listings, requests), context, self.tree_seed)?;
         backlogs.clear();
         for (key, change) in changes {
             match (id_of(&key), change) {
                 (_, Change::Keep) => {}
                 (Ok(id), Change::Put(entry)) => {
-                    // `RENAME` moves a root, and the sweeper looks for it at the key that the head names.
+                    // A root can be new or renamed, and the sweeper looks for it at the key that the head names.
                     let has_moved = paged::tree_of(&entry) != view.get(&id).and_then(paged::tree_of);
                     if let Some(root) = has_moved.then(|| paged::root_of(&entry)).flatten() {
                         view.overwrite(

@@ -1,4 +1,5 @@
 use super::*;
+use crate::datatypes::redis::MAX_KEYS;
 use crate::protocol::types::entry::Entry;
 use crate::protocol::types::version::Version;
 use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
@@ -67,7 +68,7 @@ fn body_learns_the_version_of_its_write_before_the_commit() {
 #[test]
 fn limits_are_checked_before_any_lock() {
     for (keys, len, result) in
-        [(MAX_KEYS, 1, Ok(())), (MAX_KEYS + 1, 1, Err(TooLarge::Keys)), (4, 1 << 20, Err(TooLarge::Writes))]
+        [(MAX_KEYS, 1, Ok(())), (MAX_KEYS + 1, 1, Err(TooLarge::Keys)), (15, 1 << 20, Err(TooLarge::Writes))]
     {
         let mut view = View::new(Wall(0), Isolation::Validate);
         view.begin_run();
@@ -83,4 +84,59 @@ fn commit_record_keeps_its_encoding() {
     assert_eq!(record.encode(), &b"\x0a\x02\x10\x03\x12\x03\x0a\x01k\x12\x0a\x0a\x01r\x10\x01\x1a\x03\x0a\x01\x00"[..]);
     assert_eq!(CommitRecord::decode(&bucket, record.encode()), Some(record));
     assert_eq!(CommitRecord::decode(&bucket, "".into()), Some(CommitRecord::default()));
+}
+
+/// Runs a script on keys `k1` to `k1000`, each of which holds the next number. Returns its output and its number of runs.
+#[cfg(feature = "redis")]
+fn count_runs(script: &str, declares: bool, can_fetch: bool) -> (bytes::Bytes, usize) {
+    use crate::datatypes::redis::{Program, Protocol};
+
+    let read = |id: &ObjectId| {
+        let number =
+            std::str::from_utf8(&id.key.as_bytes()[1..]).unwrap().parse::<u32>().ok().filter(|number| *number <= 1000);
+        let entry = number.map(|number| Entry { value: (number + 1).to_string().into(), ..Entry::default() });
+        KeyState { version: Version(entry.is_some().into()), entry, gc_epoch: 0 }
+    };
+    let keys = Vec::from_iter((1..=1000).filter(|_| declares).map(|number| format!("k{number}")));
+    let args = ["EVAL".to_owned(), script.to_owned(), keys.len().to_string()].into_iter().chain(keys);
+    let bound = BoundProgram {
+        program: Program::single(args.map(Into::into).collect(), Protocol::Resp2, 0),
+        bucket: &id("k").bucket,
+        max_value: 100,
+        default_ttl: None,
+        listings: &Default::default(),
+        tree_seed: None,
+    };
+    let mut view = View::new(Wall(0), Isolation::Validate);
+    let mut outputs = Vec::new();
+    loop {
+        match view.next().unwrap() {
+            Need::Run => {
+                view.begin_run();
+                if can_fetch && view.wants_fetch() {
+                    view.set_fetch(Some(Box::new(move |id| Some(read(id)))));
+                }
+                outputs.push(bound.run(&mut view, &mut Findings::default(), |_, _| ()).unwrap());
+            }
+            Need::Load(keys) => keys.into_iter().for_each(|id| view.loaded(id.clone(), read(&id)).unwrap()),
+            _ => return (outputs.last().unwrap().clone(), outputs.len()),
+        }
+    }
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn script_does_not_run_again_for_each_key() {
+    let sum = "local sum = 0 for key = 1, 1000 do sum = sum + redis.call('GET', 'k' .. key) end return sum";
+    let count = "local key = 1 while redis.call('EXISTS', 'k' .. key) == 1 do key = key + 1 end return key";
+    let chain = "local key, last = 1 while key do last, key = key, redis.call('GET', 'k' .. key) end return last + 0";
+    for (script, declares, can_fetch, expected, max_runs) in [
+        (sum, true, false, ":501500\r\n", 2),
+        (sum, false, false, ":501500\r\n", 16),
+        (count, false, false, ":1001\r\n", 16),
+        (chain, false, true, ":1001\r\n", 16),
+    ] {
+        let (output, runs) = count_runs(script, declares, can_fetch);
+        assert!(output == expected && runs <= max_runs, "{script}: {output:?} after {runs} runs");
+    }
 }

@@ -5,20 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::Writes;
+use super::discovery::{Discovery, Fetch, KeyState};
 use crate::datatypes::btree::{MAX_READ_BYTES, Pages};
-use crate::datatypes::redis::paged;
+use crate::datatypes::redis::{MAX_KEYS, paged};
 use crate::protocol::types::entry::Entry;
 use crate::protocol::types::version::Version;
 use crate::protocol::types::{ObjectId, Wall};
 
-/// Maximum number of a bucket's keys that an attempt uses.
-pub(crate) const MAX_KEYS: usize = 1024;
-/// Maximum size of the keys, values and metadata that an attempt writes.
-pub(crate) const MAX_WRITTEN_BYTES: usize = 4 << 20;
-/// The same for an attempt that writes pages, or only a root. Its commit record must fit into a peer message.
-const MAX_FLUSHED_BYTES: usize = 15 << 20;
-/// Maximum size of the values that an attempt loads.
-const MAX_LOADED_BYTES: usize = 32 << 20;
+/// Maximum size of the keys, values and metadata that an attempt writes. Its commit record must fit into a peer message.
+const MAX_WRITTEN_BYTES: usize = 15 << 20;
+/// Size that a write adds to the commit record, beyond those.
+const BYTES_PER_WRITE: usize = 40;
+/// Maximum size of the values that a transaction of the `Kv` API returns.
+pub(crate) const MAX_RESULT_BYTES: usize = 4 << 20;
+/// Maximum size of the keys, values and metadata that an attempt loads.
+const MAX_LOADED_BYTES: usize = 64 << 20;
+/// Size that a loaded key has in addition.
+const BYTES_PER_LOAD: usize = 128;
 
 /// The limit that an attempt exceeds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -29,7 +32,7 @@ pub(crate) enum TooLarge {
     Writes,
     #[error("the keys of a transaction can hold at most {} MiB", MAX_LOADED_BYTES >> 20)]
     Loads,
-    #[error("a transaction can return at most {} MiB", MAX_WRITTEN_BYTES >> 20)]
+    #[error("a transaction can return at most {} MiB", MAX_RESULT_BYTES >> 20)]
     Results,
     #[error("a request can read at most {} MiB of large collections", MAX_READ_BYTES >> 20)]
     Pages,
@@ -42,16 +45,6 @@ pub(crate) enum Isolation {
     Validate,
     /// It locks them, because their versions can repeat.
     Lock,
-}
-
-/// A key's state, as a step found it.
-#[derive(Clone, Default, Debug)]
-pub(crate) struct KeyState {
-    /// The value. It may be omitted if the view knows this version.
-    pub(crate) entry: Option<Entry>,
-    pub(crate) version: Version,
-    /// GC resets a deleted key's version, but only after it has raised this.
-    pub(crate) gc_epoch: u64,
 }
 
 /// The next step of an attempt.
@@ -68,7 +61,6 @@ pub(crate) enum Need {
     Commit,
 }
 
-#[derive(Debug)]
 pub(crate) struct View {
     now: Wall,
     isolation: Isolation,
@@ -84,6 +76,9 @@ pub(crate) struct View {
     /// The keys that the last run wrote without reading them.
     overwritten: BTreeSet<ObjectId>,
     pages: Pages,
+    discovery: Discovery,
+    /// Whether the last run must be repeated even if the keys that it lacked have no values.
+    is_provisional: bool,
     /// Whether the last run asked for the new version of a key that was not locked.
     lacks_version: bool,
     needs_run: bool,
@@ -105,6 +100,8 @@ impl View {
             writes,
             overwritten: BTreeSet::new(),
             pages: Pages::default(),
+            discovery: Discovery::default(),
+            is_provisional: false,
             lacks_version,
             needs_run,
             needs_validation,
@@ -128,6 +125,48 @@ impl View {
     pub(crate) fn get(&mut self, id: &ObjectId) -> Option<&Entry> {
         self.mark_used(id);
         self.writes.get(id).or_else(|| self.known.get(id).map(|state| &state.entry))?.as_ref()
+    }
+
+    /// Like [`View::get`], for a body that cannot name its keys in advance. If earlier runs have found few keys each, a key
+    /// that is not loaded is fetched at once or gets a guessed value.
+    #[cfg(feature = "redis")]
+    pub(crate) fn discover(&mut self, id: &ObjectId) -> Option<Entry> {
+        let is_missing = !self.known.contains_key(id) && !self.writes.contains_key(id);
+        if is_missing
+            && self.used.len() < MAX_KEYS
+            && self.loaded_bytes <= MAX_LOADED_BYTES
+            && !self.pages.is_incomplete()
+        {
+            if let Some(state) = self.discovery.fetch(id) {
+                self.store(id.clone(), state);
+            } else if self.used.len() < MAX_KEYS / 4 * 3
+                && let Some(guess) = self.discovery.guess(id, &self.known, MAX_LOADED_BYTES - self.loaded_bytes)
+            {
+                self.mark_used(id);
+                self.is_provisional = true;
+                return Some(guess);
+            }
+        }
+        self.get(id).cloned()
+    }
+
+    /// Has those of the keys loaded that are not yet. If there are any, it returns `true`, and the body should end its run.
+    #[cfg(feature = "redis")]
+    pub(crate) fn prefetch(&mut self, ids: impl Iterator<Item = ObjectId>) -> bool {
+        for id in ids.filter(|id| !self.known.contains_key(id)) {
+            self.used.insert(id);
+            self.is_provisional = true;
+        }
+        self.is_provisional
+    }
+
+    /// Returns whether the next run should get a [`Fetch`].
+    pub(crate) const fn wants_fetch(&self) -> bool {
+        self.discovery.wants_fetch()
+    }
+
+    pub(crate) fn set_fetch(&mut self, fetch: Option<Fetch>) {
+        self.discovery.set_fetch(fetch);
     }
 
     /// Returns the version of the value that [`View::get`] returns.
@@ -176,9 +215,9 @@ impl View {
         self.known.get(id).map(|state| state.version)
     }
 
-    #[cfg(feature = "redis")]
-    pub(crate) fn has_loaded(&self) -> bool {
-        !self.known.is_empty()
+    /// Returns the number of keys that the last run used.
+    pub(crate) fn key_count(&self) -> usize {
+        self.used.len()
     }
 
     pub(crate) const fn loaded_bytes(&self) -> usize {
@@ -188,6 +227,8 @@ impl View {
     pub(crate) fn begin_run(&mut self) {
         (self.used, self.writes, self.overwritten) = Default::default();
         self.pages.take_missing();
+        self.discovery.begin_run(self.known.len());
+        self.is_provisional = false;
         (self.lacks_version, self.needs_run, self.needs_validation) = (false, false, true);
     }
 
@@ -196,20 +237,17 @@ impl View {
         if self.needs_run {
             return Ok(Need::Run);
         }
-        if self.pages.is_incomplete() {
+        if self.pages.is_incomplete() || self.is_provisional {
             self.writes.clear();
             self.used.retain(|id| !self.overwritten.contains(id));
         }
         let unknown: Vec<_> = self.used.iter().filter(|id| !self.known.contains_key(id)).collect();
-        if self.known.keys().chain(unknown.iter().copied()).filter(|id| id.bucket.parent().is_none()).count() > MAX_KEYS
-        {
+        if self.used.iter().filter(|id| id.bucket.parent().is_none()).count() > MAX_KEYS {
             return Err(TooLarge::Keys);
         }
-        let is_only_root =
-            self.writes.len() == 1 && self.writes.values().flatten().any(|entry| paged::tree_of(entry).is_some());
-        let max_written =
-            if self.overwritten.len() > 1 || is_only_root { MAX_FLUSHED_BYTES } else { MAX_WRITTEN_BYTES };
-        if self.writes.iter().map(|(id, entry)| size_of_write(id, entry.as_ref())).sum::<usize>() > max_written {
+        self.check_loaded_bytes()?;
+        let written = self.writes.iter().map(|(id, entry)| BYTES_PER_WRITE + size_with_key(id, entry.as_ref()));
+        if written.sum::<usize>() > MAX_WRITTEN_BYTES {
             return Err(TooLarge::Writes);
         }
         let needs_lock = |id: &ObjectId| {
@@ -240,9 +278,19 @@ impl View {
         }
         // The body has seen an unknown key as one that was never written.
         self.needs_run |= known.unwrap_or_default() != state.version && !self.overwritten.contains(&id);
-        let size = |state: &KeyState| state.entry.as_ref().map_or(0, |entry| entry.value.len());
+        self.needs_run |= self.is_provisional;
+        self.store(id, state);
+        self.check_loaded_bytes()
+    }
+
+    fn store(&mut self, id: ObjectId, state: KeyState) {
+        let size = |state: &KeyState| BYTES_PER_LOAD + size_with_key(&id, state.entry.as_ref());
         self.loaded_bytes += size(&state);
-        self.loaded_bytes -= self.known.insert(id, state).as_ref().map_or(0, size);
+        self.loaded_bytes -= self.known.get(&id).map_or(0, size);
+        self.known.insert(id, state);
+    }
+
+    const fn check_loaded_bytes(&self) -> Result<(), TooLarge> {
         if self.loaded_bytes > MAX_LOADED_BYTES { Err(TooLarge::Loads) } else { Ok(()) }
     }
 
@@ -285,7 +333,7 @@ impl View {
     }
 }
 
-fn size_of_write(id: &ObjectId, entry: Option<&Entry>) -> usize {
+fn size_with_key(id: &ObjectId, entry: Option<&Entry>) -> usize {
     let attributes = |entry: &Entry| {
         let meta = entry.meta.iter().map(|(name, value)| name.len() + value.len());
         meta.chain(entry.content_type.as_ref().map(String::len)).sum::<usize>()

@@ -46,7 +46,7 @@ mod state;
 pub(crate) mod withdrawal;
 
 pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};
-pub(crate) use list::{GroupPage, GroupRead};
+pub(crate) use list::{GroupPage, GroupRead, ListMode};
 pub use operation::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 pub use service::DataService;
 pub(crate) use state::time_left;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Proposer;
+use super::bundles::phase_of;
 use super::queue::{Progress, Queued};
 use super::votes::{Candidate, VoteCollector, VoteError};
 use super::{AtomicResult, PageLoader, lock_waits};
@@ -23,6 +24,9 @@ use crate::protocol::types::{Mono, ObjectId, Stamp};
 
 /// Random delay between rounds, which lets one of two rival proposers finish.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(2), cap: Duration::from_millis(100) };
+
+/// Least time after which a round with a distant deadline gives up on its votes, in case a request was lost.
+const VOTE_TIME: Duration = Duration::from_secs(2);
 
 /// Time for which a batch loads pages. The commands that still lack one then run as transactions.
 const PAGE_LOAD_TIME: Duration = Duration::from_millis(250);
@@ -97,6 +101,12 @@ impl<'a> Batch<'a> {
         let error = loop {
             let error = match self.round().await {
                 Ok(chosen) => return self.reply(chosen, retries > 0),
+                // Only a majority can tell whether an earlier round has applied the batch.
+                Err(RoundError::Fatal(error))
+                    if error.code == ErrorCode::QuorumUnavailable && self.attempts.may_have_applied() =>
+                {
+                    error
+                }
                 Err(RoundError::Fatal(error)) => break error,
                 Err(RoundError::Retry(error)) => error,
             };
@@ -303,14 +313,17 @@ impl<'a> Batch<'a> {
         let (recorder, _) = self.proposer.coordinator().recorder(explain, self.began);
         let (inner, is_locked) = (&self.proposer.inner, write.object.is_locked());
         inner.seen_locks.record(self.id, is_locked, || inner.env.clock.now());
-        let candidate = Candidate { record: write.record, dot: write.dot, epoch: write.epoch, flush, is_locked };
+        let is_bundled = self.operations.iter().any(|queued| phase_of(&queued.plan).is_some());
+        let candidate =
+            Candidate { record: write.record, dot: write.dot, epoch: write.epoch, flush, is_locked, is_bundled };
         let mut votes = VoteCollector::new(self.proposer, located, requirement.clone(), candidate, recorder);
         votes.count_local_commit(commit);
         Ok((votes, write.object))
     }
 
     async fn collect(&mut self, located: &ObjectRoute, votes: &mut VoteCollector) -> Result<(), RoundError> {
-        match votes.collect(self.deadline).await {
+        let now = self.proposer.inner.env.clock.now();
+        match votes.collect(self.deadline.min(now + VOTE_TIME.max(now.since(self.began)))).await {
             Ok(()) => Ok(()),
             Err(VoteError::Outranked(highest)) => {
                 self.min_ballot = self.min_ballot.max(highest.next());

@@ -2,12 +2,13 @@
 //!
 //! `route` sends an operation to the key's proposer, which is its first healthy owner. There it waits in the key's `queue`
 //! until a `batch` takes it. Each phase of a round collects `votes` from the `acceptor` on every owner. A
-//! `read` needs no proposer if a majority agrees.
+//! `read` needs no proposer if a majority agrees. The messages of a transaction travel in `bundles`.
 //!
 //! The proposer is only a convention that avoids conflicts: any synced owner may safely propose.
 
 mod acceptor;
 mod batch;
+mod bundles;
 mod contention;
 mod key_queues;
 mod lock_waits;
@@ -23,6 +24,7 @@ mod votes;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::bundles::{Bundler, StepBundle, VoteBundle};
 pub(crate) use self::key_queues::KeyQueues;
 pub(crate) use self::pages::PageLoader;
 use self::pages::PageMemory;
@@ -95,6 +97,8 @@ struct Inner {
     seen_locks: SeenLocks,
     contended: contention::ContendedKeys,
     pages: PageMemory,
+    votes: Arc<Bundler<VoteBundle>>,
+    steps: Arc<Bundler<StepBundle>>,
 }
 
 impl Proposer {
@@ -120,11 +124,19 @@ impl Proposer {
             seen_locks: SeenLocks::default(),
             contended: contention::ContendedKeys::default(),
             pages: PageMemory::new(page_cache_bytes),
+            votes: Bundler::new(env, peers),
+            steps: Bundler::new(env, peers),
         };
         let proposer = Self { inner: Arc::new(inner) };
         peers.register((), |(), _, _: SupportProbe| async {});
         peers.register(proposer.clone(), Self::serve_vote);
         peers.register(proposer.clone(), Self::serve_operation);
+        peers.register(proposer.clone(), |this, caller, bundle: VoteBundle| {
+            bundles::serve(this, caller, bundle, Self::serve_vote)
+        });
+        peers.register(proposer.clone(), |this, caller, bundle: StepBundle| {
+            bundles::serve(this, caller, bundle, Self::serve_operation)
+        });
         proposer
     }
 

@@ -69,7 +69,7 @@ impl Proposer {
             self.inner.metrics.atomic.read_votes.inc();
             let requirement = self.votes_needed(&located, plan.level).map_err(|_| any_ballot)?;
             let (record, is_locked) = (encode_object(object), object.is_locked());
-            let candidate = Candidate { record, dot: highest.dot, epoch, flush: false, is_locked };
+            let candidate = Candidate { record, dot: highest.dot, epoch, flush: false, is_locked, is_bundled: false };
             let mut votes = VoteCollector::new(self, &Arc::new(located), requirement, candidate, None);
             Box::pin(votes.collect(deadline)).await.map_err(|_| any_ballot)?;
             counted = votes.counted();

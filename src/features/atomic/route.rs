@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Proposer;
+use super::bundles::phase_of;
 use super::messages::{ForwardedOperation, OperationReply};
 use super::{AtomicPlan, AtomicResult};
 use crate::datatypes::atomic::Step;
@@ -160,7 +161,11 @@ impl Proposer {
             needs_proposal: self.coordinator().is_synced_owner(located),
             abandoned_at_ms: plan.operation.idempotency.map(|_| (self.inner.env.clock.wall() + budget).0),
         };
-        let reply = match self.inner.peers.traced(plan.trace).send(proposer, &message, budget).await {
+        let call = match phase_of(plan) {
+            Some(phase) => self.inner.steps.send(proposer, phase, message, budget),
+            None => self.inner.peers.traced(plan.trace).send(proposer, &message, budget),
+        };
+        let reply = match call.await {
             Ok(reply) => reply,
             Err(ExtensionError::Call(error)) if !error.is_definitely_undelivered() => {
                 let detail = format!(

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Proposer;
+use super::bundles::Phase;
 use super::messages::{VoteReply, VoteRequest};
 use crate::dynamo::coordinator::late_acks::{LateAckWait, MAX_LATE_ACK_WAIT};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
@@ -32,6 +33,8 @@ pub(super) struct Candidate {
     pub(super) epoch: Epoch,
     pub(super) flush: bool,
     pub(super) is_locked: bool,
+    /// Whether it is part of a phase of a transaction, whose requests can share messages.
+    pub(super) is_bundled: bool,
 }
 
 /// The reason that a candidate has no majority.
@@ -137,7 +140,7 @@ impl VoteCollector {
 
     fn request_vote(&mut self, owner: StoreId, budget: std::time::Duration) {
         let (proposer, located) = (self.proposer.clone(), &self.located);
-        let Candidate { record, dot, epoch, flush, is_locked } = &self.candidate;
+        let Candidate { record, dot, epoch, flush, is_locked, is_bundled } = &self.candidate;
         let request = VoteRequest {
             target: located.target(),
             record: record.clone(),
@@ -156,7 +159,10 @@ impl VoteCollector {
                 (owner, reply.map_err(|refusal| classify_refusal(refusal.why())))
             }));
         }
-        let call = proposer.inner.peers.traced(located.trace).send(owner, &request, budget);
+        let call = match *is_bundled && located.trace.is_none() {
+            true => proposer.inner.votes.send(owner, Phase::Vote, request, budget),
+            false => proposer.inner.peers.traced(located.trace).send(owner, &request, budget),
+        };
         let expected = self.tally.requirement().layouts_of(owner).len();
         self.pending.push(Box::pin(async move {
             let reply = match call.await {

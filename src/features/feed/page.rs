@@ -13,6 +13,7 @@ use super::round::{CursorExpiry, Placement, Round};
 use super::state::{FeedHost, Feeds};
 use super::waiters::Head;
 use crate::datatypes::atomic::{Action, Operation, Version};
+use crate::dynamo::coordinator::ListMode;
 use crate::dynamo::coordinator::ListPlan;
 use crate::features::atomic::AtomicPlan;
 use crate::kv::{Change, ChangeOptions, ETag, Error, ErrorCode, ErrorReason, LIST_BYTES, ReadOptions, RepairMode};
@@ -134,8 +135,9 @@ impl PageBuilder<'_> {
             now: self.feeds.peers.corrected_wall_time(),
         };
         // A listing repairs nothing, so a tombstone in it may yet be lost with its only replica.
-        let keeps_disputed = !self.feeds.env.buggify.breaks(bugs::FEED_SCAN_TRUSTS_TOMBSTONE);
-        let page = self.feeds.proposer.coordinator().list_keys(&plan, &Default::default(), keeps_disputed).await?;
+        let trusts_tombstones = self.feeds.env.buggify.breaks(bugs::FEED_SCAN_TRUSTS_TOMBSTONE);
+        let mode = if trusts_tombstones { ListMode::Usual } else { ListMode::WithDisputed };
+        let page = self.feeds.proposer.coordinator().list_keys(&plan, &Default::default(), mode).await?;
         if !page.gaps.is_empty() {
             return Err(self.unavailable(false));
         }

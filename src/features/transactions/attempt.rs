@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use tokio::sync::SemaphorePermit;
 
 use super::TransactionHost;
+use super::deadline::{Timing, time_for};
+use super::loads::{KeyLoader, state_of};
 use super::registers::{Registers, concurrently, is_transient};
 use super::slots::Slot;
 use crate::datatypes::atomic::{Action, Applied, Change, Step, Version};
-use crate::datatypes::transactions::{CommitRecord, Isolation, KeyState, Need, TooLarge, View, Writes};
+use crate::datatypes::transactions::{CommitRecord, Isolation, Need, TooLarge, View, Writes};
 use crate::features::atomic::PageLoader;
 use crate::kv::atomic::{Body, Output};
 use crate::kv::{Error, ErrorCode, Outcome};
@@ -23,16 +24,14 @@ use crate::protocol::types::{ObjectId, Wall};
 const PATIENCE: Duration = Duration::from_millis(200);
 /// The patience at a gate, as a multiple of that for a key. Its holder has all its work ahead.
 const GATE_PATIENCE_FACTOR: u32 = 3;
-/// Further patience for each key that an attempt locks.
-const PATIENCE_PER_KEY: Duration = Duration::from_millis(2);
+/// Further patience, as a multiple of the time that the body's last run took.
+const RUN_PATIENCE_FACTOR: u32 = 4;
+/// Number of keys from which choosing the next step takes long.
+const HEAVY_KEYS: usize = 1024;
 /// Time for releasing the locks of an aborted attempt.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Size of the loaded values from which a run of the body may take long.
-const HEAVY_BYTES: usize = 32 << 10;
-/// Size of the loaded values from which an attempt counts as large.
-const LARGE_BYTES: usize = 1 << 20;
-/// Number of keys that an attempt loads before it knows the size of any.
-const FIRST_LOADS: usize = 8;
+/// Further time for the commit step, for each MiB of its record.
+const COMMIT_TIME_PER_MIB: Duration = Duration::from_secs(1);
 
 /// The reason that an attempt has no result.
 pub(super) enum Ended {
@@ -62,7 +61,8 @@ pub(super) struct Attempt<'a> {
     slot: Option<(Slot, AttemptId)>,
     /// The keys that may be locked, as long as the attempt cannot have committed.
     to_unlock: BTreeSet<ObjectId>,
-    large: Option<SemaphorePermit<'a>>,
+    /// The time that the keys and runs so far are expected to take.
+    expected_time: Duration,
 }
 
 impl<'a> Attempt<'a> {
@@ -73,7 +73,7 @@ impl<'a> Attempt<'a> {
             patience: PATIENCE * (1 << aborts.min(6)),
             slot: None,
             to_unlock: BTreeSet::new(),
-            large: None,
+            expected_time: Duration::ZERO,
         }
     }
 
@@ -90,13 +90,14 @@ impl<'a> Attempt<'a> {
         let (env, mut has_locked, mut output) = (&registers.transactor.env, false, Ok(Default::default()));
         let mut loader = PageLoader::new(&registers.transactor.proposer);
         let mut view = self.new_view(&loader)?;
+        let mut keys_loader = KeyLoader::new(registers);
         loop {
-            let need = view.next()?;
+            let need = compute(view.key_count() > HEAVY_KEYS, || view.next()).await?;
             if let (Need::Load(keys) | Need::Lock(keys), None) = (&need, &self.slot)
                 && let Some(gate) = registers.transactor.hot_keys.gate(keys, env.clock.now())
             {
-                host.allow_locks(&registers.bucket, registers.deadline).await.map_err(not_applied)?;
-                self.wait_at(gate, keys.len()).await?;
+                host.allow_locks(&registers.bucket, registers.deadline.at()).await.map_err(not_applied)?;
+                self.wait_at(gate).await?;
                 // The earlier holders have probably changed what is loaded.
                 view = self.new_view(&loader)?;
                 continue;
@@ -104,14 +105,16 @@ impl<'a> Attempt<'a> {
             match need {
                 Need::Run if has_locked && env.buggify.breaks(unstable::NO_RERUN_AFTER_LOCK) => break,
                 Need::Run => {
-                    view.begin_run();
-                    output =
-                        compute(body.is_heavy() || view.loaded_bytes() > HEAVY_BYTES, || body.run(&mut view)).await;
+                    let began = env.clock.now();
+                    output = keys_loader.run(&mut view, body).await?;
+                    let run_time = env.clock.now().since(began);
+                    self.expected_time = time_for(view.key_count()) + run_time * RUN_PATIENCE_FACTOR;
+                    registers.deadline.allow_for(view.key_count());
                 }
-                Need::Load(keys) => self.load(&mut view, &keys).await?,
+                Need::Load(keys) => keys_loader.load(&mut view, &keys).await?,
                 Need::Lock(keys) => {
                     if !std::mem::replace(&mut has_locked, true) {
-                        host.allow_locks(&registers.bucket, registers.deadline).await.map_err(not_applied)?;
+                        host.allow_locks(&registers.bucket, registers.deadline.at()).await.map_err(not_applied)?;
                     }
                     self.lock(&mut view, keys).await?;
                 }
@@ -124,12 +127,13 @@ impl<'a> Attempt<'a> {
                         }
                         Ok(())
                     };
-                    self.peek(&mut view, keys, validate).await?;
+                    keys_loader.peek(&mut view, keys, validate).await?;
                 }
                 Need::Pages => self.load_pages(&mut view, &mut loader).await?,
                 Need::Commit => break,
             }
         }
+        drop(keys_loader);
         self.commit(view.into_writes()).await.map(|()| output)
     }
 
@@ -143,26 +147,9 @@ impl<'a> Attempt<'a> {
             .with_pages(loader.pages.clone()))
     }
 
-    /// Loads keys in groups, whose size follows that of the values so far.
-    async fn load(&mut self, view: &mut View, mut keys: &[ObjectId]) -> Result<(), Ended> {
-        let (transactor, mut count) = (&self.registers.transactor, FIRST_LOADS);
-        while let Some(group) = keys.split_off(..count.min(keys.len())).filter(|group| !group.is_empty()) {
-            let before = view.loaded_bytes();
-            if before > LARGE_BYTES && self.large.is_none() {
-                let permit =
-                    transactor.env.timeout(self.registers.time_left(), transactor.large_attempts.acquire()).await;
-                let busy = || Error::refused(ErrorCode::Overloaded, "this node is running too many large transactions");
-                self.large = Some(permit.ok().and_then(Result::ok).ok_or_else(busy)?);
-            }
-            self.peek(view, group.to_vec(), |view, id, read| view.loaded(id, state_of(read))).await?;
-            count = (LARGE_BYTES * group.len() / (view.loaded_bytes() - before).max(1)).max(FIRST_LOADS);
-        }
-        Ok(())
-    }
-
     async fn load_pages(&self, view: &mut View, loader: &mut PageLoader<'_>) -> Result<(), Ended> {
         let registers = self.registers;
-        let outdated = loader.load(&registers.bucket, registers.deadline).await?;
+        let outdated = loader.load(&registers.bucket, registers.deadline.at()).await?;
         view.loaded_pages();
         if outdated.is_empty() || view.lock_roots() {
             return Ok(());
@@ -181,28 +168,10 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    async fn peek(
-        &self,
-        view: &mut View,
-        keys: Vec<ObjectId>,
-        record: impl Fn(&mut View, ObjectId, Applied) -> Result<(), TooLarge>,
-    ) -> Result<(), Ended> {
-        let registers = self.registers;
-        let peek = |id: ObjectId| {
-            let step = Step::Peek { known: view.known_version(&id) };
-            async move { registers.step(&id, step).await.map(|read| (id, read)) }
-        };
-        let mut reads = concurrently(keys.into_iter().map(peek).collect());
-        while let Some((id, read)) = reads.next().await.transpose()? {
-            record(view, id, read)?;
-        }
-        Ok(())
-    }
-
-    /// Locks a gate, for work on this many `keys`. The attempt has no other lock yet, so it can wait for any holder without a deadlock.
-    async fn wait_at(&mut self, gate: ObjectId, keys: usize) -> Result<(), Ended> {
+    /// Locks a gate. The attempt has no other lock yet, so it can wait for any holder without a deadlock.
+    async fn wait_at(&mut self, gate: ObjectId) -> Result<(), Ended> {
         let lock = self.prepare_lock(std::slice::from_ref(&gate)).await?;
-        let lock = Lock { patience: (lock.patience + PATIENCE_PER_KEY * keys as u32) * GATE_PATIENCE_FACTOR, ..lock };
+        let lock = Lock { patience: lock.patience * GATE_PATIENCE_FACTOR, ..lock };
         let plan = self.registers.plan(Step::Lock { lock, known: None, yields: true })?;
         Ok(self.registers.apply(&gate, plan).await.map(drop)?)
     }
@@ -215,17 +184,18 @@ impl<'a> Attempt<'a> {
             None => self.slot.insert(Slot::acquire(registers).await?).1,
         };
         self.to_unlock.extend(keys.iter().cloned());
-        let patience = self.patience + PATIENCE_PER_KEY * self.to_unlock.len() as u32;
+        let patience = self.patience + self.expected_time.max(time_for(self.to_unlock.len()));
         Ok(Lock { attempt, age: self.age, patience, taken_at: Wall(0), next: Version::default() })
     }
 
     async fn lock(&mut self, view: &mut View, keys: Vec<ObjectId>) -> Result<(), Ended> {
         let (registers, lock) = (self.registers, self.prepare_lock(&keys).await?);
-        let take = |id: ObjectId| {
-            let step = Step::Lock { lock, known: view.known_version(&id), yields: false };
-            async move { registers.apply(&id, registers.plan(step)?).await.map(|locked| (id, locked.applied)) }
+        let keys = keys.into_iter().map(|id| (view.known_version(&id), id)).collect();
+        let take = |(known, id): (_, ObjectId)| async move {
+            let plan = registers.plan(Step::Lock { lock, known, yields: false })?;
+            registers.apply(&id, plan).await.map(|locked| (id, locked.applied))
         };
-        let mut locks = concurrently(keys.into_iter().map(take).collect());
+        let mut locks = concurrently(keys, take);
         while let Some((id, locked)) = locks.next().await.transpose()? {
             let next = locked.lock.as_ref().map(|lock| lock.next).unwrap_or_default();
             view.locked(id, state_of(locked), next)?;
@@ -234,9 +204,13 @@ impl<'a> Attempt<'a> {
     }
 
     async fn commit(&mut self, writes: Writes) -> Result<(), Ended> {
-        let (registers, Some((slot, attempt))) = (self.registers, &mut self.slot) else { return Ok(()) };
+        let Some((slot, attempt)) = &mut self.slot else { return Ok(()) };
+        let registers = &self.registers.for_commit();
         let record = CommitRecord { attempt: attempt.version, writes };
-        let plan = registers.plan(Step::Commit { at: attempt.version, record: record.encode() })?;
+        let encoded = compute(record.writes.len() > HEAVY_KEYS, || record.encode()).await;
+        let transfer_time = COMMIT_TIME_PER_MIB * (encoded.len() >> 20) as u32;
+        let mut plan = registers.plan(Step::Commit { at: attempt.version, record: encoded })?;
+        plan.timeout = (plan.timeout + transfer_time).min(registers.time_left());
         // From here on, only the slot can tell whether a lock may be released without its write.
         let locked = std::mem::take(&mut self.to_unlock);
         let free_at = match registers.send(&registers.slot(slot.id), plan).await.map(|result| result.applied) {
@@ -275,14 +249,11 @@ impl Drop for Attempt<'_> {
         let Some((_, attempt)) = self.slot.take().filter(|_| !self.to_unlock.is_empty()) else { return };
         let keys = std::mem::take(&mut self.to_unlock).into_iter().map(|id| (id, Change::Keep)).collect();
         let transactor = &self.registers.transactor;
-        let registers = Registers::new(transactor, self.registers.bucket.clone(), ABORT_TIMEOUT);
+        let registers =
+            Registers::new(transactor, self.registers.bucket.clone(), ABORT_TIMEOUT).with_timing(Timing::PerKey);
         // Other nodes settle a lock that remains.
         transactor.env.tasks.spawn(async move { drop(registers.release(attempt, keys).await) });
     }
-}
-
-fn state_of(Applied { entry, version, gc_epoch, .. }: Applied) -> KeyState {
-    KeyState { entry, version, gc_epoch }
 }
 
 fn not_applied(error: Error) -> Ended {

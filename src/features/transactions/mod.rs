@@ -1,11 +1,14 @@
 //! Runs transactions across keys on this node (I-SERIAL), and single operations that may meet their locks.
 //!
-//! An `attempt` performs the steps that its [`View`] asks for, on the `registers` of a bucket. It commits in one of
+//! An `attempt` performs the steps that its [`View`] asks for, on the `registers` of a bucket, and `loads`
+//! reads its keys. It commits in one of
 //! this node's `slots`. `settle` ends the attempts of other nodes, and `recovery` those that no client waits for. Attempts on
 //! hot keys take turns at `gates`.
 
 mod attempt;
+mod deadline;
 mod gates;
+mod loads;
 mod recovery;
 mod registers;
 mod settle;
@@ -14,11 +17,12 @@ mod slots;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
-
 use self::attempt::{Attempt, Ended};
+pub(crate) use self::deadline::Timing;
 use self::gates::HotKeys;
+use self::loads::LoadLimits;
 pub(crate) use self::registers::Registers;
+use self::settle::Outcomes;
 use self::slots::Pools;
 use crate::dynamo::cluster::LayoutManager;
 use crate::dynamo::peers::Peers;
@@ -37,9 +41,6 @@ use crate::protocol::types::{Bucket, Mono};
 /// Delay before a step or an attempt is repeated.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(1), cap: Duration::from_millis(50) };
 
-/// Maximum number of attempts that go on loading keys although they hold large values.
-const MAX_LARGE_ATTEMPTS: usize = 2;
-
 /// The node's part in a transaction.
 pub(crate) trait TransactionHost: Sync {
     /// Makes sure that a linearizable bucket may hold locks.
@@ -56,8 +57,8 @@ pub(crate) struct Transactor {
     metrics: Arc<Metrics>,
     pools: Pools,
     hot_keys: HotKeys,
-    /// Limits the attempts that hold large values.
-    large_attempts: Semaphore,
+    outcomes: Outcomes,
+    load_limits: LoadLimits,
 }
 
 impl Transactor {
@@ -80,7 +81,8 @@ impl Transactor {
             metrics: Arc::clone(metrics),
             pools: Pools::default(),
             hot_keys: HotKeys::default(),
-            large_attempts: Semaphore::new(MAX_LARGE_ATTEMPTS),
+            outcomes: Outcomes::default(),
+            load_limits: LoadLimits::default(),
         });
         peers.register((), |(), _, _: TransactionProbe| async {});
         recovery::start(&this);

@@ -9,7 +9,8 @@ use futures_util::StreamExt;
 use tracing::debug;
 
 use super::Transactor;
-use super::registers::{Registers, concurrently};
+use super::deadline::Timing;
+use super::registers::{Registers, STEPS_IN_FLIGHT, concurrently};
 use super::slots::{Slot, SlotState};
 use crate::datatypes::atomic::Step;
 use crate::dynamo::coordinator::ListPlan;
@@ -18,7 +19,7 @@ use crate::kv::{Error, ErrorCode, LIST_BYTES};
 use crate::platform::env::{BoxFuture, unstable};
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::{BucketKind, Layout};
-use crate::protocol::types::lock::SlotId;
+use crate::protocol::types::lock::{AttemptId, SlotId};
 use crate::protocol::types::{Bucket, Mono, ObjectId, StoreId};
 
 /// Interval between sweeps, and the time for which a lock must be unchanged before one examines it.
@@ -32,6 +33,24 @@ const SNAPSHOT_WAIT: Duration = Duration::from_secs(20);
 const SNAPSHOT_POLL: Duration = Duration::from_millis(10);
 
 struct Recovery(Arc<Transactor>);
+
+/// Whether each large attempt that a sweep has met is over. Its patience would block its keys for long.
+#[derive(Default)]
+struct CheckedAttempts(tokio::sync::Mutex<Vec<(Bucket, AttemptId, bool)>>);
+
+impl CheckedAttempts {
+    async fn is_over(&self, registers: &Registers, attempt: AttemptId) -> bool {
+        let mut all = self.0.lock().await;
+        if let Some((.., is_over)) =
+            all.iter().find(|(bucket, known, _)| *bucket == registers.bucket && *known == attempt)
+        {
+            return *is_over;
+        }
+        let is_over = registers.is_over(attempt).await.unwrap_or(false);
+        all.push((registers.bucket.clone(), attempt, is_over));
+        is_over
+    }
+}
 
 pub(super) fn start(transactor: &Arc<Transactor>) {
     let recovery = Arc::new(Recovery(Arc::clone(transactor)));
@@ -48,23 +67,14 @@ pub(super) fn start(transactor: &Arc<Transactor>) {
 
 impl Recovery {
     fn registers(&self, bucket: &Bucket) -> Registers {
-        Registers::new(&self.0, bucket.clone(), TIMEOUT)
+        Registers::new(&self.0, bucket.clone(), TIMEOUT).with_timing(Timing::PerKey)
     }
 
     /// `searched` has the buckets whose slots were listed, with the number of members that the cluster had lost then.
     async fn sweep(&self, searched: &mut BTreeSet<(Bucket, usize)>) {
         let Some(layouts) = self.0.layouts.snapshot() else { return };
         let now = self.0.env.clock.now();
-        let unchanged_since = Mono(now.0.saturating_sub(INTERVAL.as_micros() as u64));
-        let locks = self.0.proposer.seen_locks().before(unchanged_since);
-        let settle = |id: ObjectId| async move {
-            match self.settle_if_overdue(&id).await {
-                Ok(true) => self.0.proposer.seen_locks().forget(&id, unchanged_since),
-                Ok(false) => {}
-                Err(error) => debug!(%id, %error, "cannot settle a lock; will retry"),
-            }
-        };
-        concurrently(locks.into_iter().map(settle).collect()).count().await;
+        self.settle_locks(Mono(now.0.saturating_sub(INTERVAL.as_micros() as u64))).await;
 
         let removed = layouts.chain.removed_stores().len();
         searched.retain(|(_, then)| *then == removed);
@@ -76,23 +86,51 @@ impl Recovery {
         self.clean(|state| state.needs_reset() || state.used_at.is_some_and(|at| now.since(at) >= IDLE_TIME)).await;
     }
 
+    /// Settles the overdue locks among those that are `unchanged_since` then. If it finds only locks of running attempts, it
+    /// stops early, and the next sweep starts elsewhere.
+    async fn settle_locks(&self, unchanged_since: Mono) {
+        let mut locks = self.0.proposer.seen_locks().before(unchanged_since);
+        if locks.len() > STEPS_IN_FLIGHT {
+            let start = self.0.env.entropy.below(locks.len() as u64);
+            locks.rotate_left(start as usize);
+        }
+        let checked = &CheckedAttempts::default();
+        let settle = |id: ObjectId| async move {
+            let settled = self.settle_if_overdue(&id, checked).await;
+            match &settled {
+                Ok(true) => self.0.proposer.seen_locks().forget(&id, unchanged_since),
+                Ok(false) => {}
+                Err(error) => debug!(%id, %error, "cannot settle a lock; will retry"),
+            }
+            settled.unwrap_or(false)
+        };
+        for group in locks.chunks(STEPS_IN_FLIGHT) {
+            if !concurrently(group.to_vec(), settle).collect::<Vec<_>>().await.contains(&true) {
+                break;
+            }
+        }
+        self.0.outcomes.clear();
+    }
+
     fn may_have_locks(&self, bucket: &Bucket) -> bool {
         let is_marked = self.0.layouts.newest().is_some_and(|layout| layout.settings(bucket).has_transactions());
         is_marked || self.0.cache.bucket(bucket).is_some()
     }
 
     /// Returns whether the key is unlocked afterwards.
-    async fn settle_if_overdue(&self, id: &ObjectId) -> Result<bool, Error> {
+    async fn settle_if_overdue(&self, id: &ObjectId, checked: &CheckedAttempts) -> Result<bool, Error> {
         let bucket = id.bucket.parent().unwrap_or_else(|| id.bucket.clone());
         if !self.may_have_locks(&bucket) {
             return Ok(true);
         }
         let registers = self.registers(&bucket);
         let Some(lock) = registers.step(id, Step::Peek { known: None }).await?.lock else { return Ok(true) };
-        if !registers.is_overdue(&lock, self.0.env.clock.now()) {
+        let is_due = registers.is_overdue(&lock, self.0.env.clock.now())
+            || (registers.is_large(&lock) && checked.is_over(&registers, lock.attempt).await);
+        if !is_due {
             return Ok(false);
         }
-        registers.settle(id, lock.attempt).await.map(|()| true)
+        registers.settle(id, &lock).await.map(|()| true)
     }
 
     /// Lists a bucket's slots, and returns whether that list is complete.
@@ -167,8 +205,8 @@ impl Recovery {
                 };
                 Ok::<_, Error>(((bucket.clone(), id), version))
             };
-            let steps: Vec<_> = slots.into_iter().filter(|id| stores.contains(&id.store)).map(version_of).collect();
-            for found in concurrently(steps).collect::<Vec<_>>().await {
+            let slots = slots.into_iter().filter(|id| stores.contains(&id.store)).collect();
+            for found in concurrently(slots, version_of).collect::<Vec<_>>().await {
                 versions.extend([found?]);
             }
         }
@@ -183,8 +221,7 @@ impl Recovery {
             let registers = &self.registers(&bucket);
             let slots = std::iter::from_fn(|| Slot::try_take(registers, &pool, &due));
             let empty = |mut slot: Slot| async move { drop(slot.empty(registers).await) };
-            let emptying: Vec<_> = slots.map(empty).collect();
-            concurrently(emptying).count().await;
+            concurrently(slots.collect(), empty).count().await;
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt};
 
+use super::deadline::{Deadline, Timing};
 use super::{BACKOFF, Transactor};
 use crate::datatypes::atomic::{Action, Applied, Change, Operation, Step};
 use crate::datatypes::btree::TreeId;
@@ -13,10 +14,10 @@ use crate::features::atomic::{AtomicPlan, AtomicResult};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::lock::{AttemptId, SlotId};
-use crate::protocol::types::{Bucket, Mono, ObjectId, TraceId};
+use crate::protocol::types::{Bucket, ObjectId, TraceId};
 
 /// Maximum number of a transaction's steps in flight.
-const STEPS_IN_FLIGHT: usize = 64;
+pub(super) const STEPS_IN_FLIGHT: usize = 64;
 
 #[derive(Clone)]
 pub(crate) struct Registers {
@@ -24,7 +25,7 @@ pub(crate) struct Registers {
     /// A linearizable bucket, or a cache without a source.
     pub(super) bucket: Bucket,
     is_cache: bool,
-    pub(super) deadline: Mono,
+    pub(super) deadline: Deadline,
     /// Number of replicas that must flush each step.
     durable: u32,
     trace: Option<TraceId>,
@@ -33,11 +34,28 @@ pub(crate) struct Registers {
 impl Registers {
     pub(crate) fn new(transactor: &Arc<Transactor>, bucket: Bucket, timeout: Duration) -> Self {
         let (is_cache, now) = (transactor.cache.bucket(&bucket).is_some(), transactor.env.clock.now());
-        Self { transactor: Arc::clone(transactor), bucket, is_cache, deadline: now + timeout, durable: 0, trace: None }
+        Self {
+            transactor: Arc::clone(transactor),
+            bucket,
+            is_cache,
+            deadline: Deadline::new(now, timeout),
+            durable: 0,
+            trace: None,
+        }
     }
 
     pub(crate) fn with(self, durable: u32, trace: Option<TraceId>) -> Self {
         Self { durable, trace, ..self }
+    }
+
+    pub(crate) const fn with_timing(mut self, timing: Timing) -> Self {
+        self.deadline.timing = timing;
+        self
+    }
+
+    /// Returns the registers for a commit that starts now.
+    pub(super) fn for_commit(&self) -> Self {
+        Self { deadline: self.deadline.of_commit(self.transactor.env.clock.now()), ..self.clone() }
     }
 
     pub(super) const fn isolation(&self) -> Isolation {
@@ -45,7 +63,11 @@ impl Registers {
     }
 
     pub(super) fn time_left(&self) -> Duration {
-        self.deadline.since(self.transactor.env.clock.now())
+        self.deadline.at().since(self.transactor.env.clock.now())
+    }
+
+    pub(super) fn step_timeout(&self) -> Duration {
+        self.deadline.step_timeout(self.transactor.env.clock.now())
     }
 
     /// Waits before a retry, and returns `false` instead if there is no time for one.
@@ -75,7 +97,7 @@ impl Registers {
     }
 
     pub(super) fn plan(&self, action: impl Into<Action>) -> Result<AtomicPlan, Error> {
-        let (operation, timeout) = (Operation::new(action.into()), self.time_left());
+        let (operation, timeout) = (Operation::new(action.into()), self.step_timeout());
         if timeout.is_zero() {
             return Err(Error::refused(ErrorCode::WriteTimeout, "the request timed out"));
         }
@@ -90,10 +112,13 @@ impl Registers {
 
     /// Repeats a step until it succeeds or the time is up.
     pub(super) async fn insist(&self, id: &ObjectId, step: Step) -> Result<Applied, Error> {
+        let may_pass = |error: &Error| {
+            is_transient(error) || (self.deadline.is_persistent() && error.code == ErrorCode::QuorumUnavailable)
+        };
         let mut retries = 0;
         loop {
             match self.step(id, step.clone()).await {
-                Err(error) if is_transient(&error) && self.pause(retries).await => retries += 1,
+                Err(error) if may_pass(&error) && self.pause(retries).await => retries += 1,
                 result => return result,
             }
         }
@@ -101,22 +126,23 @@ impl Registers {
 
     /// Releases an attempt's locks. Receipts and gates come last, so the next attempt to get one finds the writes in place.
     pub(super) async fn release(&self, attempt: AttemptId, keys: Vec<(ObjectId, Change)>) -> Result<(), Error> {
+        self.deadline.allow_for(keys.len());
         let is_receipt = |id: &ObjectId| id.bucket != self.bucket && !TreeId::is_part(&id.key);
         let (receipts, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(id, _)| is_receipt(id));
         for group in [keys, receipts] {
             let release = |(id, change): (ObjectId, Change)| async move {
                 self.insist(&id, Step::Release { attempt, change }).await.err()
             };
-            let failures: Vec<_> = concurrently(group.into_iter().map(release).collect()).collect().await;
-            failures.into_iter().flatten().next().map_or(Ok(()), Err)?;
+            let first = |earlier: Option<Error>, failure| std::future::ready(earlier.or(failure));
+            concurrently(group, release).fold(None, first).await.map_or(Ok(()), Err)?;
         }
         Ok(())
     }
 }
 
-/// Runs steps with a bounded number in flight, and yields their results as they end.
-pub(super) fn concurrently<F: Future>(steps: Vec<F>) -> impl Stream<Item = F::Output> {
-    stream::iter(steps).buffer_unordered(STEPS_IN_FLIGHT)
+/// Runs a step for each item, with a bounded number in flight, and yields their results as they end.
+pub(super) fn concurrently<T, F: Future>(items: Vec<T>, step: impl FnMut(T) -> F) -> impl Stream<Item = F::Output> {
+    stream::iter(items).map(step).buffer_unordered(STEPS_IN_FLIGHT)
 }
 
 /// Returns whether a step that failed may succeed within the same request.

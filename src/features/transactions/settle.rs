@@ -1,15 +1,49 @@
 //! Gets an operation past a lock, by waiting for the lock's attempt or by ending it.
 
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::Bytes;
+use tokio::sync::OnceCell;
 
 use super::registers::Registers;
 use crate::datatypes::atomic::{Change, Step, Version};
-use crate::datatypes::transactions::{CommitRecord, Isolation};
+use crate::datatypes::transactions::{CommitRecord, Isolation, Writes};
 use crate::features::atomic::{AtomicPlan, AtomicResult};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::unstable;
 use crate::protocol::types::lock::{AttemptId, Lock, SlotId};
-use crate::protocol::types::{Mono, ObjectId};
+use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{Bucket, Mono, ObjectId};
+
+/// The patience from which a lock's attempt may have very many keys.
+const LONG_PATIENCE: Duration = Duration::from_secs(2);
+const MAX_OUTCOMES: usize = 4;
+
+/// The writes of an attempt that has ended. It has none unless it has committed.
+type SharedWrites = Arc<OnceCell<Writes>>;
+
+/// The outcomes of the large attempts that this node has just settled, so that it reads a record once for all keys.
+#[derive(Default)]
+pub(super) struct Outcomes(Mutex<VecDeque<(Bucket, AttemptId, SharedWrites)>>);
+
+impl Outcomes {
+    fn of(&self, bucket: &Bucket, attempt: AttemptId) -> SharedWrites {
+        let mut all = self.0.lock();
+        if let Some((.., writes)) = all.iter().find(|(own, known, _)| own == bucket && *known == attempt) {
+            return Arc::clone(writes);
+        }
+        let writes = SharedWrites::default();
+        all.push_front((bucket.clone(), attempt, Arc::clone(&writes)));
+        all.truncate(MAX_OUTCOMES);
+        writes
+    }
+
+    pub(super) fn clear(&self) {
+        self.0.lock().clear();
+    }
+}
 
 impl Registers {
     /// Applies an operation to a key that may be locked.
@@ -37,7 +71,7 @@ impl Registers {
             first_met.take_if(|(attempt, _)| *attempt != lock.attempt);
             let (_, since) = *first_met.get_or_insert((lock.attempt, sent));
             if plan.operation.outranks(&lock) || self.is_overdue(&lock, since) {
-                if let Err(error) = self.settle(id, lock.attempt).await {
+                if let Err(error) = self.settle(id, &lock).await {
                     break blocked_error(id, &plan, &format!("whose outcome is unknown ({})", error.detail));
                 }
             } else if self.isolation() == Isolation::Lock {
@@ -49,7 +83,7 @@ impl Registers {
                 break blocked_error(id, &plan, "which did not finish in time");
             }
             sent = clock.now();
-            result = match self.send(id, AtomicPlan { timeout: self.time_left(), ..plan.clone() }).await {
+            result = match self.send(id, AtomicPlan { timeout: self.step_timeout(), ..plan.clone() }).await {
                 Ok(result) => result,
                 Err(error) => break error,
             };
@@ -65,15 +99,41 @@ impl Registers {
             || holder != transactor.replica.identity().store() && !transactor.peers.up().is_up(holder)
     }
 
-    /// Aborts an attempt unless it has committed, and releases its lock on `id`.
-    pub(super) async fn settle(&self, id: &ObjectId, attempt: AttemptId) -> Result<(), Error> {
+    /// Returns whether a lock's attempt is large. In a cache none counts as that, because its IDs can repeat.
+    pub(super) fn is_large(&self, lock: &Lock) -> bool {
+        lock.patience > LONG_PATIENCE && self.isolation() == Isolation::Validate
+    }
+
+    /// Returns whether an attempt has not committed and never will, as after a restart of its node.
+    pub(super) async fn is_over(&self, attempt: AttemptId) -> Result<bool, Error> {
+        let slot = self.step(&self.slot(attempt.slot), Step::Peek { known: Some(attempt.version) }).await?;
+        let record = slot.entry.and_then(|entry| CommitRecord::decode(&self.bucket, entry.value));
+        Ok(slot.version != attempt.version && record.is_none_or(|record| record.attempt != attempt.version))
+    }
+
+    /// Aborts an attempt unless it has committed, and returns its writes.
+    async fn end(&self, attempt: AttemptId) -> Result<Writes, Error> {
         let breaks = |rule| self.transactor.env.buggify.breaks(rule);
         let from = if breaks(unstable::SETTLE_WITHOUT_RAISE) { Version(u128::MAX) } else { attempt.version };
         let (_, record) = self.raise(attempt.slot, Some(from)).await?;
         let is_committed = record.attempt == attempt.version && !breaks(unstable::SETTLE_DROPS_WRITE);
-        let is_due = |written: &ObjectId| is_committed && (written == id || id.bucket != self.bucket);
-        let writes = record.writes.into_iter().filter(|(written, _)| is_due(written));
-        let mut keys: Vec<_> = writes.map(|(written, entry)| (written, Change::to(entry))).collect();
+        Ok(if is_committed { record.writes } else { Writes::new() })
+    }
+
+    /// Ends the attempt of a lock on `id`, and releases that.
+    pub(super) async fn settle(&self, id: &ObjectId, lock: &Lock) -> Result<(), Error> {
+        let attempt = lock.attempt;
+        let outcome;
+        let writes = if self.is_large(lock) {
+            outcome = self.transactor.outcomes.of(&self.bucket, attempt);
+            let ended = self.transactor.env.timeout(self.time_left(), outcome.get_or_try_init(|| self.end(attempt)));
+            ended.await.map_err(|_| Error::refused(ErrorCode::WriteTimeout, "its slot did not respond in time"))??
+        } else {
+            &self.end(attempt).await?
+        };
+        // The release of a hidden key must follow that of all others.
+        let due = if id.bucket == self.bucket { writes.range(id..=id) } else { writes.range::<ObjectId, _>(..) };
+        let mut keys: Vec<_> = due.map(|(written, entry)| (written.clone(), Change::to(entry.clone()))).collect();
         if keys.iter().all(|(written, _)| written != id) {
             keys.push((id.clone(), Change::Keep));
         }

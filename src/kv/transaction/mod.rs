@@ -11,6 +11,9 @@ pub(crate) use self::plan::{TransactionPlan, not_linearizable_error};
 use super::{Condition, Lifetime, Value, Version, WriteOptions};
 use crate::protocol::types::{Bucket, Key, ObjectId, Trace, Wall};
 
+/// Maximum number of the operations of a request, and of its conditions.
+pub(crate) const MAX_OPERATIONS: usize = 1024;
+
 /// Conditions and operations on the keys of one linearizable bucket, for [`Kv::transact`](super::Kv::transact).
 ///
 /// If all conditions hold, the operations run in order at one instant. Otherwise none runs, and

@@ -5,11 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
+use super::MAX_OPERATIONS;
 use super::receipt::{Receipt, StoredResult, fingerprint, receipt_id};
 use super::{KeyOperation, KeyResult, TransactionAnswer, TransactionRequest};
 use crate::datatypes::atomic::{Action, Applied, Change, Entry, Operation, Rejection};
 use crate::datatypes::redis::paged;
-use crate::datatypes::transactions::{MAX_KEYS, MAX_WRITTEN_BYTES, TooLarge, View};
+use crate::datatypes::transactions::{MAX_RESULT_BYTES, TooLarge, View};
 use crate::kv::admin::BucketRules;
 use crate::kv::atomic::{Body, Output, rejection_error, value_of};
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, WriteOptions, WriteRequest};
@@ -29,9 +30,9 @@ pub(crate) struct TransactionPlan {
 
 impl TransactionPlan {
     pub(crate) fn new(request: &TransactionRequest, rules: &BucketRules, window: Duration) -> Result<Self, Error> {
-        if request.conditions.len().max(request.operations.len()) > MAX_KEYS {
+        if request.conditions.len().max(request.operations.len()) > MAX_OPERATIONS {
             let detail =
-                format!("a transaction can have at most {MAX_KEYS} conditions and as many operations; split it");
+                format!("a transaction can have at most {MAX_OPERATIONS} conditions and as many operations; split it");
             return Err(Error { detail, ..TooLarge::Keys.into() });
         }
         let check = |(key, condition): &(_, _)| {
@@ -89,7 +90,7 @@ impl TransactionPlan {
                 size += result.encoded_len();
                 receipt.results.push(result);
             }
-            if size > MAX_WRITTEN_BYTES {
+            if size > MAX_RESULT_BYTES {
                 view.discard_writes();
                 return Receipt { results: Vec::new(), is_too_large: true, ..receipt };
             }

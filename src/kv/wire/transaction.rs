@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_META, date, from_base64, to_base64};
-use crate::datatypes::transactions::MAX_KEYS;
+use crate::kv::transaction::MAX_OPERATIONS;
 use crate::kv::{
     Condition, Error, ErrorCode, KeyOperation, KeyResult, Lifetime, LifetimeError, TransactionAnswer,
     TransactionRequest, Value,
@@ -24,10 +24,10 @@ pub(crate) const MAX_TRANSACTION_BYTES: usize = 8 << 20;
 #[serde(deny_unknown_fields)]
 pub(crate) struct TransactionDocument {
     #[serde(default)]
-    #[schemars(length(max = MAX_KEYS))]
+    #[schemars(length(max = MAX_OPERATIONS))]
     conditions: Vec<TransactionCondition>,
     #[serde(default)]
-    #[schemars(length(max = MAX_KEYS))]
+    #[schemars(length(max = MAX_OPERATIONS))]
     ops: Vec<TransactionOperation>,
 }
 

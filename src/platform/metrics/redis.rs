@@ -8,9 +8,9 @@ group! {
         commands: Counter = Counter::default(), "redis_commands",
             "Commands received by the Redis listener";
         unknown_outcomes: Counter = Counter::default(), "redis_unknown_outcomes",
-            "UNKNOWN replies: writes that may have been applied";
+            "Failed writes that may have been applied";
         retryable_errors: Counter = Counter::default(), "redis_retryable_errors",
-            "TRYAGAIN replies: commands that changed nothing";
+            "Commands that failed without effect, and can be retried";
         protocol_errors: Counter = Counter::default(), "redis_protocol_errors",
             "Connections closed because of malformed or oversized input";
         hits: Counter = Counter::default(), "redis_keyspace_hits",

@@ -232,7 +232,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         path: "/v1/buckets/{bucket}/transaction",
         id: "transaction",
         requires: Requirement::AnyRight,
-        description: "Check conditions and run operations on up to 1,024 keys of a linearizable bucket. All apply or none",
+        description: "Check conditions and run up to 1,024 operations on the keys of a linearizable bucket. All apply or none",
         parameters: &["durable", "timeout"],
         headers: fields::TRANSACTION_REQUEST_HEADERS,
         body: Some(json_of::<TransactionDocument>()),

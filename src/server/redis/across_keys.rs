@@ -1,5 +1,6 @@
 //! Runs a program as a transaction, if it uses more than one key.
 
+use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 
 use bytes::Bytes;
@@ -11,27 +12,38 @@ use super::held_replies::Repeatable;
 use super::redelivery::PopRecord;
 use super::watched::WatchedKeys;
 use crate::datatypes::atomic::Rejection;
-use crate::datatypes::redis::{Listings, Program, Reply, exceeded_limit, lookup, split_replies};
-use crate::datatypes::transactions::{BoundProgram, Findings, MAX_KEYS, View};
+use crate::datatypes::redis::{Listings, Program, Reply, exceeded_limit, may_be_cancelled, split_replies};
+use crate::datatypes::transactions::{BoundProgram, Findings, View};
 use crate::kv::atomic::{Body, Output};
-use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
+use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Key, ObjectId};
+use crate::protocol::types::{Key, ObjectId, Wall};
 
-/// Number of keys for which a transaction gets the request timeout once more. A Redis client cannot ask for a longer one.
-const KEYS_PER_TIMEOUT: usize = 32;
-/// Number of times that a transaction is repeated after a timeout that changed nothing. Few libraries retry on an error.
-const MAX_TIMEOUTS: u32 = 3;
 /// Limits on the `KEYS` commands of a program: the times that it runs again for them, their patterns, and the keys found.
 const MAX_LISTING_ROUNDS: usize = 4;
 const MAX_PATTERNS: usize = 1024;
 const MAX_LISTED_KEYS: usize = 100_000;
 
-struct ProgramBody<'a, 'b> {
-    bound: BoundProgram<'a>,
+/// The circumstances of a program.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Conditions<'a> {
     /// The keys that must be unchanged.
     watched: Option<&'a WatchedKeys>,
     record: Option<&'a PopRecord>,
+    /// Whether it has the commands of several clients. It is then refused if any reply says that nothing was changed.
+    is_combined: bool,
+}
+
+impl Conditions<'_> {
+    pub(super) const COMBINED: Self = Self { watched: None, record: None, is_combined: true };
+}
+
+/// The expiry of each key that a program found with a value.
+pub(super) type Expiries = BTreeMap<Bytes, Option<Wall>>;
+
+struct ProgramBody<'a, 'b> {
+    bound: BoundProgram<'a>,
+    conditions: Conditions<'a>,
     database: &'a Database<'b>,
     last_run: &'a Mutex<LastRun>,
 }
@@ -51,7 +63,7 @@ impl Body for ProgramBody<'_, '_> {
     fn run(&self, view: &mut View) -> Output {
         let (mut has_changed, last) = (false, &mut *lock(self.last_run));
         *last = LastRun::default();
-        for (key, watched) in self.watched.into_iter().flat_map(WatchedKeys::iter) {
+        for (key, watched) in self.conditions.watched.into_iter().flat_map(WatchedKeys::iter) {
             let id = Key::new(key.clone()).map(|key| ObjectId::new(self.bound.bucket.clone(), key));
             has_changed |= id.is_ok_and(|id| watched.has_changed_to(view.version(&id)));
         }
@@ -64,10 +76,14 @@ impl Body for ProgramBody<'_, '_> {
                 watched.record_read(id.key.as_bytes(), version);
             }
         });
+        if self.conditions.is_combined && output.as_deref().is_ok_and(may_be_cancelled) {
+            view.discard_writes();
+            return Err(Rejection::ConditionFailed);
+        }
         if !last.findings.requests.messages.is_empty() {
             last.refusal = authorize_script_message(self.database.server, self.database.client).err();
         }
-        if let (Some(record), Ok(output)) = (self.record, &output) {
+        if let (Some(record), Ok(output)) = (self.conditions.record, &output) {
             record.write(view, output);
         }
         if last.refusal.is_some() {
@@ -92,17 +108,28 @@ pub(super) async fn run(
     watched: Option<&WatchedKeys>,
     record: Option<&PopRecord>,
 ) -> Result<Vec<Reply>, Failure> {
+    let (replies, expiries) =
+        run_unobserved(database, program, Conditions { watched, record, is_combined: false }).await?;
+    database.observe(program, |key| expiries.get(key).copied());
+    Ok(replies)
+}
+
+/// Like [`run`], but the caller must [observe](Database::observe) the program.
+pub(super) async fn run_unobserved(
+    database: &Database<'_>,
+    program: &Program,
+    conditions: Conditions<'_>,
+) -> Result<(Vec<Reply>, Expiries), Failure> {
     let mut listings = Listings::new();
     for _ in 0..=MAX_LISTING_ROUNDS {
         let (output, LastRun { findings: Findings { expiries, requests, .. }, refusal }) =
-            transact(database, program, (watched, record), &listings).await?;
+            transact(database, program, conditions, &listings).await?;
         refusal.map_or(Ok(()), Err)?;
         if requests.patterns.is_empty() {
-            database.observe(program, |key| expiries.get(key).copied());
             for message in &requests.messages {
                 database.server.publish(message).await?;
             }
-            return split(output, program);
+            return Ok((split(output, program)?, expiries));
         }
         if listings.len() + requests.patterns.len() > MAX_PATTERNS {
             break;
@@ -129,16 +156,14 @@ fn listing_failure() -> Failure {
 async fn transact(
     database: &Database<'_>,
     program: &Program,
-    (watched, record): (Option<&WatchedKeys>, Option<&PopRecord>),
+    conditions: Conditions<'_>,
     listings: &Listings,
 ) -> Result<(Bytes, LastRun), Failure> {
-    let (bucket, timeout, last_run) = (database.bucket, database.limits.timeout, &Mutex::default());
-    let declared = program.commands.iter().filter_map(|args| lookup(args).ok()?.keys(args).ok()).flatten().count();
-    let keys = (declared + watched.map_or(0, |watched| watched.iter().len())).min(MAX_KEYS);
-    let time_for_keys = timeout * (1 + keys / KEYS_PER_TIMEOUT) as u32;
+    let (bucket, last_run) = (database.bucket, &Mutex::default());
+    let tree_seed = database.can_have_pages().then(|| database.server.env.entropy.u128());
     let (max_value, default_ttl) = (database.limits.max_value as u64, database.default_ttl());
     let run = |room: usize| async move {
-        let (mut retries, mut timeouts) = (0, 0);
+        let mut retries = 0;
         loop {
             let bound = BoundProgram {
                 program: Program { room: Some(room as u64), ..program.clone() },
@@ -146,26 +171,25 @@ async fn transact(
                 max_value,
                 default_ttl,
                 listings,
+                tree_seed,
             };
-            let body = ProgramBody { bound, watched, record, database, last_run };
-            let output = match database.server.node.run_transaction(bucket, &body, time_for_keys).await {
-                Err(error)
-                    if timeouts < MAX_TIMEOUTS
-                        && (error.code, error.outcome) == (ErrorCode::WriteTimeout, Outcome::NotApplied) =>
-                {
-                    timeouts += 1;
-                    continue;
-                }
-                result => result.map_err(failure_of)?,
-            };
+            let body = ProgramBody { bound, conditions, database, last_run };
+            let running =
+                database.server.node.run_transaction(bucket, &body, database.write_timeout(), database.limits.timeout);
+            let output = running.await.map_err(failure_of)?;
             let backlogs = std::mem::take(&mut lock(last_run).findings.backlogs);
             if !database.flush_backlogs(backlogs, program, &output, retries).await {
-                return output.map_err(|rejection| database.failure_of(rejection));
+                return output.map_err(|rejection| match rejection {
+                    Rejection::ConditionFailed if conditions.is_combined => {
+                        Failure::NoTransaction("the commands must run apart".into())
+                    }
+                    other => database.failure_of(other),
+                });
             }
             retries += 1;
         }
     };
-    let output = database.held.run(Repeatable::WithoutRoom, timeout, run).await?;
+    let output = database.held.run(Repeatable::WithoutRoom, database.server.timeout, run).await?;
     Ok((output, std::mem::take(&mut lock(last_run))))
 }
 

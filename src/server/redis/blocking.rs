@@ -11,21 +11,26 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::database::Database;
 use super::failure::Failure;
+use super::server::Server;
 use super::session::{Call, Session};
 use crate::datatypes::redis::{Demand, Probe, Reply, Wait};
-use crate::datatypes::transactions::MAX_KEYS;
 use crate::platform::env::unstable;
-use crate::protocol::types::Mono;
 use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{Key, Mono, ObjectId};
 use crate::server::listener::body_budget::SMALL_BODY_BYTES;
 
-/// Retries of a read that fails during the wait. They outlast the failure of a replica; after that, another node may serve
-/// the client better.
-const MAX_RETRIES: u32 = 8;
+const MAX_KEYS: usize = 1024;
+/// Number of keys up to which a waiter is never refused.
+const FEW_KEYS: usize = 16;
+/// Maximum number of keys of all other waiters of a node. Each takes about 2 KiB.
+const MAX_AWAITED_KEYS: usize = 1 << 18;
+/// Maximum number of a waiter's keys that it reads at once.
+const MAX_PROBES: usize = 4;
+/// Pause before a read or a run that has failed is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Each run that finds nothing lengthens the pause before the next read by a step.
 const PAUSE_STEP: Duration = Duration::from_millis(1);
@@ -40,17 +45,25 @@ type Turn = Arc<tokio::sync::Mutex<LineState>>;
 struct LineState {
     /// The number of waiters that may run their commands without reading the key first.
     permits: usize,
-    /// The number of the last reads that have failed.
-    failures: u32,
+    /// The time since which all reads have failed.
+    failing_since: Option<Mono>,
 }
 
 /// The lines in which this node's waiters stand.
-#[derive(Default)]
-pub(super) struct Lines(Mutex<BTreeMap<Line, Turn>>);
+pub(super) struct Lines {
+    turns: Mutex<BTreeMap<Line, Turn>>,
+    awaited_keys: Arc<Semaphore>,
+}
+
+impl Default for Lines {
+    fn default() -> Self {
+        Self { turns: Mutex::default(), awaited_keys: Arc::new(Semaphore::new(MAX_AWAITED_KEYS)) }
+    }
+}
 
 impl Lines {
     fn all(&self) -> MutexGuard<'_, BTreeMap<Line, Turn>> {
-        self.0.lock()
+        self.turns.lock()
     }
 }
 
@@ -92,8 +105,11 @@ pub(super) struct Waiter {
     probes: Vec<Probe>,
     deadline: Option<Mono>,
     pause: Duration,
+    /// The time since which all runs have failed.
+    failing_since: Option<Mono>,
     unblocked: oneshot::Receiver<Reply>,
     gauge: Gauge,
+    _keys: OwnedSemaphorePermit,
 }
 
 impl Drop for Waiter {
@@ -105,7 +121,7 @@ impl Drop for Waiter {
 /// The end of a wait.
 pub(super) enum Woken<'a> {
     /// The command should run again, before the waiter leaves its place.
-    Ready(Place<'a>),
+    Ready(Option<Place<'a>>),
     Answered(Result<Reply, Failure>),
 }
 
@@ -131,18 +147,68 @@ impl Session<'_> {
                 probe.command.last_mut().into_iter().for_each(|last| last.clone_from(id));
             }
         }
-        let reply = database.run_blocking(call.clone()).await?;
-        if !is_null(&reply) {
+        let mut failing_since = None;
+        if let Some(reply) = run_once(self, &call, &mut failing_since).await? {
             return Ok(Some(reply));
         }
+        let counted = if wait.probes.len() > FEW_KEYS { wait.probes.len() as u32 } else { 0 };
+        let keys = Arc::clone(&self.server.lines.awaited_keys).try_acquire_many_owned(counted).map_err(|_| {
+            Failure::Declined(format!(
+                "blocking commands with over {FEW_KEYS} keys can wait for {MAX_AWAITED_KEYS} keys on one node"
+            ))
+        })?;
         let ((unblock, unblocked), gauge) = (oneshot::channel(), self.server.metrics.redis.waiters.clone());
         self.client.details().unblock = Some(unblock);
         gauge.inc();
         let deadline = wait.timeout.map(|timeout| began + timeout);
-        self.waiter =
-            Some(Box::new(Waiter { call, probes: wait.probes, deadline, pause: Duration::ZERO, unblocked, gauge }));
+        self.waiter = Some(Box::new(Waiter {
+            call,
+            probes: wait.probes,
+            deadline,
+            pause: Duration::ZERO,
+            failing_since,
+            unblocked,
+            gauge,
+            _keys: keys,
+        }));
         Ok(None)
     }
+}
+
+/// Returns the database for one try. The waiter does the retries, so that a client that leaves meanwhile takes no element.
+async fn without_retries<'a>(session: &Session<'a>) -> Result<Database<'a>, Failure> {
+    let mut database = session.open_database().await?;
+    database.retry_time = Duration::ZERO;
+    Ok(database)
+}
+
+/// Records a try that began at `began`. Returns `None` if it has failed and should be repeated.
+fn check_try<T>(
+    server: &Server,
+    result: Result<T, Failure>,
+    began: Mono,
+    failing_since: &mut Option<Mono>,
+) -> Result<Option<T>, Failure> {
+    if !matches!(result, Err(Failure::TryAgain(_))) {
+        *failing_since = None;
+    } else if server.env.clock.now().since(*failing_since.get_or_insert(began)) < server.timeout {
+        return Ok(None);
+    }
+    result.map(Some)
+}
+
+/// Runs the command. Returns `None` if it found nothing, or failed and should be repeated.
+async fn run_once(
+    session: &Session<'_>,
+    call: &Call,
+    failing_since: &mut Option<Mono>,
+) -> Result<Option<Reply>, Failure> {
+    let began = session.server.env.clock.now();
+    let result = async { without_retries(session).await?.run_blocking(call.clone()).await }.await;
+    if session.server.node.is_draining() && result.is_err() {
+        return result.map(Some);
+    }
+    Ok(check_try(session.server, result, began, failing_since)?.filter(|reply| !is_null(reply)))
 }
 
 /// Returns an ID that only the entries exceed that are added to a stream from now on.
@@ -158,6 +224,14 @@ impl Waiter {
     /// Waits until the command should run again or has its reply. It changes no key, so it can be cancelled.
     pub(super) async fn wait<'a>(&mut self, session: &Session<'a>) -> Woken<'a> {
         let (env, deadline, pause) = (&session.server.env, self.deadline, self.pause);
+        if self.failing_since.is_some() {
+            // The command cannot time out before it has seen its keys.
+            return match env.timeout(RETRY_DELAY, &mut self.unblocked).await {
+                Ok(reply) => Woken::Answered(Ok(reply.unwrap_or(Reply::NullArray))),
+                Err(_) => Woken::Ready(None),
+            };
+        }
+        let reads = Semaphore::new(MAX_PROBES);
         let expired = async {
             match deadline {
                 Some(deadline) => env.clock.sleep(deadline.since(env.clock.now())).await,
@@ -165,12 +239,12 @@ impl Waiter {
             }
         };
         let mut probes: FuturesUnordered<_> =
-            self.probes.iter().map(|probe| until_ready(session, probe, pause)).collect();
+            self.probes.iter().map(|probe| until_ready(session, probe, pause, &reads)).collect();
         tokio::select! {
             biased;
             reply = &mut self.unblocked => Woken::Answered(Ok(reply.unwrap_or(Reply::NullArray))),
             () = expired => Woken::Answered(Ok(Reply::NullArray)),
-            Some(ready) = probes.next() => ready.map_or_else(|failure| Woken::Answered(Err(failure)), Woken::Ready),
+            Some(ready) = probes.next() => ready.map_or_else(|failure| Woken::Answered(Err(failure)), |place| Woken::Ready(Some(place))),
         }
     }
 
@@ -179,12 +253,17 @@ impl Waiter {
         // The token's rights may have changed during the wait.
         session.authorize(&self.call)?;
         self.pause = (self.pause + PAUSE_STEP).min(MAX_PAUSE);
-        Ok(Some(session.database().await?.run_blocking(self.call.clone()).await?).filter(|reply| !is_null(reply)))
+        run_once(session, &self.call, &mut self.failing_since).await
     }
 }
 
 /// Completes once the key has something for this waiter.
-async fn until_ready<'a>(session: &Session<'a>, probe: &Probe, pause: Duration) -> Result<Place<'a>, Failure> {
+async fn until_ready<'a>(
+    session: &Session<'a>,
+    probe: &Probe,
+    pause: Duration,
+    reads: &Semaphore,
+) -> Result<Place<'a>, Failure> {
     let (server, breaks) = (session.server, |bug| session.server.env.buggify.breaks(bug));
     let mut place =
         Place { lines: &server.lines, line: (session.selected, probe.key.clone(), probe.demand.clone()), turn: None };
@@ -194,7 +273,7 @@ async fn until_ready<'a>(session: &Session<'a>, probe: &Probe, pause: Duration) 
     if place.take_permit() {
         return Ok(place);
     }
-    let id = session.database().await?.id(&probe.key)?;
+    let id = ObjectId::new(session.bucket().clone(), Key::new(probe.key.clone())?);
     let (mut signal, mut without_line) =
         (Arc::clone(&server.signals).listen(&id).map_err(Failure::of_read)?, LineState::default());
     if !pause.is_zero() {
@@ -204,27 +283,29 @@ async fn until_ready<'a>(session: &Session<'a>, probe: &Probe, pause: Duration) 
         signal.changed().await;
     }
     loop {
+        let permit = reads.acquire().await;
+        let began = server.env.clock.now();
         signal.clear();
-        let output = async { session.database().await?.probe(probe).await }.await;
+        // Boxed, so that a key needs little memory while it is not read.
+        let output = Box::pin(async { without_retries(session).await?.probe(probe).await }).await;
+        drop(permit);
         session.held.clear();
         if breaks(unstable::WAITER_IGNORES_CHANGE_DURING_PROBE) {
             signal.clear();
         }
         let state = place.turn.as_deref_mut().unwrap_or(&mut without_line);
-        state.failures = if output.is_ok() { 0 } else { state.failures.saturating_add(1) };
-        match output.map(|output| probe.supply(&output)) {
-            Ok(0) => {}
-            Ok(supply) => {
+        match check_try(server, output, began, &mut state.failing_since)?.map(|output| probe.supply(&output)) {
+            Some(0) => {}
+            Some(supply) => {
                 state.permits = supply;
                 place.take_permit();
                 return Ok(place);
             }
-            Err(Failure::TryAgain(_)) if breaks(unstable::WAITER_SLEEPS_AFTER_FAILURE) => {}
-            Err(Failure::TryAgain(_)) if state.failures <= MAX_RETRIES => {
+            None if breaks(unstable::WAITER_SLEEPS_AFTER_FAILURE) => {}
+            None => {
                 server.env.clock.sleep(RETRY_DELAY).await;
                 continue;
             }
-            Err(failure) => return Err(failure),
         }
         signal.changed().await;
     }

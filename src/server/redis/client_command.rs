@@ -1,4 +1,4 @@
-//! `CLIENT`, which describes and controls this node's connections.
+//! `CLIENT`, which lists the connections of all nodes, and controls those of this one.
 
 use std::sync::Arc;
 
@@ -6,8 +6,10 @@ use bytes::Bytes;
 
 use super::clients::Client;
 use super::failure::Failure;
+use super::server::Server;
 use super::session::{Session, keyword};
 use crate::datatypes::redis::{CommandError, Reply, parse_integer};
+use crate::kv::clients::ListedClient;
 use crate::protocol::types::Mono;
 
 const MAX_NAME_BYTES: usize = 1024;
@@ -61,6 +63,25 @@ fn describe(client: &Client, now: Mono) -> String {
     )
 }
 
+fn listed(server: &Server, client: &Client) -> ListedClient {
+    let description = describe(client, server.env.clock.now());
+    let details = client.details();
+    ListedClient {
+        id: client.id,
+        address: address_of(client),
+        bucket: server.buckets[details.database].to_string(),
+        is_subscriber: details.subscriptions != [0; 3],
+        description,
+    }
+}
+
+/// Lists this node's connections for another. Those with names come first, because libraries find their workers by them.
+pub(super) fn list_own(server: &Server) -> Vec<ListedClient> {
+    let mut clients = server.clients.all();
+    clients.sort_by_cached_key(|client| client.details().name.is_none());
+    clients.iter().map(|client| listed(server, client)).collect()
+}
+
 /// The conditions of `CLIENT LIST` and `CLIENT KILL`.
 #[derive(Default)]
 struct Filter {
@@ -94,12 +115,18 @@ impl Filter {
         if args.is_empty() { Ok(filter) } else { Err(Failure::SYNTAX) }
     }
 
+    fn accepts(&self, id: i64, address: &str, is_subscriber: bool) -> bool {
+        (self.ids.is_empty() || self.ids.binary_search(&id).is_ok())
+            && self.address.as_ref().is_none_or(|wanted| wanted == address)
+            && self.is_subscriber.is_none_or(|wanted| wanted == is_subscriber)
+    }
+
+    /// Returns the matching connections of this node.
     fn select(&self, session: &Session<'_>) -> Vec<Arc<Client>> {
         let mut clients = session.server.clients.all();
         clients.retain(|client| {
-            (self.ids.is_empty() || self.ids.binary_search(&client.id).is_ok())
-                && self.address.as_ref().is_none_or(|address| *address == address_of(client))
-                && self.is_subscriber.is_none_or(|wanted| wanted == (client.details().subscriptions != [0; 3]))
+            let is_subscriber = client.details().subscriptions != [0; 3];
+            self.accepts(client.id, &address_of(client), is_subscriber)
                 && !(self.skips_caller && client.id == session.client.id)
         });
         clients
@@ -133,14 +160,7 @@ impl Session<'_> {
                 Ok(Reply::OK)
             }
             ("info", []) => Ok(Reply::Verbatim(describe(self.client, now).into())),
-            ("list", conditions) => {
-                let (caller, mut clients) =
-                    (self.caller("client", self.bucket())?, Filter::parse(conditions, false)?.select(self));
-                clients.retain(|other| {
-                    self.may_control(other) || caller.can_see(self.server.buckets[other.details().database].as_str())
-                });
-                Ok(Reply::Verbatim(clients.iter().map(|client| describe(client, now)).collect::<String>().into()))
-            }
+            ("list", conditions) => self.list(&Filter::parse(conditions, false)?).await,
             ("kill", [address]) => match self.kill(&Filter { address: Some(address.clone()), ..Filter::default() }) {
                 0 => Err(Failure::invalid("No such client")),
                 _ => Ok(Reply::OK),
@@ -153,6 +173,19 @@ impl Session<'_> {
             ("getredir", []) => Ok(Reply::Integer(self.redirection())),
             _ => Err(Failure::subcommand("client", SUBCOMMANDS)),
         }
+    }
+
+    async fn list(&self, filter: &Filter) -> Result<Reply, Failure> {
+        let elsewhere = self.server.directory.list_others().await;
+        let caller = self.caller("client", self.bucket())?;
+        let here =
+            filter.select(self).into_iter().map(|client| (self.may_control(&client), listed(self.server, &client)));
+        let elsewhere =
+            elsewhere.into_iter().filter(|other| filter.accepts(other.id, &other.address, other.is_subscriber));
+        let visible = here
+            .chain(elsewhere.map(|other| (false, other)))
+            .filter(|(is_own, other)| *is_own || caller.can_see(&other.bucket));
+        Ok(Reply::Verbatim(visible.map(|(_, client)| client.description).collect::<String>().into()))
     }
 
     fn kill(&self, filter: &Filter) -> usize {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::mailbox::{Mailbox, Push};
+use super::outage::Presence;
 use super::redelivery::OwnRecord;
 use crate::datatypes::redis::{Protocol, Reply};
 use crate::kv::notifications::{Published, Subscriber};
@@ -27,6 +28,7 @@ pub(super) struct Client {
     pub(super) connection: Arc<Connection>,
     pub(super) opened: Mono,
     pub(super) mailbox: Mailbox,
+    pub(super) presence: Presence,
     details: Mutex<Details>,
     metrics: Arc<Metrics>,
 }
@@ -115,6 +117,7 @@ impl Clients {
             connection,
             opened: now,
             mailbox: Mailbox::new(Arc::clone(&self.mailbox_bytes)),
+            presence: Presence::default(),
             details,
             metrics: Arc::clone(metrics),
         });

@@ -1,7 +1,7 @@
 //! The life of one connection. It alternates between running the commands that have arrived and waiting for its socket.
 //!
-//! When the node drains, the connection reads no more input, replies to every whole command that it has read, and closes.
-//! The node refuses those that have not started. Leaving them unanswered would make some clients repeat the pipeline.
+//! When the node drains, the connection reads no more input, finishes the commands that it has read, and closes.
+//! The node refuses those that have not started, as `outage` describes.
 
 use std::future::poll_fn;
 use std::io;
@@ -48,7 +48,7 @@ impl<Io: Stream> Served<'_, Io> {
         let (connection, mut has_commands) = (&self.session.client.connection, false);
         while has_commands || poll_fn(|cx| self.socket.poll_commands(&self.session, cx)).await? {
             let busy = connection.begin_request();
-            self.run_commands().await;
+            let has_read_ahead = self.run_commands().await;
             self.socket.reserve_memory(&self.session);
             drop(busy);
             self.session.share_details();
@@ -57,7 +57,7 @@ impl<Io: Stream> Served<'_, Io> {
             }
             has_commands = match self.session.waiter.take() {
                 Some(waiter) => Box::pin(self.wait(waiter)).await?,
-                None => false,
+                None => has_read_ahead && self.socket.state == InputState::Incomplete,
             };
         }
         let env = &self.session.server.env;
@@ -87,16 +87,23 @@ impl<Io: Stream> Served<'_, Io> {
             }
         };
         session.held.clear();
-        socket.output.push(&session.server.reply(result), session.protocol);
-        Ok(true)
+        session.has_served = false;
+        session.answer(vec![result], &mut socket.output);
+        if session.is_cut_off {
+            socket.state = InputState::Ended;
+        }
+        Ok(!session.is_cut_off)
     }
 
-    /// Runs the whole commands in the input, and queues their replies.
-    async fn run_commands(&mut self) {
-        let Self { session, socket: Socket { input, output, .. }, decoder } = self;
+    /// Runs the whole commands in the input, and queues their replies. Returns whether it has read more input meanwhile.
+    async fn run_commands(&mut self) -> bool {
+        let Self { session, socket: Socket { io, input, output, .. }, decoder } = self;
+        let presence = &session.client.presence;
+        let mut ahead = Vec::new();
         let (mut pipeline, mut consumed, mut commands) = (Pipeline::default(), 0, 0);
         // The limits and the right to read are checked again after any command but a cache hit.
         let (mut limits, mut may_read) = (limits_of(session), false);
+        session.has_served = false;
         let ended = loop {
             if !output.has_capacity() {
                 break Ok(InputState::Blocked);
@@ -123,8 +130,8 @@ impl<Io: Stream> Served<'_, Io> {
             }
             let args = frame.words().map(Bytes::copy_from_slice).collect();
             // Boxed, so that an idle connection and a cache hit need no memory for the other commands.
-            Box::pin(session.receive(args, &mut pipeline, output)).await;
-            if session.has_quit {
+            presence.watch(io, &mut ahead, Box::pin(session.receive(args, &mut pipeline, output))).await;
+            if session.has_quit || session.is_cut_off {
                 break Ok(InputState::Ended);
             }
             if session.waiter.is_some() {
@@ -133,14 +140,17 @@ impl<Io: Stream> Served<'_, Io> {
             (limits, may_read) = (limits_of(session), false);
         };
         if !pipeline.is_empty() {
-            Box::pin(pipeline.run(session, output)).await;
+            presence.watch(io, &mut ahead, Box::pin(pipeline.run(session, output))).await;
         }
         session.server.metrics.redis.commands.inc_by(commands);
+        let ended = if session.is_cut_off { Ok(InputState::Ended) } else { ended };
         self.socket.state = ended.unwrap_or_else(|error| {
             output.push(&protocol_error_reply(session, error), session.protocol);
             InputState::Ended
         });
         self.socket.consume(consumed, &self.session);
+        self.socket.input.extend_from_slice(&ahead);
+        !ahead.is_empty()
     }
 }
 

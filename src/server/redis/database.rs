@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 
-use super::across_keys;
 use super::clients::Client;
 use super::failure::Failure;
 use super::held_replies::{HeldReplies, Repeatable};
@@ -13,6 +13,7 @@ use super::pipeline::only_key;
 use super::server::Server;
 use super::session::{Call, Session};
 use super::watched::{WatchedKey, WatchedKeys};
+use super::{across_keys, combine, outage};
 use crate::datatypes::atomic::{Action, Change, Entry, Operation, Rejection, Version};
 use crate::datatypes::btree::Pages;
 use crate::datatypes::redis::{
@@ -34,6 +35,10 @@ use crate::server::listener::limits::RequestLimits;
 /// Time limit for creating or purging a bucket, and for one page of keys.
 pub(super) const BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Maximum size of a program that is sent to its key's proposer, and the size that an argument adds to it.
+const MAX_FORWARDED_BYTES: usize = 8 << 20;
+const BYTES_PER_ARGUMENT: usize = 8;
+
 /// The consistency levels that a connection chose instead of the bucket's.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Levels {
@@ -54,6 +59,8 @@ pub(super) struct Database<'a> {
     pub(super) held: Arc<HeldReplies<'a>>,
     levels: Levels,
     pub(super) watched: Option<Arc<WatchedKeys>>,
+    /// Time for which an operation that fails without effect is repeated.
+    pub(super) retry_time: Duration,
 }
 
 /// The expiry of a key that has a value.
@@ -97,6 +104,14 @@ impl Server {
 impl<'a> Session<'a> {
     /// Returns the selected database, and creates its bucket on first use.
     pub(super) async fn database(&self) -> Result<Database<'a>, Failure> {
+        if let Ok(Some(database)) = self.existing_database(self.selected) {
+            return Ok(database);
+        }
+        Box::pin(outage::retry(self.server, self.client, self.server.timeout, |_| self.open_database())).await
+    }
+
+    /// Like [`Session::database`], without retries.
+    pub(super) async fn open_database(&self) -> Result<Database<'a>, Failure> {
         if let Some(database) = self.existing_database(self.selected)? {
             return Ok(database);
         }
@@ -124,6 +139,7 @@ impl<'a> Session<'a> {
                     held: Arc::clone(&self.held),
                     levels: self.levels,
                     watched,
+                    retry_time: server.timeout,
                 }))
             }
         }
@@ -131,6 +147,28 @@ impl<'a> Session<'a> {
 }
 
 impl Database<'_> {
+    /// Repeats an operation that fails without effect. It is given the timeout for a read, which grows in case all nodes are
+    /// slow.
+    pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        operation: impl Fn(Duration) -> F,
+    ) -> Result<T, Failure> {
+        outage::retry(self.server, self.client, self.retry_time, |elapsed| {
+            operation(self.limits.timeout.max(elapsed / 2))
+        })
+        .await
+    }
+
+    /// Returns the timeout of a write, which must not end while the write's outcome is open.
+    pub(super) fn write_timeout(&self) -> Duration {
+        self.server.timeout.max(self.limits.timeout)
+    }
+
+    /// Returns whether a transaction can give a collection its first pages.
+    pub(super) fn can_have_pages(&self) -> bool {
+        self.kind == KeyspaceKind::Linearizable && self.has_transactions()
+    }
+
     pub(super) fn has_transactions(&self) -> bool {
         self.server.node.has_transactions(self.bucket)
     }
@@ -157,7 +195,7 @@ impl Database<'_> {
 
     /// Runs a script that declares no key. It needs a database only if it uses one.
     pub(super) async fn run_without_key(session: &Session<'_>, call: Call) -> Result<Reply, Failure> {
-        let Server { env, limits, .. } = session.server;
+        let Server { env, timeout, .. } = session.server;
         let program = Program::single(call.args.clone(), session.protocol, env.entropy.u64());
         let program = &program;
         let run = |_| async move {
@@ -165,7 +203,7 @@ impl Database<'_> {
                 compute(true, || program.read(None, Version::default(), env.clock.wall(), &Pages::default())).await;
             output.map_err(|_| Failure::invalid("a script without a key cannot write"))
         };
-        let output = session.held.run(Repeatable::Always, limits.get().timeout, run).await?;
+        let output = session.held.run(Repeatable::Always, *timeout, run).await?;
         if !needs_other_keys(&output) {
             return Ok(Reply::Encoded(output));
         }
@@ -192,10 +230,10 @@ impl Database<'_> {
             return self.read_together(&key, vec![call]).await?.pop().ok_or(Failure::SYNTAX);
         }
         if let Some(data_type) = self.kind.data_type() {
-            return Box::pin(self.write_mergeable(data_type, &key, call)).await;
+            return Box::pin(self.retry(|_| self.write_mergeable(data_type, &key, call.clone()))).await;
         }
         if !self.kind.is_atomic() {
-            return self.write_plain(&key, call).await;
+            return self.retry(|timeout| self.write_plain(&key, call.clone(), timeout)).await;
         }
         self.run_atomically(vec![call], None).await?.pop().ok_or(Failure::SYNTAX)
     }
@@ -209,8 +247,10 @@ impl Database<'_> {
         let is_all_watched = |key: &&Bytes| watched.is_none_or(|watched| watched.iter().all(|(own, _)| own == *key));
         let lone_watch = || watched?.iter().next().map(|(key, _)| key).filter(|_| calls.is_empty());
         let key = only_key(&calls).or_else(lone_watch).filter(is_all_watched).cloned();
+        let size = calls.iter().map(|call| call.size() + call.args.len() * BYTES_PER_ARGUMENT).sum::<usize>();
+        let key = key.filter(|_| size <= MAX_FORWARDED_BYTES || !self.has_transactions());
         let mut program = self.program(calls);
-        let Some(key) = &key else { return Box::pin(across_keys::run(self, &program, watched, None)).await };
+        let Some(key) = &key else { return self.transact(&program, watched).await };
         let own = watched.and_then(|watched| watched.get(key));
         program.watched = own.map(|own| own.version).filter(|_| !program.is_read_only());
         let output = match program.is_read_only() {
@@ -225,7 +265,24 @@ impl Database<'_> {
                 result => result,
             },
         };
-        self.replies(output?, &program, watched).await
+        match output {
+            Err(Failure::ValueTooLarge(_)) if self.elements_fit(&program) && self.can_have_pages() => {
+                self.transact(&program, watched).await
+            }
+            output => self.replies(output?, &program, watched).await,
+        }
+    }
+
+    /// Runs a program as a transaction.
+    async fn transact(&self, program: &Program, watched: Option<&WatchedKeys>) -> Result<Vec<Reply>, Failure> {
+        if watched.is_none() && self.watched.is_none() && combine::is_suitable(program) {
+            return Box::pin(self.retry(|_| combine::run(self, program))).await;
+        }
+        Box::pin(self.retry(|_| across_keys::run(self, program, watched, None))).await
+    }
+
+    fn elements_fit(&self, program: &Program) -> bool {
+        program.commands.iter().flatten().all(|argument| argument.len() <= self.limits.max_value)
     }
 
     /// Runs commands that cannot write on one state of `key`, which is decoded once.
@@ -271,7 +328,7 @@ impl Database<'_> {
         watched: Option<&WatchedKeys>,
     ) -> Result<Vec<Reply>, Failure> {
         if needs_other_keys(&output) {
-            return Box::pin(across_keys::run(self, program, watched, None)).await;
+            return self.transact(program, watched).await;
         }
         Ok(split_replies(output).map(Reply::Encoded).collect())
     }
@@ -287,10 +344,12 @@ impl Database<'_> {
             let id = self.id(key)?;
             let mut retries = 0;
             loop {
-                let action = Action::Redis(Program { room: Some(room as u64), ..program.clone() });
-                let operation = Operation { max_value, default_ttl, ..Operation::new(action) };
-                let applied =
-                    node.apply(id.clone(), operation, self.limits.timeout).await.map_err(Failure::of_write)?;
+                let apply = |_| {
+                    let action = Action::Redis(Program { room: Some(room as u64), ..program.clone() });
+                    let operation = Operation { max_value, default_ttl, ..Operation::new(action) };
+                    node.apply(id.clone(), operation, self.write_timeout()).map_err(Failure::of_write)
+                };
+                let applied = self.retry(apply).await?;
                 if applied.backlog == 0
                     || !self
                         .flush_backlogs(vec![(id.clone(), applied.backlog)], program, &applied.output, retries)
@@ -302,7 +361,7 @@ impl Database<'_> {
                 retries += 1;
             }
         };
-        self.held.run(Repeatable::WithoutRoom, self.limits.timeout, run).await
+        self.held.run(Repeatable::WithoutRoom, self.server.timeout, run).await
     }
 
     /// Flushes the collections that a program has left with a backlog. Returns whether it lacked room, and should run again.
@@ -313,13 +372,23 @@ impl Database<'_> {
         output: &Output,
         retries: u32,
     ) -> bool {
-        let (max_value, timeout) = (self.limits.max_value as u64, self.limits.timeout);
-        let may_fit = || program.commands.iter().flatten().all(|argument| argument.len() as u64 <= max_value);
-        let (is_full, mut has_room) =
-            (*output == Err(Rejection::ValueTooLarge) && retries < Backlog::RETRIES && may_fit(), false);
+        let (max_value, timeout) = (self.limits.max_value as u64, self.write_timeout());
+        let (is_full, mut has_room) = (
+            *output == Err(Rejection::ValueTooLarge) && retries < Backlog::RETRIES && self.elements_fit(program),
+            false,
+        );
+        let clock = &self.server.env.clock;
+        let until = clock.now() + timeout / 2;
         for (id, bytes) in backlogs {
-            has_room |=
-                self.server.node.flush_collection(&id, Backlog { bytes, max_value, is_full }, timeout / 2).await;
+            // A later write flushes the rest.
+            if clock.now() >= until || self.server.node.is_draining() {
+                break;
+            }
+            has_room |= self
+                .server
+                .node
+                .flush_collection(&id, Backlog { bytes, max_value, is_full }, until.since(clock.now()))
+                .await;
         }
         is_full && has_room
     }
@@ -350,7 +419,7 @@ impl Database<'_> {
             }
             output.map_err(|rejection| self.failure_of(rejection))
         };
-        let output = self.held.run(Repeatable::Always, self.limits.timeout, run).await?;
+        let output = self.held.run(Repeatable::Always, self.server.timeout, run).await?;
         Ok((output, *found.lock()))
     }
 
@@ -372,8 +441,13 @@ impl Database<'_> {
         let is_counted = !self.held.is_large();
         let size =
             |snapshot: &Snapshot| snapshot.entry.as_ref().filter(|_| is_counted).map_or(0, |entry| entry.value.len());
-        let loaded = self.server.responses.load(0, self.limits.timeout, |time| self.fetch(id, exact, time), size).await;
-        let (snapshot, _reservation) = loaded.map_err(Failure::of_read)?;
+        let load = |timeout| {
+            self.server
+                .responses
+                .load(0, timeout, move |time| self.fetch(id, exact, time), size)
+                .map_err(Failure::of_read)
+        };
+        let (snapshot, _reservation) = self.retry(load).await?;
         if let Some(watched) = watched {
             watched.record_read(key, snapshot.version);
         }
@@ -398,16 +472,17 @@ impl Database<'_> {
     }
 
     pub(super) fn write_options(&self) -> WriteOptions {
-        let RequestLimits { w, timeout, sloppy, .. } = self.limits;
+        let RequestLimits { w, sloppy, .. } = self.limits;
+        let timeout = self.write_timeout();
         WriteOptions { w: self.levels.write.unwrap_or(w), timeout, sloppy, ..WriteOptions::default() }
     }
 
     /// Runs a write whose effect does not depend on the current value, as an ordinary put or delete.
-    async fn write_plain(&self, key: &Bytes, call: Call) -> Result<Reply, Failure> {
+    async fn write_plain(&self, key: &Bytes, call: Call, read_timeout: Duration) -> Result<Reply, Failure> {
         let (id, now) = (self.id(key)?, self.server.env.clock.wall());
         // A delete reports whether the key had a value. Reading a cache with an origin would load the key.
         let reports = matches!(call.command.name, "del" | "unlink") && self.kind != KeyspaceKind::OriginCache;
-        let before = if reports { Some(self.read_plain(&id, self.limits.timeout).await) } else { None };
+        let before = if reports { Some(self.read_plain(&id, read_timeout).await) } else { None };
         let before = before.transpose().map_err(Failure::of_read)?;
         // Run on a placeholder, so that any delete is sent: a weak read may have missed the value.
         let ran = Program::single(call.args, self.protocol, 0).run(

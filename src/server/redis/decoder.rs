@@ -21,7 +21,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) const AUTHENTICATED: Self = Self { arguments: 1 << 17, bytes: 32 << 20 };
+    pub(crate) const AUTHENTICATED: Self = Self { arguments: 1 << 20, bytes: 32 << 20 };
     /// Enough for `HELLO` with all its options.
     pub(crate) const UNAUTHENTICATED: Self = Self { arguments: 10, bytes: 16 << 10 };
 }

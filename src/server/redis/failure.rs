@@ -18,6 +18,9 @@ pub(super) enum Failure {
     /// A command that changed nothing, and that a retry may let succeed.
     #[error("TRYAGAIN {0}")]
     TryAgain(String),
+    /// Like `TryAgain`, but the cause lies outside the cluster's replicas, so the node neither retries nor disconnects.
+    #[error("TRYAGAIN {0}")]
+    Declined(String),
     /// A failed health check. Clients know this prefix as that of a server that cannot serve yet: redis-py drops the
     /// connection, and go-redis retries.
     #[error("LOADING {0}")]
@@ -117,6 +120,17 @@ impl Failure {
         Self::Command(CommandError::Subcommand(command, supported))
     }
 
+    /// Returns whether the cluster could not serve the command.
+    pub(super) const fn is_outage(&self) -> bool {
+        matches!(self, Self::Unknown(_) | Self::TryAgain(_))
+    }
+
+    /// Returns whether commands that ran together have changed nothing, and may succeed apart.
+    pub(super) const fn may_pass_in_parts(&self) -> bool {
+        use Failure::*;
+        matches!(self, ValueTooLarge(_) | ReplyTooLarge | NoTransaction(_) | DiskFull(_) | Access(_))
+    }
+
     pub(super) fn of_write(error: Error) -> Self {
         match error.outcome {
             Outcome::NotApplied => Self::of_read(error),
@@ -130,7 +144,7 @@ impl Failure {
         match error.code {
             QuorumUnavailable | Overloaded | HintsFull | ClockDrift | ReadOnly | NotServing | WriteTimeout
             | ReadTimeout | SessionUnmet | ReplicasFailed | LayoutConflict | Undecided => Self::TryAgain(error.detail),
-            _ if error.is_origin_failure() => Self::TryAgain(error.detail),
+            _ if error.is_origin_failure() => Self::Declined(error.detail),
             _ => Self::Refused(error.detail),
         }
     }
@@ -138,7 +152,7 @@ impl Failure {
     /// Converts the failure of one step of a command whose other steps, described by `done`, may have changed keys.
     pub(super) fn after_changes(self, done: impl std::fmt::Display) -> Self {
         match self {
-            Self::Unknown(cause) | Self::TryAgain(cause) | Self::Refused(cause) => {
+            Self::Unknown(cause) | Self::TryAgain(cause) | Self::Declined(cause) | Self::Refused(cause) => {
                 Self::Unknown(format!("{done}; the next step failed: {cause}"))
             }
             other => Self::Unknown(format!("{done}; the next step failed: {other}")),

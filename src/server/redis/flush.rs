@@ -7,12 +7,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 use futures_util::future::try_join_all;
 
 use super::database::{BUCKET_TIMEOUT, Database};
 use super::failure::Failure;
-use super::redelivery;
 use super::session::{Session, keyword};
+use super::{outage, redelivery};
 use crate::datatypes::redis::Reply;
 use crate::kv::MAX_PAGE_KEYS;
 use crate::kv::keyspace::KeyRange;
@@ -58,7 +59,8 @@ impl Session<'_> {
         let bucket = &self.server.buckets[number];
         let mut range = KeyRange { prefix: Bytes::new(), after: Bytes::new(), limit: 1 };
         loop {
-            let page = self.server.node.keys(bucket, &range, BUCKET_TIMEOUT).await.map_err(Failure::of_read)?;
+            let list = |_| self.server.node.keys(bucket, &range, BUCKET_TIMEOUT).map_err(Failure::of_read);
+            let page = outage::retry(self.server, self.client, self.server.timeout, list).await?;
             if !page.keys.is_empty() {
                 self.caller(name, bucket)?.require(Right::Manage, bucket)?;
                 return Err(Failure::ForeignData(number, bucket.clone()));
@@ -76,7 +78,7 @@ impl Database<'_> {
         // fails. Deleting a backed cache's keys would delete them from its backing bucket.
         let has_regions = members.windows(2).any(|pair| pair[0].region != pair[1].region);
         if self.kind.is_cache() && (has_regions || !self.kind.is_atomic()) {
-            return self.purge().await;
+            return self.retry(|_| self.purge()).await;
         }
         // This comes first, so that the listing shows any element that was put back.
         let has_deleted = redelivery::delete_records(self).await?;

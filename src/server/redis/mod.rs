@@ -3,13 +3,14 @@
 //! A `connection` runs the `decoder` and passes each command to its `session`, which checks the caller's `access`.
 //! Commands on keys wait in a `pipeline`, and then run on their `database` as pure programs of `datatypes::redis`. One
 //! that is `blocking` runs again when its keys change. `pubsub` and `tracking` reach a connection through its
-//! `mailbox`. The other files hold the commands that concern several keys, the connection or the node.
+//! `mailbox`. An `outage` makes commands wait. The other files hold the commands that concern several keys, the connection or the node.
 
 mod access;
 mod across_keys;
 mod blocking;
 mod client_command;
 mod clients;
+mod combine;
 mod connection;
 mod database;
 mod decoder;
@@ -25,6 +26,7 @@ mod mailbox;
 mod mergeable;
 mod multi_key;
 mod options;
+mod outage;
 mod output;
 mod pipeline;
 mod port;

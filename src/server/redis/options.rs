@@ -1,13 +1,16 @@
 //! Node settings for the Redis listener.
 
+use std::time::Duration;
+
 use crate::protocol::types::Bucket;
 
 /// Number of databases unless a higher one is named, as in Redis.
 const DEFAULT_DATABASES: usize = 16;
 const MAX_DATABASES: usize = 1024;
+const MAX_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A node's settings for the Redis listener.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct RedisOptions {
     /// The `host:port` to listen on (`node.redis_listen`). Without it, the listener stays closed.
@@ -21,6 +24,25 @@ pub struct RedisOptions {
     /// Whether the element of a `BLPOP` or `BRPOP` returns to its list if the connection ends before its next command
     /// (`node.redis.redeliver_pops`).
     pub redeliver_pops: bool,
+    /// Time for which a command waits for slow or missing replicas (`node.redis.timeout`).
+    pub timeout: Duration,
+    /// Whether a command that the cluster cannot serve gets `TRYAGAIN` or `UNKNOWN`. Otherwise its connection is closed
+    /// (`node.redis.error_replies`).
+    pub error_replies: bool,
+}
+
+impl Default for RedisOptions {
+    fn default() -> Self {
+        Self {
+            listen: None,
+            databases: Vec::new(),
+            refuse_cross_key: false,
+            unordered_pipelines: false,
+            redeliver_pops: false,
+            timeout: Duration::from_secs(30),
+            error_replies: false,
+        }
+    }
 }
 
 /// Error for an entry of [`RedisOptions::databases`].
@@ -35,6 +57,14 @@ pub(crate) enum InvalidDatabase {
 }
 
 impl RedisOptions {
+    /// Returns an invalid setting, and its problem.
+    pub(crate) fn problem(&self) -> Option<(&'static str, String)> {
+        if self.timeout.is_zero() || self.timeout > MAX_TIMEOUT {
+            return Some(("node.redis.timeout", format!("must be above 0 and at most {}s", MAX_TIMEOUT.as_secs())));
+        }
+        self.buckets().err().map(|error| ("node.redis.databases", error.to_string()))
+    }
+
     /// Returns the bucket of each database.
     pub(crate) fn buckets(&self) -> Result<Vec<Bucket>, InvalidDatabase> {
         let mut named = vec![None; DEFAULT_DATABASES];

@@ -13,7 +13,6 @@ use super::database::Database;
 use super::failure::Failure;
 use super::output::Output;
 use super::session::{Call, Session};
-use super::transaction::MAX_QUEUED_SCRIPTS;
 use crate::datatypes::redis::{Reply, Scope, is_cancelled};
 
 /// Maximum number of commands that a connection has in flight.
@@ -38,7 +37,7 @@ impl Pipeline {
     }
 
     /// Runs the commands and queues their replies, which empties the pipeline.
-    pub(super) async fn run(&mut self, session: &Session<'_>, output: &mut Output<'_>) {
+    pub(super) async fn run(&mut self, session: &mut Session<'_>, output: &mut Output<'_>) {
         if self.is_empty() {
             return;
         }
@@ -53,9 +52,7 @@ impl Pipeline {
             Err(failure) => vec![Err(failure.clone()); calls.len()],
         };
         session.held.clear();
-        for result in results {
-            output.push(&session.server.reply(result), session.protocol);
-        }
+        session.answer(results, output);
     }
 }
 
@@ -63,6 +60,11 @@ async fn run_in_order(database: &Database<'_>, calls: &[Call]) -> Results {
     let (mut parts, mut results) = (Parts::new(database), Vec::with_capacity(calls.len()));
     while results.len() < calls.len() {
         results.extend(parts.run_next(&calls[results.len()..]).await);
+        if !database.server.error_replies
+            && results.last().is_some_and(|last| last.as_ref().is_err_and(Failure::is_outage))
+        {
+            results.resize(calls.len(), Err(Failure::TryAgain("an earlier command of the pipeline failed".into())));
+        }
     }
     results
 }
@@ -111,12 +113,8 @@ impl<'a, 'b> Parts<'a, 'b> {
 
     fn len_of_part(&self, calls: &[Call]) -> usize {
         let (database, first) = (self.database, &calls[0]);
-        let mut scripts = 0;
-        let is_shareable = |call: &&Call| {
-            scripts += usize::from(is_script(call));
-            scripts <= MAX_QUEUED_SCRIPTS
-                && (database.kind.is_atomic() || (!call.is_write() && database.check_supports(call).is_ok()))
-        };
+        let is_shareable =
+            |call: &&Call| database.kind.is_atomic() || (!call.is_write() && database.check_supports(call).is_ok());
         let calls = &calls[..calls.iter().take(self.max_commands).take_while(is_shareable).count()];
         // A cache's copies ignore locks, so a client could see a transaction's later write first.
         if only_key(calls).is_none() && !database.kind.is_cache() && database.has_transactions() {
@@ -149,13 +147,7 @@ impl<'a, 'b> Parts<'a, 'b> {
                 None
             }
             Ok(replies) => Some(replies.into_iter().map(Ok).collect()),
-            Err(
-                Failure::ValueTooLarge(_)
-                | Failure::ReplyTooLarge
-                | Failure::NoTransaction(_)
-                | Failure::DiskFull(_)
-                | Failure::Access(_),
-            ) => None,
+            Err(failure) if failure.may_pass_in_parts() => None,
             Err(failure) => Some(vec![Err(failure); calls.len()]),
         }
     }

@@ -61,7 +61,10 @@ impl<'a> Subscriptions<'a> {
 
     fn add(&mut self, topic: Topic) -> Result<(), Failure> {
         if !self.names[topic.0 as usize].contains(&topic.1) {
-            self.server.broker.subscribe(Arc::clone(self.client) as _, &topic).map_err(Failure::of_read)?;
+            self.server
+                .broker
+                .subscribe(Arc::clone(self.client) as _, &topic)
+                .map_err(|error| Failure::Declined(error.detail))?;
             self.names[topic.0 as usize].insert(topic.1);
         }
         Ok(())

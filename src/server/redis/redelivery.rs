@@ -135,6 +135,7 @@ impl Body for PutBack<'_> {
             max_value: self.max_value,
             default_ttl: self.default_ttl,
             listings: &Default::default(),
+            tree_seed: None,
         };
         let findings = &mut *self.findings.lock();
         *findings = Findings::default();
@@ -205,7 +206,7 @@ async fn sweep_database(server: &Server, bucket: &Bucket) -> Result<(), Error> {
         let max_value = server.limits.get().for_read(&**node, bucket).max_value as u64;
         let default_ttl = node.bucket_admin().and_then(|admin| admin.bucket_values(bucket).ttl);
         let body = PutBack { record: &record, bucket, max_value, default_ttl, findings: Default::default() };
-        let is_full = node.run_transaction(bucket, &body, BUCKET_TIMEOUT).await?.is_err();
+        let is_full = node.run_transaction(bucket, &body, BUCKET_TIMEOUT, BUCKET_TIMEOUT).await?.is_err();
         for (id, bytes) in body.findings.into_inner().backlogs {
             node.flush_collection(&id, Backlog { bytes, max_value, is_full }, BUCKET_TIMEOUT).await;
         }

@@ -5,6 +5,7 @@
 //! which `SCAN` allows because it may return a key more than once.
 
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 
 use super::database::{BUCKET_TIMEOUT, Database};
 use super::failure::Failure;
@@ -57,7 +58,7 @@ async fn matching(pattern: &[u8], mut keys: Vec<Bytes>) -> Vec<Bytes> {
 
 impl Database<'_> {
     pub(super) async fn page(&self, range: &KeyRange) -> Result<Keys, Failure> {
-        self.server.node.keys(self.bucket, range, BUCKET_TIMEOUT).await.map_err(Failure::of_read)
+        self.retry(|_| self.server.node.keys(self.bucket, range, BUCKET_TIMEOUT).map_err(Failure::of_read)).await
     }
 
     /// Visits the keys in a range until `stop` returns true. Returns the key at which it did.
@@ -92,7 +93,7 @@ impl Database<'_> {
             let page = self.page(&range).await?;
             let matching = matching(pattern, page.keys).await;
             self.held
-                .reserve(matching.iter().map(|key| key.len() + size_of::<Reply>()).sum(), self.limits.timeout)
+                .reserve(matching.iter().map(|key| key.len() + size_of::<Reply>()).sum(), self.server.timeout)
                 .await?;
             // A listed key may keep its whole record in memory.
             keys.extend(matching.iter().map(|key| Bytes::copy_from_slice(key)));
@@ -142,7 +143,7 @@ impl Database<'_> {
             cursor_of(last)
         });
         keys = matching(&pattern, keys).await;
-        self.held.reserve(keys.iter().map(Bytes::len).sum(), self.limits.timeout).await?;
+        self.held.reserve(keys.iter().map(Bytes::len).sum(), self.server.timeout).await?;
         if let Some(name) = value_type {
             keys = self.keys_of_type(&keys, &name).await?;
         }

@@ -2,9 +2,12 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::blocking::Lines;
+use super::client_command::list_own;
 use super::clients::Clients;
+use super::combine::Combiner;
 use super::failure::Failure;
 use super::health::HealthChecks;
 use super::key_counts::KeyCounter;
@@ -17,6 +20,7 @@ use crate::datatypes::redis::Reply;
 use crate::kv::admin::NodeView;
 use crate::kv::atomic::AtomicKv;
 use crate::kv::availability::Availability;
+use crate::kv::clients::ClientDirectory;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::notifications::{KeySignals, PubSub};
 use crate::kv::{Kv, WatchKv};
@@ -37,13 +41,14 @@ pub(crate) trait Backend: Kv + WatchKv + AtomicKv + Availability + Keyspace + No
 impl<T: Kv + WatchKv + AtomicKv + Availability + Keyspace + NodeView> Backend for T {}
 
 /// A node, with the services that notify its connections.
-pub(crate) type Services = (Arc<dyn Backend>, Arc<dyn KeySignals>, Arc<dyn PubSub>);
+pub(crate) type Services = (Arc<dyn Backend>, Arc<dyn KeySignals>, Arc<dyn PubSub>, Arc<dyn ClientDirectory>);
 
 /// A node's Redis listener.
 pub(crate) struct Server {
     pub(super) node: Arc<dyn Backend>,
     pub(super) signals: Arc<dyn KeySignals>,
     pub(super) broker: Arc<dyn PubSub>,
+    pub(super) directory: Arc<dyn ClientDirectory>,
     pub(super) access: AccessControl,
     pub(super) security: Arc<Security>,
     pub(super) limits: Setting<RequestLimits>,
@@ -56,6 +61,10 @@ pub(crate) struct Server {
     pub(super) refuse_cross_key: bool,
     pub(super) unordered_pipelines: bool,
     pub(super) redeliver_pops: bool,
+    /// Time for which a command waits for the cluster.
+    pub(super) timeout: Duration,
+    pub(super) error_replies: bool,
+    pub(super) combiner: Combiner,
     pub(super) scripts: ScriptCache,
     pub(super) cursors: Cursors,
     pub(super) health: HealthChecks,
@@ -74,7 +83,7 @@ pub(crate) struct Server {
 impl Server {
     /// Creates the listener's state, and starts its background work. The node has validated `options`.
     pub(crate) fn start(
-        (node, signals, broker): Services,
+        (node, signals, broker, directory): Services,
         options: &RedisOptions,
         limits: Setting<RequestLimits>,
         (bodies, responses): (Arc<BodyBudget>, Arc<ResponseBudget>),
@@ -88,6 +97,9 @@ impl Server {
             refuse_cross_key: options.refuse_cross_key,
             unordered_pipelines: options.unordered_pipelines,
             redeliver_pops: options.redeliver_pops,
+            timeout: options.timeout,
+            error_replies: options.error_replies,
+            combiner: Combiner::default(),
             scripts: ScriptCache::default(),
             cursors: Cursors::default(),
             health: HealthChecks::default(),
@@ -102,6 +114,7 @@ impl Server {
             node,
             signals,
             broker,
+            directory,
             security,
             limits,
             bodies,
@@ -109,6 +122,8 @@ impl Server {
             metrics,
             env,
         });
+        let weak = Arc::downgrade(&server);
+        server.directory.serve(Arc::new(move || weak.upgrade().map_or_else(Vec::new, |server| list_own(&server))));
         if server.redeliver_pops {
             server.env.tasks.spawn(redelivery::sweep(Arc::downgrade(&server), server.env.clone()));
         }
@@ -124,7 +139,7 @@ impl Server {
         let metrics = &self.metrics.redis;
         match failure {
             Failure::Unknown(_) => drop(metrics.unknown_outcomes.inc()),
-            Failure::TryAgain(_) => drop(metrics.retryable_errors.inc()),
+            Failure::TryAgain(_) | Failure::Declined(_) => drop(metrics.retryable_errors.inc()),
             Failure::Protocol(_) => drop(metrics.protocol_errors.inc()),
             _ => {}
         }

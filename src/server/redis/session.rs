@@ -74,6 +74,10 @@ pub(super) struct Session<'a> {
     pub(super) waiter: Option<Box<Waiter>>,
     pub(super) last_command: &'static str,
     pub(super) has_quit: bool,
+    /// Whether a command has failed in a way that ends the connection without a reply.
+    pub(super) is_cut_off: bool,
+    /// Whether the node has begun one of the commands that have arrived together.
+    pub(super) has_served: bool,
 }
 
 impl<'a> Session<'a> {
@@ -92,6 +96,8 @@ impl<'a> Session<'a> {
             waiter: None,
             last_command: "",
             has_quit: false,
+            is_cut_off: false,
+            has_served: false,
         }
     }
 
@@ -151,9 +157,16 @@ impl<'a> Session<'a> {
                     return;
                 }
                 Box::pin(pipeline.run(self, output)).await;
+                if self.is_cut_off {
+                    return;
+                }
+                let is_multi = call.command.name == "multi";
                 match Box::pin(self.run_alone(call, wait, output)).await.transpose() {
-                    Some(result) => result,
-                    None => return self.held.clear(),
+                    Some(result) if is_multi => result,
+                    result => {
+                        self.held.clear();
+                        return self.answer(Vec::from_iter(result), output);
+                    }
                 }
             }
             Err(failure) if is_exec => {
@@ -172,7 +185,9 @@ impl<'a> Session<'a> {
             }
         };
         self.held.clear();
-        output.push(&self.server.reply(result), self.protocol);
+        if !self.is_cut_off {
+            output.push(&self.server.reply(result), self.protocol);
+        }
     }
 
     /// Returns whether a command can run together with its neighbours. Those on several keys need a transaction for that.

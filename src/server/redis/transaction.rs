@@ -18,12 +18,10 @@ use super::scripts::StagedScripts;
 use super::session::{Call, Session};
 use super::watched::{WatchedKey, WatchedKeys};
 use crate::datatypes::redis::{Reply, Scope, is_cancelled};
-use crate::datatypes::transactions::MAX_KEYS;
 
-/// Maximum number of queued commands. Their arguments together have the limits of one command.
-const MAX_QUEUED: usize = 10_000;
-/// Maximum number of scripts in a transaction. They share the limits on work, and run without interruption.
-pub(super) const MAX_QUEUED_SCRIPTS: usize = 16;
+/// Maximum size of a connection's watched keys, and the size that each has in addition to its name.
+const MAX_WATCHED_BYTES: usize = 2 << 20;
+const BYTES_PER_WATCH: usize = 64;
 const ONE_DATABASE: &str = "the watched keys and the transaction must be in one database";
 
 #[derive(Default)]
@@ -67,7 +65,9 @@ impl Transaction {
     }
 
     pub(super) fn queued_bytes(&self) -> usize {
-        self.queue.as_ref().map_or(0, |queue| queue.bytes + queue.arguments * size_of::<Bytes>())
+        self.queue.as_ref().map_or(0, |queue| {
+            queue.bytes + queue.arguments * size_of::<Bytes>() + queue.calls.len() * size_of::<Call>()
+        })
     }
 
     /// Returns whether the command must wait for `EXEC`.
@@ -85,18 +85,14 @@ impl Transaction {
 
     pub(super) fn queue(&mut self, call: Call) -> Result<Reply, Failure> {
         let (queue, Limits { arguments, bytes }) = (self.queue.get_or_insert_default(), Limits::AUTHENTICATED);
-        let is_script = |call: &Call| call.command.scope == Scope::Script;
         queue.arguments += call.args.len();
         queue.bytes += call.size();
         let failure = if matches!(call.command.name, "select" | "auth" | "hello")
             || subscription_change(call.command.name).is_some()
         {
             Failure::invalid("Command not allowed inside a transaction")
-        } else if queue.calls.len() == MAX_QUEUED || queue.arguments > arguments || queue.bytes > bytes {
-            let limits = format!("{MAX_QUEUED} commands, {arguments} arguments and {bytes} bytes");
-            Failure::Refused(format!("a transaction can have at most {limits}"))
-        } else if is_script(&call) && queue.calls.iter().filter(|call| is_script(call)).count() == MAX_QUEUED_SCRIPTS {
-            Failure::Refused(format!("a transaction can have at most {MAX_QUEUED_SCRIPTS} scripts"))
+        } else if queue.arguments > arguments || queue.bytes > bytes {
+            Failure::Refused(format!("a transaction can have at most {arguments} arguments and {bytes} bytes"))
         } else {
             queue.calls.push(call);
             return Ok(Reply::status("QUEUED"));
@@ -142,8 +138,12 @@ impl Session<'_> {
         };
         let is_new = |key: &&Bytes| earlier.as_ref().is_none_or(|earlier| earlier.get(key).is_none());
         let keys = Vec::from_iter(call.args[1..].iter().filter(is_new).collect::<BTreeSet<_>>());
-        if keys.len() + earlier.as_ref().map_or(0, |earlier| earlier.iter().len()) > MAX_KEYS {
-            return Err(Failure::Refused(format!("a connection can watch at most {MAX_KEYS} keys")));
+        let all = keys.iter().copied().chain(earlier.iter().flat_map(|earlier| earlier.iter().map(|(key, _)| key)));
+        if all.map(|key| BYTES_PER_WATCH + key.len()).sum::<usize>() > MAX_WATCHED_BYTES {
+            let limit = MAX_WATCHED_BYTES >> 20;
+            return Err(Failure::Refused(format!(
+                "a connection can watch {limit} MiB of keys, at {BYTES_PER_WATCH} bytes plus the name each"
+            )));
         }
         let (database, mut new) = (&self.database().await?, Vec::with_capacity(keys.len()));
         database.check_supports(call)?;
@@ -256,12 +256,20 @@ impl Session<'_> {
             };
             for result in results {
                 match result {
-                    Err(failure @ (Failure::Unknown(_) | Failure::TryAgain(_) | Failure::ReplyTooLarge))
-                        if has_written =>
-                    {
+                    Err(
+                        failure @ (Failure::Unknown(_)
+                        | Failure::TryAgain(_)
+                        | Failure::Declined(_)
+                        | Failure::ReplyTooLarge),
+                    ) if has_written => {
                         return Err(failure.after_changes(format_args!("the first {} commands ran", replies.len())));
                     }
-                    Err(failure @ (Failure::Unknown(_) | Failure::TryAgain(_) | Failure::ReplyTooLarge)) => {
+                    Err(
+                        failure @ (Failure::Unknown(_)
+                        | Failure::TryAgain(_)
+                        | Failure::Declined(_)
+                        | Failure::ReplyTooLarge),
+                    ) => {
                         return Err(failure);
                     }
                     result => replies.push(self.server.reply(result)),
@@ -279,7 +287,7 @@ impl Session<'_> {
             // Such a reply can be far larger than its command, as that of `COMMAND` is.
             Step::Run(call) => {
                 let reply = self.execute(call).await?;
-                self.held.reserve(reply.approximate_len(), self.server.limits.get().timeout).await.map(|()| reply)
+                self.held.reserve(reply.approximate_len(), self.server.timeout).await.map(|()| reply)
             }
         }
     }

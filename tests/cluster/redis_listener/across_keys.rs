@@ -94,23 +94,23 @@ async fn requests_beyond_the_limits_of_a_transaction_run_in_parts() {
     let _cpu = cpu::exclusive().await;
     let nodes = cluster(1, |_| {}).await;
     let mut client = connect(&nodes[0]).await;
-    let keys: Vec<_> = (0..1100).map(|index| format!("k{index}")).collect();
-    let (names, pairs) = (keys.join(" "), keys.join(" 1 "));
-    client.expect(&[(&format!("MSET {pairs} 1"), "OK"), (&format!("EXISTS {names}"), "1100"), MULTI]).await;
-    let increments: Vec<_> = keys.iter().map(|key| format!("INCR {key}")).collect();
-    client.expect(&increments.iter().map(|command| (command.as_str(), "QUEUED")).collect::<Vec<_>>()).await;
-    assert_eq!(sum(&client.call("EXEC").await), 2200);
-    assert_eq!(sum(&client.call(&format!("MGET {names}")).await), 2200);
-    let script = "\"for i = 0, 1099 do redis.call('DEL', 'k' .. i) end\"";
-    client
-        .expect(&[(&format!("EVAL {script} 0"), "-ERR a transaction can use"), (&format!("DEL {names}"), "1100")])
-        .await;
-
-    client.expect(&[MULTI]).await;
-    for key in &keys[..6] {
-        assert_eq!(client.set_long(key, 1 << 20).await, "QUEUED");
+    let keys: Vec<_> = (0..66).map(|index| format!("k{index}")).collect();
+    for keys in keys.chunks(22) {
+        client.expect(&[MULTI]).await;
+        for key in keys {
+            assert_eq!(client.set_long(key, 1 << 20).await, "QUEUED");
+        }
+        assert_eq!(client.call("EXEC").await.matches("OK").count(), 22);
     }
-    client.expect(&[("EXEC", "[OK, OK, OK, OK, OK, OK]"), ("DBSIZE", "6")]).await;
+    let names = keys.join(" ");
+    for (script, error) in [
+        ("for i = 0, 65 do redis.call('EXISTS', 'k' .. i) end", "-ERR the keys of a transaction can hold"),
+        ("for i = 0, 131072 do redis.call('SET', 'new' .. i, 1) end", "-ERR a transaction can use"),
+    ] {
+        client.expect(&[(&format!("EVAL \"{script}\" 0"), error)]).await;
+    }
+    client.expect(&[(&format!("EXISTS {names}"), "66")]).await;
+    client.expect(&[(&format!("DEL {names}"), "66"), ("DBSIZE", "0")]).await;
     let empty_key = "\"redis.call('SET', 'a', 1) redis.call('SET', '', 1)\"";
     client.expect(&[(&format!("EVAL {empty_key} 0"), "-ERR a key must be"), ("EXISTS a", "0")]).await;
     stop(nodes).await;

@@ -93,6 +93,9 @@ pub(super) async fn start_three(root: &std::path::Path) -> (Vec<Server>, Vec<Str
     for (server, address) in servers.iter_mut().zip(&addresses) {
         server.set("node.redis_listen", address);
         server.set("cluster.partitions", "16");
+        // The checks need to know which commands had no effect.
+        server.set("node.redis.error_replies", "true");
+        server.set("node.redis.timeout", "2s");
     }
     start_all(&mut servers).await;
     (servers, addresses)
@@ -177,4 +180,40 @@ async fn kills_and_pauses_lose_no_increment_and_grant_no_lock_twice() {
     println!("{} acknowledged, {uncertain} uncertain, {} locks", counts.len(), history.grants.load(SeqCst));
     assert!(total >= *counts.last().unwrap(), "an acknowledged increment was lost");
     assert!(total <= counts.len() + uncertain, "an increment was applied twice, or despite TRYAGAIN");
+}
+
+/// The pause outlasts a peer connection's ping, whose failure must not end the writes that were forwarded over it.
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_wait_for_paused_processes_at_the_default_settings() {
+    let _cpu = cpu::exclusive().await;
+    let dir = tempfile::tempdir().unwrap();
+    let (mut servers, address) = (Server::cluster(3, dir.path()), free_addresses(1).remove(0));
+    servers[0].set("node.redis_listen", &address);
+    servers.iter_mut().for_each(|server| server.set("cluster.partitions", "16"));
+    start_all(&mut servers).await;
+    let is_over = AtomicBool::new(false);
+    let started = AtomicUsize::new(0);
+    let client = async |number: usize| {
+        let mut connection = Connection::open(&address).await.unwrap();
+        let command = match number % 3 {
+            0 => format!("EVAL \"redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[1])\" 2 k{number} all"),
+            _ => format!("INCR k{number}"),
+        };
+        for count in (1..).take_while(|_| !is_over.load(SeqCst)) {
+            assert_eq!(connection.call(&command).await, count.to_string());
+            started.fetch_add(usize::from(count == 1), SeqCst);
+        }
+    };
+    let pauses = async {
+        while started.load(SeqCst) < 24 {
+            pause(Duration::from_millis(10)).await;
+        }
+        for victims in [1..2, 1..3] {
+            servers[victims.clone()].iter().for_each(|server| server.signal("STOP"));
+            pause(Duration::from_secs(4)).await;
+            servers[victims].iter().for_each(|server| server.signal("CONT"));
+        }
+        is_over.store(true, SeqCst);
+    };
+    tokio::join!(futures_util::future::join_all((0..24).map(client)), pauses);
 }

@@ -5,6 +5,9 @@ use crate::support::cpu;
 use crate::support::ports::free_addresses;
 use crate::support::server::{Server, start_all};
 
+const SMALL_BUDGET: &[(&str, &str)] =
+    &[("node.limits.responses", "4MiB"), ("node.redis.timeout", "1s"), ("node.redis.error_replies", "true")];
+
 pub(super) async fn start(root: &std::path::Path, settings: &[(&str, &str)]) -> (Server, String) {
     let (mut servers, address) = (Server::cluster(1, root), free_addresses(1).remove(0));
     for (key, value) in [("node.redis_listen", address.as_str()), ("cluster.partitions", "16")].iter().chain(settings) {
@@ -50,7 +53,7 @@ async fn unfinished_commands_are_bounded_in_memory_and_time() {
 async fn unread_replies_delay_only_large_reads_of_other_clients() {
     let _cpu = cpu::shared().await;
     let dir = tempfile::tempdir().unwrap();
-    let (_server, address) = start(dir.path(), &[("node.limits.responses", "4MiB")]).await;
+    let (_server, address) = start(dir.path(), SMALL_BUDGET).await;
     let (mut slow, mut other) = (Connection::open(&address).await.unwrap(), Connection::open(&address).await.unwrap());
     assert_eq!(other.set_long("big", 1 << 20).await, "OK");
     slow.send(&"GET big\r\n".repeat(32)).await.unwrap();
@@ -66,7 +69,7 @@ async fn unread_replies_delay_only_large_reads_of_other_clients() {
 async fn replies_of_transactions_and_scripts_wait_for_the_budget_and_change_nothing_without_it() {
     let _cpu = cpu::shared().await;
     let dir = tempfile::tempdir().unwrap();
-    let (_server, address) = start(dir.path(), &[("node.limits.responses", "4MiB")]).await;
+    let (_server, address) = start(dir.path(), SMALL_BUDGET).await;
     let (mut slow, mut other) = (Connection::open(&address).await.unwrap(), Connection::open(&address).await.unwrap());
     for (key, bytes) in [("big", 1 << 20), ("medium", 60 << 10)] {
         assert_eq!(other.set_long(key, bytes).await, "OK");
@@ -123,7 +126,11 @@ async fn other_clients_are_served_while_a_script_runs() {
 #[tokio::test]
 async fn without_a_majority_commands_report_that_nothing_changed() {
     let _cpu = cpu::shared().await;
-    let mut nodes = super::cluster(3, |_| {}).await;
+    let adjust = |options: &mut quorate::options::NodeOptions| {
+        options.redis.timeout = std::time::Duration::from_millis(200);
+        options.redis.error_replies = true;
+    };
+    let mut nodes = super::cluster(3, adjust).await;
     let mut client = super::connect(&nodes[0]).await;
     assert_eq!(client.call("SET a 1").await, "OK");
     crate::support::embedded::stop(nodes.split_off(1)).await;
@@ -134,5 +141,19 @@ async fn without_a_majority_commands_report_that_nothing_changed() {
     let commands = ["GET a", "INCR a", "MSET a 2 b 2", "DEL a b", "DBSIZE", "FLUSHDB", "WATCH a"];
     client.expect(&commands.map(|command| (command, "-TRYAGAIN"))).await;
     client.expect(&[("MULTI", "OK"), ("INCR a", "QUEUED"), ("EXEC", "-EXECABORT")]).await;
+    crate::support::embedded::stop(nodes).await;
+}
+
+#[tokio::test]
+async fn without_a_majority_the_connection_closes_after_the_earlier_replies() {
+    let _cpu = cpu::shared().await;
+    let mut nodes = super::cluster(3, |options| options.redis.timeout = std::time::Duration::from_millis(200)).await;
+    assert_eq!(super::connect(&nodes[0]).await.call("SET a 1").await, "OK");
+    crate::support::embedded::stop(nodes.split_off(1)).await;
+    for command in ["GET a", "INCR a", "MSET a 2 b 2", "BLPOP l 0.01", "DBSIZE", "WATCH a"] {
+        let mut client = super::connect(&nodes[0]).await;
+        assert_eq!(client.call(&format!("ECHO before\r\n{command}\r\nECHO after")).await, "before");
+        assert_eq!(client.reply().await.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof, "{command}");
+    }
     crate::support::embedded::stop(nodes).await;
 }

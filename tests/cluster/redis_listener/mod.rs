@@ -15,6 +15,7 @@ mod faults;
 mod limits;
 mod mergeable;
 mod pubsub;
+mod sizes;
 mod tools;
 mod tracking;
 mod transactions;

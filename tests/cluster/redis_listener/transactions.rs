@@ -6,6 +6,12 @@ use crate::support::embedded::stop;
 
 const MULTI: (&str, &str) = ("MULTI", "OK");
 
+/// Returns a command that is too long to be inline, without its last line end.
+fn with_many_keys(name: &str, count: usize) -> String {
+    let keys: String = (0..count).map(|key| format!("\r\n$6\r\n{key:06}")).collect();
+    format!("*{}\r\n${}\r\n{name}{keys}", count + 1, name.len())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_detects_changes_through_another_node() {
     let _cpu = cpu::shared().await;
@@ -105,8 +111,8 @@ async fn transaction_that_cannot_keep_its_promise_runs_nothing() {
     let nodes = cluster(1, |_| {}).await;
     let mut client = connect(&nodes[0]).await;
     let (set, aborted, unchanged) = (("SET b 1", "QUEUED"), ("EXEC", "-EXECABORT"), ("EXISTS a b", "0"));
-    let too_many: String = (0..1025).map(|index| format!(" k{index}")).collect();
-    client.expect(&[(&format!("WATCH{too_many}"), "-ERR"), ("WATCH b", "OK"), MULTI, set, aborted, unchanged]).await;
+    assert!(client.call(&with_many_keys("WATCH", 40_000)).await.starts_with("-ERR a connection can watch"));
+    client.expect(&[("WATCH b", "OK"), MULTI, set, aborted, unchanged]).await;
     client.expect(&[("WATCH a", "OK"), MULTI, set, ("DBSIZE", "QUEUED"), aborted, unchanged]).await;
     client.expect(&[(&format!("WATCH {}", "k".repeat(2000)), "-ERR"), MULTI, set, aborted, unchanged]).await;
     client.expect(&[("WATCH b", "OK"), ("SELECT 1", "OK"), MULTI, set, aborted, unchanged]).await;
@@ -122,9 +128,10 @@ async fn setting_refuses_what_is_not_atomic() {
     let _cpu = cpu::shared().await;
     let nodes = cluster(1, |options| options.redis.refuse_cross_key = true).await;
     let mut client = connect(&nodes[0]).await;
-    let too_many: String = (0..1025).map(|index| format!(" k{index} k{index}")).collect();
-    client.expect(&[(&format!("MSET{too_many}"), "-ERR a transaction can use"), ("MSET a 1 b 2", "OK")]).await;
-    client.expect(&[(&format!("DEL a{too_many}"), "-ERR a transaction can use")]).await;
+    for (command, arguments) in [("MSET", 2 * 131_073), ("DEL", 131_073)] {
+        assert!(client.call(&with_many_keys(command, arguments)).await.starts_with("-ERR a transaction can use"));
+    }
+    client.expect(&[("MSET a 1 b 2", "OK")]).await;
     client.expect(&[MULTI, ("INCR a", "QUEUED"), ("DBSIZE", "QUEUED"), ("EXEC", "-EXECABORT")]).await;
     client.expect(&[MULTI, ("INCR a", "QUEUED"), ("INCR b", "QUEUED"), ("EXEC", "[2, 3]")]).await;
     configure(&nodes, "redis1", serde_json::json!({"mode": "lww"})).await;

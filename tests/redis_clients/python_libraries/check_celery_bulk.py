@@ -39,13 +39,14 @@ def purge(producer_port: str, _worker_port: str, dashboard_port: str) -> None:
 
 
 def inspect_scheduled(producer_port: str, worker_port: str, dashboard_port: str) -> None:
-    """A worker holds delayed tasks in memory, and lists them all in one reply."""
-    results = divisions(producer_port, BULK_SIZE).apply_async(countdown=1800)
+    """A worker holds delayed tasks in memory, and lists them all in one list element, which must fit max_value."""
+    count = min(BULK_SIZE, 1500)
+    results = divisions(producer_port, count).apply_async(countdown=1800)
     dashboard = open_dashboard(dashboard_port)
     inspect = dashboard.control.inspect([WORKER_NAME], timeout=TIMEOUT)
     with worker(worker_port, *WORKER) as process:
         wait_until("the worker has taken the tasks", lambda: queue_length(dashboard) == 0, process)
-        wait_until("the worker has scheduled them", lambda: len(inspect.scheduled()[WORKER_NAME]) == BULK_SIZE, process)
+        wait_until("the worker has scheduled them", lambda: len(inspect.scheduled()[WORKER_NAME]) == count, process)
         expect({task["request"]["id"] for task in inspect.scheduled()[WORKER_NAME]}, {result.id for result in results})
         expect(inspect.active(), {WORKER_NAME: []})
 

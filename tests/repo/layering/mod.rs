@@ -22,7 +22,7 @@ const FOLDERS: [(&str, &[&str]); 11] = [
     ("datatypes", &["btree", "redis", "atomic", "transactions"]),
     ("kv", &["*"]),
     ("dynamo", &["replica", "peers", "cluster", "repair", "coordinator"]),
-    ("features", &["atomic", "cache", "transactions", "collections", "watch", "pubsub", "feed"]),
+    ("features", &["atomic", "cache", "transactions", "collections", "watch", "pubsub", "feed", "clients"]),
     ("server", &["listener", "http", "redis"]),
     ("client", &["*"]),
     ("node", &["inspect", "*"]),

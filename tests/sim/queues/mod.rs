@@ -3,6 +3,7 @@
 //! The runs fail without rules 2 and 3 of blocking commands in `docs/internals/queues.md`, and without rules 1, 2, 3
 //! and 5 of pub/sub. Workers lose jobs without `redeliver_pops`.
 
+mod outages;
 mod pubsub;
 mod redelivery;
 mod waiters;

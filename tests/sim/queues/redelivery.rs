@@ -91,6 +91,8 @@ async fn interrupt_flushes(world: &World) {
 fn flush_that_reports_no_change_keeps_unconfirmed_jobs() {
     let mut options = RedisOptions::default();
     options.redeliver_pops = true;
+    options.error_replies = true;
+    options.timeout = SECOND;
     let round = async |world: &World, fault| {
         if fault == Fault::None {
             interrupt_flushes(world).await;

@@ -9,6 +9,7 @@ pub(crate) mod paged;
 pub(crate) mod parts;
 mod recent;
 mod sorted_set;
+mod spans;
 pub(super) mod stream;
 mod stream_json;
 

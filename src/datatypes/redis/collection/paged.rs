@@ -17,7 +17,8 @@ const TREE_DIGITS: usize = 32;
 const PREFIX_DIGITS: usize = TREE_DIGITS + 8;
 /// Maximum size of a JSON value that gets pages. Its first root must fit into a transaction.
 const MAX_CONVERTED_BYTES: usize = 3 << 20;
-/// A buffer can hold twice `max_value`, because a sorted set has each member twice, and this much more.
+/// A buffer can hold this multiple of `max_value`, and some bytes more.
+const VALUES_PER_BUFFER: u64 = 8;
 const SPARE_BUFFER_BYTES: u64 = 64 << 10;
 const MAX_BUFFER_BYTES: u64 = 6 << 20;
 /// Factor by which JSON can enlarge an element.
@@ -51,11 +52,17 @@ pub(in crate::datatypes::redis) fn stored_bytes(entry: &Entry) -> usize {
 pub(in crate::datatypes::redis) struct Opened {
     pub(in crate::datatypes::redis) collection: Collection,
     root: Option<Root>,
+    /// For a stream without pages, the number of entries that had been added when it was opened.
+    entries_added: u64,
 }
 
 impl From<Collection> for Opened {
     fn from(collection: Collection) -> Self {
-        Self { collection, root: None }
+        let entries_added = match &collection {
+            Collection::Stream(stream) => stream.state().entries_added,
+            _ => 0,
+        };
+        Self { collection, root: None, entries_added }
     }
 }
 
@@ -77,7 +84,7 @@ impl Opened {
             ValueType::SortedSet => Collection::SortedSet(SortedSet { by_member: first, by_score: sequences.next()? }),
             ValueType::Stream => Collection::Stream(first.into()),
         };
-        Some(Self { collection, root: Some(root) })
+        Some(Self { collection, root: Some(root), entries_added: 0 })
     }
 
     fn sequences(&self) -> Vec<&Sequence> {
@@ -110,7 +117,7 @@ impl Opened {
             return Ok(());
         }
         let (root, before) = (self.closed(root.clone()), backlog_of(entry));
-        let limit = max_value.saturating_mul(2).saturating_add(SPARE_BUFFER_BYTES).min(MAX_BUFFER_BYTES);
+        let limit = max_buffer(max_value);
         // No flush makes room for an oversized change or element, but a collection within `max_value` can be JSON.
         if root.buffered_bytes() > before + limit as usize || self.has_element_above(max_json) {
             set_json(entry, self.collection.value_type(), self.to_json(max_value).ok_or(Rejection::ValueTooLarge)?);
@@ -121,6 +128,32 @@ impl Opened {
         }
         self.set_root(entry, &root);
         Ok(())
+    }
+
+    /// Stores a collection that has no pages as a root with only a buffer, if it fits into one.
+    pub(in crate::datatypes::redis) fn store_in_new_tree(mut self, entry: &mut Entry, tree: TreeId, max_value: u64) {
+        let root = self.first_root(tree);
+        let max_element = max_value.min(MAX_CONVERTED_BYTES as u64);
+        if root.buffered_bytes() as u64 <= max_buffer(max_value) && !self.has_element_above(max_element) {
+            self.set_root(entry, &root);
+        }
+    }
+
+    fn first_root(&mut self, tree: TreeId) -> Root {
+        if let Collection::Stream(stream) = &mut self.collection {
+            stream.index_pending();
+        }
+        self.closed(Root::new(tree))
+    }
+
+    /// Returns the size to which the JSON may grow. The groups of a full stream need room, or they could not drain it.
+    pub(in crate::datatypes::redis) fn max_json(&self, max_value: u64) -> u64 {
+        match &self.collection {
+            Collection::Stream(stream) if stream.state().entries_added == self.entries_added => {
+                max_value.saturating_add(max_buffer(max_value))
+            }
+            _ => max_value,
+        }
     }
 
     /// Returns whether a new element would not fit into a value of its own, as an export needs.
@@ -151,6 +184,10 @@ impl Opened {
     }
 }
 
+fn max_buffer(max_value: u64) -> u64 {
+    max_value.saturating_mul(VALUES_PER_BUFFER).saturating_add(SPARE_BUFFER_BYTES).min(MAX_BUFFER_BYTES)
+}
+
 pub(in crate::datatypes::redis) fn set_json(entry: &mut Entry, value_type: ValueType, json: Bytes) {
     (entry.value, entry.content_type) = (json, value_type.content_type().map(str::to_owned));
     entry.meta.remove(ROOT_META);
@@ -178,8 +215,11 @@ pub(crate) struct Flushed {
 
 /// Moves part of a collection's backlog into pages. A JSON value gets `new_tree`.
 pub(crate) fn flush(entry: &Entry, pages: &Pages, new_tree: TreeId, flush: Flush) -> Option<Flushed> {
-    let opened = Opened::of(entry, pages).filter(|opened| opened.collection.len() > 0)?;
-    let mut root = opened.closed(opened.root.clone().unwrap_or(Root::new(new_tree)));
+    let mut opened = Opened::of(entry, pages).filter(|opened| opened.collection.len() > 0)?;
+    let mut root = match opened.root.clone() {
+        Some(root) => opened.closed(root),
+        None => opened.first_root(new_tree),
+    };
     let (pages, mut entry) = (root.flush(pages, flush), entry.clone());
     opened.set_root(&mut entry, &root);
     Some(Flushed { entry, root, pages })

@@ -75,7 +75,7 @@ pub(crate) fn append(
     match (&mut opened.collection, Collection::decode(value_type, json)) {
         (Collection::Hash(own), Some(Collection::Hash(new))) => new.iter().for_each(|item| _ = own.put(item)),
         (Collection::Set(own), Some(Collection::Set(new))) => new.iter().for_each(|item| _ = own.put(item)),
-        (Collection::Stream(own), Some(Collection::Stream(new))) => new.iter().for_each(|item| own.put_item(item)),
+        (Collection::Stream(own), Some(Collection::Stream(new))) => new.iter().for_each(|item| own.import(item)),
         (Collection::SortedSet(own), Some(Collection::SortedSet(new))) => {
             new.iter().map(super::SortedSet::pair).for_each(|(member, score)| own.add(&member, score));
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! key                      value
-//! c, group, consumer       time seen, number of pending entries
+//! c, group, consumer       time seen, number of pending entries, optionally their spans
 //! g, group                 last delivered ID, entries read
 //! p, group, ID             time of delivery, deliveries, consumer
 //! s                        last ID, highest deleted ID, entries added
@@ -11,12 +11,16 @@
 //!
 //! Integers are big-endian. A group's name follows its length, except in `g`. A record that is cut short reads as zeros,
 //! because the items of a missing page are empty.
+//!
+//! JSON has no spans, and release 0.4.0 drops them whenever it gives the consumer an entry, so they are never wrong.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{Deref, Range};
 
 use bytes::{Buf, BufMut, Bytes};
 
+use super::spans::Spans;
 use super::{by_key, owned};
 use crate::datatypes::btree::{Item, Sequence};
 
@@ -25,6 +29,8 @@ const GROUP: u8 = b'g';
 const PENDING: u8 = b'p';
 const STATE: u8 = b's';
 const ENTRY: u8 = b't';
+/// Size of a consumer's value before its spans.
+const CONSUMER_BYTES: usize = 16;
 
 /// Milliseconds in the upper half, and a sequence number in the lower.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
@@ -260,7 +266,42 @@ impl FromIterator<Item> for Stream {
 }
 
 impl Stream {
-    pub(super) fn put_item(&mut self, item: Item) {
+    /// Adds a record of an exported stream.
+    pub(super) fn import(&mut self, item: Item) {
+        if item.key.first() == Some(&PENDING)
+            && let Record::Pending(group, id, Pending { consumer: name, .. }) = Record::of(item.clone())
+            && let Some((consumer, mut spans)) = self.consumer_with_spans(&group, &name)
+            && !spans.is_empty()
+        {
+            self.cover(&mut spans, &group, id);
+            self.put_consumer(&group, &name, consumer, &spans);
+        }
+        self.put_item(item);
+    }
+
+    /// Sets the spans of all consumers. It reads every pending entry.
+    pub(super) fn index_pending(&mut self) {
+        let mut all = BTreeMap::<_, (Spans, u64)>::new();
+        for item in self.range(self.rank(&[PENDING])..self.rank(&[PENDING + 1])) {
+            if let Record::Pending(group, id, Pending { consumer, .. }) = Record::of(item) {
+                let (spans, count) = all.entry((group.clone(), consumer)).or_default();
+                self.cover(spans, &group, id);
+                *count += 1;
+            }
+        }
+        for ((group, name), (spans, count)) in all {
+            // An import may not have added all of them yet.
+            if let Some(consumer) = self.consumer(&group, &name).filter(|consumer| consumer.pending == count) {
+                self.put_consumer(&group, &name, consumer, &spans);
+            }
+        }
+    }
+
+    fn cover(&self, spans: &mut Spans, group: &[u8], id: StreamId) {
+        spans.cover(id.0, |first, last| self.pending_positions(group, StreamId(first), StreamId(last)).len());
+    }
+
+    fn put_item(&mut self, item: Item) {
         let is_other = item.key.first() != Some(&ENTRY);
         self.others += usize::from(self.items.put(item) && is_other);
     }
@@ -372,17 +413,46 @@ impl Stream {
         name: &Bytes,
         change: impl FnOnce(&mut Consumer),
     ) {
-        let mut consumer = self.consumer(group, name).unwrap_or_default();
+        let (mut consumer, spans) = self.consumer_with_spans(group, name).unwrap_or_default();
         change(&mut consumer);
-        self.put_item(Record::Consumer(group.clone(), name.clone(), consumer).into_item());
+        self.put_consumer(group, name, consumer, &spans);
+    }
+
+    fn consumer_with_spans(&self, group: &[u8], name: &[u8]) -> Option<(Consumer, Spans)> {
+        let item = self.get(&key_in_group(CONSUMER, group, name))?;
+        let spans = Spans::decode(item.value.get(CONSUMER_BYTES..).unwrap_or_default());
+        Some((Consumer::of(item).1, spans))
+    }
+
+    fn put_consumer(&mut self, group: &Bytes, name: &Bytes, consumer: Consumer, spans: &Spans) {
+        let Item { key, value } = Record::Consumer(group.clone(), name.clone(), consumer).into_item();
+        let mut value = value.to_vec();
+        if consumer.pending > 0 {
+            spans.encode(&mut value);
+        }
+        self.put_item(Item { key, value: owned(&value) });
+    }
+
+    /// Returns the pending entries from `first` to `last` that can be a consumer's, with their positions.
+    pub(in crate::datatypes::redis) fn candidates_of<'a>(
+        &'a self,
+        group: &'a [u8],
+        name: &[u8],
+        (first, last): (StreamId, StreamId),
+    ) -> impl Iterator<Item = (usize, (StreamId, Pending))> + use<'a> {
+        let spans = self.consumer_with_spans(group, name).unwrap_or_default().1;
+        spans.within(first.0, last.0).flat_map(move |(first, last)| {
+            let positions = self.pending_positions(group, StreamId(first), StreamId(last));
+            positions.clone().zip(self.range(positions).map(Pending::of))
+        })
     }
 
     /// Removes a consumer with its pending entries, and returns their number.
     pub(in crate::datatypes::redis) fn delete_consumer(&mut self, group: &[u8], name: &[u8]) -> usize {
         let count = self.consumer(group, name).map_or(0, |consumer| consumer.pending as usize);
-        let all = self.pending_positions(group, StreamId::MIN, StreamId::MAX);
-        let own = self.range(all.clone()).zip(all).filter(|(item, _)| Pending::of(item.clone()).1.consumer == name);
-        let positions: Vec<_> = own.map(|(_, position)| position).take(count).collect();
+        let candidates = self.candidates_of(group, name, (StreamId::MIN, StreamId::MAX));
+        let own = candidates.filter(|(_, (_, pending))| pending.consumer == name);
+        let positions: Vec<_> = own.map(|(position, _)| position).take(count).collect();
         self.others = self.others.saturating_sub(positions.len());
         self.items.remove_each(positions);
         let key = key_in_group(CONSUMER, group, name);
@@ -410,9 +480,12 @@ impl Stream {
     /// Makes an entry pending for a consumer, in place of any other.
     pub(in crate::datatypes::redis) fn assign(&mut self, group: &Bytes, id: StreamId, pending: Pending) {
         self.acknowledge(group, id);
-        self.update_consumer(group, &pending.consumer, |consumer| {
-            consumer.pending = consumer.pending.saturating_add(1)
-        });
+        let (mut consumer, mut spans) = self.consumer_with_spans(group, &pending.consumer).unwrap_or_default();
+        if consumer.pending == 0 || !spans.is_empty() {
+            self.cover(&mut spans, group, id);
+        }
+        consumer.pending = consumer.pending.saturating_add(1);
+        self.put_consumer(group, &pending.consumer, consumer, &spans);
         self.put_item(Record::Pending(group.clone(), id, pending).into_item());
     }
 

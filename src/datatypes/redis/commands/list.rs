@@ -102,7 +102,7 @@ pub(super) fn ltrim(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
 
 /// Returns the first `count` positions of `wanted` among the `max_len` elements at one end.
 fn search(slot: &mut Slot<'_>, wanted: &Bytes, (end, max_len): (End, usize), count: usize) -> Outcome<Vec<usize>> {
-    let (mut steps, budget) = (0, slot.steps_left);
+    let (mut steps, budget) = (0, slot.budget.steps());
     let list = slot.read::<List>()?;
     let range = end.range(max_len, list.len());
     let (mut elements, mut found) = (range.clone().zip(list.range(range)), Vec::new());

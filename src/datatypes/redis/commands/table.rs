@@ -251,8 +251,8 @@ const fn script(name: &'static str, access: Access) -> Command {
     Command::new(name, -3, access, Scope::Script).differs("See [scripts](#scripts)")
 }
 
-const PER_KEY: &str = "[Not atomic](../guides/redis.md#transactions) beyond 1,024 keys";
-const WATCHED_KEY: &str = "Up to 1,024 keys of one database. A cache compares contents, and can miss a change";
+const PER_KEY: &str = "[Not atomic](../guides/redis.md#transactions) beyond the limits of a transaction";
+const WATCHED_KEY: &str = "The keys must be in one database. A cache compares contents, and can miss a change";
 const DECIMAL_SUM: &str = "Adds in decimal with 17 places, so the last digits can differ";
 const WHOLE_STRING: &str = "Writes the whole string, which must fit `max_value`";
 const BYTE_ORDER: &str = "Fields are in byte order, not in order of insertion";
@@ -501,7 +501,7 @@ const TRANSACTIONS: &[Command] = &[
 const CONNECTION: &[Command] = &[
     connection("auth", -2).differs("The password is a token"),
     connection("client", -2)
-        .differs("Concerns this node's connections. See [tracking](../guides/redis.md#client-side-caching)"),
+        .differs("`LIST` covers the nodes that respond, and the rest only this one. See [tracking](../guides/redis.md#client-side-caching)"),
     connection("command", -1),
     connection("config", -2).differs("`GET` only"),
     connection("consistency", -1).differs("Not in Redis. Sets the levels for buckets without atomic operations"),

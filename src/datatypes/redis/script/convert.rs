@@ -42,7 +42,7 @@ pub(super) fn load(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Result<Valu
 fn to_lua(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Result<Value> {
     let string = |bytes: &[u8]| {
         meter.note_object(bytes.len());
-        meter.spend(bytes.len() / BYTES_PER_STEP)?;
+        meter.spend_allowance(bytes.len() / BYTES_PER_STEP)?;
         lua.create_string(bytes).map(Value::String)
     };
     let record = |field, text: &str| lua.create_table_from([(field, text)]).map(Value::Table);
@@ -54,7 +54,7 @@ fn to_lua(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Result<Value> {
         }
         Ok(Value::Table(table))
     };
-    meter.spend(STEPS_PER_VALUE)?;
+    meter.spend_allowance(STEPS_PER_VALUE)?;
     match reply {
         Reply::Status(text) => record("ok", text),
         Reply::Error(text) => record("err", text),

@@ -14,8 +14,9 @@ use std::time::Duration;
 use mlua::{HookTriggers, Lua, LuaOptions, StdLib, Value, VmState};
 
 use super::lua_error::{message_of, root_cause};
+use crate::datatypes::redis::budget::Budget;
 use crate::datatypes::redis::error::{CommandError, Outcome};
-use crate::datatypes::redis::limits::{BYTES_PER_STEP, MAX_SCRIPT_TIME};
+use crate::datatypes::redis::limits::BYTES_PER_STEP;
 use crate::datatypes::redis::reply::Reply;
 use crate::datatypes::redis::slot::Slot;
 
@@ -34,7 +35,7 @@ pub(super) const STEPS_PER_CALL: usize = 20;
 /// Number of steps that raising and catching an error takes.
 const STEPS_PER_ERROR: usize = 200;
 
-const STEPS_PER_TIME_CHECK: u64 = 1000;
+const STEPS_PER_TIME_CHECK: usize = 1000;
 
 fn thread_time() -> Duration {
     rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
@@ -48,33 +49,46 @@ pub(super) fn new_state(libraries: StdLib) -> mlua::Result<Lua> {
     Ok(lua)
 }
 
-#[derive(Default)]
 pub(super) struct Meter {
-    steps_left: Cell<u64>,
+    budget: Cell<Budget>,
     exceeded: OnceCell<CommandError>,
     /// The size of the heap at the last check, and after the last collection.
     heap_bytes: Cell<usize>,
     live_bytes: Cell<usize>,
     /// An upper bound on the size of any string or table.
     largest_bytes: Cell<usize>,
-    /// The thread's CPU time at the start, less that of earlier scripts, and the steps that were left when it was last read.
-    started: Duration,
-    timed_at: Cell<u64>,
+    /// The thread's CPU time at the start of the script, and the steps since it was last read.
+    started: Cell<Duration>,
+    untimed_steps: Cell<usize>,
 }
 
 impl Meter {
-    pub(super) fn new(steps: u64, time_used: Duration) -> Self {
-        let started = thread_time().saturating_sub(time_used);
-        Self { steps_left: steps.into(), started, timed_at: steps.into(), ..Self::default() }
+    pub(super) const fn new() -> Self {
+        Self {
+            budget: Cell::new(Budget::FULL),
+            exceeded: OnceCell::new(),
+            heap_bytes: Cell::new(0),
+            live_bytes: Cell::new(0),
+            largest_bytes: Cell::new(0),
+            started: Cell::new(Duration::ZERO),
+            untimed_steps: Cell::new(0),
+        }
     }
 
-    pub(super) fn time_used(&self) -> Duration {
-        thread_time().saturating_sub(self.started)
+    /// Begins a script, which can reach no object of an earlier one.
+    pub(super) fn begin(&self, budget: Budget) {
+        self.budget.set(budget);
+        self.started.set(thread_time());
+        self.largest_bytes.set(0);
+    }
+
+    fn time_used(&self) -> Duration {
+        thread_time().saturating_sub(self.started.get())
     }
 
     fn check_time(&self) -> mlua::Result<()> {
-        self.timed_at.set(self.steps_left.get());
-        if self.time_used() > MAX_SCRIPT_TIME { Err(self.abort(CommandError::ScriptTime)) } else { Ok(()) }
+        self.untimed_steps.set(0);
+        if self.time_used() > self.budget.get().time { Err(self.abort(CommandError::ScriptTime)) } else { Ok(()) }
     }
 
     /// Starts counting instructions.
@@ -87,28 +101,38 @@ impl Meter {
                 meter.check_time()?;
             }
             let weight = 1 + MAX_EXTRA_STEPS.min(meter.largest_bytes.get() / BYTES_PER_EXTRA_STEP);
-            meter.spend(weight * INSTRUCTIONS_PER_CHECK as usize).map(|()| VmState::Continue)
+            meter.spend_allowance(weight * INSTRUCTIONS_PER_CHECK as usize).map(|()| VmState::Continue)
         })
     }
 
-    /// Returns the remaining steps, or the limit that the script exceeded.
-    pub(super) fn finish(&self) -> Outcome<u64> {
-        self.exceeded.get().map_or(Ok(self.steps_left.get()), |limit| Err(limit.clone()))
+    /// Returns the remaining budget, or the limit that the script exceeded.
+    pub(super) fn finish(&self) -> Outcome<Budget> {
+        let mut budget = self.budget.get();
+        budget.time = budget.time.saturating_sub(self.time_used());
+        self.exceeded.get().map_or(Ok(budget), |limit| Err(limit.clone()))
     }
 
     pub(super) fn steps_left(&self) -> u64 {
-        self.steps_left.get()
+        self.budget.get().steps()
     }
 
     pub(super) fn spend(&self, steps: usize) -> mlua::Result<()> {
-        match self.steps_left.get().checked_sub(steps as u64).filter(|_| self.exceeded.get().is_none()) {
-            Some(left) => self.steps_left.set(left),
-            None => return Err(self.abort(CommandError::TooManySteps)),
+        self.charge(steps, Budget::spend)
+    }
+
+    /// See [`Budget::spend_allowance`].
+    pub(super) fn spend_allowance(&self, steps: usize) -> mlua::Result<()> {
+        self.charge(steps, Budget::spend_allowance)
+    }
+
+    fn charge(&self, steps: usize, pay: impl FnOnce(&mut Budget, usize) -> Outcome<()>) -> mlua::Result<()> {
+        let mut budget = self.budget.get();
+        if self.exceeded.get().is_some() || pay(&mut budget, steps).is_err() {
+            return Err(self.abort(CommandError::TooManySteps));
         }
-        if self.timed_at.get().saturating_sub(self.steps_left.get()) >= STEPS_PER_TIME_CHECK {
-            self.check_time()?;
-        }
-        Ok(())
+        self.budget.set(budget);
+        self.untimed_steps.set(self.untimed_steps.get() + steps);
+        if self.untimed_steps.get() >= STEPS_PER_TIME_CHECK { self.check_time() } else { Ok(()) }
     }
 
     /// Records that the script exceeded a limit, and returns the error that unwinds it.
@@ -120,9 +144,9 @@ impl Meter {
         let heap = lua.used_memory();
         let growth = heap.saturating_sub(self.heap_bytes.replace(heap));
         self.note_object(growth);
-        self.spend(growth / BYTES_PER_STEP)?;
+        self.spend_allowance(growth / BYTES_PER_STEP)?;
         if heap > self.live_bytes.get() + GARBAGE_BYTES {
-            self.spend(heap / BYTES_PER_STEP)?;
+            self.spend_allowance(heap / BYTES_PER_STEP)?;
             lua.gc_collect()?;
             lua.gc_stop();
             self.heap_bytes.set(lua.used_memory());
@@ -136,7 +160,7 @@ impl Meter {
     }
 
     /// Runs `create`, which notes the size of each object itself, so that they do not count as one large object.
-    pub(super) fn allocate(&self, lua: &Lua, create: impl FnOnce() -> mlua::Result<Value>) -> mlua::Result<Value> {
+    pub(super) fn allocate<T>(&self, lua: &Lua, create: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
         self.check_heap(lua)?;
         let value = create()?;
         self.heap_bytes.set(lua.used_memory());
@@ -145,10 +169,11 @@ impl Meter {
 
     /// Runs a command on the script's steps, and returns its reply or error reply.
     pub(super) fn lend(&self, slot: &mut Slot<'_>, run: impl FnOnce(&mut Slot<'_>) -> Outcome) -> mlua::Result<Reply> {
-        self.spend(STEPS_PER_CALL)?;
-        slot.steps_left = self.steps_left.get();
+        self.spend_allowance(STEPS_PER_CALL)?;
+        slot.budget = self.budget.get();
         let outcome = run(slot);
-        self.steps_left.set(slot.steps_left);
+        let spent = self.budget.replace(slot.budget).steps() - slot.budget.steps();
+        self.untimed_steps.set(self.untimed_steps.get() + spent as usize);
         outcome.or_else(|error| if error.aborts_program() { Err(self.abort(error)) } else { Ok(error.into()) })
     }
 

@@ -1,27 +1,28 @@
 //! Lua scripts.
 //!
-//! Each script runs in a new Lua state, so that it cannot affect another. `sandbox.lua` builds its environment,
+//! A script runs in an `interpreter`, whose environment `sandbox.lua` builds.
 //! `meter` limits its work and memory, and `pattern` replaces Lua's pattern matching, which cannot be interrupted.
 
 mod bytecode;
 mod convert;
+mod interpreter;
 mod libraries;
 mod lua_error;
 mod meter;
 mod pattern;
 mod rand48;
 
-use std::cell::Cell;
-use std::rc::Rc;
-
 use bytes::Bytes;
-use mlua::{Function, Lua, LuaString, StdLib, Table, Value};
+use mlua::{Lua, LuaString, Table, Value};
 
+pub(crate) use self::interpreter::sha1_hex;
+use self::interpreter::{CHUNK_NAME, Interpreter};
 use self::lua_error::{MAX_MESSAGE_BYTES, message_of};
-use self::meter::{Meter, STEPS_PER_CALL};
+use self::meter::Meter;
 use self::rand48::Rand48;
 use super::commands::{Access, Command, lookup, script_keys};
 use super::error::{CommandError, Outcome, excerpt};
+use super::limits::ALLOWANCE_PER_SCRIPT;
 use super::reply::Reply;
 use super::slot::Slot;
 
@@ -29,14 +30,8 @@ use super::slot::Slot;
 const MAX_SOURCE_BYTES: usize = 256 << 10;
 /// Maximum number of branches. The compiler cannot be interrupted, and its time can grow with their square.
 const MAX_BRANCHES: usize = 5000;
-/// Number of steps that creating a Lua state takes.
+/// Number of steps that preparing an interpreter takes.
 const STEPS_TO_START: usize = 2000;
-const CHUNK_NAME: &str = "@user_script";
-
-/// Returns the SHA-1 digest that names a script, in lower-case hex.
-pub(crate) fn sha1_hex(source: &[u8]) -> String {
-    sha1_smol::Sha1::from(source).digest().to_string()
-}
 
 /// Compiles a script without running it, for `SCRIPT LOAD`.
 pub(crate) fn check_script(source: &[u8]) -> Result<(), Reply> {
@@ -63,41 +58,61 @@ fn check_size(source: &[u8]) -> Result<(), Reply> {
     Ok(())
 }
 
-/// Runs an `EVAL` or `EVAL_RO`. A script that fails keeps its earlier writes, unless it exceeded a limit.
-pub(super) fn run(slot: &mut Slot<'_>, command: &Command, args: &[Bytes]) -> Outcome {
-    if command.name.starts_with("evalsha") {
-        return Ok(Reply::error("NOSCRIPT No matching script. Please use EVAL."));
+/// Runs the scripts of one program.
+pub(super) struct Scripts {
+    /// The interpreter of the last script.
+    last: Option<Interpreter>,
+    may_have_several: bool,
+}
+
+impl Scripts {
+    pub(super) const fn new(may_have_several: bool) -> Self {
+        Self { last: None, may_have_several }
     }
-    let keys = script_keys(args)?;
-    let script = Script { source: &args[1], keys, arguments: &args[3 + keys.len()..], access: command.access };
-    slot.spend(STEPS_TO_START + script.source.len())?;
-    let meter = Rc::new(Meter::new(slot.steps_left, slot.script_time));
-    // The source can hold a long string.
-    meter.note_object(script.source.len());
-    let result = script.run(slot, &meter);
-    if let Err(error) = &result {
-        meter.observe(error);
+
+    /// Runs an `EVAL` or `EVAL_RO`. A script that fails keeps its earlier writes, unless it exceeded a limit.
+    pub(super) fn run(&mut self, slot: &mut Slot<'_>, command: &Command, args: &[Bytes]) -> Outcome {
+        if command.name.starts_with("evalsha") {
+            return Ok(Reply::error("NOSCRIPT No matching script. Please use EVAL."));
+        }
+        let keys = script_keys(args)?;
+        let script = Script { source: &args[1], keys, arguments: &args[3 + keys.len()..], access: command.access };
+        let error_reply = |error| Reply::Error(format!("ERR {}", message_of(&error)));
+        if !slot.lacks_pages() {
+            slot.budget.refill(ALLOWANCE_PER_SCRIPT);
+        }
+        slot.budget.spend_allowance(STEPS_TO_START)?;
+        let reusable = self.last.take().filter(Interpreter::is_reusable);
+        let mut interpreter = match reusable.map_or_else(|| Interpreter::new(self.may_have_several), Ok) {
+            Ok(interpreter) => interpreter,
+            Err(error) => return Ok(error_reply(error)),
+        };
+        interpreter.meter.begin(slot.budget);
+        let result = script.run(slot, &mut interpreter).inspect_err(|error| interpreter.meter.observe(error));
+        slot.budget = interpreter.meter.finish()?;
+        self.last = Some(interpreter).filter(|_| self.may_have_several && result.is_ok());
+        Ok(result.unwrap_or_else(error_reply))
     }
-    (slot.steps_left, slot.script_time) = (meter.finish()?, meter.time_used());
-    Ok(result.unwrap_or_else(|error| Reply::Error(format!("ERR {}", message_of(&error)))))
 }
 
 struct Script<'a> {
-    source: &'a [u8],
+    source: &'a Bytes,
     keys: &'a [Bytes],
     arguments: &'a [Bytes],
     access: Access,
 }
 
 impl Script<'_> {
-    fn run(&self, slot: &mut Slot<'_>, meter: &Rc<Meter>) -> mlua::Result<Reply> {
-        let lua = meter::new_state(StdLib::TABLE | StdLib::STRING | StdLib::MATH)?;
-        let main = match compile(self.source) {
-            Ok(main) => bytecode::load(&lua, &main)?,
+    fn run(&self, slot: &mut Slot<'_>, interpreter: &mut Interpreter) -> mlua::Result<Reply> {
+        let main = match interpreter.load(self.source, || compile(self.source))? {
+            Ok(main) => main,
             Err(reply) => return Ok(reply),
         };
-        let (max_output, failed_line) = (slot.max_output(), Rc::new(Cell::new(None)));
-        let host = host_functions(&lua, slot, meter, &failed_line)?;
+        let Interpreter { lua, meter, launch, failed_line, generator, .. } = &*interpreter;
+        // The source can hold a long string.
+        meter.note_object(self.source.len());
+        failed_line.set(None);
+        generator.set(Rand48::new(slot.random.next() as u32));
         let (succeeded, result): (bool, Value) = lua.scope(|scope| {
             let call = |lua: &Lua, (args, count): (Table, usize)| {
                 let reply = match convert::to_arguments(&args, count, meter)? {
@@ -106,15 +121,12 @@ impl Script<'_> {
                 };
                 convert::load(lua, &reply, meter)
             };
-            host.raw_set("call", scope.create_function_mut(call)?)?;
-            let sandbox = bytecode::compile("=sandbox", include_bytes!("sandbox.lua"), || Ok(()), |error| error)?;
-            let launch: Function = bytecode::load(&lua, &sandbox)?.call(&host)?;
-            meter.start(&lua)?;
             let [keys, arguments] = [self.keys, self.arguments].map(|items| Reply::bulks(items.iter().cloned()));
-            launch.call((main, convert::load(&lua, &keys, meter)?, convert::load(&lua, &arguments, meter)?))
+            let call = scope.create_function_mut(call)?;
+            launch.call((main, call, convert::load(lua, &keys, meter)?, convert::load(lua, &arguments, meter)?))
         })?;
         if succeeded {
-            return convert::to_reply(&result, max_output, meter);
+            return convert::to_reply(&result, slot.max_output(), meter);
         }
         let (message, sha) = (failure_message(&result, meter)?, sha1_hex(self.source));
         Ok(Reply::Error(match failed_line.get() {
@@ -148,60 +160,6 @@ impl Script<'_> {
         slot.check_output(reply.approximate_len())?;
         Ok(reply)
     }
-}
-
-/// Creates the functions on which `sandbox.lua` builds, except `call`.
-fn host_functions(
-    lua: &Lua,
-    slot: &mut Slot<'_>,
-    meter: &Rc<Meter>,
-    failed_line: &Rc<Cell<Option<usize>>>,
-) -> mlua::Result<Table> {
-    let host = lua.create_table()?;
-    let metered = Rc::clone(meter);
-    host.raw_set(
-        "spend",
-        lua.create_function(move |_, steps: f64| metered.spend(STEPS_PER_CALL.max(steps as usize)))?,
-    )?;
-    let metered = Rc::clone(meter);
-    host.raw_set("caught", lua.create_function(move |lua, error: Value| metered.catch(lua, error))?)?;
-    let metered = Rc::clone(meter);
-    host.raw_set("search", lua.create_function(move |lua, args| pattern::search(lua, args, &metered))?)?;
-    let metered = Rc::clone(meter);
-    let sha1 = move |_: &Lua, text: LuaString| {
-        metered.spend(STEPS_PER_CALL + text.as_bytes().len()).map(|()| sha1_hex(&text.as_bytes()))
-    };
-    host.raw_set("sha1", lua.create_function(sha1)?)?;
-    let metered = Rc::clone(meter);
-    let library = move |lua: &Lua, name: LuaString| libraries::create(lua, &name.as_bytes(), &metered);
-    host.raw_set("library", lua.create_function(library)?)?;
-    let generator = Rc::new(Cell::new(Rand48::new(slot.random.next() as u32)));
-    let seeded = Rc::clone(&generator);
-    let seed = move |_: &Lua, seed: f64| {
-        seeded.set(Rand48::new(seed as i64 as u32));
-        Ok(())
-    };
-    host.raw_set("seed", lua.create_function(seed)?)?;
-    let random = move |_: &Lua, ()| {
-        generator.set(generator.get().next());
-        Ok(generator.get().fraction())
-    };
-    host.raw_set("random", lua.create_function(random)?)?;
-    let failed_line = Rc::clone(failed_line);
-    let locate = move |lua: &Lua, error: Value| {
-        failed_line.set(current_line(lua));
-        Ok(error)
-    };
-    host.raw_set("locate", lua.create_function(locate)?)?;
-    Ok(host)
-}
-
-/// Returns the line that the script is executing, if one of the innermost calls belongs to it.
-fn current_line(lua: &Lua) -> Option<usize> {
-    (0..16).find_map(|level| {
-        let is_script = |frame: &mlua::debug::Debug<'_>| frame.source().source.as_deref() == Some(CHUNK_NAME);
-        lua.inspect_stack(level, |frame| frame.current_line().filter(|_| is_script(frame)))?
-    })
 }
 
 /// Returns the error reply for the value that a script raised.

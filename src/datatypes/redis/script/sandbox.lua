@@ -1,14 +1,17 @@
--- Builds a script's environment, and returns the function that runs the script.
+-- Builds a script's environment, and returns two functions: one runs a script, and one tells whether scripts have left the
+-- environment as it was.
 --
 -- It removes everything that reaches outside the Lua state or loads code, and replaces the C functions whose time is
 -- not bounded by the size of their arguments. A script can change the libraries, so the originals are kept in locals.
 
-local host = ...
-local call, caught, search, sha1, spend = host.call, host.caught, host.search, host.sha1, host.spend
+local host, may_be_reused = ...
+local caught, search, sha1, spend = host.caught, host.search, host.sha1, host.spend
+-- Runs a command for the current script.
+local call
 local error, rawget, rawset, select, tonumber, type = error, rawget, rawset, select, tonumber, type
 local raw_pcall, raw_tostring, raw_unpack, raw_xpcall = pcall, tostring, unpack, xpcall
 local concat, sort, rep, sub, floor, ceil = table.concat, table.sort, string.rep, string.sub, math.floor, math.ceil
-local getmetatable, G = getmetatable, _G
+local getmetatable, rawequal, setmetatable, G = getmetatable, rawequal, setmetatable, _G
 
 for _, name in ipairs {
   "collectgarbage", "coroutine", "dofile", "gcinfo", "getfenv", "load", "loadfile", "loadstring", "module", "newproxy",
@@ -281,18 +284,58 @@ end
 -- A script has no access to the node's log.
 function redis.log() end
 
+-- Reuse. A script can keep state only in the tables that it can reach from the globals.
+
+local originals = {}
+
+local function remember(shared)
+  if not may_be_reused then return end
+  local fields, count = {}, 0
+  for key, value in next, shared do fields[key], count = value, count + 1 end
+  originals[shared] = { fields = fields, count = count, meta = getmetatable(shared) }
+end
+
+local function is_unchanged()
+  for shared, original in next, originals do
+    local fields, count = original.fields, 0
+    for key, value in next, shared do
+      if not rawequal(fields[key], value) then return false end
+      count = count + 1
+    end
+    if count ~= original.count then return false end
+    -- This raises an error if a script has hidden another metatable.
+    setmetatable(shared, original.meta)
+  end
+  return true
+end
+
+local function add_library(name, library)
+  rawset(G, name, library)
+  remember(library)
+  local globals = originals[G]
+  if globals then globals.fields[name], globals.count = library, globals.count + 1 end
+  return library
+end
+
 setmetatable(G, {
   __index = function(_, name)
     local library = type(name) == "string" and host.library(name)
-    if library then return rawget(rawset(G, name, library), name) end
+    if library then return add_library(name, library) end
     error("Script attempted to access nonexistent global variable '" .. raw_tostring(name) .. "'", 2)
   end,
   __newindex = function() error("Attempt to modify a readonly table", 2) end,
 })
 
-return function(main, keys, arguments)
+for _, shared in ipairs { G, getmetatable(G), string, getmetatable(""), table, math, redis } do remember(shared) end
+
+local function launch(main, own_call, keys, arguments)
+  call = own_call
   rawset(G, "KEYS", keys)
   rawset(G, "ARGV", arguments)
   local ok, result = raw_xpcall(main, host.locate)
+  rawset(G, "KEYS", nil)
+  rawset(G, "ARGV", nil)
   return ok, result
 end
+
+return launch, is_unchanged

@@ -49,6 +49,8 @@ const RPC_TIMEOUT_RANGE: (Duration, Duration) = (Duration::from_millis(20), Dura
 const GC_RETRY_DELAY: Duration = Duration::from_millis(5);
 /// Attempts to build a page before partitions that raced with GC are reported as gaps.
 const MAX_ATTEMPTS: u32 = 3;
+/// Number of disputed keys above which merging the replicas' objects is cheaper than reading each.
+const MAX_DISPUTED: usize = 64;
 
 /// A request for one page of keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -127,6 +129,17 @@ pub struct PlannedPage {
     pub layout: u64,
 }
 
+/// The purpose of a listing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ListMode {
+    Usual,
+    /// Also lists the deleted keys for which some replica still has a value, with no siblings.
+    WithDisputed,
+    /// Replicas send only the names of their live keys. A few on which they disagree are listed with no siblings, and the
+    /// caller must read those.
+    OnlyKeys,
+}
+
 /// A bucket's rules for partitioning and merging listed keys.
 struct ListRules {
     bucket: Bucket,
@@ -138,8 +151,11 @@ struct ListRules {
     values: bool,
     /// Whether the replies for a key come from a majority of its replicas.
     is_majority: bool,
-    /// Whether to list a deleted key if some reply still has a value.
-    keeps_disputed: bool,
+    mode: ListMode,
+    /// Whether concurrent values of a key can merge into none.
+    can_cancel: bool,
+    /// The most replicas that list a partition.
+    replies: usize,
 }
 
 impl ListRules {
@@ -153,7 +169,12 @@ impl ListRules {
             now: plan.now,
             values: plan.values,
             is_majority: matches!(plan.r, Level::Quorum | Level::All) && snapshot.chain.live().len() == 1,
-            keeps_disputed: false,
+            mode: ListMode::Usual,
+            replies: 1,
+            can_cancel: !matches!(
+                layout.settings(&plan.bucket).kind(),
+                BucketKind::Linearizable | BucketKind::LastWriteWins
+            ),
         }
     }
 }
@@ -168,8 +189,14 @@ impl Keys for ListRules {
     }
 
     fn join(&self, _: &Bytes, reply: Vec<FoundKey>) -> Option<FoundKey> {
-        let is_chosen = self.is_majority && reply.windows(2).all(|pair| pair[0].digest == pair[1].digest);
-        let is_kept = self.keeps_disputed && reply.iter().any(|found| found.siblings > 0);
+        let is_equal = reply.windows(2).all(|pair| pair[0].digest == pair[1].digest);
+        if self.mode == ListMode::OnlyKeys {
+            let is_disputed = reply.len() < self.replies || (self.can_cancel && !is_equal);
+            let live = reply.into_iter().next()?;
+            return Some(FoundKey { siblings: if is_disputed { 0 } else { live.siblings }, ..live });
+        }
+        let is_chosen = self.is_majority && is_equal;
+        let is_kept = self.mode == ListMode::WithDisputed && reply.iter().any(|found| found.siblings > 0);
         let mut reply = reply.into_iter();
         let mut joined = reply.next()?;
         for other in reply {
@@ -240,17 +267,15 @@ impl PartitionEpochs {
 impl Coordinator {
     /// Returns one page of a bucket's keys.
     pub async fn list(&self, plan: &ListPlan) -> Result<PlannedPage, Error> {
-        self.list_keys(plan, &ListRange::default(), false).await
+        self.list_keys(plan, &ListRange::default(), ListMode::Usual).await
     }
 
     /// Lists within `range`, so the plan's `after` and the page's keys are positions in that.
-    ///
-    /// With `keeps_disputed`, also lists the deleted keys for which some replica still has a value, with no siblings.
     pub(crate) async fn list_keys(
         &self,
         plan: &ListPlan,
         range: &ListRange,
-        keeps_disputed: bool,
+        mut mode: ListMode,
     ) -> Result<PlannedPage, Error> {
         let _admitted = self.admit()?;
         let _page = self.begin_page()?;
@@ -266,7 +291,7 @@ impl Coordinator {
                     format!("this node was removed from the cluster by layout {}", snapshot.newest().version());
                 return Err(self.with_retry_after(Error::refused(ErrorCode::NotServing, detail)));
             }
-            let rules = || ListRules { keeps_disputed, ..ListRules::new(self, &snapshot, plan, range) };
+            let rules = || ListRules { mode, ..ListRules::new(self, &snapshot, plan, range) };
             let (mut page, across) = self.build_page(plan, rules(), &snapshot, &routes, deadline).await?;
             if !across.is_empty() {
                 let clock = &self.inner.env.clock;
@@ -276,6 +301,12 @@ impl Coordinator {
                     continue;
                 }
                 mark_as_gaps(&mut page, &across, &rules());
+            }
+            if mode == ListMode::OnlyKeys
+                && page.keys.iter().filter(|(_, found)| found.siblings == 0).count() > MAX_DISPUTED
+            {
+                mode = ListMode::Usual;
+                continue;
             }
             if !page.gaps.is_empty() && self.can_retry_in_new_layout(&snapshot, deadline) {
                 continue;
@@ -299,7 +330,7 @@ impl Coordinator {
     async fn build_page(
         &self,
         plan: &ListPlan,
-        rules: ListRules,
+        mut rules: ListRules,
         snapshot: &Arc<LayoutSnapshot>,
         routes: &Routes,
         deadline: Mono,
@@ -316,7 +347,11 @@ impl Coordinator {
             .collect();
         let requirements = requirements.map_err(to_error)?;
         let votes = |groups: &[crate::protocol::quorum::Group]| groups.iter().map(|group| group.need).sum::<usize>();
-        let joins = requirements.iter().any(|requirement| votes(requirement.groups()) > 1);
+        rules.replies = requirements.iter().map(|requirement| votes(requirement.groups())).max().unwrap_or(1);
+        let joins = rules.replies > 1 && rules.mode != ListMode::OnlyKeys;
+        // A linearizable key's ETag is in its record.
+        let records =
+            rules.mode != ListMode::OnlyKeys && (plan.values || joins || settings.kind() == BucketKind::Linearizable);
         let call = ListCall::new(self, plan, &rules.range, Arc::clone(snapshot));
         let wanted = PageBounds { after: plan.after.clone(), keys: plan.keys, bytes: plan.bytes };
         let distances = self.inner.peers.distances();
@@ -340,8 +375,7 @@ impl Coordinator {
                         let list = List {
                             partitions: request.partitions.iter().map(|partition| partition.0).collect(),
                             after: request.after,
-                            // A linearizable key's ETag is in its record.
-                            records: plan.values || joins || settings.kind() == BucketKind::Linearizable,
+                            records,
                             dead: joins,
                             ..plan.request(settings.generation, request.keys, request.bytes)
                         };

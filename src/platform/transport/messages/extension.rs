@@ -26,9 +26,10 @@ pub(crate) trait Extension: Message + Default + 'static {
 pub(crate) mod forwarded_writes {
     pub(crate) const EXPIRING_WRITE: &str = "write.expiring";
     pub(crate) const ATOMIC_OPERATION: &str = "atomic.operation";
+    pub(crate) const ATOMIC_STEPS: &str = "atomic.steps";
     pub(crate) const CACHE_OPERATION: &str = "cache.operation";
     pub(crate) const CACHE_RELAY: &str = "cache.relay";
-    pub(crate) const ALL: [&str; 4] = [EXPIRING_WRITE, ATOMIC_OPERATION, CACHE_OPERATION, CACHE_RELAY];
+    pub(crate) const ALL: [&str; 5] = [EXPIRING_WRITE, ATOMIC_OPERATION, ATOMIC_STEPS, CACHE_OPERATION, CACHE_RELAY];
 }
 
 pub(crate) fn encode_request<M: Extension>(message: &M) -> RequestBody {

@@ -53,8 +53,14 @@ pub(in crate::datatypes::redis::commands) fn xpending(slot: &mut Slot<'_>, args:
     let stream = slot.select(key)?.read::<Stream>()?;
     stream.group(group).ok_or_else(|| no_key_or_group(key, group))?;
     let Some((count, ids, consumer)) = query else { return Ok(summary(stream, group)) };
-    let all = stream.pending(group, ids);
-    limit.check_count(all.len().min(count))?;
+    let (all, count): (Box<dyn Iterator<Item = _>>, _) = match consumer {
+        Some(name) => {
+            let owned = stream.consumer(group, name).map_or(0, |consumer| consumer.pending as usize);
+            (Box::new(stream.candidates_of(group, name, ids).map(|(_, entry)| entry)), owned.min(count))
+        }
+        None => (Box::new(stream.pending(group, ids)), count),
+    };
+    limit.check_count(stream.pending(group, ids).len().min(count))?;
     let is_wanted =
         |pending: &Pending| consumer.is_none_or(|name| pending.consumer == name) && is_idle(pending, min_idle, now);
     let describe = |(id, Pending { consumer, delivered_at, deliveries })| {

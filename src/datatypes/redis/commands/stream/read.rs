@@ -19,6 +19,8 @@ use crate::datatypes::redis::slot::Slot;
 /// retry would fail too.
 const MAX_DELIVERED: usize = 4096;
 const MAX_DELIVERED_BYTES: usize = 1 << 20;
+/// Number of pending entries after which a read of a consumer's history ends, if it has found one.
+const MAX_SEARCHED: usize = 65_536;
 
 /// The arguments of either command.
 #[derive(Default)]
@@ -173,9 +175,18 @@ impl<'a> ReadRequest<'a> {
     ) -> Outcome<Vec<Reply>> {
         let (now, mut limit, stream) = (slot.now.0, slot.limit(), slot.read::<Stream>()?);
         let owned = stream.consumer(group, consumer).map_or(0, |consumer| consumer.pending as usize);
-        let later = after.next().into_iter().flat_map(|first| stream.pending(group, (first, StreamId::MAX)));
-        let own = later.filter(|(_, pending)| pending.consumer == consumer);
-        let own: Vec<_> = own.take(owned.min(self.count.unwrap_or(usize::MAX))).collect();
+        let wanted = owned.min(self.count.unwrap_or(usize::MAX));
+        let first = after.next().filter(|_| wanted > 0);
+        let later = first.into_iter().flat_map(|first| stream.candidates_of(group, consumer, (first, StreamId::MAX)));
+        let mut own = Vec::new();
+        for (searched, (_, (id, pending))) in later.enumerate() {
+            if pending.consumer == consumer {
+                own.push((id, pending));
+            }
+            if own.len() == wanted || (searched >= MAX_SEARCHED && !own.is_empty()) {
+                break;
+            }
+        }
         limit.check_count(own.len())?;
         slot.spend(own.len() * steps_per_assignment(group, consumer))?;
         let stream = slot.edit::<Stream>()?;

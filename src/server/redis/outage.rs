@@ -1,0 +1,111 @@
+//! The behaviour of commands while the cluster cannot serve them.
+//!
+//! Redis clients have no retry logic for error replies, and job queue workers exit on one. So a command waits, and if it must
+//! fail, its connection is closed, which they all survive.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::io::AsyncRead;
+use tokio_util::io::poll_read_buf;
+
+use super::clients::Client;
+use super::failure::Failure;
+use super::output::Output;
+use super::server::Server;
+use super::session::Session;
+use crate::datatypes::redis::Reply;
+use crate::protocol::pacing::Backoff;
+
+const BACKOFF: Backoff = Backoff { base: Duration::from_millis(10), cap: Duration::from_millis(250) };
+
+/// Maximum size of the input that is read to learn whether the client has left.
+const MAX_READ_AHEAD_BYTES: usize = 64 << 10;
+
+/// Whether a client still waits for its command. One that has given up sends it again, and only that copy may apply.
+#[derive(Default)]
+pub(super) struct Presence {
+    is_in_doubt: AtomicBool,
+    has_left: AtomicBool,
+}
+
+impl Presence {
+    /// Runs commands. Once one is being repeated, it reads from the socket into `ahead`, since only that shows its end.
+    pub(super) async fn watch(&self, io: &mut (impl AsyncRead + Unpin), ahead: &mut Vec<u8>, commands: impl Future) {
+        let mut commands = pin!(commands);
+        poll_fn(|cx| {
+            if commands.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(());
+            }
+            while self.is_in_doubt.load(Relaxed) && !self.has_left.load(Relaxed) && ahead.len() < MAX_READ_AHEAD_BYTES {
+                let Poll::Ready(read) = poll_read_buf(Pin::new(&mut *io), cx, ahead) else { break };
+                self.has_left.store(!matches!(read, Ok(1..)), Relaxed);
+            }
+            Poll::Pending
+        })
+        .await;
+        self.is_in_doubt.store(false, Relaxed);
+    }
+}
+
+/// Repeats `attempt` for up to `time`, while it fails without effect and the client is connected. It is given the time that has passed.
+pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
+    server: &Server,
+    client: &Client,
+    time: Duration,
+    attempt: impl Fn(Duration) -> F,
+) -> Result<T, Failure> {
+    let env = &server.env;
+    let began = env.clock.now();
+    let mut elapsed = Duration::ZERO;
+    let mut retries = 0;
+    loop {
+        let cause = match attempt(elapsed).await {
+            Err(Failure::TryAgain(cause)) => cause,
+            result => return result,
+        };
+        let delay = BACKOFF.delay(retries, env.entropy.u64());
+        elapsed = env.clock.now().since(began) + delay;
+        if elapsed >= time || server.node.is_draining() {
+            return Err(Failure::TryAgain(cause));
+        }
+        client.presence.is_in_doubt.store(true, Relaxed);
+        env.clock.sleep(delay).await;
+        if client.presence.has_left.load(Relaxed) {
+            return Err(Failure::TryAgain(cause));
+        }
+        retries += 1;
+    }
+}
+
+impl Session<'_> {
+    /// Queues the replies of commands that have run, or ends the connection at the first that the cluster could not serve.
+    pub(super) fn answer(&mut self, results: Vec<Result<Reply, Failure>>, output: &mut Output<'_>) {
+        self.has_served |= results.iter().any(|result| !matches!(result, Err(Failure::TryAgain(_))));
+        for result in results {
+            match &result {
+                // A draining node promises that a command without a reply was not applied. Without the error, a client
+                // could also repeat a pipeline of which a part has run.
+                Err(_) if self.server.error_replies || (self.has_served && self.server.node.is_draining()) => {}
+                Err(failure) if failure.is_outage() && !self.is_cut_off => {
+                    let remote = self.client.connection.remote.map(tracing::field::display);
+                    tracing::warn!(
+                        remote,
+                        cause = failure.to_string(),
+                        "closing a Redis connection whose command failed"
+                    );
+                    self.is_cut_off = true;
+                }
+                _ => {}
+            }
+            let reply = self.server.reply(result);
+            if !self.is_cut_off {
+                output.push(&reply, self.protocol);
+            }
+        }
+    }
+}
