@@ -10,6 +10,7 @@ use crate::dynamo::coordinator::CoordinatedRead;
 use crate::dynamo::coordinator::hint_replies::HintReplies;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::time_left;
+use crate::dynamo::peers::Rank;
 use crate::kv::{ReadOptions, RepairMode};
 use crate::platform::env::{bugs, unstable};
 use crate::protocol::causality::encode_object;
@@ -27,7 +28,10 @@ impl Proposer {
     ) -> Result<AtomicResult, Stamp> {
         let (env, any_ballot) = (&self.inner.env, Stamp::default());
         let located = self.locate_register(id, plan.trace).map_err(|_| any_ballot)?;
-        if !self.coordinator().is_synced_owner(&located) {
+        // A hung disk would keep a transaction's read for most of its time.
+        let is_peek = plan.operation.step().is_some();
+        let is_degraded = || self.inner.peers.up().rank(self.inner.me) != Rank::Healthy;
+        if !self.coordinator().is_synced_owner(&located) || (is_peek && is_degraded()) {
             return Err(any_ballot);
         }
         let _counting = self.inner.layout_manager.in_flight().begin_quorum(located.place.partition);
@@ -36,7 +40,6 @@ impl Proposer {
         let deadline = began + time_left(deadline, began) / 4 * 3;
         let gc_epoch = self.inner.replica.epoch(located.place.partition);
         let (found, divergent) = self.read_majority(&located, plan, began, deadline).await.ok_or(any_ballot)?;
-        let is_peek = plan.operation.step().is_some();
         if is_peek && gc_epoch != self.inner.replica.epoch(located.place.partition) {
             return Err(any_ballot);
         }
