@@ -45,8 +45,8 @@ async fn all_operations_apply_or_none_and_a_retry_returns_the_first_result() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_transaction_names_its_cause() {
     let cluster = linearizable_cluster().await;
-    let large: Vec<_> =
-        (0..5).map(|key| json!({"op": "put", "key": key.to_string(), "value": "x".repeat(1 << 20)})).collect();
+    let mut large = vec![json!({"op": "get", "key": "k"}); 6];
+    large[0] = json!({"op": "put", "key": "k", "value": "x".repeat(1 << 20)});
     for (body, status, cause) in [
         (json!({"ops": [{"op": "get"}]}), 400, "ops[0]: set either key"),
         (json!({"ops": [{"op": "delete", "key": "k", "ttl": 5}]}), 400, "ttl does not apply"),
@@ -54,7 +54,7 @@ async fn invalid_transaction_names_its_cause() {
         (json!({"operations": []}), 400, "operations"),
         (json!({"conditions": [{"key": "k"}]}), 400, "conditions[0]: set either etag or exists"),
         (json!({"ops": vec![json!({"op": "get", "key": "k"}); 1025]}), 413, "at most 1024"),
-        (json!({"ops": large}), 413, "at most 4 MiB"),
+        (json!({"ops": large}), 413, "return at most 4 MiB"),
     ] {
         let refused = send(&cluster, 0, &[], &body).await;
         let detail = refused.json()["detail"].to_string();

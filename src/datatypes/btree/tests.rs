@@ -182,7 +182,9 @@ fn filled(count: usize, page_bytes: usize) -> (Disk, Root) {
     let (mut disk, mut root) = (Disk::default(), Root::new(TreeId(1)));
     root.close(&[&(0..count).map(|number| member(2 * number)).collect()]);
     while root.backlog() > 0 {
-        assert!(disk.flush(&mut root, page_bytes) < 100);
+        // Only a buffer of many pages gets a larger flush.
+        let max_pages = if root.buffered_bytes() > 64 * super::PAGE_BYTES { 420 } else { 100 };
+        assert!(disk.flush(&mut root, page_bytes) < max_pages);
     }
     (disk, root)
 }

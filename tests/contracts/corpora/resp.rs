@@ -22,7 +22,7 @@ fn malformed_and_oversized_commands_fail_before_their_data_arrives() {
     for (input, expected) in [
         ("*x\r\n", "invalid multibulk length"),
         ("*99999999999999999999", "invalid multibulk length"),
-        ("*131073\r\n", "at most 131072 arguments"),
+        ("*1048577\r\n", "at most 1048576 arguments"),
         ("*1\r\n:1\r\n", "expected '$', got ':'"),
         ("*1\r\n$-1\r\n", "invalid bulk length"),
         ("*1\r\n$33554432\r\n", "at most 33554432 bytes"),
