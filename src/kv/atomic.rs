@@ -39,7 +39,7 @@ pub(crate) trait AtomicKv: Send + Sync {
 
     /// Runs `body` as a transaction on a bucket that has atomic operations.
     ///
-    /// `timeout` grows with the number of keys, and the commit gets it anew. A step is tried again after `step_timeout`.
+    /// `timeout` grows with the number of keys, and restarts at the commit. A step is tried again after `step_timeout`.
     fn run_transaction<'a>(
         &'a self,
         bucket: &'a Bucket,

@@ -19,7 +19,7 @@ pub(crate) enum Timing {
     Fixed,
     /// It grows with the number of keys.
     PerKey,
-    /// It grows with the number of keys, and a commit gets all of it anew. A step that takes longer than this is given up,
+    /// It grows with the number of keys, and restarts at the commit. A step that takes longer than this is abandoned,
     /// so that the next try can use other nodes. A commit outlasts a loss of quorum.
     Persistent(Duration),
 }
