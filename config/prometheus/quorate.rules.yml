@@ -156,6 +156,25 @@ groups:
         annotations:
           summary: "1 % of the objects that are read have more than 8 siblings."
 
+  - name: quorate-buckets
+    rules:
+      # Every node reports the share of the whole cluster.
+      - alert: QuorateBucketNearlyFull
+        expr: max by (job, bucket) (quorate_bucket_quota_used_ratio) > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Bucket {{ $labels.bucket }} uses {{ $value | humanizePercentage }} of its max_bytes."
+      # The delay exceeds the rate's window, so that one burst does not fire.
+      - alert: QuorateRequestsLimited
+        expr: sum by (job, bucket) (rate(quorate_bucket_limited_total[5m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Bucket {{ $labels.bucket }} keeps refusing requests at its max_rate or max_bytes."
+
   - name: quorate-redis
     rules:
       # Each delay exceeds the rate's window, so that the short burst of errors at a restart does not fire.

@@ -465,3 +465,51 @@ tests:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 90m
         exp_samples: []
+
+  - name: a bucket nears its quota, which alerts once for all nodes, until the quota is raised
+    interval: 1m
+    input_series:
+      - series: quorate_bucket_quota_used_ratio{job="quorate", instance="alpha:7401", bucket="orders"}
+        values: 0.8x9 0.95x19 0.4x10
+      - series: quorate_bucket_quota_used_ratio{job="quorate", instance="beta:7401", bucket="orders"}
+        values: 0.8x9 0.95x19 0.4x10
+      - series: quorate_bucket_quota_used_ratio{job="quorate", instance="alpha:7401", bucket="carts"}
+        values: 0.6x40
+      - series: quorate_bucket_quota_used_ratio{job="quorate", instance="beta:7401", bucket="carts"}
+        values: 0.6x40
+      - series: quorate_bucket_quota_used_ratio{job="quorate", instance="alpha:7401", bucket="(others)"}
+        values: 0x40
+    promql_expr_test:
+      - expr: count by (alertname, bucket) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: []
+      - expr: count by (alertname, bucket) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="QuorateBucketNearlyFull", bucket="orders"}'
+            value: 1
+      - expr: count by (alertname, bucket) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples: []
+
+  - name: one bucket is limited for half an hour, and another in one burst
+    interval: 1m
+    input_series:
+      - series: quorate_bucket_limited_total{job="quorate", instance="alpha:7401", bucket="orders"}
+        values: 0+60x30 1800x20
+      - series: quorate_bucket_limited_total{job="quorate", instance="beta:7401", bucket="orders"}
+        values: 0+6x30 180x20
+      - series: quorate_bucket_limited_total{job="quorate", instance="alpha:7401", bucket="carts"}
+        values: 0x16 5000x33
+    promql_expr_test:
+      - expr: count by (alertname, bucket) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: count by (alertname, bucket) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="QuorateRequestsLimited", bucket="orders"}'
+            value: 1
+      - expr: count by (alertname, bucket) (ALERTS{alertstate="firing"})
+        eval_time: 45m
+        exp_samples: []
