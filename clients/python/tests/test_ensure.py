@@ -125,3 +125,22 @@ def test_it_keeps_a_bucket_in_its_listed_regions(cluster, key):
     assert ensure_through(forward, key, **settings) == []
     ensure_through(forward, key, r="one")
     assert view(cluster, key).items() >= {"only_listed_regions": True, "r": "one", "w": "all"}.items()
+
+
+@pytest.mark.parametrize("nothing", [(None, None, None), (0, "0B", False)])
+def test_it_sets_keeps_and_removes_guard_rails(cluster, key, nothing):
+    def ensure(**settings):
+        return ensure_through(lambda request: request.forward(cluster.endpoints[0]), key, **settings)
+
+    rails = {"max_rate": 500, "max_bytes": 3 << 29, "protected": True}
+    ensure(**rails | {"max_bytes": "1.5GiB"})
+    ensure(ttl=60)
+    assert view(cluster, key).items() >= rails.items()
+    for size in [3 << 29, str(3 << 29), "1536 mib", "1.610612736GB"]:
+        assert ensure(**rails | {"max_bytes": size}) == []
+    with pytest.raises(NotAppliedError, match="max_bytes"):
+        ensure(max_bytes="1.5 gallons")
+    removal = dict(zip(rails, nothing, strict=True))
+    ensure(**removal)
+    assert not view(cluster, key).keys() & rails.keys()
+    assert ensure(**removal) == []

@@ -43,7 +43,7 @@ export async function batch<T>(
   for (const part of split(reads.values())) await sendWithRetries(core, part, options);
   for (const [write, { result }] of reads) {
     if (result instanceof ReadResult) write.document.context = result.context;
-    else if (!core.maySkipContext(write.document)) write.result = result;
+    else if (result instanceof RequestError && !core.maySkipContext(write.document, result.code)) write.result = result;
   }
   for (const part of split(items.filter((item) => !item.result))) {
     const written = part.filter(({ document }) => document.op !== 'get').map(({ document }) => document.key_b64);
@@ -73,7 +73,7 @@ async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: Call
   for (let attempt = 1, timeoutMs = options.timeoutMs; ; attempt++) {
     const ending = await send(core, items, { ...options, timeoutMs });
     const delays = new Map<Item<T>, number>();
-    let isFull = false;
+    let [isFull, shouldLeave] = [false, false];
     for (const [index, item] of items.entries()) {
       const reply = 'value' in ending ? ending.value[index]! : ending.failure;
       if (!('code' in reply)) {
@@ -87,11 +87,12 @@ async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: Call
       const isRetried = isTransient(reply) || core.dropRejectedFloor(item.document, reply.code);
       if (isRetried) delays.set(item, reply.retryAfterMs ?? 0);
       isFull ||= reply.code === 'overloaded' && !reply.retryAfterMs;
+      shouldLeave ||= isRetried && reply.code !== 'rate_limited';
     }
     if ('failure' in ending || delays.size === 0) return;
     // If the response reached a node's limit of 8 MiB, the rest is a new request.
     if (isFull && delays.size < items.length) [attempt, deadline] = [0, performance.now() + totalMs];
-    else core.nodes.leave(ending.node);
+    else if (shouldLeave) core.nodes.leave(ending.node);
     const delay = Math.max(0, ...delays.values()) + backoff(attempt);
     timeoutMs = deadline - performance.now() - delay;
     if (attempt >= core.nodes.maxAttempts || timeoutMs <= 0) return;
@@ -118,12 +119,16 @@ async function send<T>(
     return items.map(({ document }, index) => {
       const { op, key_b64 } = document;
       const result = required('a result', results[index]);
+      if (!document.explain) delete result.explain;
       core.record(document, held[index]!, result);
-      if (result.error) return decodeProblem(result.error);
+      if (result.error) return decodeProblem(result.error, undefined, result.explain);
       return op === 'get' || op === 'patch' ? decodeRead(key_b64, result, core.codec) : decodeWrite(result);
     });
   };
-  const ops = items.map(({ document }) => ({ ...document, bucket: core.name }));
+  const ops = items.map(({ document }) => ({ ...document, bucket: core.name, explain: undefined }));
   const writes = ops.some(({ op }) => op !== 'get');
-  return core.nodes.tryCall({ method: 'POST', path: '/v1/batch', body: formatJson({ ops }), writes }, decode, options);
+  // A node explains all operations of a batch or none.
+  const explain = items.some(({ document }) => document.explain);
+  const request = { method: 'POST', path: '/v1/batch', body: formatJson({ ops }), writes, explain };
+  return core.nodes.tryCall(request, decode, options);
 }

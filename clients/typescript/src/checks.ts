@@ -1,9 +1,9 @@
 // Run-time checks of options, so that a typo in untyped code cannot weaken a request.
 
-export const CLIENT = ['token', 'timeoutMs', 'maxAttempts', 'fetch', 'nearCache'];
+export const CLIENT = ['token', 'timeoutMs', 'maxAttempts', 'fetch', 'nearCache', 'injectTrace'];
 export const CALL = ['timeoutMs', 'signal'];
-export const READ = ['r', 'sloppy'];
-export const LEVELS = ['w', 'durable', 'sloppy'];
+export const READ = ['r', 'sloppy', 'explain'];
+export const LEVELS = ['w', 'durable', 'sloppy', 'explain'];
 export const DESCRIPTION = ['meta', 'contentType'];
 export const BUCKET = [...CALL, 'r', ...LEVELS, 'ttlMs'];
 export const PATCH_PARTS = ['add', 'remove', 'set', 'increment', 'clear'];

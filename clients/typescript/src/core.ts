@@ -66,6 +66,7 @@ export class Core<T> {
     readonly codec: Codec<T>,
     readonly defaults: BucketOptions,
     readonly floors?: Floors,
+    private readonly isBackground = false,
   ) {}
 
   /** Returns a core for the same bucket. */
@@ -73,12 +74,18 @@ export class Core<T> {
     return new Core(this.nodes, this.settingsByBucket, this.near, this.name, codec, defaults, floors);
   }
 
+  /** Returns a core whose requests join no caller's trace. */
+  inBackground(): Core<T> {
+    const { nodes, settingsByBucket, near, name, codec, defaults, floors } = this;
+    return new Core(nodes, settingsByBucket, near, name, codec, defaults, floors, true);
+  }
+
   callOptions(options: CallOptions): CallOptions {
     return { ...pick(this.defaults, CALL), ...pick(options, CALL) };
   }
 
   call<R>(request: Request, decode: (reply: Reply) => R, options: CallOptions): Promise<R> {
-    return this.nodes.call(request, decode, this.callOptions(options));
+    return this.nodes.call({ ...request, isBackground: this.isBackground }, decode, this.callOptions(options));
   }
 
   encode(operation: Operation<T>): Document {
@@ -187,7 +194,8 @@ export class Core<T> {
   }
 
   /** Returns whether a write goes ahead if its read fails. A put at `any` must succeed with every owner down. */
-  maySkipContext(write: Document): boolean {
+  maySkipContext(write: Document, code: ErrorCode): boolean {
+    if (code === 'rate_limited') return false;
     return write.op === 'put' && (write.w ?? this.settingsByBucket.get(this.name)?.w) === 'any';
   }
 
@@ -198,7 +206,7 @@ export class Core<T> {
     try {
       if (read) document.context = await this.send(read, (result) => required('context', result.context), options);
     } catch (error) {
-      if (!(error instanceof NotAppliedError && this.maySkipContext(document))) throw error;
+      if (!(error instanceof NotAppliedError && this.maySkipContext(document, error.code))) throw error;
     }
     const call = this.send(document, (result) => decode(result, document.key_b64), options);
     return step.op === 'get' ? call : unknownIfRepeat(call, step);

@@ -3,6 +3,7 @@
 import { type Codec, text } from './codecs.js';
 import { fromBase64 } from './encode.js';
 import { ERROR_CODES, ERROR_REASONS, type Failure } from './errors.js';
+import { decodeExplain } from './explain.js';
 import type { Key } from './options.js';
 import { Entry, ReadResult, type Sibling, WriteResult } from './results.js';
 
@@ -29,6 +30,7 @@ interface Problem {
   request_id?: string;
   retry_after_ms?: number | null;
   condition?: number;
+  explain?: unknown;
 }
 
 /** The result of one operation, as in a batch. */
@@ -39,6 +41,7 @@ export interface WireResult {
   floor?: string | null;
   replayed?: boolean;
   error?: Problem | null;
+  explain?: unknown;
 }
 
 /** The result of a request for one operation. */
@@ -76,7 +79,7 @@ export function toSibling<T>(fields: Omit<Sibling<T>, 'value'>, codec: Codec<T>)
   };
 }
 
-export function decodeEntry<T>(keyB64: string, { siblings, etag }: WireResult, codec: Codec<T>): Entry<T> {
+export function decodeEntry<T>(keyB64: string, { siblings, etag, explain }: WireResult, codec: Codec<T>): Entry<T> {
   const live = required('siblings', siblings)
     .filter((sibling) => !sibling.deleted)
     .map((sibling) => ({
@@ -86,15 +89,26 @@ export function decodeEntry<T>(keyB64: string, { siblings, etag }: WireResult, c
       expiresAt: sibling.expires_at ? new Date(sibling.expires_at) : undefined,
     }))
     .map((fields) => toSibling(fields, codec));
-  return new Entry(decodeKey(keyB64), live, live.length > 0 ? (etag ?? undefined) : undefined);
+  const liveEtag = live.length > 0 ? (etag ?? undefined) : undefined;
+  return new Entry(decodeKey(keyB64), live, liveEtag, undefined, decodeExplain(explain));
 }
 
 export function decodeRead<T>(keyB64: string, result: WireResult, codec: Codec<T>): ReadResult<T> {
   return new ReadResult(decodeEntry(keyB64, result, codec), required('context', result.context));
 }
 
-export function decodeWrite({ etag, context, replayed }: WireResult): WriteResult {
-  return new WriteResult(etag ?? undefined, context ?? undefined, replayed ?? false);
+export function decodeWrite({ etag, context, replayed, explain }: WireResult): WriteResult {
+  return new WriteResult(etag ?? undefined, context ?? undefined, replayed ?? false, decodeExplain(explain));
+}
+
+/** Returns the report that a node sends in a header if the body has no field for it. */
+function explainHeader(headers: Headers): unknown {
+  const header = headers.get('quorate-explain');
+  try {
+    return header ? JSON.parse(text.decode(fromBase64(header))) : undefined;
+  } catch {
+    return undefined;
+  }
 }
 
 /** Returns the response to a single operation in the form of a result in a batch. */
@@ -102,12 +116,13 @@ export function toResult({ headers, body }: Reply): SingleResult {
   const floor = required('Quorate-Floor', headers.get('quorate-floor'));
   const cacheStatus = headers.get('cache-status') ?? undefined;
   const lease = headers.get('quorate-lease') ?? undefined;
-  if (body) return { ...(JSON.parse(body) as WireResult), floor, cacheStatus, lease };
+  const explain = explainHeader(headers);
+  if (body) return { explain, ...(JSON.parse(body) as WireResult), floor, cacheStatus, lease };
   const etag = headers.get('etag')?.replaceAll('"', '');
-  return { floor, etag, context: headers.get('quorate-context'), replayed: headers.has('quorate-replayed') };
+  return { floor, etag, context: headers.get('quorate-context'), replayed: headers.has('quorate-replayed'), explain };
 }
 
-export function decodeProblem(problem: Problem, retryAfterMs?: number): Failure {
+export function decodeProblem(problem: Problem, retryAfterMs?: number, explain?: unknown): Failure {
   return {
     code: ERROR_CODES.find((code) => code === problem.code) ?? 'unexpected',
     detail: problem.detail,
@@ -116,13 +131,14 @@ export function decodeProblem(problem: Problem, retryAfterMs?: number): Failure 
     requestId: problem.request_id || undefined,
     retryAfterMs: problem.retry_after_ms ?? retryAfterMs,
     condition: problem.condition,
+    explain: decodeExplain(problem.explain ?? explain),
   };
 }
 
 export function decodeFailure({ status, headers, body }: Reply): Failure {
   const retryAfterMs = Number(headers.get('retry-after')) * 1000 || 0;
   try {
-    return decodeProblem(JSON.parse(body) as Problem, retryAfterMs);
+    return decodeProblem(JSON.parse(body) as Problem, retryAfterMs, explainHeader(headers));
   } catch {
     // A proxy may have forwarded the request before it failed.
     const mayApply = status >= 500 || status === 408;

@@ -25,6 +25,8 @@ export interface Document extends Patch {
   if_none_match?: string;
   idempotency_key?: string;
   lease?: string;
+  /** A parameter of the request, also in a batch. */
+  explain?: boolean;
 }
 
 /** A request that can be sent more than once. */
@@ -40,6 +42,9 @@ export interface Request {
   waitMs?: number;
   /** Set for a route without the parameter `timeout`. */
   omitsTimeout?: boolean;
+  explain?: boolean;
+  /** Set for a request that no caller waits for, which must not join the trace of the call that started it. */
+  isBackground?: boolean;
 }
 
 /** Returns a string with one character for each byte, which is the form that `btoa` and `Headers` take. */
@@ -85,7 +90,7 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
   const { op, key, ...fields } = operation;
   if (!Object.hasOwn(FIELDS, op)) throw new TypeError(`op must be one of ${Object.keys(FIELDS).join(', ')}, got ${op}`);
   const given: BucketOptions & PutOptions & Patch = { ...pick(defaults, FIELDS[op]), ...checked(fields, FIELDS[op]) };
-  const { r, w, sloppy, durable, ttlMs, meta, set, clear } = given;
+  const { r, w, sloppy, durable, ttlMs, meta, set, clear, explain } = given;
   const increment = op === 'increment' ? operation.amount : given.increment;
   if (increment !== undefined) checkIncrement(increment);
   for (const [name, value] of Object.entries(meta ?? {})) {
@@ -97,7 +102,7 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
   return {
     op: op === 'increment' ? 'patch' : op,
     key_b64: encodeKey(key),
-    ...{ r, w, sloppy, durable, meta, set, clear },
+    ...{ r, w, sloppy, durable, meta, set, clear, explain },
     increment: op === 'increment' ? (increment ?? 1) : increment,
     ...(ttlMs !== undefined && { ttl: ttlMs === Infinity ? 'never' : formatDuration(checkDuration('ttlMs', ttlMs)) }),
     ...(op === 'put' && {
@@ -134,5 +139,6 @@ export function objectRequest(bucket: string, document: Document): Request {
     body: op === 'patch' ? formatJson(pick(document, PATCH_PARTS)) : value,
     writes: op !== 'get',
     idempotencyKey: document.idempotency_key,
+    explain: document.explain,
   };
 }

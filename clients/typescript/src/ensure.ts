@@ -14,6 +14,12 @@ import { backoff, checkDuration, formatDuration, parseDuration, sleep } from './
 
 const DEFAULT_TIMEOUT_MS = 30_000;
 const DURATIONS = ['ttl', 'negative_ttl', 'stale_while_revalidate', 'stale_if_error', 'origin_timeout'];
+const SIZES = ['max_value', 'max_object', 'max_bytes'];
+const SIZE_UNITS = new Map(
+  Object.entries({ b: 1, kb: 1e3, mb: 1e6, gb: 1e9, tb: 1e12, kib: 2 ** 10, mib: 2 ** 20, gib: 2 ** 30, tib: 2 ** 40 }),
+);
+/** The values that remove the guard rails. A node keeps one that is omitted or null, and omits one that is not set. */
+const NO_GUARD_RAILS = new Map(Object.entries({ max_rate: 0, max_bytes: 0, protected: false }));
 const READ_ONLY = [
   'bucket',
   'configured',
@@ -33,8 +39,10 @@ const MAX_FUTILE_WRITES = 2;
 type WireSettings = Record<string, unknown> & { regions?: Record<string, number> };
 type View = WireSettings & { configured: boolean; defaults: string[]; etag: string | null };
 
+const wireName = (option: string) => option.replace(/Ms$/, '').replace(/[A-Z]/g, (upper) => `_${upper.toLowerCase()}`);
+
 function encode([option, value]: [string, unknown]): [string, unknown] {
-  const name = option.replace(/Ms$/, '').replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
+  const name = wireName(option);
   if (name === 'regions' && typeof value !== 'object') {
     throw new TypeError(`regions must map region names to replica counts, got a ${typeof value}`);
   }
@@ -47,9 +55,19 @@ function encode([option, value]: [string, unknown]): [string, unknown] {
   return [name, value === 0 ? '0ms' : formatDuration(checkDuration(option, value as number))];
 }
 
+/** Returns the bytes, or the text itself if it is no size, so that the node rejects it. */
+function parseSize(text: string): number | string {
+  if (/^\d+$/.test(text)) return Number(text);
+  const [, whole, fraction = '', unit = ''] = /^(\d+)(?:\.(\d+))?\s*([a-z]+)$/.exec(text.trim().toLowerCase()) ?? [];
+  const bytes = SIZE_UNITS.get(unit);
+  return bytes ? Number((BigInt(`${whole}${fraction}`) * BigInt(bytes)) / 10n ** BigInt(fraction.length)) : text;
+}
+
 /** Returns one form for a setting as it is sent and as a node reports it. */
 function comparable(name: string, value: unknown): unknown {
   if (DURATIONS.includes(name)) return typeof value === 'string' && value !== 'never' ? parseDuration(value) : null;
+  if (SIZES.includes(name) && typeof value === 'string') return parseSize(value);
+  if (SIZES.includes(name) || NO_GUARD_RAILS.has(name)) return value ?? NO_GUARD_RAILS.get(name);
   if (name === 'changes' || name === 'only_listed_regions') return value ?? false;
   return name === 'r' || name === 'w' ? String(value) : JSON.stringify(value);
 }
@@ -63,6 +81,8 @@ function ownSettings(view: View): WireSettings {
 export async function ensure<T>(core: Core<T>, settings: BucketSettings, options: CallOptions): Promise<void> {
   const given = Object.entries(settings).filter(([, value]) => value !== undefined && value !== null);
   const named: WireSettings = Object.fromEntries(given.map(encode));
+  const nulls = Object.entries(settings).flatMap(([option, value]) => (value === null ? [wireName(option)] : []));
+  const removed = nulls.filter((name) => NO_GUARD_RAILS.has(name));
   const { timeoutMs = DEFAULT_TIMEOUT_MS } = checked(options, CALL);
   const deadline = performance.now() + checkDuration('timeoutMs', timeoutMs);
   const timeLeft = () => Math.max(deadline - performance.now(), 1);
@@ -78,11 +98,12 @@ export async function ensure<T>(core: Core<T>, settings: BucketSettings, options
     const readTimeoutMs = Math.min(core.defaults.timeoutMs ?? core.nodes.timeoutMs, timeLeft());
     const { etag, own } = await core.call({ method: 'GET', path }, decode, { timeoutMs: readTimeoutMs, signal });
     const merged = { ...own, ...named };
+    for (const name of removed) if (name in own) merged[name] = NO_GUARD_RAILS.get(name);
     if (named.regions) merged.regions = { ...own.regions, ...named.regions };
     // The node would ignore any other.
     if (own.only_listed_regions && merged.only_listed_regions) merged.n = 0;
     const holds = (name: string) => comparable(name, own[name]) === comparable(name, merged[name]);
-    if (etag && Object.keys(named).every(holds)) return false;
+    if (etag && [...Object.keys(named), ...removed].every(holds)) return false;
     const before = JSON.stringify(own);
     if (replaced.filter((earlier) => earlier === before).length >= MAX_FUTILE_WRITES) return false;
     const headers = etag ? { 'if-match': `"${etag}"` } : { 'if-none-match': '*' };

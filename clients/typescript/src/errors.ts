@@ -1,13 +1,15 @@
 // Errors. The class of a failed request's error shows whether the request may have been applied.
 
+import type { Explain } from './explain.js';
+
 export const ERROR_CODES = [
-  'bad_body', 'bad_bucket', 'bad_context', 'bad_floor', 'bad_key', 'bad_parameter', 'body_timeout', 'clock_drift',
-  'context_required', 'context_too_large', 'cursor_expired', 'disk_full', 'forbidden', 'headers_too_large',
-  'hints_full', 'idempotency_in_flight', 'idempotency_reused', 'internal', 'layout_conflict', 'layout_refused',
-  'method_not_allowed', 'no_such_route', 'not_known', 'not_serving', 'not_yet', 'object_too_large', 'origin_failed',
-  'overloaded', 'precondition_failed', 'precondition_needs_cas', 'quorum_unavailable', 'read_only', 'read_timeout',
-  'replicas_failed', 'session_unmet', 'tls_required', 'too_many_siblings', 'unauthorized', 'undecided',
-  'unsupported_encoding', 'value_too_large', 'write_timeout',
+  'bad_body', 'bad_bucket', 'bad_context', 'bad_floor', 'bad_key', 'bad_parameter', 'body_timeout', 'bucket_full',
+  'clock_drift', 'context_required', 'context_too_large', 'cursor_expired', 'disk_full', 'forbidden',
+  'headers_too_large', 'hints_full', 'idempotency_in_flight', 'idempotency_reused', 'internal', 'layout_conflict',
+  'layout_refused', 'method_not_allowed', 'no_such_route', 'not_known', 'not_serving', 'not_yet', 'object_too_large',
+  'origin_failed', 'overloaded', 'precondition_failed', 'precondition_needs_cas', 'protected', 'quorum_unavailable',
+  'rate_limited', 'read_only', 'read_timeout', 'replicas_failed', 'session_unmet', 'tls_required', 'too_many_siblings',
+  'unauthorized', 'undecided', 'unsupported_encoding', 'value_too_large', 'write_timeout',
   // No response arrived.
   'unreachable',
   // The response is malformed, or has a code from a newer release.
@@ -15,8 +17,9 @@ export const ERROR_CODES = [
 ] as const;
 
 export const ERROR_REASONS = [
-  'changes_disabled', 'context_outdated', 'decommissioned', 'disk_stalled', 'needs_patch', 'not_an_integer',
-  'not_linearizable', 'not_mergeable', 'origin_failed', 'overflow', 'transaction_too_large', 'transactions_unavailable',
+  'bucket_full', 'changes_disabled', 'context_outdated', 'decommissioned', 'disk_stalled', 'needs_patch',
+  'not_an_integer', 'not_linearizable', 'not_mergeable', 'origin_failed', 'overflow', 'protected', 'rate_limited',
+  'transaction_too_large', 'transactions_unavailable',
 ] as const;
 
 /** The kind of failure, as in the HTTP reference. */
@@ -26,8 +29,8 @@ export type ErrorReason = (typeof ERROR_REASONS)[number];
 
 const TRANSIENT = new Set<ErrorCode>([
   'body_timeout', 'clock_drift', 'disk_full', 'hints_full', 'idempotency_in_flight', 'internal', 'layout_conflict',
-  'layout_refused', 'not_serving', 'overloaded', 'quorum_unavailable', 'read_only', 'read_timeout', 'replicas_failed',
-  'session_unmet', 'undecided', 'unreachable', 'write_timeout',
+  'layout_refused', 'not_serving', 'overloaded', 'quorum_unavailable', 'rate_limited', 'read_only', 'read_timeout',
+  'replicas_failed', 'session_unmet', 'undecided', 'unreachable', 'write_timeout',
 ]);
 
 /** The failure of one attempt. */
@@ -39,6 +42,7 @@ export interface Failure {
   requestId?: string;
   retryAfterMs?: number;
   condition?: number;
+  explain?: Explain;
 }
 
 interface RetryOptions {
@@ -86,6 +90,8 @@ export abstract class RequestError extends QuorateError {
   readonly retryAfterMs: number;
   /** Whether the same request could succeed later. */
   readonly isTransient: boolean;
+  /** With `explain: true`, the report of the last attempt, if its response had one. */
+  readonly explain: Explain | undefined;
 
   constructor(failure: Failure) {
     super(`${failure.code}: ${failure.detail}${failure.mayApply ? ' (the write may have been applied)' : ''}`);
@@ -95,6 +101,7 @@ export abstract class RequestError extends QuorateError {
     this.requestId = failure.requestId;
     this.retryAfterMs = failure.retryAfterMs ?? 0;
     this.isTransient = isTransient(failure);
+    this.explain = failure.explain;
   }
 }
 
@@ -134,7 +141,10 @@ export class CursorExpiredError extends NotAppliedError {}
 export class SiblingsError extends QuorateError {}
 
 /** A listing that would omit keys, because some partitions have too few reachable replicas. */
-export class IncompleteListingError extends QuorateError {}
+export class IncompleteListingError extends QuorateError {
+  /** With `explain: true`, the report of the incomplete page. */
+  explain?: Explain;
+}
 
 /** A lock that may have passed to another client. */
 export class LockLostError extends QuorateError {}

@@ -3,6 +3,8 @@
 // Every write has an idempotency key, so any transient failure is retried. Attempts never overlap, because two nodes
 // that coordinate one write at once could each create a version. While other nodes are untried, an attempt gets half of
 // the remaining time, which leaves the rest for them if its node is frozen.
+//
+// A rate limit applies to the whole cluster, so a request that exceeds one waits and stays with its node.
 
 import { checked, CLIENT } from './checks.js';
 import { text } from './codecs.js';
@@ -12,6 +14,7 @@ import { type Failure, isTransient, toError } from './errors.js';
 import type { CallOptions, NearCacheOptions } from './options.js';
 import { randomId } from './random.js';
 import { backoff, checkDuration, formatDuration, sleep } from './time.js';
+import { traceHeaders } from './trace.js';
 
 const MAX_NODE_TIMEOUT_MS = 30_000;
 /** Extra time to wait for a response beyond the timeout sent to the node. */
@@ -29,6 +32,11 @@ export interface ClientOptions {
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
   /** Answers reads of one replica from this process's memory. A client with it needs `close`. */
   nearCache?: NearCacheOptions;
+  /**
+   * Adds `traceparent` and `tracestate` to the carrier before each request, synchronously. With OpenTelemetry:
+   * `(carrier) => propagation.inject(context.active(), carrier)`.
+   */
+  injectTrace?: (carrier: Record<string, string>) => void;
 }
 
 type Attempt<R> = { value: R } | { failure: Failure; timedOut?: boolean };
@@ -53,10 +61,11 @@ export class Nodes {
   // These can hold secrets, and a `private` field would show in logs and JSON.
   readonly #authorization: string | undefined;
   readonly #fetch: ClientOptions['fetch'];
+  readonly #injectTrace: ClientOptions['injectTrace'];
   private preferred = 0;
 
   constructor(endpoints: string | readonly string[], options: ClientOptions) {
-    const { token, timeoutMs, maxAttempts, fetch } = checked(options, CLIENT);
+    const { token, timeoutMs, maxAttempts, fetch, injectTrace } = checked(options, CLIENT);
     const urls = typeof endpoints === 'string' ? endpoints.split(',') : endpoints;
     this.endpoints = [...new Set(urls.map(parseEndpoint))];
     if (this.endpoints.length === 0) throw new RangeError('a client needs at least one endpoint');
@@ -68,6 +77,10 @@ export class Nodes {
     }
     this.#authorization = token && `Bearer ${token.trim()}`;
     this.#fetch = fetch;
+    if (injectTrace !== undefined && typeof injectTrace !== 'function') {
+      throw new TypeError(`injectTrace must be a function, got ${typeof injectTrace}`);
+    }
+    this.#injectTrace = injectTrace;
   }
 
   /** Sends a request until it succeeds, fails permanently or runs out of time or attempts. */
@@ -80,13 +93,17 @@ export class Nodes {
 
   /** Like `call`, but returns a failure. The request must already be idempotent. */
   async tryCall<R>(request: Request, decode: (reply: Reply) => R, options: CallOptions): Promise<Ending<R>> {
+    if (this.#injectTrace && !request.isBackground) {
+      request = { ...request, headers: { ...request.headers, ...traceHeaders(this.#injectTrace) } };
+    }
     const count = this.endpoints.length;
     const queue = this.endpoints.map((_, offset) => ({ index: (this.preferred + offset) % count, readyAt: 0 }));
     let deadline = performance.now() + checkDuration('timeoutMs', options.timeoutMs ?? this.timeoutMs);
     let mayApply = false;
-    for (let attempts = 1; ; attempts++) {
+    for (let attempts = 1, rateLimited = 0; ; attempts++) {
       const [node, started] = [queue[0]!, performance.now()];
-      const share = Math.max(deadline - started, 1) / (attempts < Math.min(count, this.maxAttempts) ? 2 : 1);
+      const canFailOver = attempts - rateLimited < count && attempts < this.maxAttempts;
+      const share = Math.max(deadline - started, 1) / (canFailOver ? 2 : 1);
       const limit = Math.min(share, MAX_NODE_TIMEOUT_MS);
       const attempt = await this.attempt(this.endpoints[node.index]!, request, decode, limit, options.signal);
       if ('value' in attempt) return { value: attempt.value, inDoubt: mayApply, node: node.index };
@@ -95,12 +112,17 @@ export class Nodes {
       mayApply = !!request.writes && failure.condition === undefined && (mayApply || failure.mayApply);
 
       const now = performance.now();
-      if (isTransient(failure)) this.leave(node.index);
       deadline += Math.min(request.waitMs ?? 0, now - started);
-      node.readyAt = now + (failure.retryAfterMs ?? 0) + backoff(Math.floor(attempts / count));
-      // The node may be frozen, so retry the others first.
-      if (timedOut && count > 1) node.readyAt = (now + deadline) / 2;
-      const { readyAt } = queue.sort((a, b) => a.readyAt - b.readyAt)[0]!;
+      if (failure.code === 'rate_limited') {
+        node.readyAt = now + (failure.retryAfterMs ?? 0) + backoff(rateLimited++);
+      } else {
+        if (isTransient(failure)) this.leave(node.index);
+        node.readyAt = now + (failure.retryAfterMs ?? 0) + backoff(Math.floor(attempts / count));
+        // The node may be frozen, so retry the others first.
+        if (timedOut && count > 1) node.readyAt = (now + deadline) / 2;
+        queue.sort((a, b) => a.readyAt - b.readyAt);
+      }
+      const { readyAt } = queue[0]!;
       if (!isTransient(failure) || attempts >= this.maxAttempts || Math.max(now, readyAt) >= deadline) {
         return { failure: { ...failure, mayApply } };
       }
@@ -154,6 +176,7 @@ export class Nodes {
   private build(endpoint: string, request: Request, limit: number): [string, RequestInit] {
     const query = new URLSearchParams(request.omitsTimeout ? {} : { timeout: formatDuration(limit) });
     if (request.waitMs) query.set('wait', formatDuration(request.waitMs));
+    if (request.explain) query.set('explain', '1');
     for (const [name, value] of Object.entries(request.query ?? {})) {
       if (value !== undefined) query.set(name, String(value));
     }

@@ -16,6 +16,7 @@ export {
   SiblingsError,
   UnknownOutcomeError,
 } from './errors.js';
+export type { Explain, ExplainedReplica, ExplainedStep } from './explain.js';
 export type { ClientOptions } from './failover.js';
 export type { Lock } from './lock.js';
 export type { NearCacheStats } from './near-table.js';

@@ -51,7 +51,7 @@ export class Load<T> {
     this.#maxWaitMs = checkDuration('maxWaitMs', maxWaitMs);
     this.#call = core.callOptions(pick(options, CALL));
     this.#read = pick(options, READ);
-    this.#write = pick(options, ['w', 'durable', 'sloppy', 'ttlMs']);
+    this.#write = pick(options, ['w', 'durable', 'sloppy', 'ttlMs', 'explain']);
     this.#callers = core.loadCallers.get(this.#keyB64) ?? { count: 0 };
   }
 
@@ -186,6 +186,7 @@ export class Load<T> {
   /** Ignores errors, because the lease lapses by itself, and the handle's signal, because an abort must release it. */
   #report(action: 'renew' | 'release', lease: string): Promise<void> {
     const request = objectRequest(this.core.name, { op: 'delete', key_b64: this.#keyB64, lease: `${action} ${lease}` });
+    request.isBackground = action === 'renew';
     return this.core.nodes.call(request, ignore, { timeoutMs: RENEW_TIMEOUT_MS }).catch(ignore);
   }
 

@@ -75,6 +75,7 @@ export async function lock<T>(bucket: Core<T>, key: Key, options: LockOptions): 
       if (!(await target.core.read({ op: 'get', key, signal })).exists) acquired = await tryAcquire(target, signal);
     } catch (error) {
       if (!(error instanceof RequestError && error.isTransient)) throw error;
+      if (error.code === 'rate_limited') await sleep(error.retryAfterMs, signal);
     }
   }
   return acquired;
@@ -138,7 +139,8 @@ export class Lock {
   }
 
   private async renew(): Promise<void> {
-    const [{ core, key, ttlMs }, sentAt] = [this.target, now()];
+    const target = { ...this.target, core: this.target.core.inBackground() };
+    const [{ core, key, ttlMs }, sentAt] = [target, now()];
     // Leave time for further attempts if a node is frozen.
     const timeoutMs = Math.min(core.defaults.timeoutMs ?? core.nodes.timeoutMs, Math.max(this.remainingMs / 3, 1));
     const options = { timeoutMs, signal: this.signal };
@@ -148,13 +150,13 @@ export class Lock {
       if (!this.lost) this.renewedAt = sentAt;
     } catch (error) {
       if (!(error instanceof ConditionFailedError)) throw error;
-      await this.findVersion(options);
+      await this.findVersion(target, options);
     }
   }
 
   /** Adopts the version of a renewal whose response was lost, or throws if the key has another holder. */
-  private async findVersion(options: CallOptions): Promise<void> {
-    const version = await ownVersion(this.target, this.id, options);
+  private async findVersion(target: Target, options: CallOptions): Promise<void> {
+    const version = await ownVersion(target, this.id, options);
     if (!version) throw this.lostError();
     this.version = version;
   }
@@ -174,7 +176,7 @@ export class Lock {
       await this.target.core.write({ op: 'delete', key: this.target.key, ifMatch: this.version });
     } catch (error) {
       if (!(error instanceof ConditionFailedError) || attempt === RELEASE_ATTEMPTS) throw error;
-      await this.findVersion({});
+      await this.findVersion(this.target, {});
       await this.delete(attempt + 1);
     }
   }

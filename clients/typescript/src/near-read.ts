@@ -22,13 +22,14 @@ interface Read {
   signal: AbortSignal | undefined;
 }
 
-/** Returns `undefined` if the client has no near cache, or the read needs several replicas. */
+/** Returns `undefined` if the client has no near cache, or the read needs several replicas or has `explain`. */
 export async function nearRead<T>(core: Core<T>, key: Key, options: ReadOptions): Promise<ReadResult<T> | undefined> {
   const { near } = core;
   if (!near || near.isClosed) return undefined;
   const { timeoutMs, signal, ...levels } = options;
   const call = core.callOptions({ timeoutMs, signal });
   const document = core.encode({ ...levels, op: 'get', key });
+  if (document.explain) return undefined;
   const inheritsLevel = document.r === undefined;
   if (inheritsLevel) {
     const known = core.settingsByBucket.get(core.name)?.r;

@@ -12,12 +12,17 @@ export interface CallOptions {
   signal?: AbortSignal;
 }
 
-export interface ReadOptions extends CallOptions {
+interface Explainable {
+  /** Requests the node's report, which becomes `explain` of the result or error. A read then skips the near cache. */
+  explain?: boolean;
+}
+
+export interface ReadOptions extends CallOptions, Explainable {
   r?: Level;
   sloppy?: boolean;
 }
 
-interface WriteLevels extends CallOptions {
+interface WriteLevels extends CallOptions, Explainable {
   w?: Level;
   durable?: number;
   sloppy?: boolean;
@@ -72,7 +77,7 @@ export interface Patch {
   clear?: boolean;
 }
 
-export interface ListOptions extends CallOptions {
+export interface ListOptions extends CallOptions, Explainable {
   prefix?: Key;
   pageSize?: number;
   r?: Level;
@@ -86,7 +91,7 @@ export interface ListOptions extends CallOptions {
   limit?: number;
 }
 
-export interface FeedOptions extends CallOptions {
+export interface FeedOptions extends CallOptions, Explainable {
   prefix?: Key;
   pageSize?: number;
   /** The cursor of a page, or `now` to skip the existing keys. */
@@ -115,9 +120,15 @@ export interface BucketSettings {
   changes?: boolean;
   /** `Infinity` removes the default lifetime. */
   ttlMs?: number;
-  maxValue?: number;
+  maxValue?: number | string;
   maxSiblings?: number;
-  maxObject?: number;
+  maxObject?: number | string;
+  /** Requests per second over all nodes. 0 or `null` removes the limit. */
+  maxRate?: number | null;
+  /** Bytes, or a size such as `'1GiB'`. 0 or `null` removes the limit. */
+  maxBytes?: number | string | null;
+  /** Whether the bucket refuses to be purged, deleted or flushed. `null` is the same as `false`. */
+  protected?: boolean | null;
   origin?: string;
   backing?: string;
   staleWhileRevalidateMs?: number;
@@ -129,7 +140,7 @@ export interface BucketSettings {
 
 export type Condition = { key: Key; etag: string } | { key: Key; exists: boolean };
 
-export interface TransactOptions extends CallOptions {
+export interface TransactOptions extends CallOptions, Explainable {
   conditions?: Condition[];
   idempotencyKey?: string;
   /** Marks the repeat of a write with an unknown outcome. `retryOptions` sets it. */

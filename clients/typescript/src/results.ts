@@ -1,6 +1,7 @@
 // Results of successful requests.
 
 import { SiblingsError } from './errors.js';
+import type { Explain } from './explain.js';
 import type { Key } from './options.js';
 
 /** One live value of a key. */
@@ -26,6 +27,8 @@ export class Entry<T> {
     readonly etag: string | undefined,
     /** In a listing with values, the context with which a write replaces them. */
     readonly context?: string,
+    /** Set with `explain: true`. The entries of a listing's page, or of a transaction, share one. */
+    readonly explain?: Explain,
   ) {}
 
   get exists(): boolean {
@@ -53,7 +56,7 @@ export class ReadResult<T> extends Entry<T> {
     entry: Entry<T>,
     override readonly context: string,
   ) {
-    super(entry.key, entry.siblings, entry.etag);
+    super(entry.key, entry.siblings, entry.etag, context, entry.explain);
   }
 }
 
@@ -65,6 +68,8 @@ export class WriteResult {
     readonly context: string | undefined,
     /** Whether an earlier request with the same idempotency key had applied the write. */
     readonly replayed: boolean,
+    /** Set with `explain: true`. */
+    readonly explain?: Explain,
   ) {}
 }
 
@@ -74,4 +79,6 @@ export interface ChangePage<T> {
   cursor: string;
   /** False once the consumer has caught up. */
   more: boolean;
+  /** Set with `explain: true`. */
+  explain?: Explain;
 }

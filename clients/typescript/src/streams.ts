@@ -6,6 +6,7 @@ import type { Core } from './core.js';
 import { decodeEntry, decodeRead, type Reply, required, type WireResult, type WireSibling } from './decode.js';
 import { encodeKey } from './encode.js';
 import { IncompleteListingError, RequestError } from './errors.js';
+import { decodeExplain, type Explain } from './explain.js';
 import type { CallOptions, FeedOptions, Key, ListOptions, ReadOptions } from './options.js';
 import { type ChangePage, Entry, type ReadResult } from './results.js';
 import { Floors } from './session.js';
@@ -16,7 +17,8 @@ const WAIT_MS = 5000;
 /** The time for which a stream that has started retries before it throws. */
 const MAX_OUTAGE_MS = 30_000;
 const PAGE_SIZE = 1000;
-const LIST = [...CALL, 'prefix', 'start', 'end', 'reverse', 'limit', 'pageSize', 'r', 'allowGaps'];
+const LIST = [...CALL, 'prefix', 'start', 'end', 'reverse', 'limit', 'pageSize', 'r', 'allowGaps', 'explain'];
+const FEED = [...CALL, 'prefix', 'pageSize', 'cursor', 'follow', 'explain'];
 
 interface WireEntry {
   key_b64: string;
@@ -25,10 +27,24 @@ interface WireEntry {
   context?: string;
 }
 
-const decodeEntries = <T>(items: WireEntry[], codec: Codec<T>) =>
+interface WireListPage {
+  keys: WireEntry[];
+  cursor: string | null;
+  gaps: { partitions: number[] }[];
+  explain?: unknown;
+}
+
+interface WireChangePage {
+  changes: WireEntry[];
+  cursor?: string;
+  more: boolean;
+  explain?: unknown;
+}
+
+const decodeEntries = <T>(items: WireEntry[], codec: Codec<T>, explain?: Explain) =>
   items.map(({ key_b64, etag, values, context }) => {
     const entry = decodeEntry(key_b64, { siblings: values ?? [], etag }, codec);
-    return new Entry(entry.key, entry.siblings, entry.etag, context);
+    return new Entry(entry.key, entry.siblings, entry.etag, context, explain);
   });
 
 const encodePrefix = (prefix: Key | undefined) =>
@@ -65,20 +81,25 @@ export async function* list<T>(core: Core<T>, options: ListOptions, values: bool
     values,
   };
   const decode = ({ body }: Reply) => {
-    const page = JSON.parse(body) as { keys: WireEntry[]; cursor: string | null; gaps: { partitions: number[] }[] };
+    const page = JSON.parse(body) as WireListPage;
     const missing = page.gaps.flatMap((gap) => gap.partitions).length;
-    return { entries: decodeEntries(page.keys, core.codec), cursor: page.cursor ?? undefined, missing };
+    const explain = decodeExplain(page.explain);
+    const entries = decodeEntries(page.keys, core.codec, explain);
+    return { entries, cursor: page.cursor ?? undefined, missing, explain };
   };
+  const explain = options.explain ?? core.defaults.explain;
   const persist = outlastingOutages(core.callOptions(options));
   let cursor: string | undefined;
   for (let left = limit ?? Infinity; left !== 0; ) {
     const position = { cursor, limit: Math.min(left, pageSize) };
-    const request = { method: 'GET', path: `/v1/buckets/${core.name}/keys`, query: { ...query, ...position } };
+    const request = { method: 'GET', path: `/v1/buckets/${core.name}/keys`, query: { ...query, ...position }, explain };
     const page = await persist(() => core.call(request, decode, options));
     if (page.missing > 0 && !allowGaps) {
-      throw new IncompleteListingError(
+      const error = new IncompleteListingError(
         `${page.missing} partitions have too few reachable replicas; list again later, or pass allowGaps`,
       );
+      error.explain = page.explain;
+      throw error;
     }
     yield* page.entries;
     if (page.cursor === undefined) return;
@@ -88,15 +109,16 @@ export async function* list<T>(core: Core<T>, options: ListOptions, values: bool
 }
 
 export async function* changes<T>(core: Core<T>, options: FeedOptions): AsyncGenerator<ChangePage<T>, void> {
-  const { prefix, pageSize, follow = true } = checked(options, [...CALL, 'prefix', 'pageSize', 'cursor', 'follow']);
+  const { prefix, pageSize, follow = true, explain = core.defaults.explain } = checked(options, FEED);
   const query = { prefix_b64: encodePrefix(prefix), limit: pageSize, values: true, cursor: options.cursor };
   const decode = ({ body }: Reply): ChangePage<T> => {
-    const { changes, cursor, more } = JSON.parse(body) as { changes: WireEntry[]; cursor?: string; more: boolean };
-    return { changes: decodeEntries(changes, core.codec), cursor: required('cursor', cursor), more };
+    const { changes, cursor, more, explain: report } = JSON.parse(body) as WireChangePage;
+    const page = { changes: decodeEntries(changes, core.codec), cursor: required('cursor', cursor), more };
+    return explain ? { ...page, explain: decodeExplain(report) } : page;
   };
   const persist = outlastingOutages(core.callOptions(options));
   // The first page does not wait, so that the consumer gets a cursor at once.
-  const request = { method: 'GET', path: `/v1/buckets/${core.name}/changes`, query, waitMs: 0 };
+  const request = { method: 'GET', path: `/v1/buckets/${core.name}/changes`, query, waitMs: 0, explain };
   while (follow || request.waitMs === 0) {
     const page = await persist(() => core.call(request, decode, options));
     query.cursor = page.cursor;
@@ -106,11 +128,11 @@ export async function* changes<T>(core: Core<T>, options: FeedOptions): AsyncGen
 }
 
 export async function* watch<T>(bucket: Core<T>, key: Key, options: ReadOptions): AsyncGenerator<ReadResult<T>, void> {
-  const { sloppy } = checked(options, [...CALL, ...READ]);
+  const { sloppy, explain } = checked(options, [...CALL, ...READ]);
   // The session keeps a lagging replica's older state from counting as a change.
   const core = bucket.floors ? bucket : bucket.derive(bucket.codec, bucket.defaults, new Floors());
   const keyB64 = encodeKey(key);
-  const read = core.encode({ op: 'get', key, sloppy, r: await core.versionedLevel(options) });
+  const read = core.encode({ op: 'get', key, sloppy, explain, r: await core.versionedLevel(options) });
   const decode = (result: WireResult) => result.siblings && decodeRead(keyB64, result, core.codec);
   const persist = outlastingOutages(core.callOptions(options));
   let last: ReadResult<T> | undefined;

@@ -60,7 +60,8 @@ export class Subscription {
   async #poll(cursor: string | undefined): Promise<string> {
     const path = `/v1/buckets/${this.bucket}/invalidations`;
     const request = { method: 'GET', path, query: { cursor }, waitMs: cursor ? WAIT_MS : 0, omitsTimeout: true };
-    const page = await this.nodes.call(request, decode, { timeoutMs: TIMEOUT_MS, signal: this.#stop.signal });
+    const options = { timeoutMs: TIMEOUT_MS, signal: this.#stop.signal };
+    const page = await this.nodes.call({ ...request, isBackground: true }, decode, options);
     if (page.reset) {
       this.epoch.isCurrent = false;
       this.epoch = { isCurrent: true };

@@ -39,13 +39,13 @@ function encode<T>(core: Core<T>, operation: TransactionOperation<T>): WireOpera
 function send<T>(core: Core<T>, ops: WireOperation[], options: TransactOptions): Promise<Entry<T>[]> {
   const conditions = (options.conditions ?? []).map(({ key, ...state }) => ({ ...state, key_b64: encodeKey(key) }));
   const decode = ({ body }: Reply) => {
-    const { results } = JSON.parse(body) as { results: WireResult[] };
+    const { results, explain } = JSON.parse(body) as { results: WireResult[]; explain?: unknown };
     return ops.map((operation, index) => {
       const { etag, value, ...result } = required('a result', results[index]);
       // The result of a put does not repeat its value.
       const sibling = { ...operation, ...result };
       sibling.value_b64 = typeof value === 'string' ? toBase64(text.encode(value)) : sibling.value_b64;
-      return decodeEntry(operation.key_b64, { siblings: etag ? [sibling] : [], etag }, core.codec);
+      return decodeEntry(operation.key_b64, { siblings: etag ? [sibling] : [], etag, explain }, core.codec);
     });
   };
   const request = {
@@ -55,6 +55,7 @@ function send<T>(core: Core<T>, ops: WireOperation[], options: TransactOptions):
     body: formatJson({ conditions, ops }),
     writes: ops.some(({ op }) => op !== 'get'),
     idempotencyKey: checkHeader('idempotencyKey', options.idempotencyKey),
+    explain: options.explain ?? core.defaults.explain,
   };
   const written = ops.filter(({ op }) => op !== 'get').map(({ key_b64 }) => key_b64);
   return core.invalidating(written, async () => {
@@ -71,7 +72,7 @@ export async function transact<T>(
   options: TransactOptions,
 ): Promise<Entry<T>[]> {
   const ops = operations.map((operation) => encode(core, operation));
-  return send(core, ops, checked(options, [...CALL, 'conditions', 'idempotencyKey', 'repeat']));
+  return send(core, ops, checked(options, [...CALL, 'conditions', 'idempotencyKey', 'repeat', 'explain']));
 }
 
 /** One run of a transaction's function. Its reads become the conditions of its writes. */

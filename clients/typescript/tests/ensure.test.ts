@@ -117,3 +117,25 @@ test('a bad setting names its cause', async () => {
   await assert.rejects(bucket.ensure({ ttl: 5 } as never), /in milliseconds/);
   await assert.rejects(bucket.ensure({ ttlMs: NaN }), /ttlMs must be/);
 });
+
+test('ensure sets, keeps and removes guard rails', async () => {
+  const removals: BucketSettings[] = [
+    { maxRate: null, maxBytes: null, protected: null },
+    { maxRate: 0, maxBytes: '0B', protected: false },
+  ];
+  for (const removal of removals) {
+    const name = randomUUID();
+    const ensure = (settings: BucketSettings) => ensureThrough(({ forward }) => forward(), name, settings);
+    await ensure({ maxRate: 500, maxBytes: '1.5GiB', protected: true });
+    await ensure({ ttlMs: 60_000, protected: undefined });
+    assertIncludes(await view(name), { max_rate: 500, max_bytes: 3 << 29, protected: true });
+    for (const maxBytes of [3 << 29, String(3 << 29), '1536 mib', '1.610612736GB']) {
+      assert.deepEqual(await ensure({ maxRate: 500, maxBytes, protected: true }), []);
+    }
+    await assert.rejects(ensure({ maxBytes: '1.5 gallons' }), /max_bytes/);
+    await ensure(removal);
+    const after = await view(name);
+    assert.deepEqual([after.max_rate, after.max_bytes, after.protected], [undefined, undefined, undefined]);
+    assert.deepEqual(await ensure(removal), []);
+  }
+});

@@ -15,6 +15,7 @@ from ._errors import (
     SiblingsError,
     UnknownOutcomeError,
 )
+from ._explain import Explain, ExplainedReplica, ExplainedStep
 from ._near_table import NearCacheStats
 from ._operations import Delete, Duration, Get, Increment, Key, Level, Operation, Patch, Put
 from ._results import ChangePage, Entry, ReadResult, Sibling, WriteResult
@@ -39,6 +40,9 @@ __all__ = [
     "Entry",
     "ErrorCode",
     "ErrorReason",
+    "Explain",
+    "ExplainedReplica",
+    "ExplainedStep",
     "Get",
     "IncompleteListingError",
     "Increment",

@@ -37,6 +37,7 @@ from ._plan import Plan
 from ._results import ChangePage, Entry, ReadResult, WriteResult
 from ._runners import AsyncRunner
 from ._streams import Feed, FeedOptions, Listing, ListOptions, Stream, Watch
+from ._trace import background_context
 from ._transaction import BaseTransaction, Conditions, TransactOptions, transact
 
 T = TypeVar("T")
@@ -221,7 +222,7 @@ class AsyncLock(BaseLock):
         """Takes the lock. Returns `False` if it is still taken after `wait`, which by default has no limit."""
         if not await self._client._run(self._acquire(wait)):
             return False
-        self._renewer = asyncio.create_task(self._renew(), name="quorate-lock")
+        self._renewer = asyncio.create_task(self._renew(), name="quorate-lock", context=background_context())
         return True
 
     async def wait_until_lost(self) -> None:

@@ -40,7 +40,7 @@ def batch(bucket: BucketCore[T], operations: Iterable[Operation[T]]) -> Plan[lis
     for index, found in (yield from _send_all(bucket, reads)).items():
         if isinstance(found, ReadResult):
             documents[index]["context"] = found.context
-        elif not bucket.may_skip_context(documents[index]):
+        elif isinstance(found, RequestError) and not bucket.may_skip_context(documents[index], found.code):
             results[index] = found
     remaining = {index: document for index, document in enumerate(documents) if index not in results}
     results |= yield from _send_all(bucket, remaining)
@@ -87,7 +87,7 @@ def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> P
             replies, in_doubt, node = yield from _send(bucket, documents, max(deadline - time.monotonic(), 0.001))
         except RequestError as error:
             replies, in_doubt, node = [error.args[0]] * len(documents), isinstance(error, UnknownOutcomeError), None
-        delays, is_full = {}, False
+        delays, is_full, should_leave = {}, False, False
         for (index, document), reply in zip(pending.items(), replies, strict=True):
             if not isinstance(reply, Failure):
                 results[index] = reply
@@ -101,12 +101,13 @@ def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> P
             if reply.is_transient or bucket.drop_rejected_floor(document, reply.code):
                 delays[index] = reply.retry_after
                 is_full |= reply.code is ErrorCode.OVERLOADED and not reply.retry_after
+                should_leave |= reply.code is not ErrorCode.RATE_LIMITED
         if node is None or not delays:
             break
         if is_full and len(delays) < len(pending):
             # The response reached a node's limit of 8 MiB, so the rest is a new request.
             attempt, deadline = 0, time.monotonic() + timeout
-        else:
+        elif should_leave:
             bucket.nodes.leave(node)
         delay = max(delays.values()) + backoff(attempt)
         if attempt >= bucket.nodes.max_attempts or time.monotonic() + delay >= deadline:
@@ -120,10 +121,12 @@ def _send(bucket: BucketCore[T], documents: list[Document], timeout: float) -> P
     def decode(response: httpx.Response) -> list[_Reply[T]]:
         replies: list[_Reply[T]] = []
         for document, sent, result in zip(documents, held, response.json()["results"], strict=True):
+            if not document.get("explain"):
+                result.pop("explain", None)
             if result.get("floor"):
                 bucket.record(document, sent, result)
             if result.get("error"):
-                replies.append(wire.decode_problem(result["error"]))
+                replies.append(wire.decode_problem(result["error"], explain=result.get("explain")))
             elif document["op"] in ("get", "patch"):
                 replies.append(wire.decode_read(document["key_b64"], result, bucket.codec))
             else:
@@ -134,5 +137,8 @@ def _send(bucket: BucketCore[T], documents: list[Document], timeout: float) -> P
     for document in documents:
         held.append((yield from bucket.session_floor(document)))
     writes = any(document["op"] != "get" for document in documents)
-    request = wire.Request("POST", "/v1/batch", body=encode_json({"ops": documents}), writes=writes)
+    # A node explains all operations of a batch or none.
+    explain = any(document.get("explain") for document in documents)
+    ops = [{name: value for name, value in document.items() if name != "explain"} for document in documents]
+    request = wire.Request("POST", "/v1/batch", body=encode_json({"ops": ops}), writes=writes, explain=explain)
     return (yield from bucket.nodes.call_with_doubt(request, decode, timeout))

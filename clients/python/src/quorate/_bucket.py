@@ -186,8 +186,10 @@ class BucketCore(Generic[T]):
         read: Document = {name: write[name] for name in ("key_b64", "sloppy", "timeout") if name in write}
         return {**read, "op": "get", "r": "one" if level == "any" else level}
 
-    def may_skip_context(self, write: Document) -> bool:
+    def may_skip_context(self, write: Document, code: ErrorCode) -> bool:
         """Returns whether a write goes ahead if its read fails. A put at `any` must succeed with every owner down."""
+        if code is ErrorCode.RATE_LIMITED:
+            return False
         return bool(write["op"] == "put" and write.get("w", self.settings_by_bucket[self.name].w) == "any")
 
     def _run(self, operation: Operation[T], decode: Callable[[Document], R]) -> Plan[R]:
@@ -195,8 +197,8 @@ class BucketCore(Generic[T]):
         if read := (yield from self.context_read(document)):
             try:
                 document["context"] = yield from self.send(read, lambda result: result["context"])
-            except NotAppliedError:
-                if not self.may_skip_context(document):
+            except NotAppliedError as error:
+                if not self.may_skip_context(document, error.code):
                     raise
         with unknown_if_repeat(document):
             return (yield from self.send(document, decode))

@@ -6,8 +6,10 @@ again after a write.
 """
 
 import random
+import re
 import time
 from collections.abc import Mapping
+from fractions import Fraction
 from typing import Any, Literal, TypedDict
 
 import httpx
@@ -21,6 +23,11 @@ from ._plan import Plan, Sleep, backoff
 from ._wire import Document
 
 _DURATIONS = ("ttl", "negative_ttl", "stale_while_revalidate", "stale_if_error", "origin_timeout")
+_SIZES = ("max_value", "max_object", "max_bytes")
+_SIZE_UNITS = {"b": 1, "kb": 10**3, "mb": 10**6, "gb": 10**9, "tb": 10**12}
+_SIZE_UNITS |= {"kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30, "tib": 1 << 40}
+# The values that remove the guard rails. A node keeps one that is omitted or null, and omits one that is not set.
+_NO_GUARD_RAILS = {"max_rate": 0, "max_bytes": 0, "protected": False}
 _READ_ONLY = (
     "bucket",
     "configured",
@@ -54,9 +61,15 @@ class BucketSettings(TypedDict, total=False):
     sloppy: bool
     changes: bool
     ttl: Duration | Literal["never"]
-    max_value: int
+    max_value: int | str
     max_siblings: int
-    max_object: int
+    max_object: int | str
+    max_rate: int | None
+    """Requests per second over all nodes. 0 or `None` removes the limit."""
+    max_bytes: int | str | None
+    """Bytes, or a size such as `"1GiB"`. 0 or `None` removes the limit."""
+    protected: bool | None
+    """Whether the bucket refuses to be purged, deleted or flushed. `None` is the same as `False`."""
     origin: str
     backing: str
     stale_while_revalidate: Duration
@@ -74,10 +87,22 @@ def _encode(name: str, value: Any) -> Any:
     return wire.format_duration(wire.seconds(name, value)) if value else "0ms"
 
 
+def _parse_size(text: str) -> int | str:
+    """Returns the bytes, or the text itself if it is no size, so that the node rejects it."""
+    if re.fullmatch(r"[0-9]+", text):
+        return int(text)
+    match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)\s*([a-z]+)", text.strip().lower())
+    return int(Fraction(match[1]) * _SIZE_UNITS[match[2]]) if match and match[2] in _SIZE_UNITS else text
+
+
 def _comparable(name: str, value: Any) -> Any:
     """Returns one form for a setting as it is sent and as a node reports it."""
     if name in _DURATIONS:
         return None if value in (None, "never") else round(wire.parse_duration(value) * 1000)
+    if name in _SIZES and isinstance(value, str):
+        return _parse_size(value)
+    if name in _NO_GUARD_RAILS and value is None:
+        return _NO_GUARD_RAILS[name]
     if name in ("changes", "only_listed_regions"):
         return value or False
     return str(value) if name in ("r", "w") else value
@@ -100,6 +125,7 @@ def ensure(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration)
         return max(deadline - time.monotonic(), 0.001)
 
     named = {name: _encode(name, value) for name, value in settings.items() if value is not None}
+    removed = {name for name, value in settings.items() if value is None and name in _NO_GUARD_RAILS}
     deadline = time.monotonic() + wire.seconds("timeout", timeout)
     read_timeout = wire.seconds("timeout", bucket.defaults.get("timeout", bucket.nodes.timeout))
     path = f"/v1/buckets/{bucket.name}"
@@ -109,12 +135,13 @@ def ensure(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration)
     while True:
         try:
             etag, own = yield from bucket.nodes.call(wire.Request("GET", path), decode, min(read_timeout, time_left()))
-            merged = own | named
+            merged = own | named | {name: _NO_GUARD_RAILS[name] for name in removed & own.keys()}
             if "regions" in named:
                 merged["regions"] = {**own.get("regions", {}), **named["regions"]}
             if own.get("only_listed_regions") and merged["only_listed_regions"]:
                 merged["n"] = 0  # The node would ignore any other.
-            holds = all(_comparable(name, own.get(name)) == _comparable(name, merged[name]) for name in named)
+            names = named.keys() | removed
+            holds = all(_comparable(name, own.get(name)) == _comparable(name, merged.get(name)) for name in names)
             if (etag and holds) or replaced.count(own) >= _MAX_FUTILE_WRITES:
                 return
             headers = {"if-match": f'"{etag}"'} if etag else {"if-none-match": "*"}

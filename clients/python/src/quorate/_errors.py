@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from enum import StrEnum, auto
 from typing import Any
 
+from ._explain import Explain
+
 
 class ErrorCode(StrEnum):
     """The kind of failure, as in the HTTP reference."""
@@ -17,6 +19,7 @@ class ErrorCode(StrEnum):
     BAD_KEY = auto()
     BAD_PARAMETER = auto()
     BODY_TIMEOUT = auto()
+    BUCKET_FULL = auto()
     CLOCK_DRIFT = auto()
     CONTEXT_REQUIRED = auto()
     CONTEXT_TOO_LARGE = auto()
@@ -40,7 +43,9 @@ class ErrorCode(StrEnum):
     OVERLOADED = auto()
     PRECONDITION_FAILED = auto()
     PRECONDITION_NEEDS_CAS = auto()
+    PROTECTED = auto()
     QUORUM_UNAVAILABLE = auto()
+    RATE_LIMITED = auto()
     READ_ONLY = auto()
     READ_TIMEOUT = auto()
     REPLICAS_FAILED = auto()
@@ -61,6 +66,7 @@ class ErrorCode(StrEnum):
 class ErrorReason(StrEnum):
     """The specific cause, for errors that share a code."""
 
+    BUCKET_FULL = auto()
     CHANGES_DISABLED = auto()
     CONTEXT_OUTDATED = auto()
     DECOMMISSIONED = auto()
@@ -71,6 +77,8 @@ class ErrorReason(StrEnum):
     NOT_MERGEABLE = auto()
     ORIGIN_FAILED = auto()
     OVERFLOW = auto()
+    PROTECTED = auto()
+    RATE_LIMITED = auto()
     TRANSACTION_TOO_LARGE = auto()
     TRANSACTIONS_UNAVAILABLE = auto()
 
@@ -87,6 +95,7 @@ _TRANSIENT = {
     ErrorCode.NOT_SERVING,
     ErrorCode.OVERLOADED,
     ErrorCode.QUORUM_UNAVAILABLE,
+    ErrorCode.RATE_LIMITED,
     ErrorCode.READ_ONLY,
     ErrorCode.READ_TIMEOUT,
     ErrorCode.REPLICAS_FAILED,
@@ -108,6 +117,7 @@ class Failure:
     request_id: str | None = None
     retry_after: float = 0
     condition: int | None = None
+    explain: Explain | None = None
 
     def error(self, *, may_apply: bool, idempotency_key: str | None, context: str | None) -> "RequestError":
         """Returns the error of a call that ended with this failure. `may_apply` covers all its attempts."""
@@ -141,6 +151,8 @@ class RequestError(QuorateError):
         """Seconds that the node asked clients to wait."""
         self.is_transient = failure.is_transient
         """Whether the same request could succeed later."""
+        self.explain = failure.explain
+        """With `explain=True`, the report of the last attempt, if its response had one."""
 
     def __str__(self) -> str:
         return f"{self.code}: {self.detail}"
@@ -182,6 +194,9 @@ class SiblingsError(QuorateError):
 
 class IncompleteListingError(QuorateError):
     """A listing that would omit keys, because some partitions have too few reachable replicas."""
+
+    explain: Explain | None = None
+    """With `explain=True`, the report of the incomplete page."""
 
 
 class LockLostError(QuorateError):

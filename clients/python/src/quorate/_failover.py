@@ -3,6 +3,8 @@
 Every write has an idempotency key, so any transient failure is retried. Attempts never overlap, because two nodes that
 coordinate one write at once could each create a version. While other nodes are untried, an attempt gets half of the
 remaining time, which leaves the rest for them if its node is frozen.
+
+A rate limit applies to the whole cluster, so a request that exceeds one waits and stays with its node.
 """
 
 import os
@@ -19,6 +21,7 @@ import httpx
 from ._errors import ErrorCode, Failure
 from ._operations import Duration, checked
 from ._plan import Plan, Reply, Send, Sleep, backoff
+from ._trace import InjectTrace, trace_headers
 from ._wire import Request, decode_failure, format_duration, seconds
 
 R = TypeVar("R")
@@ -39,6 +42,8 @@ class ClientOptions(TypedDict, total=False):
     timeout: Duration
     max_attempts: int
     near_cache: NearCacheOptions
+    inject_trace: InjectTrace
+    """Adds `traceparent` and `tracestate` to a dict before each request, like OpenTelemetry's `propagate.inject`."""
 
 
 def _parse_endpoint(text: str) -> str:
@@ -67,6 +72,9 @@ class Nodes:
         self.max_attempts = given.get("max_attempts", max(8, len(self._endpoints)))
         if self.max_attempts < 1:
             raise ValueError(f"max_attempts must be at least 1, got {self.max_attempts}")
+        self._inject_trace = given.get("inject_trace")
+        if self._inject_trace is not None and not callable(self._inject_trace):
+            raise TypeError(f"inject_trace must be a function that takes a dict, got {self._inject_trace!r}")
         self._ca_file = given.get("ca_file")
         self._headers = {"accept": "application/vnd.quorate.object+json, application/json"}
         if "token" in given:
@@ -89,14 +97,17 @@ class Nodes:
         """Like `call`, but also returns whether an earlier attempt may have been applied, and which node replied."""
         if request.writes and request.idempotency_key is None:
             request = replace(request, idempotency_key=uuid.uuid4().hex)
+        if trace := trace_headers(self._inject_trace):
+            request = replace(request, headers=request.headers | trace)
         deadline = time.monotonic() + (self.timeout if timeout is None else seconds("timeout", timeout))
         count, node = len(self._endpoints), self._preferred
         ready_at = {(node + offset) % count: 0.0 for offset in range(count)}
-        attempts, may_apply = 0, False
+        attempts, rate_limited, may_apply = 0, 0, False
         while True:
             attempts += 1
             started = time.monotonic()
-            limit = max(deadline - started, 0.001) / (2 if attempts < min(count, self.max_attempts) else 1)
+            can_fail_over = attempts - rate_limited < count and attempts < self.max_attempts
+            limit = max(deadline - started, 0.001) / (2 if can_fail_over else 1)
             reply = yield Send(self._build(node, request, limit))
             if isinstance(reply, httpx.Response) and (reply.is_success or (request.wait and reply.status_code == 304)):
                 try:
@@ -110,13 +121,17 @@ class Nodes:
             may_apply = request.writes and failure.condition is None and (may_apply or failure.may_apply)
 
             now = time.monotonic()
-            if failure.is_transient:
-                self.leave(node)
             deadline += min(request.wait, now - started)
-            ready_at[node] = now + failure.retry_after + backoff(attempts // count)
-            if isinstance(reply, httpx.TimeoutException) and count > 1:
-                ready_at[node] = (now + deadline) / 2  # The node may be frozen, so retry the others first.
-            node = min(ready_at, key=ready_at.__getitem__)
+            if failure.code is ErrorCode.RATE_LIMITED:
+                ready_at[node] = now + failure.retry_after + backoff(rate_limited)
+                rate_limited += 1
+            else:
+                if failure.is_transient:
+                    self.leave(node)
+                ready_at[node] = now + failure.retry_after + backoff(attempts // count)
+                if isinstance(reply, httpx.TimeoutException) and count > 1:
+                    ready_at[node] = (now + deadline) / 2  # The node may be frozen, so retry the others first.
+                node = min(ready_at, key=ready_at.__getitem__)
             if not failure.is_transient or attempts >= self.max_attempts or max(now, ready_at[node]) >= deadline:
                 context = request.headers.get("quorate-context")
                 raise failure.error(may_apply=may_apply, idempotency_key=request.idempotency_key, context=context)
@@ -137,6 +152,8 @@ class Nodes:
             query["timeout"] = format_duration(limit)
         if request.wait:
             query["wait"] = format_duration(request.wait)
+        if request.explain:
+            query["explain"] = 1
         if request.idempotency_key is not None:
             headers["idempotency-key"] = request.idempotency_key
         timeout = httpx.Timeout(limit, read=limit + wait_and_grace)

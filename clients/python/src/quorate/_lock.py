@@ -110,6 +110,8 @@ class BaseLock:
             except RequestError as error:
                 if not error.is_transient:
                     raise
+                if error.code is ErrorCode.RATE_LIMITED:
+                    yield Sleep(max(min(error.retry_after, deadline - time.monotonic()), 0))
         return is_acquired
 
     def _try_acquire(self) -> Plan[bool]:

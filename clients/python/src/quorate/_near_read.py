@@ -26,11 +26,13 @@ def get(bucket: BucketCore[T], operation: Get) -> Plan[ReadResult[T]]:
 
 
 def near_read(bucket: BucketCore[T], operation: Get) -> Plan[ReadResult[T] | None]:
-    """Returns `None` if the client has no near cache, or the read needs several replicas."""
+    """Returns `None` if the client has no near cache, or the read needs several replicas or has `explain`."""
     near = bucket.near
     if near is None or near.is_closed:
         return None
     document = bucket.encode(operation)
+    if document.get("explain"):
+        return None
     inherits_level = "r" not in document
     if inherits_level:
         settings = bucket.settings_by_bucket.get(bucket.name)

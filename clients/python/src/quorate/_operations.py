@@ -18,6 +18,7 @@ class ReadOptions(TypedDict, total=False):
     r: Level
     sloppy: bool
     timeout: Duration
+    explain: bool
 
 
 class _WriteLevels(TypedDict, total=False):
@@ -25,6 +26,7 @@ class _WriteLevels(TypedDict, total=False):
     durable: int
     sloppy: bool
     timeout: Duration
+    explain: bool
 
 
 class _Expiry(TypedDict, total=False):

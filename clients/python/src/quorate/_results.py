@@ -7,6 +7,7 @@ from typing import Generic, TypeVar
 
 from ._codecs import Codec
 from ._errors import SiblingsError
+from ._explain import Explain
 from ._operations import Key
 
 T = TypeVar("T")
@@ -40,6 +41,8 @@ class Entry(Generic[T]):
     """`None` if the key has no value. In a linearizable bucket this is its version."""
     context: str | None = field(default=None, compare=False)
     """In a listing with values, the context with which a write replaces them."""
+    explain: Explain | None = field(default=None, compare=False, repr=False, kw_only=True)
+    """Set with `explain=True`. The entries of a listing's page, or of a transaction, share one."""
 
     @property
     def exists(self) -> bool:
@@ -73,6 +76,8 @@ class WriteResult:
     """The context for a further write, or `None` if this one left siblings."""
     replayed: bool
     """Whether an earlier request with the same idempotency key had applied the write."""
+    explain: Explain | None = field(default=None, compare=False, repr=False, kw_only=True)
+    """Set with `explain=True`."""
 
 
 @dataclass(frozen=True)
@@ -83,3 +88,5 @@ class ChangePage(Generic[T]):
     cursor: str
     more: bool
     """False once the consumer has caught up."""
+    explain: Explain | None = field(default=None, compare=False, repr=False, kw_only=True)
+    """Set with `explain=True`."""

@@ -13,6 +13,7 @@ import httpx
 from ._deadline import blocking_client, send_in_time
 from ._plan import Call, Plan, Reply, Send, Sleep, Spawn
 from ._process import PerProcess
+from ._trace import background_context
 
 R = TypeVar("R")
 
@@ -79,7 +80,7 @@ class BlockingRunner:
                 step.on_end()
 
         try:
-            threading.Thread(target=run, name="quorate", daemon=True).start()
+            threading.Thread(target=background_context().run, args=[run], name="quorate", daemon=True).start()
         except RuntimeError:
             step.on_end()
             raise
@@ -154,7 +155,7 @@ class AsyncRunner:
                     raise
 
         tasks = self._tasks.get()
-        task = asyncio.create_task(run(), name="quorate")
+        task = asyncio.create_task(run(), name="quorate", context=background_context())
         tasks.add(task)
         task.add_done_callback(tasks.discard)
         task.add_done_callback(lambda _: step.on_end())

@@ -11,6 +11,7 @@ from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import Codec
 from ._errors import IncompleteListingError, RequestError
+from ._explain import Explain, decode_explain
 from ._operations import Duration, Key, Level, ReadOptions, checked
 from ._plan import Plan, Sleep, backoff
 from ._results import ChangePage, Entry, ReadResult
@@ -29,6 +30,7 @@ _PAGE_SIZE = 1000
 class _PageOptions(TypedDict, total=False):
     page_size: int
     timeout: Duration
+    explain: bool
 
 
 class ListOptions(_PageOptions, total=False):
@@ -79,10 +81,10 @@ def _page_query(prefix: Key, options: dict[str, Any], *, values: bool) -> dict[s
     return {name: value for name, value in query.items() if value is not None}
 
 
-def _decode_entries(items: list[Document], codec: Codec[T]) -> list[Entry[T]]:
+def _decode_entries(items: list[Document], codec: Codec[T], explain: Explain | None = None) -> list[Entry[T]]:
     def decode(item: Document) -> Entry[T]:
         entry = wire.decode_entry(item["key_b64"], item.get("values") or [], item["etag"], codec)
-        return replace(entry, context=item.get("context"))
+        return replace(entry, context=item.get("context"), explain=explain)
 
     return [decode(item) for item in items]
 
@@ -100,19 +102,24 @@ class Listing(Stream[Entry[T]]):
         self.is_done = self._left == 0
 
     def _request(self) -> Plan[list[Entry[T]]]:
-        def decode(response: httpx.Response) -> tuple[list[Entry[T]], str | None, list[int]]:
+        def decode(response: httpx.Response) -> tuple[list[Entry[T]], str | None, list[int], Explain | None]:
             page = response.json()
             missing = [partition for gap in page["gaps"] for partition in gap["partitions"]]
-            return _decode_entries(page["keys"], self._bucket.codec), page["cursor"], missing
+            explain = decode_explain(page.get("explain"))
+            return _decode_entries(page["keys"], self._bucket.codec, explain), page["cursor"], missing, explain
 
         if self._left is not None:
             self._query["limit"] = min(self._left, self._options.get("page_size") or _PAGE_SIZE)
         request = wire.Request("GET", f"/v1/buckets/{self._bucket.name}/keys", self._query)
-        entries, cursor, missing = yield from self._bucket.nodes.call(request, decode, self._options.get("timeout"))
+        request.explain = self._options.get("explain", False)
+        timeout = self._options.get("timeout")
+        entries, cursor, missing, explain = yield from self._bucket.nodes.call(request, decode, timeout)
         if missing and not self._options.get("allow_gaps"):
-            raise IncompleteListingError(
+            error = IncompleteListingError(
                 f"{len(missing)} partitions have too few reachable replicas; list again later, or pass allow_gaps=True"
             )
+            error.explain = explain
+            raise error
         if self._left is not None:
             self._left -= len(entries)
         self._query["cursor"], self.is_done = cursor, cursor is None or self._left == 0
@@ -121,10 +128,8 @@ class Listing(Stream[Entry[T]]):
 
 class Feed(Stream[ChangePage[T]]):
     def __init__(self, bucket: BucketCore[T], prefix: Key, options: FeedOptions) -> None:
-        self._bucket, self._options = (
-            bucket,
-            {"timeout": bucket.defaults.get("timeout")} | checked(options, FeedOptions),
-        )
+        defaults: dict[str, Any] = {name: bucket.defaults.get(name) for name in ("timeout", "explain")}
+        self._bucket, self._options = bucket, defaults | checked(options, FeedOptions)
         self._query = _page_query(prefix, self._options, values=True)
         # The first page does not wait, so that the consumer gets a cursor at once.
         self._wait = 0
@@ -132,9 +137,11 @@ class Feed(Stream[ChangePage[T]]):
     def _request(self) -> Plan[list[ChangePage[T]]]:
         def decode(response: httpx.Response) -> ChangePage[T]:
             page = response.json()
-            return ChangePage(_decode_entries(page["changes"], self._bucket.codec), page["cursor"], page["more"])
+            changes = _decode_entries(page["changes"], self._bucket.codec)
+            return ChangePage(changes, page["cursor"], page["more"], explain=decode_explain(page.get("explain")))
 
         request = wire.Request("GET", f"/v1/buckets/{self._bucket.name}/changes", self._query, wait=self._wait)
+        request.explain = bool(self._options["explain"])
         page = yield from self._bucket.nodes.call(request, decode, self._options["timeout"])
         self._query["cursor"], self._wait = page.cursor, 0 if page.more else _WAIT
         self.is_done = not (page.more or self._options.get("follow", True))

@@ -38,6 +38,7 @@ from ._plan import Plan
 from ._results import ChangePage, Entry, ReadResult, WriteResult
 from ._runners import BlockingRunner
 from ._streams import Feed, FeedOptions, Listing, ListOptions, Stream, Watch
+from ._trace import background_context
 from ._transaction import BaseTransaction, Conditions, TransactOptions, transact
 
 T = TypeVar("T")
@@ -221,7 +222,8 @@ class Lock(BaseLock):
         if not self._client._run(self._acquire(wait)):
             return False
         self._stop.clear()
-        self._renewer = threading.Thread(target=self._renew, name="quorate-lock", daemon=True)
+        context = background_context()
+        self._renewer = threading.Thread(target=context.run, args=[self._renew], name="quorate-lock", daemon=True)
         self._renewer.start()
         return True
 

@@ -1,6 +1,7 @@
 """Plans for transactions."""
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Generic, TypedDict, TypeVar, Unpack
 
 import httpx
@@ -9,6 +10,7 @@ from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import encode_json
 from ._errors import ConditionFailedError, unknown_if_repeat
+from ._explain import decode_explain
 from ._operations import Delete, Duration, Get, Key, Operation, Put, PutOptions, checked
 from ._plan import Plan, Sleep, backoff
 from ._results import Entry
@@ -27,6 +29,7 @@ class TransactOptions(TypedDict, total=False):
     timeout: Duration
     idempotency_key: str
     repeat: bool
+    explain: bool
 
 
 def _encode(bucket: BucketCore[T], operation: Operation[T]) -> Document:
@@ -54,20 +57,23 @@ def _send(
     bucket: BucketCore[T], documents: list[Document], conditions: Conditions, options: TransactOptions
 ) -> Plan[list[Entry[T]]]:
     def decode(response: httpx.Response) -> list[Entry[T]]:
-        entries = []
-        for document, result in zip(documents, response.json()["results"], strict=True):
+        entries, answer = [], response.json()
+        explain = decode_explain(answer.get("explain"))
+        for document, result in zip(documents, answer["results"], strict=True):
             # The result of a put does not repeat its value.
             state = document | {name: value for name, value in result.items() if value is not None}
             if "value" in state:
                 state["value_b64"] = wire.to_base64(state["value"].encode())
             siblings = [state] if result["etag"] else []
-            entries.append(wire.decode_entry(document["key_b64"], siblings, result["etag"], bucket.codec))
+            entry = wire.decode_entry(document["key_b64"], siblings, result["etag"], bucket.codec)
+            entries.append(replace(entry, explain=explain))
         return entries
 
     given = bucket.defaults | checked(options, TransactOptions)
     body = {"conditions": [_encode_condition(*condition) for condition in conditions.items()], "ops": documents}
     request = wire.Request("POST", f"/v1/buckets/{bucket.name}/transaction", body=encode_json(body))
     request.writes = any(document["op"] != "get" for document in documents)
+    request.explain = given.get("explain", False)
     if "durable" in given:
         request.query["durable"] = given["durable"]
     if "idempotency_key" in given:

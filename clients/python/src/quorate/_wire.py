@@ -4,6 +4,7 @@ An operation is first encoded as a `Document`, its JSON form in a batch. Other r
 """
 
 import base64
+import json
 import math
 import re
 from collections.abc import Mapping
@@ -15,6 +16,7 @@ import httpx
 
 from ._codecs import Codec, encode_json
 from ._errors import ErrorCode, ErrorReason, Failure
+from ._explain import decode_explain
 from ._operations import Duration, Key, Operation
 from ._results import Entry, ReadResult, Sibling, WriteResult
 
@@ -48,6 +50,7 @@ class Request:
     """Seconds for which the node may hold the request, in addition to its timeout."""
     takes_timeout: bool = True
     """Whether the route has the parameter `timeout`."""
+    explain: bool = False
 
 
 def seconds(name: str, duration: Duration | None) -> float:
@@ -103,7 +106,7 @@ def _check_increment(increment: object) -> None:
 
 
 def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping[str, Any]) -> Document:
-    """Returns the document, with the client's own options `timeout`, `blind` and `repeat` still in it."""
+    """Returns the document, with the client's own options `timeout`, `blind`, `repeat` and `explain` still in it."""
     document = {name: value for name, value in defaults.items() if name in operation.allowed.__annotations__}
     document |= {**operation.options, "op": operation.kind, "key_b64": encode_key(operation.key)}
     if operation.kind == "put":
@@ -135,6 +138,7 @@ def object_request(bucket: str, document: Document) -> Request:
     # A key in the path would be subject to URL normalisation, such as the removal of `..`.
     request = Request(document["op"].upper(), f"/v1/kv/{bucket}", writes=document["op"] != "get")
     request.idempotency_key = document.get("idempotency_key")
+    request.explain = document.get("explain", False)
     request.query = {name: document[name] for name in _PARAMETERS if name in document}
     request.headers = {header: document[name] for name, header in _HEADERS.items() if name in document}
     request.headers |= {f"quorate-meta-{name}": value for name, value in document.get("meta", {}).items()}
@@ -164,26 +168,37 @@ def decode_entry(key_b64: str, siblings: list[Document], etag: str | None, codec
 
 def decode_read(key_b64: str, body: Document, codec: Codec[T]) -> ReadResult[T]:
     entry = decode_entry(key_b64, body["siblings"], body.get("etag"), codec)
-    return ReadResult(entry.key, entry.siblings, entry.etag, body["context"])
+    explain = decode_explain(body.get("explain"))
+    return ReadResult(entry.key, entry.siblings, entry.etag, body["context"], explain=explain)
 
 
 def decode_write(body: Document) -> WriteResult:
-    return WriteResult(body.get("etag"), body.get("context"), body.get("replayed", False))
+    explain = decode_explain(body.get("explain"))
+    return WriteResult(body.get("etag"), body.get("context"), body.get("replayed", False), explain=explain)
+
+
+def _explain_header(response: httpx.Response) -> Any:
+    """Returns the report that a node sends in a header if the body has no field for it."""
+    header = response.headers.get("quorate-explain")
+    try:
+        return json.loads(from_base64(header)) if header else None
+    except ValueError:
+        return None
 
 
 def result_document(response: httpx.Response) -> Document:
     """Returns the response to a single operation in the form of a result in a batch."""
     headers = response.headers
-    floor = headers["quorate-floor"]
+    floor, explain = headers["quorate-floor"], _explain_header(response)
     if response.content:
         cache = {"cache_status": headers.get("cache-status"), "lease": headers.get("quorate-lease")}
-        return {**response.json(), "floor": floor, **cache}
+        return {"explain": explain, **response.json(), "floor": floor, **cache}
     etag = headers.get("etag", "").strip('"') or None
     context, replayed = headers.get("quorate-context"), "quorate-replayed" in headers
-    return {"floor": floor, "etag": etag, "context": context, "replayed": replayed}
+    return {"floor": floor, "etag": etag, "context": context, "replayed": replayed, "explain": explain}
 
 
-def decode_problem(problem: Document, retry_after: float = 0) -> Failure:
+def decode_problem(problem: Document, retry_after: float = 0, explain: Any = None) -> Failure:
     return Failure(
         ErrorCode.__members__.get(problem["code"].upper(), ErrorCode.UNEXPECTED),
         problem["detail"],
@@ -192,6 +207,7 @@ def decode_problem(problem: Document, retry_after: float = 0) -> Failure:
         request_id=problem.get("request_id") or None,
         retry_after=(problem.get("retry_after_ms") or 0) / 1000 or retry_after,
         condition=problem.get("condition"),
+        explain=decode_explain(problem.get("explain") or explain),
     )
 
 
@@ -199,7 +215,7 @@ def decode_failure(response: httpx.Response) -> Failure:
     header = response.headers.get("retry-after", "")
     retry_after = int(header) if header.isdecimal() else 0
     try:
-        return decode_problem(response.json(), retry_after)
+        return decode_problem(response.json(), retry_after, _explain_header(response))
     except (ValueError, LookupError, TypeError, AttributeError):
         # A proxy may have forwarded the request before it failed.
         status = response.status_code
