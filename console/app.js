@@ -8,19 +8,21 @@ import { useLabHistory } from './lib/lab-history.js';
 import { useResource } from './lib/resource.js';
 import { link, useRoute } from './lib/route.js';
 import { html, render, useEffect, useRef, useState } from './lib/ui.js';
+import { BusiestPage } from './pages/busiest.js';
 import { DataPage } from './pages/data.js';
 import { OverviewPage } from './pages/overview.js';
 import { QuorumPage } from './pages/quorum.js';
 import { RingPage } from './pages/ring.js';
-import { Loaded, Notice, State } from './parts/basics.js';
+import { Loaded, NoData, Notice, State } from './parts/basics.js';
 import { Confirmation } from './parts/confirm.js';
 import { TokenForm } from './parts/token-form.js';
 
 const PAGES = [
   { name: 'overview', title: 'Overview', Page: OverviewPage },
   { name: 'ring', title: 'Ring', Page: RingPage },
-  { name: 'data', title: 'Data', Page: DataPage },
-  { name: 'quorum', title: 'Try a quorum', Page: QuorumPage },
+  { name: 'data', title: 'Data', Page: DataPage, usesData: true },
+  { name: 'busiest', title: 'Busiest', Page: BusiestPage, usesData: true },
+  { name: 'quorum', title: 'Try a quorum', Page: QuorumPage, usesData: true },
 ];
 
 function App() {
@@ -75,7 +77,9 @@ function Console({ access, isOffline, signOut }) {
         trying. Other nodes serve the same console on their admin ports.
       <//>`}
       <div class="stack ${isOffline ? 'outdated' : ''}">
-        <${current.Page} params=${route.params} ...${{ cluster, access, labHistory }} />
+        ${current.usesData && access.data_refusal
+          ? html`<${NoData} access=${access} />`
+          : html`<${current.Page} params=${route.params} ...${{ cluster, access, labHistory }} />`}
       </div>
     </main>
     <${Confirmation} />

@@ -7,6 +7,8 @@ import { useResource } from './resource.js';
 import { useRef } from './ui.js';
 
 export const POLL_MS = 2000;
+/** For statistics and rankings, which query every member. */
+export const USAGE_POLL_MS = 5000;
 export const HISTORY_MS = 120_000;
 
 const COLORS = ['#4f6bed', '#f0a030', '#1fae94', '#d9569b', '#8f62dd', '#7fb238', '#e2654a', '#35a7d9'];

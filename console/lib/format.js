@@ -25,6 +25,12 @@ export function duration(ms) {
   return seconds < 172_800 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86_400)} days`;
 }
 
+/** Cuts a name to 100 characters, and escapes those that are invisible or reorder the text around them. */
+export function printable(text) {
+  const escape = (character) => `\\u{${character.codePointAt(0).toString(16)}}`;
+  return text.replace(/^(.{100}).+/su, '$1…').replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, escape);
+}
+
 /** Joins names, and counts those beyond the first three. */
 export function names(list) {
   const sorted = [...list].sort(byName);

@@ -1,29 +1,36 @@
 // Browses buckets and keys.
 
 import { get } from '../lib/api.js';
+import { USAGE_POLL_MS } from '../lib/cluster.js';
 import { names } from '../lib/format.js';
 import { escapeBytes, getBucket, toBase64 } from '../lib/objects.js';
 import { useResource } from '../lib/resource.js';
 import { link } from '../lib/route.js';
 import { html, submitting, useState } from '../lib/ui.js';
-import { Card, Empty, Loaded, NoData, TextField } from '../parts/basics.js';
+import { Card, Empty, Loaded, TextField } from '../parts/basics.js';
 import { KeyList } from '../parts/key-list.js';
 import { Key } from '../parts/key.js';
 import { NewKey } from '../parts/new-key.js';
 import { Settings, summary } from '../parts/settings.js';
+import { AllStatistics, Statistics } from '../parts/statistics.js';
 
 const kind = ({ role, mode }) => (role === 'cache' ? 'cache' : mode);
 
-export function DataPage({ params, cluster, access }) {
+export function DataPage({ params, cluster }) {
   const [changes, setChanges] = useState(0);
-  if (access.data_refusal) return html`<${NoData} access=${access} />`;
+  const polled = useResource(() => get('v1/buckets', { all: true, statistics: true }), [], { intervalMs: USAGE_POLL_MS });
+  const usage = polled.error ? null : polled.data;
   const onChange = () => setChanges((before) => before + 1);
   return html`<h1 class="hidden">Data</h1>
     <div class="browser">
       <${Buckets} selected=${params.bucket} changes=${changes} />
       ${params.bucket
-        ? html`<${Bucket} key=${params.bucket} ...${{ params, cluster, changes, onChange }} />`
-        : html`<div class="card rest"><${Empty} title="Choose a bucket">Then browse its keys by prefix.<//></div>`}
+        ? html`<${Bucket} key=${params.bucket} ...${{ params, cluster, usage, changes, onChange }} />`
+        : html`<div class="rest">
+            ${usage?.buckets.length
+              ? html`<${AllStatistics} ...${usage} />`
+              : html`<div class="card"><${Empty} title="Choose a bucket">Then browse its keys by prefix.<//></div>`}
+          </div>`}
     </div>`;
 }
 
@@ -50,11 +57,12 @@ function Buckets({ selected, changes }) {
   <//>`;
 }
 
-function Bucket({ params, cluster, changes, onChange }) {
-  const { bucket, prefix, start, end, reverse, cursor, ...selection } = params;
+function Bucket({ params, cluster, usage, changes, onChange }) {
+  const { bucket, group, start, end, reverse, cursor, prefix: typed, ...selection } = params;
   const range = { start, end, reverse };
   const { key } = selection;
   const settings = useResource(() => getBucket(bucket), []);
+  const prefix = typed ?? (group && group + (settings.data?.group_by ?? ''));
   const key_b64 = key ? toBase64(key) : params.key_b64;
   const label = key ?? escapeBytes(key_b64 ?? '');
   const detail = (data) =>
@@ -62,7 +70,7 @@ function Bucket({ params, cluster, changes, onChange }) {
       ? html`<${Key} key=${key_b64} id=${{ bucket, key_b64 }} settings=${data} ...${{ label, cluster, onChange }} />`
       : html`<div class="card"><${Empty} title="Choose a key">Then see its value, its siblings and each replica's copy.<//></div>`;
   return html`<${Card} title=${bucket} aside=${settings.data && summary(settings.data)}>
-      ${settings.data && html`<${Settings} settings=${settings.data} />`}
+      ${settings.data && html`<${Statistics} settings=${settings.data} ...${usage} /><${Settings} settings=${settings.data} />`}
       <${Loaded} resource=${settings}>
         ${(data) => html`<${KeyList} settings=${data} selected=${key_b64} ...${{ prefix, range, cursor, selection, changes }} />`}
       <//>

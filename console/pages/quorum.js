@@ -5,17 +5,13 @@ import { byName, count, sentence } from '../lib/format.js';
 import { useLab } from '../lib/lab.js';
 import { useResource } from '../lib/resource.js';
 import { html } from '../lib/ui.js';
-import { Card, Checkbox, Failure, Loaded, NoData, Notice } from '../parts/basics.js';
+import { Card, Checkbox, Failure, Loaded, Notice } from '../parts/basics.js';
 import { Lesson } from '../parts/lesson.js';
 import { Replicas } from '../parts/replicas.js';
 import { RequestForm } from '../parts/request-form.js';
 import { RequestLog } from '../parts/request-log.js';
 
-export function QuorumPage(props) {
-  return props.access.data_refusal ? html`<${NoData} access=${props.access} />` : html`<${Lab} ...${props} />`;
-}
-
-function Lab({ params, cluster, access, labHistory }) {
+export function QuorumPage({ params, cluster, access, labHistory }) {
   const hasRelay = !access.relay_refusal && !cluster.status.error?.isDenied;
   const lab = useLab(params, cluster, hasRelay, labHistory);
   const { bucket, key } = lab.request;

@@ -30,6 +30,17 @@ export const Notice = ({ tone = '', title, children }) =>
 export const Facts = ({ facts }) =>
   html`<dl class="facts">${facts.map(([name, fact]) => fact && html`<div><dt>${name}</dt><dd>${fact}</dd></div>`)}</dl>`;
 
+/** A table with a name and then figures in each row. If it is too wide it scrolls, also by keyboard. */
+export function Table({ label, head, rows }) {
+  const row = ([first, ...rest]) => html`<tr><th scope="row">${first}</th>${rest.map((cell) => html`<td>${cell}</td>`)}</tr>`;
+  return html`<div class="figures" role="group" aria-label=${label} tabindex="0">
+    <table>
+      <thead><tr>${head.map((title) => html`<th scope="col">${title}</th>`)}</tr></thead>
+      <tbody>${rows.map(row)}</tbody>
+    </table>
+  </div>`;
+}
+
 export const Field = ({ label, children }) => html`<label class="field"><span>${label}</span>${children}</label>`;
 
 export const TextField = ({ label, onValue, ...rest }) =>

@@ -17,7 +17,7 @@ export function KeyList({ settings: { bucket, role, backing }, prefix = '', rang
   const [typed, setTyped] = useState(prefix);
   useEffect(() => setTyped(prefix), [prefix]);
   useEffect(() => {
-    const timer = setTimeout(() => typed !== prefix && setParams({ prefix: typed, cursor: '' }), TYPING_PAUSE_MS);
+    const timer = setTimeout(() => typed !== prefix && setParams({ prefix: typed, group: '', cursor: '' }), TYPING_PAUSE_MS);
     return () => clearTimeout(timer);
   }, [typed]);
 

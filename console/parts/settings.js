@@ -1,5 +1,6 @@
 // A bucket's effective settings, by the names that `quorate bucket set` takes.
 
+import { bytes, number } from '../lib/format.js';
 import { html } from '../lib/ui.js';
 import { Facts } from './basics.js';
 
@@ -13,19 +14,22 @@ const OVERLAPS = {
   nowhere: 'R and W do not overlap',
 };
 
-/** Describes a bucket's replicas and levels in one line. A node of release 0.4.0 or older reports no placement. */
-export function summary({ n, r, w, ttl, group_by, placement }) {
+/** Describes a bucket's replicas, levels and limits in one line. A node of release 0.4.0 or older reports no placement. */
+export function summary({ n, r, w, ttl, group_by, placement, max_rate, max_bytes, protected: isProtected }) {
   const regions = Object.entries(placement?.replicas ?? {}).map(([region, count]) => `${region} ${count}`);
   const replicas = `N ${placement?.total ?? n}${regions.length > 1 ? ` (${regions.join(', ')})` : ''}`;
   const leaving = placement?.leaving && `still written to ${placement.leaving.join(', ')}`;
   const groups = group_by && `grouped by ${group_by}`;
-  return [replicas, `R ${r}`, `W ${w}`, ttl && `TTL ${ttl}`, groups, OVERLAPS[placement?.overlap], leaving]
+  const guardRails = [max_rate && `max ${number(max_rate)} requests/s`, max_bytes && `max ${bytes(max_bytes)}`, isProtected && 'protected'];
+  return [replicas, `R ${r}`, `W ${w}`, ttl && `TTL ${ttl}`, groups, OVERLAPS[placement?.overlap], leaving, ...guardRails]
     .filter(Boolean)
     .join(' · ');
 }
 
 export function Settings({ settings }) {
-  const facts = Object.entries({ ...settings, changes: Boolean(settings.changes) })
+  // A node omits these unless they are set.
+  const { changes = false, max_rate, max_bytes, protected: isProtected = false } = settings;
+  const facts = Object.entries({ ...settings, changes, max_rate, max_bytes, protected: isProtected })
     .filter(([name]) => !NOT_SETTINGS.includes(name))
     .map(([name, value]) => [name, show(value) + (settings.defaults.includes(name) ? ' (default)' : '')]);
   return html`<details><summary>Settings</summary><${Facts} facts=${facts} /></details>`;

@@ -20,7 +20,13 @@ describe('three nodes', () => {
     await page.setViewportSize({ width: 380, height: 800 });
     await page.emulateMedia({ colorScheme: 'dark' });
     await page.goto(`${cluster.admin()}/console`);
-    const pages = { Overview: '3 of 3 nodes up', Ring: 'Partitions per node', Data: 'No buckets yet', 'Try a quorum': 'No copy' };
+    const pages = {
+      Overview: '3 of 3 nodes up',
+      Ring: 'Partitions per node',
+      Data: 'No buckets yet',
+      Busiest: 'No requests in the last minute',
+      'Try a quorum': 'No copy',
+    };
     await page.getByRole('link', { name: 'Quorate' }).focus();
     for (const [title, text] of Object.entries(pages)) {
       await page.keyboard.press('Tab');
@@ -60,7 +66,7 @@ describe('three nodes', () => {
   test('siblings are resolved with the context that was read, so a later write survives', async (page) => {
     for (const value of ['tea', 'coffee']) await cluster.put('orders', '42', value);
     await visit(page, 'data');
-    await page.getByRole('link', { name: 'orders' }).click();
+    await labelled(page, 'Buckets').getByRole('link', { name: 'orders' }).click();
     await page.getByRole('link', { name: '2 siblings' }).click();
     await see(labelled(page, 'Replica n3'), 'coffee');
     await click(labelled(page, 'Siblings').getByRole('listitem').filter({ hasText: 'tea' }), 'Keep this one');
@@ -241,7 +247,7 @@ describe('three nodes', () => {
       await page.getByRole('link', { name: 'Data' }).click();
       await see(page, 'No response');
       cluster.startNode(1);
-      await page.getByRole('link', { name: 'orders' }).waitFor();
+      await labelled(page, 'Buckets').getByRole('link', { name: 'orders' }).waitFor();
       await page.getByRole('alert').waitFor({ state: 'detached' });
     },
     { failures: /net::ERR_|503/ },
