@@ -42,6 +42,7 @@ pub fn main() -> ExitCode {
     let Some(cli) = cli else { return runtime.block_on(commands::supervise(std::env::args_os().skip(1).collect())) };
     let ended = runtime.block_on(cli.run());
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+    daemon::traces::finish();
     log_queue::finish(ended)
 }
 

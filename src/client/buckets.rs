@@ -29,6 +29,24 @@ impl Client {
         self.send_bucket_request(request, timeout).await
     }
 
+    /// Like [`Client::all_buckets`], with each bucket's size and its requests in the last minute.
+    pub async fn bucket_statistics(&self, timeout: Duration) -> Result<BucketList, Error> {
+        let query = vec![("all", "true".into()), ("statistics", "true".into())];
+        self.send_bucket_request(Request::new(Method::GET, ("/v1/buckets".into(), query)), timeout).await
+    }
+
+    /// Returns the `top` busiest keys, groups, buckets and clients, in one bucket or in all.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn hot(
+        &self,
+        only: Option<&Bucket>,
+        top: u8,
+        timeout: Duration,
+    ) -> Result<crate::kv::usage::HotView, Error> {
+        let query = only.map(|bucket| ("bucket", bucket.to_string())).into_iter().chain([("top", top.to_string())]);
+        self.send_bucket_request(Request::new(Method::GET, ("/v1/hot".into(), query.collect())), timeout).await
+    }
+
     /// Returns a bucket's effective settings, whether or not it is configured.
     pub async fn bucket(&self, bucket: &Bucket, timeout: Duration) -> Result<BucketView, Error> {
         Ok(self.bucket_details(bucket, timeout).await?.view)

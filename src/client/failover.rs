@@ -20,7 +20,7 @@ use super::retry::{Failure, Retry, RetryDecision};
 use super::target::{Route, Target};
 use super::{Client, Inner, MAX_TIMEOUT};
 use crate::kv::admin::DEGRADED_HEADER;
-use crate::kv::{Error, Outcome, wire};
+use crate::kv::{Error, ErrorReason, Outcome, wire};
 use crate::protocol::types::Mono;
 
 /// Extra time to wait for a response beyond the timeout sent to the node.
@@ -146,6 +146,9 @@ impl Client {
                 Failure::Rejected(error) => error.retry_after.unwrap_or_default(),
                 Failure::NotSent(_) | Failure::NoResponse(_) => Duration::ZERO,
             };
+            // Another node would only add to the excess.
+            let must_wait =
+                matches!(&failure, Failure::Rejected(error) if error.reason() == Some(ErrorReason::RateLimited));
             match retry.on_failure(failure) {
                 // A write still in flight on another node may yet be applied.
                 RetryDecision::GiveUp(error) if reads || pending.is_empty() => return Err(error),
@@ -153,6 +156,7 @@ impl Client {
                 RetryDecision::Again => {}
             }
             let wait = self.retry_delay(retry.attempts(), &targets, min);
+            let wait = if must_wait { wait.max(min) } else { wait };
             // A read that is still open elsewhere may yet succeed, but must not delay a node that is untried.
             let wait = if pending.is_empty() || started < targets.len() { wait } else { wait.max(left() / 2) };
             next = (left() > wait && retry.may_begin(started)).then(|| env.clock.now() + wait);

@@ -69,7 +69,7 @@ use health::Health;
 pub(crate) use inherit::Inherit;
 use liveness::Liveness;
 #[cfg(feature = "cli")]
-pub(crate) use retry::is_transient;
+pub(crate) use retry::is_worth_retrying;
 use routing::Router;
 use target::Route;
 

@@ -1,6 +1,6 @@
 //! Retry policy: whether to retry a failed attempt, and which error to return. Performs no I/O.
 
-use crate::kv::{Error, ErrorCode, Outcome};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 
 /// Failure of one attempt.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl Retry {
             Failure::NotSent(error) => (error, true),
             Failure::NoResponse(detail) => (Error::new(ErrorCode::Unreachable, Outcome::Unknown, detail), true),
             Failure::Rejected(error) => {
-                let transient = is_transient(error.code);
+                let transient = is_worth_retrying(&error);
                 (error, transient)
             }
         };
@@ -82,8 +82,13 @@ impl Retry {
     }
 }
 
-/// Returns whether the request could succeed later or on another node.
-pub(crate) fn is_transient(code: ErrorCode) -> bool {
+/// Returns whether a retry could succeed soon. A full bucket is full on every node.
+pub(crate) fn is_worth_retrying(error: &Error) -> bool {
+    is_transient(error.code) && error.reason() != Some(ErrorReason::BucketFull)
+}
+
+/// Returns whether a request with this error could succeed later or on another node.
+fn is_transient(code: ErrorCode) -> bool {
     match code {
         ErrorCode::QuorumUnavailable
         | ErrorCode::Overloaded

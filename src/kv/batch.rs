@@ -12,12 +12,14 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
 
 use super::{
     Error, ErrorCode, Kv, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer, WriteOptions, WriteRequest,
 };
 use crate::platform::env::Clock;
+use crate::platform::request::{RequestContext, Timeline};
 use crate::protocol::types::ObjectId;
 
 // Keeps the released path `kv::wire::batch` compiling.
@@ -140,14 +142,17 @@ pub(crate) async fn run_items<K: Kv + ?Sized>(
     clock: &dyn Clock,
     operations: Vec<BatchItem>,
 ) -> Result<Vec<BatchResult>, Error> {
-    run_items_with(kv, clock, operations, |_| {}).await
+    run_items_with(kv, clock, operations, &[], |_| {}).await
 }
 
 /// Like [`run_items`], but lets `limit` change each result as soon as it arrives.
+///
+/// Each operation reports to the timeline at its position, if there is one.
 pub(crate) async fn run_items_with<K: Kv + ?Sized>(
     kv: &K,
     clock: &dyn Clock,
     operations: Vec<BatchItem>,
+    timelines: &[Timeline],
     mut limit: impl FnMut(&mut BatchResult),
 ) -> Result<Vec<BatchResult>, Error> {
     check_count(operations.len())?;
@@ -161,7 +166,11 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
             && let Some((at, operation)) = waiting.next()
         {
             let (spent, full) = (clock.now().since(began), read >= MAX_RETURNED_BYTES);
-            in_flight.push(async move { (at, run_operation(kv, operation, spent, full).await) });
+            let run = async move { (at, run_operation(kv, operation, spent, full).await) };
+            in_flight.push(match timelines.get(at).cloned() {
+                None => Either::Left(run),
+                timeline => Either::Right(RequestContext { timeline, ..RequestContext::current() }.scope(run)),
+            });
         }
         let Some((at, mut result)) = in_flight.next().await else { break };
         read += result.bytes();

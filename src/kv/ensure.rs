@@ -28,9 +28,10 @@ pub(crate) fn merge(mut own: Settings, named: &Value) -> Result<Settings, Error>
                 own.insert(name.clone(), merge(regions, value)?.into())
             }
             // A node keeps these if they are omitted.
-            ("changes" | "only_listed_regions", Value::Null) if own.contains_key(name) => {
+            ("changes" | "only_listed_regions" | "protected", Value::Null) if own.contains_key(name) => {
                 own.insert(name.clone(), false.into())
             }
+            ("max_rate" | "max_bytes", Value::Null) if own.contains_key(name) => own.insert(name.clone(), 0.into()),
             (_, Value::Null) => own.remove(name),
             _ => own.insert(name.clone(), value.clone()),
         };
@@ -49,6 +50,7 @@ fn is_same(name: &str, reported: Option<&Value>, wanted: Option<&Value>) -> bool
     let time = |value| parse::duration_or_seconds(&text(value)).ok();
     match name {
         _ if text(reported) == text(wanted) => true,
+        "max_rate" | "max_bytes" => size(wanted).is_some_and(|wanted| wanted == size(reported).unwrap_or(0)),
         "max_value" | "max_object" => size(wanted).is_some() && size(reported) == size(wanted),
         _ => time(wanted).is_some() && time(reported) == time(wanted),
     }
@@ -120,6 +122,8 @@ mod tests {
             ("ttl", json!(null), json!("never"), json!("1s")),
             ("w", json!("2"), json!(2), json!(3)),
             ("max_value", json!(65_536), json!("64KiB"), json!("65KiB")),
+            ("max_bytes", json!(1024), json!("1KiB"), json!(0)),
+            ("max_rate", json!(null), json!(0), json!(5)),
             ("regions", json!({"eu": 1}), json!({"eu": 1}), json!({"eu": 2})),
         ];
         for (name, reported, same, other) in cases {

@@ -65,6 +65,9 @@ pub(crate) struct KeyCount {
 
 /// Operations that treat buckets of all kinds alike.
 pub(crate) trait Keyspace: Send + Sync {
+    /// Fails if the bucket has `protected=true`, according to a majority of the members.
+    fn check_unprotected<'a>(&'a self, bucket: &'a Bucket, timeout: Duration) -> BoxFuture<'a, Result<(), Error>>;
+
     /// Returns the bucket's kind, or an error if the node is not serving it. Does not block.
     fn kind(&self, bucket: &Bucket) -> Result<KeyspaceKind, Error>;
 

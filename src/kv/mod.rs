@@ -51,6 +51,7 @@ mod request;
 mod session;
 pub(crate) mod streams;
 pub(crate) mod transaction;
+pub(crate) mod usage;
 mod watch;
 pub mod wire;
 

@@ -56,6 +56,12 @@ pub enum ErrorReason {
     TransactionTooLarge,
     /// Some member runs a release without transactions, or has not reported its release.
     TransactionsUnavailable,
+    /// The request's token or bucket is over its `max_rate` (429). Retry after [`Error::retry_after`].
+    RateLimited,
+    /// The bucket has reached its `max_bytes` (507). Deletes still work.
+    BucketFull,
+    /// The bucket has `protected=true`, and cannot be purged, deleted or flushed (409).
+    Protected,
 }
 
 impl ErrorReason {
@@ -65,7 +71,7 @@ impl ErrorReason {
         Self::deserialize(name).ok()
     }
 
-    fn name(self) -> String {
+    pub(crate) fn name(self) -> String {
         serde_json::to_value(self).ok().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default()
     }
 

@@ -9,12 +9,12 @@ use std::time::Duration;
 use super::exclusion::Exclusion;
 use super::linearizable::{check_majority_defaults, with_majority_defaults};
 use super::special_modes::FIRST_RELEASE;
-use super::{Node, grouping};
-use crate::dynamo::cluster::{LayoutSnapshot, ProposalOutcome, ProposeError, SettingsUpdateError};
+use super::{Node, grouping, guard_rails};
+use crate::dynamo::cluster::{ExtraSettings, LayoutSnapshot, ProposalOutcome, ProposeError, SettingsUpdateError};
 use crate::features::cache::{Source, parse_settings};
 use crate::kv::admin::{
     BucketAdmin, BucketList, BucketRules, BucketSpec, BucketValues, BucketView, Buckets, CacheView, GossipedSettings,
-    HealthWarning, Placement, Precondition,
+    GuardRails, HealthWarning, Placement, Precondition,
 };
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::BoxFuture;
@@ -192,7 +192,8 @@ impl Node {
         Ok(matches!(set_with_kind(&layout, bucket, &wanted, spec.kind(current)?, spec.changes), Ok(None))
             && spec.delimiter(current)? == current.delimiter()
             && spec.values(&self.default_rules(), current.replicas_in(&layout))? == gossiped.values()
-            && parse_settings(spec, wanted.role)? == gossiped.cache())
+            && parse_settings(spec, wanted.role)? == gossiped.cache()
+            && gossiped.guard_rails().with(spec) == gossiped.guard_rails())
     }
 
     async fn apply_bucket_settings(
@@ -224,6 +225,7 @@ impl Node {
         let defaults = self.default_rules();
         let cache = Box::pin(self.check_cache_spec(&bucket, &spec, &before, left())).await?;
         Box::pin(self.check_special_mode(&bucket, &spec, &before, left())).await?;
+        guard_rails::check_members(self, &bucket, &spec, &before)?;
         Box::pin(grouping::check_empty(self, &bucket, &spec, left())).await?;
         let exclusion = Box::pin(Exclusion::prepare(self, &bucket, &spec, deadline)).await;
         let decided = self.propose_bucket_change(deadline, |newest| {
@@ -258,14 +260,8 @@ impl Node {
         let layout = decided.clone().map_or_else(|| self.newest_layout(), Ok)?;
         let chained = layout.settings(&bucket);
         let values = spec.values(&defaults, chained.replicas_in(&layout))?;
-        let changed = self.inner.buckets.change_with_cache(
-            &bucket,
-            chained.gossip_id(),
-            &values,
-            cache.as_ref(),
-            is_as_taken,
-            left(),
-        );
+        let extra = ExtraSettings { cache: cache.as_ref(), guard_rails: Some(&spec) };
+        let changed = self.inner.buckets.change_all(&bucket, chained.gossip_id(), &values, extra, is_as_taken, left());
         changed.await.map_err(|unset| {
             let mut error = settings_error(&unset);
             if decided.is_some() {
@@ -281,6 +277,7 @@ impl Node {
         if decided.is_some() {
             self.wait_for_layout_acks(deadline).await;
         }
+        self.inner.usage.maintain();
         let behind = exclusion.wait_until_in_effect(&layout, deadline).await;
         let mut view = self.bucket_view(&bucket)?;
         view.waits_for.retain(|member| !behind.contains(member));
@@ -298,11 +295,10 @@ impl Node {
     ) -> Result<BucketView, Error> {
         self.ensure_serving()?;
         let deadline = self.inner.env.clock.now() + timeout;
-        if guard.matches.is_some() {
-            let left = deadline.since(self.inner.env.clock.now());
-            self.inner.buckets.read_from_majority(left).await.map_err(|unset| settings_error(&unset))?;
-        }
+        guard_rails::check_unprotected(self, &bucket, timeout).await?;
         let make = |newest: &Layout| {
+            // The change may have waited for another one.
+            guard_rails::check_known_unprotected(self, &bucket)?;
             guard.check(&bucket, self.bucket_etag(&bucket, newest.settings(&bucket)).as_deref(), false)?;
             change(newest, &bucket).map(Some).map_err(|error| bucket_error(&error))
         };
@@ -320,6 +316,11 @@ impl BucketAdmin for Node {
             let own = self.inner.buckets.values(bucket, settings.gossip_id());
             self.with_kind_defaults(bucket, settings.kind(), own)
         })
+    }
+
+    fn guard_rails(&self, bucket: &Bucket) -> GuardRails {
+        let id = self.inner.layout_manager.newest().map(|layout| layout.settings(bucket).gossip_id());
+        id.map(|id| self.inner.buckets.guard_rails(bucket, id)).unwrap_or_default()
     }
 
     fn group_by(&self, bucket: &Bucket) -> Option<char> {
@@ -453,7 +454,7 @@ pub(super) fn bucket_error(error: &BucketError) -> Error {
     Error::refused(code, error.to_string())
 }
 
-fn settings_error(unset: &SettingsUpdateError) -> Error {
+pub(super) fn settings_error(unset: &SettingsUpdateError) -> Error {
     let (code, outcome) = match unset {
         SettingsUpdateError::NotServing => (ErrorCode::NotServing, Outcome::NotApplied),
         SettingsUpdateError::TooFew { .. } => (ErrorCode::QuorumUnavailable, Outcome::NotApplied),

@@ -6,7 +6,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 
+use super::metering::{self, metered};
 use super::{Inner, Node};
 use crate::dynamo::replica::Change;
 use crate::features::atomic::AtomicPlan;
@@ -14,11 +16,13 @@ use crate::features::cache::{CacheBucket, CacheHost, Source};
 use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheKv, CacheOutcome, CacheRead, CacheStatus, Lease, LeaseUpdate, OnMiss};
 use crate::kv::keyspace::{KeyRange, Keys, Keyspace as _};
+use crate::kv::usage::{Effect, Request, Target};
 use crate::kv::{
     ContextToken, Error, ErrorCode, FloorToken, Lifetime, ListCursor, ListOptions, ListRange, Outcome, ReadAnswer,
     ReadOptions, Value, WriteAnswer, WriteOptions, check_write, open_floor,
 };
 use crate::platform::env::{BoxFuture, Env, bugs};
+use crate::platform::request::RequestContext;
 use crate::protocol::causality::{BlindWrites, VersionVector};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
@@ -29,10 +33,16 @@ impl CacheKv for Node {
     }
 
     fn read_or(&self, id: ObjectId, options: ReadOptions, on_miss: OnMiss) -> BoxFuture<'_, Result<CacheRead, Error>> {
-        match self.inner.cache.bucket(&id.bucket) {
-            Some(bucket) => self.read_cache(bucket, id, options, on_miss),
-            None => self.read_store(id, options),
+        if let Some(hit) = metering::quick_hit(self, &id, &options) {
+            return Box::pin(ready(Ok(hit)));
         }
+        metered(self, metering::read(&id, &options), options.explain, move |trace| {
+            let options = ReadOptions { trace, ..options };
+            match self.inner.cache.bucket(&id.bucket) {
+                Some(bucket) => self.read_cache(bucket, id, options, on_miss),
+                None => self.read_store(id, options),
+            }
+        })
     }
 
     fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
@@ -43,7 +53,13 @@ impl CacheKv for Node {
                 let options = WriteOptions { ttl: *ttl, ..WriteOptions::default() };
                 check_write(Some(value), &options, node.rules_of(&id.bucket).max_value)?;
             }
-            node.inner.cache.update_lease(&bucket, &id.key, lease, update).await
+            let bytes = if let LeaseUpdate::Fill(value, _) = &update { value.bytes.len() } else { 0 };
+            let request = metering::on_key("update lease", Effect::Write, &id);
+            let request = Request { sent: request.sent + bytes, ..request };
+            let run = |_| node.inner.cache.update_lease(&bucket, &id.key, lease, update).boxed();
+            // A refused fill would keep the cache from ever taking load off the origin.
+            let context = RequestContext { is_admitted: true, ..RequestContext::current() };
+            context.scope(metered(&node, request, false, run)).await
         })
     }
 
@@ -53,7 +69,9 @@ impl CacheKv for Node {
         bounds: ListRange,
         options: ListOptions,
     ) -> BoxFuture<'_, Result<(Vec<Bytes>, Option<ListCursor>), Error>> {
-        Box::pin(async move {
+        let request =
+            Request { trace: options.trace, ..Request::new("cached keys", Effect::Read, &bucket, Target::Bucket) };
+        let list = async move {
             let after = bounds.resume_after(&bucket, &options)?;
             self.wait_while_paused().await;
             self.ensure_serving()?;
@@ -71,7 +89,8 @@ impl CacheKv for Node {
             }
             let cursor = resume_after.map(|position| bounds.cursor_after(&bucket, &range.prefix, position));
             Ok((keys.into_iter().map(|position| bounds.key_at(position)).collect(), cursor))
-        })
+        };
+        metered(self, request, false, |_| Box::pin(list))
     }
 
     fn lease_env(&self) -> &Env {
@@ -99,6 +118,17 @@ impl Node {
         reject_durable(plan.durable, &id.bucket)
     }
 
+    pub(super) fn read_cache_locally(
+        &self,
+        bucket: &CacheBucket,
+        id: &ObjectId,
+        options: &ReadOptions,
+    ) -> Option<CacheRead> {
+        let is_serving =
+            !self.inner.draining.load(Ordering::Acquire) && !self.inner.peers.degradation().misses_layout();
+        is_serving.then(|| self.inner.cache.read_local(bucket, &id.key, options.floor.as_ref()))?
+    }
+
     pub(super) fn read_cache(
         &self,
         bucket: Arc<CacheBucket>,
@@ -107,10 +137,7 @@ impl Node {
         on_miss: OnMiss,
     ) -> BoxFuture<'_, Result<CacheRead, Error>> {
         let cache = &self.inner.cache;
-        if !self.inner.draining.load(Ordering::Acquire)
-            && !self.inner.peers.degradation().misses_layout()
-            && let Some(hit) = cache.read_local(&bucket, &id.key, options.floor.as_ref())
-        {
+        if let Some(hit) = self.read_cache_locally(&bucket, &id, &options) {
             return Box::pin(ready(Ok(hit)));
         }
         Box::pin(async move {

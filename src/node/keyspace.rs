@@ -16,6 +16,10 @@ use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{Bucket, ListRange, Wall};
 
 impl Keyspace for Node {
+    fn check_unprotected<'a>(&'a self, bucket: &'a Bucket, timeout: Duration) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(super::guard_rails::check_unprotected(self, bucket, timeout))
+    }
+
     fn kind(&self, bucket: &Bucket) -> Result<KeyspaceKind, Error> {
         self.ensure_serving()?;
         let snapshot = self.inner.layout_manager.borrow_snapshot();

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
 
+use super::metering::{self, metered};
 use super::readiness::MISSES_LAYOUT;
-use super::slow_log::RequestInfo;
 use super::transactions::TransactionOptions;
 use super::{Node, elements, transactions};
 use crate::datatypes::atomic::{Applied, Operation};
@@ -25,6 +25,7 @@ use crate::kv::atomic::{AtomicKv, Backlog, Body, Output};
 use crate::kv::cache::{CacheKv, OnMiss};
 use crate::kv::mergeable::{not_mergeable_error, tokens_of};
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
+use crate::kv::usage::{Effect, Request, Target};
 use crate::kv::{
     BucketDefaults, ChangeOptions, ChangePage, ContextToken, ETag, ElementPage, Error, ErrorCode, FloorToken, Kv,
     ListOptions, ListRange, Outcome, RangePage, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions,
@@ -33,18 +34,27 @@ use crate::kv::{
 };
 use crate::platform::env::BoxFuture;
 use crate::platform::metrics::{OperationMetrics, OutcomeLabel};
+use crate::platform::request::RequestContext;
 use crate::protocol::causality::{Object, Payload, Supersedes, TokenKeys};
 use crate::protocol::quorum::{Explain, Level};
 use crate::protocol::ring::BucketKind;
-use crate::protocol::types::{Bucket, Key, Mono, ObjectId, Trace, Wall};
+use crate::protocol::types::{Bucket, Mono, ObjectId, Trace, Wall};
 
 #[deny(clippy::missing_trait_methods)]
 impl Kv for Node {
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
-        match self.inner.cache.bucket(&id.bucket) {
-            Some(bucket) => Box::pin(self.read_cache(bucket, id, options, OnMiss::Report).map_ok(|read| read.answer)),
-            None => self.read_store(id, options),
+        if let Some(hit) = metering::quick_hit(self, &id, &options) {
+            return Box::pin(std::future::ready(Ok(hit.answer)));
         }
+        metered(self, metering::read(&id, &options), options.explain, move |trace| {
+            let options = ReadOptions { trace, ..options };
+            match self.inner.cache.bucket(&id.bucket) {
+                Some(bucket) => {
+                    Box::pin(self.read_cache(bucket, id, options, OnMiss::Report).map_ok(|read| read.answer))
+                }
+                None => self.read_store(id, options),
+            }
+        })
     }
 
     fn as_cache(&self) -> Option<&dyn CacheKv> {
@@ -55,16 +65,13 @@ impl Kv for Node {
         Some(self)
     }
 
-    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        let verb = match (&request.patch, &request.value) {
-            (Some(_), _) => "patch",
-            (None, Some(_)) => "put",
-            (None, None) => "delete",
-        };
-        match self.start_span(request.options.trace, verb, &request.id.bucket) {
-            None => Box::pin(self.write_with_metrics(verb, request)),
-            Some(span) => Box::pin(span.run(self.write_with_metrics(verb, request))),
-        }
+    fn submit(&self, mut request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        let described = metering::write(&request);
+        let verb = described.verb;
+        metered(self, described, request.options.explain, move |trace| {
+            request.options.trace = trace;
+            self.logged(self.start_span(trace, verb, &request.id.bucket), || self.write_with_metrics(request))
+        })
     }
 
     writes_through_submit!();
@@ -77,17 +84,20 @@ impl Kv for Node {
         range: ListRange,
         options: ListOptions,
     ) -> BoxFuture<'_, Result<RangePage, Error>> {
-        match self.start_span(options.trace, "list", &bucket) {
-            None => Box::pin(self.list_with_metrics(bucket, range, options, ListMode::Usual)),
-            Some(traced) => Box::pin(traced.run(self.list_with_metrics(bucket, range, options, ListMode::Usual))),
-        }
+        metered(self, metering::list(self, &bucket, &range, &options), false, move |trace| {
+            let span = self.start_span(trace, "list", &bucket);
+            self.logged(span, || {
+                self.list_with_metrics(bucket, range, ListOptions { trace, ..options }, ListMode::Usual)
+            })
+        })
     }
 
     fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
-        match self.start_span(options.trace, "changes", &bucket) {
-            None => Box::pin(self.read_changes(bucket, options)),
-            Some(traced) => Box::pin(traced.run(self.read_changes(bucket, options))),
-        }
+        let request = Request::new("changes", Effect::Read, &bucket, Target::Bucket);
+        metered(self, Request { wait: options.wait, trace: options.trace, ..request }, false, move |trace| {
+            let span = self.start_span(trace, "changes", &bucket);
+            self.logged(span, || self.read_changes(bucket, ChangeOptions { trace, ..options }))
+        })
     }
 
     fn elements(
@@ -96,7 +106,8 @@ impl Kv for Node {
         cursor: Option<String>,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<ElementPage, Error>> {
-        Box::pin(elements::read(self, id, cursor, timeout))
+        let request = metering::on_key("elements", Effect::Read, &id);
+        metered(self, request, false, move |_| Box::pin(elements::read(self, id, cursor, timeout)))
     }
 
     fn append_elements(
@@ -106,14 +117,16 @@ impl Kv for Node {
         offset: u64,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(elements::append(self, id, value, offset, timeout))
+        let request = metering::on_key("append elements", Effect::Write, &id);
+        let request = Request { sent: request.sent + value.bytes.len(), ..request };
+        metered(self, request, false, move |_| Box::pin(elements::append(self, id, value, offset, timeout)))
     }
 
     fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
-        match self.start_span(request.trace, "transaction", &request.bucket) {
-            None => Box::pin(transactions::transact(self, request)),
-            Some(traced) => Box::pin(traced.run(transactions::transact(self, request))),
-        }
+        metered(self, metering::transaction(&request), false, move |trace| {
+            let span = self.start_span(trace, "transaction", &request.bucket);
+            self.logged(span, || transactions::transact(self, TransactionRequest { trace, ..request }))
+        })
     }
 
     fn bucket_defaults(&self, bucket: Bucket, _timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
@@ -133,14 +146,10 @@ impl AtomicKv for Node {
     fn apply(&self, id: ObjectId, operation: Operation, timeout: Duration) -> BoxFuture<'_, Result<Applied, Error>> {
         Box::pin(async move {
             self.wait_while_paused().await;
-            let (verb, metrics) = if operation.is_read() {
-                ("get", &self.inner.metrics.reads)
-            } else {
-                ("patch", &self.inner.metrics.writes)
-            };
-            let timer =
-                OperationTimer::begin(self, metrics, RequestInfo { verb, id: &id, level: Level::Quorum, trace: None });
-            let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace: None };
+            let metrics = if operation.is_read() { &self.inner.metrics.reads } else { &self.inner.metrics.writes };
+            let timer = OperationTimer::begin(self, metrics, Level::Quorum);
+            let trace = RequestContext::current_trace();
+            let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace };
             let result = self.apply_atomically(&id, plan).await.map(|result| result.applied);
             timer.end(result.as_ref().map_or_else(error_outcome, |_| OutcomeLabel::Ok), None, result.as_ref().err());
             result
@@ -158,7 +167,8 @@ impl AtomicKv for Node {
         timeout: Duration,
         step_timeout: Duration,
     ) -> BoxFuture<'a, Result<Output, Error>> {
-        let options = TransactionOptions { timeout, timing: Timing::Persistent(step_timeout), durable: 0, trace: None };
+        let trace = RequestContext::current_trace().map(Trace::from);
+        let options = TransactionOptions { timeout, timing: Timing::Persistent(step_timeout), durable: 0, trace };
         Box::pin(timed_transaction(self, bucket, body, options))
     }
 
@@ -189,12 +199,7 @@ pub(super) async fn timed_transaction(
 ) -> Result<Output, Error> {
     node.wait_while_paused().await;
     let metrics = if body.is_read_only() { &node.inner.metrics.reads } else { &node.inner.metrics.writes };
-    let id = ObjectId::new(bucket.clone(), Key::new("*").expect("the key is valid"));
-    let timer = OperationTimer::begin(
-        node,
-        metrics,
-        RequestInfo { verb: "transaction", id: &id, level: Level::Quorum, trace: options.trace },
-    );
+    let timer = OperationTimer::begin(node, metrics, Level::Quorum);
     let result = transactions::run(node, bucket, body, options).await;
     timer.end(result.as_ref().map_or_else(error_outcome, |_| OutcomeLabel::Ok), None, result.as_ref().err());
     result
@@ -225,13 +230,21 @@ impl Node {
         id: ObjectId,
         options: ReadOptions,
     ) -> BoxFuture<'_, Result<T, Error>> {
-        match self.start_span(options.trace, "get", &id.bucket) {
-            None => Box::pin(self.read_with_metrics(id, options)),
-            Some(served) => Box::pin(served.run(self.read_with_metrics(id, options))),
+        self.logged(self.start_span(options.trace, "get", &id.bucket), || self.read_with_metrics(id, options))
+    }
+
+    /// Boxes an operation. It is created here, because moving its future would copy kilobytes.
+    fn logged<'a, F>(&self, span: Option<RequestSpan>, work: impl FnOnce() -> F) -> BoxFuture<'a, F::Output>
+    where
+        F: Future + Send + 'a,
+    {
+        match span {
+            None => Box::pin(work()),
+            Some(span) => Box::pin(span.run(work())),
         }
     }
 
-    /// Starts a span for the operation if it belongs to a trace and tracing is enabled.
+    /// Starts the span of the operation's log lines, if it belongs to a trace and those are enabled.
     fn start_span(&self, trace: Option<Trace>, verb: &'static str, bucket: &Bucket) -> Option<RequestSpan> {
         let trace = trace.filter(|_| is_on())?;
         Some(RequestSpan::to_client(&self.inner.env, trace.id, verb, bucket))
@@ -239,8 +252,7 @@ impl Node {
 
     async fn read_with_metrics<T: From<ReadAnswer>>(&self, id: ObjectId, options: ReadOptions) -> Result<T, Error> {
         self.wait_while_paused().await;
-        let info = RequestInfo { verb: "get", id: &id, level: options.r, trace: options.trace };
-        let counted = OperationTimer::begin(self, &self.inner.metrics.reads, info);
+        let counted = OperationTimer::begin(self, &self.inner.metrics.reads, options.r);
         let mut result = match self.is_linearizable(&id.bucket) {
             true => Box::pin(self.read_linearizable(&id, &options)).await,
             false => self.read(&id, &options).await,
@@ -289,12 +301,11 @@ impl Node {
         self.inner.feeds.changes(self, bucket, options).await
     }
 
-    async fn write_with_metrics(&self, verb: &'static str, request: WriteRequest) -> Result<WriteAnswer, Error> {
+    async fn write_with_metrics(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.check(|| self.inner.peers.corrected_wall_time())?;
         self.wait_while_paused().await;
         let (id, explained) = (request.id.clone(), request.options.explain);
-        let info = RequestInfo { verb, id: &id, level: request.options.w, trace: request.options.trace };
-        let counted = OperationTimer::begin(self, &self.inner.metrics.writes, info);
+        let counted = OperationTimer::begin(self, &self.inner.metrics.writes, request.options.w);
         let kind = self.kind_of(&id.bucket);
         let mut result = if let Some(BucketKind::Mergeable(data_type)) = kind {
             Box::pin(self.write_mergeable(data_type, request)).await
@@ -411,25 +422,27 @@ impl Node {
 struct OperationTimer<'a> {
     node: &'a Node,
     metrics: &'a OperationMetrics,
-    info: RequestInfo<'a>,
+    level: Level,
     began: Mono,
     is_finished: bool,
 }
 
 impl<'a> OperationTimer<'a> {
-    fn begin(node: &'a Node, metrics: &'a OperationMetrics, info: RequestInfo<'a>) -> Self {
-        Self { node, metrics, info, began: node.inner.env.clock.now(), is_finished: false }
+    fn begin(node: &'a Node, metrics: &'a OperationMetrics, level: Level) -> Self {
+        Self { node, metrics, level, began: node.inner.env.clock.now(), is_finished: false }
     }
 
     fn end(mut self, ended: OutcomeLabel, explain: Option<&Explain>, error: Option<&Error>) {
         self.is_finished = true;
-        self.count(ended, explain, error);
+        self.count(ended);
+        // A quorum describes its replicas if it was slow or the client asked.
+        if let Some(explain) = explain.or_else(|| error?.explain.as_deref()) {
+            RequestContext::current_timeline().inspect(|timeline| timeline.set_quorum(explain));
+        }
     }
 
-    fn count(&self, ended: OutcomeLabel, explain: Option<&Explain>, error: Option<&Error>) {
-        let took = self.node.inner.env.clock.now().since(self.began);
-        self.metrics.record(self.info.level, ended, took);
-        self.node.log_if_slow(&self.info, (took, ended), explain, error);
+    fn count(&self, ended: OutcomeLabel) {
+        self.metrics.record(self.level, ended, self.node.inner.env.clock.now().since(self.began));
     }
 }
 
@@ -437,7 +450,7 @@ impl Drop for OperationTimer<'_> {
     fn drop(&mut self) {
         if !self.is_finished {
             // A cancelled write may have been applied, or may be applied later.
-            self.count(OutcomeLabel::Unknown, None, None);
+            self.count(OutcomeLabel::Unknown);
         }
     }
 }

@@ -90,6 +90,7 @@ impl BoundListeners {
         let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
         let api = Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone());
         let api = api.with_backups(Arc::new(super::backups::BackupRequests(node.clone())));
+        let api = api.with_usage(Arc::clone(&node.inner.usage) as _);
         let api = Arc::new(api.with_response_budget(Arc::clone(&listeners.responses)));
         let clients = Connections::new();
         let mut client_routes = client_router(Arc::clone(&api));
@@ -132,7 +133,13 @@ impl BoundListeners {
 #[cfg(feature = "redis")]
 pub(super) fn redis_services(node: &Node) -> crate::server::redis::Services {
     let directory = Arc::new(crate::features::clients::Directory(node.inner.peers.clone()));
-    (Arc::new(node.clone()), Arc::clone(&node.inner.watches) as _, Arc::clone(&node.inner.broker) as _, directory)
+    crate::server::redis::Services {
+        node: Arc::new(node.clone()),
+        signals: Arc::clone(&node.inner.watches) as _,
+        broker: Arc::clone(&node.inner.broker) as _,
+        directory,
+        meter: Arc::clone(&node.inner.usage.meter),
+    }
 }
 
 /// The running listeners, with the limits that a reload can change.

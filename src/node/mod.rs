@@ -20,6 +20,7 @@ mod elements;
 mod exclusion;
 mod faults;
 mod grouping;
+mod guard_rails;
 mod handle;
 mod health;
 mod hints;
@@ -33,6 +34,7 @@ mod list;
 mod listeners;
 mod margin;
 mod mergeable;
+mod metering;
 mod options;
 mod readiness;
 mod reconfigure;
@@ -46,11 +48,10 @@ mod routing;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 pub(crate) mod salvage;
 mod security;
-mod sizes;
-mod slow_log;
 mod snapshots;
 mod special_modes;
 mod staleness;
+mod storage_metrics;
 mod tombstones;
 mod transactions;
 #[cfg(all(feature = "unstable", feature = "redis"))]
@@ -105,17 +106,19 @@ use crate::features::collections::Collections;
 use crate::features::feed::Feeds;
 use crate::features::pubsub::Broker;
 use crate::features::transactions::Transactor;
+use crate::features::usage::{self, Usage};
 use crate::features::watch::Watches;
+use crate::kv::usage::Meter;
 use crate::node::inspect::Inspector;
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::security::Security;
 use crate::platform::storage::records::RecordCache;
 use crate::platform::storage::{Storage, StorageError};
+use crate::platform::transport::messages::PROTOCOL_WITH_SPANS;
 use crate::platform::transport::{Hello, Transport};
 use crate::protocol::causality::TokenKeys;
 use crate::protocol::membership::degradation::Cause;
-use crate::protocol::pacing::LogLimiter;
 use crate::protocol::pacing::Sampler;
 use crate::protocol::ring::bootstrap::{BootstrapParams, seedless};
 use crate::protocol::ring::{BucketSettings, Grid, Layout, Member};
@@ -124,7 +127,7 @@ use crate::protocol::types::{Setting, StoreId};
 pub use compat::*;
 
 /// The oldest and newest peer protocol versions that this build supports.
-const PROTOCOL: (u16, u16) = (1, 1);
+const PROTOCOL: (u16, u16) = (1, PROTOCOL_WITH_SPANS);
 /// Interval for refreshing heartbeat flags, layout progress and free disk space.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(250);
 /// Client operations per housekeeping interval at which the node reports itself busy, so that background work yields.
@@ -207,11 +210,9 @@ struct Inner {
     snapshots: snapshots::SnapshotHistory,
     #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the listeners serve backups"))]
     backups: repair::Backups,
-    slow: LogLimiter,
+    usage: Arc<Usage>,
     security: Arc<Security>,
     staleness_sampler: Sampler,
-    /// Monotonic time at which bucket sizes are next due; `u64::MAX` during a measurement.
-    next_size_refresh: AtomicU64,
     #[cfg(feature = "http")]
     listeners: OnceLock<listeners::Listeners>,
 }
@@ -341,6 +342,18 @@ impl Node {
         let placement = (replica.identity().store(), &layout_manager);
         let collections = Collections::start(&env, placement, &proposer, &transactor, &metrics);
         let inspector = Inspector::new(&env, &replica, &peers, &layout_manager, &gossiper, &cache, &node.region);
+        let timing = coordinator.clone();
+        let meter = Meter::new(&env, &metrics, peers.hello(), move || timing.slow_threshold());
+        let sources = usage::Sources {
+            env: env.clone(),
+            peers: peers.clone(),
+            layouts: layout_manager.clone(),
+            settings: buckets.clone(),
+            replica: replica.clone(),
+            cache: Arc::clone(&cache),
+            metrics: Arc::clone(&metrics),
+        };
+        let usage = Usage::start(meter, sources);
         peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
         let (keys, draining, busy) = (Mutex::new(None), AtomicBool::new(false), AtomicBool::new(false));
         let worker_registry = WorkerRegistry::yielding(&env, peers.clone());
@@ -381,10 +394,9 @@ impl Node {
             fault_injection: breakage,
             snapshots: Mutex::default(),
             backups,
-            slow: LogLimiter::default(),
+            usage,
             security,
             staleness_sampler: Sampler::default(),
-            next_size_refresh: AtomicU64::new(0),
             #[cfg(feature = "http")]
             listeners: OnceLock::new(),
         };
@@ -497,6 +509,8 @@ impl Node {
         // The configuration may have been reloaded during startup.
         self.configure_workers();
         self.publish_heartbeat_flags();
+        // The limits must apply to the first request.
+        inner.usage.maintain();
         inner.layout_manager.set_join_state(JoinState::Serving);
         info!(name = inner.config.node.name, "serving");
         self.monitor_readiness().await;
@@ -516,7 +530,7 @@ impl Node {
         *keys = Some(Arc::new(TokenKeys::new(&secrets)));
     }
 
-    /// Periodically updates the heartbeat flags, layout progress and slow request log.
+    /// Periodically updates the heartbeat flags, layout progress and usage.
     async fn run_housekeeping(self) {
         let (mut answered, mut busy_until) = (0, self.inner.env.clock.now());
         loop {
@@ -531,7 +545,7 @@ impl Node {
             self.observe_layouts();
             self.inner.cache.maintain();
             self.inner.watches.maintain();
-            self.log_suppressed_slow_requests();
+            self.inner.usage.maintain();
             self.inner.security.log_suppressed(self.inner.env.clock.now());
             self.inner.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
         }

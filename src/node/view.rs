@@ -11,6 +11,7 @@ use crate::kv::admin::{
     BucketAdmin, DegradedMember, HintsLeft, NodeReport, NodeView, NodesView, Owners, RegionsView, ReplicasView,
     RingView, RoutingSource, StalenessView, Status,
 };
+use crate::kv::usage::Effect;
 use crate::node::inspect::build_report;
 use crate::platform::env::BoxFuture;
 use crate::platform::metrics::{TransportMetrics, set_counter};
@@ -19,6 +20,7 @@ use crate::platform::transport::counters::Stats;
 use crate::protocol::types::{ObjectId, StoreId};
 
 use super::Node;
+use super::metering::{metered, on_key};
 
 impl NodeView for Node {
     fn owners(&self, id: &ObjectId) -> Result<Owners, Error> {
@@ -98,9 +100,11 @@ impl NodeView for Node {
     }
 
     fn replicas(&self, id: ObjectId, timeout: Duration) -> BoxFuture<'_, Result<ReplicasView, Error>> {
-        Box::pin(async move {
-            self.ensure_serving()?;
-            self.inner.inspector.replicas(id, timeout).await
+        metered(self, on_key("replicas", Effect::Read, &id), false, move |_| {
+            Box::pin(async move {
+                self.ensure_serving()?;
+                self.inner.inspector.replicas(id, timeout).await
+            })
         })
     }
 

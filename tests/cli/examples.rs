@@ -124,6 +124,13 @@ fn the_guide_to_changes_works() {
     run_page_at("docs/guides/changes.md", include_str!("../../docs/guides/changes.md"), 10, base);
 }
 
+#[test]
+fn the_guides_to_finding_a_cause_and_limiting_a_tenant_work() {
+    let (_dev, base) = Process::dev();
+    run_page_at("docs/guides/find-the-cause.md", include_str!("../../docs/guides/find-the-cause.md"), 5, base);
+    run_page_at("docs/guides/guard-rails.md", include_str!("../../docs/guides/guard-rails.md"), 2, base);
+}
+
 /// Runs a page verbatim in one shell and an empty directory, and returns the directory.
 fn run_page(name: &str, page: &str, min_expectations: usize) -> tempfile::TempDir {
     run_page_at(name, page, min_expectations, crate::support::ports::free_base())

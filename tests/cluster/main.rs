@@ -48,3 +48,5 @@ mod routing;
 mod snapshots;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod upkeep;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod usage;

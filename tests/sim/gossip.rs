@@ -62,7 +62,7 @@ fn node_metadata_reaches_all_nodes() {
                 assert_eq!(metadata.name.as_deref(), Some(&*format!("n{node}")));
                 assert_eq!(metadata.peer_address.as_deref(), Some(&*cluster.address(node)));
                 assert_eq!(metadata.store, Some(running.replica().identity().store()));
-                assert_eq!((metadata.protocol, metadata.disk), (Some((1, 1)), Some(DiskState::Ok)));
+                assert_eq!((metadata.protocol, metadata.disk), (Some((1, 2)), Some(DiskState::Ok)));
                 let head = metadata.head.as_ref().unwrap();
                 assert_eq!((head.version, &head.hash), (1, &running.ring().hash));
                 assert_eq!(member_view(&cluster, (node + 2) % 5, node).layout, 1);

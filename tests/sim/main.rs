@@ -26,6 +26,7 @@ mod forced_layout;
 mod gc;
 mod gc_faults;
 mod gossip;
+mod guard_rails;
 mod handoffs;
 mod hedging;
 mod hints;

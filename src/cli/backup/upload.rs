@@ -11,7 +11,7 @@ use super::manifest::ManifestError;
 use super::repository::{complete, file_path, spare_id};
 use super::{BackupError, Manifest, Meter, Part, Record, Repository};
 use crate::cli::export_format::ExportedSettings;
-use crate::client::{Client, is_transient};
+use crate::client::{Client, is_worth_retrying};
 use crate::kv::Error;
 use crate::kv::admin::SnapshotView;
 use crate::kv::admin::backups::{MAX_READ_BYTES, SnapshotFile};
@@ -66,7 +66,7 @@ impl<'a> Uploader<'a> {
         let began = clock.now();
         loop {
             match request().await {
-                Err(error) if is_transient(error.code) && clock.now().since(began) < self.retry_for => {}
+                Err(error) if is_worth_retrying(&error) && clock.now().since(began) < self.retry_for => {}
                 result => return result,
             }
             clock.sleep(BACKOFF.delay(failures, self.env.entropy.u64())).await;

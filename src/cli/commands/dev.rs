@@ -66,7 +66,7 @@ pub(super) async fn dev(mut args: DevArgs) -> Result<(), Failure> {
             return Err(Failure::new(Exit::Usage, format!("--wan: {error}"), "list each pair of the --regions once"));
         }
     }
-    Logs::start(&LogSettings { filter: "warn".into(), format: LogFormat::Text })?;
+    Logs::start(&LogSettings { filter: "warn".into(), format: LogFormat::Text }, "dev")?;
     let mut signals = Signals::for_terminal()?;
     let last = u32::from(args.base_port) + 10 * u32::from(args.nodes - 1) + 3;
     if last > u32::from(u16::MAX) {

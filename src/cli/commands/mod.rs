@@ -16,6 +16,7 @@ mod drain;
 mod export;
 mod fault;
 mod hints;
+mod hot;
 mod import;
 mod keys;
 mod lab;
@@ -65,6 +66,7 @@ use drain::{DRAIN, DrainArgs};
 use export::{EXPORT, ExportArgs};
 use fault::{FAULT, FaultArgs};
 use hints::{HINTS, HintsArgs};
+use hot::{HOT, HotArgs};
 use import::{IMPORT, ImportArgs};
 use keys::{KEYS, KeysArgs};
 use lab::{LAB, LabArgs};
@@ -170,6 +172,9 @@ enum Command {
     /// Show live request rates, latencies, hints and repair activity.
     #[command(after_help = TOP)]
     Top(TopArgs),
+    /// Show the busiest keys, groups, buckets and clients of the last minute.
+    #[command(after_help = HOT)]
+    Hot(HotArgs),
     /// Check this machine and the cluster for problems, and suggest fixes.
     #[command(after_help = DOCTOR)]
     Doctor(Box<DoctorArgs>),
@@ -280,6 +285,7 @@ impl Cli {
             Command::Lab(args) => Box::pin(lab::lab(args)).await,
             Command::Fault(args) => Box::pin(fault::fault(args)).await,
             Command::Drain(args) => Box::pin(drain::drain(args)).await,
+            Command::Hot(args) => Box::pin(hot::hot(args)).await,
             Command::Top(args) => Box::pin(top::top(args)).await,
             Command::Import(args) => Box::pin(import::import(args)).await,
             Command::Export(args) => Box::pin(export::export(args)).await,

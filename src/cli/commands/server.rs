@@ -20,9 +20,8 @@ use crate::node::FaultHost;
 use crate::platform::env::Env;
 
 pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
-    let settings = load(&args)?;
-    let logs = Logs::start(&settings.log)?;
-    let resolved = settings.resolve().map_err(settings_failure)?;
+    let resolved = load(&args)?.resolve().map_err(settings_failure)?;
+    let logs = Logs::start(&resolved.settings.log, &resolved.settings.config.node.name)?;
     let mut signals = Signals::for_server()?;
     let mut hangup = listen_for(SignalKind::hangup())?;
     let settings = resolved.settings.clone();

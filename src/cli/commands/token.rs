@@ -1,6 +1,7 @@
 //! `quorate token`: maintains the file of access tokens. It needs no running node.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -29,6 +30,11 @@ implies another, and `quorate put` needs both read and write.
 Examples:
   quorate token create reports --file tokens --read 'eu.*' > reports.token
   quorate token create ops --file tokens --admin --manage '*' > ops.token";
+
+const LIMIT: &str = "\
+Examples:
+  quorate token limit reports 500 --file tokens
+  quorate token limit reports 0 --file tokens          remove the limit";
 
 const LIST: &str = "\
 Examples:
@@ -59,6 +65,19 @@ enum TokenCommand {
         file: TokenFile,
         #[command(flatten)]
         rights: Rights,
+        /// Limit the token's requests per second, over all nodes.
+        #[arg(long, value_name = "RATE")]
+        max_rate: Option<NonZeroU64>,
+    },
+    /// Change a token's rate limit.
+    #[command(after_help = LIMIT)]
+    Limit {
+        /// The token's name.
+        name: String,
+        /// Requests per second over all nodes, or 0 for no limit.
+        max_rate: u64,
+        #[command(flatten)]
+        file: TokenFile,
     },
     /// List the tokens and their rights.
     #[command(after_help = LIST)]
@@ -130,13 +149,14 @@ impl Rights {
 
 pub(super) fn token(args: TokenArgs) -> Result<(), Failure> {
     match args.command {
-        TokenCommand::Create { name, file, rights } => create(&file, &name, rights.into_grants()),
+        TokenCommand::Create { name, file, rights, max_rate } => create(&file, &name, rights.into_grants(), max_rate),
+        TokenCommand::Limit { name, max_rate, file } => limit(&file, &name, NonZeroU64::new(max_rate)),
         TokenCommand::List { file, output } => list(&file.read()?.1, output),
         TokenCommand::Revoke { name, file } => revoke(&file, &name),
     }
 }
 
-fn create(file: &TokenFile, name: &str, grants: BTreeSet<Grant>) -> Result<(), Failure> {
+fn create(file: &TokenFile, name: &str, grants: BTreeSet<Grant>, max_rate: Option<NonZeroU64>) -> Result<(), Failure> {
     if grants.is_empty() {
         return Err(Failure::new(
             Exit::Usage,
@@ -146,7 +166,8 @@ fn create(file: &TokenFile, name: &str, grants: BTreeSet<Grant>) -> Result<(), F
     }
     let secret = generate_secret()?;
     let token = Token::new(name, blake3::hash(secret.as_bytes()), grants)
-        .map_err(|error| Failure::new(Exit::Usage, error.to_string(), "use a name such as `shop`"))?;
+        .map_err(|error| Failure::new(Exit::Usage, error.to_string(), "use a name such as `shop`"))?
+        .with_max_rate(max_rate);
     let staged = StagedFile::create(&file.path, FILE_MODE)?;
     let (text, tokens) = if file.path.exists() { file.read()? } else { Default::default() };
     if tokens.iter().any(|token| token.name == name) {
@@ -168,26 +189,47 @@ fn generate_secret() -> Result<String, Failure> {
 }
 
 fn list(tokens: &Tokens, output: Option<Format>) -> Result<(), Failure> {
-    let mut all: Vec<(&str, Vec<String>)> =
-        tokens.iter().map(|token| (token.name.as_str(), token.grants.iter().map(Grant::to_string).collect())).collect();
-    all.sort();
+    let mut all: Vec<&Token> = tokens.iter().collect();
+    all.sort_by_key(|token| &token.name);
+    let rights = |token: &Token| token.grants.iter().map(Grant::to_string).collect::<Vec<_>>();
     if output == Some(Format::Json) {
-        let documents: Vec<_> = all.iter().map(|(name, rights)| json!({ "name": name, "rights": rights })).collect();
-        return print(&json(&documents)?);
+        let document = |token: &Token| match token.max_rate {
+            None => json!({ "name": token.name, "rights": rights(token) }),
+            Some(rate) => json!({ "name": token.name, "rights": rights(token), "max_rate": rate }),
+        };
+        return print(&json(&all.into_iter().map(document).collect::<Vec<_>>())?);
     }
-    let rows = all.iter().map(|(name, rights)| vec![Cell::new(name), Cell::new(rights.join(" "))]);
-    print(table(&["NAME", "RIGHTS"], rows.collect(), OutputStyle::stdout()).as_bytes())
+    let row = |token: &Token| {
+        let rate = token.max_rate.map(|rate| format!(" max_rate={rate}")).unwrap_or_default();
+        vec![Cell::new(&token.name), Cell::new(rights(token).join(" ") + &rate)]
+    };
+    print(table(&["NAME", "RIGHTS"], all.into_iter().map(row).collect(), OutputStyle::stdout()).as_bytes())
+}
+
+fn limit(file: &TokenFile, name: &str, max_rate: Option<NonZeroU64>) -> Result<(), Failure> {
+    replace_line(file, name, |token, line| {
+        let end = line.find('#').map_or(line.trim_end().len(), |comment| line[..comment].trim_end().len());
+        format!("{}{}", token.clone().with_max_rate(max_rate), &line[end..])
+    })?;
+    note(&format!("changed the limit of token {name}; {RELOAD_ADVICE}"));
+    Ok(())
 }
 
 fn revoke(file: &TokenFile, name: &str) -> Result<(), Failure> {
-    let staged = StagedFile::create(&file.path, FILE_MODE)?;
-    let (text, tokens) = file.read()?;
-    if !tokens.iter().any(|token| token.name == name) {
-        let text = format!("{} has no token with that name", file.path.display());
-        return Err(Failure::new(Exit::NotFound, text, "`quorate token list` shows the names"));
-    }
-    let kept: String = text.split_inclusive('\n').filter(|line| line.split_whitespace().next() != Some(name)).collect();
-    staged.commit(&kept)?;
+    replace_line(file, name, |_, _| String::new())?;
     note(&format!("revoked token {name}; {RELOAD_ADVICE}"));
     Ok(())
+}
+
+/// Rewrites the line of one token, including its line break.
+fn replace_line(file: &TokenFile, name: &str, replace: impl Fn(&Token, &str) -> String) -> Result<(), Failure> {
+    let staged = StagedFile::create(&file.path, FILE_MODE)?;
+    let (text, tokens) = file.read()?;
+    let Some(token) = tokens.iter().find(|token| token.name == name) else {
+        let text = format!("{} has no token with that name", file.path.display());
+        return Err(Failure::new(Exit::NotFound, text, "`quorate token list` shows the names"));
+    };
+    let rewrite =
+        |line: &str| if line.split_whitespace().next() == Some(name) { replace(token, line) } else { line.to_owned() };
+    staged.commit(&text.split_inclusive('\n').map(rewrite).collect::<String>())
 }

@@ -16,8 +16,8 @@ use crate::cli::support::output::{Exit, Failure};
 pub(crate) struct Logs(Handle<EnvFilter, Registry>);
 
 impl Logs {
-    /// Installs the global log subscriber. Call once per process.
-    pub(crate) fn start(settings: &LogSettings) -> Result<Self, Failure> {
+    /// Installs the global subscriber, which also exports traces as `instance` if they are on. Call once per process.
+    pub(crate) fn start(settings: &LogSettings, instance: &str) -> Result<Self, Failure> {
         let (filter, handle) = reload::Layer::new(parse(&settings.filter)?);
         let terminal = std::io::stderr().is_terminal();
         let json = match settings.format {
@@ -28,11 +28,20 @@ impl Logs {
         let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         let lines = fmt::layer().with_writer(super::log_queue::start());
         let lines = if json { lines.json().boxed() } else { lines.with_ansi(colour).boxed() };
+        let (traces, problem) = match super::traces::layer(instance) {
+            Ok(traces) => (traces, None),
+            Err(problem) => (None, Some(problem)),
+        };
+        let layers = match traces {
+            Some(traces) => lines.with_filter(filter).and_then(traces).boxed(),
+            None => lines.and_then(filter).boxed(),
+        };
         tracing_subscriber::registry()
-            .with(filter)
-            .with(lines)
+            .with(layers)
             .try_init()
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot initialize logging: {error}"), ""))?;
+        // The variables may be meant for all programs on the machine, so they must not stop a node.
+        problem.inspect(|problem| warn!(%problem, "not exporting traces"));
         warn_of_unknown_level(&settings.filter);
         Ok(Self(handle))
     }

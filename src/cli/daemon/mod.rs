@@ -1,4 +1,4 @@
-//! The process around a running node: its listeners, logs, configuration reload and service manager.
+//! The process around a running node: its listeners, logs, traces, configuration reload and service manager.
 
 pub(super) mod hosts;
 mod log_aliases;
@@ -10,3 +10,4 @@ pub(super) mod reload;
 pub(super) mod running;
 pub(super) mod settings;
 pub(super) mod startup;
+pub(super) mod traces;

@@ -9,7 +9,6 @@ use serde::Serialize;
 use super::degraded::degraded_label;
 pub(crate) use super::terminal::{OutputStyle, state_cell, table};
 use crate::kv::admin::{DegradedMember, OwnerView};
-use crate::kv::wire::cache::ORIGIN_FAILED;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::NodeConfig;
 use crate::protocol::quorum::{Explain, ReplicaResult};
@@ -61,6 +60,7 @@ impl Failure {
         let exit = match error.code {
             // Checked first, because scripts take every other exit code to mean "not applied".
             _ if error.outcome == Outcome::Unknown => Exit::Unknown,
+            _ if error.reason() == Some(ErrorReason::Protected) => Exit::Condition,
             ErrorCode::BadParameter
             | ErrorCode::BadContext
             | ErrorCode::BadFloor
@@ -77,6 +77,9 @@ impl Failure {
         let next = match error.code {
             ErrorCode::QuorumUnavailable | ErrorCode::ReplicasFailed if exit == Exit::Unknown => {
                 next_step(ErrorCode::WriteTimeout)
+            }
+            _ if matches!(error.reason(), Some(ErrorReason::RateLimited | ErrorReason::BucketFull)) => {
+                "`quorate hot` and `quorate bucket list` show the load and the sizes; `quorate bucket set` changes a limit"
             }
             _ if error.is_origin_failure() => "check the origin; `quorate bucket show BUCKET` shows its URL and limits",
             _ if matches!(error.reason(), Some(ErrorReason::TlsHandshakeFailed | ErrorReason::TlsRequired)) => {
@@ -189,7 +192,12 @@ fn next_step(code: ErrorCode) -> &'static str {
 }
 
 fn describe_error(error: &Error) -> String {
-    let code = if error.is_origin_failure() { ORIGIN_FAILED } else { error.code.as_str() };
+    use ErrorReason::{BucketFull, OriginFailed, Protected, RateLimited};
+    // The codes of these errors would mislead: a full bucket has `disk_full`.
+    let code = match error.reason() {
+        Some(reason @ (OriginFailed | RateLimited | BucketFull | Protected)) => reason.name(),
+        _ => error.code.as_str().to_owned(),
+    };
     format!("{code}: {}", escape::field(&shorten_error(&error.detail)))
 }
 

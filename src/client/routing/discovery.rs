@@ -13,7 +13,7 @@ use reqwest::Method;
 use super::member::Member;
 use super::topology::{TableSource, Topology};
 use crate::client::attempt::Request;
-use crate::client::retry::{Failure, is_transient};
+use crate::client::retry::{Failure, is_worth_retrying};
 use crate::client::target::Target;
 use crate::client::{Client, decode_json};
 use crate::kv::admin::RoutingTable;
@@ -102,7 +102,7 @@ impl Client {
         let request = table_request();
         match self.inner.env.timeout(TIMEOUT, target.send(&self.inner, &request, None)).await {
             Ok(Ok(response)) => decode_json(&response).map_err(|_| FetchError::Unsupported),
-            Ok(Err(Failure::Rejected(error))) if !is_transient(error.code) => Err(FetchError::Unsupported),
+            Ok(Err(Failure::Rejected(error))) if !is_worth_retrying(&error) => Err(FetchError::Unsupported),
             _ => Err(FetchError::Unavailable),
         }
     }

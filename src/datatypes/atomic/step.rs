@@ -69,6 +69,17 @@ impl Step {
         !matches!(self, Self::Lock { .. } | Self::Commit { .. })
     }
 
+    /// Returns the name in `explain` and in traces.
+    pub(crate) const fn name(&self) -> &'static str {
+        match self {
+            Self::Peek { .. } => "read a key",
+            Self::Lock { .. } => "lock a key",
+            Self::Release { .. } => "release a key",
+            Self::Raise { .. } => "claim a slot",
+            Self::Commit { .. } => "commit the transaction",
+        }
+    }
+
     pub(crate) const fn is_on_slot(&self) -> bool {
         matches!(self, Self::Raise { .. } | Self::Commit { .. })
     }

@@ -11,7 +11,7 @@
 //! Bounds: the table's size limit; one fetch and one flush at a time; one outstanding request per update and member,
 //! retried until the update times out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use tracing::{debug, warn};
 use super::{GossipSnapshot, LayoutManager};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{Replica, ReplicaError};
-use crate::kv::admin::{BucketValues, CacheSettings, GossipedSettings, SettingsTable};
+use crate::kv::admin::{BucketSpec, BucketValues, CacheSettings, GossipedSettings, GuardRails, SettingsTable};
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::storage::{Keyspace, StorageError};
 use crate::platform::transport::messages::buckets::{BucketEntry, BucketTable};
@@ -66,6 +66,13 @@ struct Inner {
     /// Held during a flush, so updates are published in the order they reach the disk.
     flushing: tokio::sync::Mutex<()>,
     changes: watch::Sender<u64>,
+}
+
+/// The gossiped settings that the released [`BucketValues`] cannot gain.
+pub(crate) struct ExtraSettings<'a> {
+    pub(crate) cache: Option<&'a CacheSettings>,
+    /// The request, for the guard rails that it names. The others stay as they are.
+    pub(crate) guard_rails: Option<&'a BucketSpec>,
 }
 
 /// Error from reading or updating gossiped bucket settings.
@@ -167,6 +174,10 @@ impl BucketSettingsManager {
         self.inner.current.load().table.get(bucket).filter(|settings| settings.id() == id).cloned()
     }
 
+    pub(crate) fn guard_rails(&self, bucket: &Bucket, id: u64) -> GuardRails {
+        self.settings(bucket, id).map(|settings| settings.guard_rails()).unwrap_or_default()
+    }
+
     /// Returns the table hash that this node advertises in gossip.
     #[must_use]
     pub fn hash(&self) -> String {
@@ -191,20 +202,17 @@ impl BucketSettingsManager {
         let inner = &self.inner;
         let mut table = inner.current.load().table.clone();
         let before = table.hash();
-        let mut taken: BTreeMap<Bucket, GossipedSettings> = BTreeMap::new();
-        for (bucket, settings) in entries {
-            if table.merge(&bucket, &settings) {
-                taken.insert(bucket, settings);
-            }
-        }
+        let merged =
+            entries.into_iter().filter_map(|(bucket, settings)| table.merge(&bucket, &settings).then_some(bucket));
+        let merged: BTreeSet<Bucket> = merged.collect();
         let gone = inner.manager.newest().map_or_else(Vec::new, |layout| table.prune(&layout));
-        taken.retain(|bucket, _| table.get(bucket).is_some());
         if table.hash() == before {
             return Ok(());
         }
-        if !taken.is_empty() {
-            let entries = taken.iter().map(|(bucket, settings)| (settings_key(bucket), settings.encode()));
-            inner.replica.persist_meta(entries.collect()).await?;
+        let records = merged.iter().filter_map(|bucket| Some((settings_key(bucket), table.get(bucket)?.encode())));
+        let records: Vec<_> = records.collect();
+        if !records.is_empty() {
+            inner.replica.persist_meta(records).await?;
         }
         inner.current.store(Arc::new(HashedTable { hash: table.hash(), table }));
         inner.changes.send_modify(|count| *count += 1);
@@ -334,16 +342,17 @@ impl BucketSettingsManager {
         precondition: impl Fn(Option<&GossipedSettings>) -> bool + Send,
         timeout: Duration,
     ) -> Result<(), SettingsUpdateError> {
-        self.change_with_cache(bucket, id, values, None, precondition, timeout).await
+        self.change_all(bucket, id, values, ExtraSettings { cache: None, guard_rails: None }, precondition, timeout)
+            .await
     }
 
-    /// Works like [`Self::change`], and also sets the settings of a cache bucket.
-    pub(crate) async fn change_with_cache(
+    /// Works like [`Self::change`], and also sets the settings that [`BucketValues`] lacks.
+    pub(crate) async fn change_all(
         &self,
         bucket: &Bucket,
         id: u64,
         values: &BucketValues,
-        cache: Option<&CacheSettings>,
+        ExtraSettings { cache, guard_rails }: ExtraSettings<'_>,
         precondition: impl Fn(Option<&GossipedSettings>) -> bool + Send,
         timeout: Duration,
     ) -> Result<(), SettingsUpdateError> {
@@ -357,7 +366,10 @@ impl BucketSettingsManager {
         }
         let before = before.map_or(Stamp::default(), |settings| settings.stamp());
         let stamp = Stamp::at(inner.env.clock.wall()).max(before.next());
-        let entry = (bucket.clone(), GossipedSettings::new(id, stamp, author, values).with_cache(cache));
+        let entry = (
+            bucket.clone(),
+            GossipedSettings::new(id, stamp, author, values).with_cache(cache).with_guard_rails(guard_rails),
+        );
         self.merge_entries_locked(vec![entry.clone()], &lock).await?;
         drop(lock);
         if cache.is_some() {

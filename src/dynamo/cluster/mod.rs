@@ -33,6 +33,7 @@ mod transfer_activity;
 
 pub use auto_layout::AutoLayout;
 pub use bootstrap::{BootstrapOptions, ClusterService};
+pub(crate) use buckets::ExtraSettings;
 pub use buckets::{BucketSettingsManager, SettingsUpdateError};
 pub use checkpoints::resume_key;
 pub use consensus::{ProposalOutcome, ProposeError};

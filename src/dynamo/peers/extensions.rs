@@ -86,7 +86,7 @@ impl Peers {
         message: &M,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<M::Reply, ExtensionError>> {
-        let call = self.call(store, extension::encode_request(message), 0, timeout);
+        let call = self.call_as(M::NAME, store, extension::encode_request(message), 0, Vec::new(), timeout);
         let (this, boot) = (self.clone(), self.boot_of(store));
         Box::pin(async move {
             let reply = interpret::<M>(call.await?);

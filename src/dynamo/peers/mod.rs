@@ -34,6 +34,7 @@ use tokio::sync::{Notify, watch};
 use crate::dynamo::replica::{Replica, WriteBlockReason};
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::metrics::Metrics;
+use crate::platform::request::{RequestContext, Step};
 use crate::platform::storage::StorageError;
 use crate::platform::transport::messages::{
     Heartbeat, LastRunReply, RefusalCode, Reply, ReplyBody, Request, RequestBody, extension,
@@ -590,12 +591,29 @@ impl Peers {
         also: Vec<u64>,
         budget: Duration,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<> {
+        self.call_as(trace::core_verb(&body), store, body, counted, also, budget)
+    }
+
+    /// Sends a request, which is a step of this name in the client request that is being served.
+    fn call_as(
+        &self,
+        name: &'static str,
+        store: StoreId,
+        body: RequestBody,
+        counted: u64,
+        also: Vec<u64>,
+        budget: Duration,
+    ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<> {
         // Barriers, listings and extensions can take long on the peer, so they would distort the latency estimate.
         let waits =
             matches!(body, RequestBody::Settle(_) | RequestBody::List(_)) || extension::name_of(&body).is_some();
         let is_replica_call = matches!(body, RequestBody::Read(_) | RequestBody::Write(_));
-        let this = self.clone();
+        let (timeline, sampled) =
+            RequestContext::read(|own| Some((own.timeline.clone(), own.trace))).unwrap_or_default();
+        let this = self.traced(self.trace.filter(|own| own.is_sampled()).or(sampled).or(self.trace));
         async move {
+            let sent = this.inner.env.clock.now();
+            let step = Step::in_context(timeline, this.trace, name, Some(store), sent);
             let called = {
                 let chain = this.inner.chain.load();
                 let Some(chain) = chain.as_ref() else {
@@ -606,15 +624,17 @@ impl Peers {
                 };
                 let budget_us = u64::try_from(budget.as_micros()).unwrap_or(u64::MAX);
                 let head = chain.newest().version();
-                let request = Request { head, counted, also, budget_us, ..Request::new(body) }.traced(this.trace);
+                let span = step.span.as_ref().inspect(|span| span.set_peer(&member.name));
+                let trace = span.map(|span| span.trace).or(this.trace).map(|trace| this.trace_for(store, trace));
+                let request = Request { head, counted, also, budget_us, ..Request::new(body) }.traced(trace);
                 this.inner.metrics.transport.calls.inc();
                 this.inner.transport.call(this.inner.addresses.moves().address_of(member), Some(store), request, budget)
             };
-            let sent = this.inner.env.clock.now();
             let timed = is_replica_call.then(|| degradation::TimedCall::start(&this, store, sent));
             let answer = called.await;
             drop(timed);
             let now = this.inner.env.clock.now();
+            step.end_with(now, trace::result_of(&answer));
             if answer.is_err() {
                 this.inner.metrics.transport.call_failures.inc();
             }
@@ -685,6 +705,15 @@ impl Handler for Peers {
     }
 
     fn handle(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
+        match request.trace().filter(|trace| trace.is_sampled()) {
+            Some(parent) => self.serve_sampled(from, request, parent),
+            None => self.dispatch(from, request),
+        }
+    }
+}
+
+impl Peers {
+    fn dispatch(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
         if let Some(member) = self.inner.chain.load().as_ref().and_then(|chain| member_of(chain, from.store)) {
             if let Some(refusal) = self.refuse_unrecorded_address(member, &from, &request) {
                 return Box::pin(std::future::ready(refusal));

@@ -1,18 +1,20 @@
-//! Request tracing across nodes.
+//! Request tracing across nodes: the spans of peer calls, and log lines.
 //!
-//! Enabled by the log filter `quorate::trace=trace`, which SIGHUP reloads. Each node that handles a traced request then
-//! logs a line with the trace id, and adds the id to everything it logs for that request. When disabled, tracing costs
-//! one flag check.
+//! With the log filter `quorate::trace=trace`, which SIGHUP reloads, each node that handles a traced request logs a line
+//! with the trace id, and adds the id to everything it logs for that request. Otherwise that costs one flag check.
 
 use std::future::Future;
 use std::sync::Arc;
 
 use tracing::{Instrument, Level, Span, trace, trace_span};
 
-use crate::platform::env::{Clock, Env};
-use crate::platform::transport::Hello;
-use crate::platform::transport::messages::{Request, RequestBody, extension};
-use crate::protocol::types::{Bucket, Mono, TraceId};
+use super::Peers;
+use crate::platform::env::{BoxFuture, Clock, Env};
+use crate::platform::request::{OpenSpan, RequestContext};
+use crate::platform::transport::messages::{PROTOCOL_WITH_SPANS, Reply, ReplyBody, Request, RequestBody, extension};
+use crate::platform::transport::{CallError, CallResponse, Hello};
+use crate::protocol::quorum::ReplicaResult;
+use crate::protocol::types::{Bucket, Mono, StoreId, TraceId};
 
 pub use crate::dynamo::peers::compat::trace_aliases::*;
 
@@ -20,6 +22,62 @@ pub use crate::dynamo::peers::compat::trace_aliases::*;
 #[must_use]
 pub fn is_on() -> bool {
     tracing::enabled!(target: "quorate::trace", Level::TRACE)
+}
+
+/// Returns the name of a request in logs and spans.
+pub(super) fn verb_of(request: &Request) -> &str {
+    request.ask.as_ref().map_or("other", |body| extension::name_of(body).unwrap_or(core_verb(body)))
+}
+
+/// Returns the name of a request that is no extension.
+pub(super) const fn core_verb(body: &RequestBody) -> &'static str {
+    match body {
+        RequestBody::Read(_) => "read",
+        RequestBody::Write(_) | RequestBody::Writes(_) => "write",
+        RequestBody::HandedRead(_) => "coordinate a read",
+        RequestBody::HandedWrite(_) => "coordinate a write",
+        RequestBody::Keep(_) => "store a hint",
+        RequestBody::List(_) => "list",
+        RequestBody::ReadKept(_) => "read hints",
+        RequestBody::Recall(_) => "check a data directory",
+        RequestBody::Layouts(_) => "fetch layouts",
+        RequestBody::Decide(_) => "agree on a layout",
+        RequestBody::Buckets(_) => "exchange bucket settings",
+        _ => "other",
+    }
+}
+
+/// Returns how a call ended, for a request's timeline.
+pub(super) const fn result_of(answer: &Result<CallResponse, CallError>) -> ReplicaResult {
+    match answer {
+        Ok(CallResponse { reply: Reply { tell: Some(ReplyBody::Refused(_)), .. }, .. }) => ReplicaResult::Refused,
+        Ok(_) => ReplicaResult::Acked,
+        Err(CallError::TimedOut) => ReplicaResult::Timeout,
+        Err(_) => ReplicaResult::Down,
+    }
+}
+
+impl Peers {
+    /// Returns the trace to send to a member. An older release would take a span ID for a layout version.
+    pub(super) fn trace_for(&self, store: StoreId, trace: TraceId) -> TraceId {
+        let protocol = || Some(self.inner.up.load().get(store)?.hello.as_ref()?.protocol.1);
+        if trace.is_sampled() && protocol() >= Some(PROTOCOL_WITH_SPANS) { trace } else { trace.with_span(None, false) }
+    }
+
+    /// Serves a request of a sampled trace in a span of its own.
+    pub(super) fn serve_sampled(
+        &self,
+        from: Arc<Hello>,
+        request: Request,
+        parent: TraceId,
+    ) -> BoxFuture<'static, Reply> {
+        let span = OpenSpan::of_peer_request(verb_of(&request), &self.hello().name, parent);
+        let trace = Some(span.as_ref().map_or(parent, |open| open.trace));
+        let reply = self.dispatch(from, request.traced(trace));
+        Box::pin(
+            RequestContext::of_trace(trace).scope(reply.instrument(span.map_or_else(Span::none, |open| open.span))),
+        )
+    }
 }
 
 /// Span and start time of a traced request on this node.
@@ -39,16 +97,7 @@ impl RequestSpan {
 
     /// Starts the span of a peer request.
     pub(super) fn to_peer(env: &Env, trace: TraceId, from: &Hello, request: &Request) -> Self {
-        let verb = match &request.ask {
-            Some(RequestBody::Read(_)) => "read",
-            Some(RequestBody::Write(_) | RequestBody::Writes(_)) => "write",
-            Some(RequestBody::HandedRead(_)) => "coordinate a read",
-            Some(RequestBody::HandedWrite(_)) => "coordinate a write",
-            Some(RequestBody::Keep(_)) => "store a hint",
-            Some(RequestBody::List(_)) => "list",
-            Some(body @ RequestBody::ReadKept(_)) => extension::name_of(body).unwrap_or("read hints"),
-            _ => "other",
-        };
+        let verb = verb_of(request);
         Self::new(env, trace_span!(target: "quorate::trace", "peer", %trace, verb, from = from.name))
     }
 

@@ -1,4 +1,4 @@
-//! Running counts of the objects that await tombstone GC, by partition, bucket and age.
+//! Running counts for each partition: the objects that await tombstone GC, by bucket and age, and the buckets' sizes.
 //!
 //! The counts are kept in memory. One scan of the index establishes them after a start, and each write adjusts them if
 //! that scan has passed its key. Both happen on the partition's storage thread, so no object is missed or counted twice.
@@ -14,6 +14,7 @@ use super::delete::ScanCursor;
 use super::index::{gc_flags, needs_tombstone_gc};
 use super::place::{bucket_name_of, range_of};
 use super::shard::Shard;
+use super::sizes::{BucketSizes, Size, SizeScan, StoredBucket};
 use super::{Replica, ReplicaError};
 use crate::platform::storage::Keyspace;
 use crate::protocol::causality::{Object, decode_object};
@@ -30,7 +31,7 @@ const MAX_BYTES_PER_JOB: usize = 4 << 20;
 const MAX_AGE_GROUPS: usize = 64;
 
 /// Returns the time from which an object's GC grace period runs, or `None` if it does not await tombstone GC.
-pub(super) fn grace_start(object: &Object) -> Option<Wall> {
+fn grace_start(object: &Object) -> Option<Wall> {
     if object.is_empty() || !needs_tombstone_gc(object) {
         return None;
     }
@@ -38,6 +39,20 @@ pub(super) fn grace_start(object: &Object) -> Option<Wall> {
     let values =
         object.siblings().iter().flat_map(|sibling| &sibling.payloads).filter(|payload| !payload.is_tombstone());
     Some(values.filter_map(|payload| payload.expires_at).chain(written).max().unwrap_or_default())
+}
+
+/// What one object adds to the counts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Contribution {
+    /// The [`grace_start`], if it awaits tombstone GC.
+    pub(super) tombstone: Option<Wall>,
+    pub(super) size: Size,
+}
+
+impl Contribution {
+    pub(super) fn of(stored: &[u8], object: &Object) -> Self {
+        Self { tombstone: grace_start(object), size: Size::of(stored, object) }
+    }
 }
 
 /// The number of tombstones in some buckets of a partition.
@@ -97,11 +112,19 @@ struct Tally {
     scanned_through: Option<Bytes>,
     by_bucket: BTreeMap<Vec<u8>, u64>,
     ages: Ages,
+    sizes: BucketSizes,
+    size_scan: SizeScan,
 }
 
 impl Default for Tally {
     fn default() -> Self {
-        Self { scanned_through: Some(Bytes::new()), by_bucket: BTreeMap::new(), ages: Ages::default() }
+        Self {
+            scanned_through: Some(Bytes::new()),
+            by_bucket: BTreeMap::new(),
+            ages: Ages::default(),
+            sizes: BucketSizes::default(),
+            size_scan: SizeScan::default(),
+        }
     }
 }
 
@@ -121,7 +144,7 @@ impl Tally {
     }
 }
 
-/// The tombstone counts of all partitions.
+/// The counts of all partitions.
 #[derive(Debug, Default)]
 pub(super) struct Census {
     tallies: Vec<Mutex<Tally>>,
@@ -137,19 +160,28 @@ impl Census {
         self.tallies.get(partition.0 as usize)
     }
 
-    /// Records that the [`grace_start`] of a key changes.
-    pub(super) fn record_change(&self, partition: PartitionId, stored: &Bytes, old: Option<Wall>, new: Option<Wall>) {
+    /// Records that a key changes.
+    pub(super) fn record_change(&self, partition: PartitionId, stored: &Bytes, old: Contribution, new: Contribution) {
         let Some(tally) = self.tally(partition).filter(|_| old != new) else { return };
         let mut tally = tally.lock();
         if tally.scanned_through.as_ref().is_some_and(|last| stored > last) {
             return;
         }
-        if let Some(old) = old {
+        if let Some(old) = old.tombstone {
             tally.remove(stored, old);
         }
-        if let Some(new) = new {
+        if let Some(new) = new.tombstone {
             tally.add(stored, new);
         }
+        if tally.sizes.replace(stored, old.size, new.size) && tally.scanned_through.is_none() {
+            drop(tally);
+            self.restart(partition);
+        }
+    }
+
+    /// Stops counting the size of a key's bucket generation, so that deleting it needs no reads.
+    pub(super) fn forget_size(&self, partition: PartitionId, stored: &[u8]) {
+        self.tally(partition).inspect(|tally| tally.lock().sizes.forget_bucket_of(stored));
     }
 
     /// Discards a partition's counts, and has it scanned again.
@@ -187,7 +219,14 @@ impl Replica {
         TombstoneCount { total, ripe: all_ripe.saturating_sub(excluded).min(total), is_complete }
     }
 
-    /// Waits until the tombstones of some partitions still have to be counted, and returns those partitions.
+    /// Calls `visit` with the size of each bucket in a partition. Returns whether the scan has finished.
+    pub(crate) fn visit_sizes(&self, partition: PartitionId, mut visit: impl FnMut(StoredBucket<'_>, Size)) -> bool {
+        let Some(tally) = self.inner.census.tally(partition).map(Mutex::lock) else { return false };
+        tally.sizes.iter().for_each(|(bucket, size)| visit(bucket, size));
+        tally.scanned_through.is_none()
+    }
+
+    /// Waits until some partitions still have to be counted, and returns those partitions.
     pub(crate) async fn wait_for_uncounted_partitions(&self) -> Vec<PartitionId> {
         let census = &self.inner.census;
         loop {
@@ -201,7 +240,7 @@ impl Replica {
         }
     }
 
-    /// Counts the tombstones in the next chunk of a partition. Returns whether more chunks remain.
+    /// Counts the next chunk of a partition. Returns whether more chunks remain.
     pub(crate) async fn continue_census(&self, partition: PartitionId) -> Result<bool, ReplicaError> {
         self.run(partition, move |shard| shard.continue_census(partition)).await?
     }
@@ -219,17 +258,26 @@ impl Shard {
         let mut bytes = 0;
         let mut yielded_at = None;
         let to = end.as_deref().map_or(Unbounded, Excluded);
+        // A failed job must leave the state of the scan as it was.
+        let mut size_scan = tally.lock().size_scan.clone();
+        let salt = self.identity.store().bits() as u64;
         for entry in self.storage.scan(Keyspace::Index, Excluded(&after[..]), to).take(CHUNK) {
             let (stored, entry) = entry.map_err(ReplicaError::from)?;
             scanned.record_key(stored.clone());
-            if !is_flagged(&entry) {
+            let is_sampled = size_scan.add_entry(&stored, &entry, salt);
+            if !is_sampled && !is_flagged(&entry) {
                 continue;
             }
-            // An unreadable record is left out. Its recovery restarts the count.
-            let Ok(Some(record)) = self.storage.get(Keyspace::Objects, &stored) else { continue };
+            // An unreadable record is left out. The recovery of a tombstone restarts the count.
+            let Some(record) = self.read_uncached(&stored) else { continue };
             records += 1;
             bytes += record.len();
-            found.extend(decode_object(record).ok().as_ref().and_then(grace_start).map(|at| (stored.clone(), at)));
+            if let Ok(object) = decode_object(record) {
+                found.extend(grace_start(&object).filter(|_| is_flagged(&entry)).map(|at| (stored.clone(), at)));
+                if is_sampled {
+                    size_scan.add_record(Size::of(&stored, &object));
+                }
+            }
             if records >= MAX_RECORDS_PER_JOB || bytes >= MAX_BYTES_PER_JOB {
                 yielded_at = Some(stored);
                 break;
@@ -237,19 +285,29 @@ impl Shard {
         }
         let mut tally = tally.lock();
         found.into_iter().for_each(|(stored, at)| tally.add(&stored, at));
+        size_scan.apply(&mut tally.sizes);
+        tally.size_scan = size_scan;
         tally.scanned_through = yielded_at.or_else(|| scanned.next(CHUNK));
         Ok(tally.scanned_through.is_some())
     }
 
     /// Takes a key that is about to be deleted out of the counts. `entry` is its index entry.
     pub(super) fn uncount_deleted(&self, partition: PartitionId, stored: &Bytes, entry: Option<&[u8]>) {
-        if !entry.is_some_and(is_flagged) {
+        let Some((tally, entry)) = self.census.tally(partition).zip(entry) else { return };
+        if !is_flagged(entry) && !tally.lock().sizes.counts_bucket_of(stored) {
             return;
         }
-        match self.storage.get(Keyspace::Objects, stored).ok().flatten().map(decode_object) {
-            Some(Ok(object)) => self.census.record_change(partition, stored, grace_start(&object), None),
-            _ => self.census.restart(partition),
-        }
+        let old = match self.read_uncached(stored).map(decode_object) {
+            Some(Ok(object)) => Contribution::of(stored, &object),
+            _ if is_flagged(entry) => return self.census.restart(partition),
+            _ => Contribution { tombstone: None, size: Size::of_entry(entry) },
+        };
+        self.census.record_change(partition, stored, old, Contribution::default());
+    }
+
+    /// Reads a record without adding it to the record cache, which `multi_get` bypasses.
+    fn read_uncached(&self, stored: &Bytes) -> Option<Bytes> {
+        self.storage.multi_get(Keyspace::Objects, std::slice::from_ref(stored)).pop()?.ok()?
     }
 }
 
@@ -281,13 +339,14 @@ mod tests {
         let census = Census::new(1);
         let key = |name: u8| Bytes::from(vec![0, 0, 0, 0, 1, b'b', name]);
         let total = || census.tallies[0].lock().by_bucket.values().sum::<u64>();
+        let at = |at| Contribution { tombstone: Some(Wall(at)), ..Contribution::default() };
         census.tallies[0].lock().scanned_through = Some(key(5));
         for name in [4, 5, 6] {
-            census.record_change(PartitionId(0), &key(name), None, Some(Wall(1)));
+            census.record_change(PartitionId(0), &key(name), Contribution::default(), at(1));
         }
         assert_eq!(total(), 2);
-        census.record_change(PartitionId(0), &key(4), Some(Wall(1)), Some(Wall(2)));
-        census.record_change(PartitionId(0), &key(5), Some(Wall(1)), None);
+        census.record_change(PartitionId(0), &key(4), at(1), at(2));
+        census.record_change(PartitionId(0), &key(5), at(1), Contribution::default());
         assert_eq!(total(), 1);
         census.restart(PartitionId(0));
         assert_eq!(total(), 0);

@@ -107,6 +107,7 @@ impl Replica {
             {
                 keys.push(entry.map_err(ReplicaError::from)?.0);
             }
+            keys.iter().for_each(|stored| shard.census.forget_size(partition, stored));
             Ok((shard.delete(partition, &keys, &shard.metrics.replica.forgotten)?, keys.len() < CHUNK))
         })
         .await?

@@ -46,6 +46,7 @@ pub(crate) mod salvage;
 mod scrub;
 mod shard;
 mod shared_commit;
+mod sizes;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -58,6 +59,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::platform::request::{OpenSpan, RequestContext};
 use crate::protocol::types::sync::Mutex;
 
 pub use audit::{Audit, audit};
@@ -80,6 +82,7 @@ pub(crate) use register::{Phase, Vote};
 pub use restored::{clear_meta, copied_from, restore};
 pub use scrub::{Leaves, Scrubbed};
 pub use shard::{ClientWriteRequest, MergeCause, MergeRequest, VersionedWrite};
+pub(crate) use sizes::Size;
 
 use crate::platform::env::{Blocking, Buggify, Clock, Env, rare_paths};
 use crate::platform::metrics::Metrics;
@@ -155,6 +158,7 @@ struct Inner {
     expiry_grace: Duration,
     threads: Mutex<Vec<JoinHandle<()>>>,
     blocking: Blocking,
+    durability: Durability,
 }
 
 /// An in-flight local write. Yields the versioned object to replicate, then signals local durability.
@@ -163,6 +167,7 @@ pub struct PendingWrite {
     early: oneshot::Receiver<Result<VersionedWrite, WriteFailure>>,
     done: oneshot::Receiver<Result<bool, ReplicaError>>,
     claim: Claim,
+    _span: Option<Box<OpenSpan>>,
 }
 
 impl PendingWrite {
@@ -289,6 +294,7 @@ impl Replica {
                 expiry_grace: options.max_clock_drift.max(options.idempotency_window),
                 threads,
                 blocking: env.blocking,
+                durability: options.durability,
             }),
         })
     }
@@ -343,6 +349,7 @@ impl Replica {
     /// Merges an object into the local copy, waits for the commit and returns whether it was flushed.
     pub async fn merge(&self, request: MergeRequest) -> Result<bool, ReplicaError> {
         self.inject_overload()?;
+        let _span = self.commit_span(request.flush);
         let (answer, answered) = oneshot::channel();
         self.send(request.place.partition, Op::Merge { request, answer })?;
         answered.await.unwrap_or(Err(ReplicaError::Stopping))
@@ -352,9 +359,16 @@ impl Replica {
     pub fn submit_write(&self, request: ClientWriteRequest) -> Result<PendingWrite, ReplicaError> {
         self.inject_overload()?;
         let ((early, early_answer), (done, done_answer)) = (oneshot::channel(), oneshot::channel());
+        let span = self.commit_span(request.flush);
         let (request, claim) = (Box::new(request), Claim::default());
         self.send(request.place.partition, Op::Mint { request, claim: claim.clone(), early, done })?;
-        Ok(PendingWrite { early: early_answer, done: done_answer, claim })
+        Ok(PendingWrite { early: early_answer, done: done_answer, claim, _span: span })
+    }
+
+    /// Starts the span of a write's time in the storage queue and on the disk, if its trace is sampled.
+    fn commit_span(&self, must_flush: bool) -> Option<Box<OpenSpan>> {
+        let name = if must_flush || self.inner.durability == Durability::Flush { "flush" } else { "commit" };
+        OpenSpan::of_step(name, RequestContext::current_trace()).map(Box::new)
     }
 
     /// Quarantines a key whose record could not be decoded.

@@ -42,10 +42,15 @@ impl Replica {
         phase: Phase,
     ) -> Result<Option<(VersionedWrite, impl Future<Output = Merged> + Send + use<>)>, ReplicaError> {
         self.inject_overload()?;
+        let span = self.commit_span(request.flush);
         let ((early, added), (done, committed)) = (oneshot::channel(), oneshot::channel());
         self.send(request.place.partition, Op::AddToRegister { request: Box::new(request), phase, early, done })?;
         let added = added.await.unwrap_or(Err(ReplicaError::Stopping))?;
-        Ok(added.map(|write| (write, async { committed.await.unwrap_or(Err(ReplicaError::Stopping)) })))
+        let committed = async move {
+            let _span = span;
+            committed.await.unwrap_or(Err(ReplicaError::Stopping))
+        };
+        Ok(added.map(|write| (write, committed)))
     }
 
     /// Merges an object, waits for the commit, and votes on its sibling `dot`.
@@ -58,6 +63,7 @@ impl Replica {
             _ => Ok(()),
         };
         check_synced()?;
+        let _span = self.commit_span(request.flush);
         let ((vote, voted), (answer, committed)) = (oneshot::channel(), oneshot::channel());
         self.send(partition, Op::Vote { request: Box::new(request), dot, vote, answer })?;
         committed.await.unwrap_or(Err(ReplicaError::Stopping))?;

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tracing::error;
 
-use super::census::{Census, grace_start, is_flagged};
+use super::census::{Census, Contribution, is_flagged};
 use super::change_log::{Appended, ChangeLogs};
 use super::class::{Classes, bucket_prefix_of};
 use super::gc::GcStates;
@@ -33,6 +33,7 @@ use super::recent::RecentWrites;
 use super::register::{Added, Phase, Vote};
 use super::replies::ReplySender;
 use super::shared_commit::{CommitRole, Committer};
+use super::sizes::Size;
 use super::snapshot::Snapshotting;
 use super::{Claim, ReplicaError, ReplicaOptions, WriteFailure};
 use crate::platform::env::{Env, bugs};
@@ -45,7 +46,7 @@ use crate::protocol::causality::{
 use crate::protocol::gc::{Epoch, GcState};
 use crate::protocol::merkle::{hour_of, leaf_element};
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Digest, Mono, PartitionId, Stamp, StoreId, Wall};
+use crate::protocol::types::{Digest, Mono, PartitionId, Stamp, StoreId};
 
 /// Maximum queued operations per shard.
 pub(super) const QUEUE: usize = 4096;
@@ -171,8 +172,8 @@ pub(super) struct Loaded {
     pub(super) object: Object,
     /// The stored object's digest and expiry hour, if there is one.
     stored: Option<(Digest, u32)>,
-    /// The [`grace_start`] under which the census counts the stored object.
-    counted: Option<Wall>,
+    /// How the census counts the stored object.
+    counted: Contribution,
     /// The pending change, if any.
     dirty: Option<Dirty>,
     /// Whether the key's current Merkle contribution is unknown, so that its leaf must be rebuilt.
@@ -485,13 +486,19 @@ impl Shard {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
             Entry::Vacant(entry) => {
                 let found = match self.read(place)? {
-                    None => Loaded { object: Object::new(), stored: None, counted: None, dirty: None, unknown: false },
+                    None => Loaded {
+                        object: Object::new(),
+                        stored: None,
+                        counted: Contribution::default(),
+                        dirty: None,
+                        unknown: false,
+                    },
                     Some(record) => {
                         let digest = digest_of_record(&record);
                         let object =
                             decode_object(record).map_err(|error| self.quarantine(place, &error.to_string()))?;
                         let hour = hour_of(object.horizon());
-                        let counted = grace_start(&object);
+                        let counted = Contribution::of(&place.stored, &object);
                         Loaded { object, stored: Some((digest, hour)), counted, dirty: None, unknown: false }
                     }
                 };
@@ -517,12 +524,20 @@ impl Shard {
                 let actual = (digest, hour_of(object.horizon()));
                 // If index and record disagree, the leaf could reflect either, so rebuild it.
                 let unknown = indexed.is_some_and(|indexed| indexed != actual);
-                return Loaded { object, stored: (!unknown).then_some(actual), counted: None, dirty: None, unknown };
+                let counted = Contribution { tombstone: None, size: Size::of(&place.stored, &object) };
+                return Loaded { object, stored: (!unknown).then_some(actual), counted, dirty: None, unknown };
             }
         }
         // The index entry gives the old Merkle contribution. Without it, rebuild the leaf.
+        let size = entry.iter().flatten().map(|entry| Size::of_entry(entry)).next().unwrap_or_default();
         let unknown = indexed.is_none() && !matches!((entry, lost), (Ok(None), false));
-        Loaded { object: Object::new(), stored: indexed, counted: None, dirty: None, unknown }
+        Loaded {
+            object: Object::new(),
+            stored: indexed,
+            counted: Contribution { tombstone: None, size },
+            dirty: None,
+            unknown,
+        }
     }
 
     pub(super) fn check_writable(&self) -> Result<(), ReplicaError> {
@@ -785,7 +800,7 @@ impl Shard {
         for (stored, entry) in loaded {
             let Some(Dirty { record, partition, leaf, .. }) = entry.dirty else { continue };
             self.recent.lock().record_write(now, &stored);
-            self.census.record_change(partition, &stored, entry.counted, grace_start(&entry.object));
+            self.census.record_change(partition, &stored, entry.counted, Contribution::of(&stored, &entry.object));
             let class = if hung { self.classes.of(&bucket_prefix_of(&stored)) } else { 0 };
             let leaf_at = |hour| place::leaf_key(partition, class, hour, leaf);
             let before = entry.stored.map(|(digest, hour)| (hour, leaf_element(&stored, &digest)));

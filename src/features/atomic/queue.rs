@@ -15,6 +15,7 @@ use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::withdrawal::{Interrupted, Withdrawal};
 use crate::dynamo::replica::Claim;
 use crate::kv::{Error, ErrorCode, Outcome};
+use crate::platform::request::RequestContext;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Mono, ObjectId, Stamp, StoreId};
 
@@ -30,6 +31,7 @@ pub(super) struct Queued {
     pub(super) reply: oneshot::Sender<Progress>,
     /// Decides whether the operation is proposed, or is withdrawn or times out unapplied.
     pub(super) claimed: Claim,
+    context: RequestContext,
 }
 
 /// The answer to a queued operation.
@@ -79,13 +81,25 @@ impl Proposer {
         withdrawal.check()?;
         let ((reply, mut replied), mut claimed) = (oneshot::channel(), Claim::default());
         let route_hash = (origin.bits() ^ self.inner.me.bits() >> 16) as u16;
-        let queued = Queued { plan, route_hash, min_ballot, deadline, reply, claimed: claimed.clone() };
+        let queued = Queued {
+            plan,
+            route_hash,
+            min_ballot,
+            deadline,
+            reply,
+            claimed: claimed.clone(),
+            context: RequestContext::current(),
+        };
         if self.inner.queues.ready.push(id, queued, |queued| queued.reply.is_closed()) {
             let (this, id) = (self.clone(), id.clone());
             env.tasks.spawn(async move {
                 let queues = &this.inner.queues;
                 for operations in queues.ready.batches(&id, |queue| queues.select_batch(&id, queue)) {
-                    Batch::new(&this, &id, operations).run().await;
+                    // A round belongs to many requests, and appears in the trace and timeline of one.
+                    let sampled = operations.iter().find(|queued| queued.context.trace.is_some());
+                    let context =
+                        sampled.or(operations.first()).map(|queued| queued.context.clone()).unwrap_or_default();
+                    context.scope(Batch::new(&this, &id, operations).run()).await;
                 }
             });
         }

@@ -19,7 +19,7 @@ use crate::kv::{Error, ErrorCode, MAX_PAGE_KEYS};
 use crate::protocol::types::{Bucket, ListRange};
 
 /// Number of entries that a scan visits before it lets other tasks run.
-const ENTRIES_PER_YIELD: usize = 4096;
+pub(super) const ENTRIES_PER_YIELD: usize = 4096;
 
 impl Cache {
     /// Returns one page of the keys that have a fresh value in this region, as positions in `bounds`.

@@ -16,6 +16,7 @@ use super::table::{Finished, Found, Load, Step};
 use crate::kv::cache::{LEASE_TIME, Lease, LeaseUpdate};
 use crate::kv::{Error, ErrorCode};
 use crate::platform::env::bugs;
+use crate::platform::request::{self, OpenSpan, RequestContext};
 use crate::protocol::types::{Key, Mono, StoreId};
 
 impl Cache {
@@ -82,7 +83,10 @@ impl Cache {
                     }
                     let result = load.result.subscribe();
                     // Spawned, so that the load survives the cancellation of the read that started it.
-                    self.env.tasks.spawn(Arc::clone(self).run_load(target.clone(), load));
+                    let name = if target.bucket.backing().is_some() { "backing load" } else { "origin load" };
+                    let span = OpenSpan::of_step(name, RequestContext::current_trace());
+                    let context = RequestContext::of_trace(span.as_ref().map(|span| span.trace));
+                    self.env.tasks.spawn(context.scope(Arc::clone(self).run_load(target.clone(), load, span)));
                     if let Some(stale) = previous.filter(|entry| entry.is_usable_during_load(now)) {
                         return Ok(Found::new(LookupOutcome::Stale, stale));
                     }
@@ -90,7 +94,10 @@ impl Cache {
                 }
             };
             let loaded = async { result.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()) };
-            if let Ok(Some(result)) = self.env.timeout(until.since(now), loaded).await {
+            let waiting = request::Step::start("wait for load", now);
+            let loaded = self.env.timeout(until.since(now), loaded).await;
+            waiting.end(self.env.clock.now());
+            if let Ok(Some(result)) = loaded {
                 return result;
             }
             if self.env.clock.now() >= deadline {
@@ -111,10 +118,13 @@ impl Cache {
         }
     }
 
-    async fn run_load(self: Arc<Self>, target: Target, load: Arc<Load>) {
+    async fn run_load(self: Arc<Self>, target: Target, load: Arc<Load>, span: Option<OpenSpan>) {
         let started = self.env.clock.now();
         let loaded = self.fetch(&target, self.table.peek(&target).as_deref()).await;
         let now = self.env.clock.now();
+        if let Some((span, failure)) = span.zip(loaded.as_ref().err()) {
+            span.fail(if failure.error.is_origin_failure() { "origin_failed" } else { failure.error.code.as_str() });
+        }
         self.metrics.cache.load_seconds.observe(now.since(started).as_secs_f64());
         let (record, error) = match loaded {
             Ok(record) => (Some(self.with_jitter(&target, record)), None),

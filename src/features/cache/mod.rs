@@ -29,6 +29,7 @@ mod revalidate;
 mod service;
 mod settings;
 mod shared_runs;
+mod sizes;
 mod state;
 mod status;
 mod suspicion;

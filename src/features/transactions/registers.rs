@@ -12,6 +12,7 @@ use crate::datatypes::btree::TreeId;
 use crate::datatypes::transactions::Isolation;
 use crate::features::atomic::{AtomicPlan, AtomicResult};
 use crate::kv::{Error, ErrorCode, Outcome};
+use crate::platform::request;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::lock::{AttemptId, SlotId};
 use crate::protocol::types::{Bucket, ObjectId, TraceId};
@@ -88,12 +89,17 @@ impl Registers {
 
     /// Sends an operation once. The result can be that the key is locked.
     pub(super) async fn send(&self, id: &ObjectId, plan: AtomicPlan) -> Result<AtomicResult, Error> {
-        let Transactor { proposer, cache, .. } = &*self.transactor;
-        let Some(bucket) = cache.bucket(&id.bucket).filter(|_| self.is_cache) else {
-            return proposer.apply(id, plan).await;
+        let Transactor { env, proposer, cache, .. } = &*self.transactor;
+        let timed = plan.operation.step().map(|step| request::Step::start(step.name(), env.clock.now()));
+        let result = match cache.bucket(&id.bucket).filter(|_| self.is_cache) {
+            None => proposer.apply(id, plan).await,
+            Some(bucket) => {
+                let applied = cache.apply_operation(&bucket, &id.key, &plan.operation, (plan.level, plan.timeout));
+                Box::pin(applied).await.map(|(applied, counted)| AtomicResult::new(applied, counted, None))
+            }
         };
-        let applied = cache.apply_operation(&bucket, &id.key, &plan.operation, (plan.level, plan.timeout));
-        Box::pin(applied).await.map(|(applied, counted)| AtomicResult::new(applied, counted, None))
+        timed.into_iter().for_each(|timed| timed.end(env.clock.now()));
+        result
     }
 
     pub(super) fn plan(&self, action: impl Into<Action>) -> Result<AtomicPlan, Error> {

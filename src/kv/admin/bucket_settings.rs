@@ -3,7 +3,7 @@
 //!
 //! Versions are ordered by bucket ID (a re-created bucket has a higher one), timestamp, author and encoded bytes. The
 //! order is total, so the result does not depend on delivery order. The author's encoding is kept as is, so fields from
-//! a newer release are forwarded and hashed unchanged.
+//! a newer release are forwarded and hashed unchanged. Only the guard rails merge setting by setting.
 //!
 //! The table holds at most as many buckets as a layout can, with [`VALUES_MAX`] bytes each. Anything more is ignored.
 
@@ -13,7 +13,10 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
+use super::BucketSpec;
+use super::GuardRails;
 use super::cache_settings::CacheSettings;
+use super::guard_rails::GossipedGuardRails;
 use crate::protocol::causality::BlindWrites;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::Layout;
@@ -44,7 +47,8 @@ pub struct BucketValues {
     pub sloppy: Option<bool>,
 }
 
-/// Protobuf encoding of [`BucketValues`]. Never reuse a tag number. Tags 16 to 31 belong to [`CacheSettings`].
+/// Protobuf encoding of [`BucketValues`]. Never reuse a tag number. Tags 16 to 31 belong to [`CacheSettings`], and the
+/// later ones to [`GuardRails`].
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Encoded {
     #[prost(string, optional, tag = "1")]
@@ -145,6 +149,36 @@ impl GossipedSettings {
         Self { encoded: [&self.encoded[..], &appended].concat().into(), ..self }
     }
 
+    /// Adds the guard rails that a request names. They must come last.
+    pub(crate) fn with_guard_rails(self, spec: Option<&BucketSpec>) -> Self {
+        let named = spec.map(|spec| GossipedGuardRails::of_request(spec, self.stamp)).unwrap_or_default();
+        self.append(named)
+    }
+
+    pub(crate) fn guard_rails(&self) -> GuardRails {
+        self.split().1.values()
+    }
+
+    fn append(self, guard_rails: GossipedGuardRails) -> Self {
+        Self { encoded: [&self.encoded[..], &guard_rails.encode_to_vec()].concat().into(), ..self }
+    }
+
+    /// Separates the guard rails from the other settings.
+    fn split(&self) -> (Self, GossipedGuardRails) {
+        let guard_rails = GossipedGuardRails::decode(self.encoded.clone()).unwrap_or_default();
+        let others = self.encoded.strip_suffix(&guard_rails.encode_to_vec()[..]).unwrap_or(&self.encoded);
+        (Self { encoded: self.encoded.slice_ref(others), ..self.clone() }, guard_rails)
+    }
+
+    /// Returns the greater version, with the latest of each guard rail.
+    fn join(&self, other: &Self) -> Self {
+        if self.id != other.id || self == other {
+            return self.max(other).clone();
+        }
+        let ((own, own_rails), (other, other_rails)) = (self.split(), other.split());
+        own.max(other).append(own_rails.join(other_rails))
+    }
+
     /// Decodes the settings of a cache bucket, if there are any.
     pub(crate) fn cache(&self) -> Option<CacheSettings> {
         CacheSettings::decode(self.encoded.clone()).ok().filter(|cache| *cache != CacheSettings::default())
@@ -223,9 +257,11 @@ impl SettingsTable {
     /// ignored when the table is full.
     pub fn merge(&mut self, bucket: &Bucket, settings: &GossipedSettings) -> bool {
         let has_capacity = self.0.len() < BUCKETS_MAX || self.0.contains_key(bucket);
-        let news = has_capacity && self.get(bucket).is_none_or(|known| known < settings);
+        let joined = self.get(bucket).map_or_else(|| settings.clone(), |known| known.join(settings));
+        let news = has_capacity && self.get(bucket) != Some(&joined);
         if news {
-            self.0.insert(bucket.clone(), (settings.clone(), settings.values()));
+            let values = joined.values();
+            self.0.insert(bucket.clone(), (joined, values));
         }
         news
     }
@@ -272,15 +308,35 @@ mod tests {
 
     fn settings() -> impl Strategy<Value = GossipedSettings> {
         let values = (proptest::option::of(1u8..5), proptest::option::of(0usize..3), proptest::option::of(1u64..9));
-        (0u64..3, 0u64..4, 0u128..3, values).prop_map(|(id, stamp, author, (w, blind, max_value))| {
+        let rails = (proptest::option::of(0u64..3), proptest::option::of(any::<bool>()));
+        (0u64..3, 0u64..4, 0u128..3, values, rails).prop_map(|(id, stamp, author, (w, blind, max_value), rails)| {
+            let mut spec = BucketSpec::default();
+            (spec.max_rate, spec.protected) = rails;
             let values = BucketValues {
                 w: w.map(Level::Count),
                 blind_writes: blind.map(|index| BLIND_WRITES[index].1),
                 max_value,
                 ..BucketValues::default()
             };
-            GossipedSettings::new(id, Stamp(stamp), NodeId::from_bits(author), &values)
+            GossipedSettings::new(id, Stamp(stamp), NodeId::from_bits(author), &values).with_guard_rails(Some(&spec))
         })
+    }
+
+    #[test]
+    fn later_request_that_omits_a_guard_rail_keeps_it() {
+        let version = |stamp, spec: &str| {
+            let spec: BucketSpec = serde_json::from_str(spec).unwrap();
+            let values = BucketValues { max_value: Some(stamp), ..BucketValues::default() };
+            ("a", GossipedSettings::new(1, Stamp(stamp), NodeId::from_bits(1), &values).with_guard_rails(Some(&spec)))
+        };
+        let table = table_of(&[
+            version(3, r#"{"max_rate":0}"#),
+            version(1, r#"{"max_rate":5,"protected":true}"#),
+            version(2, r#"{"max_bytes":7}"#),
+        ]);
+        let expected = GuardRails { max_rate: None, max_bytes: Some(7), protected: true };
+        assert_eq!(table.get(&bucket("a")).unwrap().guard_rails(), expected);
+        assert_eq!(table.values(&bucket("a"), 1).max_value, Some(3));
     }
 
     fn table_of(all: &[(&str, GossipedSettings)]) -> SettingsTable {
@@ -310,7 +366,7 @@ mod tests {
             prop_assert_eq!(&forth, &back);
             prop_assert_eq!(forth.hash(), back.hash());
             for (name, settings) in &all {
-                prop_assert!(forth.get(&bucket(name)).unwrap() >= settings);
+                prop_assert!(forth.get(&bucket(name)).unwrap().split().0 >= settings.split().0);
                 prop_assert!(!forth.clone().merge(&bucket(name), settings), "a repeated merge changes nothing");
             }
             let both: Vec<_> = forth.iter().map(|(b, s)| (b.as_str(), s.clone())).collect();

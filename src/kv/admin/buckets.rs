@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use super::{BLIND_WRITES, BucketValues, CacheView, Placement, blind_writes_name};
+use super::{BLIND_WRITES, BucketStatistics, BucketValues, CacheView, GuardRails, Placement, blind_writes_name};
 use crate::kv::{Error, ErrorCode, Lifetime, LifetimeError};
 use crate::platform::env::BoxFuture;
 use crate::protocol::causality::BlindWrites;
@@ -175,6 +175,9 @@ pub struct BucketDetails {
     /// The replicas that the settings amount to. Absent if the node runs release 0.4.0 or older.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
+    /// The bucket's limits and protection.
+    #[serde(flatten)]
+    pub guard_rails: GuardRails,
 }
 
 impl BucketDetails {
@@ -189,6 +192,7 @@ impl BucketDetails {
             only_listed_regions: view.n == 0 && !view.regions.is_empty(),
             group_by: bucket.and_then(|bucket| admin.group_by(bucket)).map(String::from),
             placement: bucket.and_then(|bucket| admin.placement(bucket)),
+            guard_rails: bucket.map(|bucket| admin.guard_rails(bucket)).unwrap_or_default(),
             view,
         }
     }
@@ -236,6 +240,12 @@ pub struct BucketList {
     /// The replicas of each bucket, by its name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub placements: BTreeMap<String, Placement>,
+    /// The size and recent requests of each bucket, by its name. Present only with `statistics=true`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub statistics: BTreeMap<String, BucketStatistics>,
+    /// Members that are up, and did not report their statistics or are still counting their keys after a start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub uncounted: Vec<String>,
 }
 
 impl From<Buckets> for BucketList {
@@ -245,8 +255,8 @@ impl From<Buckets> for BucketList {
 }
 
 /// The complete desired settings of a bucket. Omitted settings revert to the cluster default, except mode, role,
-/// changes, `group_by` and `only_listed_regions`, which are kept. Read-only fields are ignored, so a response can be
-/// edited and sent back.
+/// changes, `group_by`, `only_listed_regions`, `max_rate`, `max_bytes` and protected, which are kept. Read-only fields are
+/// ignored, so a response can be edited and sent back.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "BucketWish")]
@@ -292,6 +302,14 @@ pub struct BucketSpec {
     #[serde(deserialize_with = "json::size")]
     #[schemars(range(min = 1, max = LARGEST_OBJECT), extend("type" = ["integer", "string", "null"]))]
     pub max_object: Option<u64>,
+    /// Maximum requests per second over all nodes, or 0 for no limit.
+    pub max_rate: Option<u64>,
+    /// Store only: bytes of keys and values from which writes are refused, or 0 for no limit.
+    #[serde(deserialize_with = "json::size")]
+    #[schemars(extend("type" = ["integer", "string", "null"]))]
+    pub max_bytes: Option<u64>,
+    /// Whether the bucket refuses to be purged, deleted or flushed.
+    pub protected: Option<bool>,
     /// Cache only: URL template from which misses are loaded, such as `https://host/path/{key}`.
     pub origin: Option<String>,
     /// Cache only: store bucket that is read on a miss and receives all writes. Fixed at creation.
@@ -401,6 +419,9 @@ impl BucketSpec {
             (Role::Cache, _) if self.changes == Some(true) => {
                 Err(bad_parameter("a cache cannot have changes=true; set it on the store bucket behind the cache"))
             }
+            (Role::Cache, _) if self.max_bytes > Some(0) => Err(bad_parameter(
+                "a cache cannot have max_bytes, because it evicts entries instead; set it on a store bucket",
+            )),
             (Role::Cache, kind) => kind.special_mode().map_or(Ok(BucketKind::Cache), |mode| {
                 Err(bad_parameter(format!("a cache cannot have mode={mode}; set either role=cache or that mode")))
             }),
@@ -552,6 +573,10 @@ pub trait BucketAdmin: Send + Sync {
     /// Returns the replicas that a bucket has. Does not block.
     fn placement(&self, _bucket: &Bucket) -> Option<Placement> {
         None
+    }
+    /// Returns the bucket's limits and protection. Does not block.
+    fn guard_rails(&self, _bucket: &Bucket) -> GuardRails {
+        GuardRails::default()
     }
     /// Returns the bucket's `group_by`. Does not block.
     fn group_by(&self, _bucket: &Bucket) -> Option<char> {

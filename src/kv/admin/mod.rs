@@ -10,6 +10,7 @@ mod cache_settings;
 mod degraded;
 mod drain;
 mod faults;
+mod guard_rails;
 mod hints;
 pub mod layouts;
 mod nodes;
@@ -26,6 +27,7 @@ mod status;
 mod tombstones;
 mod workers;
 
+pub use crate::kv::usage::BucketStatistics;
 pub use bucket_settings::{
     BLIND_WRITES, BucketValues, GossipedSettings, SettingsTable, VALUES_MAX, blind_writes_name, parse_blind_writes,
 };
@@ -41,6 +43,7 @@ pub use degraded::DegradedMember;
 pub(crate) use degraded::WithDegraded;
 pub use drain::{DrainAdmin, DrainView};
 pub use faults::{DiskFault, DiskFaultView, FaultAdmin, FaultKind, FaultRequest, FaultView, FaultsView, no_faults};
+pub use guard_rails::GuardRails;
 pub use hints::{HintAdmin, HintTarget, HintsLeft, HintsView, HintsWaited};
 pub use layouts::LayoutAdmin;
 pub use nodes::{LatencyBucket, NodeEntry, NodeReport, NodesView, RequestCounts};

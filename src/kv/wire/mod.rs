@@ -397,7 +397,14 @@ impl ProblemDocument {
     /// wrongly suggest a mistake by the caller.
     #[must_use]
     pub fn error(self) -> Error {
+        let of_limit = match ErrorReason::parse(&self.code) {
+            Some(ErrorReason::RateLimited) => Some(ErrorCode::Overloaded),
+            Some(ErrorReason::BucketFull) => Some(ErrorCode::DiskFull),
+            Some(ErrorReason::Protected) => Some(ErrorCode::BadParameter),
+            _ => None,
+        };
         let known = ErrorCode::parse(&self.code)
+            .or(of_limit)
             .or_else(|| BAD_REQUEST_CODES.contains(&self.code.as_str()).then_some(ErrorCode::BadParameter));
         let (code, detail) = match known {
             Some(code) => (code, self.detail),

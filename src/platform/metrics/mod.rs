@@ -15,6 +15,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry};
 
+pub(crate) use buckets::{BucketMetrics, LATENCY_CLASSES, RequestTotals};
 pub use compat::*;
 pub use groups::{
     CollectMetrics, GossipMetrics, LayoutMetrics, ListMetrics, PeerMetrics, QuorumMetrics, RepairMetrics,
@@ -27,6 +28,7 @@ pub use text::to_prometheus_text;
 
 mod atomic;
 mod backups;
+mod buckets;
 mod cache;
 mod changes;
 mod collections;
@@ -89,6 +91,7 @@ pub struct Metrics {
     pub store: StoreMetrics,
     pub(crate) atomic: atomic::AtomicMetrics,
     pub(crate) backups: backups::BackupMetrics,
+    pub(crate) buckets: BucketMetrics,
     pub(crate) cache: cache::CacheMetrics,
     pub(crate) changes: changes::ChangeMetrics,
     pub(crate) degradation: degradation::DegradationMetrics,
@@ -132,6 +135,7 @@ impl Metrics {
         let upkeep = upkeep::UpkeepMetrics::new(at);
         let (relay, staleness) = (relay::RelayMetrics::new(at), staleness::StalenessMetrics::new(at));
         Self {
+            buckets: BucketMetrics::new(at),
             cache: cache::CacheMetrics::new(at),
             atomic: atomic::AtomicMetrics::new(at),
             backups: backups::BackupMetrics::new(at),

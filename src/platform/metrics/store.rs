@@ -40,8 +40,8 @@ impl StoreMetrics {
 
     pub(super) fn new(registry: &mut Registry) -> Self {
         let buckets = Family::<BucketLabels, Gauge>::default();
-        let help = "Approximate disk usage of each configured bucket on this node; (others) covers the rest. At most a \
-         minute old if scraped at least once a minute";
+        let help = "Bytes of the keys and values on this node before compression, by bucket. At most 100 buckets have series of \
+         their own, and `(others)` covers the rest";
         registry.register("bucket_bytes", help, buckets.clone());
         buckets.get_or_create(&BucketLabels { bucket: Self::OTHERS.to_owned() }).set(0);
         Self {

@@ -1,13 +1,14 @@
 //! Bearer tokens and their rights. The token file has one line per token, and `#` starts a comment:
 //!
 //! ```text
-//! shop blake3:9f2c... read:carts read:eu.* write:carts
+//! shop blake3:9f2c... read:carts read:eu.* write:carts max_rate=500
 //! ```
 //!
 //! Secrets are 256 random bits, so a fast, unsalted hash protects them, and a lookup's timing reveals nothing useful.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use crate::protocol::types::Bucket;
 /// Start of every generated secret, which lets secret scanners recognise it.
 pub(crate) const SECRET_PREFIX: &str = "qrt_";
 const HASH_PREFIX: &str = "blake3:";
+const RATE_PREFIX: &str = "max_rate=";
 const MAX_NAME_BYTES: usize = 64;
 
 /// A right on a bucket. No right implies another.
@@ -108,6 +110,8 @@ pub(crate) enum TokenError {
     Right,
     #[error("expected a bucket name, a prefix such as eu.*, or * for all buckets")]
     Pattern,
+    #[error("expected one {RATE_PREFIX}NUMBER, with at least 1 request per second")]
+    Rate,
     #[error("an earlier line has the same name or hash")]
     Duplicate,
 }
@@ -118,18 +122,24 @@ pub(crate) enum TokenError {
 pub(crate) struct LineError(usize, TokenError);
 
 /// A named token. It displays as its line in the token file.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Token {
     pub(crate) name: String,
     hash: blake3::Hash,
     pub(crate) grants: BTreeSet<Grant>,
+    /// Maximum requests per second, over all nodes.
+    pub(crate) max_rate: Option<NonZeroU64>,
 }
 
 impl Token {
     pub(crate) fn new(name: &str, hash: blake3::Hash, grants: BTreeSet<Grant>) -> Result<Self, TokenError> {
         let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
         let valid = plain && (1..=MAX_NAME_BYTES).contains(&name.len());
-        valid.then(|| Self { name: name.to_owned(), hash, grants }).ok_or(TokenError::Name)
+        valid.then(|| Self { name: name.to_owned(), hash, grants, max_rate: None }).ok_or(TokenError::Name)
+    }
+
+    pub(crate) fn with_max_rate(self, max_rate: Option<NonZeroU64>) -> Self {
+        Self { max_rate, ..self }
     }
 
     /// Parses a line of the token file. Returns `None` for a blank line or a comment.
@@ -137,7 +147,16 @@ impl Token {
         let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
         let Some(name) = words.next() else { return Ok(None) };
         let hash = words.next().and_then(|word| word.strip_prefix(HASH_PREFIX)?.parse().ok());
-        Self::new(name, hash.ok_or(TokenError::Hash)?, words.map(str::parse).collect::<Result<_, _>>()?).map(Some)
+        let hash = hash.ok_or(TokenError::Hash)?;
+        let is_rate = |word: &&str| word.get(..8).is_some_and(|start| start.eq_ignore_ascii_case(&RATE_PREFIX[..8]));
+        let (rates, grants): (Vec<&str>, Vec<&str>) = words.partition(is_rate);
+        let max_rate = match rates[..] {
+            [] => None,
+            [rate] => Some(rate[8..].strip_prefix('=').and_then(|rate| rate.parse().ok()).ok_or(TokenError::Rate)?),
+            _ => return Err(TokenError::Rate),
+        };
+        let grants = grants.into_iter().map(str::parse).collect::<Result<_, _>>()?;
+        Ok(Some(Self::new(name, hash, grants)?.with_max_rate(max_rate)))
     }
 
     pub(crate) fn allows(&self, right: Right, bucket: &str) -> bool {
@@ -150,7 +169,8 @@ impl Token {
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {HASH_PREFIX}{}", self.name, self.hash)?;
-        self.grants.iter().try_for_each(|grant| write!(f, " {grant}"))
+        self.grants.iter().try_for_each(|grant| write!(f, " {grant}"))?;
+        self.max_rate.iter().try_for_each(|rate| write!(f, " {RATE_PREFIX}{rate}"))
     }
 }
 
@@ -215,6 +235,9 @@ mod tests {
             (line("b", "reed:x"), TokenError::Right),
             (line("b", "read:"), TokenError::Pattern),
             (line("b", "read:*x"), TokenError::Pattern),
+            (line("b", "admin max_rate=0"), TokenError::Rate),
+            (line("b", "admin max_rate:5"), TokenError::Rate),
+            (line("b", "max_rate=5 admin max_rate=6"), TokenError::Rate),
             (line("a", "monitor"), TokenError::Duplicate),
         ] {
             assert_eq!(Tokens::parse(&(line("a", "admin") + &second)).unwrap_err(), LineError(2, error));
@@ -226,6 +249,7 @@ mod tests {
         let checksum = |lines: [String; 2]| Tokens::parse(&lines.concat()).unwrap().checksum();
         let original = checksum([line("a", "admin read:x"), line("b", "monitor")]);
         assert_eq!(original, checksum([line("b", "monitor"), line("a", "read:x  admin")]));
+        assert_ne!(original, checksum([line("a", "admin read:x max_rate=5"), line("b", "monitor")]));
         assert_ne!(original, checksum([line("a", "admin read:y"), line("b", "monitor")]));
     }
 }

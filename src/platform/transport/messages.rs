@@ -38,6 +38,11 @@ use snapshot::{SnapshotStepReply, SnapshotStepRequest};
 
 pub use crate::platform::transport::compat::messages_aliases::*;
 
+/// Precedes a span ID in [`Request::also`]. The type is released, and cannot gain a field for it.
+const SPAN_FOLLOWS: u64 = u64::MAX;
+/// The first protocol version whose requests can carry a span ID.
+pub(crate) const PROTOCOL_WITH_SPANS: u16 = 2;
+
 /// A request from one node to another.
 #[derive(Clone, PartialEq, Message)]
 pub struct Request {
@@ -57,6 +62,8 @@ pub struct Request {
     )]
     pub ask: Option<RequestBody>,
     /// Older layout versions in which the quorum is also counted, newest first. Used by writes during a layout change.
+    ///
+    /// A request of a sampled trace, to a node with protocol version 2, ends the list with `u64::MAX` and a span ID.
     #[prost(uint64, repeated, tag = "4")]
     pub also: Vec<u64>,
     /// Upper 64 bits of the client request's trace ID. Both halves are 0 if there is no trace.
@@ -762,7 +769,11 @@ impl Request {
 
     /// Attaches a trace ID to the request.
     #[must_use]
-    pub fn traced(self, trace: Option<TraceId>) -> Self {
+    pub fn traced(mut self, trace: Option<TraceId>) -> Self {
+        self.remove_span();
+        if let Some(sampled) = trace.filter(|trace| trace.is_sampled()) {
+            self.also.extend([SPAN_FOLLOWS, sampled.span().map_or(0, Into::into)]);
+        }
         let bits = trace.map_or(0, TraceId::bits);
         Self { trace_upper: (bits >> 64) as u64, trace_lower: bits as u64, ..self }
     }
@@ -770,7 +781,18 @@ impl Request {
     /// Returns the request's trace ID, if any.
     #[must_use]
     pub fn trace(&self) -> Option<TraceId> {
-        TraceId::from_bits(u128::from(self.trace_upper) << 64 | u128::from(self.trace_lower))
+        let trace = TraceId::from_bits(u128::from(self.trace_upper) << 64 | u128::from(self.trace_lower))?;
+        match self.also[..] {
+            [.., SPAN_FOLLOWS, span] => Some(trace.with_span(span.try_into().ok(), true)),
+            _ => Some(trace),
+        }
+    }
+
+    /// Leaves only layout versions in [`Self::also`].
+    pub(crate) fn remove_span(&mut self) {
+        if let [.., SPAN_FOLLOWS, _] = self.also[..] {
+            self.also.truncate(self.also.len() - 2);
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! - [`Backoff`]: retry delays.
 //! - [`Budget`]: a cap on retries and hedged requests.
 //! - [`TokenBucket`]: rate limits.
+//! - `SharedRate`: one node's part of a rate limit for the whole cluster.
 //! - [`Breaker`]: a circuit breaker per peer.
 //! - [`LatencyWindow`]: latency quantiles per peer.
 //! - [`AdaptiveWindow`]: a limit on requests in flight to a peer.
@@ -17,6 +18,7 @@ mod concurrency;
 mod latency;
 mod log_limiter;
 mod sampler;
+mod shared_rate;
 mod window;
 
 pub use backoff::Backoff;
@@ -28,6 +30,7 @@ pub use latency::LatencyWindow;
 pub(crate) use log_limiter::LogLimiter;
 pub(crate) use sampler::Sampler;
 pub use sampler::{InvalidSampleRate, SampleRate};
+pub(crate) use shared_rate::{DEMAND_LIFETIME, SharedRate};
 pub use window::AdaptiveWindow;
 
 pub use compat::*;

@@ -1,10 +1,12 @@
 //! Request IDs and W3C Trace Context trace IDs.
 //!
 //! The trace ID from a client's `traceparent` header is passed to every node involved in the request and appears in
-//! their logs. Quorate exports no spans, so the rest of the header is discarded.
+//! their logs. If the trace is sampled, the ID of the parent span travels with it.
 
+use std::cmp::Ordering;
 use std::fmt;
-use std::num::NonZeroU128;
+use std::hash::{Hash, Hasher};
+use std::num::{NonZeroU64, NonZeroU128};
 
 /// The trace ID and request ID of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,15 +55,46 @@ impl RequestName {
 }
 
 /// The id of a trace: 128 bits, never all zero. Written as 32 hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TraceId(NonZeroU128);
+///
+/// One that was parsed from a `traceparent` header also keeps the parent span and the sampling flag. Comparisons ignore
+/// both.
+#[derive(Clone, Copy, Eq)]
+pub struct TraceId {
+    bits: NonZeroU128,
+    span: Option<NonZeroU64>,
+    is_sampled: bool,
+}
+
+impl PartialEq for TraceId {
+    fn eq(&self, other: &Self) -> bool {
+        self.bits == other.bits
+    }
+}
+
+impl PartialOrd for TraceId {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for TraceId {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.bits.cmp(&other.bits)
+    }
+}
+
+impl Hash for TraceId {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.bits.hash(state);
+    }
+}
 
 impl TraceId {
     /// Creates a trace ID, or returns `None` if `bits` is zero.
     #[must_use]
     pub const fn from_bits(bits: u128) -> Option<Self> {
         match NonZeroU128::new(bits) {
-            Some(bits) => Some(Self(bits)),
+            Some(bits) => Some(Self { bits, span: None, is_sampled: false }),
             None => None,
         }
     }
@@ -69,16 +102,30 @@ impl TraceId {
     /// Returns the ID as an integer.
     #[must_use]
     pub const fn bits(self) -> u128 {
-        self.0.get()
+        self.bits.get()
     }
 
-    /// Builds a `traceparent` header. The client has no span of its own, so the parent ID is derived from the trace ID.
+    /// Returns the span that later ones are children of.
+    pub(crate) const fn span(self) -> Option<NonZeroU64> {
+        self.span
+    }
+
+    pub(crate) const fn is_sampled(self) -> bool {
+        self.is_sampled
+    }
+
+    pub(crate) const fn with_span(self, span: Option<NonZeroU64>, is_sampled: bool) -> Self {
+        Self { span, is_sampled, ..self }
+    }
+
+    /// Builds a `traceparent` header. Without a parent span, the parent ID is derived from the trace ID.
     #[must_use]
     pub fn traceparent(self) -> String {
-        format!("00-{self}-{:016x}-00", self.bits() as u64 | 1)
+        let parent = self.span.map_or(self.bits() as u64 | 1, NonZeroU64::get);
+        format!("00-{self}-{parent:016x}-{:02x}", u8::from(self.is_sampled))
     }
 
-    /// Parses the trace ID from a `traceparent` header. Returns `None` for an invalid header, which callers should
+    /// Parses a `traceparent` header. Returns `None` for an invalid header, which callers should
     /// ignore.
     ///
     /// As the standard requires, the prefix of a header with a newer version is parsed as version 00.
@@ -94,8 +141,8 @@ impl TraceId {
         };
         let (trace, parent, flags) = (&known[3..35], &known[36..52], &known[53..55]);
         let parted = known[35] == b'-' && known[52] == b'-';
-        let right = ends && parted && hex(parent)? != 0 && hex(flags).is_some();
-        Self::from_bits(hex(trace)?).filter(|_| right)
+        let (parent, is_sampled) = (NonZeroU64::new(hex(parent)? as u64)?, hex(flags)? & 1 == 1);
+        Some(Self::from_bits(hex(trace)?)?.with_span(Some(parent), is_sampled)).filter(|_| ends && parted)
     }
 }
 
@@ -113,7 +160,7 @@ fn hex(digits: &[u8]) -> Option<u128> {
 
 impl fmt::Display for TraceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
+        write!(f, "{:032x}", self.bits)
     }
 }
 
@@ -141,6 +188,9 @@ mod tests {
         ];
         for header in valid {
             assert_eq!(TraceId::of_traceparent(header.as_bytes()).map(TraceId::bits), Some(TRACE), "{header}");
+        }
+        for header in &valid[..2] {
+            assert_eq!(TraceId::of_traceparent(header.as_bytes()).unwrap().traceparent(), *header);
         }
         let invalid = [
             "",

@@ -9,10 +9,11 @@ use http::{HeaderMap, HeaderValue, Method, Response, header};
 use tokio::sync::Semaphore;
 
 use super::problem::Problem;
-use super::{discovery, headers};
+use super::{discovery, explain, headers};
 use crate::kv::Kv;
 use crate::kv::admin::NodeView;
 use crate::kv::admin::backups::BackupAdmin;
+use crate::kv::usage::UsageReports;
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::security::Security;
@@ -33,6 +34,8 @@ pub(super) struct RequestStart {
     pub(super) at: Mono,
     /// Whether the client asked to wait for a change, in which case the duration is no latency.
     pub(super) waits: bool,
+    /// Whether the request's steps are being recorded for `explain=1`.
+    pub(super) explains: bool,
 }
 
 impl RequestStart {
@@ -51,6 +54,7 @@ pub struct Api {
     pub(super) kv: Arc<dyn Kv>,
     pub(super) node: Arc<dyn NodeView>,
     pub(super) backups: Option<Arc<dyn BackupAdmin>>,
+    pub(super) usage: Option<Arc<dyn UsageReports>>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) env: Env,
     pub(super) limits: Setting<RequestLimits>,
@@ -90,6 +94,7 @@ impl Api {
             kv,
             node,
             backups: None,
+            usage: None,
             metrics,
             env,
             limits,
@@ -112,6 +117,11 @@ impl Api {
         Self { backups: Some(backups), ..self }
     }
 
+    /// Serves bucket statistics and `/v1/hot`.
+    pub(crate) fn with_usage(self, usage: Arc<dyn UsageReports>) -> Self {
+        Self { usage: Some(usage), ..self }
+    }
+
     /// Returns the limits and defaults with the bucket's overrides applied.
     pub(super) fn limits_of(&self, bucket: &Bucket) -> RequestLimits {
         self.limits.get().for_bucket(&*self.node, bucket)
@@ -120,7 +130,7 @@ impl Api {
     /// Assigns a request ID and records the arrival time.
     pub(super) fn start_request(&self) -> RequestStart {
         let name = RequestName { boot: self.boot, count: self.requests.fetch_add(1, Ordering::Relaxed) };
-        RequestStart { name, at: self.env.clock.now(), waits: false }
+        RequestStart { name, at: self.env.clock.now(), waits: false, explains: false }
     }
 
     /// Rejects a request whose target contained `#`, whose headers exceed the limits, or that is meant for another
@@ -156,6 +166,9 @@ impl Api {
         let headers = response.headers_mut();
         if let Ok(id) = HeaderValue::from_maybe_shared(Bytes::from(id)) {
             headers.insert(headers::REQUEST_ID, id);
+        }
+        if start.explains {
+            explain::finish(self, headers, start.at);
         }
         discovery::report_degradation(self, headers);
         headers.insert(header::CACHE_CONTROL, const { HeaderValue::from_static("no-store") });

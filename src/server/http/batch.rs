@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use http::HeaderValue;
 use serde::Serialize;
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value as Json;
@@ -19,7 +18,6 @@ use super::atomic;
 use super::body;
 use super::explain::{Explained, Explanation};
 use super::fields;
-use super::headers::SERVER_TIMING;
 use super::kv::{accepts_envelope, not_found, siblings_conflict};
 use super::params::{self, Query, check_header_safe, idempotency_key};
 use super::problem::Problem;
@@ -29,6 +27,7 @@ use crate::kv::batch::{BatchItem, BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, c
 use crate::kv::wire::batch::{BatchDefaults, OPERATION_FIELDS, ResultDocument, derive_idempotency_key};
 use crate::kv::wire::batch_item::{ExtraFields, ItemDocument, UPDATE_FIELDS};
 use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, ReadAnswer, Update, wire};
+use crate::platform::request::{Report, Timeline};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::json::{MAX_VALUES, count_values};
 use crate::protocol::types::parse::excerpt;
@@ -54,16 +53,13 @@ pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
     let results =
         run_operations(api, caller, &query, documents, key.as_deref(), begun.trace(&parts.headers), as_envelope)
             .await?;
-    let results = results
-        .into_iter()
-        .map(|mut body| Explained { explain: Explanation::take(api, &mut body.document.explain, begun.at), body });
+    let results = results.into_iter().map(|mut body| {
+        let explain = Explanation::merge(api, body.document.explain.take(), body.report.take(), begun.at);
+        Explained { explain, body }
+    });
     let mut response: Reply = json(&BTreeMap::from([("results", Vec::from_iter(results))]))?;
     if explain {
-        let time = api.env.clock.now().since(begun.at).as_micros();
-        let text = format!("total;dur={}.{:03}", time / 1_000, time % 1_000);
-        if let Ok(value) = HeaderValue::try_from(text) {
-            response.headers_mut().insert(SERVER_TIMING, value);
-        }
+        super::explain::add_timing(api, response.headers_mut(), begun.at);
     }
     Ok(response)
 }
@@ -84,6 +80,8 @@ struct ItemResult {
     /// Replaces the error in `document`.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<ItemError>,
+    #[serde(skip)]
+    report: Option<Report>,
 }
 
 #[derive(Serialize)]
@@ -97,7 +95,7 @@ struct ItemError {
 impl ItemResult {
     fn new(mut document: ResultDocument, reason: Option<ErrorReason>) -> Self {
         let error = document.error.take().map(|document| ItemError { document, reason });
-        Self { document, version: None, error }
+        Self { document, version: None, error, report: None }
     }
 
     fn failed(problem: Problem) -> Self {
@@ -291,10 +289,15 @@ async fn run_operations(
     }
     let mut reservation = api.responses.reservation();
     let limit = response_size::limit_batch(&mut reservation);
-    let mut done = run_items_with(&*api.kv, &*api.env.clock, operations, limit).await?.into_iter();
+    let explained = if query.explain()? { operations.len() } else { 0 };
+    let timelines: Vec<_> = std::iter::repeat_with(Timeline::default).take(explained).collect();
+    let mut done = run_items_with(&*api.kv, &*api.env.clock, operations, &timelines, limit).await?.into_iter();
+    let mut reports = timelines.iter().map(Timeline::take_report);
     let encode = |result: Result<ObjectId, Problem>| match result {
         Err(invalid) => Some(ItemResult::failed(invalid)),
-        Ok(id) => done.next().map(|done| encode_result(api, &id, done, as_envelope)),
+        Ok(id) => done
+            .next()
+            .map(|done| ItemResult { report: reports.next().flatten(), ..encode_result(api, &id, done, as_envelope) }),
     };
     Ok(results.into_iter().filter_map(encode).collect())
 }

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::{OptionFuture, join};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
 use super::params;
@@ -26,10 +27,19 @@ fn admin<'a>(call: &Call<'a>) -> Result<&'a dyn BucketAdmin, Problem> {
 pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
     let (admin, timeout) = (admin(&call)?, call.timeout(DEFAULT_TIMEOUT)?);
     let with_data = call.query.boolean("all")?.unwrap_or(false);
-    let mut all = if with_data { admin.all_buckets(timeout).await? } else { admin.buckets()?.into() };
+    let with_statistics = call.query.boolean("statistics")?.unwrap_or(false);
+    let usage = call.api.usage.as_ref().filter(|_| with_statistics);
+    let buckets = async { if with_data { admin.all_buckets(timeout).await } else { Ok(admin.buckets()?.into()) } };
+    let (all, usage) = join(buckets, OptionFuture::from(usage.map(|usage| usage.statistics(timeout)))).await;
+    let mut all = all?;
     all.buckets.retain(|view| call.caller.can_see(&view.bucket));
     let placement = |view: &BucketView| Some((view.bucket.clone(), admin.placement(&Bucket::new(&view.bucket).ok()?)?));
     all.placements = all.buckets.iter().filter_map(placement).collect();
+    if let Some((mut statistics, uncounted)) = usage {
+        let own = |view: &BucketView| (view.bucket.clone(), statistics.remove(&view.bucket).unwrap_or_default());
+        all.statistics = all.buckets.iter().map(own).collect();
+        all.uncounted = uncounted;
+    }
     json(&all)
 }
 

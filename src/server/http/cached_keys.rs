@@ -3,10 +3,11 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::explain;
 use super::problem::Problem;
-use super::route_table::{Call, Reply, json};
-use crate::kv::ListCursor;
+use super::route_table::{Call, Reply};
 use crate::kv::wire::to_base64;
+use crate::kv::{ListCursor, ListOptions};
 
 /// A page of the keys that a region has cached.
 #[derive(Serialize, JsonSchema)]
@@ -30,9 +31,11 @@ struct CachedKey {
 pub(super) async fn cached_keys(call: Call<'_>) -> Result<Reply, Problem> {
     let (api, bucket, (options, _)) = (call.api, call.bucket()?, call.query.list_options(false)?);
     let range = call.query.list_range()?;
+    let (begun, trace) = (call.begun, call.begun.trace(&call.parts.headers));
     drop(call);
     let cache = api.kv.as_cache().ok_or_else(|| Problem::not_implemented("caching in this store"))?;
-    let (keys, cursor) = cache.cached_range(bucket, range, options).await.map_err(Problem::of_read)?;
+    let (keys, cursor) =
+        cache.cached_range(bucket, range, ListOptions { trace, ..options }).await.map_err(Problem::of_read)?;
     let describe = |key: &[u8]| CachedKey { key: String::from_utf8(key.to_vec()).ok(), key_b64: to_base64(key) };
-    json(&CachedKeysPage { keys: keys.iter().map(|key| describe(key)).collect(), cursor })
+    explain::json(api, begun, &CachedKeysPage { keys: keys.iter().map(|key| describe(key)).collect(), cursor })
 }

@@ -23,7 +23,9 @@ use super::negotiation;
 use super::params::header_text;
 use super::problem::Problem;
 use super::response_size;
-use super::route_table::{Call, Reply, json, typed_response};
+use super::route_table::{Call, Reply, typed_response};
+use crate::kv::ErrorReason;
+use crate::kv::usage::MIN_RETRY_DELAY;
 use crate::kv::wire::changes::{ChangeDocument, ChangePageDocument, CursorLine};
 use crate::kv::wire::{LINES_TYPE, ProblemDocument};
 use crate::kv::{ChangeCursor, ChangeOptions, ChangePage, Error, ErrorCode};
@@ -97,6 +99,7 @@ pub(super) async fn changes(call: Call<'_>) -> Result<Reply, Problem> {
     let (api, parts, bucket) = (call.api, call.parts, call.bucket()?);
     let (mut options, wait) = (call.query.change_options()?, call.query.wait()?);
     options.trace = call.begun.trace(&parts.headers);
+    let begun = call.begun;
     drop(call);
     // A browser reconnects with the original URL, so this takes precedence.
     if let Some(id) = header_text(&parts.headers, "last-event-id")?.filter(|id| !id.is_empty()) {
@@ -105,7 +108,7 @@ pub(super) async fn changes(call: Call<'_>) -> Result<Reply, Problem> {
     let Some(format) = Format::of(&parts.headers) else {
         let options = options.with_wait(wait.unwrap_or_default());
         let (page, _reservation) = fetch_page(api, parts, &bucket, &options).await?;
-        return json(&ChangePageDocument::new(&bucket, &page));
+        return super::explain::json(api, begun, &ChangePageDocument::new(&bucket, &page));
     };
     let slot = StreamSlot::acquire(api)?;
     // Fetched before the response starts, so that a bad request gets its status.
@@ -136,7 +139,9 @@ async fn fetch_page<'a>(
     let mut loaded = load_page(api, bucket, options).await;
     // The wait has used up the time for which a request may queue for memory. `now` would move if it were repeated.
     let is_repeatable = !options.wait.is_zero() && !options.cursor.as_ref().is_some_and(ChangeCursor::is_now);
-    if is_repeatable && loaded.as_ref().is_err_and(|error| error.code == ErrorCode::Overloaded) {
+    let lacks_memory =
+        |error: &Error| error.code == ErrorCode::Overloaded && error.reason() != Some(ErrorReason::RateLimited);
+    if is_repeatable && loaded.as_ref().is_err_and(lacks_memory) {
         loaded = load_page(api, bucket, &options.clone().with_wait(Duration::ZERO)).await;
     }
     Caller::authenticate(api, request, request.extensions.get().copied(), None)?.require(Right::Read, bucket)?;
@@ -193,13 +198,17 @@ impl ChangeStream {
     /// Returns the text of the next page, and the stream unless it has ended.
     async fn next(mut self) -> (Bytes, Option<Self>) {
         let api = &self.slot.api;
-        let page = match self.first.take() {
-            Some(page) => Ok(page),
-            None => fetch_page(api, &self.request, &self.bucket, &self.options).await.map(|(page, _)| page),
-        };
-        let page = match page {
-            Ok(page) => page,
-            Err(problem) => return (self.format.error(problem), None),
+        let page = loop {
+            let page = match self.first.take() {
+                Some(page) => Ok(page),
+                None => fetch_page(api, &self.request, &self.bucket, &self.options).await.map(|(page, _)| page),
+            };
+            match page {
+                Ok(page) => break page,
+                Err(problem) if problem.reason() == Some(ErrorReason::RateLimited) => {}
+                Err(problem) => return (self.format.error(problem), None),
+            }
+            api.env.clock.sleep(MIN_RETRY_DELAY).await;
         };
         let (text, now) = (self.format.page(&page), api.env.clock.now());
         if !page.changes.is_empty() {

@@ -30,6 +30,7 @@ const QUORUM: &[Code] = &[
     of(ErrorCode::ClockDrift),
     of(ErrorCode::ReplicasFailed),
     of(ErrorCode::ReadTimeout),
+    codes::RATE_LIMITED,
 ];
 const SNAPSHOT: &[Code] = &[of(ErrorCode::NotKnown), of(ErrorCode::NotServing), of(ErrorCode::NotYet)];
 const OBJECT: &[Code] = &[codes::BAD_BUCKET, codes::BAD_KEY, of(ErrorCode::BadFloor), of(ErrorCode::SessionUnmet)];
@@ -54,6 +55,7 @@ const WRITES: &[Code] = &[
     of(ErrorCode::ReadOnly),
     of(ErrorCode::WriteTimeout),
     of(ErrorCode::DiskFull),
+    codes::BUCKET_FULL,
 ];
 const BUCKET: &[Code] = &[codes::BAD_BUCKET, of(ErrorCode::NotServing)];
 /// Errors from committing a bucket change through consensus.
@@ -233,7 +235,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         id: "transaction",
         requires: Requirement::AnyRight,
         description: "Check conditions and run up to 1,024 operations on the keys of a linearizable bucket. All apply or none",
-        parameters: &["durable", "timeout"],
+        parameters: &["durable", "timeout", "explain"],
         headers: fields::TRANSACTION_REQUEST_HEADERS,
         body: Some(json_of::<TransactionDocument>()),
         example: r#"{"conditions":[{"key":"ada","exists":true}],"ops":[{"op":"increment","key":"ada","amount":-30},{"op":"increment","key":"bob","amount":30}]}"#,
@@ -247,7 +249,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         id: "listElements",
         requires: Requirement::Bucket(Right::Read),
         description: "Read a page of the Redis collection under the key in `key_b64`, in a linearizable bucket",
-        parameters: &["key_b64", "cursor", "timeout"],
+        parameters: &["key_b64", "cursor", "timeout", "explain"],
         answers: &[ok(&[json_of::<ElementsDocument>()])],
         problems: &[BUCKET, QUORUM, ELEMENTS],
         serve: Some(|call| Box::pin(elements::read(call))),
@@ -258,11 +260,11 @@ pub(super) const TABLE: &[Endpoint] = &[
         id: "appendElements",
         requires: Requirement::Bucket(Right::Write),
         description: "Add elements to the Redis collection under the key in `key_b64`. A retry adds them once. Also needs the read right",
-        parameters: &["key_b64", "timeout"],
+        parameters: &["key_b64", "timeout", "explain"],
         body: Some(json_of::<AppendDocument>()),
         example: r#"{"content_type":"application/vnd.quorate.list+json","elements":["c","d"],"offset":2}"#,
         answers: &[Success { status: 204, description: "the collection has the elements", ..ok(&[]) }],
-        problems: &[BUCKET, QUORUM, ELEMENTS, CHANGE, &[of(ErrorCode::DiskFull)]],
+        problems: &[BUCKET, QUORUM, ELEMENTS, CHANGE, &[of(ErrorCode::DiskFull), codes::BUCKET_FULL]],
         serve: Some(|call| Box::pin(elements::append(call))),
         ..POST
     },
@@ -295,7 +297,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         id: "listBuckets",
         requires: Requirement::AnyToken,
         description: "List the configured buckets, and with `all=true` also those that only have data",
-        parameters: &["timeout", "all"],
+        parameters: &["timeout", "all", "statistics"],
         answers: &[ok(&[json_of::<BucketList>()])],
         problems: &[BUCKET],
         serve: Some(|call| Box::pin(buckets::list(call))),
@@ -341,7 +343,7 @@ pub(super) const TABLE: &[Endpoint] = &[
             description: "the cluster defaults, which now apply to this bucket name",
             ..BUCKET_RESPONSE
         }],
-        problems: &[BUCKET, CHANGE, PRECONDITION_ERRORS],
+        problems: &[BUCKET, CHANGE, PRECONDITION_ERRORS, &[codes::PROTECTED]],
         serve: Some(|call| Box::pin(buckets::delete(call))),
         ..GET
     },
@@ -353,7 +355,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         parameters: &["timeout"],
         headers: fields::BUCKET_REQUEST_HEADERS,
         answers: &[BUCKET_RESPONSE],
-        problems: &[BUCKET, CHANGE, PRECONDITION_ERRORS],
+        problems: &[BUCKET, CHANGE, PRECONDITION_ERRORS, &[codes::PROTECTED]],
         serve: Some(|call| Box::pin(buckets::purge(call))),
         ..POST
     },
@@ -374,8 +376,10 @@ pub(super) const TABLE: &[Endpoint] = &[
             "cursor",
             "limit",
             "timeout",
+            "explain",
         ],
         answers: &[ok(&[json_of::<super::cached_keys::CachedKeysPage>()])],
+        problems: &[&[codes::RATE_LIMITED]],
         serve: Some(|call| Box::pin(super::cached_keys::cached_keys(call))),
         ..GET
     },

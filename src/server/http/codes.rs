@@ -86,8 +86,26 @@ pub(super) const ORIGIN_FAILED: Code = code(
     "a cache bucket could not load the key from its HTTP origin and has no usable stale value",
 );
 
+pub(super) const PROTECTED: Code =
+    code(StatusCode::CONFLICT, "protected", "The bucket is protected", "the bucket has `protected=true`");
+pub(super) const RATE_LIMITED: Code = code(
+    StatusCode::TOO_MANY_REQUESTS,
+    "rate_limited",
+    "Too many requests",
+    "the token or the bucket is over its `max_rate`; includes `Retry-After`",
+);
+pub(super) const BUCKET_FULL: Code = code(
+    StatusCode::INSUFFICIENT_STORAGE,
+    "bucket_full",
+    "The bucket is full",
+    "the bucket has reached its `max_bytes`; deletes still work",
+);
+
 /// Codes that have no [`ErrorCode`] equivalent.
-const HTTP_ONLY: [Code; 15] = [
+const HTTP_ONLY: [Code; 18] = [
+    PROTECTED,
+    RATE_LIMITED,
+    BUCKET_FULL,
     CURSOR_EXPIRED,
     ORIGIN_FAILED,
     TLS_REQUIRED,

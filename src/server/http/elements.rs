@@ -2,9 +2,9 @@
 
 use http::{Response, StatusCode};
 
-use super::body;
 use super::problem::Problem;
-use super::route_table::{Call, Reply, json};
+use super::route_table::{Call, Reply};
+use super::{body, explain};
 use crate::kv::wire::elements::{AppendDocument, ElementsDocument};
 use crate::kv::wire::from_base64;
 use crate::kv::{Error, ErrorCode, ListOptions};
@@ -24,10 +24,13 @@ fn object_id(call: &Call<'_>) -> Result<ObjectId, Problem> {
 pub(super) async fn read(call: Call<'_>) -> Result<Reply, Problem> {
     let (api, id, timeout) = (call.api, object_id(&call)?, call.timeout(ListOptions::default().timeout)?);
     let cursor = call.query.get("cursor").map(str::to_owned);
+    let begun = call.begun;
     drop(call);
     api.responses.check_not_full()?;
     let page = api.kv.elements(id, cursor, timeout).await.map_err(Problem::of_read)?;
-    json(&ElementsDocument::of(page).ok_or_else(|| Error::refused(ErrorCode::Internal, "the elements are not JSON"))?)
+    let document =
+        ElementsDocument::of(page).ok_or_else(|| Error::refused(ErrorCode::Internal, "the elements are not JSON"))?;
+    explain::json(api, begun, &document)
 }
 
 pub(super) async fn append(call: Call<'_>) -> Result<Reply, Problem> {

@@ -53,7 +53,8 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
     field(
         "explain",
         BOOLEAN,
-        "return a per-replica trace with timings, in `Quorate-Explain` (base64url JSON) or the envelope",
+        "return the timings of each replica and step, in the `explain` field of a JSON body or else in `Quorate-Explain` \
+         (base64url JSON)",
     ),
     field("key_b64", ValueFormat::Pattern(BASE64), "the key in base64url or base64, instead of in the path"),
     field(
@@ -106,6 +107,13 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
         ValueFormat::Text,
         "the `cursor` from the previous page; use the same bucket and prefix. In a change feed, `now` skips the existing keys",
     ),
+    field(
+        "statistics",
+        BOOLEAN,
+        "add each bucket's size and its requests in the last minute, by querying every member",
+    ),
+    field("bucket", ValueFormat::Pattern("^[A-Za-z0-9._-]{1,128}$"), "count only the requests to this bucket"),
+    field("top", ValueFormat::Number(1, 100), "rows in each ranking (default 10)"),
     field("all", BOOLEAN, "also list the buckets that have data but no settings, by querying every member"),
     field(
         "values",
@@ -167,9 +175,11 @@ pub(super) const LIST: &[&str] = &[
     "consistency",
     "r",
     "timeout",
+    "explain",
 ];
 /// Parameters of change feeds.
-pub(super) const CHANGES: &[&str] = &["prefix", "prefix_b64", "limit", "cursor", "values", "wait", "timeout"];
+pub(super) const CHANGES: &[&str] =
+    &["prefix", "prefix_b64", "limit", "cursor", "values", "wait", "timeout", "explain"];
 /// Parameters that apply to every operation of a batch.
 pub(super) const BATCH: &[&str] = &["consistency", "r", "w", "sloppy", "durable", "timeout", "explain"];
 

@@ -21,7 +21,7 @@ use super::body;
 use super::cache;
 use super::codes;
 use super::entity_tags::EntityTags;
-use super::explain::{Explained, Explanation};
+use super::explain::{self, Explained, Explanation};
 use super::fields;
 use super::headers::{self, Headers};
 use super::negotiation;
@@ -36,6 +36,7 @@ use crate::kv::wire::{self, Envelope};
 use crate::kv::{
     Counted, ETag, Error, ErrorCode, FloorToken, Lifetime, ReadAnswer, SiblingView, WriteAnswer, WriteRequest,
 };
+use crate::platform::request::RequestContext;
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::{Mono, ObjectId};
 use crate::server::listener::connections::Connection;
@@ -137,6 +138,9 @@ async fn handle_object(
         Query::of_request(parts.uri.query(), &parts.headers, if writes { fields::WRITE } else { fields::READ })?;
     let id = object_id(parts.uri.path(), PATH, query.get("key_b64"))?;
     caller.require(if writes { Right::Write } else { Right::Read }, &id.bucket)?;
+    if query.explain()? {
+        explain::start(start);
+    }
     // A lease lets its holder fill a cache entry.
     if headers::has_lease(&parts.headers) {
         caller.require(Right::Write, &id.bucket)?;
@@ -174,10 +178,11 @@ async fn handle_object(
     if let Some(wait) = wait {
         start.waits = true;
         let waiting = connection.begin_wait(!wait.is_zero());
-        Box::pin(watch::wait_for_key(api, &id, &parts.headers, wait, &mut options)).await?;
+        let is_admitted = Box::pin(watch::wait_for_key(api, &id, &parts.headers, wait, &mut options)).await?;
         drop(waiting);
         // The token may have been revoked during the wait.
         Caller::authenticate(api, &parts, connection.remote, None)?.require(Right::Read, &id.bucket)?;
+        RequestContext::update(|context| context.is_admitted = is_admitted);
     }
     let (head, envelope) = (parts.method == Method::HEAD, accepts_envelope(&parts.headers));
     let has_version = atomic::is_linearizable(api, &id.bucket);
@@ -188,7 +193,11 @@ async fn handle_object(
         let has_no_body = show.head || (answer.siblings.len() == 1 && unchanged());
         if has_no_body { 0 } else { response_size::of_object(&answer.siblings, show.envelope) }
     };
-    let (mut read, _reservation) = cache::read(api, &id, &options, &headers, size).await?;
+    let read = cache::read(api, &id, &options, &headers, size).await;
+    if wait.is_some() {
+        RequestContext::update(|context| context.is_admitted = false);
+    }
+    let (mut read, _reservation) = read?;
     let explain = Explanation::take(api, &mut read.answer.explain, start.at);
     read_response(&id, read, show, headers, explain)
 }

@@ -13,10 +13,13 @@ use http::Method;
 use serde::Serialize;
 
 use super::api::Api;
+use super::explain;
 use super::negotiation;
 use super::problem::Problem;
 use super::response_size;
-use super::route_table::{Call, Reply, json, typed_response};
+use super::route_table::{Call, Reply, typed_response};
+use crate::kv::ErrorReason;
+use crate::kv::usage::MIN_RETRY_DELAY;
 use crate::kv::wire::range::{RangeKeyDocument, RangePageDocument};
 use crate::kv::wire::{LINES_TYPE, ListTrailer, TrailerLine};
 use crate::kv::{Error, GapsSeen, ListOptions, ListRange, MAX_PAGE_KEYS, RangePage};
@@ -33,10 +36,11 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     let r = if is_in_group { call.query.read_level(api.limits_of(&bucket).r)? } else { options.r };
     let options = ListOptions { r, trace: call.begun.trace(&call.parts.headers), ..options };
     let to_head = call.parts.method == Method::HEAD;
+    let begun = call.begun;
     drop(call);
     let (page, _reservation) = fetch_page(api, &bucket, &range, &options).await.map_err(Problem::of_read)?;
     if !by_line {
-        return json(&document(&bucket, &page));
+        return explain::json(api, begun, &document(&bucket, &page));
     }
     let mut answer = typed_response(Bytes::new(), LINES_TYPE);
     if !to_head {
@@ -117,6 +121,10 @@ impl KeyStream {
             };
             let page = match page {
                 Ok(page) => page,
+                Err(error) if error.reason() == Some(ErrorReason::RateLimited) => {
+                    self.api.env.clock.sleep(MIN_RETRY_DELAY).await;
+                    continue;
+                }
                 Err(error) => return self.end(text, Some(error)),
             };
             page.keys.iter().for_each(|key| append_json_line(&mut text, &RangeKeyDocument::from(key)));

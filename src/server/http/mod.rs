@@ -31,6 +31,7 @@ mod guarded_body;
 mod hang_up;
 mod head_timer;
 mod headers;
+mod hot;
 mod kv;
 mod lists;
 mod negotiation;
@@ -64,7 +65,7 @@ pub use crate::server::listener::socket::TcpSocket;
 use route_table::{Endpoint, RouteTable};
 
 fn client_table() -> &'static [Endpoint] {
-    static TABLE: LazyLock<Vec<Endpoint>> = LazyLock::new(|| [client_api::TABLE, replicas::TABLE].concat());
+    static TABLE: LazyLock<Vec<Endpoint>> = LazyLock::new(|| [client_api::TABLE, replicas::TABLE, hot::TABLE].concat());
     &TABLE
 }
 

@@ -123,7 +123,7 @@ impl<'a> Query<'a> {
         self.boolean("sloppy")
     }
 
-    fn explain(&self) -> Result<bool, Problem> {
+    pub(super) fn explain(&self) -> Result<bool, Problem> {
         Ok(self.boolean("explain")?.unwrap_or(false))
     }
 

@@ -63,11 +63,18 @@ impl Problem {
         let own_code = match reason {
             Some(ErrorReason::NotLinearizable) => Some(codes::PRECONDITION_NEEDS_CAS),
             Some(ErrorReason::CursorExpired) => Some(codes::CURSOR_EXPIRED),
+            Some(ErrorReason::RateLimited) => Some(codes::RATE_LIMITED),
+            Some(ErrorReason::BucketFull) => Some(codes::BUCKET_FULL),
+            Some(ErrorReason::Protected) => Some(codes::PROTECTED),
             _ => None,
         };
         if let Some(code) = own_code {
             let mut problem = Self::new(code, error.detail);
             problem.0.reason = reason;
+            if let Some(delay) = error.retry_after.filter(|_| code == codes::RATE_LIMITED) {
+                problem.0.document.retry = Some("later".to_owned());
+                problem.0.document.retry_after_ms = u64::try_from(delay.as_millis()).ok();
+            }
             return problem;
         }
         let Code { status, title, .. } = codes::of(error.code);

@@ -287,6 +287,10 @@ impl RouteTable {
         // Validate `timeout` even if the handler does not use it.
         query.timeout(Duration::ZERO)?;
         start.waits = query.get("wait").is_some();
+        // A batch explains each operation.
+        if query.explain()? && endpoint.id != "batch" {
+            super::explain::start(start);
+        }
         let begun = *start;
         let call = Call { api: &self.api, parts, caller: &caller, query, body, begun, openapi: self.openapi, path };
         caller.authorize(endpoint.requirement(), || call.bucket())?;

@@ -1,9 +1,9 @@
 //! Handler for `POST /v1/buckets/{bucket}/transaction`.
 
-use super::body;
 use super::params::{check_header_safe, idempotency_key};
 use super::problem::Problem;
-use super::route_table::{Call, Reply, json};
+use super::route_table::{Call, Reply};
+use super::{body, explain};
 use crate::kv::wire::transaction::{MAX_TRANSACTION_BYTES, TransactionDocument, TransactionResults};
 use crate::kv::{Error, ErrorCode, KeyOperation, TransactionRequest};
 use crate::platform::security::tokens::Right;
@@ -42,5 +42,5 @@ pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
     if gets {
         api.responses.check_not_full()?;
     }
-    json(&TransactionResults::from(api.kv.transact(request).await?))
+    explain::json(api, begun, &TransactionResults::from(api.kv.transact(request).await?))
 }

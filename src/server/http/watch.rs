@@ -20,14 +20,14 @@ fn watch_of(api: &Api) -> Result<&dyn WatchKv, Problem> {
 }
 
 /// Waits until the request's condition holds or `wait` ends. Raises the floor in `options`, so that the read that
-/// follows returns the state that ended the wait or a later one.
+/// follows returns the state that ended the wait or a later one. Returns whether the limits have admitted the request.
 pub(super) async fn wait_for_key(
     api: &Api,
     id: &ObjectId,
     headers: &HeaderMap,
     wait: Duration,
     options: &mut ReadOptions,
-) -> Result<(), Problem> {
+) -> Result<bool, Problem> {
     if headers.contains_key(header::IF_MATCH) || headers.contains_key(wire::cache::LEASE) {
         return Err(Problem::bad_parameter("wait cannot be combined with If-Match or Quorate-Lease; remove one"));
     }
@@ -44,11 +44,10 @@ pub(super) async fn wait_for_key(
             tags.into_iter().map(Until::ChangedFrom).find(|until| !until.is_met_by(&answer))
         }
     };
-    if let Some(until) = until {
-        let changed = watch_of(api)?.wait(id.clone(), until, wait, options.clone()).await.map_err(Problem::of_read)?;
-        options.floor = changed.map(|answer| answer.floor).or(options.floor.take());
-    }
-    Ok(())
+    let Some(until) = until else { return Ok(false) };
+    let changed = watch_of(api)?.wait(id.clone(), until, wait, options.clone()).await.map_err(Problem::of_read)?;
+    options.floor = changed.map(|answer| answer.floor).or(options.floor.take());
+    Ok(true)
 }
 
 /// Returns whether a read that has waited still shows a state that its `If-None-Match` names.

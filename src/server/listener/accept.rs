@@ -20,6 +20,7 @@ use super::response_budget::ResponseBudget;
 use super::write_timeout::WriteTimeout;
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
+use crate::platform::request::RequestContext;
 use crate::protocol::types::Setting;
 
 /// Maximum number of excess connections being sent a refusal at once. Further ones are closed without a response.
@@ -121,7 +122,8 @@ pub(crate) async fn accept_loop(
         // Boxed, because a future that is moved into another one and awaited there takes its space twice.
         let (served, metrics) = (Box::pin(protocol.serve(io, Arc::new(connection), limits)), Arc::clone(&metrics));
         tracker.spawn(async move {
-            served.await;
+            // Access control adds the client to the context.
+            RequestContext::default().scope(served).await;
             metrics.http.connections.dec();
         });
     }

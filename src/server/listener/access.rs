@@ -9,6 +9,7 @@ use super::admin_token::AdminToken;
 use crate::kv::admin::NodeView;
 use crate::platform::env::Clock;
 use crate::platform::metrics::Metrics;
+use crate::platform::request::{Client, RequestContext};
 use crate::platform::security::Security;
 use crate::platform::security::policy::AUDIT;
 use crate::platform::security::tokens::{Grant, Right, Token};
@@ -119,7 +120,7 @@ pub(crate) struct Caller<'a, R> {
 
 impl<R: Request> Caller<'_, R> {
     /// Identifies the caller by the secret that it sent. Call this for each request, so that revoking a token takes
-    /// effect on open connections.
+    /// effect on open connections. The caller becomes the client of the connection's [`RequestContext`].
     pub(crate) fn identify(self, secret: Option<&[u8]>, admin_token: Option<&AdminToken>) -> Result<Self, R::Refusal> {
         let is_admin = admin_token.map(|token| secret.is_some_and(|secret| token.matches(secret)));
         let principal = match (is_admin, &self.control.security.policy().tokens) {
@@ -131,6 +132,8 @@ impl<R: Request> Caller<'_, R> {
             (Some(false), None) => return Err(self.deny(R::refusal(Denial::WrongAdminToken))),
             (None, None) => Principal::Anonymous,
         };
+        let token = if let Principal::Token(token) = &principal { Some(Arc::clone(token)) } else { None };
+        RequestContext::update(|context| context.client = Client { token, address: self.remote });
         Ok(Self { principal, ..self })
     }
 
@@ -166,6 +169,18 @@ impl<R: Request> Caller<'_, R> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether [`Self::require`] would pass for reading or writing, without logging a denial.
+    pub(crate) fn has(&self, right: Right, bucket: &Bucket) -> bool {
+        let Principal::Token(token) = &self.principal else { return true };
+        let backing = self.control.node.bucket_admin().and_then(|admin| admin.backing_bucket(bucket));
+        backing.iter().chain([bucket]).all(|bucket| token.allows(right, bucket.as_str()))
+    }
+
+    pub(crate) fn can_monitor(&self) -> bool {
+        let Principal::Token(token) = &self.principal else { return true };
+        token.grants.contains(&Grant::Monitor) || token.grants.contains(&Grant::Admin)
     }
 
     /// Checks that a right covers every bucket, whatever its name.

@@ -15,6 +15,7 @@ use super::blocking::{Waiter, Woken};
 use super::decoder::{Decoder, Frame, Limits, ProtocolError};
 use super::failure::Failure;
 use super::linger;
+use super::metering::LocalHits;
 use super::pipeline::Pipeline;
 use super::server::Server;
 use super::session::Session;
@@ -102,7 +103,7 @@ impl<Io: Stream> Served<'_, Io> {
         let mut ahead = Vec::new();
         let (mut pipeline, mut consumed, mut commands) = (Pipeline::default(), 0, 0);
         // The limits and the right to read are checked again after any command but a cache hit.
-        let (mut limits, mut may_read) = (limits_of(session), false);
+        let (mut limits, mut hits) = (limits_of(session), LocalHits::default());
         session.has_served = false;
         let ended = loop {
             if !output.has_capacity() {
@@ -122,12 +123,13 @@ impl<Io: Stream> Served<'_, Io> {
                 Box::pin(session.confirm_pop()).await;
             }
             if pipeline.is_empty()
-                && let Some(reply) = key_of_get(&frame).and_then(|key| session.get_locally(key, &mut may_read))
+                && let Some(reply) = key_of_get(&frame).and_then(|key| session.get_locally(key, &mut hits))
             {
                 output.push(&reply, session.protocol);
                 session.last_command = "get";
                 continue;
             }
+            hits.flush(session);
             let args = frame.words().map(Bytes::copy_from_slice).collect();
             // Boxed, so that an idle connection and a cache hit need no memory for the other commands.
             presence.watch(io, &mut ahead, Box::pin(session.receive(args, &mut pipeline, output))).await;
@@ -137,8 +139,9 @@ impl<Io: Stream> Served<'_, Io> {
             if session.waiter.is_some() {
                 break Ok(InputState::Incomplete);
             }
-            (limits, may_read) = (limits_of(session), false);
+            limits = limits_of(session);
         };
+        hits.flush(session);
         if !pipeline.is_empty() {
             presence.watch(io, &mut ahead, Box::pin(pipeline.run(session, output))).await;
         }

@@ -18,7 +18,7 @@ pub(super) enum Failure {
     /// A command that changed nothing, and that a retry may let succeed.
     #[error("TRYAGAIN {0}")]
     TryAgain(String),
-    /// Like `TryAgain`, but the cause lies outside the cluster's replicas, so the node neither retries nor disconnects.
+    /// Like `TryAgain`, but the cause is a limit or lies outside the cluster, so the node neither retries nor disconnects.
     #[error("TRYAGAIN {0}")]
     Declined(String),
     /// A failed health check. Clients know this prefix as that of a server that cannot serve yet: redis-py drops the
@@ -34,6 +34,9 @@ pub(super) enum Failure {
     /// A transaction for whose commit there is no space. Deletes can still run one by one.
     #[error("ERR {0}")]
     DiskFull(String),
+    /// A write to a bucket that has reached its `max_bytes`. Clients know this prefix from Redis's `maxmemory`.
+    #[error("OOM {0}")]
+    BucketFull(String),
     #[error("ERR Protocol error: {0}")]
     Protocol(ProtocolError),
     #[error(transparent)]

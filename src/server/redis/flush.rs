@@ -43,6 +43,7 @@ impl Session<'_> {
             self.caller(name, database.bucket)?.require(Right::Manage, database.bucket)?;
             databases.push(database);
         }
+        try_join_all(databases.iter().map(Database::check_unprotected)).await?;
         try_join_all(unconfigured.into_iter().map(|number| self.check_unused(name, number))).await?;
         for (flushed, database) in databases.iter().enumerate() {
             match self.manage(name, database.bucket, database.flush()).await {
@@ -72,6 +73,10 @@ impl Session<'_> {
 }
 
 impl Database<'_> {
+    async fn check_unprotected(&self) -> Result<(), Failure> {
+        self.retry(|timeout| self.server.node.check_unprotected(self.bucket, timeout).map_err(Failure::of_read)).await
+    }
+
     async fn flush(&self) -> Result<(), Failure> {
         let members = self.server.node.status().members;
         // A listing shows neither the entries in other regions, nor the expired ones that are served while an origin
@@ -95,8 +100,8 @@ impl Database<'_> {
         let prefers_purge = page.resume_after.is_some() || is_slow;
         if prefers_purge && may_purge {
             match self.purge().await {
-                // Another layout change is in progress.
-                Err(Failure::TryAgain(_) | Failure::Refused(_)) => {}
+                // Another layout change is in progress, or the bucket has become protected.
+                Err(Failure::TryAgain(_) | Failure::Refused(_)) => self.check_unprotected().await?,
                 result => return result,
             }
         }

@@ -24,6 +24,7 @@ mod key_counts;
 mod linger;
 mod mailbox;
 mod mergeable;
+mod metering;
 mod multi_key;
 mod options;
 mod outage;

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 
 use super::database::Database;
 use super::failure::Failure;
+use super::metering::Run;
 use super::output::Output;
 use super::session::{Call, Session};
 use crate::datatypes::redis::{Reply, Scope, is_cancelled};
@@ -42,17 +43,24 @@ impl Pipeline {
             return;
         }
         let calls = std::mem::take(&mut self.0);
-        let results = match &session.database().await {
-            Ok(database) if database.kind.is_atomic() && !session.server.unordered_pipelines => {
-                run_in_order(database, &calls).await
-            }
-            // The bucket has changed its kind since the commands arrived.
-            Ok(database) if calls.iter().any(|call| call.only_key().is_none()) => run_in_order(database, &calls).await,
-            Ok(database) => run_by_key(database, calls).await,
-            Err(failure) => vec![Err(failure.clone()); calls.len()],
-        };
+        let mut run = Run::start(session.server, calls.iter().filter_map(|call| session.describe(call)));
+        let results = Run::scope(run.as_deref(), run_all(session, calls)).await;
+        run.iter_mut().for_each(|run| run.finish(results.iter().map(|result| result.as_ref().map(Some))));
+        session.last_run = run;
         session.held.clear();
         session.answer(results, output);
+    }
+}
+
+async fn run_all(session: &Session<'_>, calls: Vec<Call>) -> Results {
+    match &session.database().await {
+        Ok(database) if database.kind.is_atomic() && !session.server.unordered_pipelines => {
+            run_in_order(database, &calls).await
+        }
+        // The bucket has changed its kind since the commands arrived.
+        Ok(database) if calls.iter().any(|call| call.only_key().is_none()) => run_in_order(database, &calls).await,
+        Ok(database) => run_by_key(database, calls).await,
+        Err(failure) => vec![Err(failure.clone()); calls.len()],
     }
 }
 

@@ -23,9 +23,11 @@ use crate::kv::availability::Availability;
 use crate::kv::clients::ClientDirectory;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::notifications::{KeySignals, PubSub};
+use crate::kv::usage::Meter;
 use crate::kv::{Kv, WatchKv};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
+use crate::platform::request::RequestContext;
 use crate::platform::security::Security;
 use crate::protocol::types::{Bucket, Mono, Setting};
 use crate::server::listener::accept::{Protocol, ServeLimits, Stream};
@@ -40,8 +42,14 @@ pub(crate) trait Backend: Kv + WatchKv + AtomicKv + Availability + Keyspace + No
 
 impl<T: Kv + WatchKv + AtomicKv + Availability + Keyspace + NodeView> Backend for T {}
 
-/// A node, with the services that notify its connections.
-pub(crate) type Services = (Arc<dyn Backend>, Arc<dyn KeySignals>, Arc<dyn PubSub>, Arc<dyn ClientDirectory>);
+/// A node, with the services that its connections use.
+pub(crate) struct Services {
+    pub(crate) node: Arc<dyn Backend>,
+    pub(crate) signals: Arc<dyn KeySignals>,
+    pub(crate) broker: Arc<dyn PubSub>,
+    pub(crate) directory: Arc<dyn ClientDirectory>,
+    pub(crate) meter: Arc<Meter>,
+}
 
 /// A node's Redis listener.
 pub(crate) struct Server {
@@ -49,6 +57,7 @@ pub(crate) struct Server {
     pub(super) signals: Arc<dyn KeySignals>,
     pub(super) broker: Arc<dyn PubSub>,
     pub(super) directory: Arc<dyn ClientDirectory>,
+    pub(super) meter: Arc<Meter>,
     pub(super) access: AccessControl,
     pub(super) security: Arc<Security>,
     pub(super) limits: Setting<RequestLimits>,
@@ -83,7 +92,7 @@ pub(crate) struct Server {
 impl Server {
     /// Creates the listener's state, and starts its background work. The node has validated `options`.
     pub(crate) fn start(
-        (node, signals, broker, directory): Services,
+        Services { node, signals, broker, directory, meter }: Services,
         options: &RedisOptions,
         limits: Setting<RequestLimits>,
         (bodies, responses): (Arc<BodyBudget>, Arc<ResponseBudget>),
@@ -115,6 +124,7 @@ impl Server {
             signals,
             broker,
             directory,
+            meter,
             security,
             limits,
             bodies,
@@ -162,6 +172,8 @@ impl Protocol for Arc<Server> {
         connection: Arc<Connection>,
         limits: ServeLimits,
     ) -> impl Future<Output = ()> + Send + 'static {
-        connection::serve(Arc::clone(self), io, connection, limits)
+        // The listener meters each command, instead of the node each operation.
+        let context = RequestContext { is_metered: true, ..RequestContext::default() };
+        context.scope(connection::serve(Arc::clone(self), io, connection, limits))
     }
 }

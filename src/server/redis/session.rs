@@ -9,6 +9,7 @@ use super::clients::{Client, Details};
 use super::database::{Database, Levels};
 use super::failure::Failure;
 use super::held_replies::HeldReplies;
+use super::metering::{LocalHits, Run};
 use super::output::Output;
 use super::pipeline::Pipeline;
 use super::pubsub::{Subscriptions, subscription_change};
@@ -17,6 +18,7 @@ use super::tracking::Tracking;
 use super::transaction::Transaction;
 use crate::datatypes::redis::{Access, Command, CommandError, Protocol, Reply, Scope, ValueType, Wait, lookup};
 use crate::kv::keyspace::KeyspaceKind;
+use crate::platform::request;
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::{Bucket, Key};
 use crate::server::listener::response_budget::SMALL_RESPONSE_BYTES;
@@ -73,6 +75,8 @@ pub(super) struct Session<'a> {
     /// The command that must have its reply before the next one runs.
     pub(super) waiter: Option<Box<Waiter>>,
     pub(super) last_command: &'static str,
+    /// The last commands on keys, for `EXPLAIN`.
+    pub(super) last_run: Option<Box<Run<'a>>>,
     pub(super) has_quit: bool,
     /// Whether a command has failed in a way that ends the connection without a reply.
     pub(super) is_cut_off: bool,
@@ -95,6 +99,7 @@ impl<'a> Session<'a> {
             tracking: None,
             waiter: None,
             last_command: "",
+            last_run: None,
             has_quit: false,
             is_cut_off: false,
             has_served: false,
@@ -115,25 +120,33 @@ impl<'a> Session<'a> {
             (self.subscriptions.counts(), self.transaction.queued_commands(), self.tracking.is_some());
     }
 
-    /// Answers `GET` from this node's cache without allocating. `may_read` remembers that the right was checked.
-    pub(super) fn get_locally(&self, key: &[u8], may_read: &mut bool) -> Option<Reply> {
+    /// Answers `GET` from this node's cache without allocating.
+    pub(super) fn get_locally(&self, key: &[u8], hits: &mut LocalHits) -> Option<Reply> {
         let is_watched = self.transaction.watched_in(self.selected).is_some_and(|watched| watched.get(key).is_some());
         if self.transaction.is_open() || is_watched || self.tracking.is_some() || self.only_listens() {
             return None;
         }
         let bucket = self.bucket();
-        if !*may_read {
-            match self.caller("get", bucket).and_then(|caller| caller.require(Right::Read, bucket)) {
-                Ok(()) => *may_read = true,
-                Err(refusal) => return Some(self.server.reply(Err(refusal.into()))),
+        if !hits.are_allowed {
+            if let Err(refusal) = self.caller("get", bucket).and_then(|caller| caller.require(Right::Read, bucket)) {
+                return Some(self.server.reply(Err(refusal.into())));
             }
+            // A command that a limit applies to takes the usual path.
+            hits.are_allowed = !self.server.meter.is_limited(&request::Client::current(), bucket);
+            hits.are_allowed.then_some(())?;
         }
         let is_string = |content_type: Option<&str>| ValueType::of(content_type) == ValueType::String;
         let value = self.server.node.local_hit_if(bucket, key, is_string)?;
         // A large value must wait for the response budget.
-        let is_small = value.len() <= SMALL_RESPONSE_BYTES;
-        self.server.metrics.redis.hits.inc_by(is_small.into());
-        is_small.then_some(Reply::Bulk(value))
+        if value.len() > SMALL_RESPONSE_BYTES {
+            return None;
+        }
+        let bytes = (key.len() + value.len()) as u64;
+        self.server.metrics.redis.hits.inc();
+        self.server.meter.sample_hit(bucket, key, bytes);
+        hits.requests += 1;
+        hits.bytes += bytes;
+        Some(Reply::Bulk(value))
     }
 
     /// Adds a command to the pipeline, or runs the pipeline and then the command.
@@ -161,7 +174,11 @@ impl<'a> Session<'a> {
                     return;
                 }
                 let is_multi = call.command.name == "multi";
-                match Box::pin(self.run_alone(call, wait, output)).await.transpose() {
+                let mut run = self.start_alone(&call);
+                let result = Run::scope(run.as_deref(), Box::pin(self.run_alone(call, wait, output))).await;
+                run.iter_mut().for_each(|run| run.finish([result.as_ref().map(Option::as_ref)].into_iter()));
+                self.last_run = run.or(self.last_run.take());
+                match result.transpose() {
                     Some(result) if is_multi => result,
                     result => {
                         self.held.clear();
@@ -227,7 +244,7 @@ impl<'a> Session<'a> {
         result.map(Some)
     }
 
-    /// Checks a command's form, rights and keys. Outside a transaction, it also replaces a script's hash by its source.
+    /// Checks a command's form, rights, keys and limits. Outside a transaction, it also replaces a script's hash by its source.
     async fn admit(&self, args: Vec<Bytes>) -> Result<Call, Failure> {
         let call = Call::new(args)?;
         self.authorize(&call)?;
@@ -241,6 +258,7 @@ impl<'a> Session<'a> {
             keys => keys.into_iter().flatten(),
         };
         keys.cloned().try_for_each(|key| Key::new(key).map(drop))?;
+        self.check_limits(&call)?;
         let resolves = call.command.scope == Scope::Script && !self.transaction.is_open();
         if resolves { Box::pin(self.server.scripts.resolve(call)).await } else { Ok(call) }
     }
@@ -268,6 +286,7 @@ impl<'a> Session<'a> {
             (_, "client") => Box::pin(self.client(args)).await,
             (_, "select") => self.select(&args[0]).await,
             (_, "consistency") => self.consistency(args),
+            (_, "explain") => Ok(self.explain()),
             (_, "reset") => Ok(self.reset()),
             (_, "quit") => Ok(self.quit()),
             (_, "ping") if args.is_empty() => Ok(Reply::status("PONG")),

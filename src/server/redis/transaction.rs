@@ -60,6 +60,10 @@ impl Transaction {
         }
     }
 
+    pub(super) fn queued(&self) -> &[Call] {
+        self.queue.as_ref().map_or(&[], |queue| &queue.calls)
+    }
+
     pub(super) fn queued_commands(&self) -> Option<usize> {
         self.queue.as_ref().map(|queue| queue.calls.len())
     }

@@ -220,6 +220,12 @@ async fn reload_revokes_tokens_and_never_opens_the_node() {
     let site = start();
     let (node, read) = (&site.nodes[0], async |token| send(&site, token, "GET /v1/kv/carts/k", "").await.0);
     assert_eq!(read("reader").await, 404);
+    site.run("quorate token limit reader 1 --file tokens");
+    reload(node);
+    assert!(futures_util::future::join_all((0..20).map(|_| read("reader"))).await.contains(&429));
+    site.run("quorate token limit reader 0 --file tokens");
+    reload(node);
+    assert_eq!(futures_util::future::join_all((0..20).map(|_| read("reader"))).await, [404; 20]);
     site.run("quorate token revoke reader --file tokens");
     reload(node);
     assert_eq!(read("reader").await, 401);

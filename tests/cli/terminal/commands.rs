@@ -17,7 +17,7 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const KEY: &str = "tea";
 
 /// Commands without a success snapshot, and the reason.
-const NO_SUCCESS_CASE: [(&str, &str); 34] = [
+const NO_SUCCESS_CASE: [(&str, &str); 36] = [
     ("patch", "needs a bucket of counters, sets or maps; see tests/cli/mergeable.rs"),
     ("incr", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
     ("transaction", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
@@ -29,12 +29,14 @@ const NO_SUCCESS_CASE: [(&str, &str); 34] = [
     ("cert node", "works on local files; see tests/cli/security"),
     ("token", "works on local files; see tests/cli/security"),
     ("token create", "works on local files; see tests/cli/security"),
+    ("token limit", "works on local files; see tests/cli/security"),
     ("token list", "works on local files; see tests/cli/security"),
     ("token revoke", "works on local files; see tests/cli/security"),
     ("server", "runs until stopped; see tests/cli/server.rs"),
     ("demo", "takes half a minute; see tests/cli/server.rs"),
     ("lab run", "writes files; see tests/cli/lab.rs"),
     ("lab advise", "needs the files of a run; see tests/cli/lab.rs"),
+    ("hot", "ranks the last minute's requests; see tests/cluster/usage/statistics.rs"),
     ("top", "interactive; see tests/cli/terminal/top.rs"),
     ("salvage", "needs a stopped node; see tests/cluster/upkeep/damage.rs"),
     ("compact", "prints sizes that vary; see tests/cluster/upkeep/space.rs"),
@@ -72,6 +74,7 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(2, "cert ca --days 0"),
     expect_exit(2, "cert node alpha --dir nowhere"),
     expect_exit(2, "token create shop --file tokens"),
+    expect_exit(2, "token limit shop 50 --file nowhere"),
     expect_exit(2, "token list --file nowhere"),
     expect_exit(2, "token revoke shop"),
     expect_exit(2, "completions tcsh"),
@@ -100,6 +103,7 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(2, "version 2"),
     expect_exit(1, "status --endpoint NOWHERE"),
     expect_exit(1, "top --endpoint NOWHERE"),
+    expect_exit(1, "hot --endpoint NOWHERE"),
     expect_exit(1, "members --endpoint NOWHERE"),
     expect_exit(1, "ring --endpoint NOWHERE"),
     expect_exit(1, "regions --endpoint NOWHERE"),

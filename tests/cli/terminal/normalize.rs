@@ -287,6 +287,12 @@ fn tables(lines: Vec<Line>) -> Vec<Line> {
             named.sort_by(|(one, _), (other, _)| one.cmp(other));
             rows.extend(named.into_iter().map(|(_, row)| row));
         }
+        // The statistics of buckets count the last minute's requests from their fourth column on.
+        if rows[0].get(3).is_some_and(|name| plain(name) == "READS/S") {
+            for cell in rows[1..].iter_mut().flat_map(|row| &mut row[3..]) {
+                replace(cell, 0, cell.len(), "0");
+            }
+        }
         for column in 0..columns.len() {
             let name = plain(&rows[0][column]);
             let Some((_, replacement)) = COLUMNS.iter().find(|(varies, _)| *varies == name) else { continue };

@@ -93,6 +93,16 @@ impl<'a> Target<'a> {
             warn("note:", &format!("{bucket} has keys, so it does not get the backup's group_by"));
             settings.remove("group_by");
         }
+        // They would slow or stop the restore.
+        let limits =
+            ["max_rate", "max_bytes"].map(|name| settings.remove(name).map(|limit| format!(" {name}={limit}")));
+        let limits: String = limits.into_iter().flatten().collect();
+        if !limits.is_empty() {
+            warn(
+                "note:",
+                &format!("after the restore, set the backup's limits with `quorate bucket set {bucket}{limits}`"),
+            );
+        }
         let mut portable = settings.clone();
         portable.retain(|name, _| !PLACEMENT.contains(&name.as_str()));
         let excludes_region = self.recorded().is_some_and(|details| {

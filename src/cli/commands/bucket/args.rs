@@ -20,6 +20,9 @@ Examples:
   quorate bucket delete orders --yes";
 
 const LIST: &str = "\
+Shows each bucket's settings, and then its statistics. KEYS and SIZE are estimates for one copy of the keys and values.
+The other columns cover the last minute; LIMITED counts the requests that max_rate or max_bytes refused.
+
 Examples:
   quorate bucket list
   quorate bucket list -o json";
@@ -36,6 +39,9 @@ blind_writes (sibling, reject, overwrite); max_value, max_object (sizes
 such as 64KiB); max_siblings; ttl (60s, 7d, never); sloppy, changes, only_listed_regions (true, false). The value
 `default` resets a setting. Omitted settings are unchanged.
 
+Guard rails: max_rate (requests per second over all nodes) and max_bytes (a size such as 10GiB) are approximate limits;
+0 removes one. protected=true makes the bucket refuse purge, delete and FLUSHDB.
+
 Caches: role=cache creates an in-memory cache. It can load misses from an origin (a URL with {key}) or a backing store
 bucket. Its other settings are stale_while_revalidate, stale_if_error, negative_ttl, origin_timeout (times) and
 ttl_jitter (percent). role and backing are fixed at creation.
@@ -46,6 +52,7 @@ command fails without effect if another client changes the bucket concurrently.
 Examples:
   quorate bucket set orders n=5
   quorate bucket set orders w=all blind_writes=reject
+  quorate bucket set orders max_rate=5000 max_bytes=10GiB protected=true
   quorate bucket set orders changes=true              keep a change feed
   quorate bucket set users regions.eu=3 only_listed_regions=true
   quorate bucket set chat group_by=/                  keep the keys of each room together
@@ -78,7 +85,7 @@ pub(in crate::cli) struct BucketArgs {
 
 #[derive(Subcommand, Debug)]
 pub(super) enum BucketCommand {
-    /// List the buckets that have data or settings.
+    /// List the buckets, with their settings, sizes and requests.
     #[command(after_help = LIST)]
     List(ListArgs),
     /// Show a bucket's settings.

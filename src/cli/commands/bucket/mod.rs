@@ -23,7 +23,7 @@ use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, not
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
 use crate::kv::admin::{BucketDetails, BucketView, Precondition};
-use crate::kv::{Error, ErrorCode, Outcome};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::platform::env::Env;
 use crate::protocol::types::{Bucket, Mono, parse};
 pub(super) use args::{BUCKET, BucketArgs};
@@ -37,7 +37,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Setting names accepted by `bucket set`.
-const SETTINGS: [&str; 22] = [
+const SETTINGS: [&str; 25] = [
     "n",
     "regions.REGION",
     "mode",
@@ -52,6 +52,9 @@ const SETTINGS: [&str; 22] = [
     "max_value",
     "max_siblings",
     "max_object",
+    "max_rate",
+    "max_bytes",
+    "protected",
     "only_listed_regions",
     "origin",
     "backing",
@@ -79,6 +82,7 @@ pub(super) fn parse_bucket(name: &str) -> Result<Bucket, Failure> {
 fn change_failure(error: &Error) -> Failure {
     let failure = Failure::from_write_error(error);
     let next = match error.code {
+        _ if error.reason() == Some(ErrorReason::Protected) => "`quorate bucket set BUCKET protected=false` allows it",
         ErrorCode::NotKnown => {
             "`quorate bucket list` shows the buckets; `quorate bucket purge` also works on unconfigured \
          ones"
@@ -95,7 +99,13 @@ fn change_failure(error: &Error) -> Failure {
 
 async fn list(args: ListArgs) -> Result<(), Failure> {
     let client = client(&args.reach, |_| {})?;
-    let listed = match client.all_buckets(args.reach.timeout.max(MIN_LIST_TIMEOUT)).await {
+    let timeout = args.reach.timeout.max(MIN_LIST_TIMEOUT);
+    let listed = match client.bucket_statistics(timeout).await {
+        // The node runs an older release.
+        Err(error) if error.code == ErrorCode::BadParameter => client.all_buckets(timeout).await,
+        listed => listed,
+    };
+    let listed = match listed {
         Err(error) if error.code == ErrorCode::BadParameter => {
             note("note: this node runs an older release, which lists only configured buckets");
             client.buckets(args.reach.timeout).await.map(Into::into)
@@ -105,6 +115,12 @@ async fn list(args: ListArgs) -> Result<(), Failure> {
     let listed = listed.map_err(|error| Failure::from_read_error(&error))?;
     if !listed.incomplete.is_empty() {
         note(&format!("note: unconfigured buckets stored only on {} may be missing", listed.incomplete.join(", ")));
+    }
+    if !listed.uncounted.is_empty() {
+        note(&format!(
+            "note: the sizes are too low, because {} did not count all keys yet",
+            listed.uncounted.join(", ")
+        ));
     }
     match args.reach.output {
         Some(Format::Json) => print(&json(&listed)?),
@@ -266,18 +282,19 @@ fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, 
                 return Err(usage(format!("unknown bucket setting {name:?}; valid settings: {}", SETTINGS.join(", "))));
             }
             // A node keeps these if they are omitted.
-            "changes" | "only_listed_regions" if text == "default" => false.into(),
+            "changes" | "only_listed_regions" | "protected" if text == "default" => false.into(),
+            "max_rate" | "max_bytes" if text == "default" => 0.into(),
             _ if text == "default" => {
                 document.remove(name);
                 continue;
             }
             "ttl_jitter" => whole(text.trim_end_matches('%'))?.into(),
-            "n" | "max_siblings" => whole(text)?.into(),
-            "max_value" | "max_object" => match text.parse::<u64>() {
+            "n" | "max_siblings" | "max_rate" => whole(text)?.into(),
+            "max_value" | "max_object" | "max_bytes" => match text.parse::<u64>() {
                 Ok(bytes) => bytes.into(),
                 Err(_) => config::size(text).map_err(|error| usage(format!("{name} {error}")))?.into(),
             },
-            "sloppy" | "changes" | "only_listed_regions" => {
+            "sloppy" | "changes" | "only_listed_regions" | "protected" => {
                 parse::boolean(text).map_err(|error| usage(format!("{name} {error}")))?.into()
             }
             _ => text.into(),
@@ -320,6 +337,7 @@ mod tests {
             only_listed_regions: false,
             group_by: None,
             placement: None,
+            guard_rails: Default::default(),
         }
     }
 

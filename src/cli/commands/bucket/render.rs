@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use comfy_table::Cell;
 
-use crate::cli::support::output::{OutputStyle, size, table};
-use crate::kv::admin::{BucketDetails, BucketList, BucketView, CacheView, Overlap, Placement};
+use crate::cli::support::output::{OutputStyle, micros, size, table};
+use crate::kv::admin::{BucketDetails, BucketList, BucketStatistics, BucketView, CacheView, Overlap, Placement};
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::escape;
 
@@ -54,7 +54,23 @@ pub(super) fn render_bucket_table(buckets: &BucketList, wide: bool, paint: Outpu
     if wide {
         header.extend(["TTL", "MAX VALUE", "MAX SIBLINGS", "MAX OBJECT", "GENERATION"]);
     }
-    table(&header, rows.collect(), paint)
+    let settings = table(&header, rows.collect(), paint);
+    if buckets.statistics.is_empty() { settings } else { settings + "\n" + &render_statistics(buckets, paint) }
+}
+
+/// Formats each bucket's size, and its requests in the last minute.
+fn render_statistics(buckets: &BucketList, paint: OutputStyle) -> String {
+    let row = |(bucket, own): (&String, &BucketStatistics)| {
+        let rate = |requests: u64| match requests as f64 / own.seconds.max(1) as f64 {
+            rate if requests > 0 && rate < 10.0 => format!("{:.1}", rate.max(0.1)),
+            rate => format!("{rate:.0}"),
+        };
+        let figures = [own.keys.to_string(), size(own.bytes), rate(own.reads), rate(own.writes)];
+        let failures = [own.errors.to_string(), own.limited.to_string(), micros(own.p99_us)];
+        [bucket.clone()].into_iter().chain(figures).chain(failures).map(Cell::new).collect()
+    };
+    let header = ["BUCKET", "KEYS", "SIZE", "READS/S", "WRITES/S", "ERRORS", "LIMITED", "P99"];
+    table(&header, buckets.statistics.iter().map(row).collect(), paint)
 }
 
 /// Formats a size in the largest unit that divides it exactly, so that `bucket set` can parse it.
@@ -68,7 +84,14 @@ pub(super) fn render_bucket(details: &BucketDetails) -> String {
     let view = &details.view;
     let mut lines = details.cache.as_ref().map_or_else(|| store_settings(view), |cache| cache_settings(view, cache));
     lines.extend(details.group_by.clone().map(|delimiter| ("group_by", delimiter)));
-    let switches = [("changes", details.changes), ("only_listed_regions", details.only_listed_regions)];
+    let guard_rails = details.guard_rails;
+    lines.extend(guard_rails.max_rate.map(|rate| ("max_rate", rate.to_string())));
+    lines.extend(guard_rails.max_bytes.map(|bytes| ("max_bytes", format_exact_size(bytes))));
+    let switches = [
+        ("changes", details.changes),
+        ("only_listed_regions", details.only_listed_regions),
+        ("protected", guard_rails.protected),
+    ];
     lines.extend(switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| (name, true.to_string())));
     lines.extend(details.placement.iter().flat_map(|placement| placement_lines(view, placement)));
     let has_backing = details.cache.as_ref().is_some_and(|cache| cache.backing.is_some());

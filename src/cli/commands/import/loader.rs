@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::progress::Progress;
 use super::row::{Expiry, Row, Version};
 use super::source::{BATCH_BYTES, Batch};
-use crate::client::{Client, is_transient};
+use crate::client::{Client, is_worth_retrying};
 use crate::kv::batch::{BatchItem, BatchResult, Operation, run_items};
 use crate::kv::{
     ContextToken, Error, ErrorCode, Kv, Outcome, Patch, ReadAnswer, ReadOptions, Update, WriteOptions, WriteRequest,
@@ -75,7 +75,7 @@ impl Loader<'_> {
                 (last_progress, failures) = (clock.now(), 0);
             }
             if let Err(error) = result {
-                if !is_transient(error.code) || clock.now().since(last_progress) >= self.retry_for {
+                if !is_worth_retrying(&error) || clock.now().since(last_progress) >= self.retry_for {
                     return Err(error);
                 }
                 clock
@@ -109,7 +109,7 @@ impl Loader<'_> {
         let began = clock.now();
         loop {
             let error = match request().await {
-                Err(error) if is_transient(error.code) && clock.now().since(began) < self.retry_for => error,
+                Err(error) if is_worth_retrying(&error) && clock.now().since(began) < self.retry_for => error,
                 result => return result,
             };
             self.progress.add_retries(1);
@@ -124,7 +124,7 @@ impl Loader<'_> {
             Ok(results) => results,
             Err(error) => {
                 rows.iter_mut().for_each(PendingRow::prepare_retry);
-                self.progress.add_retries(if is_transient(error.code) { rows.len() } else { 0 });
+                self.progress.add_retries(if is_worth_retrying(&error) { rows.len() } else { 0 });
                 return Err(error);
             }
         };
@@ -159,7 +159,7 @@ impl Loader<'_> {
                     self.progress.reject_key(row.line, &row.row.key, &error.detail)
                 }
                 Err(error) => {
-                    self.progress.add_retries(is_transient(error.code).into());
+                    self.progress.add_retries(is_worth_retrying(&error).into());
                     let position = self.progress.position(row.line, &row.row.key);
                     errors.push(Error { detail: format!("{position}: {}", error.detail), ..error });
                     row.prepare_retry();
@@ -167,7 +167,7 @@ impl Loader<'_> {
                 }
             }
         }
-        errors.into_iter().min_by_key(|error| is_transient(error.code)).map_or(Ok(()), Err)
+        errors.into_iter().min_by_key(|error| is_worth_retrying(&error)).map_or(Ok(()), Err)
     }
 
     async fn send(&self, items: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {

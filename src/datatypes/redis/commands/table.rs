@@ -506,6 +506,7 @@ const CONNECTION: &[Command] = &[
     connection("config", -2).differs("`GET` only"),
     connection("consistency", -1).differs("Not in Redis. Sets the levels for buckets without atomic operations"),
     connection("echo", 2),
+    connection("explain", 1).differs("Not in Redis. Returns the [steps](../guides/find-the-cause.md#explain-one-request) of the last command or pipeline, as JSON"),
     connection("hello", -1),
     connection("info", -1).differs("See [monitoring](../guides/redis.md#monitoring)"),
     connection("ping", -1),

@@ -15,6 +15,7 @@ use crate::dynamo::coordinator::state::{Coordinator, Inner, time_left};
 use crate::dynamo::replica::{MergeCause, MergeRequest, ReplicaError};
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::platform::env::{BoxFuture, bugs};
+use crate::platform::request::Step;
 use crate::platform::transport::messages::{RefusalCode, ReplyBody, RequestBody, Write};
 use crate::protocol::causality::{Object, encode_object};
 use crate::protocol::gc::Epoch;
@@ -131,8 +132,12 @@ impl ReadAttempt {
                 continue;
             }
             let hedges = timer.restart_for_deadline(&*self.coordinator.inner.env.clock, time_left(self.deadline, now));
-            let actions = if hedges { self.hedge(now) } else { self.core.on_deadline(now) };
-            self.perform(now, actions);
+            if hedges {
+                self.hedge(now);
+            } else {
+                let actions = self.core.on_deadline(now);
+                self.perform(now, actions);
+            }
         }
     }
 
@@ -148,7 +153,7 @@ impl ReadAttempt {
     }
 
     /// Asks a replica for its copy, unless its reply is known or on its way.
-    fn ask(&mut self, now: Mono, to: StoreId, have: Option<Digest>) {
+    fn ask(&mut self, now: Mono, to: StoreId, have: Option<Digest>, hedge: Option<Step>) {
         let event = if let Some((_, reply, _)) = self.fallback_replies.iter().find(|(store, ..)| *store == to) {
             Event::Replied(to, reply.clone(), NO_EPOCHS)
         } else if to == self.coordinator.inner.me {
@@ -167,7 +172,7 @@ impl ReadAttempt {
             let budget = time_left(self.deadline, now);
             // When searching for a session floor, leave time to retry: an unreachable owner may come back.
             let budget = if self.core.is_widened() { budget / 2 } else { budget };
-            return self.pending.push(calls::ask_peer(&self.coordinator, &self.located, to, have, budget));
+            return self.pending.push(calls::ask_peer(&self.coordinator, &self.located, to, have, budget, hedge));
         };
         // Reading the clock has a cost, so do it only for explain.
         let now = if self.explain { self.now() } else { now };
@@ -197,16 +202,21 @@ impl ReadAttempt {
         }
     }
 
-    fn hedge(&mut self, now: Mono) -> Vec<GetAction> {
+    fn hedge(&mut self, now: Mono) {
         let inner = &self.coordinator.inner;
         if !inner.hedges.lock().spend() {
-            return Vec::new();
+            return;
         }
         let actions = self.core.on_hedge(now);
         if !actions.is_empty() {
             self.coordinator.inner.metrics.quorum.hedges.inc();
         }
-        actions
+        for action in actions {
+            match action {
+                GetAction::Ask { to, have } => self.ask(now, to, have, Some(Step::start("hedge", now))),
+                other => self.perform(now, vec![other]),
+            }
+        }
     }
 
     async fn finish_repairs(mut self) {
@@ -262,7 +272,7 @@ impl ReadAttempt {
     fn perform(&mut self, now: Mono, actions: Vec<GetAction>) {
         for action in actions {
             match action {
-                GetAction::Ask { to, have } => self.ask(now, to, have),
+                GetAction::Ask { to, have } => self.ask(now, to, have, None),
                 // Fallbacks store only hints and are not read-repaired.
                 GetAction::Repair { to, .. } if self.fallback_replies.iter().any(|(store, ..)| *store == to) => {}
                 GetAction::Repair { to, object, awaited } => {

@@ -9,6 +9,7 @@ use crate::dynamo::coordinator::read_memory::RecordPermit;
 use crate::dynamo::coordinator::replies::{classify_call_error, is_layout_mismatch, reply_of_body, reply_of_read};
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::platform::env::BoxFuture;
+use crate::platform::request::Step;
 use crate::platform::transport::messages::{Read, ReplyBody, RequestBody};
 use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::ReplicaReply;
@@ -94,21 +95,25 @@ pub(super) fn load_local(coordinator: &Coordinator, located: &ObjectRoute) -> Bo
     })
 }
 
-/// Asks a peer for its copy, unless that has the digest `have`.
+/// Asks a peer for its copy, unless that has the digest `have`. A `hedge` step lasts until the reply.
 pub(super) fn ask_peer(
     coordinator: &Coordinator,
     located: &ObjectRoute,
     to: StoreId,
     have: Option<Digest>,
     budget: Duration,
+    hedge: Option<Step>,
 ) -> BoxFuture<'static, Event> {
     let have = have.map(|digest| Bytes::copy_from_slice(&digest.0));
     let read = Read { target: located.target(), have, to_mend: false };
-    let (version, trace) = (located.snapshot.read_version(), located.trace);
+    let version = located.snapshot.read_version();
+    let trace = hedge.as_ref().and_then(|hedge| Some(hedge.span.as_ref()?.trace)).or(located.trace);
     let coordinator = coordinator.clone();
     Box::pin(async move {
         let call = coordinator.inner.peers.traced(trace).call(to, RequestBody::Read(read), version, budget);
-        let body = match call.await {
+        let reply = call.await;
+        hedge.into_iter().for_each(|hedge| hedge.end(coordinator.inner.env.clock.now()));
+        let body = match reply {
             Ok(reply) => reply.tell,
             Err(error) => return Event::Replied(to, ReplicaReply::NoVote(classify_call_error(&error)), NO_EPOCHS),
         };

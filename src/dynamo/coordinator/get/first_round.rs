@@ -90,7 +90,7 @@ impl FirstRound {
         let timeout = time_left(deadline, self.started);
         for peer in quorum.peers(self.ranking.stores()) {
             self.asked.push(peer);
-            self.pending.push(calls::ask_peer(coordinator, located, peer, digest, timeout));
+            self.pending.push(calls::ask_peer(coordinator, located, peer, digest, timeout, None));
         }
         if self.asked.len() < quorum.peer_count() {
             return None;

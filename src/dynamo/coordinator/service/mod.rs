@@ -38,10 +38,11 @@ impl DataService {
 }
 
 impl Service for DataService {
-    fn serve(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
+    fn serve(&self, from: Arc<Hello>, mut request: Request) -> BoxFuture<'static, Reply> {
         let this = self.0.clone();
         Box::pin(async move {
             let (budget, trace) = (Duration::from_micros(request.budget_us), request.trace());
+            request.remove_span();
             // If the sender has a newer layout, fetch it first.
             this.inner.layout_manager.catch_up_with_sender(&from, request.head).await;
             // Register as in flight before reading the layouts; see `InFlightOps`.

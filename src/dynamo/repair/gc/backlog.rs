@@ -38,7 +38,7 @@ impl Reaper {
         layout.grid().partitions().filter_map(current).collect()
     }
 
-    /// Counts each partition's tombstones after a start, and again whenever the replica has lost track of them.
+    /// Counts each partition's tombstones and sizes after a start, and again whenever the replica has lost track of them.
     pub(super) async fn run_census(self) {
         let Inner { env, replica, .. } = &*self.inner;
         loop {

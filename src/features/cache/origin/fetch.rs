@@ -14,6 +14,7 @@ use crate::features::cache::entry::record_of;
 use crate::features::cache::messages::{CacheRecord, Validators};
 use crate::kv::{Error, ErrorCode, Value};
 use crate::platform::env::Env;
+use crate::platform::request::RequestContext;
 #[cfg(feature = "tls")]
 use crate::platform::security::tls::error::TlsError;
 
@@ -177,6 +178,9 @@ impl Fetch<'_> {
         check_allowed(&self.url, &self.request.options.allowed_origins)?;
         self.slot = self.connections.enqueue(&address(&self.url)).ok_or(FetchError::QueueFull)?.await;
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        if let Some(trace) = RequestContext::current_trace().and_then(|trace| trace.traceparent().parse().ok()) {
+            headers.insert(crate::kv::wire::TRACEPARENT, trace);
+        }
         headers.extend(self.configured_headers.cloned().unwrap_or_default());
         let sent = self.env.clock.now();
         let response = self.connections.get(&self.url, headers).await?;

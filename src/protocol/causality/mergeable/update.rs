@@ -162,7 +162,7 @@ impl Update {
     }
 
     /// Returns whether the update stores any entry.
-    pub(super) fn adds(&self) -> bool {
+    pub(crate) fn adds(&self) -> bool {
         !self.add.is_empty() || !self.set.is_empty() || self.increments().next().is_some()
     }
 

@@ -1,0 +1,80 @@
+//! What a task knows about the client request that it serves: the client, the trace and the steps taken so far.
+//!
+//! The options of a request are released types that cannot gain fields, so this travels in a task-local variable. A
+//! spawned task has no context unless it is given one.
+
+mod spans;
+mod timeline;
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+pub(crate) use spans::{OpenSpan, RequestFields, are_spans_enabled};
+pub(crate) use timeline::{ExplainedStep, Report, Step, Timeline};
+
+use crate::platform::security::tokens::Token;
+use crate::protocol::types::TraceId;
+
+tokio::task_local! {
+    static CURRENT: RefCell<RequestContext>;
+}
+
+/// The sender of a request. The program that embeds a node has neither token nor address.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Client {
+    pub(crate) token: Option<Arc<Token>>,
+    pub(crate) address: Option<SocketAddr>,
+}
+
+impl Client {
+    pub(crate) fn current() -> Self {
+        RequestContext::read(|context| Some(context.client.clone())).unwrap_or_default()
+    }
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct RequestContext {
+    pub(crate) client: Client,
+    /// Whether the request is counted and limited already, so that the operations it consists of must not be.
+    pub(crate) is_metered: bool,
+    /// Whether the work completes a request that the limits have admitted, so that it is counted but never refused.
+    pub(crate) is_admitted: bool,
+    /// The innermost span, if the trace is sampled.
+    pub(crate) trace: Option<TraceId>,
+    pub(crate) timeline: Option<Timeline>,
+}
+
+impl RequestContext {
+    pub(crate) fn current() -> Self {
+        Self::read(|context| Some(context.clone())).unwrap_or_default()
+    }
+
+    /// Returns a context for work that belongs to a trace, and to no client of this node.
+    pub(crate) fn of_trace(trace: Option<TraceId>) -> Self {
+        Self { trace, ..Self::default() }
+    }
+
+    pub(crate) fn current_trace() -> Option<TraceId> {
+        Self::read(|context| context.trace)
+    }
+
+    pub(crate) fn current_timeline() -> Option<Timeline> {
+        Self::read(|context| context.timeline.clone())
+    }
+
+    pub(crate) fn read<T>(select: impl FnOnce(&Self) -> Option<T>) -> Option<T> {
+        CURRENT.try_with(|context| select(&context.borrow())).ok().flatten()
+    }
+
+    /// Changes the current context, if there is one.
+    #[cfg(feature = "http")]
+    pub(crate) fn update(change: impl FnOnce(&mut Self)) {
+        let _ = CURRENT.try_with(|context| change(&mut context.borrow_mut()));
+    }
+
+    /// Makes this the context of `work`.
+    pub(crate) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(RefCell::new(self), work)
+    }
+}

@@ -1,0 +1,193 @@
+//! Passes commands through the node's meter, and answers `EXPLAIN`.
+//!
+//! Each command is admitted and counted once, however many operations it takes. Commands that run together, in a pipeline
+//! or a transaction, share one latency, one span and one line in the slow request log.
+
+use futures_util::future::Either;
+
+use super::failure::Failure;
+use super::server::Server;
+use super::session::{Call, Session};
+use crate::datatypes::redis::{Access, Reply};
+use crate::kv::usage::{Effect, Ended, Metered, Request, Target};
+use crate::kv::{Error, ErrorReason};
+use crate::platform::metrics::OutcomeLabel;
+use crate::platform::request::{Client, Timeline};
+
+/// The writes that a full bucket still accepts, because they remove data or let a consumer do so.
+const REMOVALS: [&str; 34] = [
+    "del",
+    "unlink",
+    "getdel",
+    "getex",
+    "expire",
+    "expireat",
+    "pexpire",
+    "pexpireat",
+    "persist",
+    "hdel",
+    "lpop",
+    "rpop",
+    "lmpop",
+    "blpop",
+    "brpop",
+    "blmpop",
+    "lrem",
+    "ltrim",
+    "spop",
+    "srem",
+    "zpopmin",
+    "zpopmax",
+    "zmpop",
+    "bzpopmin",
+    "bzpopmax",
+    "bzmpop",
+    "zrem",
+    "zremrangebylex",
+    "zremrangebyrank",
+    "zremrangebyscore",
+    "xack",
+    "xdel",
+    "xtrim",
+    "xreadgroup",
+];
+
+impl<'a> Session<'a> {
+    /// Describes a command for the meter, unless it concerns only the connection or the node.
+    pub(super) fn describe(&self, call: &Call) -> Option<Request> {
+        let name = call.command.name;
+        let request = match call.command.access {
+            _ if call.command.publishes() => {
+                Request::new(name, Effect::Remove, &self.server.channels, Target::of_keys(call.args.get(1)))
+            }
+            Access::None => return None,
+            access => {
+                let effect = match access {
+                    Access::Write if !REMOVALS.contains(&name) => Effect::Write,
+                    Access::Write | Access::Manage => Effect::Remove,
+                    Access::Read | Access::None => Effect::Read,
+                };
+                Request::new(name, effect, self.bucket(), Target::of_keys(call.keys()))
+            }
+        };
+        Some(Request { sent: call.size() - call.args[0].len(), ..request })
+    }
+
+    /// Checks the limits of the client's token and of the command's bucket. A transaction is checked once, at `EXEC`.
+    pub(super) fn check_limits(&self, call: &Call) -> Result<(), Failure> {
+        let (meter, client) = (&self.server.meter, Client::current());
+        if !meter.may_refuse(&client) || self.transaction.queues(call) {
+            return Ok(());
+        }
+        let strongest =
+            self.describe_all(call).max_by_key(|request| (request.bucket == *self.bucket(), request.effect));
+        strongest.map_or(Ok(()), |request| meter.admit(&client, &request).map_err(Failure::of_limit))
+    }
+
+    /// Starts timing a command outside a pipeline, or for `EXEC` the queued ones.
+    pub(super) fn start_alone(&self, call: &Call) -> Option<Box<Run<'a>>> {
+        Run::start(self.server, self.describe_all(call))
+    }
+
+    /// Describes a command, or for `EXEC` the queued ones.
+    fn describe_all<'c>(&'c self, call: &'c Call) -> impl Iterator<Item = Request> {
+        let calls = if call.command.name == "exec" { self.transaction.queued() } else { std::slice::from_ref(call) };
+        calls.iter().filter_map(|call| self.describe(call))
+    }
+
+    /// Runs `EXPLAIN`.
+    pub(super) fn explain(&self) -> Reply {
+        let json = self.last_run.as_ref().and_then(|run| serde_json::to_vec(&run.metered.report()).ok());
+        json.map_or(Reply::Null, |json| Reply::Bulk(json.into()))
+    }
+}
+
+impl Failure {
+    fn of_limit(error: Error) -> Self {
+        match error.reason() {
+            Some(ErrorReason::BucketFull) => Self::BucketFull(error.detail),
+            _ => Self::Declined(error.detail),
+        }
+    }
+}
+
+/// The hits of consecutive `GET`s in this node's cache. They are checked and counted together.
+#[derive(Default)]
+pub(super) struct LocalHits {
+    /// Whether the client is known to have the read right, and no limit applies.
+    pub(super) are_allowed: bool,
+    pub(super) requests: u64,
+    pub(super) bytes: u64,
+}
+
+impl LocalHits {
+    /// Counts the hits. The next one is checked again.
+    #[inline]
+    pub(super) fn flush(&mut self, session: &mut Session<'_>) {
+        let Self { requests, bytes, .. } = std::mem::take(self);
+        if requests > 0 {
+            session.server.meter.count_hits(session.bucket(), requests, bytes);
+            session.last_run = None;
+        }
+    }
+}
+
+/// Commands that run together.
+pub(super) struct Run<'a> {
+    metered: Metered<'a>,
+    /// The commands after the first.
+    others: Vec<Request>,
+}
+
+impl<'a> Run<'a> {
+    /// Starts timing commands. Returns `None` if there are none.
+    pub(super) fn start(server: &'a Server, mut requests: impl Iterator<Item = Request>) -> Option<Box<Self>> {
+        let metered = Metered::start(&server.meter, Client::current(), requests.next()?, Timeline::default());
+        Some(Box::new(Self { metered, others: requests.collect() }))
+    }
+
+    /// Makes `work` a part of the run, if there is one.
+    pub(super) fn scope<F: Future>(run: Option<&Self>, work: F) -> impl Future<Output = F::Output> + use<F> {
+        match run {
+            Some(run) => Either::Left(run.metered.scope(work)),
+            None => Either::Right(work),
+        }
+    }
+
+    /// Records the result of each command. The commands of a transaction share one, and a command that waits has none.
+    pub(super) fn finish<'r>(&mut self, mut results: impl Iterator<Item = Result<Option<&'r Reply>, &'r Failure>>) {
+        let mut last = ended(results.next().unwrap_or(Ok(None)));
+        self.metered.finish(&last);
+        for request in std::mem::take(&mut self.others) {
+            last = results.next().map_or(Ended { received: 0, ..last }, ended);
+            self.metered.record(&request, &last);
+        }
+    }
+}
+
+fn ended<'a>(result: Result<Option<&Reply>, &'a Failure>) -> Ended<'a> {
+    let failure = match result {
+        Ok(reply) => return Ended::served(reply.map_or(0, Reply::approximate_len)),
+        Err(failure) => failure,
+    };
+    let (outcome, error) = match failure {
+        Failure::Unknown(_) => (OutcomeLabel::Unknown, Some("unknown")),
+        Failure::TryAgain(_) | Failure::Declined(_) => (OutcomeLabel::NotApplied, Some("try_again")),
+        Failure::WatchedKeyChanged => (OutcomeLabel::NotApplied, None),
+        _ => (OutcomeLabel::NotApplied, Some("refused")),
+    };
+    Ended { outcome, received: 0, error, problem: Some(failure) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::datatypes::redis::all_commands;
+
+    #[test]
+    fn removals_are_write_commands() {
+        for name in REMOVALS {
+            assert!(all_commands().any(|command| command.name == name && command.access == Access::Write), "{name}");
+        }
+    }
+}
