@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -176,8 +177,11 @@ fn key_entry(HotRow { bucket, name, requests, bytes, .. }: HotRow) -> HotEntry {
 }
 
 fn client_entry(row: &HotRow) -> HotEntry {
-    let name = String::from_utf8_lossy(&row.name);
-    let mut parts = name.split(' ').map(|part| (!part.is_empty()).then(|| part.to_owned()));
-    let (token, address) = (parts.next().flatten(), parts.next().flatten());
+    let mut parts = row.name.splitn(2, |byte| *byte == b' ').map(|part| Some(part).filter(|part| !part.is_empty()));
+    let token = parts.next().flatten().map(|token| String::from_utf8_lossy(token).into_owned());
+    let address = parts.next().flatten().and_then(|octets| {
+        let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
+        Some(v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()?.to_string())
+    });
     HotEntry { token, address, requests: row.requests, bytes: row.bytes, ..HotEntry::default() }
 }

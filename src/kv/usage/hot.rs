@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
-use std::io::Write as _;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ pub(crate) struct HotRow {
     /// Empty for a client.
     #[prost(string, tag = "2")]
     pub(crate) bucket: String,
-    /// The key or group, or the client's token name and IP address with a space between them.
+    /// The key or group, or the client's token name, a space and the octets of its IP address.
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) name: Bytes,
     #[prost(uint64, tag = "4")]
@@ -161,9 +161,10 @@ impl HotSpots {
         name.truncate(prefix);
         name.extend_from_slice(sample.client.token.as_ref().map_or("", |token| &token.name).as_bytes());
         name.push(b' ');
-        if let Some(address) = sample.client.address {
-            // Writing to a `Vec` cannot fail.
-            let _ = write!(name, "{}", address.ip().to_canonical());
+        match sample.client.address.map(|address| address.ip().to_canonical()) {
+            Some(IpAddr::V4(address)) => name.extend(address.octets()),
+            Some(IpAddr::V6(address)) => name.extend(address.octets()),
+            None => {}
         }
         slot.sketches[Dimension::Client as usize].add(name, total);
     }

@@ -17,7 +17,8 @@ use crate::platform::security::tokens::Token;
 use crate::protocol::types::TraceId;
 
 tokio::task_local! {
-    static CURRENT: RefCell<RequestContext>;
+    /// Boxed, because each poll of a scope moves the value in and out.
+    static CURRENT: Box<RefCell<RequestContext>>;
 }
 
 /// The sender of a request. The program that embeds a node has neither token nor address.
@@ -75,6 +76,6 @@ impl RequestContext {
 
     /// Makes this the context of `work`.
     pub(crate) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
-        CURRENT.scope(RefCell::new(self), work)
+        CURRENT.scope(Box::new(RefCell::new(self)), work)
     }
 }

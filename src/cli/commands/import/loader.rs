@@ -167,7 +167,7 @@ impl Loader<'_> {
                 }
             }
         }
-        errors.into_iter().min_by_key(|error| is_worth_retrying(&error)).map_or(Ok(()), Err)
+        errors.into_iter().min_by_key(is_worth_retrying).map_or(Ok(()), Err)
     }
 
     async fn send(&self, items: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
