@@ -27,6 +27,8 @@ use crate::protocol::pacing::Backoff;
 use crate::protocol::types::{Bucket, ObjectId};
 
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(5) };
+/// Number of repeats after which a row is written without an idempotency key, and so can race with another import.
+const MAX_REPLAYS: u8 = 3;
 
 pub(crate) struct Loader<'a> {
     pub(crate) client: Client,
@@ -45,8 +47,8 @@ struct PendingRow {
     line: u64,
     row: Row,
     step: Step,
-    /// Set after a write was recognized as a repeat. The original may have expired since, so it is written afresh.
-    replayed: bool,
+    /// The writes that were recognized as repeats. The original may have expired since, so the row is written again.
+    replays: u8,
     /// Set once this run has begun to write the key.
     has_begun: bool,
 }
@@ -62,7 +64,7 @@ impl Loader<'_> {
         let clock = &self.env.clock;
         let mut rows: Vec<_> = batch
             .into_iter()
-            .map(|(line, row)| PendingRow { line, row, step: Step::Read, replayed: false, has_begun: false })
+            .map(|(line, row)| PendingRow { line, row, step: Step::Read, replays: 0, has_begun: false })
             .collect();
         let (mut last_progress, mut failures) = (clock.now(), 0);
         let mut window = rows.len();
@@ -203,8 +205,8 @@ impl Loader<'_> {
         };
         let row = &pending.row;
         let version = &row.versions[if row.updates.is_empty() { *position } else { 0 }];
-        let idempotency_key =
-            (!pending.replayed || !row.updates.is_empty()).then(|| idempotency_key(context, row, version, *position));
+        let idempotency_key = (pending.replays < MAX_REPLAYS || !row.updates.is_empty())
+            .then(|| idempotency_key(context, row, version, *position));
         let options = WriteOptions { context: Some(context.clone()), idempotency_key, ..self.write.clone() };
         let request = match (row.updates.get(*position).cloned(), version.value.clone()) {
             (Some(update), _) if *position > 0 => WriteRequest::update(id, update),
@@ -240,17 +242,17 @@ impl PendingRow {
         };
         // The same value with another expiry or other metadata counts as a reuse of the idempotency key.
         if written.as_ref().map_or_else(|error| error.code == ErrorCode::IdempotencyReused, |answer| answer.replayed)
-            && !self.replayed
+            && self.replays < MAX_REPLAYS
             && self.row.updates.is_empty()
         {
-            self.replayed = true;
+            self.replays += 1;
             return Ok(Some(Step::Read));
         }
         // In a linearizable bucket the context is a condition. Its failure is remembered under the idempotency key. An
         // update's key counts as reused until a read sees the earlier import.
         if let Err(Error { code: ErrorCode::PreconditionFailed | ErrorCode::IdempotencyReused, outcome, .. }) = written
         {
-            (self.replayed, self.step) = (true, Step::Read);
+            (self.replays, self.step) = (MAX_REPLAYS, Step::Read);
             let detail = "the key keeps changing; stop other writers";
             return Err(Error::new(ErrorCode::IdempotencyInFlight, outcome, detail));
         }
