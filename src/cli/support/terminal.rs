@@ -35,6 +35,11 @@ impl OutputStyle {
         Self::detect(std::io::stderr().is_terminal(), &table)
     }
 
+    /// Returns whether lines must fit a width, as on a terminal.
+    pub(crate) const fn has_width(self) -> bool {
+        self.width.is_some()
+    }
+
     fn detect(terminal: bool, measure: &Table) -> Self {
         let env_var = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let forced = env_var("CLICOLOR_FORCE").is_some_and(|value| value != "0");

@@ -54,23 +54,32 @@ pub(super) fn render_bucket_table(buckets: &BucketList, wide: bool, paint: Outpu
     if wide {
         header.extend(["TTL", "MAX VALUE", "MAX SIBLINGS", "MAX OBJECT", "GENERATION"]);
     }
-    let settings = table(&header, rows.collect(), paint);
-    if buckets.statistics.is_empty() { settings } else { settings + "\n" + &render_statistics(buckets, paint) }
+    if buckets.statistics.is_empty() {
+        return table(&header, rows.collect(), paint);
+    }
+    let statistics = buckets.buckets.iter().map(|view| statistics_cells(buckets.statistics.get(&view.bucket)));
+    // A script reads one line per bucket, and a terminal is too narrow for that.
+    if !paint.has_width() {
+        let rows = rows.zip(statistics).map(|(settings, statistics)| [settings, statistics].concat());
+        return table(&[&header[..], &STATISTICS].concat(), rows.collect(), paint);
+    }
+    let named =
+        buckets.buckets.iter().zip(statistics).map(|(view, cells)| [vec![Cell::new(&view.bucket)], cells].concat());
+    table(&header, rows.collect(), paint) + "\n" + &table(&[&header[..1], &STATISTICS].concat(), named.collect(), paint)
 }
 
-/// Formats each bucket's size, and its requests in the last minute.
-fn render_statistics(buckets: &BucketList, paint: OutputStyle) -> String {
-    let row = |(bucket, own): (&String, &BucketStatistics)| {
-        let rate = |requests: u64| match requests as f64 / own.seconds.max(1) as f64 {
-            rate if requests > 0 && rate < 10.0 => format!("{:.1}", rate.max(0.1)),
-            rate => format!("{rate:.0}"),
-        };
-        let figures = [own.keys.to_string(), size(own.bytes), rate(own.reads), rate(own.writes)];
-        let failures = [own.errors.to_string(), own.limited.to_string(), micros(own.p99_us)];
-        [bucket.clone()].into_iter().chain(figures).chain(failures).map(Cell::new).collect()
+const STATISTICS: [&str; 7] = ["KEYS", "SIZE", "READS/S", "WRITES/S", "ERRORS", "LIMITED", "P99"];
+
+/// Formats a bucket's size, and its requests in the last minute.
+fn statistics_cells(statistics: Option<&BucketStatistics>) -> Vec<Cell> {
+    let Some(own) = statistics else { return vec![Cell::new("-"); STATISTICS.len()] };
+    let rate = |requests: u64| match requests as f64 / own.seconds.max(1) as f64 {
+        rate if requests > 0 && rate < 10.0 => format!("{:.1}", rate.max(0.1)),
+        rate => format!("{rate:.0}"),
     };
-    let header = ["BUCKET", "KEYS", "SIZE", "READS/S", "WRITES/S", "ERRORS", "LIMITED", "P99"];
-    table(&header, buckets.statistics.iter().map(row).collect(), paint)
+    let figures = [own.keys.to_string(), size(own.bytes), rate(own.reads), rate(own.writes)];
+    let failures = [own.errors.to_string(), own.limited.to_string(), micros(own.p99_us)];
+    figures.into_iter().chain(failures).map(Cell::new).collect()
 }
 
 /// Formats a size in the largest unit that divides it exactly, so that `bucket set` can parse it.
