@@ -4,6 +4,8 @@
 //! a block by listening on its last port until it exits, which also protects the ports of a node that is restarting.
 
 use std::net::{Ipv4Addr, TcpListener};
+use std::ops::Range;
+use std::sync::Mutex;
 
 const FIRST_PORT: u16 = 11_000;
 const BLOCKS: u16 = 400;
@@ -32,10 +34,16 @@ fn is_free(port: u16) -> bool {
     socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
 }
 
-/// Reserves `count` consecutive ports.
+/// Reserves `count` consecutive ports. Calls share blocks, because a test binary would otherwise use up all of them.
 pub(crate) fn reserve(count: usize) -> Vec<u16> {
     assert!(count < usize::from(BLOCK_SIZE), "{count} ports do not fit in one block");
-    (free_base()..).take(count).collect()
+    static UNUSED: Mutex<Range<u16>> = Mutex::new(0..0);
+    let mut unused = UNUSED.lock().unwrap();
+    if unused.len() < count {
+        let base = free_base();
+        *unused = base..base + BLOCK_SIZE - 1;
+    }
+    unused.by_ref().take(count).collect()
 }
 
 /// Reserves `count` ports and returns them as `host:port` addresses.
