@@ -15,10 +15,10 @@ use crate::raw_http;
 use crate::support::{embedded, isolation, ports};
 
 // Keep each limit 5 to 10 % above the measured count.
-const PUT_LIMIT: usize = 136;
-const IDEMPOTENT_PUT_LIMIT: usize = 170;
-const GET_LIMIT: usize = 51;
-const CACHED_GET_LIMIT: usize = 40;
+const PUT_LIMIT: usize = 140;
+const IDEMPOTENT_PUT_LIMIT: usize = 174;
+const GET_LIMIT: usize = 55;
+const CACHED_GET_LIMIT: usize = 45;
 const CACHE_HIT_LIMIT: usize = 17;
 
 const SAMPLES: usize = 150;

@@ -115,7 +115,7 @@ fn openapi_ids_are_unique_and_references_resolve() {
 }
 
 /// Operations that may fail on a healthy cluster, with their expected error codes.
-const REFUSED: [(&str, &str); 27] = [
+const REFUSED: [(&str, &str); 29] = [
     // The example bucket has no change feed.
     ("getChanges", "bad_parameter"),
     ("getChangesHead", "bad_parameter"),
@@ -146,6 +146,9 @@ const REFUSED: [(&str, &str); 27] = [
     ("getSnapshotPartHead", "not_yet"),
     ("readSnapshotFile", "not_yet"),
     ("readSnapshotFileHead", "not_yet"),
+    // The same holds for the busiest keys; see tests/cluster/usage.
+    ("getHot", "not_yet"),
+    ("getHotHead", "not_yet"),
     // The snapshot may still be in progress.
     ("removeSnapshot", "not_known"),
 ];

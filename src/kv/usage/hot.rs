@@ -87,7 +87,6 @@ impl HotRow {
     }
 
     /// Returns `false` if the figures could come from a rare request that happened to be sampled.
-    #[cfg_attr(not(any(feature = "http", test)), expect(dead_code, reason = "only the listeners report it"))]
     pub(crate) const fn is_significant(&self) -> bool {
         self.samples >= 3 || self.samples == self.requests
     }

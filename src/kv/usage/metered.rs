@@ -16,7 +16,7 @@ use crate::protocol::quorum::ReplicaResult;
 use crate::protocol::types::{Mono, Trace, TraceId};
 
 /// The released name of the log, which log filters refer to.
-const SLOW_LOG: &str = "quorate::node::slow_log";
+pub(crate) const SLOW_LOG: &str = "quorate::node::slow_log";
 /// Logged keys are truncated to this length.
 const MAX_KEY_BYTES: usize = 64;
 

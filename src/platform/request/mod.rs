@@ -11,7 +11,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 pub(crate) use spans::{OpenSpan, RequestFields, are_spans_enabled};
-pub(crate) use timeline::{ExplainedStep, Report, Step, Timeline};
+#[cfg(feature = "http")]
+pub(crate) use timeline::ExplainedStep;
+pub(crate) use timeline::{Report, Step, Timeline};
 
 use crate::platform::security::tokens::Token;
 use crate::protocol::types::TraceId;

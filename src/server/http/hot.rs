@@ -7,6 +7,7 @@ use super::access::Caller;
 use super::codes;
 use super::problem::Problem;
 use super::route_table::{Call, Endpoint, GET, Reply, json, json_of, ok};
+use crate::kv::ErrorCode;
 use crate::kv::usage::{HotEntry, HotLists, HotView};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::Bucket;
@@ -24,7 +25,7 @@ pub(super) const TABLE: &[Endpoint] = &[Endpoint {
         right on its bucket. Clients, and buckets on which the token has no right, need the monitor right",
     parameters: &["bucket", "top", "timeout"],
     answers: &[ok(&[json_of::<HotView>()])],
-    problems: &[&[codes::BAD_BUCKET]],
+    problems: &[&[codes::BAD_BUCKET, codes::of(ErrorCode::NotYet)]],
     serve: Some(|call| Box::pin(get(call))),
     ..GET
 }];

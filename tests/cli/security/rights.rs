@@ -38,7 +38,7 @@ fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
         ("root", _) | (_, "/livez" | "/readyz" | "/v1/identity") => true,
         ("none" | "wrong", _) => return Some(401),
         ("reader" | "writer" | "manager", "/v1/buckets/{bucket}/transaction") => true,
-        (_, "/v1/batch" | "/v1/buckets" | "/v1/routing" | "/v1/openapi.json") => true,
+        (_, "/v1/batch" | "/v1/buckets" | "/v1/hot" | "/v1/routing" | "/v1/openapi.json") => true,
         // These need the admin right and a right on buckets.
         (_, "/v1/snapshots/{id}/{member}" | "/v1/snapshots/{id}/{member}/{file}" | "/admin/backups/pages/{bucket}") => {
             false
