@@ -45,8 +45,8 @@ async fn commands_say_where_a_bucket_is_stored() {
     run(eu, "bucket set orders r=local_quorum w=local_quorum");
     let listed = run(eu, "bucket list");
     let row = listed.lines().find(|line| line.starts_with("orders")).unwrap();
-    let expected = "orders 2 siblings local_quorum local_quorum sibling in one region eu=1 us=1";
-    assert_eq!(Vec::from_iter(row.split_whitespace()).join(" "), expected);
+    let expected = "orders 2 siblings local_quorum local_quorum sibling in one region eu=1 us=1 0 0 B ";
+    assert!(Vec::from_iter(row.split_whitespace()).join(" ").starts_with(expected), "{row}");
     run(&servers[1], "put orders 1 tea");
     let said = run(eu, "bucket set orders regions.us=0");
     assert!(said.contains("the nodes of us keep their copies and receive writes until"), "{said}");
