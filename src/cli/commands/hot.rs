@@ -31,7 +31,7 @@ const MAX_KEY_CHARS: usize = 60;
 
 #[derive(Args, Debug)]
 pub(super) struct HotArgs {
-    /// What to rank by.
+    /// The measure to rank by.
     #[arg(long, value_enum, default_value = "requests", value_name = "MEASURE")]
     by: Measure,
     /// Count only the requests to this bucket.

@@ -41,7 +41,7 @@ fn grace_start(object: &Object) -> Option<Wall> {
     Some(values.filter_map(|payload| payload.expires_at).chain(written).max().unwrap_or_default())
 }
 
-/// What one object adds to the counts.
+/// One object's contribution to the counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Contribution {
     /// The [`grace_start`], if it awaits tombstone GC.

@@ -8,7 +8,7 @@ use crate::kv::usage::HotRow;
 use crate::platform::metrics::RequestTotals;
 use crate::platform::transport::messages::extension::Extension;
 
-/// What a node tells all others while it has requests under a `max_rate`, or any bucket has a `max_bytes`.
+/// A node's demand and bucket sizes. It is sent to all members while a `max_rate` is in use or a `max_bytes` is set.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Status {
     /// Requests per second, by bucket.

@@ -13,7 +13,7 @@ use crate::protocol::types::{Bucket, Mono};
 /// The shortest delay that a refusal asks for. Other requests compete for the next token.
 pub(crate) const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What has a `max_rate`.
+/// The scope of a `max_rate`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, prost::Enumeration)]
 #[repr(i32)]
 pub(crate) enum Limited {

@@ -28,7 +28,7 @@ pub(crate) use views::{HotEntry, HotLists, HotView, UsageReports};
 
 use crate::protocol::types::{Bucket, Trace};
 
-/// What a request does to a bucket's size.
+/// The effect of a request on a bucket's size.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Effect {
     Read,

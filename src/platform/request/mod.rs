@@ -1,4 +1,4 @@
-//! What a task knows about the client request that it serves: the client, the trace and the steps taken so far.
+//! The context of the client request that a task serves: the client, the trace and the steps taken so far.
 //!
 //! The options of a request are released types that cannot gain fields, so this travels in a task-local variable. A
 //! spawned task has no context unless it is given one.

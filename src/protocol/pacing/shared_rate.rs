@@ -108,7 +108,7 @@ mod tests {
     struct Model {
         without: Option<Rule>,
         nodes: Vec<SharedRate>,
-        /// What each node last heard from each other.
+        /// The latest demand that each node has received from each peer, and its time.
         heard: Vec<[(Mono, f64); NODES]>,
         is_linked: fn(usize, usize) -> bool,
         owed: [f64; NODES],
