@@ -4,14 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use quorate::kv::Kv;
-use quorate::quorum::Level;
 use serde_json::Value;
 
 use super::damage::{assert_refused_unchanged, flip_in, salvage_and_check, start_and_sync};
-use super::{admin, cluster, count, files, has_warning, id, put};
+use super::{admin, cluster, count, files, has_warning, put};
 use crate::support::cpu;
-use crate::support::data::read;
 use crate::support::process::{quorate, stderr, stdout};
 use crate::support::server::{Server, start_all};
 
@@ -112,25 +109,6 @@ async fn lost_table_is_noticed_without_a_request() {
     let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
     let server = &with_many_tables(1, root.path()).await[0];
     remove(&value_tables(&server.directory.join("store"))[0]);
-    server.wait_for("it reports the damage", |status| has_warning(status, "disk_damaged")).await;
-}
-
-#[tokio::test]
-async fn read_error_on_a_table_counts_as_damage() {
-    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
-    let server = &mut with_many_tables(1, root.path()).await[0];
-    assert!(server.terminate().success());
-    start_and_sync(server, 1).await;
-    // A link to itself cannot be opened, and is neither missing nor of the wrong size.
-    for table in value_tables(&server.directory.join("store")) {
-        remove(&table);
-        std::os::unix::fs::symlink(&table, &table).unwrap();
-    }
-    let client = server.client();
-    for key in 0..KEYS {
-        // Reads of the files that are still open succeed.
-        let _either = client.get(id(key), read(Level::One)).await;
-    }
     server.wait_for("it reports the damage", |status| has_warning(status, "disk_damaged")).await;
 }
 

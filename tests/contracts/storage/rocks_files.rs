@@ -147,6 +147,30 @@ fn corrupt_bloom_filter_loses_no_key() {
     }
 }
 
+#[test]
+fn read_error_on_a_table_counts_as_damage() {
+    const BATCHES: u32 = 6;
+    let dir = tempfile::tempdir().unwrap();
+    // With this limit, RocksDB opens only some of the tables before a read needs them.
+    let open = || RocksStorage::open(dir.path(), &RocksOptions { max_open_files: 32, ..small() }).unwrap();
+    let storage = open();
+    for n in 0..BATCHES {
+        storage.commit(numbered(n, vec![1; 1000]), Durability::Os).unwrap();
+        storage.maintenance().unwrap().flush_buffers().unwrap();
+    }
+    drop(storage);
+
+    let storage = open();
+    // A link to itself cannot be opened, and is neither missing nor of the wrong size.
+    for table in files(dir.path(), "sst") {
+        fs::remove_file(&table).unwrap();
+        std::os::unix::fs::symlink(&table, &table).unwrap();
+    }
+    assert_eq!(storage.maintenance().unwrap().damage(), None);
+    assert!((0..BATCHES).any(|n| storage.get(Keyspace::Objects, &n.to_be_bytes()).is_err()));
+    assert!(storage.maintenance().unwrap().damage().is_some_and(|detail| detail.contains(".sst")));
+}
+
 /// Creates a store with `count` batches only in its write-ahead log, and returns the log's path.
 fn logged(dir: &Path, count: u32, durability: Durability) -> PathBuf {
     let storage = open(dir).unwrap();
