@@ -1,6 +1,9 @@
 //! Passes each request of the key-value API through the node's [`Meter`](crate::kv::usage::Meter).
 
+use std::pin::pin;
+
 use bytes::Bytes;
+use futures_util::future::maybe_done;
 
 use super::Node;
 use crate::kv::admin::ReplicasView;
@@ -50,7 +53,10 @@ pub(super) fn metered<'a, T: Response>(
             meter.admit(&client, &request)?;
         }
         let mut metered = Metered::start(meter, client, request, wanted.clone().unwrap_or_default());
-        let mut result = metered.scope(run(metered.trace())).await;
+        // The response stays in `work`, because a scope copies its output several times in each poll.
+        let mut work = pin!(maybe_done(run(metered.trace())));
+        metered.scope(work.as_mut()).await;
+        let mut result = work.take_output().expect("the work has finished");
         metered.finish(&match &result {
             Ok(response) => Ended { outcome: response.outcome(), ..Ended::served(response.bytes()) },
             Err(error) => Ended::failed(error),
@@ -73,12 +79,14 @@ pub(super) fn quick_hit(node: &Node, id: &ObjectId, options: &ReadOptions) -> Op
     if !is_plain || options.explain || are_spans_enabled() {
         return None;
     }
-    let hit = node.read_cache_locally(&cache, id, options)?;
-    let (key, bucket) = (id.key.as_bytes(), &id.bucket);
-    let bytes = (key.len() + hit.bytes()) as u64;
-    meter.count_hits(bucket, 1, bytes);
-    meter.sample_hit(bucket, key, bytes);
-    Some(hit)
+    let read = node.read_cache_locally(&cache, id, options);
+    if let Some(hit) = &read {
+        let (key, bucket) = (id.key.as_bytes(), &id.bucket);
+        let bytes = (key.len() + hit.bytes()) as u64;
+        meter.count_hits(bucket, 1, bytes);
+        meter.sample_hit(bucket, key, bytes);
+    }
+    read
 }
 
 pub(super) fn on_key(verb: &'static str, effect: Effect, id: &ObjectId) -> Request {
