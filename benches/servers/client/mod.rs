@@ -48,10 +48,13 @@ impl Client {
         }
     }
 
-    /// Reads a key and checks that it has exactly one value, of `size` bytes.
+    /// Reads a key and checks that its value has `size` bytes.
     pub(crate) async fn get(&mut self, key: &str, size: usize) -> Result<(), RequestError> {
         let found = match self {
-            Self::Quorate(socket) => http::call(socket, "GET", &object_path(key), &[]).await?.len(),
+            // A write that waits for a slow flush goes to another owner, so concurrent overwrites can leave siblings.
+            Self::Quorate(socket) => {
+                http::call(socket, "GET", &(object_path(key) + "?resolve=latest"), &[]).await?.len()
+            }
             Self::EtcdGrpc(channel) => etcd::get(channel, key).await?.len(),
             Self::EtcdJson(socket) => etcd::get_json(socket, key).await?.len(),
             Self::Redis(socket) => redis::get(socket, key).await?.len(),
