@@ -2,7 +2,7 @@
 //!
 //! In-process nodes communicate over loopback TCP and are loaded directly, bypassing quorums. The baseline is a
 //! sequential scan of one node's index. The benchmark lists with several page sizes, then lists 1% of the keys while
-//! one node joins and another stops, and again with two nodes stopped. See `docs/performance.md`.
+//! one node joins and another stops, and again with two nodes stopped.
 
 #![allow(dead_code, reason = "the benches share a module and each uses a part of it")]
 

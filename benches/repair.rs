@@ -2,7 +2,7 @@
 //!
 //! In-process nodes communicate over loopback TCP and are loaded with identical data. One node then gets newer versions
 //! of some keys and runs a repair. The benchmark counts all bytes sent meanwhile and checks that exactly those keys
-//! were repaired. See `docs/performance.md`.
+//! were repaired.
 
 #![allow(dead_code, reason = "the benches share a module and each uses a part of it")]
 

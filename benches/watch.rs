@@ -1,7 +1,7 @@
 //! Measures the delay from a write to a key watcher, a feed watcher and a near cache: `scripts/bench watch`.
 //!
 //! Three nodes run as child processes. The writer and the watcher are separate clients of different nodes. A delay
-//! counts from when the write is sent, so it includes the replicas' flush. See `docs/performance.md`.
+//! counts from when the write is sent, so it includes the replicas' flush.
 
 #![allow(dead_code, reason = "the benches share a module and each uses a part of it")]
 #![allow(clippy::disallowed_methods, reason = "benchmarks run in real time")]

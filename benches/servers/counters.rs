@@ -52,5 +52,6 @@ pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
         number(keys as f64),
         VALUE.len()
     );
-    report.section("counters", &[comparison(&cases), setup], None)
+    report.print(&[comparison(&cases), setup]);
+    Ok(())
 }

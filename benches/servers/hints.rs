@@ -24,7 +24,8 @@ const REPLAY_DEADLINE: Duration = Duration::from_secs(600);
 pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
     let mut blocks = measure_replay(options).await?;
     blocks.push(measure_overwrites(options).await?);
-    report.section("hints", &blocks, None)
+    report.print(&blocks);
+    Ok(())
 }
 
 async fn start(options: &Options) -> Result<Cluster> {

@@ -116,5 +116,6 @@ pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
         format!("With {objects} objects of {VALUE_SIZE} B, the join takes {seconds:.0} s."),
         format!("Under this load, the cleanup deletes {cleanup_rate} objects a second."),
     ];
-    report.section("join", &blocks, None)
+    report.print(&blocks);
+    Ok(())
 }

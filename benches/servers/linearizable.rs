@@ -175,5 +175,6 @@ pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
         ),
         table("Killed node | Longest wait for a write, ms", interruptions),
     ];
-    report.section("linearizable", &blocks, None)
+    report.print(&blocks);
+    Ok(())
 }

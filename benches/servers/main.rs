@@ -46,7 +46,7 @@ use report::Report;
 
 type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
 
-/// Benchmark server processes. A complete run rewrites its tables and charts in docs/performance.md.
+/// Benchmark server processes. A complete run of `peers` or `sick` rewrites its results in docs/performance.md.
 #[derive(Parser)]
 #[command(bin_name = "scripts/bench")]
 enum Benchmark {
@@ -107,14 +107,15 @@ enum Benchmark {
 async fn run(benchmark: Benchmark) -> Result<()> {
     let (options, unfiltered) = match &benchmark {
         Benchmark::Peers { filter, options } => (options, filter.is_empty()),
-        Benchmark::Release { part, options, .. } => (options, part.is_empty()),
-        Benchmark::Scale { part, options } => (options, part.is_empty()),
         Benchmark::Sick { system, options } => (options, system.is_empty()),
-        Benchmark::Join(options) | Benchmark::Hints(options) => (options, true),
-        Benchmark::Cost { options, .. } => (options, false),
-        Benchmark::Linearizable(options) | Benchmark::Counters(options) | Benchmark::Ranges(options) => {
-            (options, false)
-        }
+        Benchmark::Release { options, .. }
+        | Benchmark::Scale { options, .. }
+        | Benchmark::Cost { options, .. }
+        | Benchmark::Join(options)
+        | Benchmark::Hints(options)
+        | Benchmark::Linearizable(options)
+        | Benchmark::Counters(options)
+        | Benchmark::Ranges(options) => (options, false),
     };
     check_disk_space(match benchmark {
         _ if options.quick => 2.0,

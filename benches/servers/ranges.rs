@@ -55,5 +55,6 @@ pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
         VALUE.len(),
         number(large as f64),
     );
-    report.section("ranges", &[comparison(&cases), setup], None)
+    report.print(&[comparison(&cases), setup]);
+    Ok(())
 }

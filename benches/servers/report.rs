@@ -111,6 +111,11 @@ pub(crate) fn table(header: &str, rows: impl IntoIterator<Item = String>) -> Str
     format!("| {header} |\n|{}\n{}", "---|".repeat(header.split('|').count()), rows.join("\n"))
 }
 
+/// Formats a ratio with two decimals below 1, and otherwise as a number.
+pub(crate) fn ratio(value: f64) -> String {
+    if value < 1.0 { format!("{value:.2}") } else { number(value) }
+}
+
 /// Formats a number with one decimal below 100, and with thousands separators above.
 pub(crate) fn number(value: f64) -> String {
     if value < 100.0 {

@@ -75,7 +75,8 @@ async fn little_memory(options: &Options, report: &mut Report) -> Result<()> {
         setting: Some(format!("node.memory={MEMORY_BUDGET_MIB}MiB")),
     }];
     let Some(rows) = report.check("memory", measure(options, &cases).await) else { return Ok(()) };
-    report.section("memory", &[cost_table(&rows)], None)
+    report.print(&[cost_table(&rows)]);
+    Ok(())
 }
 
 /// Loads half of each case's keys, then measures writing the rest and reading all. The cases alternate in rounds.

@@ -6,7 +6,7 @@ use super::cases::{Case, System};
 use crate::Result;
 use crate::chart::{self, Bar, Panel};
 use crate::measurement::Measurement;
-use crate::report::{Report, number, table};
+use crate::report::{Report, number, ratio, table};
 
 #[derive(Clone, Copy)]
 struct Metric {
@@ -33,8 +33,8 @@ impl Results {
         if self.0.is_empty() {
             return Err("the filters select nothing; etcd-json runs only with --size 100B".into());
         }
-        let mut blocks = Vec::from(METRICS.map(|metric| self.metric_table(metric)));
-        blocks.push(self.errors());
+        report.print(&METRICS.map(|metric| self.metric_table(metric)));
+        let mut blocks = vec![self.summary(), self.errors()];
         blocks.extend((!versions.is_empty()).then(|| format!("Versions: {}.", versions.join(", "))));
         report.section("peers", &blocks, Some(self.chart()?))
     }
@@ -70,6 +70,22 @@ impl Results {
         });
         let names: Vec<_> = systems.iter().map(|system| system.name()).collect();
         table(&format!("{} | {}", metric.name, names.join(" | ")), rows)
+    }
+
+    /// Returns a table of Quorate's rate and p99, and their ratios to those of etcd and Redis.
+    fn summary(&self) -> String {
+        let peers: Vec<_> =
+            [System::Etcd, System::Redis].into_iter().filter(|peer| self.systems().contains(peer)).collect();
+        let row = |case: &Case| {
+            let own = [RATE, P99].map(|metric| self.value(*case, System::Quorate, metric).map(number));
+            let ratios =
+                peers.iter().flat_map(|peer| [RATE, P99].map(|metric| self.ratio(*case, *peer, metric).map(ratio)));
+            let cells: Vec<_> =
+                own.into_iter().chain(ratios).map(|cell| cell.unwrap_or_else(|| "n/a".into())).collect();
+            format!("{} | {}", case.name(), cells.join(" | "))
+        };
+        let columns: Vec<_> = peers.iter().map(|peer| format!(" | Rate ÷ {0} | p99 ÷ {0}", peer.name())).collect();
+        table(&format!("Quorate | Requests/s | p99 (ms){}", columns.concat()), self.0.keys().map(row))
     }
 
     fn errors(&self) -> String {

@@ -7,12 +7,13 @@ use super::{KILL_RATE, Schedule};
 use crate::Result;
 use crate::chart::{self, Line};
 use crate::measurement::Measurement;
-use crate::report::{Report, number, table};
+use crate::report::{Report, number, ratio, table};
 
 #[derive(Default)]
 pub(super) struct Results {
     rows: Vec<String>,
-    has_result: bool,
+    /// The cases that succeeded.
+    outcomes: Vec<(String, System, Outcome)>,
     /// The warm-ups that reached their time limit.
     pub(super) unsteady: Vec<String>,
     kill_rows: Vec<String>,
@@ -23,17 +24,18 @@ pub(super) struct Results {
 impl Results {
     /// Adds a row, for which `None` means that the case failed.
     pub(super) fn add_case(&mut self, case: &str, system: System, outcome: Option<Outcome>) {
-        let Some(Outcome { total, jit_seconds, peak_resident_mib }) = outcome else {
+        let Some(outcome) = outcome else {
             return self.rows.push(format!("{case} | {} | failed | | | | |", system.name()));
         };
+        let Outcome { total, jit_seconds, peak_resident_mib } = &outcome;
         let per_cpu_second = 1e6 / total.cpu_micros();
         let jit_percent = 100.0 * jit_seconds / total.cpu_seconds;
         let figures =
-            [total.per_second(), per_cpu_second, jit_percent, total.p99_millis(), peak_resident_mib].map(number);
+            [total.per_second(), per_cpu_second, jit_percent, total.p99_millis(), *peak_resident_mib].map(number);
         let row = format!("{case} | {} | {} | {}", system.name(), figures.join(" | "), total.errors);
         eprintln!("| {row} |");
         self.rows.push(row);
-        self.has_result = true;
+        self.outcomes.push((case.into(), system, outcome));
     }
 
     pub(super) fn add_kill(&mut self, system: System, samples: &[Sample], schedule: Schedule) {
@@ -52,16 +54,20 @@ impl Results {
     }
 
     pub(super) fn publish(self, report: &Report, schedule: Schedule, version: &str) -> Result<()> {
-        if !self.has_result {
+        if self.outcomes.is_empty() {
             return Err("no case of the comparison with Cassandra succeeded".into());
         }
         let header = "Case | System | Requests/s | Requests per CPU second | JIT share of CPU (%) | p99 (ms) | \
                       Peak MiB per node | Errors";
         let mut notes = format!("Cassandra {version}, {} keys.", number(schedule.keys as f64));
+        notes.extend(
+            [System::Quorate, System::Cassandra].into_iter().filter_map(|system| self.errors_and_memory(system)),
+        );
         if !self.unsteady.is_empty() {
             notes += &format!(" The warm-up reached its time limit for {}.", self.unsteady.join(", "));
         }
-        report.print(&[table(header, self.rows.iter().cloned()), notes]);
+        report.print(&[table(header, self.rows.iter().cloned())]);
+        report.section("cassandra", &[self.summary(), notes], None)?;
 
         let title = format!("{KILL_RATE} requests per second; a node is killed at {} s", schedule.kill_after.as_secs());
         let panels = [
@@ -70,6 +76,28 @@ impl Results {
         ];
         let header = "System | p99 before (ms) | p99 after (ms) | p99 of the worst second after (ms) | Errors";
         report.section("kill", &[table(header, self.kill_rows)], Some(chart::render_timelines(&title, &panels)?))
+    }
+
+    fn outcomes_of(&self, system: System) -> impl Iterator<Item = (&str, &Outcome)> {
+        self.outcomes.iter().filter(move |(_, own, _)| *own == system).map(|(case, _, outcome)| (&**case, outcome))
+    }
+
+    /// Returns a table of Quorate's rate and p99, and the ratios of its figures to Cassandra's.
+    fn summary(&self) -> String {
+        let rows = self.outcomes_of(System::Quorate).filter_map(|(case, Outcome { total, .. })| {
+            let (_, peer) = self.outcomes_of(System::Cassandra).find(|(other, _)| *other == case)?;
+            let own = [total.per_second(), total.p99_millis()].map(number);
+            let ratios = [Measurement::per_second, Measurement::p99_millis, Measurement::cpu_micros]
+                .map(|metric| ratio(metric(total) / metric(&peer.total)));
+            Some(format!("{case} | {} | {}", own.join(" | "), ratios.join(" | ")))
+        });
+        table("Quorate | Requests/s | p99 (ms) | Rate ÷ Cassandra | p99 ÷ Cassandra | CPU ÷ Cassandra", rows)
+    }
+
+    fn errors_and_memory(&self, system: System) -> Option<String> {
+        let peak = self.outcomes_of(system).map(|(_, outcome)| outcome.peak_resident_mib).reduce(f64::max)?;
+        let errors: u64 = self.outcomes_of(system).map(|(_, outcome)| outcome.total.errors).sum();
+        Some(format!(" {} had {errors} errors, and a node peaked at {} MiB.", system.name(), number(peak)))
     }
 
     fn lines(&self, value: fn(&Measurement) -> f64) -> Vec<Line> {

@@ -567,6 +567,6 @@ mod tests {
         );
     }
 
-    /// Idle gossip traffic per node, as documented in `docs/performance.md`.
+    /// Idle gossip traffic per node.
     const IDLE_BYTES_PER_SECOND: usize = 192;
 }
