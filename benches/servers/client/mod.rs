@@ -51,9 +51,11 @@ impl Client {
     /// Reads a key and checks that its value has `size` bytes.
     pub(crate) async fn get(&mut self, key: &str, size: usize) -> Result<(), RequestError> {
         let found = match self {
-            // A write that waits for a slow flush goes to another owner, so concurrent overwrites can leave siblings.
             Self::Quorate(socket) => {
-                http::call(socket, "GET", &(object_path(key) + "?resolve=latest"), &[]).await?.len()
+                // A write that waits for a slow flush goes to another owner, so concurrent overwrites can leave siblings.
+                let separator = if key.contains('?') { '&' } else { '?' };
+                let path = format!("{}{separator}resolve=latest", object_path(key));
+                http::call(socket, "GET", &path, &[]).await?.len()
             }
             Self::EtcdGrpc(channel) => etcd::get(channel, key).await?.len(),
             Self::EtcdJson(socket) => etcd::get_json(socket, key).await?.len(),

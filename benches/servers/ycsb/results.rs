@@ -14,6 +14,7 @@ pub(super) struct Results {
     rows: Vec<String>,
     /// The cases that succeeded.
     outcomes: Vec<(String, System, Outcome)>,
+    failed: Vec<String>,
     /// The warm-ups that reached their time limit.
     pub(super) unsteady: Vec<String>,
     kill_rows: Vec<String>,
@@ -25,6 +26,7 @@ impl Results {
     /// Adds a row, for which `None` means that the case failed.
     pub(super) fn add_case(&mut self, case: &str, system: System, outcome: Option<Outcome>) {
         let Some(outcome) = outcome else {
+            self.failed.push(format!("{case} on {}", system.name()));
             return self.rows.push(format!("{case} | {} | failed | | | | |", system.name()));
         };
         let Outcome { total, jit_seconds, peak_resident_mib } = &outcome;
@@ -63,6 +65,9 @@ impl Results {
         notes.extend(
             [System::Quorate, System::Cassandra].into_iter().filter_map(|system| self.errors_and_memory(system)),
         );
+        if !self.failed.is_empty() {
+            notes += &format!(" These cases failed: {}.", self.failed.join("; "));
+        }
         if !self.unsteady.is_empty() {
             notes += &format!(" The warm-up reached its time limit for {}.", self.unsteady.join(", "));
         }
