@@ -290,6 +290,18 @@ prepare() {
 # Keeps the compiler's state for the next edit. That slows a first build, and CI has no next one.
 use_incremental_build() { if [ -z "${CI:-}" ]; then export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1}; fi; }
 
+# Compiles this package with little optimisation, unless the run is a full one. Dependencies are shared with the other
+# scripts, but the binary goes to its own directory, so that it does not replace the optimised one.
+use_test_build() {
+  if [ "${QUORATE_FULL:-}" = 1 ]; then return; fi
+  use_incremental_build
+  export RUSTC_WORKSPACE_WRAPPER="$ROOT/scripts/rustc-for-tests"
+  export CARGO_BUILD_BUILD_DIR="${CARGO_BUILD_BUILD_DIR:-$CARGO_TARGET_DIR}"
+  export CARGO_TARGET_DIR="$CARGO_TARGET_DIR/quick"
+  # Unoptimised async tests have large stack frames.
+  export RUST_MIN_STACK=$((32 << 20))
+}
+
 # CI must not change Cargo.lock; local builds may.
 locked() { if [ -n "${CI:-}" ]; then printf '%s\n' --locked; fi; }
 
@@ -303,7 +315,7 @@ build_quorate() {
 }
 
 # shellcheck disable=SC2034
-RELEASES='0.1.0 0.2.0 0.3.0 0.4.0'
+RELEASES='0.1.0 0.2.0 0.3.0 0.4.0 0.5.0'
 
 # Prints the commit of the release $1, or fails if there is no such release.
 commit_of() {
@@ -312,6 +324,7 @@ commit_of() {
     0.2.0) echo 185a2da ;;
     0.3.0) echo b9de4c8 ;;
     0.4.0) echo 4f9c1fb2 ;;
+    0.5.0) echo d105d50b ;;
     *) return 1 ;;
   esac
 }
