@@ -14,6 +14,7 @@ mod buckets;
 mod client;
 mod cluster;
 mod console;
+mod index;
 mod layouts;
 mod linearizable;
 #[cfg(feature = "client")]

@@ -393,7 +393,7 @@ async fn unknown_routes_and_methods_return_problem_responses() {
     let response = server.send("POST", "/v1/kv/b/k", &[], b"").await;
     assert_eq!((response.status, response.problem().as_str()), (405, "method_not_allowed"));
     assert_eq!(response.header("allow"), Some("GET, HEAD, PUT, PATCH, DELETE"));
-    for nowhere in ["/", "/v2/kv/b/k", "/v1/kvx", "/v1/bucketsx"] {
+    for nowhere in ["/v1", "/v2/kv/b/k", "/v1/kvx", "/v1/bucketsx"] {
         assert_eq!(
             (server.get(nowhere).await.status, server.get(nowhere).await.problem().as_str()),
             (404, "no_such_route")

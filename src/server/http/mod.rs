@@ -32,6 +32,7 @@ mod hang_up;
 mod head_timer;
 mod headers;
 mod hot;
+mod index;
 mod kv;
 mod lists;
 mod negotiation;

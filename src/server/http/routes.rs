@@ -17,6 +17,7 @@ use hyper_util::service::TowerToHyperService;
 use super::api::{Api, TruncatedTarget};
 use super::browsers::{self, AllowedOrigin};
 use super::console::{Console, Dispatch, ListenAddresses};
+use super::index::{Index, Port};
 use super::kv::{self, ObjectResponse, ShedRequest};
 use crate::server::listener::connections::Connection;
 use crate::server::listener::response_budget::ResponseBudget;
@@ -30,6 +31,8 @@ pub struct Routes {
     /// State for the object handlers, if this listener serves objects.
     objects: Option<Arc<Api>>,
     rest: TowerToHyperService<Router>,
+    /// The page at `/`, unless the routes are the application's own.
+    index: Option<Index>,
     /// The web console, if this is an admin listener.
     console: Option<Console>,
     /// The client listener's routes, to which the console may pass requests.
@@ -41,19 +44,27 @@ pub struct Routes {
 impl Routes {
     /// Serves objects from `api` and all other paths from `rest`.
     pub(super) fn with_objects(api: Arc<Api>, rest: Router) -> Self {
-        Self { objects: Some(api), ..rest.into() }
+        let index = Index { api: Arc::clone(&api), port: Port::Client, has_admin_token: false, addresses: None };
+        Self { objects: Some(api), index: Some(index), ..rest.into() }
     }
 
     /// Serves the web console, and all other paths from `rest`.
     pub(super) fn with_console(console: Console, rest: Router) -> Self {
-        Self { console: Some(console), ..rest.into() }
+        let has_admin_token = console.admin_token.is_some();
+        let index = Index { api: Arc::clone(&console.api), port: Port::Admin, has_admin_token, addresses: None };
+        Self { console: Some(console), index: Some(index), ..rest.into() }
     }
 
-    /// Lets the console use the routes of the client listener, as far as the listeners' addresses allow.
+    /// Lets the console use the routes of the client listener, as far as the listeners' addresses allow, and
+    /// links each index page to the other listener.
     pub(crate) fn connect_console(&mut self, client: &mut Self, addresses: ListenAddresses) {
         if let Some(console) = &mut self.console {
             (console.addresses, self.client) = (Some(addresses), Some(Arc::new(client.clone())));
             client.console_port = Some(addresses.admin.port());
+            for index in self.index.iter_mut().chain(client.index.iter_mut()) {
+                index.addresses = Some(addresses);
+                index.has_admin_token = console.admin_token.is_some();
+            }
         }
     }
 
@@ -102,13 +113,14 @@ impl Routes {
         if let Some(origin) = &origin {
             request.extensions_mut().insert(origin.clone());
         }
-        let mut response = match &self.objects {
+        let mut response = match (&self.objects, &self.index) {
             _ if origin.is_some() && request.method() == Method::OPTIONS => browsers::preflight().map(Either::Right),
-            Some(api) if kv::is_object_path(request.uri().path()) => {
+            (Some(api), _) if kv::is_object_path(request.uri().path()) => {
                 let to_head = request.method() == Method::HEAD;
                 let answer = kv::route(api, connection, request).await;
                 if to_head { without_body(answer) } else { answer }.map(Either::Left)
             }
+            (_, Some(index)) if request.uri().path() == "/" => index.answer(request).map(Either::Right),
             _ => {
                 if let Some(remote) = connection.remote {
                     request.extensions_mut().insert(remote);
@@ -129,7 +141,14 @@ impl Routes {
 
 impl From<Router> for Routes {
     fn from(rest: Router) -> Self {
-        Self { objects: None, rest: TowerToHyperService::new(rest), console: None, client: None, console_port: None }
+        Self {
+            objects: None,
+            rest: TowerToHyperService::new(rest),
+            index: None,
+            console: None,
+            client: None,
+            console_port: None,
+        }
     }
 }
 
