@@ -91,13 +91,13 @@ pub use resources::ResourceOptions;
 
 use crate::dynamo::cluster::{
     AutoLayout, BootstrapOptions, BucketSettingsManager, ClusterService, GossipSnapshot, Gossiper, JoinState,
-    LayoutManager, stored_chain,
+    LayoutManager, NodeContext, stored_chain,
 };
 use crate::dynamo::coordinator::{Coordinator, CoordinatorLimits, DataService};
 use crate::dynamo::peers::{PeerFlags, Peers, Services};
 use crate::dynamo::repair::{
-    self, AntiEntropy, HintOptions, Hints, Reaper, ReaperOptions, RecoveryState, Repaired, Scope, Scrub, ScrubOptions,
-    Snapshots, Transfers, WorkerRegistry,
+    self, AntiEntropy, AntiEntropyOptions, HintOptions, Hints, Reaper, ReaperOptions, RecoveryState, Repaired, Scope,
+    Scrub, ScrubOptions, Snapshots, Transfers, WorkerRegistry,
 };
 use crate::dynamo::replica::{Identity, Replica, ReplicaError, ReplicaOptions, WriteBlockReason};
 use crate::features::atomic::Proposer;
@@ -106,7 +106,7 @@ use crate::features::collections::Collections;
 use crate::features::feed::Feeds;
 use crate::features::pubsub::Broker;
 use crate::features::transactions::Transactor;
-use crate::features::usage::{self, Usage};
+use crate::features::usage::Usage;
 use crate::features::watch::Watches;
 use crate::kv::usage::Meter;
 use crate::node::inspect::Inspector;
@@ -324,36 +324,26 @@ impl Node {
         let (seeds, manager) = (node.seeds.clone(), (layout_manager.clone(), buckets.clone()));
         let gossiper =
             Gossiper::new(&env, replica.clone(), peers.clone(), manager.0, manager.1, Arc::clone(&metrics), seeds);
-        let cache = Cache::new(&env, &peers, &layout_manager, &buckets, &metrics, &node_options.cache);
-        let watches = Watches::start(&env, &peers, &layout_manager, &replica, &cache, &metrics);
-        let broker = Broker::start(&env, &peers, &metrics);
+        let context = NodeContext::of(&layout_manager);
+        let cache = Cache::new(&context, &buckets, &node_options.cache);
+        let watches = Watches::start(&context, &cache);
+        let broker = Broker::start(&context);
         let gossip = Arc::new(gossiper.clone());
         coordinator.serve_relayed_writes();
         coordinator.serve_ranges();
         coordinator.serve_expiring_writes();
         coordinator.serve_merkle_slices();
         let page_cache_bytes = node_options.resources.responses / 2;
-        let proposer =
-            Proposer::start(&env, &replica, &peers, &layout_manager, &coordinator, &metrics, page_cache_bytes);
+        let proposer = Proposer::start(&context, &coordinator, page_cache_bytes);
         bucket_names::serve(&peers, &env, &replica, &layout_manager);
-        let backups = repair::Backups::start(&env, &replica, &peers, &layout_manager, &metrics);
-        let feeds = Feeds::start(&env, &replica, &peers, &layout_manager, &proposer, &metrics, drift);
-        let transactor = Transactor::start(&env, &replica, &peers, &layout_manager, &proposer, &cache, &metrics);
-        let placement = (replica.identity().store(), &layout_manager);
-        let collections = Collections::start(&env, placement, &proposer, &transactor, &metrics);
+        let backups = repair::Backups::start(&context);
+        let feeds = Feeds::start(&context, &proposer, drift);
+        let transactor = Transactor::start(&context, &proposer, &cache);
+        let collections = Collections::start(&context, &proposer, &transactor);
         let inspector = Inspector::new(&env, &replica, &peers, &layout_manager, &gossiper, &cache, &node.region);
         let timing = coordinator.clone();
         let meter = Meter::new(&env, &metrics, peers.hello(), move || timing.slow_threshold());
-        let sources = usage::Sources {
-            env: env.clone(),
-            peers: peers.clone(),
-            layouts: layout_manager.clone(),
-            settings: buckets.clone(),
-            replica: replica.clone(),
-            cache: Arc::clone(&cache),
-            metrics: Arc::clone(&metrics),
-        };
-        let usage = Usage::start(meter, sources);
+        let usage = Usage::start(&context, &buckets, &cache, meter);
         peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
         let (keys, draining, busy) = (Mutex::new(None), AtomicBool::new(false), AtomicBool::new(false));
         let worker_registry = WorkerRegistry::yielding(&env, peers.clone());
@@ -448,50 +438,42 @@ impl Node {
         let gossiper = inner.gossiper.clone();
         inner.buckets.start_sync(move || gossiper.snapshot(), inner.gossiper.watch());
         let window = inner.config.cluster.idempotency_window;
-        let Inner { env, layout_manager, replica, peers, metrics, config, worker_registry, .. } = &**inner;
+        let Inner { env, layout_manager, peers, config, worker_registry, .. } = &**inner;
         let rate = config.node.transfer_rate as u64;
-        let data = || (replica.clone(), peers.clone(), layout_manager.clone());
-        let (copy, links, manager) = data();
-        let recovery = repair::start(env, copy, links, manager, window, worker_registry);
-        let (copy, links, manager) = data();
-        let transfers = Transfers::start(env, copy, links, manager, Arc::clone(metrics), window, rate, worker_registry);
-        let (copy, links, manager) = data();
-        repair::clear_leftovers(env, copy, links, manager, worker_registry);
-        let (copy, _, manager) = data();
-        if let Err(error) = repair::start_purging(env, copy, manager, Arc::clone(metrics), worker_registry) {
+        let context = NodeContext::of(layout_manager);
+        let recovery = repair::spawn_recovery(&context, worker_registry, window);
+        let transfers = Transfers::spawn(&context, worker_registry, window, rate);
+        repair::spawn_cleanup(&context, worker_registry);
+        if let Err(error) = repair::spawn_purging(&context, worker_registry) {
             error!(failed = %error, "cannot start deleting the data of purged buckets: disk read failed");
         }
-        let (copy, _, manager) = data();
-        repair::start_expiry(env, copy, manager, worker_registry);
-        let (copy, links, manager) = data();
+        repair::spawn_expiry(&context, worker_registry);
         let options = ReaperOptions {
             linger: config.node.collect_linger,
             idempotency_window: window,
             max_clock_drift: config.cluster.max_clock_drift,
         };
-        let reaper = Reaper::start(env, copy, links, manager, Arc::clone(metrics), options, worker_registry);
-        let (copy, links, manager) = data();
-        let (interval, rate) = (config.node.repair_interval, config.node.repair_rate as u64);
-        let (counts, finishes) = (Arc::clone(metrics), reaper.clone());
-        let entropy =
-            AntiEntropy::start(env, copy, links, manager, counts, window, interval, rate, finishes, worker_registry);
-        let (copy, links, manager) = data();
+        let reaper = Reaper::spawn(&context, worker_registry, options);
+        let options = AntiEntropyOptions {
+            idempotency_window: window,
+            interval: config.node.repair_interval,
+            rate: config.node.repair_rate as u64,
+        };
+        let entropy = AntiEntropy::spawn(&context, worker_registry, reaper.clone(), options);
         let options = HintOptions {
             window: config.node.hint_window,
             idempotency_window: config.cluster.idempotency_window,
             rate: config.node.hint_rate as u64,
         };
-        let hints = Hints::start(env, copy, links, manager, Arc::clone(metrics), options, worker_registry);
-        let (copy, _, manager) = data();
+        let hints = Hints::spawn(&context, worker_registry, options);
         let options = ScrubOptions { interval: config.node.scrub_interval, rate: config.node.scrub_rate as u64 };
-        let scrub = Scrub::start(env, copy, manager, Arc::clone(metrics), options, worker_registry)
+        let scrub = Scrub::spawn(&context, worker_registry, options)
             .inspect_err(|error| error!(failed = %error, "cannot start the scrub worker: disk read failed"))
             .ok();
         let node = self.clone();
         env.tasks.spawn(async move { node.inner.feeds.trim_logs(|| node.options().changes.clone()).await });
-        repair::start_compaction(env, replica.clone(), worker_registry);
-        let (copy, links, manager) = data();
-        let snapshots = Snapshots::start(env, copy, links, manager, Arc::clone(metrics));
+        repair::spawn_compaction(&context, worker_registry);
+        let snapshots = Snapshots::spawn(&context);
         let joiners = inner.cluster_service.joiners().clone();
         let auto_layout =
             AutoLayout::start(env, layout_manager.clone(), peers.clone(), joiners, inner.auto_join.clone());

@@ -29,7 +29,7 @@ use super::pacer::Priority;
 use super::rate::RateLimiter;
 use super::recovery::merge_into;
 use super::worker::{Worker, WorkerRegistry};
-use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
+use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::{Peers, Rank};
 use crate::dynamo::replica::{MergeCause, Place, Replica, ReplicaError, name_of};
 use crate::platform::env::Env;
@@ -136,6 +136,16 @@ impl Scope {
 /// A callback that receives a repair's statistics so far.
 type ProgressFn<'a> = &'a (dyn Fn(&Repaired) + Send + Sync);
 
+/// The settings of [`AntiEntropy`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AntiEntropyOptions {
+    pub(crate) idempotency_window: Duration,
+    /// Time between two comparisons of the same pair of replicas.
+    pub(crate) interval: Duration,
+    /// Limit in bytes per second (0 is unlimited).
+    pub(crate) rate: u64,
+}
+
 /// A cloneable handle to the anti-entropy worker.
 #[derive(Clone)]
 pub struct AntiEntropy {
@@ -205,44 +215,35 @@ impl std::fmt::Debug for AntiEntropy {
 type SharedPartitions = BTreeMap<Vec<u16>, Vec<PartitionId>>;
 
 impl AntiEntropy {
-    /// Starts the worker. It compares each pair once per `interval` and moves at most `rate` bytes per second (0 is
-    /// unlimited).
+    /// Starts the anti-entropy worker.
     #[must_use]
-    #[allow(clippy::too_many_arguments, reason = "the worker's dependencies and settings")]
-    pub fn start(
-        env: &Env,
-        replica: Replica,
-        peers: Peers,
-        layout_manager: LayoutManager,
-        metrics: Arc<Metrics>,
-        window: Duration,
-        interval: Duration,
-        rate: u64,
-        reaper: Reaper,
+    pub(crate) fn spawn(
+        context: &NodeContext,
         registry: &WorkerRegistry,
+        reaper: Reaper,
+        options: AntiEntropyOptions,
     ) -> Self {
+        let NodeContext { env, replica, peers, layout_manager, metrics } = context.clone();
         let description = "Compares Merkle trees with the other replicas and repairs differences.";
-        let worker = registry.register("anti-entropy", description, Some(rate));
-        let (rate, interval) = (RateLimiter::new(env, &worker, |rate| rate.max(1 << 20)), interval.into());
-        let (round_lock, due, marks) = (Turn::new(()), Mutex::default(), Mutex::default());
-        let env = env.clone();
+        let worker = registry.register("anti-entropy", description, Some(options.rate));
+        let rate = RateLimiter::new(&env, &worker, |rate| rate.max(1 << 20));
         let inner = Inner {
             env,
             replica,
             peers,
             layout_manager,
             metrics,
-            window,
-            interval,
+            window: options.idempotency_window,
+            interval: options.interval.into(),
             rate,
             worker,
             reaper,
-            round_lock,
-            due,
-            marks,
+            round_lock: Turn::new(()),
+            due: Mutex::default(),
+            marks: Mutex::default(),
         };
         let this = Self { inner: Arc::new(inner) };
-        this.inner.env.tasks.spawn(this.clone().run());
+        context.env.tasks.spawn(this.clone().run());
         this
     }
 

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 use tracing::debug;
 
-use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::peers::{ExtensionError, Peers};
 use crate::dynamo::replica::Replica;
 use crate::kv::admin::backups::{PartDocument, SnapshotFile};
@@ -42,13 +42,8 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    pub(crate) fn start(
-        env: &Env,
-        replica: &Replica,
-        peers: &Peers,
-        layouts: &LayoutManager,
-        metrics: &Arc<Metrics>,
-    ) -> Self {
+    pub(crate) fn start(context: &NodeContext) -> Self {
+        let NodeContext { env, replica, peers, layout_manager, metrics } = context;
         let stored = replica.storage().get(Keyspace::Meta, LAST_BACKUP).ok().flatten();
         metrics.backups.last.set(stored.and_then(|at| at[..].try_into().ok()).map_or(0, i64::from_be_bytes));
         peers.register(replica.clone(), |replica, _, request| async move { read_local(&replica, request).await });
@@ -59,7 +54,7 @@ impl Backups {
             env: env.clone(),
             replica: replica.clone(),
             peers: peers.clone(),
-            layouts: layouts.clone(),
+            layouts: layout_manager.clone(),
             metrics: Arc::clone(metrics),
             reads: Semaphore::new(MAX_READS),
         }

@@ -20,7 +20,7 @@ use tracing::{debug, info, warn};
 use super::error::RepairError;
 use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
-use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
+use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{Place, Replica, name_of};
 use crate::platform::env::Env;
@@ -48,11 +48,12 @@ struct CleanupWorker {
 }
 
 /// Starts the worker that deletes data this node no longer owns.
-pub fn start(env: &Env, replica: Replica, peers: Peers, layout_manager: LayoutManager, registry: &WorkerRegistry) {
+pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) {
+    let NodeContext { env, replica, peers, layout_manager, .. } = context.clone();
     let description = "Deletes data this node no longer owns, once the current replicas have it.";
     let worker = registry.register("leftovers", description, None);
-    let leftovers = CleanupWorker { env: env.clone(), replica, peers, layout_manager, worker };
-    env.tasks.spawn(leftovers.run());
+    let leftovers = CleanupWorker { env, replica, peers, layout_manager, worker };
+    context.env.tasks.spawn(leftovers.run());
 }
 
 impl CleanupWorker {

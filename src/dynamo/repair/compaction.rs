@@ -11,6 +11,7 @@ use tracing::{info, warn};
 
 use super::pacer::Priority;
 use super::worker::{RunSignal, Worker, WorkerRegistry};
+use crate::dynamo::cluster::NodeContext;
 use crate::dynamo::replica::Replica;
 use crate::platform::env::Env;
 use crate::platform::storage::{COMPACTION_INPUT, StorageError, Usage};
@@ -35,11 +36,19 @@ enum CompactionError {
 }
 
 /// Starts the compaction worker, if the store keeps its data in files.
-pub(crate) fn start(env: &Env, replica: Replica, registry: &WorkerRegistry) {
+pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) {
+    let NodeContext { env, replica, .. } = context;
     if replica.storage().maintenance().is_some() {
         let worker = registry.register("compaction", "Frees the disk space of deleted data.", None);
         let signal = worker.run_signal();
-        let compactor = Compactor { env: env.clone(), replica, worker, garbage: 0, deferrals: 0, busy: Duration::ZERO };
+        let compactor = Compactor {
+            env: env.clone(),
+            replica: replica.clone(),
+            worker,
+            garbage: 0,
+            deferrals: 0,
+            busy: Duration::ZERO,
+        };
         env.tasks.spawn(compactor.run(signal));
     }
 }

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use super::failures::Failures;
 use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
-use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::cluster::NodeContext;
 use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::platform::env::Env;
 use crate::protocol::types::PartitionId;
@@ -22,11 +22,12 @@ use crate::protocol::types::PartitionId;
 const ROUND: Duration = Duration::from_secs(60);
 
 /// Starts the expiry worker.
-pub fn start(env: &Env, replica: Replica, layout_manager: LayoutManager, registry: &WorkerRegistry) {
-    let this = Expiry { env: env.clone(), replica };
+pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) {
+    let NodeContext { env, replica, layout_manager, .. } = context.clone();
+    let this = Expiry { env, replica };
     let worker = registry.register("expiry", "Removes expired objects from disk.", None);
     let mut signal = worker.run_signal();
-    env.tasks.spawn(async move {
+    context.env.tasks.spawn(async move {
         loop {
             // Jitter keeps nodes from running at the same time.
             let pause = ROUND / 2 + Duration::from_millis(this.env.entropy.below(60_000));

@@ -35,7 +35,7 @@ pub use step::execute_gc_step;
 use self::former_holders::HolderLists;
 use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
-use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
+use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{BucketFn, GcCandidates, Replica, ReplicaError, UNUSED};
 use crate::platform::env::{Env, bugs};
@@ -135,22 +135,14 @@ impl std::fmt::Debug for Reaper {
 impl Reaper {
     /// Starts the tombstone GC worker.
     #[must_use]
-    pub fn start(
-        env: &Env,
-        replica: Replica,
-        peers: Peers,
-        layout_manager: LayoutManager,
-        metrics: Arc<Metrics>,
-        options: ReaperOptions,
-        registry: &WorkerRegistry,
-    ) -> Self {
+    pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry, options: ReaperOptions) -> Self {
+        let NodeContext { env, replica, peers, layout_manager, metrics } = context.clone();
         let description = "Garbage-collects tombstones once every replica has confirmed them.";
         let worker = registry.register("collection", description, None);
         let ReaperOptions { linger, idempotency_window, max_clock_drift } = options;
         let linger = linger.max(idempotency_window).max(max_clock_drift);
-        let (env, memory, busy) = (env.clone(), Mutex::default(), Mutex::default());
         let holder_lists = HolderLists::open(&replica, &peers, &layout_manager);
-        env.tasks.spawn(Arc::clone(&holder_lists).follow_layouts());
+        context.env.tasks.spawn(Arc::clone(&holder_lists).follow_layouts());
         let inner = Inner {
             env,
             replica,
@@ -159,13 +151,13 @@ impl Reaper {
             metrics,
             grace_period: linger,
             worker,
-            memory,
+            memory: Mutex::default(),
             holder_lists,
-            busy,
+            busy: Mutex::default(),
         };
         let this = Self { inner: Arc::new(inner) };
-        this.inner.env.tasks.spawn(this.clone().run());
-        this.inner.env.tasks.spawn(this.clone().run_census());
+        context.env.tasks.spawn(this.clone().run());
+        context.env.tasks.spawn(this.clone().run_census());
         this
     }
 

@@ -35,7 +35,7 @@ use bundles::{Bundles, Destination};
 
 use super::rate::RateLimiter;
 use super::worker::{Worker, WorkerRegistry};
-use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
+use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::{Peers, Rank};
 use crate::dynamo::replica::{
     Hint, HintEnd, HintPage, MergeCause, MergeRequest, Place, Replica, ReplicaError, ValueHintRequest, name_of,
@@ -219,22 +219,15 @@ impl std::fmt::Debug for Hints {
 impl Hints {
     /// Starts the hinted handoff worker.
     #[must_use]
-    pub fn start(
-        env: &Env,
-        replica: Replica,
-        peers: Peers,
-        layout_manager: LayoutManager,
-        metrics: Arc<Metrics>,
-        options: HintOptions,
-        registry: &WorkerRegistry,
-    ) -> Self {
+    pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry, options: HintOptions) -> Self {
+        let NodeContext { env, replica, peers, layout_manager, metrics } = context.clone();
         let HintOptions { window, idempotency_window, rate } = options;
         let worker = registry.register("hints", "Delivers missed writes to replicas that are back up.", Some(rate));
-        let rate = RateLimiter::new(env, &worker, |rate| rate.min(BURST));
+        let rate = RateLimiter::new(&env, &worker, |rate| rate.min(BURST));
         let targets = Mutex::default();
         let permits = Semaphore::new(MAX_OBJECTS_IN_FLIGHT);
         let inner = Inner {
-            env: env.clone(),
+            env,
             replica,
             peers,
             layout_manager,
@@ -248,7 +241,7 @@ impl Hints {
             bytes_in_flight: AtomicU64::new(0),
         };
         let this = Self { inner: Arc::new(inner) };
-        env.tasks.spawn(this.clone().run());
+        context.env.tasks.spawn(this.clone().run());
         this
     }
 

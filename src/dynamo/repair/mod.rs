@@ -1,10 +1,10 @@
 //! Background work that keeps replicas consistent and reclaims space.
 //!
-//! - [Recovery](start) restores quarantined keys and unsynced partitions.
+//! - Recovery restores quarantined keys and unsynced partitions.
 //! - [`Transfers`] copies partitions gained in a layout change.
-//! - [Cleanup](clear_leftovers) deletes data that this node no longer owns.
-//! - [Purging](start_purging) deletes old generations of buckets.
-//! - [Expiry](start_expiry) deletes expired objects.
+//! - Cleanup deletes data that this node no longer owns.
+//! - Purging deletes old generations of buckets.
+//! - Expiry deletes expired objects.
 //! - [`Hints`] delivers missed writes.
 //! - [`AntiEntropy`] compares Merkle trees and repairs differences.
 //! - [`Scrub`] detects disk corruption.
@@ -34,15 +34,17 @@ mod snapshot;
 mod transfer;
 mod worker;
 
+pub(crate) use anti_entropy::AntiEntropyOptions;
 pub use anti_entropy::{AntiEntropy, Repaired, Scope};
 pub(crate) use backups::Backups;
-pub use cleanup::start as clear_leftovers;
-pub(crate) use compaction::start as start_compaction;
-pub use expiry::start as start_expiry;
+pub(crate) use cleanup::spawn as spawn_cleanup;
+pub(crate) use compaction::spawn as spawn_compaction;
+pub(crate) use expiry::spawn as spawn_expiry;
 pub use gc::{GcBacklog, GcBlockingNode, Reaper, ReaperOptions, execute_gc_step};
 pub use hints::{HINTS_CARRIED, HandoffStage, HintOptions, Hints, Replaying, wait_for as wait_for_hints};
-pub use purge::start as start_purging;
-pub use recovery::{DataLossPermit, RecoveryState, start};
+pub(crate) use purge::spawn as spawn_purging;
+pub(crate) use recovery::spawn as spawn_recovery;
+pub use recovery::{DataLossPermit, RecoveryState};
 pub use scrub::{Report, Scrub, ScrubOptions};
 pub(crate) use snapshot::Required;
 pub use snapshot::{

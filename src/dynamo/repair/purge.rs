@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
-use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
@@ -47,13 +47,8 @@ struct Purger {
 }
 
 /// Starts the bucket purge worker.
-pub fn start(
-    env: &Env,
-    replica: Replica,
-    layout_manager: LayoutManager,
-    metrics: Arc<Metrics>,
-    registry: &WorkerRegistry,
-) -> Result<(), StorageError> {
+pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) -> Result<(), StorageError> {
+    let NodeContext { env, replica, layout_manager, metrics, .. } = context.clone();
     let mut done = BTreeMap::new();
     for entry in replica.storage().scan(Keyspace::Meta, Included(PREFIX), Excluded(END)) {
         let (key, value) = entry?;
@@ -67,8 +62,8 @@ pub fn start(
     }
     let description = "Deletes the data of purged buckets, and updates Merkle trees after a bucket's n changes.";
     let worker = registry.register("purging", description, None);
-    let purger = Purger { env: env.clone(), replica, layout_manager, metrics, worker, done, completed_layout: 0 };
-    env.tasks.spawn(purger.run());
+    let purger = Purger { env, replica, layout_manager, metrics, worker, done, completed_layout: 0 };
+    context.env.tasks.spawn(purger.run());
     Ok(())
 }
 

@@ -29,7 +29,7 @@ use tracing::{debug, info, warn};
 use super::error::RepairError;
 use super::failures::Failures;
 use super::worker::{Worker, WorkerRegistry};
-use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::peers::{Peers, Rank};
 use crate::dynamo::replica::{MergeCause, MergeRequest, Place, Replica, ReplicaError, name_of};
 use crate::platform::env::{Env, bugs};
@@ -142,23 +142,16 @@ impl PeerCopy {
 }
 
 /// Starts the worker that recovers quarantined keys and unsynced partitions.
-pub fn start(
-    env: &Env,
-    replica: Replica,
-    peers: Peers,
-    layout_manager: LayoutManager,
-    window: Duration,
-    registry: &WorkerRegistry,
-) -> Arc<RecoveryState> {
+pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry, window: Duration) -> Arc<RecoveryState> {
+    let NodeContext { env, replica, peers, layout_manager, .. } = context.clone();
     let done = Arc::new(RecoveryState::default());
     let incarnation = replica.identity().incarnation();
     let copied = Mutex::new(ResyncProgress { incarnation, live: Vec::new(), completed_sources: BTreeMap::new() });
     let description = "Recovers unreadable keys and unsynced partitions from the other replicas.";
-    let (env, worker) = (env.clone(), registry.register("mending", description, None));
-    let tasks = env.tasks.clone();
+    let worker = registry.register("mending", description, None);
     let recovery_worker =
         RecoveryWorker { env, replica, peers, layout_manager, window, worker, done: Arc::clone(&done), copied };
-    tasks.spawn(recovery_worker.run());
+    context.env.tasks.spawn(recovery_worker.run());
     done
 }
 

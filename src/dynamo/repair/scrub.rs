@@ -20,7 +20,7 @@ use tracing::{info, warn};
 use super::pacer::Priority;
 use super::rate::RateLimiter;
 use super::worker::{Worker, WorkerRegistry};
-use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::replica::{Leaves, Replica, ReplicaError, Scrubbed};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
@@ -127,14 +127,12 @@ impl std::fmt::Debug for Scrub {
 
 impl Scrub {
     /// Starts the scrub worker, resuming any interrupted pass.
-    pub fn start(
-        env: &Env,
-        replica: Replica,
-        layout_manager: LayoutManager,
-        metrics: Arc<Metrics>,
-        options: ScrubOptions,
+    pub(crate) fn spawn(
+        context: &NodeContext,
         registry: &WorkerRegistry,
+        options: ScrubOptions,
     ) -> Result<Self, StorageError> {
+        let NodeContext { env, replica, layout_manager, metrics, .. } = context.clone();
         let ScrubOptions { interval, rate } = options;
         let interval = interval.into();
         let description = "Rereads all local data to find corruption and triggers its recovery.";
@@ -147,11 +145,21 @@ impl Scrub {
             // Quarantine is not persisted, so restart the pass to find the unrecovered keys again.
             report = Report { began: report.began, ..Report::default() };
         }
-        let (env, rate) = (env.clone(), RateLimiter::new(env, &worker, |rate| rate.max(1 << 20)));
-        let (report, ahead, found) = (Mutex::new(report), Mutex::new(ahead), Mutex::default());
-        let inner = Inner { env, replica, layout_manager, metrics, interval, rate, worker, report, ahead, found };
+        let rate = RateLimiter::new(&env, &worker, |rate| rate.max(1 << 20));
+        let inner = Inner {
+            env,
+            replica,
+            layout_manager,
+            metrics,
+            interval,
+            rate,
+            worker,
+            report: Mutex::new(report),
+            ahead: Mutex::new(ahead),
+            found: Mutex::default(),
+        };
         let this = Self { inner: Arc::new(inner) };
-        this.inner.env.tasks.spawn(this.clone().run());
+        context.env.tasks.spawn(this.clone().run());
         Ok(this)
     }
 

@@ -33,7 +33,7 @@ use participant::clear_unfinished;
 pub use participant::{GIVES_UP_AFTER, handle_snapshot_request};
 use preparation::Preparation;
 
-use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot};
+use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
 use crate::dynamo::replica::snapshot::{MAX_PAUSE, PAUSE_ENDED, SlotAccess, SlotVersions};
@@ -109,21 +109,16 @@ pub struct StoredSnapshots {
 impl Snapshots {
     /// Creates the handle, and removes incomplete store copies in the background.
     #[must_use]
-    pub fn start(
-        env: &Env,
-        replica: Replica,
-        peers: Peers,
-        layout_manager: LayoutManager,
-        metrics: Arc<Metrics>,
-    ) -> Self {
+    pub(crate) fn spawn(context: &NodeContext) -> Self {
+        let NodeContext { env, replica, peers, layout_manager, metrics } = context.clone();
         let background = replica.clone();
-        env.tasks.spawn(async move {
+        context.env.tasks.spawn(async move {
             if let Err(error) = clear_unfinished(&background).await {
                 warn!(failed = %error, "cannot remove an incomplete snapshot");
             }
         });
-        let preparation = Preparation::start(env, &replica, &peers);
-        Self { env: env.clone(), replica, peers, layout_manager, metrics, preparation }
+        let preparation = Preparation::start(context);
+        Self { env, replica, peers, layout_manager, metrics, preparation }
     }
 
     /// Takes a snapshot that includes all writes acknowledged before the call, and reports progress to a callback.

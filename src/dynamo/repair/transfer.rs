@@ -31,7 +31,7 @@ use super::pacer::Priority;
 use super::rate::RateLimiter;
 use super::recovery::merge_into;
 use super::worker::{Worker, WorkerRegistry};
-use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, resume_key};
+use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext, resume_key};
 use crate::dynamo::peers::{Peers, Rank};
 use crate::dynamo::replica::{MergeCause, Replica, ReplicaError};
 use crate::platform::env::{Env, bugs};
@@ -111,24 +111,15 @@ impl std::fmt::Debug for Transfers {
 impl Transfers {
     /// Starts the transfer worker, limited to `rate` bytes per second (0 is unlimited).
     #[must_use]
-    #[allow(clippy::too_many_arguments, reason = "the worker's dependencies and settings")]
-    pub fn start(
-        env: &Env,
-        replica: Replica,
-        peers: Peers,
-        layout_manager: LayoutManager,
-        metrics: Arc<Metrics>,
-        window: Duration,
-        rate: u64,
-        registry: &WorkerRegistry,
-    ) -> Self {
+    pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry, window: Duration, rate: u64) -> Self {
+        let NodeContext { env, replica, peers, layout_manager, metrics } = context.clone();
         let description = "Copies partitions gained in a layout change from their previous replicas.";
         let worker = registry.register("transfers", description, Some(rate));
-        let rate = RateLimiter::new(env, &worker, |rate| rate.max(u64::from(PAGE)));
+        let rate = RateLimiter::new(&env, &worker, |rate| rate.max(u64::from(PAGE)));
         let progress = Mutex::default();
-        let inner = Inner { env: env.clone(), replica, peers, layout_manager, metrics, window, rate, worker, progress };
+        let inner = Inner { env, replica, peers, layout_manager, metrics, window, rate, worker, progress };
         let this = Self { inner: Arc::new(inner) };
-        env.tasks.spawn(this.clone().run());
+        context.env.tasks.spawn(this.clone().run());
         this
     }
 

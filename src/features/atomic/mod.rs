@@ -31,7 +31,7 @@ use self::pages::PageMemory;
 use self::queue::ProposerQueues;
 use self::seen_locks::SeenLocks;
 use crate::datatypes::atomic::{Applied, Operation};
-use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::coordinator::Coordinator;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::peers::Peers;
@@ -103,15 +103,8 @@ struct Inner {
 
 impl Proposer {
     /// Creates the proposer, and registers the handlers for votes and forwarded operations.
-    pub(crate) fn start(
-        env: &Env,
-        replica: &Replica,
-        peers: &Peers,
-        layout_manager: &LayoutManager,
-        coordinator: &Coordinator,
-        metrics: &Arc<Metrics>,
-        page_cache_bytes: usize,
-    ) -> Self {
+    pub(crate) fn start(context: &NodeContext, coordinator: &Coordinator, page_cache_bytes: usize) -> Self {
+        let NodeContext { env, replica, peers, layout_manager, metrics } = context;
         let inner = Inner {
             env: env.clone(),
             me: replica.identity().store(),

@@ -16,7 +16,7 @@ use super::options::CacheOptions;
 use super::origin::Origins;
 use super::suspicion::Suspicion;
 use super::table::Table;
-use crate::dynamo::cluster::{BucketSettingsManager, LayoutManager};
+use crate::dynamo::cluster::{BucketSettingsManager, LayoutManager, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
@@ -59,15 +59,10 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    pub(crate) fn new(
-        env: &Env,
-        peers: &Peers,
-        layouts: &LayoutManager,
-        settings: &BucketSettingsManager,
-        metrics: &Arc<Metrics>,
-        options: &CacheOptions,
-    ) -> Arc<Self> {
-        let (hello, contacts) = (peers.hello(), Arc::new(Contacts::new(env)));
+    pub(crate) fn new(context: &NodeContext, settings: &BucketSettingsManager, options: &CacheOptions) -> Arc<Self> {
+        let NodeContext { env, peers, layout_manager, metrics, .. } = context;
+        let hello = peers.hello();
+        let contacts = Arc::new(Contacts::new(env));
         let host = Arc::new(OnceLock::new());
         let suspicion = Suspicion { contacts: Arc::clone(&contacts), host: Arc::clone(&host) };
         metrics.cache.capacity.set(gauge_value(options.size));
@@ -89,7 +84,7 @@ impl Cache {
             operation_locks: std::array::from_fn(|_| Mutex::default()),
             transactions: super::locks::TransactionState::default(),
             host,
-            layouts: layouts.clone(),
+            layouts: layout_manager.clone(),
             settings: settings.clone(),
             catalog: ArcSwap::default(),
             last_sweep: Mutex::default(),

@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::datatypes::transactions::View;
-use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::cluster::NodeContext;
 use crate::features::atomic::Proposer;
 use crate::features::transactions::{self, Registers, TransactionHost, Transactor};
 use crate::kv::Error;
@@ -22,7 +22,7 @@ use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::protocol::types::entry::Rejection;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Bucket, ObjectId, StoreId};
+use crate::protocol::types::{Bucket, ObjectId};
 
 pub(crate) struct Collections {
     env: Env,
@@ -34,13 +34,8 @@ pub(crate) struct Collections {
 }
 
 impl Collections {
-    pub(crate) fn start(
-        env: &Env,
-        (me, layouts): (StoreId, &LayoutManager),
-        proposer: &Proposer,
-        transactor: &Arc<Transactor>,
-        metrics: &Arc<Metrics>,
-    ) -> Arc<Self> {
+    pub(crate) fn start(context: &NodeContext, proposer: &Proposer, transactor: &Arc<Transactor>) -> Arc<Self> {
+        let NodeContext { env, replica, layout_manager, metrics, .. } = context;
         let this = Arc::new(Self {
             env: env.clone(),
             proposer: proposer.clone(),
@@ -48,7 +43,7 @@ impl Collections {
             metrics: Arc::clone(metrics),
             flushing: Mutex::default(),
         });
-        env.tasks.spawn(sweep::run(Arc::clone(&this), me, layouts.clone()));
+        env.tasks.spawn(sweep::run(Arc::clone(&this), replica.identity().store(), layout_manager.clone()));
         this
     }
 

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 
 use super::round::Placement;
 use super::waiters::{Head, Waiters};
+use crate::dynamo::cluster::NodeContext;
 use crate::dynamo::peers::{Caller, Peers, Rank};
 use crate::dynamo::replica::Replica;
 use crate::platform::env::Env;
@@ -58,7 +59,8 @@ impl Drop for Wait<'_> {
 
 impl MemberLogs {
     /// Also serves this node's logs to the other members.
-    pub(super) fn start(env: &Env, replica: &Replica, peers: &Peers) -> Self {
+    pub(super) fn start(context: &NodeContext) -> Self {
+        let NodeContext { env, replica, peers, .. } = context;
         let this = Self { env: env.clone(), replica: replica.clone(), peers: peers.clone(), watched: Arc::default() };
         peers.register(replica.clone(), |replica, _, request| async move { replica.read_change_log(request).await });
         peers.register(this.clone(), |this, caller: Caller, request| async move {

@@ -7,7 +7,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::logs::MemberLogs;
 use crate::datatypes::atomic::Applied;
-use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
 use crate::features::atomic::Proposer;
@@ -52,15 +52,8 @@ pub(crate) struct Feeds {
 
 impl Feeds {
     /// Creates the feeds, and serves this node's logs to the other members.
-    pub(crate) fn start(
-        env: &Env,
-        replica: &Replica,
-        peers: &Peers,
-        layout_manager: &LayoutManager,
-        proposer: &Proposer,
-        metrics: &Arc<Metrics>,
-        max_clock_drift: Duration,
-    ) -> Self {
+    pub(crate) fn start(context: &NodeContext, proposer: &Proposer, max_clock_drift: Duration) -> Self {
+        let NodeContext { env, replica, peers, layout_manager, metrics } = context;
         Self {
             env: env.clone(),
             replica: replica.clone(),
@@ -69,7 +62,7 @@ impl Feeds {
             proposer: proposer.clone(),
             metrics: Arc::clone(metrics),
             max_clock_drift,
-            logs: MemberLogs::start(env, replica, peers),
+            logs: MemberLogs::start(context),
             pages: Semaphore::new(MAX_PAGES),
             interrupted: watch::Sender::default(),
         }

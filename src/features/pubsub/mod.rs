@@ -20,6 +20,7 @@ use self::inbox::Sender;
 use self::messages::{CheckOutbox, CountSubscribers, Deliver, SubscriberCounts};
 use self::outbox::Outbox;
 use self::topics::Topics;
+use crate::dynamo::cluster::NodeContext;
 use crate::dynamo::peers::Peers;
 use crate::kv::Error;
 use crate::kv::notifications::{PubSub, Published, Selection, Subscriber, Topic, TopicKind};
@@ -46,7 +47,8 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    pub(crate) fn start(env: &Env, peers: &Peers, metrics: &Arc<Metrics>) -> Arc<Self> {
+    pub(crate) fn start(context: &NodeContext) -> Arc<Self> {
+        let NodeContext { env, peers, metrics, .. } = context;
         let this = Arc::new(Self {
             env: env.clone(),
             peers: peers.clone(),

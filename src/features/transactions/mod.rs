@@ -24,7 +24,7 @@ use self::loads::LoadLimits;
 pub(crate) use self::registers::Registers;
 use self::settle::Outcomes;
 use self::slots::Pools;
-use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
 use crate::features::atomic::Proposer;
@@ -62,20 +62,13 @@ pub(crate) struct Transactor {
 }
 
 impl Transactor {
-    pub(crate) fn start(
-        env: &Env,
-        replica: &Replica,
-        peers: &Peers,
-        layouts: &LayoutManager,
-        proposer: &Proposer,
-        cache: &Arc<Cache>,
-        metrics: &Arc<Metrics>,
-    ) -> Arc<Self> {
+    pub(crate) fn start(context: &NodeContext, proposer: &Proposer, cache: &Arc<Cache>) -> Arc<Self> {
+        let NodeContext { env, replica, peers, layout_manager, metrics } = context;
         let this = Arc::new(Self {
             env: env.clone(),
             replica: replica.clone(),
             peers: peers.clone(),
-            layouts: layouts.clone(),
+            layouts: layout_manager.clone(),
             proposer: proposer.clone(),
             cache: Arc::clone(cache),
             metrics: Arc::clone(metrics),

@@ -56,7 +56,7 @@ impl Usage {
     }
 
     pub(super) fn exchange_status(&self) {
-        let Some(layout) = self.node.layouts.newest() else { return };
+        let Some(layout) = self.node.layout_manager.newest() else { return };
         let state = &mut *self.exchange.lock();
         let (now, up) = (self.node.env.clock.now(), self.node.peers.up());
         // The other owners take over the share of a node that is down.
@@ -84,12 +84,12 @@ impl Usage {
 
     /// Returns whether the layout or the settings have changed.
     fn read_settings(&self, state: &mut State, layout: &Layout) -> bool {
-        let version = (layout.version(), self.node.settings.table_hash());
+        let version = (layout.version(), self.settings.table_hash());
         if std::mem::replace(&mut state.version, version) == version {
             return false;
         }
         let configured = layout.spec().buckets.iter().filter(|(_, settings)| settings.is_configured());
-        let read = |bucket: &Bucket, id| (bucket.clone(), self.node.settings.guard_rails(bucket, id));
+        let read = |bucket: &Bucket, id| (bucket.clone(), self.settings.guard_rails(bucket, id));
         state.guard_rails = configured.map(|(bucket, settings)| read(bucket, settings.gossip_id())).collect();
         true
     }
@@ -116,7 +116,7 @@ impl Usage {
 
     fn limits(&self, state: &State) -> BTreeMap<Bucket, BucketLimits> {
         let limits = |bucket: &Bucket, guard_rails: &GuardRails| {
-            let backing = self.node.cache.bucket(bucket).and_then(|cache| cache.backing().cloned());
+            let backing = self.cache.bucket(bucket).and_then(|cache| cache.backing().cloned());
             let backing_rate =
                 backing.as_ref().and_then(|store| Some((store.clone(), state.guard_rails.get(store)?.max_rate?)));
             let stored = Some(backing.unwrap_or_else(|| bucket.clone())).filter(|stored| state.full.contains(stored));

@@ -19,7 +19,7 @@ fn leaders<'a>(measures: impl Iterator<Item = (&'a str, u64)>) -> impl Iterator<
 impl Usage {
     /// Brings the metrics by bucket up to date, for a scrape.
     pub(crate) fn update_metrics(&self) {
-        let Some(layout) = self.node.layouts.newest() else { return };
+        let Some(layout) = self.node.layout_manager.newest() else { return };
         let (_, requests) = self.meter.recent_requests();
         let stores = self.measure_stores(|_| true).buckets;
         let caches = self.cache_sizes.lock().0.clone();

@@ -11,39 +11,38 @@ mod sizes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::dynamo::cluster::{BucketSettingsManager, LayoutManager};
-use crate::dynamo::peers::Peers;
-use crate::dynamo::replica::{Replica, Size};
+use crate::dynamo::cluster::{BucketSettingsManager, NodeContext};
+use crate::dynamo::replica::Size;
 use crate::features::cache::Cache;
 use crate::kv::usage::Meter;
-use crate::platform::env::Env;
-use crate::platform::metrics::Metrics;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono};
 
-/// The parts of a node that have usage, or know of other nodes.
-pub(crate) struct Sources {
-    pub(crate) env: Env,
-    pub(crate) peers: Peers,
-    pub(crate) layouts: LayoutManager,
-    pub(crate) settings: BucketSettingsManager,
-    pub(crate) replica: Replica,
-    pub(crate) cache: Arc<Cache>,
-    pub(crate) metrics: Arc<Metrics>,
-}
-
 pub(crate) struct Usage {
     pub(crate) meter: Arc<Meter>,
-    node: Sources,
+    node: NodeContext,
+    settings: BucketSettingsManager,
+    cache: Arc<Cache>,
     exchange: Mutex<exchange::State>,
     /// The latest sizes of the cache buckets on this node, and the time of the next measurement.
     cache_sizes: Mutex<(BTreeMap<Bucket, Size>, Mono)>,
 }
 
 impl Usage {
-    pub(crate) fn start(meter: Meter, node: Sources) -> Arc<Self> {
-        let meter = Arc::new(meter);
-        let this = Arc::new(Self { meter, node, exchange: Mutex::default(), cache_sizes: Mutex::default() });
+    pub(crate) fn start(
+        context: &NodeContext,
+        settings: &BucketSettingsManager,
+        cache: &Arc<Cache>,
+        meter: Meter,
+    ) -> Arc<Self> {
+        let this = Arc::new(Self {
+            meter: Arc::new(meter),
+            node: context.clone(),
+            settings: settings.clone(),
+            cache: Arc::clone(cache),
+            exchange: Mutex::default(),
+            cache_sizes: Mutex::default(),
+        });
         this.node.peers.register(Arc::clone(&this), Self::receive_status);
         this.node.peers.register(Arc::clone(&this), Self::serve_query);
         this

@@ -73,7 +73,7 @@ impl Usage {
             let stores = self.measure_stores(|_| true);
             reply.is_counting = stores.is_counting;
             let mut shares: Vec<_> = stores.buckets.into_iter().map(|(bucket, size)| (bucket, size.share)).collect();
-            for (bucket, size) in self.node.cache.measure().await {
+            for (bucket, size) in self.cache.measure().await {
                 let own = size.as_first_owner;
                 shares.push((bucket, Share { keys: own.keys as f64, bytes: own.bytes as f64 }));
             }
@@ -85,7 +85,7 @@ impl Usage {
     }
 
     async fn ask_members(&self, query: &Query, timeout: Duration) -> Answers {
-        let (peers, layout) = (&self.node.peers, self.node.layouts.newest());
+        let (peers, layout) = (&self.node.peers, self.node.layout_manager.newest());
         let members = layout.iter().flat_map(|layout| layout.members());
         let answers = members.map(|member| async move {
             let answer = if member.store == peers.hello().store {

@@ -43,7 +43,7 @@ impl Usage {
     /// Measures the store buckets that `is_wanted` selects.
     pub(super) fn measure_stores(&self, is_wanted: impl Fn(&Bucket) -> bool) -> StoreSizes {
         let mut sizes = StoreSizes::default();
-        let Some(snapshot) = self.node.layouts.snapshot() else { return sizes };
+        let Some(snapshot) = self.node.layout_manager.snapshot() else { return sizes };
         // The owners in newer layouts may not have the data yet.
         let (layout, up) = (&snapshot.chain.live()[0], self.node.peers.up());
         let start_sum = |(stored, generation): (Bucket, u64)| {
@@ -93,7 +93,7 @@ impl Usage {
     pub(super) fn measure_caches_if_due(self: &Arc<Self>) {
         let began = self.node.env.clock.now();
         let (sizes, next) = &mut *self.cache_sizes.lock();
-        if !self.node.cache.has_buckets() {
+        if !self.cache.has_buckets() {
             return sizes.clear();
         }
         if began < *next {
@@ -102,7 +102,7 @@ impl Usage {
         *next = Mono(u64::MAX);
         let this = Arc::clone(self);
         self.node.env.tasks.spawn(async move {
-            let measured = this.node.cache.measure().await;
+            let measured = this.cache.measure().await;
             let ended = this.node.env.clock.now();
             let sizes = measured.into_iter().map(|(bucket, size)| (bucket, size.local)).collect();
             *this.cache_sizes.lock() = (sizes, ended + CACHE_INTERVAL.max(1000 * ended.since(began)));

@@ -10,7 +10,7 @@ use super::registry::{MAX_BUCKETS, Registry};
 use super::source::{CommitReporter, Source};
 use super::subscription::Subscription;
 use super::waiters::Waiters;
-use crate::dynamo::cluster::LayoutManager;
+use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::peers::{Caller, Peers};
 use crate::dynamo::replica::Replica;
 use crate::features::cache::Cache;
@@ -42,18 +42,12 @@ pub(crate) struct Watches {
 
 impl Watches {
     /// Starts observing the replica and serving peers.
-    pub(crate) fn start(
-        env: &Env,
-        peers: &Peers,
-        layouts: &LayoutManager,
-        replica: &Replica,
-        cache: &Arc<Cache>,
-        metrics: &Arc<Metrics>,
-    ) -> Arc<Self> {
+    pub(crate) fn start(context: &NodeContext, cache: &Arc<Cache>) -> Arc<Self> {
+        let NodeContext { env, replica, peers, layout_manager, metrics } = context;
         let this = Arc::new(Self {
             env: env.clone(),
             peers: peers.clone(),
-            layouts: layouts.clone(),
+            layouts: layout_manager.clone(),
             replica: replica.clone(),
             cache: Arc::clone(cache),
             metrics: Arc::clone(metrics),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use crate::dynamo::cluster::NodeContext;
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
 use crate::dynamo::replica::snapshot::MAX_PAUSE;
@@ -29,7 +30,8 @@ pub(super) struct Preparation {
 }
 
 impl Preparation {
-    pub(super) fn start(env: &Env, replica: &Replica, peers: &Peers) -> Self {
+    pub(super) fn start(context: &NodeContext) -> Self {
+        let NodeContext { env, replica, peers, .. } = context;
         let this = Self { env: env.clone(), replica: replica.clone(), peers: peers.clone() };
         peers.register(this.clone(), |this, _, _: PrepareSnapshot| async move { this.check_disk().await });
         peers
