@@ -9,7 +9,7 @@ use crate::features::transactions::{self, Registers, Timing, TransactionHost};
 use crate::kv::atomic::{Body, Output};
 use crate::kv::transaction::{TransactionPlan, not_linearizable_error};
 use crate::kv::{Error, ErrorReason, TransactionAnswer, TransactionRequest};
-use crate::platform::env::{BoxFuture, unstable};
+use crate::platform::env::{BoxFuture, Bug};
 use crate::protocol::ring::transactions::enable;
 use crate::protocol::ring::{BucketKind, Layout};
 use crate::protocol::types::{Bucket, Mono, Trace};
@@ -65,7 +65,7 @@ pub(super) async fn transact(node: &Node, request: TransactionRequest) -> Result
     }
     let mut plan =
         TransactionPlan::new(&request, &node.rules_of(bucket), node.inner.config.cluster.idempotency_window)?;
-    if node.inner.env.buggify.breaks(unstable::IGNORE_RECEIPT) {
+    if node.inner.env.buggify.injects(Bug::IgnoreReceipt) {
         plan = plan.without_receipt();
     }
     let options = TransactionOptions {

@@ -15,7 +15,7 @@ use super::state::{Coordinator, time_left};
 use crate::dynamo::peers::Rank;
 use crate::dynamo::replica::Claim;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
-use crate::platform::env::unstable;
+use crate::platform::env::Bug;
 use crate::protocol::membership::degradation::Rules;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Mono, StoreId};
@@ -46,7 +46,7 @@ impl Withdrawal<'_> {
         let Self { coordinator, located, level } = self;
         let inner = &coordinator.inner;
         let age = inner.replica.batch_age(located.place.partition);
-        if !Rules::DEFAULT.is_slow(age, Duration::ZERO) || inner.env.buggify.breaks(unstable::NEVER_WITHDRAW) {
+        if !Rules::DEFAULT.is_slow(age, Duration::ZERO) || inner.env.buggify.injects(Bug::NeverWithdraw) {
             return Ok(());
         }
         let up = inner.peers.up();
@@ -98,7 +98,7 @@ impl Withdrawal<'_> {
                 return Err(Interrupted::TimedOut);
             }
             if let Err(error) = self.check()
-                && (env.buggify.breaks(unstable::WITHDRAW_WITHOUT_CLAIM) || claim.take())
+                && (env.buggify.injects(Bug::WithdrawWithoutClaim) || claim.take())
             {
                 return Err(Interrupted::Withdrawn(error));
             }

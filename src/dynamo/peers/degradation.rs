@@ -8,7 +8,7 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use super::{Peers, UpSet, member_of};
-use crate::platform::env::unstable;
+use crate::platform::env::Bug;
 use crate::protocol::membership::degradation::{Cause, DegradationMonitor, Locality, Report, Rules, Verdict};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId};
@@ -137,7 +137,7 @@ fn publish(peers: &Peers, monitor: &DegradationMonitor) {
     peers.degradation().misses_layout.store(misses_layout, Ordering::Relaxed);
     let own = monitor.own_cause().map(|cause| (peers.hello().store, Verdict::Reported(cause)));
     let (verdicts, before): (BTreeMap<_, _>, _) = (monitor.verdicts().chain(own).collect(), peers.up());
-    if verdicts == before.verdicts || peers.inner.env.buggify.breaks(unstable::IGNORE_DEGRADATION) {
+    if verdicts == before.verdicts || peers.inner.env.buggify.injects(Bug::IgnoreDegradation) {
         return;
     }
     peers.update_up_set(|up| up.verdicts.clone_from(&verdicts));

@@ -12,7 +12,7 @@ use crate::datatypes::btree::{PageCache, PageRef, Pages};
 use crate::datatypes::transactions::TooLarge;
 use crate::dynamo::coordinator::time_left;
 use crate::kv::{Error, ErrorCode};
-use crate::platform::env::{BoxFuture, unstable};
+use crate::platform::env::{BoxFuture, Bug};
 use crate::protocol::causality::decode_object;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::entry::Entry;
@@ -79,7 +79,7 @@ impl<'a> PageLoader<'a> {
     /// Adds a copy of a page, and returns whether it is the wanted one.
     pub(crate) fn accept(&self, wanted: PageRef, copy: Option<&Entry>) -> bool {
         let Some(mut stored) = copy.map(|entry| entry.value.clone()) else { return false };
-        if self.proposer.inner.env.buggify.breaks(unstable::ACCEPT_ANY_PAGE) {
+        if self.proposer.inner.env.buggify.injects(Bug::AcceptAnyPage) {
             stored = [&stored[..1], &wanted.stamp.to_be_bytes(), &stored[9..]].concat().into();
         }
         self.pages.insert(wanted, &stored)

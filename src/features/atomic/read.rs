@@ -12,7 +12,7 @@ use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::time_left;
 use crate::dynamo::peers::Rank;
 use crate::kv::{ReadOptions, RepairMode};
-use crate::platform::env::{bugs, unstable};
+use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::encode_object;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Mono, ObjectId, Stamp, Trace};
@@ -57,7 +57,7 @@ impl Proposer {
         }
         let state = Register::to_read(object);
         // The lock's transaction may be committed, and another client may have read one of its other writes.
-        if object.is_locked() && !is_peek && !env.buggify.breaks(unstable::READ_PASSES_LOCK) {
+        if object.is_locked() && !is_peek && !env.buggify.injects(Bug::ReadPassesLock) {
             return Err(any_ballot);
         }
         let may_have_expired = |expires_at| expires_at <= env.clock.wall() || !self.has_trusted_clock();

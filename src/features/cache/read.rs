@@ -15,7 +15,7 @@ use super::state::{Cache, PEER_TIMEOUT};
 use super::table::Found;
 use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, Lease, OnMiss};
 use crate::kv::{Error, ErrorCode, FloorToken, ReadOptions};
-use crate::platform::env::{bugs, unstable};
+use crate::platform::env::{Bug, bugs};
 use crate::protocol::types::{Bucket, Key, Mono, PartitionId, StoreId};
 
 impl Cache {
@@ -179,7 +179,7 @@ impl Cache {
     /// Returns whether another owner's entry predates a gap that this node has recorded, and that owner perhaps not yet.
     /// Nothing would invalidate a copy of it.
     fn may_be_unaware_of_gap(&self, target: &Target, entry: &Entry, requested: u64, now: Mono) -> bool {
-        if target.bucket.backing().is_none() || self.env.buggify.breaks(unstable::CACHE_COPIES_AFTER_GAP) {
+        if target.bucket.backing().is_none() || self.env.buggify.injects(Bug::CacheCopiesAfterGap) {
             return false;
         }
         let gap = self.table.suspicion.suspect_before(&target.bucket, Some(&target.key), now);

@@ -18,7 +18,7 @@ use crate::dynamo::cluster::LayoutManager;
 use crate::dynamo::coordinator::ListPlan;
 use crate::features::transactions::TransactionHost;
 use crate::kv::{Error, LIST_BYTES};
-use crate::platform::env::{BoxFuture, unstable};
+use crate::platform::env::{BoxFuture, Bug};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Mono, ObjectId, StoreId};
 
@@ -117,7 +117,7 @@ impl Collections {
             let head = Head::decode(view.get(&id)?.value.clone())?;
             let owner = head.owner.clone().map(|key| ObjectId::new(bucket.clone(), key));
             let is_used = owner.is_some_and(|owner| view.get(&owner).and_then(paged::tree_of) == Some(tree));
-            if is_used && !self.env.buggify.breaks(unstable::SWEEP_WITHOUT_CHECK) {
+            if is_used && !self.env.buggify.injects(Bug::SweepWithoutCheck) {
                 return None;
             }
             let before = head.into_emptied();

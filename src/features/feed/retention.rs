@@ -6,7 +6,7 @@ use tracing::warn;
 
 use super::state::Feeds;
 use crate::dynamo::replica::ReplicaError;
-use crate::platform::env::unstable;
+use crate::platform::env::Bug;
 use crate::protocol::types::Wall;
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,8 +58,7 @@ impl Feeds {
             clock.sleep(TRIM_INTERVAL).await;
             let (ChangeLogOptions { retention, max_bytes }, wall, now) = (options(), clock.wall(), clock.now());
             let has_stalled = now.since(std::mem::replace(&mut last_check, now)) > 2 * TRIM_INTERVAL;
-            if (has_stalled || !self.peers.up().are_all_up()) && !self.env.buggify.breaks(unstable::TRIM_UNREADABLE_LOG)
-            {
+            if (has_stalled || !self.peers.up().are_all_up()) && !self.env.buggify.injects(Bug::TrimUnreadableLog) {
                 readable_since = now + DETECTION_TIME;
             }
             let uses_age = now.since(readable_since) >= retention.min(GRACE) && replica.identity().is_clock_confirmed();

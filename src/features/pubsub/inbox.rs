@@ -10,7 +10,7 @@ use super::Broker;
 use super::messages::{CheckOutbox, Deliver, OutboxState, Receivers, WireMessage};
 use crate::dynamo::peers::ExtensionError;
 use crate::kv::notifications::Published;
-use crate::platform::env::unstable;
+use crate::platform::env::Bug;
 use crate::protocol::types::{Mono, StoreId};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -51,7 +51,7 @@ impl Broker {
 
     pub(super) fn receive(&self, member: StoreId, Deliver { batch, outbox, messages }: Deliver) -> Receivers {
         self.observe(member, &outbox, |sender| {
-            if batch <= sender.batch && !self.env.buggify.breaks(unstable::SUBSCRIBER_GETS_OLD_BATCH) {
+            if batch <= sender.batch && !self.env.buggify.injects(Bug::SubscriberGetsOldBatch) {
                 return Receivers::default();
             }
             sender.batch = batch;
@@ -102,7 +102,7 @@ impl Broker {
         // A process that has ended cannot report its losses. It had none if it ended within its lease.
         if has_ended
             && lease.is_some_and(|lease| now > lease.until)
-            && !self.env.buggify.breaks(unstable::SUBSCRIBER_OUTLIVES_PUBLISHER)
+            && !self.env.buggify.injects(Bug::SubscriberOutlivesPublisher)
         {
             self.topics.lock().disconnect(now);
         }

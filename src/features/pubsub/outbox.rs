@@ -10,7 +10,7 @@ use super::Broker;
 use super::messages::{Deliver, OutboxState, WireMessage};
 use crate::dynamo::peers::{ExtensionError, Rank};
 use crate::kv::notifications::Published;
-use crate::platform::env::unstable;
+use crate::platform::env::Bug;
 use crate::protocol::membership::degradation::Cause;
 use crate::protocol::types::{Mono, StoreId};
 
@@ -87,7 +87,7 @@ impl Broker {
     pub(super) fn outbox_state(&self, member: StoreId) -> OutboxState {
         self.with_outbox(member, |outbox, now| OutboxState {
             boot: self.peers.hello().boot,
-            losses: if self.env.buggify.breaks(unstable::PUBLISHER_HIDES_LOSS) { 0 } else { outbox.losses },
+            losses: if self.env.buggify.injects(Bug::PublisherHidesLoss) { 0 } else { outbox.losses },
             last_loss_us_ago: now.since(outbox.last_loss).as_micros() as u64,
             lease_us: (outbox.lagging_since(self.is_healthy(member), now) + MAX_PUBLISH_WAIT).since(now).as_micros()
                 as u64,
@@ -112,7 +112,7 @@ impl Broker {
             self.env.tasks.spawn(Arc::clone(self).empty_outbox(member));
         }
         async move {
-            if self.env.buggify.breaks(unstable::PUBLISHER_DOES_NOT_WAIT) {
+            if self.env.buggify.injects(Bug::PublisherDoesNotWait) {
                 return 0;
             }
             let mut confirmed = std::pin::pin!(async {

@@ -15,8 +15,8 @@ use crate::datatypes::transactions::{CommitRecord, Isolation, Need, TooLarge, Vi
 use crate::features::atomic::PageLoader;
 use crate::kv::atomic::{Body, Output};
 use crate::kv::{Error, ErrorCode, Outcome};
+use crate::platform::env::Bug;
 use crate::platform::env::compute::compute;
-use crate::platform::env::unstable;
 use crate::protocol::types::lock::{Age, AttemptId, Lock};
 use crate::protocol::types::{ObjectId, Wall};
 
@@ -103,7 +103,7 @@ impl<'a> Attempt<'a> {
                 continue;
             }
             match need {
-                Need::Run if has_locked && env.buggify.breaks(unstable::NO_RERUN_AFTER_LOCK) => break,
+                Need::Run if has_locked && env.buggify.injects(Bug::NoRerunAfterLock) => break,
                 Need::Run => {
                     let began = env.clock.now();
                     output = keys_loader.run(&mut view, body).await?;
@@ -118,10 +118,10 @@ impl<'a> Attempt<'a> {
                     }
                     self.lock(&mut view, keys).await?;
                 }
-                Need::Validate(_) if env.buggify.breaks(unstable::SKIP_VALIDATION) => {}
+                Need::Validate(_) if env.buggify.injects(Bug::SkipValidation) => {}
                 Need::Validate(keys) => {
                     let validate = |view: &mut View, id, read: Applied| {
-                        let is_locked = read.lock.is_some() && !env.buggify.breaks(unstable::VALIDATION_IGNORES_LOCK);
+                        let is_locked = read.lock.is_some() && !env.buggify.injects(Bug::ValidationIgnoresLock);
                         if !view.validated(id, &state_of(read), is_locked) {
                             registers.transactor.metrics.transactions.conflicts.inc();
                         }
@@ -217,7 +217,7 @@ impl<'a> Attempt<'a> {
             Ok(Applied { output: Ok(_), version, .. }) => Ok(version),
             Ok(_) => Err(Error::refused(ErrorCode::WriteTimeout, "it lost a lock to an older or waiting request")),
             Err(error) if error.outcome == Outcome::NotApplied => Err(error),
-            Err(error) if registers.transactor.env.buggify.breaks(unstable::UNKNOWN_COMMIT_MEANS_ABORTED) => {
+            Err(error) if registers.transactor.env.buggify.injects(Bug::UnknownCommitMeansAborted) => {
                 return Err(Ended::Aborted(error));
             }
             Err(error) => match registers.raise(slot.id, None).await.map_err(unknown)? {

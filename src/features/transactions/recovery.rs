@@ -16,7 +16,7 @@ use crate::datatypes::atomic::Step;
 use crate::dynamo::coordinator::ListPlan;
 use crate::dynamo::replica::snapshot::{RunningTransactions, SlotAccess, SlotVersions};
 use crate::kv::{Error, ErrorCode, LIST_BYTES};
-use crate::platform::env::{BoxFuture, unstable};
+use crate::platform::env::{BoxFuture, Bug};
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::{BucketKind, Layout};
 use crate::protocol::types::lock::{AttemptId, SlotId};
@@ -246,7 +246,7 @@ impl RunningTransactions for Recovery {
     fn finish(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
             let env = &self.0.env;
-            env.buggify.breaks(unstable::COMMIT_DURING_SNAPSHOT)
+            env.buggify.injects(Bug::CommitDuringSnapshot)
                 || matches!(env.timeout(SNAPSHOT_WAIT, self.finish_for_snapshot()).await, Ok(Ok(())))
         })
     }

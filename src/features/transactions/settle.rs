@@ -12,7 +12,7 @@ use crate::datatypes::atomic::{Change, Step, Version};
 use crate::datatypes::transactions::{CommitRecord, Isolation, Writes};
 use crate::features::atomic::{AtomicPlan, AtomicResult};
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::platform::env::unstable;
+use crate::platform::env::Bug;
 use crate::protocol::types::lock::{AttemptId, Lock, SlotId};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, ObjectId};
@@ -113,10 +113,10 @@ impl Registers {
 
     /// Aborts an attempt unless it has committed, and returns its writes.
     async fn end(&self, attempt: AttemptId) -> Result<Writes, Error> {
-        let breaks = |rule| self.transactor.env.buggify.breaks(rule);
-        let from = if breaks(unstable::SETTLE_WITHOUT_RAISE) { Version(u128::MAX) } else { attempt.version };
+        let injects = |bug| self.transactor.env.buggify.injects(bug);
+        let from = if injects(Bug::SettleWithoutRaise) { Version(u128::MAX) } else { attempt.version };
         let (_, record) = self.raise(attempt.slot, Some(from)).await?;
-        let is_committed = record.attempt == attempt.version && !breaks(unstable::SETTLE_DROPS_WRITE);
+        let is_committed = record.attempt == attempt.version && !injects(Bug::SettleDropsWrite);
         Ok(if is_committed { record.writes } else { Writes::new() })
     }
 

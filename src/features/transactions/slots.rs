@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::registers::Registers;
 use crate::datatypes::atomic::{Change, Step, Version};
 use crate::kv::{Error, ErrorCode};
-use crate::platform::env::unstable;
+use crate::platform::env::Bug;
 use crate::protocol::types::lock::{AttemptId, SlotId};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono};
@@ -99,7 +99,7 @@ impl Slot {
             let slot = permit.ok().and_then(|permit| Self::take(registers, &pool, permit.ok()?, |_| true));
             let slot = slot.ok_or_else(|| busy("this node is running too many transactions; retry"))?;
             // A snapshot that opens after this check waits for the slot.
-            if !transactor.replica.must_transaction_wait() || env.buggify.breaks(unstable::COMMIT_DURING_SNAPSHOT) {
+            if !transactor.replica.must_transaction_wait() || env.buggify.injects(Bug::CommitDuringSnapshot) {
                 break slot;
             }
             drop(slot);
@@ -148,7 +148,7 @@ impl Slot {
     /// Ends any attempt in the slot, and releases the writes that it holds. Returns its new version.
     pub(super) async fn reset(&mut self, registers: &Registers) -> Result<Version, Error> {
         let (version, record) = registers.raise(self.id, None).await?;
-        let skips = registers.transactor.env.buggify.breaks(unstable::REUSE_UNRELEASED_SLOT);
+        let skips = registers.transactor.env.buggify.injects(Bug::ReuseUnreleasedSlot);
         if record.attempt != self.state.released && !skips {
             let writes = record.writes.into_iter().map(|(id, entry)| (id, Change::to(entry))).collect();
             registers.release(AttemptId { slot: self.id, version: record.attempt }, writes).await?;

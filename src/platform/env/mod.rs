@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
 
+pub(crate) use self::unstable::Bug;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, Wall};
 
@@ -216,6 +217,7 @@ impl Buggify {
     }
 
     /// Returns whether to take the rare path `name` this time.
+    #[inline]
     #[must_use]
     pub fn at(&self, name: &'static str) -> bool {
         self.decide.as_ref().is_some_and(|decide| decide(name))
@@ -227,9 +229,16 @@ impl Buggify {
     }
 
     /// Returns whether the injected bug that violates `rule` is enabled.
+    #[inline]
     #[must_use]
     pub fn breaks(&self, rule: &'static str) -> bool {
         self.broken == Some(rule)
+    }
+
+    /// Returns whether `bug` is enabled. Without the feature `unstable` it never is, and the compiler removes its code.
+    #[inline]
+    pub(crate) fn injects(&self, bug: Bug) -> bool {
+        cfg!(feature = "unstable") && self.breaks(bug.key())
     }
 }
 

@@ -3,79 +3,123 @@
 //! The module is public only with the feature `unstable`, and is outside the compatibility promise.
 #![allow(unreachable_pub, reason = "the module is private without the feature")]
 
-// Rare paths
-
-/// A read runs its state machine from the start, although its replicas may agree.
+/// A rare path: a read runs its state machine from the start, although its replicas may agree. Seeded simulations take
+/// it in every build.
 pub const NO_SHORT_READ_PATH: &str = "no_short_read_path";
 
-// Degraded nodes
+/// Defines each bug as a variant of `Bug`, and as the key that a test passes to `Buggify::breaking`.
+macro_rules! bugs {
+    ($($(#[doc = $doc:literal])+ $(#[cfg($condition:meta)])? $variant:ident = $key:ident,)+) => {
+        /// An injected bug that exists only with the feature `unstable`.
+        #[derive(Clone, Copy, Debug)]
+        pub(crate) enum Bug {
+            $($(#[doc = $doc])+ $(#[cfg($condition)])? $variant,)+
+        }
 
-/// Requests use a degraded node like any other.
-pub const IGNORE_DEGRADATION: &str = "ignore degradation";
-/// A write stays queued behind a stalled disk.
-pub const NEVER_WITHDRAW: &str = "never withdraw";
-/// A coordinator sends a write to another owner, although its own replica can still apply it.
-pub const WITHDRAW_WITHOUT_CLAIM: &str = "withdraw without claim";
+        impl Bug {
+            #[inline]
+            pub(super) const fn key(self) -> &'static str {
+                match self {
+                    $($(#[cfg($condition)])? Self::$variant => stringify!($key),)+
+                }
+            }
+        }
 
-/// A node deletes old change log entries although a consumer could not reach them.
-pub const TRIM_UNREADABLE_LOG: &str = "trim_unreadable_log";
+        $(
+            $(#[doc = $doc])+
+            $(#[cfg($condition)])?
+            #[cfg(feature = "unstable")]
+            pub const $key: &str = Bug::$variant.key();
+        )+
+    };
+}
 
-// Transactions
+bugs! {
+    // Degraded nodes
 
-/// A linearizable read returns the value of a locked key.
-pub const READ_PASSES_LOCK: &str = "read passes lock";
-/// A transaction does not check the keys that it only read.
-pub const SKIP_VALIDATION: &str = "skip validation";
-/// Validation accepts a key that another transaction has locked.
-pub const VALIDATION_IGNORES_LOCK: &str = "validation ignores lock";
-/// A transaction keeps its results although a key changed before it was locked.
-pub const NO_RERUN_AFTER_LOCK: &str = "no rerun after lock";
-/// A node removes the lock of an undecided attempt without raising its slot's version.
-pub const SETTLE_WITHOUT_RAISE: &str = "settle without raise";
-/// A node removes the lock of a committed attempt without applying its write.
-pub const SETTLE_DROPS_WRITE: &str = "settle drops write";
-/// A node reuses a slot without releasing the writes that it holds.
-pub const REUSE_UNRELEASED_SLOT: &str = "reuse unreleased slot";
-/// A transaction runs again after a commit whose outcome is unknown.
-pub const UNKNOWN_COMMIT_MEANS_ABORTED: &str = "unknown commit means aborted";
-/// A retry does not look for the receipt of its idempotency key.
-pub const IGNORE_RECEIPT: &str = "ignore receipt";
-/// Transactions continue while the members take their checkpoints.
-pub const COMMIT_DURING_SNAPSHOT: &str = "commit during snapshot";
+    /// Requests use a degraded node like any other.
+    IgnoreDegradation = IGNORE_DEGRADATION,
+    /// A write stays queued behind a stalled disk.
+    NeverWithdraw = NEVER_WITHDRAW,
+    /// A coordinator sends a write to another owner, although its own replica can still apply it.
+    WithdrawWithoutClaim = WITHDRAW_WITHOUT_CLAIM,
 
-// Collections
+    // Change feeds
 
-/// A node uses a page although its stamp is not the one that the root names.
-pub const ACCEPT_ANY_PAGE: &str = "accept any page";
-/// A sweeper deletes a tree because an outdated head named another key.
-pub const SWEEP_WITHOUT_CHECK: &str = "sweep without check";
+    /// A node deletes old change log entries although a consumer could not reach them.
+    TrimUnreadableLog = TRIM_UNREADABLE_LOG,
 
-// Range reads
+    // Transactions
 
-/// A range within a group takes a key from one reply although the others differ.
-pub const RANGE_TRUSTS_ONE_REPLY: &str = "range trusts one reply";
+    /// A linearizable read returns the value of a locked key.
+    ReadPassesLock = READ_PASSES_LOCK,
+    /// A transaction does not check the keys that it only read.
+    SkipValidation = SKIP_VALIDATION,
+    /// Validation accepts a key that another transaction has locked.
+    ValidationIgnoresLock = VALIDATION_IGNORES_LOCK,
+    /// A transaction keeps its results although a key changed before it was locked.
+    NoRerunAfterLock = NO_RERUN_AFTER_LOCK,
+    /// A node removes the lock of an undecided attempt without raising its slot's version.
+    SettleWithoutRaise = SETTLE_WITHOUT_RAISE,
+    /// A node removes the lock of a committed attempt without applying its write.
+    SettleDropsWrite = SETTLE_DROPS_WRITE,
+    /// A node reuses a slot without releasing the writes that it holds.
+    ReuseUnreleasedSlot = REUSE_UNRELEASED_SLOT,
+    /// A transaction runs again after a commit whose outcome is unknown.
+    UnknownCommitMeansAborted = UNKNOWN_COMMIT_MEANS_ABORTED,
+    /// A retry does not look for the receipt of its idempotency key.
+    IgnoreReceipt = IGNORE_RECEIPT,
+    /// Transactions continue while the members take their checkpoints.
+    CommitDuringSnapshot = COMMIT_DURING_SNAPSHOT,
 
-// Caches
+    // Collections
 
-/// An owner copies an entry from another that has yet to learn of a lost invalidation.
-pub const CACHE_COPIES_AFTER_GAP: &str = "cache copies after gap";
+    /// A node uses a page although its stamp is not the one that the root names.
+    AcceptAnyPage = ACCEPT_ANY_PAGE,
+    /// A sweeper deletes a tree because an outdated head named another key.
+    SweepWithoutCheck = SWEEP_WITHOUT_CHECK,
 
-// Blocking commands, and publish and subscribe
+    // Range reads
 
-/// A waiter forgets the changes that were reported while it read the key.
-#[cfg(feature = "redis")]
-pub const WAITER_IGNORES_CHANGE_DURING_PROBE: &str = "waiter ignores change during probe";
-/// A waiter whose turn begins reads the key only after the next change.
-#[cfg(feature = "redis")]
-pub const WAITER_SKIPS_FIRST_PROBE: &str = "waiter skips first probe";
-/// A waiter whose read has failed reads again only after the next change.
-#[cfg(feature = "redis")]
-pub const WAITER_SLEEPS_AFTER_FAILURE: &str = "waiter sleeps after failure";
-/// A node does not report that it has given up on messages for another.
-pub const PUBLISHER_HIDES_LOSS: &str = "publisher hides loss";
-/// A node acknowledges a message before the other nodes have it.
-pub const PUBLISHER_DOES_NOT_WAIT: &str = "publisher does not wait";
-/// A node delivers a batch that is late or repeated.
-pub const SUBSCRIBER_GETS_OLD_BATCH: &str = "subscriber gets old batch";
-/// A node keeps its subscribers although a member may have ended with messages for them.
-pub const SUBSCRIBER_OUTLIVES_PUBLISHER: &str = "subscriber outlives publisher";
+    /// A range within a group takes a key from one reply although the others differ.
+    RangeTrustsOneReply = RANGE_TRUSTS_ONE_REPLY,
+
+    // Caches
+
+    /// An owner copies an entry from another that has yet to learn of a lost invalidation.
+    CacheCopiesAfterGap = CACHE_COPIES_AFTER_GAP,
+
+    // Blocking commands, and publish and subscribe
+
+    /// A waiter forgets the changes that were reported while it read the key.
+    #[cfg(feature = "redis")]
+    WaiterIgnoresChangeDuringProbe = WAITER_IGNORES_CHANGE_DURING_PROBE,
+    /// A waiter whose turn begins reads the key only after the next change.
+    #[cfg(feature = "redis")]
+    WaiterSkipsFirstProbe = WAITER_SKIPS_FIRST_PROBE,
+    /// A waiter whose read has failed reads again only after the next change.
+    #[cfg(feature = "redis")]
+    WaiterSleepsAfterFailure = WAITER_SLEEPS_AFTER_FAILURE,
+    /// A node does not report that it has given up on messages for another.
+    PublisherHidesLoss = PUBLISHER_HIDES_LOSS,
+    /// A node acknowledges a message before the other nodes have it.
+    PublisherDoesNotWait = PUBLISHER_DOES_NOT_WAIT,
+    /// A node delivers a batch that is late or repeated.
+    SubscriberGetsOldBatch = SUBSCRIBER_GETS_OLD_BATCH,
+    /// A node keeps its subscribers although a member may have ended with messages for them.
+    SubscriberOutlivesPublisher = SUBSCRIBER_OUTLIVES_PUBLISHER,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Bug;
+    use crate::platform::env::Buggify;
+
+    #[test]
+    fn key_enables_only_its_own_bug_and_only_with_the_feature() {
+        let buggify = Buggify::default().breaking(Some(Bug::SkipValidation.key()));
+        assert_eq!(buggify.injects(Bug::SkipValidation), cfg!(feature = "unstable"));
+        assert!(!buggify.injects(Bug::IgnoreReceipt));
+        assert!(!Buggify::default().injects(Bug::SkipValidation));
+    }
+}

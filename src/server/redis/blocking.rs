@@ -18,7 +18,7 @@ use super::failure::Failure;
 use super::server::Server;
 use super::session::{Call, Session};
 use crate::datatypes::redis::{Demand, Probe, Reply, Wait};
-use crate::platform::env::unstable;
+use crate::platform::env::Bug;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Key, Mono, ObjectId};
 use crate::server::listener::body_budget::SMALL_BODY_BYTES;
@@ -264,7 +264,8 @@ async fn until_ready<'a>(
     pause: Duration,
     reads: &Semaphore,
 ) -> Result<Place<'a>, Failure> {
-    let (server, breaks) = (session.server, |bug| session.server.env.buggify.breaks(bug));
+    let server = session.server;
+    let injects = |bug| server.env.buggify.injects(bug);
     let mut place =
         Place { lines: &server.lines, line: (session.selected, probe.key.clone(), probe.demand.clone()), turn: None };
     if probe.demand != Demand::Entry {
@@ -279,7 +280,7 @@ async fn until_ready<'a>(
     if !pause.is_zero() {
         server.env.clock.sleep(pause).await;
     }
-    if breaks(unstable::WAITER_SKIPS_FIRST_PROBE) {
+    if injects(Bug::WaiterSkipsFirstProbe) {
         signal.changed().await;
     }
     loop {
@@ -290,7 +291,7 @@ async fn until_ready<'a>(
         let output = Box::pin(async { without_retries(session).await?.probe(probe).await }).await;
         drop(permit);
         session.held.clear();
-        if breaks(unstable::WAITER_IGNORES_CHANGE_DURING_PROBE) {
+        if injects(Bug::WaiterIgnoresChangeDuringProbe) {
             signal.clear();
         }
         let state = place.turn.as_deref_mut().unwrap_or(&mut without_line);
@@ -301,7 +302,7 @@ async fn until_ready<'a>(
                 place.take_permit();
                 return Ok(place);
             }
-            None if breaks(unstable::WAITER_SLEEPS_AFTER_FAILURE) => {}
+            None if injects(Bug::WaiterSleepsAfterFailure) => {}
             None => {
                 server.env.clock.sleep(RETRY_DELAY).await;
                 continue;

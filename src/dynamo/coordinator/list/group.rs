@@ -15,7 +15,7 @@ use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::ranking::Ranking;
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
 use crate::kv::{Error, ErrorCode, Outcome, SMALL_PAGE_BYTES};
-use crate::platform::env::unstable;
+use crate::platform::env::Bug;
 use crate::platform::transport::messages::lists::List;
 use crate::protocol::quorum::list::{KeyRangeReply, Keys as _, compare};
 use crate::protocol::quorum::{Level, NoVote, Requirement};
@@ -158,7 +158,7 @@ impl<'a> GroupRead<'a> {
     /// Returns `None` for a key that is not listed, and `Some(None)` for one that needs a read.
     fn settle(&self, position: &Bytes, mut entries: Vec<FoundKey>, replicas: usize) -> Option<Option<FoundKey>> {
         let are_equal = entries.len() == replicas && entries.iter().all(|entry| entry.digest == entries[0].digest);
-        let is_agreed = are_equal || self.coordinator.inner.env.buggify.breaks(unstable::RANGE_TRUSTS_ONE_REPLY);
+        let is_agreed = are_equal || self.coordinator.inner.env.buggify.injects(Bug::RangeTrustsOneReply);
         // In a linearizable bucket, a key without a value may have a lock, which stands for a committed write.
         if !self.is_linearizable && entries.iter().all(|entry| entry.siblings == 0) {
             return None;
