@@ -46,7 +46,8 @@ impl MockBuckets {
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
         let generation = if keeps_delimiter { current.generation } else { current.next_generation(delimiter) };
-        let mut settings = BucketSettings { role: wanted.role, id: current.id | kind.id_bits(), generation, ..current };
+        let mut settings = BucketSettings { role: wanted.role, generation, ..current };
+        settings.set_kind_code(kind);
         settings.set_changes(spec.changes.unwrap_or(settings.feed().is_some()));
         let backing = spec.backing.as_deref().filter(|_| settings.kind().is_cache()).map(Bucket::new).transpose();
         match backing.map_err(|error| Error::refused(ErrorCode::BadParameter, format!("backing: {error}")))? {

@@ -3,7 +3,7 @@
 //! **A bucket name never reuses a generation.** The generation is part of every stored key, so data from before a purge
 //! or delete is unreachable even if a message, hint or returning replica still has it. Entries are therefore never
 //! removed from the layout. Deleting a bucket, or purging an unconfigured one, leaves a placeholder with its generation
-//! and default settings, marked by the top bit of its id. The next bucket of that name starts from that generation.
+//! and default settings, marked as such in its ID. The next bucket of that name starts from that generation.
 //! [`Chain::check_successor`](super::Chain::check_successor) rejects any decrease.
 //!
 //! Configuring a bucket keeps its generation, and so its existing objects. With `mode = lww`, each keeps its sibling
@@ -16,6 +16,7 @@
 
 use thiserror::Error;
 
+use super::bucket_id::{BucketId, KindCode};
 use super::{BucketKind, BucketSettings, Layout, LayoutError, LayoutSpec, Mode, Role};
 use crate::protocol::types::Bucket;
 
@@ -24,20 +25,17 @@ pub use crate::protocol::ring::compat::buckets_aliases::*;
 /// Maximum number of bucket entries. Every layout contains all of them.
 pub const BUCKETS_MAX: usize = 4096;
 
-/// Id bit marking an entry that only preserves a generation.
-const PLACEHOLDER_BIT: u64 = 1 << 63;
-
 impl BucketSettings {
     /// Returns whether the bucket was explicitly configured, as opposed to using the cluster defaults.
     #[must_use]
     pub const fn is_configured(&self) -> bool {
-        self.id != 0 && self.id & PLACEHOLDER_BIT == 0
+        self.id != 0 && !self.is_placeholder()
     }
 
     /// Returns whether this entry only preserves the generation of a deleted or purged bucket.
     #[must_use]
     pub const fn is_placeholder(&self) -> bool {
-        self.id & PLACEHOLDER_BIT != 0
+        self.decoded_id().is_placeholder
     }
 
     /// Returns the requested replica count, summed over the regions of `layout`.
@@ -176,7 +174,7 @@ impl Role {
 
 /// Builds the successor layout that applies `wanted` to `bucket`. Returns `None` if nothing would change.
 pub fn set(newest: &Layout, bucket: &Bucket, wanted: &BucketLayoutSpec) -> Result<Option<Layout>, BucketError> {
-    let keeps_kind = newest.settings(bucket).has_kind_bits() && wanted.mode == Mode::Siblings;
+    let keeps_kind = newest.settings(bucket).has_kind_code() && wanted.mode == Mode::Siblings;
     let kind = if keeps_kind { newest.settings(bucket).kind() } else { BucketKind::of(wanted.role, wanted.mode) };
     set_with_kind(newest, bucket, wanted, kind, None)
 }
@@ -193,14 +191,14 @@ pub(crate) fn set_with_kind(
     let n_in_region = validate_replica_counts(newest, before, wanted)?;
     if before.is_configured() {
         let (bucket, current) = (bucket.clone(), before);
-        if current.mode != wanted.mode || current.kind().id_bits() != kind.id_bits() {
+        if current.mode != wanted.mode || KindCode::of(current.kind()) != KindCode::of(kind) {
             return Err(BucketError::Mode { bucket, is: current.mode_name() });
         }
         if current.role != wanted.role {
             return Err(BucketError::Role { bucket, is: current.role.as_str() });
         }
     }
-    let id = if before.is_configured() { before.id } else { kind.id_bits() | (newest.version() + 1) };
+    let id = if before.is_configured() { before.id } else { new_id(newest, kind) };
     let starts_generation = !before.is_configured() && kind.special_mode().is_some();
     let generation = if starts_generation { before.next_generation(before.delimiter()) } else { before.generation };
     let mut after = BucketSettings { id, generation, mode: wanted.mode, role: wanted.role, ..before.clone() };
@@ -212,7 +210,7 @@ pub(crate) fn set_with_kind(
 /// Builds the successor layout that makes all existing data in `bucket` unreachable.
 pub fn purge(newest: &Layout, bucket: &Bucket) -> Result<Layout, BucketError> {
     let before = newest.settings(bucket);
-    let id = if before.is_configured() { before.id } else { PLACEHOLDER_BIT | (newest.version() + 1) };
+    let id = if before.is_configured() { before.id } else { placeholder_id(newest) };
     let generation = before.next_generation(before.delimiter());
     successor_with_bucket(newest, bucket, BucketSettings { id, generation, ..before.clone() })
 }
@@ -223,9 +221,19 @@ pub fn delete(newest: &Layout, bucket: &Bucket) -> Result<Layout, BucketError> {
     if !before.is_configured() {
         return Err(BucketError::NotConfigured(bucket.clone()));
     }
-    let id = PLACEHOLDER_BIT | (newest.version() + 1);
+    let id = placeholder_id(newest);
     let generation = before.next_generation(None);
     successor_with_bucket(newest, bucket, BucketSettings { id, generation, ..newest.spec().default_bucket.clone() })
+}
+
+/// Returns the ID of a bucket that the successor of `newest` creates.
+fn new_id(newest: &Layout, kind: BucketKind) -> u64 {
+    BucketId { created_in: newest.version() + 1, kind: KindCode::of(kind), ..BucketId::default() }.encode()
+}
+
+/// Returns the ID of a placeholder that the successor of `newest` creates.
+fn placeholder_id(newest: &Layout) -> u64 {
+    BucketId { created_in: newest.version() + 1, is_placeholder: true, ..BucketId::default() }.encode()
 }
 
 /// Validates the replica counts and returns them sorted by region. An already configured region may have no members,

@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::feed::FEED_BITS;
 use super::{BucketSettings, Layout, LayoutError, Member, chain_codec};
 use crate::protocol::types::{NodeId, StoreId};
 
@@ -224,9 +223,8 @@ impl Chain {
             }
         }
         let bucket = |name: &str, before: &BucketSettings, after: &BucketSettings| {
-            let kept =
-                (before.id ^ after.id) & !FEED_BITS != 0 || (before.mode, before.role) == (after.mode, after.role);
-            if !kept {
+            let is_same_bucket = before.decoded_id().without_feed() == after.decoded_id().without_feed();
+            if is_same_bucket && (before.mode, before.role) != (after.mode, after.role) {
                 return refused(format!("bucket {name}: mode and role are fixed at creation"));
             }
             if after.generation < before.generation {

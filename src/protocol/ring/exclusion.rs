@@ -6,14 +6,13 @@
 //! bucket without data is marked instead, and its change then has no movers. A write that races with that change is not
 //! lost, because a former owner hands its objects over before it deletes them, but a read can miss it until then.
 //!
-//! [`BucketSettings`] is a released type, so the mark is a bit of the bucket's ID. The next change of counts clears it.
+//! The mark is part of the bucket's ID. The next change of counts clears it.
 
+use super::bucket_id::Generation;
 use super::change::has_same_owners;
 use super::live::settings_of;
 use super::{BucketSettings, Layout, LayoutError};
 use crate::protocol::types::Bucket;
-
-pub(super) const WAS_EMPTY: u64 = 1 << 60;
 
 impl BucketSettings {
     pub(crate) const fn has_only_listed_regions(&self) -> bool {
@@ -22,17 +21,17 @@ impl BucketSettings {
 
     /// Returns whether the bucket had no data when it got its replica counts.
     pub(crate) const fn was_empty(&self) -> bool {
-        self.id & WAS_EMPTY != 0
+        self.decoded_id().was_empty
     }
 
     /// Returns whether releases before 0.5.0 would misread these settings.
     pub(super) const fn needs_format_4(&self) -> bool {
-        self.has_only_listed_regions() || self.was_empty() || self.has_wide_generation()
+        self.has_only_listed_regions() || self.was_empty() || Generation::decode(self.generation).is_wide
     }
 
     pub(super) fn set_replica_counts(&mut self, n: u8, n_in_region: Vec<(String, u8)>) {
         if (n, &n_in_region) != (self.n, &self.n_in_region) {
-            self.id &= !WAS_EMPTY;
+            self.update_id(|id| id.was_empty = false);
         }
         self.n = n;
         self.n_in_region = n_in_region;
@@ -55,7 +54,7 @@ pub(crate) fn only_excludes(before: &Layout, after: &Layout, bucket: &Bucket) ->
 /// Marks the bucket in a layout that [`only_excludes`] a region for it. No other change may be in progress.
 pub(crate) fn mark_empty(next: &Layout, bucket: &Bucket) -> Result<Layout, LayoutError> {
     let mut spec = next.spec().clone();
-    spec.buckets.entry(bucket.clone()).and_modify(|settings| settings.id |= WAS_EMPTY);
+    spec.buckets.entry(bucket.clone()).and_modify(|settings| settings.update_id(|id| id.was_empty = true));
     Layout::new(spec)
 }
 

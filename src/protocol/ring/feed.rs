@@ -1,19 +1,10 @@
 //! The `changes` setting of a bucket, and the identity of its change feed.
-//!
-//! [`BucketSettings`] is a released type, so the setting is stored in [`FEED_BITS`] of the bucket's ID: a flag, and the
-//! number of times that the feed has been started.
 
-use super::exclusion::WAS_EMPTY;
+use super::bucket_id::BucketId;
 use super::live::settings_of;
 use super::risk::ReplicaShortfall;
-use super::transactions::TRANSACTIONS;
 use super::{BucketSettings, Layout, LayoutError};
 use crate::protocol::types::Bucket;
-
-const ENABLED: u64 = 1 << 62;
-const ONE_START: u64 = 1 << 32;
-const STARTS: u64 = 0xff_ffff * ONE_START;
-pub(super) const FEED_BITS: u64 = ENABLED | STARTS;
 
 /// One unbroken period of a bucket's change feed. It ends with a purge, disabling or [`restart_affected_feeds`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
@@ -27,17 +18,19 @@ pub(crate) struct FeedId {
 impl BucketSettings {
     /// Returns the bucket's change feed, if it has `changes=true`.
     pub(crate) fn feed(&self) -> Option<FeedId> {
-        (self.id & ENABLED != 0)
-            .then_some(FeedId { bucket_id: self.id & !(TRANSACTIONS | WAS_EMPTY), generation: self.generation })
+        // The marks can change while a feed continues.
+        let id = BucketId { has_transactions: false, was_empty: false, ..self.decoded_id() };
+        id.has_feed.then(|| FeedId { bucket_id: id.encode(), generation: self.generation })
     }
 
     /// Sets `changes`. Enabling it starts a new feed.
     pub(crate) fn set_changes(&mut self, enabled: bool) {
-        if !enabled {
-            self.id &= !ENABLED;
-        } else if self.feed().is_none() {
-            self.id = self.id & !STARTS | self.id.wrapping_add(ONE_START) & STARTS | ENABLED;
-        }
+        self.update_id(|id| {
+            if enabled && !id.has_feed {
+                id.feed_starts += 1;
+            }
+            id.has_feed = enabled;
+        });
     }
 }
 
@@ -85,7 +78,8 @@ mod tests {
 
     #[test]
     fn enabling_again_starts_another_feed_of_the_same_bucket() {
-        let mut settings = BucketSettings { id: BucketKind::Linearizable.id_bits() | 7, ..BucketSettings::default() };
+        let mut settings = BucketSettings { id: 7, ..BucketSettings::default() };
+        settings.set_kind_code(BucketKind::Linearizable);
         assert_eq!(settings.feed(), None);
         settings.set_changes(true);
         let first = settings.feed();

@@ -2,19 +2,14 @@
 //!
 //! The delimiter is part of the bucket's generation. Every stored key, hint and peer message carries that, so each can be
 //! placed without a layout, and two nodes that disagree on the delimiter refuse each other as they would after a purge.
-//!
-//! A generation starts as a plain count. From the first delimiter on it is `WIDE | count << 8 | delimiter`, with a zero
-//! byte for none, so it still only rises.
 
+use super::bucket_id::Generation;
 use super::{BucketSettings, Layout, LayoutError};
 use crate::protocol::types::{Bucket, Key, PartitionId, Token};
 
-/// Below 2^53, so that JSON numbers hold a generation exactly.
-const WIDE: u64 = 1 << 48;
-
 /// A bucket's `group_by`: one printable ASCII character.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Delimiter(u8);
+pub(crate) struct Delimiter(pub(super) u8);
 
 impl Delimiter {
     pub(crate) fn parse(text: &str) -> Option<Self> {
@@ -25,7 +20,7 @@ impl Delimiter {
     }
 
     pub(crate) fn of(generation: u64) -> Option<Self> {
-        Some(Self(generation as u8)).filter(|delimiter| generation >= WIDE && delimiter.0 != 0)
+        Generation::decode(generation).delimiter
     }
 
     pub(crate) const fn byte(self) -> u8 {
@@ -53,22 +48,13 @@ impl BucketSettings {
         Delimiter::of(self.generation)
     }
 
-    /// Returns whether the bucket has, or once had, a delimiter.
-    pub(super) const fn has_wide_generation(&self) -> bool {
-        self.generation >= WIDE
-    }
-
     /// Returns the number of generations before this one.
     pub(crate) const fn generation_count(&self) -> u64 {
-        if self.has_wide_generation() { (self.generation - WIDE) >> 8 } else { self.generation }
+        Generation::decode(self.generation).count
     }
 
     pub(crate) fn next_generation(&self, delimiter: Option<Delimiter>) -> u64 {
-        let count = self.generation_count() + 1;
-        match delimiter {
-            None if !self.has_wide_generation() => count,
-            _ => WIDE + (count << 8) + u64::from(delimiter.map_or(0, Delimiter::byte)),
-        }
+        Generation::decode(self.generation).next(delimiter).encode()
     }
 }
 

@@ -1,24 +1,14 @@
 //! The kind of a bucket, and the behaviour that follows from it.
 //!
-//! The layout stores a kind as a [`Role`] and a [`Mode`], which are released types, and newer kinds in
-//! [`KIND_BITS`] of the bucket's ID. Code that depends on the kind uses
-//! [`BucketKind`] instead of comparing those, so that a new kind is added here.
+//! The layout stores a kind as a [`Role`] and a [`Mode`], and newer kinds as a [`KindCode`] in the bucket's ID. Code
+//! that depends on the kind uses [`BucketKind`] instead of comparing those.
 
 use std::time::Duration;
 
-use super::exclusion::WAS_EMPTY;
-use super::feed::FEED_BITS;
-use super::transactions::TRANSACTIONS;
+use super::bucket_id::KindCode;
 use super::{BucketSettings, Layout, Mode, Role};
 use crate::protocol::causality::MergeRules;
 use crate::protocol::causality::mergeable::DataType;
-
-/// The bits of a bucket ID that hold a kind which has no [`Mode`]. Such a bucket's mode is `Siblings`.
-const KIND_BITS: u64 = 0x0f << 56;
-const LINEARIZABLE: u64 = 1 << 56;
-const COUNTER: u64 = 2 << 56;
-const SET: u64 = 3 << 56;
-const MAP: u64 = 4 << 56;
 
 /// A bucket's content type and conflict rule, which are fixed when the bucket is configured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,17 +31,6 @@ impl BucketKind {
             (Role::Store, Mode::Siblings) => Self::Siblings,
             (Role::Store, Mode::Lww) => Self::LastWriteWins,
             (Role::Cache, _) => Self::Cache,
-        }
-    }
-
-    /// Returns the bits that a bucket of this kind has in its ID.
-    pub(crate) const fn id_bits(self) -> u64 {
-        match self {
-            Self::Linearizable => LINEARIZABLE,
-            Self::Mergeable(DataType::Counter) => COUNTER,
-            Self::Mergeable(DataType::Set) => SET,
-            Self::Mergeable(DataType::Map) => MAP,
-            Self::Siblings | Self::LastWriteWins | Self::Cache => 0,
         }
     }
 
@@ -100,18 +79,15 @@ impl Layout {
 
 impl BucketSettings {
     pub(crate) const fn kind(&self) -> BucketKind {
-        match self.id & KIND_BITS {
-            LINEARIZABLE => BucketKind::Linearizable,
-            COUNTER => BucketKind::Mergeable(DataType::Counter),
-            SET => BucketKind::Mergeable(DataType::Set),
-            MAP => BucketKind::Mergeable(DataType::Map),
-            _ => BucketKind::of(self.role, self.mode),
+        match self.decoded_id().kind.decode() {
+            Some(kind) => kind,
+            None => BucketKind::of(self.role, self.mode),
         }
     }
 
-    /// Returns the ID under which the bucket's other settings are gossiped. It rises when a bucket is created again.
-    pub(crate) const fn gossip_id(&self) -> u64 {
-        self.id & !(KIND_BITS | FEED_BITS | TRANSACTIONS | WAS_EMPTY)
+    /// Records `kind` in the ID. The caller sets the role and mode.
+    pub(crate) fn set_kind_code(&mut self, kind: BucketKind) {
+        self.update_id(|id| id.kind = KindCode::of(kind));
     }
 
     /// Returns the `mode` setting.
@@ -123,17 +99,18 @@ impl BucketSettings {
     }
 
     /// Returns whether the ID holds a kind, which releases before 0.3.0 would mistake for an ordinary bucket.
-    pub(super) const fn has_kind_bits(&self) -> bool {
-        self.id & KIND_BITS != 0
+    pub(super) fn has_kind_code(&self) -> bool {
+        self.decoded_id().kind != KindCode::NONE
     }
 
     /// Returns whether releases before 0.3.0 would misread the ID.
-    pub(super) const fn needs_format_2(&self) -> bool {
-        self.id & (KIND_BITS | FEED_BITS) != 0
+    pub(super) fn needs_format_2(&self) -> bool {
+        let id = self.decoded_id();
+        self.has_kind_code() || id != id.without_feed()
     }
 
     /// Returns whether this release knows the bucket's kind.
-    pub(super) const fn has_known_kind(&self) -> bool {
-        self.id & KIND_BITS == self.kind().id_bits()
+    pub(super) fn has_known_kind(&self) -> bool {
+        self.decoded_id().kind == KindCode::of(self.kind())
     }
 }

@@ -17,6 +17,7 @@
 //! | [`validation`] | which requests a replica serves |
 //! | [`change`], [`risk`] | which layout may come next, and what it may lose |
 //! | [`operations`], [`buckets`] | turn operator requests into layouts |
+//! | `bucket_id` | the encodings of a bucket's ID and generation |
 //! | [`auto`] | changes that need no operator |
 //!
 //! The model in `tests/models/chain` checks the change rules exhaustively. Consensus, failure detection and I/O are in
@@ -24,6 +25,7 @@
 
 pub mod auto;
 pub mod bootstrap;
+mod bucket_id;
 pub mod buckets;
 mod chain;
 mod chain_codec;

@@ -1,16 +1,14 @@
 //! The mark of a linearizable bucket that may hold locks and has a hidden bucket.
 //!
-//! [`BucketSettings`] is a released type, so the mark is a bit of the bucket's ID. It stays until the bucket is deleted.
+//! The mark is part of the bucket's ID. It stays until the bucket is deleted.
 
 use super::buckets::{BucketError, successor_with_bucket};
 use super::{BucketKind, BucketSettings, Layout};
 use crate::protocol::types::Bucket;
 
-pub(super) const TRANSACTIONS: u64 = 1 << 61;
-
 impl BucketSettings {
     pub(crate) const fn has_transactions(&self) -> bool {
-        self.id & TRANSACTIONS != 0
+        self.decoded_id().has_transactions
     }
 }
 
@@ -26,5 +24,7 @@ pub(crate) fn enable(newest: &Layout, bucket: &Bucket) -> Result<Option<Layout>,
     if before.has_transactions() || before.kind() != BucketKind::Linearizable {
         return Ok(None);
     }
-    successor_with_bucket(newest, bucket, BucketSettings { id: before.id | TRANSACTIONS, ..before.clone() }).map(Some)
+    let mut after = before.clone();
+    after.update_id(|id| id.has_transactions = true);
+    successor_with_bucket(newest, bucket, after).map(Some)
 }
