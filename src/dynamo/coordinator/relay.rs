@@ -20,7 +20,7 @@ use crate::platform::transport::CallError;
 use crate::platform::transport::messages::relay::{
     FetchRelayed, FetchRelayedReply, RelayRole, RelayedWrite, RelayedWriteReply,
 };
-use crate::platform::transport::messages::{Reply, Request, RequestBody, Write};
+use crate::platform::transport::messages::{Reply, RequestBody, RequestHeader, Write};
 use crate::protocol::causality::digest_of_record;
 use crate::protocol::types::{Digest, StoreId};
 
@@ -116,13 +116,15 @@ impl Coordinator {
 
     async fn serve_relayed_write(self, caller: Caller, message: RelayedWrite) -> RelayedWriteReply {
         let Some(record) = self.share_or_fetch(&message).await else { return RelayedWriteReply { reply: None } };
-        let request = Request {
-            head: caller.newest_layout,
+        let header = RequestHeader {
+            newest_layout: caller.newest_layout,
             counted: message.layout,
-            also: message.older_layouts,
-            ..Request::new(RequestBody::Write(Write { record, ..message.write }))
+            older_layouts: message.older_layouts,
+            budget_us: 0,
+            trace: caller.trace,
         };
-        let reply = DataService::new(self).serve(caller.hello, request.traced(caller.trace)).await;
+        let request = header.into_request(RequestBody::Write(Write { record, ..message.write }));
+        let reply = DataService::new(self).serve(caller.hello, request).await;
         RelayedWriteReply { reply: Some(reply) }
     }
 

@@ -37,7 +37,7 @@ use crate::platform::metrics::Metrics;
 use crate::platform::request::{RequestContext, Step};
 use crate::platform::storage::StorageError;
 use crate::platform::transport::messages::{
-    Heartbeat, LastRunReply, RefusalCode, Reply, ReplyBody, Request, RequestBody, extension,
+    Heartbeat, LastRunReply, RefusalCode, Reply, ReplyBody, Request, RequestBody, RequestHeader, extension,
 };
 use crate::platform::transport::{CallError, ForeignNode, Handler, Hello, Transport};
 use crate::protocol::membership::degradation::{Cause, Verdict};
@@ -626,7 +626,8 @@ impl Peers {
                 let head = chain.newest().version();
                 let span = step.span.as_ref().inspect(|span| span.set_peer(&member.name));
                 let trace = span.map(|span| span.trace).or(this.trace).map(|trace| this.trace_for(store, trace));
-                let request = Request { head, counted, also, budget_us, ..Request::new(body) }.traced(trace);
+                let header = RequestHeader { newest_layout: head, counted, older_layouts: also, budget_us, trace };
+                let request = header.into_request(body);
                 this.inner.metrics.transport.calls.inc();
                 this.inner.transport.call(this.inner.addresses.moves().address_of(member), Some(store), request, budget)
             };

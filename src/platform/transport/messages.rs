@@ -14,6 +14,7 @@ pub(crate) mod expiring_write;
 pub(crate) mod extension;
 pub mod gc;
 pub mod gossip;
+mod header;
 pub(crate) mod holders;
 pub mod layouts;
 pub mod lists;
@@ -26,8 +27,6 @@ pub mod snapshot;
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use crate::protocol::types::TraceId;
-
 use buckets::BucketTable;
 use gc::{GcReply, GcRequest};
 use gossip::{Gossip, GossipReply};
@@ -36,10 +35,9 @@ use lists::{List, ListKeysReply};
 use merkle::{CompareRoots, Descend, Descended, RootsCompared};
 use snapshot::{SnapshotStepReply, SnapshotStepRequest};
 
+pub(crate) use self::header::RequestHeader;
 pub use crate::platform::transport::compat::messages_aliases::*;
 
-/// Precedes a span ID in [`Request::also`]. The type is released, and cannot gain a field for it.
-const SPAN_FOLLOWS: u64 = u64::MAX;
 /// The first protocol version whose requests can carry a span ID.
 pub(crate) const PROTOCOL_WITH_SPANS: u16 = 2;
 
@@ -765,34 +763,6 @@ impl Request {
             matches!(body, RequestBody::HandedWrite(_))
                 || extension::name_of(body).is_some_and(|name| extension::forwarded_writes::ALL.contains(&name))
         })
-    }
-
-    /// Attaches a trace ID to the request.
-    #[must_use]
-    pub fn traced(mut self, trace: Option<TraceId>) -> Self {
-        self.remove_span();
-        if let Some(sampled) = trace.filter(|trace| trace.is_sampled()) {
-            self.also.extend([SPAN_FOLLOWS, sampled.span().map_or(0, Into::into)]);
-        }
-        let bits = trace.map_or(0, TraceId::bits);
-        Self { trace_upper: (bits >> 64) as u64, trace_lower: bits as u64, ..self }
-    }
-
-    /// Returns the request's trace ID, if any.
-    #[must_use]
-    pub fn trace(&self) -> Option<TraceId> {
-        let trace = TraceId::from_bits(u128::from(self.trace_upper) << 64 | u128::from(self.trace_lower))?;
-        match self.also[..] {
-            [.., SPAN_FOLLOWS, span] => Some(trace.with_span(span.try_into().ok(), true)),
-            _ => Some(trace),
-        }
-    }
-
-    /// Leaves only layout versions in [`Self::also`].
-    pub(crate) fn remove_span(&mut self) {
-        if let [.., SPAN_FOLLOWS, _] = self.also[..] {
-            self.also.truncate(self.also.len() - 2);
-        }
     }
 }
 

@@ -5,7 +5,6 @@ mod partitions;
 mod replica;
 mod validation;
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,31 +37,29 @@ impl DataService {
 }
 
 impl Service for DataService {
-    fn serve(&self, from: Arc<Hello>, mut request: Request) -> BoxFuture<'static, Reply> {
+    fn serve(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
         let this = self.0.clone();
+        let (header, body) = request.into_parts();
         Box::pin(async move {
-            let (budget, trace) = (Duration::from_micros(request.budget_us), request.trace());
-            request.remove_span();
             // If the sender has a newer layout, fetch it first.
-            this.inner.layout_manager.catch_up_with_sender(&from, request.head).await;
+            this.inner.layout_manager.catch_up_with_sender(&from, header.newest_layout).await;
             // Register as in flight before reading the layouts; see `InFlightOps`.
-            let _guard =
-                matches!(request.ask, Some(RequestBody::Write(_) | RequestBody::Writes(_) | RequestBody::Keep(_)))
-                    .then(|| this.inner.layout_manager.in_flight().take());
+            let _guard = matches!(body, Some(RequestBody::Write(_) | RequestBody::Writes(_) | RequestBody::Keep(_)))
+                .then(|| this.inner.layout_manager.in_flight().take());
             let snapshot = match this.check_sender(&from) {
                 Ok(snapshot) => snapshot,
                 Err(refused) => return refusal_reply(refused),
             };
-            let counted = match request.also.is_empty() {
-                true => Cow::Borrowed(std::slice::from_ref(&request.counted)),
-                false => std::iter::once(request.counted).chain(request.also).collect(),
-            };
-            let named = RequestLayouts { sender: from.store, newest: request.head, counted: &counted };
-            match request.ask {
+            let counted = header.counted_layouts();
+            let named = RequestLayouts { sender: from.store, newest: header.newest_layout, counted: &counted };
+            match body {
                 Some(RequestBody::Read(read)) => this.serve_read(&snapshot, named, read).await,
                 Some(RequestBody::Write(write)) => this.serve_write(&snapshot, named, write).await,
                 // Boxed, because every read and write would otherwise allocate and copy the state of these requests.
-                other => Box::pin(this.serve_other(&from, &snapshot, named, other, budget, trace)).await,
+                other => {
+                    let budget = Duration::from_micros(header.budget_us);
+                    Box::pin(this.serve_other(&from, &snapshot, named, other, budget, header.trace)).await
+                }
             }
         })
     }
