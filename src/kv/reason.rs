@@ -86,40 +86,67 @@ impl ErrorReason {
     }
 }
 
-impl ReplicaReport {
-    /// Returns whether this entry holds the error's reason instead of a replica's result.
-    pub(super) fn holds_reason(&self) -> bool {
-        self.node.is_empty()
+/// The part of an error for which [`Error`] has no field.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Cause {
+    Reason(ErrorReason),
+    /// The position of the condition that made a transaction fail.
+    FailedCondition(usize),
+}
+
+impl Cause {
+    fn is_in(entry: &ReplicaReport) -> bool {
+        entry.node.is_empty()
     }
+
+    /// Returns `None` if the error has no cause, or one from a newer release.
+    fn of(error: &Error) -> Option<Self> {
+        let Some(entry) = error.replicas.iter().find(|entry| Self::is_in(entry)) else {
+            return ErrorReason::of_older_node(error).map(Self::Reason);
+        };
+        match entry.state.strip_prefix(CONDITION_PREFIX) {
+            Some(position) => position.parse().ok().map(Self::FailedCondition),
+            None => ErrorReason::parse(&entry.state).map(Self::Reason),
+        }
+    }
+
+    fn into_entry(self) -> ReplicaReport {
+        let state = match self {
+            Self::Reason(reason) => reason.name(),
+            Self::FailedCondition(position) => format!("{CONDITION_PREFIX}{position}"),
+        };
+        ReplicaReport { node: String::new(), state }
+    }
+}
+
+/// Returns the entries of [`Error::replicas`] that are the results of replicas.
+pub(super) fn replica_results(entries: Box<[ReplicaReport]>) -> impl Iterator<Item = ReplicaReport> {
+    entries.into_iter().filter(|entry| !Cause::is_in(entry))
 }
 
 impl Error {
     /// Returns the specific cause, if the error has one beyond its code.
     #[must_use]
     pub fn reason(&self) -> Option<ErrorReason> {
-        match self.replicas.iter().find(|report| report.holds_reason()) {
-            Some(report) => ErrorReason::parse(&report.state),
-            None => ErrorReason::of_older_node(self),
-        }
+        if let Cause::Reason(reason) = Cause::of(self)? { Some(reason) } else { None }
     }
 
     /// Sets the specific cause.
     #[must_use]
     pub fn with_reason(self, reason: ErrorReason) -> Self {
-        let replicas = self.replicas.into_iter().filter(|report| !report.holds_reason());
-        let entry = ReplicaReport { node: String::new(), state: reason.name() };
-        Self { replicas: replicas.chain([entry]).collect(), ..self }
+        let entry = Cause::Reason(reason).into_entry();
+        Self { replicas: replica_results(self.replicas).chain([entry]).collect(), ..self }
     }
 
     /// Returns the position of the condition that made a transaction fail.
     #[must_use]
     pub fn failed_condition(&self) -> Option<usize> {
-        self.replicas.iter().find(|report| report.holds_reason())?.state.strip_prefix(CONDITION_PREFIX)?.parse().ok()
+        if let Cause::FailedCondition(position) = Cause::of(self)? { Some(position) } else { None }
     }
 
     pub(crate) fn with_failed_condition(self, position: Option<usize>) -> Self {
-        let entry = |position| ReplicaReport { node: String::new(), state: format!("{CONDITION_PREFIX}{position}") };
-        Self { replicas: self.replicas.into_iter().chain(position.map(entry)).collect(), ..self }
+        let entry = position.map(|position| Cause::FailedCondition(position).into_entry());
+        Self { replicas: self.replicas.into_iter().chain(entry).collect(), ..self }
     }
 
     pub(crate) fn origin_failure(cause: impl std::fmt::Display) -> Self {
@@ -156,6 +183,20 @@ mod tests {
         assert_eq!(body.get("replicas"), None);
         body["reason"] = json!(error.reason());
         assert_eq!(decode(body), error);
+    }
+
+    #[test]
+    fn causes_keep_their_released_entries() {
+        let result = ReplicaReport { node: "n1".into(), state: "ok".into() };
+        for (cause, state) in
+            [(Cause::Reason(ErrorReason::DiskStalled), "disk_stalled"), (Cause::FailedCondition(2), "condition 2")]
+        {
+            let entry = cause.into_entry();
+            assert_eq!(entry, ReplicaReport { node: String::new(), state: state.into() });
+            let error = Error { replicas: [result.clone(), entry].into(), ..Error::refused(ErrorCode::Unexpected, "") };
+            assert_eq!(Cause::of(&error), Some(cause));
+            assert!(replica_results(error.replicas).eq([result.clone()]));
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use std::collections::BTreeMap;
 
+use super::reason::replica_results;
 use super::{
     ContextToken, Counted, ETag, Error, ErrorCode, ErrorReason, KeyGap, KeyView, ListCursor, Outcome, ReplicaReport,
     SiblingView, Value,
@@ -388,7 +389,7 @@ impl ProblemDocument {
             retry_after_ms: error.retry_after.map(|after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX)),
             request_id: String::new(),
             layout: error.layout,
-            replicas: error.replicas.into_iter().filter(|report| !report.holds_reason()).collect(),
+            replicas: replica_results(error.replicas).collect(),
             context: error.context.map(|token| *token),
         }
     }
