@@ -7,6 +7,7 @@ use super::bundles::phase_of;
 use super::messages::{ForwardedOperation, OperationReply};
 use super::{AtomicPlan, AtomicResult};
 use crate::datatypes::atomic::Step;
+use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::forward::{counts_from_wire, error_of, explain_of, malformed_reply_error};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::replies::can_retry_elsewhere;
@@ -44,11 +45,10 @@ impl Proposer {
                 Ok(result) => return Ok(AtomicResult { uncertain: uncertain.map(Box::new), ..result }),
                 Err(error) => error,
             };
-            if uncertain.is_some() && !is_repeatable(plan)
-                || !self.coordinator().can_retry_in_new_layout(&snapshot, deadline)
-                    && !self.coordinator().wait_for_join_retry(&error, deadline).await
-                    && !withdrawal::wait_for_retry(self.coordinator(), &error, deadline).await
-            {
+            if uncertain.is_some() && !is_repeatable(plan) {
+                break error;
+            }
+            if !self.wait_until_retryable(&error, &snapshot, deadline).await {
                 break error;
             }
         };
@@ -59,6 +59,19 @@ impl Proposer {
             self.inner.metrics.quorum.unknown_writes.inc();
         }
         Err(uncertain.unwrap_or(error))
+    }
+
+    /// Returns whether to retry an operation that failed in the layouts of `snapshot`, after the wait that its cause
+    /// needs.
+    async fn wait_until_retryable(&self, error: &Error, snapshot: &LayoutSnapshot, deadline: Mono) -> bool {
+        let coordinator = self.coordinator();
+        if coordinator.can_retry_in_new_layout(snapshot, deadline) {
+            return true;
+        }
+        if coordinator.wait_for_join_retry(error, deadline).await {
+            return true;
+        }
+        withdrawal::wait_for_retry(coordinator, error, deadline).await
     }
 
     async fn try_proposers(

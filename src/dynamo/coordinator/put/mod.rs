@@ -21,6 +21,7 @@ use super::operation::{CoordinatedWrite, WritePlan};
 use super::replies::not_applied_error;
 use super::state::Coordinator;
 use super::withdrawal::{self, Interrupted, Withdrawal, forward_to_healthy_owner, is_withdrawn};
+use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::peers::Rank;
 use crate::dynamo::replica::{Claim, ClientWriteRequest, ReplicaError};
 use crate::kv::{Error, ErrorCode, Outcome};
@@ -50,15 +51,35 @@ impl Coordinator {
             }
             let wrote = self.route_write(id, located, &plan, began, deadline, (Arc::clone(&admitted), guard)).await;
             let Err(error) = wrote else { return permit.finish(wrote) };
-            if error.outcome != Outcome::NotApplied
-                || !self.can_retry_in_new_layout(&snapshot, deadline)
-                    && !Box::pin(self.wait_for_floor_retry(&error, &mut floor_attempts, deadline)).await
-                    && !Box::pin(self.wait_for_join_retry(&error, deadline)).await
-                    && !Box::pin(withdrawal::wait_for_retry(self, &error, deadline)).await
-            {
+            // Boxed to keep the future small for writes that succeed.
+            if !Box::pin(self.wait_until_write_retryable(&error, &snapshot, &mut floor_attempts, deadline)).await {
                 return permit.finish(Err(error));
             }
         }
+    }
+
+    /// Returns whether to retry a write that failed in the layouts of `snapshot`, after the wait that its cause needs.
+    async fn wait_until_write_retryable(
+        &self,
+        error: &Error,
+        snapshot: &LayoutSnapshot,
+        floor_attempts: &mut u32,
+        deadline: Mono,
+    ) -> bool {
+        // A retry could apply the write twice.
+        if error.outcome != Outcome::NotApplied {
+            return false;
+        }
+        if self.can_retry_in_new_layout(snapshot, deadline) {
+            return true;
+        }
+        if self.wait_for_floor_retry(error, floor_attempts, deadline).await {
+            return true;
+        }
+        if self.wait_for_join_retry(error, deadline).await {
+            return true;
+        }
+        withdrawal::wait_for_retry(self, error, deadline).await
     }
 
     async fn route_write(
