@@ -149,7 +149,7 @@ struct ListRules {
     now: Wall,
     /// Whether to keep objects in the page after merging.
     values: bool,
-    /// Whether the replies for a key come from a majority of its replicas.
+    /// Whether a majority of each partition's replicas lists it.
     is_majority: bool,
     mode: ListMode,
     /// Whether concurrent values of a key can merge into none.
@@ -190,12 +190,14 @@ impl Keys for ListRules {
 
     fn join(&self, _: &Bytes, reply: Vec<FoundKey>) -> Option<FoundKey> {
         let is_equal = reply.windows(2).all(|pair| pair[0].digest == pair[1].digest);
+        // A replica that lacks the key sends no entry for it.
+        let is_on_all = reply.len() >= self.replies;
         if self.mode == ListMode::OnlyKeys {
-            let is_disputed = reply.len() < self.replies || (self.can_cancel && !is_equal);
+            let is_disputed = !is_on_all || (self.can_cancel && !is_equal);
             let live = reply.into_iter().next()?;
             return Some(FoundKey { siblings: if is_disputed { 0 } else { live.siblings }, ..live });
         }
-        let is_chosen = self.is_majority && is_equal;
+        let is_chosen = self.is_majority && is_on_all && is_equal;
         let is_kept = self.mode == ListMode::WithDisputed && reply.iter().any(|found| found.siblings > 0);
         let mut reply = reply.into_iter();
         let mut joined = reply.next()?;
