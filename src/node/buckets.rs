@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::emptiness::Emptiness;
 use super::exclusion::Exclusion;
 use super::linearizable::{check_majority_defaults, with_majority_defaults};
 use super::special_modes::FIRST_RELEASE;
@@ -223,10 +224,11 @@ impl Node {
         let names_state = guard.absent || guard.matches.as_deref().is_some_and(|tag| tag != "*");
         let is_as_taken = |current: Option<&GossipedSettings>| !names_state || current == own.as_ref();
         let defaults = self.default_rules();
-        let cache = Box::pin(self.check_cache_spec(&bucket, &spec, &before, left())).await?;
+        let cache = Box::pin(self.check_cache_spec(&bucket, &spec, &before)).await?;
         Box::pin(self.check_special_mode(&bucket, &spec, &before, left())).await?;
         guard_rails::check_members(self, &bucket, &spec, &before)?;
-        Box::pin(grouping::check_empty(self, &bucket, &spec, left())).await?;
+        grouping::check_members(self, &bucket, &spec, &before, left()).await?;
+        let emptiness = Box::pin(Emptiness::check(self, &bucket, &spec, left())).await?;
         let exclusion = Box::pin(Exclusion::prepare(self, &bucket, &spec, deadline)).await;
         let decided = self.propose_bucket_change(deadline, |newest| {
             let current = newest.settings(&bucket);
@@ -253,7 +255,7 @@ impl Node {
                 );
                 return Err(Error::refused(ErrorCode::BadParameter, detail));
             }
-            spec.delimiter(current)?;
+            emptiness.confirm(&bucket, &spec, current)?;
             next.map(|next| exclusion.finish(newest, grouping::apply(self, &bucket, &spec, newest, next)?)).transpose()
         });
         let decided = decided.await?;

@@ -1,16 +1,11 @@
 //! The checks and defaults that bucket administration needs for cache buckets.
 
-use std::time::Duration;
-
 use super::Node;
 use crate::features::cache::{DEFAULT_TTL, Source, check_origin, parse_settings};
 use crate::kv::admin::{BucketSpec, BucketValues, CacheSettings};
-use crate::kv::{Error, ErrorCode, ListOptions};
-use crate::protocol::quorum::Level;
+use crate::kv::{Error, ErrorCode};
 use crate::protocol::ring::Layout;
 use crate::protocol::types::Bucket;
-
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 fn invalid(detail: String) -> Error {
     Error::refused(ErrorCode::BadParameter, detail)
@@ -23,7 +18,6 @@ impl Node {
         bucket: &Bucket,
         spec: &BucketSpec,
         layout: &Layout,
-        timeout: Duration,
     ) -> Result<Option<CacheSettings>, Error> {
         let current = layout.settings(bucket);
         let role = spec.layout_settings(current, &layout.spec().default_bucket)?.role;
@@ -44,7 +38,7 @@ impl Node {
             }
         }
         match self.inner.cache.bucket(bucket) {
-            None => self.check_new_cache(bucket, layout, timeout).await?,
+            None => self.check_new_cache(bucket, layout).await?,
             // While a change spread, some nodes would acknowledge writes without storing them.
             Some(existing) if existing.source != Source::Unknown && existing.settings.backing != settings.backing => {
                 let backing = existing.settings.backing.as_deref().unwrap_or("none");
@@ -57,53 +51,13 @@ impl Node {
         Ok(Some(settings))
     }
 
-    async fn check_new_cache(&self, bucket: &Bucket, layout: &Layout, timeout: Duration) -> Result<(), Error> {
+    async fn check_new_cache(&self, bucket: &Bucket, layout: &Layout) -> Result<(), Error> {
         if let Some(cache) = self.inner.cache.cache_of(bucket) {
             return Err(invalid(format!(
                 "{bucket} cannot become a cache, because it is the backing bucket of {cache}"
             )));
         }
-        self.inner.cache.check_members(layout).await?;
-        let clock = &self.inner.env.clock;
-        let deadline = clock.now() + timeout / 2;
-        let has_data = format!(
-            "{bucket} has stored data, which a cache of that name would hide; purge it first, or give the cache another \
-             name and backing={bucket}"
-        );
-        loop {
-            match self.check_no_stored_data(bucket, &has_data, Level::One, timeout / 2).await {
-                // A concurrent request created the cache. The precondition decides whether this one may change it.
-                Err(_) if self.inner.cache.bucket(bucket).is_some() => return Ok(()),
-                // A node that has just started does not see its peers as up yet.
-                Err(error) if error.code != ErrorCode::BadParameter && clock.now() < deadline => {
-                    clock.sleep(RETRY_DELAY).await
-                }
-                result => return result,
-            }
-        }
-    }
-
-    /// Fails with the message `has_data` if the bucket has a key.
-    pub(super) async fn check_no_stored_data(
-        &self,
-        bucket: &Bucket,
-        has_data: &str,
-        r: Level,
-        timeout: Duration,
-    ) -> Result<(), Error> {
-        let mut options = ListOptions { limit: 1, r, timeout, ..ListOptions::default() };
-        loop {
-            let page = self.list_page(bucket, options.clone()).await?;
-            if !page.keys.is_empty() {
-                return Err(invalid(has_data.to_owned()));
-            }
-            if !page.gaps.is_empty() {
-                let detail = format!("cannot check that {bucket} has no stored data; retry when more nodes are up");
-                return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
-            }
-            let Some(cursor) = page.cursor else { return Ok(()) };
-            options.cursor = Some(cursor);
-        }
+        self.inner.cache.check_members(layout).await
     }
 
     /// Fills in a cache bucket's unset values: the default TTL, and its backing bucket's levels and value limit.

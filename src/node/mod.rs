@@ -17,6 +17,7 @@ mod config;
 pub(crate) mod diagnostics;
 mod drain;
 mod elements;
+mod emptiness;
 mod exclusion;
 mod faults;
 mod grouping;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::Node;
 use crate::kv::admin::BucketSpec;
 use crate::kv::{Error, ErrorCode};
-use crate::protocol::quorum::Level;
 use crate::protocol::ring::Layout;
 use crate::protocol::types::Bucket;
 
@@ -29,17 +28,21 @@ impl Node {
             let detail = format!("{bucket} cannot have mode={mode}, because it is the backing bucket of {cache}");
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
-        let has_data = format!("{bucket} has stored data, and only an empty bucket can get {setting}; purge it first");
+        self.wait_for_support(&setting, FIRST_RELEASE, layout, timeout / 2).await
+    }
+
+    /// Waits until the release of every member is known, and checks it.
+    pub(super) async fn wait_for_support(
+        &self,
+        setting: &str,
+        first: (u64, u64),
+        layout: &Layout,
+        timeout: Duration,
+    ) -> Result<(), Error> {
         let clock = &self.inner.env.clock;
-        let deadline = clock.now() + timeout / 2;
+        let deadline = clock.now() + timeout;
         loop {
-            let checked = match self.check_members_support(&setting, FIRST_RELEASE, layout) {
-                Ok(()) if mode.is_some() => self.check_no_stored_data(bucket, &has_data, Level::One, timeout / 2).await,
-                checked => checked,
-            };
-            match checked {
-                // A concurrent request created the bucket. The precondition decides whether this one may change it.
-                Err(_) if mode.is_some() && self.newest_layout()?.settings(bucket).is_configured() => return Ok(()),
+            match self.check_members_support(setting, first, layout) {
                 // A node that has just started has not heard from its peers yet.
                 Err(error) if error.code == ErrorCode::QuorumUnavailable && clock.now() < deadline => {
                     clock.sleep(RETRY_DELAY).await;
