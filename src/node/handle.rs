@@ -1,36 +1,248 @@
-//! The entry points for applications that embed a node.
+//! The inherent methods of [`Node`].
 
-use super::Node;
-use crate::kv::admin::{BucketAdmin, BucketDetails};
-use crate::kv::defaults::{CONFIGURE_TIMEOUT, parse_spec, replace_any};
-use crate::kv::ensure::ensure;
-use crate::kv::{BucketDefaults, BucketHandle, Error, HandleError};
-use crate::protocol::types::Bucket;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::lifecycle::startup::{self, NodeParts};
+use super::lifecycle::{drain, shutdown};
+use super::{Builder, Config, ConfigError, Node, NodeOptions, StartError};
+use crate::dynamo::cluster::{AutoLayout, GossipSnapshot, JoinState, LayoutManager};
+use crate::dynamo::repair::{self, Hints, Repaired, Scope, Scrub, Transfers};
+use crate::dynamo::replica::Replica;
+use crate::kv::{BucketHandle, Error, HandleError};
+use crate::platform::env::Env;
+use crate::platform::metrics::Metrics;
+use crate::platform::storage::{Storage, StorageError};
+use crate::platform::transport::Transport;
+use crate::protocol::causality::TokenKeys;
 
 impl Node {
+    /// Returns a builder for configuring and starting a node.
+    #[must_use]
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+
+    /// Starts a node with the given environment, storage and transport. Joining the cluster and the rollback check with
+    /// peers continue in the background; see [`Node::wait_until_serving`].
+    #[doc(hidden)]
+    pub async fn start_on(
+        env: Env,
+        config: Config,
+        storage: Arc<dyn Storage>,
+        transport: Arc<dyn Transport>,
+    ) -> Result<Self, StartError> {
+        startup::start(NodeParts {
+            env,
+            config,
+            options: NodeOptions::default(),
+            security: Arc::default(),
+            storage,
+            transport,
+            fault_injection: None,
+        })
+    }
+
     /// Returns a handle to a bucket. Buckets need no creation, so this only validates the name.
     pub fn open_bucket(&self, name: &str) -> Result<BucketHandle, HandleError> {
         BucketHandle::new(self.clone(), name)
     }
 
-    pub(super) fn request_defaults(&self, bucket: &Bucket) -> Result<BucketDefaults, Error> {
-        self.ensure_serving()?;
-        let kind = self.newest_layout()?.settings(bucket).kind();
-        let load_timeout = self.load_timeout(bucket).unwrap_or_default();
-        let defaults = BucketDefaults::new(&self.rules_of(bucket), Some(kind), load_timeout);
-        Ok(BucketDefaults { max_clock_drift: self.lock_clock_drift(bucket), ..defaults })
+    /// Waits until this node is ready: the members that it can reach consider it up, and its replicas count toward
+    /// quorums. In a rolling restart, the next node may then be stopped. Fails if the node refuses to join or stops.
+    ///
+    /// There is no time limit. A new cluster waits for its seeds, and a new or emptied node for its data. Members that
+    /// are down delay it by 5 seconds, or 15 if all are. [`NodeView::ready`] gives the reason for the wait, and
+    /// [`NodeView::readiness_gaps`] lists what a ready node lacks.
+    ///
+    /// [`NodeView::ready`]: crate::kv::admin::NodeView::ready
+    /// [`NodeView::readiness_gaps`]: crate::kv::admin::NodeView::readiness_gaps
+    pub async fn wait_until_ready(&self) -> Result<(), Error> {
+        self.inner.readiness.wait().await
     }
 
-    pub(super) async fn replace_settings(&self, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {
-        let (spec, precondition) = (parse_spec(settings)?, replace_any(&self.bucket(&bucket)?));
-        self.set_bucket(bucket, spec, precondition, CONFIGURE_TIMEOUT).await.map(drop)
+    /// Stops accepting client requests. Requests in flight continue.
+    pub fn drain(&self) {
+        drain::begin(&self.inner.state);
     }
 
-    pub(super) async fn ensure_settings(&self, bucket: &Bucket, named: &serde_json::Value) -> Result<(), Error> {
-        let read = || async { Ok(BucketDetails::new(self, self.bucket(bucket)?)) };
-        let write = |settings, guard| async move {
-            self.set_bucket(bucket.clone(), parse_spec(settings)?, guard, CONFIGURE_TIMEOUT).await.map(drop)
-        };
-        ensure(&self.inner.env, named, read, write).await
+    /// Returns the options in effect.
+    #[must_use]
+    pub fn options(&self) -> Arc<NodeOptions> {
+        self.inner.state.options.load_full()
+    }
+
+    /// Applies new limits, rate limits and secrets. Settings that need a restart are ignored
+    /// ([`Config::apply_reloadable`]). An invalid configuration changes nothing.
+    ///
+    /// Peer connections stay open, except that those that may have used a removed secret are reopened.
+    pub fn reconfigure(&self, wanted: &Config) -> Result<(), ConfigError> {
+        self.inner.reloader.reconfigure(wanted)
+    }
+
+    /// Rereads the file of [`Builder::origin_headers_file`], as SIGHUP does for a server. An invalid file changes
+    /// nothing.
+    pub fn reload_origin_headers(&self) -> Result<(), ConfigError> {
+        self.inner.reloader.reload_origin_headers()
+    }
+
+    /// Rereads the certificate, key, CA and token files, as SIGHUP does for a server. An invalid file changes nothing.
+    pub fn reload_credentials(&self) -> Result<(), ConfigError> {
+        self.inner.reloader.reload_credentials()
+    }
+
+    /// Returns the bound address of the client HTTP listener, if the node has one.
+    #[cfg(feature = "http")]
+    #[must_use]
+    pub fn client_addr(&self) -> Option<std::net::SocketAddr> {
+        self.inner.listeners.get()?.client_addr
+    }
+
+    /// Returns the bound address of the admin HTTP listener, if the node has one.
+    #[cfg(feature = "http")]
+    #[must_use]
+    pub fn admin_addr(&self) -> Option<std::net::SocketAddr> {
+        self.inner.listeners.get()?.admin_addr
+    }
+
+    /// Returns the bound address of the Redis listener, if the node has one.
+    #[cfg(feature = "redis")]
+    #[must_use]
+    pub fn redis_addr(&self) -> Option<std::net::SocketAddr> {
+        self.inner.listeners.get()?.redis_addr
+    }
+
+    /// Shuts down gracefully, waiting up to 30 seconds for requests in flight.
+    pub async fn shutdown(&self) -> Result<(), StorageError> {
+        self.shutdown_within(Duration::from_secs(30)).await
+    }
+
+    /// Shuts down gracefully: drains, waits up to `timeout` for requests in flight, flushes, and records a clean
+    /// shutdown.
+    pub async fn shutdown_within(&self, timeout: Duration) -> Result<(), StorageError> {
+        shutdown::stop(self, timeout).await
+    }
+
+    /// Simulates a crash: drops all work in flight and does not record a clean shutdown.
+    #[doc(hidden)]
+    pub async fn crash(&self) {
+        shutdown::crash(self).await;
+    }
+
+    /// Returns whether the node is starting, waiting to join, serving or refusing to join.
+    #[must_use]
+    pub fn join_state(&self) -> JoinState {
+        self.inner.state.join_state()
+    }
+
+    /// Returns the partition transfer worker, or `None` before the node is a member.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn transfers(&self) -> Option<&Transfers> {
+        self.inner.state.transfers()
+    }
+
+    /// Returns the worker that proposes automatic layout changes, or `None` before the node is a member.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn auto_layout(&self) -> Option<&AutoLayout> {
+        self.inner.state.auto_layout()
+    }
+
+    /// Returns the token signing keys, or `None` before the node is in a cluster.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn token_keys(&self) -> Option<Arc<TokenKeys>> {
+        self.inner.state.token_keys()
+    }
+
+    /// Runs anti-entropy with the other owners now and repairs any differences. Does nothing before the node is
+    /// serving.
+    pub async fn repair(&self, scope: Scope) -> Repaired {
+        match self.inner.state.workers.get() {
+            Some(workers) => workers.anti_entropy.repair(scope).await,
+            None => Repaired::default(),
+        }
+    }
+
+    /// Waits until the node is serving or has permanently failed to join, and returns that state.
+    pub async fn wait_until_serving(&self) -> JoinState {
+        let mut join_state = self.inner.state.layout_manager.watch();
+        loop {
+            let state = join_state.borrow_and_update().clone();
+            if matches!(state, JoinState::Serving | JoinState::Refused(_)) || join_state.changed().await.is_err() {
+                return state;
+            }
+        }
+    }
+
+    /// Returns the node's metrics.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        &self.inner.state.metrics
+    }
+
+    /// Returns the configuration that the node started with.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.inner.state.config
+    }
+
+    /// Returns the node's clock, random source and task spawner.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn env(&self) -> &Env {
+        &self.inner.state.env
+    }
+
+    /// Returns the local replica.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn replica(&self) -> &Replica {
+        &self.inner.state.replica
+    }
+
+    /// Returns the node metadata received by gossip.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn gossip_state(&self) -> Arc<GossipSnapshot> {
+        self.inner.state.gossiper.snapshot()
+    }
+
+    /// Returns the layout manager. It has no layout until the node is in a cluster.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn layouts(&self) -> &LayoutManager {
+        &self.inner.state.layout_manager
+    }
+
+    /// Returns the hinted handoff worker, or `None` before the node is a member.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn hints(&self) -> Option<&Hints> {
+        self.inner.state.workers.get().map(|workers| &workers.hints)
+    }
+
+    /// Returns the report of the current or last scrub, or `None` before the node is a member.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn scrub_report(&self) -> Option<repair::Report> {
+        self.inner.state.workers.get().and_then(|workers| workers.scrub.as_ref()).map(Scrub::report)
+    }
+
+    #[cfg(feature = "sim")]
+    pub(crate) fn peers(&self) -> &crate::dynamo::peers::Peers {
+        &self.inner.state.peers
+    }
+
+    #[cfg(feature = "sim")]
+    pub(crate) fn reloader(&self) -> &super::lifecycle::reconfigure::Reloader {
+        &self.inner.reloader
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn awaits_operator(&self) -> bool {
+        self.inner.readiness.awaits_operator()
     }
 }

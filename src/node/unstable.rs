@@ -39,7 +39,7 @@ pub fn redis_port(node: &Node, options: &RedisOptions) -> RedisPort {
     let budgets = (Arc::default(), ResponseBudget::new(DEFAULT_LIMIT, env.clone(), Arc::clone(metrics)));
     let limits = RequestLimits::default().into();
     let server = Server::start(
-        super::listeners::redis_services(node),
+        super::lifecycle::listeners::redis_services(node),
         options,
         limits,
         budgets,
@@ -65,7 +65,7 @@ pub async fn count_pages(node: &Node, bucket: &Bucket) -> Result<usize, Error> {
             trace: None,
             now: node.env().clock.wall(),
         };
-        let page = node.inner.coordinator.list(&plan).await?;
+        let page = node.inner.state.coordinator.list(&plan).await?;
         if !page.gaps.is_empty() {
             return Err(Error::refused(ErrorCode::QuorumUnavailable, "too few replicas responded"));
         }

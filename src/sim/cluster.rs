@@ -305,7 +305,7 @@ impl Cluster {
 
     /// Changes the reloadable options of a machine's running process, if it has one.
     pub fn set_options(&self, machine: usize, options: &NodeOptions) {
-        self.node(machine).iter().for_each(|node| node.set_options(options));
+        self.node(machine).iter().for_each(|node| node.reloader().set_options(options));
     }
 
     /// Runs a closure on a machine's disk.

@@ -129,7 +129,7 @@ impl Member {
     async fn start(&mut self, host: &Arc<dyn FaultHost>) -> Result<(), Failure> {
         let running = RunningNode::start(self.resolved.clone(), Some(Arc::clone(host))).await?;
         for (address, round_trip) in &self.distant_peers {
-            running.node.emulate_round_trip(address, *round_trip);
+            crate::node::emulate_round_trip(&running.node, address, *round_trip);
         }
         self.running = Some(running);
         Ok(())

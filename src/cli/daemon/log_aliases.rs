@@ -1,8 +1,8 @@
 //! Keeps log filters working that name a module by its path in an earlier release.
 
-/// The paths of each renamed module that logs, before the rename and in release 0.4.0. A module that was only split into
-/// submodules needs no entry, because a directive also matches submodules.
-const RENAMED_MODULES: [(&str, &str); 26] = [
+/// The paths of each renamed module that logs, before and after the rename; [`MOVED_MODULES`] then adds the folder. A
+/// module that was only split into submodules needs no entry, because a directive also matches submodules.
+const RENAMED_MODULES: [(&str, &str); 32] = [
     ("quorate::cli::log_queue", "quorate::cli::daemon::log_queue"),
     ("quorate::cli::logs", "quorate::cli::daemon::logs"),
     ("quorate::cli::notify", "quorate::cli::daemon::notify"),
@@ -19,7 +19,13 @@ const RENAMED_MODULES: [(&str, &str); 26] = [
     ("quorate::http::open_files", "quorate::listener::open_files"),
     ("quorate::node::changes", "quorate::feed"),
     ("quorate::node::changes::retention", "quorate::feed::retention"),
+    ("quorate::node::faults", "quorate::node::admin::faults"),
+    ("quorate::node::layout", "quorate::node::admin::layout"),
+    ("quorate::node::options", "quorate::node::lifecycle::reconfigure"),
+    ("quorate::node::readiness", "quorate::node::lifecycle::readiness"),
+    ("quorate::node::relocation", "quorate::node::lifecycle::relocation"),
     ("quorate::node::slow", "quorate::node::slow_log"),
+    ("quorate::node::workers", "quorate::node::admin::workers"),
     ("quorate::peers::recall", "quorate::peers::identity_check"),
     ("quorate::repair::entropy", "quorate::repair::anti_entropy"),
     ("quorate::repair::leftover", "quorate::repair::cleanup"),

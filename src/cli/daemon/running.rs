@@ -36,13 +36,13 @@ impl RunningNode {
     /// Applies the reloadable settings and returns which credentials changed. Invalid settings change nothing.
     pub(crate) fn reconfigure(&mut self, next: ResolvedSettings) -> Result<ChangedCredentials, ConfigError> {
         let ResolvedSettings { settings, admin_token } = next;
-        let policy = self.node.prepare_security(settings.options())?;
+        let policy = self.node.reloader().prepare_security(settings.options())?;
         self.node.reconfigure(&settings.config)?;
-        self.node.set_options(settings.options());
-        self.node.set_http_limits(settings.requests, settings.serve);
+        self.node.reloader().set_options(settings.options());
+        crate::node::set_http_limits(&self.node, settings.requests, settings.serve);
         let new_token = self.admin_token.as_ref().zip(admin_token).is_some_and(|(old, new)| old.replace(&new));
         self.settings = settings;
-        Ok(ChangedCredentials { admin_token: new_token, tls_or_tokens: self.node.apply_security(policy) })
+        Ok(ChangedCredentials { admin_token: new_token, tls_or_tokens: self.node.reloader().apply_security(policy) })
     }
 
     /// Drains in-flight requests, flushes storage and writes the clean-shutdown marker.

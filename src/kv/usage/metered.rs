@@ -11,7 +11,9 @@ use super::{Effect, Meter, Request, Target};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::Blocking;
 use crate::platform::metrics::OutcomeLabel;
-use crate::platform::request::{Client, OpenSpan, Report, RequestContext, RequestFields, Timeline, are_spans_enabled};
+use crate::platform::request::{
+    Client, Metering, OpenSpan, Report, RequestContext, RequestFields, Timeline, are_spans_enabled,
+};
 use crate::protocol::quorum::ReplicaResult;
 use crate::protocol::types::{Mono, Trace, TraceId};
 
@@ -55,6 +57,8 @@ pub(crate) struct Metered<'a> {
     began: Mono,
     ended: Option<Mono>,
     has_failed: bool,
+    /// Whether an earlier call has counted the request as served, so that only a failure remains to be counted.
+    pub(crate) is_continuation: bool,
 }
 
 impl<'a> Metered<'a> {
@@ -68,7 +72,7 @@ impl<'a> Metered<'a> {
             Some(span) => Some(Trace { id: span.trace, request: request.trace.and_then(|trace| trace.request) }),
             None => request.trace.map(|trace| Trace { id: trace.id.with_span(None, false), ..trace }),
         };
-        Self { meter, request, client, timeline, span, began, ended: None, has_failed: false }
+        Self { meter, request, client, timeline, span, began, ended: None, has_failed: false, is_continuation: false }
     }
 
     /// Returns the trace that the request's operations belong to.
@@ -80,22 +84,34 @@ impl<'a> Metered<'a> {
     pub(crate) fn scope<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         let context = RequestContext {
             client: Client::default(),
-            is_metered: true,
-            is_admitted: true,
+            metering: Metering::Nested,
             trace: self.span.as_ref().map(|open| open.trace),
             timeline: Some(self.timeline.clone()),
         };
         context.scope(work.instrument(self.span.as_ref().map_or_else(Span::none, |open| open.span.clone())))
     }
 
-    pub(crate) fn finish(&mut self, ended: &Ended<'_>) {
-        self.ended = Some(self.meter.env.clock.now());
+    pub(crate) const fn began(&self) -> Mono {
+        self.began
+    }
+
+    pub(crate) fn timeline(&self) -> Timeline {
+        self.timeline.clone()
+    }
+
+    /// Records the request, and returns the time at which it ended.
+    pub(crate) fn finish(&mut self, ended: &Ended<'_>) -> Mono {
+        let now = self.meter.env.clock.now();
+        self.ended = Some(now);
         self.has_failed = ended.error.is_some();
-        self.record(&self.request, ended);
+        if !self.is_continuation || self.has_failed {
+            self.record(&self.request, ended);
+        }
         if let Some((span, kind)) = self.span.take().zip(ended.error) {
             span.fail(kind);
         }
         self.log_if_slow(ended);
+        now
     }
 
     /// Counts a request that ran as a part of this one, which has finished.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::dynamo::cluster::{Gossiper, LayoutManager};
+use crate::dynamo::cluster::{Gossiper, LayoutManager, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
 use crate::features::cache::Cache;
@@ -21,20 +21,12 @@ pub(crate) struct Inspector {
 }
 
 impl Inspector {
-    pub(crate) fn new(
-        env: &Env,
-        replica: &Replica,
-        peers: &Peers,
-        layout_manager: &LayoutManager,
-        gossiper: &Gossiper,
-        cache: &Arc<Cache>,
-        region: &str,
-    ) -> Self {
+    pub(crate) fn new(context: &NodeContext, gossiper: &Gossiper, cache: &Arc<Cache>, region: &str) -> Self {
         Self {
-            env: env.clone(),
-            replica: replica.clone(),
-            peers: peers.clone(),
-            layout_manager: layout_manager.clone(),
+            env: context.env.clone(),
+            replica: context.replica.clone(),
+            peers: context.peers.clone(),
+            layout_manager: context.layout_manager.clone(),
             gossiper: gossiper.clone(),
             cache: Arc::clone(cache),
             region: region.to_owned(),

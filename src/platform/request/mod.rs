@@ -36,13 +36,48 @@ impl Client {
     }
 }
 
+/// The way in which the meter treats the next call to the node.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Metering {
+    /// The call is a request of its own, which is limited and counted.
+    #[default]
+    New,
+    /// The call is counted, but never refused.
+    Admitted,
+    /// The call completes a request that an earlier call began. It is timed, but neither refused nor counted again.
+    Continued,
+    /// The call runs within a request that is being observed.
+    Nested,
+}
+
+/// Guard under which a listener's calls to the node continue the request of its previous call.
+#[cfg(feature = "http")]
+pub(crate) struct Continuation(Metering);
+
+#[cfg(feature = "http")]
+impl Continuation {
+    pub(crate) fn begin() -> Self {
+        let before = RequestContext::read(|context| Some(context.metering)).unwrap_or_default();
+        if before == Metering::New {
+            RequestContext::update(|context| context.metering = Metering::Continued);
+        }
+        Self(before)
+    }
+}
+
+#[cfg(feature = "http")]
+impl Drop for Continuation {
+    fn drop(&mut self) {
+        if self.0 == Metering::New {
+            RequestContext::update(|context| context.metering = Metering::New);
+        }
+    }
+}
+
 #[derive(Clone, Default)]
 pub(crate) struct RequestContext {
     pub(crate) client: Client,
-    /// Whether the request is counted and limited already, so that the operations it consists of must not be.
-    pub(crate) is_metered: bool,
-    /// Whether the work completes a request that the limits have admitted, so that it is counted but never refused.
-    pub(crate) is_admitted: bool,
+    pub(crate) metering: Metering,
     /// The innermost span, if the trace is sampled.
     pub(crate) trace: Option<TraceId>,
     pub(crate) timeline: Option<Timeline>,

@@ -36,7 +36,6 @@ use crate::kv::wire::{self, Envelope};
 use crate::kv::{
     Counted, ETag, Error, ErrorCode, FloorToken, Lifetime, ReadAnswer, SiblingView, WriteAnswer, WriteRequest,
 };
-use crate::platform::request::RequestContext;
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::{Mono, ObjectId};
 use crate::server::listener::connections::Connection;
@@ -175,14 +174,14 @@ async fn handle_object(
     options.trace = start.trace(&parts.headers);
     let wait = query.wait()?;
     drop(query);
+    let mut continuation = None;
     if let Some(wait) = wait {
         start.waits = true;
         let waiting = connection.begin_wait(!wait.is_zero());
-        let is_admitted = Box::pin(watch::wait_for_key(api, &id, &parts.headers, wait, &mut options)).await?;
+        continuation = Box::pin(watch::wait_for_key(api, &id, &parts.headers, wait, &mut options)).await?;
         drop(waiting);
         // The token may have been revoked during the wait.
         Caller::authenticate(api, &parts, connection.remote, None)?.require(Right::Read, &id.bucket)?;
-        RequestContext::update(|context| context.is_admitted = is_admitted);
     }
     let (head, envelope) = (parts.method == Method::HEAD, accepts_envelope(&parts.headers));
     let has_version = atomic::is_linearizable(api, &id.bucket);
@@ -194,9 +193,7 @@ async fn handle_object(
         if has_no_body { 0 } else { response_size::of_object(&answer.siblings, show.envelope) }
     };
     let read = cache::read(api, &id, &options, &headers, size).await;
-    if wait.is_some() {
-        RequestContext::update(|context| context.is_admitted = false);
-    }
+    drop(continuation);
     let (mut read, _reservation) = read?;
     let explain = Explanation::take(api, &mut read.answer.explain, start.at);
     read_response(&id, read, show, headers, explain)

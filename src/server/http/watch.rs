@@ -12,6 +12,7 @@ use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
 use crate::kv::wire::changes::InvalidationsDocument;
 use crate::kv::{FloorToken, ReadOptions, Until, WatchKv, wire};
+use crate::platform::request::Continuation;
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::ObjectId;
 
@@ -20,20 +21,21 @@ fn watch_of(api: &Api) -> Result<&dyn WatchKv, Problem> {
 }
 
 /// Waits until the request's condition holds or `wait` ends. Raises the floor in `options`, so that the read that
-/// follows returns the state that ended the wait or a later one. Returns whether the limits have admitted the request.
+/// follows returns the state that ended the wait or a later one. Returns a guard if the request is counted already.
 pub(super) async fn wait_for_key(
     api: &Api,
     id: &ObjectId,
     headers: &HeaderMap,
     wait: Duration,
     options: &mut ReadOptions,
-) -> Result<bool, Problem> {
+) -> Result<Option<Continuation>, Problem> {
     if headers.contains_key(header::IF_MATCH) || headers.contains_key(wire::cache::LEASE) {
         return Err(Problem::bad_parameter("wait cannot be combined with If-Match or Quorate-Lease; remove one"));
     }
     if atomic::is_linearizable(api, &id.bucket) {
         options.floor = Some(FloorToken::latest());
     }
+    let mut continuation = None;
     let until = match EntityTags::of(headers, &header::IF_NONE_MATCH) {
         _ if wait.is_zero() => None,
         None => Some(Until::Present),
@@ -41,13 +43,14 @@ pub(super) async fn wait_for_key(
         Some(EntityTags::Listed(tags)) if tags.len() < 2 => tags.first().copied().map(Until::ChangedFrom),
         Some(EntityTags::Listed(tags)) => {
             let answer = api.kv.get(id.clone(), options.clone()).await.map_err(Problem::of_read)?;
+            continuation = Some(Continuation::begin());
             tags.into_iter().map(Until::ChangedFrom).find(|until| !until.is_met_by(&answer))
         }
     };
-    let Some(until) = until else { return Ok(false) };
+    let Some(until) = until else { return Ok(continuation) };
     let changed = watch_of(api)?.wait(id.clone(), until, wait, options.clone()).await.map_err(Problem::of_read)?;
     options.floor = changed.map(|answer| answer.floor).or(options.floor.take());
-    Ok(true)
+    Ok(continuation.or_else(|| Some(Continuation::begin())))
 }
 
 /// Returns whether a read that has waited still shows a state that its `If-None-Match` names.

@@ -17,6 +17,7 @@ use tokio::sync::{Mutex, Notify};
 use crate::kv::{Error, ErrorCode, SiblingView};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
+use crate::platform::request::Continuation;
 use crate::protocol::types::Mono;
 
 /// The limit of a node without a memory budget.
@@ -73,6 +74,7 @@ impl ResponseBudget {
         size: impl Fn(&T) -> usize,
     ) -> Result<(T, Reservation<'_>), Error> {
         let (mut reservation, began, mut left) = (self.reservation(), self.env.clock.now(), timeout);
+        let mut continuation = None;
         loop {
             if !reservation.try_grow(expected) {
                 // Boxed to keep the future small when no wait is needed.
@@ -86,6 +88,7 @@ impl ResponseBudget {
             }
             // A request must hold no memory while it waits for more.
             reservation = self.reservation();
+            continuation.get_or_insert_with(Continuation::begin);
         }
     }
 

@@ -27,7 +27,7 @@ use crate::kv::usage::Meter;
 use crate::kv::{Kv, WatchKv};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
-use crate::platform::request::RequestContext;
+use crate::platform::request::{Metering, RequestContext};
 use crate::platform::security::Security;
 use crate::protocol::types::{Bucket, Mono, Setting};
 use crate::server::listener::accept::{Protocol, ServeLimits, Stream};
@@ -173,7 +173,7 @@ impl Protocol for Arc<Server> {
         limits: ServeLimits,
     ) -> impl Future<Output = ()> + Send + 'static {
         // The listener meters each command, instead of the node each operation.
-        let context = RequestContext { is_metered: true, ..RequestContext::default() };
+        let context = RequestContext { metering: Metering::Nested, ..RequestContext::default() };
         context.scope(connection::serve(Arc::clone(self), io, connection, limits))
     }
 }

@@ -89,8 +89,10 @@ async fn requests_are_counted_by_bucket_in_a_bounded_number_of_series() {
         assert_eq!(cluster.call(node, "", "PUT /v1/kv/busy/k", "value").await.status, 204);
     }
     assert_eq!(cluster.call(1, "", "GET /v1/kv/busy/k?r=9", "").await.status, 400);
+    // The listener calls the node twice for a read that waits.
+    assert_eq!(cluster.call(2, "", "GET /v1/kv/busy/absent?wait=10ms", "").await.status, 404);
     let busy = statistics(cluster).await["statistics"]["busy"].clone();
-    assert_eq!(["reads", "writes", "errors", "limited"].map(|name| &busy[name]), [1, 5, 1, 0], "{busy}");
+    assert_eq!(["reads", "writes", "errors", "limited"].map(|name| &busy[name]), [2, 5, 1, 0], "{busy}");
     assert!(busy["p99_us"].as_u64() >= busy["p50_us"].as_u64() && busy["p50_us"].as_u64() > Some(0), "{busy}");
     let text = metrics(cluster, 0).await;
     assert_eq!(text.lines().filter(|line| line.starts_with("quorate_bucket_reads_total{")).count(), 101);

@@ -88,8 +88,15 @@ const RESERVED: &[(&[&str], &[&str], &str)] = &[
     (&["crate", "platform", "transport", "tcp"], ADAPTER_PICKERS, ADAPTER_RULE),
     (&["crate", "platform", "transport", "faults"], ADAPTER_PICKERS, ADAPTER_RULE),
 ];
-const ADAPTER_PICKERS: &[&str] =
-    &["main.rs", "sim/", "cli/lab/platform", "node/builder", "node/faults", "platform/storage/", "platform/transport/"];
+const ADAPTER_PICKERS: &[&str] = &[
+    "main.rs",
+    "sim/",
+    "cli/lab/platform",
+    "node/lifecycle/builder",
+    "node/admin/faults",
+    "platform/storage/",
+    "platform/transport/",
+];
 const ADAPTER_RULE: &str = "only main, sim, lab and the node builder may choose a storage or transport implementation";
 
 /// The RocksDB crate and the only module that may import it, tests included.

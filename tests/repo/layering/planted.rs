@@ -118,7 +118,7 @@ fn allowed_imports_pass() {
         ("platform/storage/mod.rs", "#[cfg(feature = \"rocksdb\")]\npub mod rocks;"),
         ("dynamo/replica/mod.rs", "use crate::{protocol::causality, kv::Error, platform::storage::{Batch, Storage}};"),
         (
-            "node/builder.rs",
+            "node/lifecycle/builder.rs",
             "use crate::platform::storage::{memory::Memory, rocks::Rocks}; use crate::dynamo::coordinator::Put;",
         ),
         ("client/mod.rs", "use crate::kv::Kv; use crate::protocol::types::Key; use tokio::time::sleep;"),

@@ -1,0 +1,525 @@
+//! Health warnings for `quorate status`. Each has a stable code, a message and optionally a command to run.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::faults::active_faults;
+use super::layout::LayoutOperations;
+use super::workers::scrub_view;
+use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
+use crate::dynamo::peers::{PeerFlags, PeerStatus, UpSet};
+use crate::dynamo::repair::{Transfers, Worker};
+use crate::kv::admin::plans::{awaited_name, quoted};
+use crate::kv::admin::{FaultsView, HealthWarning};
+use crate::kv::date;
+use crate::node::buckets::catalog::Catalog;
+use crate::node::state::NodeState;
+use crate::protocol::ring::bootstrap::{seedless, single_node_warning};
+use crate::protocol::ring::risk::unavailable_partitions;
+use crate::protocol::ring::{BucketSettings, Layout, Member, MemberIndex};
+use crate::protocol::types::{Bucket, StoreId};
+
+/// Time that a layout change may wait for running members before it is reported as slow.
+const SLOW_CHANGE_THRESHOLD: Duration = Duration::from_secs(60);
+/// Time that a peer must be up before conditions that are normal at startup are reported.
+const STARTUP_GRACE: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+struct Warnings(Vec<HealthWarning>);
+
+impl Warnings {
+    fn add(&mut self, code: &str, text: impl Into<String>) {
+        self.add_with_command(code, text, "");
+    }
+
+    fn add_with_command(&mut self, code: &str, text: impl Into<String>, command: &str) {
+        self.0.push(HealthWarning { code: code.into(), text: text.into(), command: command.into() });
+    }
+}
+
+/// The sources of the warnings.
+pub(super) struct HealthCheck<'a> {
+    pub(super) node: &'a NodeState,
+    pub(super) catalog: &'a Catalog,
+    pub(super) layouts: &'a LayoutOperations,
+}
+
+impl HealthCheck<'_> {
+    /// Returns all problems that this node knows of in itself, its peers and the cluster.
+    pub(super) fn warnings(&self, layout: Option<&Layout>) -> Vec<HealthWarning> {
+        let mut list = Warnings::default();
+        if let Some(faults) =
+            active_faults(self.node).filter(|faults| !faults.is_empty() || self.node.disk_fault().is_some())
+        {
+            let view = FaultsView { node: String::new(), faults };
+            let text =
+                format!("fault injection is active on this node: {}", view.line_with_disk(self.node.disk_fault()));
+            list.add_with_command("faults", text, "quorate fault heal");
+        }
+        self.check_local_node(&mut list);
+        if let Some(layout) = layout {
+            let me = self.node.replica.identity().store();
+            for member in layout.members().iter().filter(|member| member.store != me) {
+                self.check_peer(member, &mut list);
+            }
+            check_degradation(layout, &self.node.peers.up(), &mut list);
+            self.check_cluster(layout, &mut list);
+        }
+        if let Some(snapshot) = self.node.layout_manager.snapshot() {
+            self.check_layout_changes(&snapshot, &mut list);
+            check_redundancy(&snapshot, &mut list);
+        }
+        list.0
+    }
+
+    /// Warns about stalled layout changes, members without partitions, and partitions with too few available replicas.
+    fn check_layout_changes(&self, snapshot: &LayoutSnapshot, list: &mut Warnings) {
+        let (view, newest) = (snapshot.view(), snapshot.newest());
+        let up = self.node.peers.up();
+        let is_up = |store| store == snapshot.me || up.is_up(store);
+        let version = newest.version();
+        let now = self.node.env.clock.wall();
+        let mut slow = Vec::new();
+        for (store, awaited) in view.pending_steps() {
+            let Some(member) = newest.member_by_store(store).map(|index| newest.member(index)) else { continue };
+            let since = self.layouts.state().blocking_since(store).unwrap_or(now);
+            if is_up(store) {
+                let waited = Duration::from_millis(now.0.saturating_sub(since.0));
+                slow.extend(
+                    (waited >= SLOW_CHANGE_THRESHOLD).then(|| format!("{} ({})", member.name, awaited_name(awaited))),
+                );
+                continue;
+            }
+            let joins = snapshot.chain.live()[0].member_by_store(store).is_none();
+            let name = &member.name;
+            let (advice, command) = if joins {
+                ("if it will not come back, abort the change", "quorate layout abort".to_owned())
+            } else {
+                ("if it is permanently lost, skip it", format!("quorate layout skip {}", quoted(name)))
+            };
+            let text = format!(
+                "layout {version} is waiting for {name}, which is down (waiting since {}, {}); {advice}",
+                date::rfc3339(since),
+                awaited_name(awaited)
+            );
+            list.add_with_command("change_waits", text, &command);
+        }
+        if !slow.is_empty() {
+            let text =
+                format!("layout {version} has waited over a minute for members that are up: {}", slow.join(", "));
+            list.add_with_command("change_is_slow", text, "quorate layout show");
+        }
+        if view.is_complete() && self.node.layout_manager.sync_ack_fence() > version {
+            let text = format!(
+                "layout {} was proposed but not decided; it will be applied or discarded within 30 seconds once \
+                 a majority of voting members is up",
+                version + 1
+            );
+            list.add_with_command("undecided", text, "quorate layout show");
+        }
+        self.check_layout_voters(snapshot, list);
+        let last_error = self.node.transfers().map(|transfers| transfers.now()).and_then(|progress| progress.trouble);
+        if let Some(last_error) = last_error.filter(|_| !view.is_complete()) {
+            list.add(
+                "transfer_failed",
+                format!("a partition transfer to this node failed and will be retried: {last_error}"),
+            );
+        }
+        for (joiner, problem) in self.node.cluster_service.joiners().unreachable() {
+            list.add("joiner_unreachable", format!("{} cannot join: {problem}", joiner.name));
+        }
+        for store in
+            self.node.auto_layout().map(|auto_layout| auto_layout.members_needed_for_join()).unwrap_or_default()
+        {
+            let name = snapshot.chain.name(store);
+            let text =
+                format!("no node can join while {name} is down or cannot store data, because it would move data too");
+            list.add_with_command("not_taken_in", text, "quorate members");
+        }
+        for declined in self.node.auto_layout().map(|auto_layout| auto_layout.declined_joins()).unwrap_or_default() {
+            list.add_with_command("not_taken_in", declined.to_string(), "quorate layout show");
+        }
+        if view.is_complete() && !self.node.current_config.load().node.auto_join {
+            let owned: BTreeSet<MemberIndex> =
+                newest.spec().regions.iter().flat_map(|table| table.owners.iter().copied()).collect();
+            let idle = (0..).map(MemberIndex).zip(newest.members());
+            for (_, member) in idle.filter(|(index, member)| member.weight > 0 && !owned.contains(index)) {
+                let text = format!("{} is a member but owns no partitions; rebalance to give it a share", member.name);
+                list.add_with_command("owns_nothing", text, "quorate layout plan --rebalance");
+            }
+        }
+        let health = self.node.replica.health();
+        let mine = !health.is_read_only() && !health.disk_space().is_below_reserve() && health.unsynced().is_empty();
+        // Heartbeats do not report which partitions a peer is recovering, so exclude it from all.
+        let counts = |store| match store == snapshot.me {
+            true => mine,
+            false => up.accepts_writes(store, true) && up.get(store).is_some_and(|peer| !peer.mood.in_doubt),
+        };
+        for layout in snapshot.chain.live() {
+            let short = unavailable_partitions(layout, counts);
+            let down = if short.is_empty() { Vec::new() } else { unavailable_partitions(layout, is_up) };
+            for short in short {
+                let condition = if down.contains(&short) { "are up" } else { "are up, writable and fully synced" };
+                let next = if short.n == 0 { "quorate bucket set --help" } else { "quorate members" };
+                list.add_with_command("too_few_live", short.to_string().replace("would be left", condition), next);
+            }
+        }
+    }
+
+    /// Warns if too few Paxos acceptors are up and eligible to vote on the next layout.
+    fn check_layout_voters(&self, snapshot: &LayoutSnapshot, list: &mut Warnings) {
+        let up = self.node.peers.up();
+        let is_up = |store: &StoreId| *store == snapshot.me || up.is_up(*store);
+        let silent = self.layouts.ineligible_voters(snapshot);
+        let names = |filter: &dyn Fn(&StoreId) -> bool| -> String {
+            let members = snapshot.newest().members().iter();
+            let names: Vec<&str> =
+                members.filter(|member| filter(&member.store)).map(|member| member.name.as_str()).collect();
+            names.join(", ")
+        };
+        let deciders = snapshot.chain.voters();
+        let stores = || deciders.iter().map(|(_, store)| store);
+        let decide = stores().filter(|store| is_up(store)).count();
+        if decide <= deciders.len() / 2 {
+            let text = format!(
+                "the layout cannot change because only {decide} of {} voting members are up; start more of {}, \
+                 or force a layout as a last resort if they are permanently lost",
+                deciders.len(),
+                names(&|store| stores().any(|decider| decider == store) && !is_up(store))
+            );
+            list.add_with_command("no_majority", text, "quorate layout force --help");
+            return;
+        }
+        if silent.is_empty() {
+            return;
+        }
+        let (mute, down) = (names(&|store| silent.contains(store)), names(&|store| !is_up(store)));
+        let forgot = format!("the data directory of {mute} was rolled back and may have lost votes on layout changes");
+        let short = stores().filter(|store| is_up(store) && !silent.contains(store)).count() <= deciders.len() / 2;
+        match (short, down.is_empty()) {
+            (false, true) => {}
+            (true, true) => {
+                let text = format!(
+                    "{forgot}; too few members can vote until all members have responded, which normally takes \
+                     a few seconds; if this persists, check for a member that is not serving"
+                );
+                list.add_with_command("no_voice", text, "quorate members");
+            }
+            (false, false) => {
+                let text = format!(
+                    "{forgot}; layout changes cannot complete until {down} responds; start it, or skip it if it \
+                     is permanently lost"
+                );
+                let first = down.split(", ").next().unwrap_or_default();
+                list.add_with_command("waits_for_a_word", text, &format!("quorate layout skip {}", quoted(first)));
+            }
+            (true, false) => {
+                let text = format!(
+                    "{forgot}; too few members can vote until {down} responds; start it, or force a layout as a \
+                     last resort if it is permanently lost"
+                );
+                list.add_with_command("no_voice", text, "quorate layout force --help");
+            }
+        }
+    }
+
+    fn check_local_node(&self, list: &mut Warnings) {
+        match self.node.join_state() {
+            JoinState::Serving => {}
+            JoinState::Starting => list.add("starting", "this node is starting"),
+            JoinState::Waiting(reason) => list.add("waiting", format!("this node is not serving yet: {reason}")),
+            JoinState::Refused(reason) => list.add("stays_out", format!("this node is not serving requests: {reason}")),
+        }
+        if self.node.is_draining() {
+            let text = "this node is drained or shutting down; it rejects client requests until the drain is undone or \
+                 it restarts";
+            list.add_with_command("draining", text, &undrain_command(&self.node.config.node.name));
+        }
+        let health = self.node.replica.health();
+        let damage = self.node.replica.file_damage();
+        if let Some(detail) = damage {
+            let text = format!(
+                "a data file on this node is corrupt ({detail}), so compaction is off; check the disk, then stop the \
+                 node and salvage its store"
+            );
+            list.add_with_command("disk_damaged", text, "quorate salvage --help");
+        }
+        if health.waits_for_space() {
+            list.add("read_only", "this node is read-only because its disk is completely full; free up space");
+        } else if health.is_read_only() && damage.is_some() {
+            list.add("read_only", "this node is read-only because a write to its damaged store failed");
+        } else if health.is_read_only() {
+            list.add(
+                "read_only",
+                "this node is read-only because a disk write failed; check the disk and restart the node",
+            );
+        }
+        if let Some((space, reserve)) = health.disk_space().space().filter(|_| health.disk_space().is_below_reserve()) {
+            let mib = |bytes: u64| bytes >> 20;
+            let text = format!(
+                "the disk has {} MiB free of {} MiB, and {} MiB are reserved (node.disk_reserve), so this node \
+                 accepts deletes but no new values; free some space or enlarge the disk",
+                mib(space.free),
+                mib(space.total),
+                mib(reserve)
+            );
+            list.add("deletes_only", text);
+        }
+        if let Some(block_reason) =
+            self.node.replica.identity().write_block_reason().filter(|_| self.node.join_state() == JoinState::Serving)
+        {
+            list.add("coordinates_nothing", format!("this node cannot coordinate writes: {block_reason}"));
+        }
+        let unsynced = health.unsynced().len();
+        if unsynced > 0 {
+            let text = format!(
+                "{unsynced} partitions on this node do not serve reads until they have synced with all other owners"
+            );
+            list.add("syncing", text);
+        }
+        self.check_hints(list);
+        let quarantined = health.quarantined().len();
+        if quarantined > 0 {
+            let text = format!("{quarantined} keys could not be read and are being fetched from the other owners");
+            list.add("quarantined", text);
+        }
+        if let Some(scrub) = scrub_view(self.node).filter(|scrub| scrub.gaps > 0 && damage.is_none()) {
+            let text = format!(
+                "the last scrub found unreadable key ranges in {} partitions; they are resynced from the other \
+                 owners, but the disk is damaged; restart this node on an empty disk to rebuild it",
+                scrub.gaps
+            );
+            list.add_with_command("disk_damaged", text, "quorate workers -o json");
+        }
+        for worker in self.node.worker_registry.all().into_iter().filter(Worker::is_paused) {
+            let name = worker.name();
+            let waits = self
+                .node
+                .layout_manager
+                .snapshot()
+                .filter(|snapshot| name == "transfers" && !snapshot.view().is_complete());
+            let waits = match waits
+                .map(|snapshot| (snapshot.newest().version(), self.node.transfers().map(Transfers::missing)))
+            {
+                Some((version, missing)) => {
+                    let partitions: BTreeSet<_> = missing.unwrap_or_default().into_values().flatten().collect();
+                    format!("; layout {version} is waiting for it to transfer {} partitions", partitions.len())
+                }
+                None => String::new(),
+            };
+            let text = format!("worker {name} is paused on this node until it is resumed or the node restarts{waits}");
+            list.add_with_command("paused", text, &format!("quorate workers resume {name}"));
+        }
+    }
+
+    /// Warns about unreadable hints, and about hints that keep this node from leaving the cluster.
+    fn check_hints(&self, list: &mut Warnings) {
+        let hints = self.node.replica.hints();
+        let (owed, unreadable) = (hints.quorum_counted(), hints.unreadable());
+        if unreadable > 0 {
+            let text = format!(
+                "{unreadable} hints or ranges of hints were unreadable at startup, because the disk is damaged \
+                 or a newer version wrote them. They are kept on disk and anti-entropy checks their partitions, \
+                 but writes that exist only in these hints are not delivered"
+            );
+            list.add_with_command("hints_unreadable", text, "quorate hints");
+        }
+        let me = self.node.replica.identity().store();
+        let newest =
+            self.node.layout_manager.newest().filter(|newest| newest.leaving().any(|member| member.store == me));
+        let Some(newest) = newest.filter(|_| owed > 0) else { return };
+        let up = self.node.peers.up();
+        let down = hints.targets().into_iter().filter(|(store, waiting)| waiting.owed > 0 && !up.is_up(*store));
+        let down: Vec<&Member> =
+            down.filter_map(|(store, _)| newest.member_by_store(store).map(|index| newest.member(index))).collect();
+        let own = newest.member_by_store(me).map_or("", |index| &*newest.member(index).name);
+        let skip = |name: &str| format!("quorate layout skip {}", quoted(name));
+        let refused = self.node.replica.refused_hints();
+        let (advice, command) = match down.first() {
+            _ if refused > 0 => {
+                let text = format!(
+                    "the owners reject {refused} of them as older than their last tombstone GC, because this \
+                     node's data directory was rolled back. Abort the change, wait until `quorate hints` shows \
+                     no other pending hints, restart this node with an empty store, and let it leave again"
+                );
+                (text, "quorate layout abort".to_owned())
+            }
+            Some(first) => {
+                let names: Vec<&str> = down.iter().map(|member| &*member.name).collect();
+                let text = format!(
+                    "start the owners that are down: {}. If one is permanently lost, `quorate layout skip` \
+                     removes it, loses any data that only it stored, and redirects its hints to the remaining \
+                     owners",
+                    names.join(", ")
+                );
+                (text, skip(&first.name))
+            }
+            None if unreadable > 0 => {
+                let text = "some were unreadable at startup. Restart this node, with the version that wrote them if it \
+                 differs; if that does not help, discard them by running `quorate layout skip` for this node";
+                (text.to_owned(), skip(own))
+            }
+            None => ("the handoff is in progress".to_owned(), "quorate hints".to_owned()),
+        };
+        let text = format!(
+            "this node cannot leave until it has handed off hints for {owed} keys; {advice}. Skipping this node \
+             loses the writes that exist only in these hints"
+        );
+        list.add_with_command("leave_waits_for_hints", text, &command);
+    }
+
+    fn check_peer(&self, member: &Member, list: &mut Warnings) {
+        let up = self.node.peers.up();
+        let status = up.get(member.store);
+        if !up.is_up(member.store) {
+            let reason = status.map_or("this node sends no heartbeats until it serves", |status| &status.why);
+            let text = format!("{} at {} is down: {reason}", member.name, self.node.peers.address_of(member));
+            list.add_with_command("member_down", text, "quorate members");
+        }
+        let ours = self.node.peers.hello();
+        let theirs = status.and_then(|status| status.hello.as_ref());
+        if let Some((local, remote)) = theirs.and_then(|theirs| ours.other_defaults(theirs)) {
+            let text = format!(
+                "[cluster] settings differ: {local} on this node, {remote} on {}; no data is at risk, but request \
+                 defaults depend on the node contacted",
+                member.name
+            );
+            list.add("settings_differ", text);
+        }
+        if let Some(status) = status.filter(|status| status.up) {
+            self.check_peer_flags(&member.name, status, list);
+        }
+        if status.is_some_and(|status| status.mood.seedless) {
+            list.add("no_seeds", no_seeds_message(member));
+        }
+    }
+
+    /// Warns about the conditions that a running peer reports in its heartbeats.
+    fn check_peer_flags(&self, name: &str, status: &PeerStatus, list: &mut Warnings) {
+        let PeerFlags { draining, read_only, deletes_only, mints_not: writes_blocked, in_doubt, pauses, .. } =
+            status.mood;
+        if draining {
+            let text = format!("{name} is drained or shutting down and rejects client requests");
+            list.add_with_command("draining", text, &undrain_command(name));
+        }
+        if read_only {
+            let text = format!(
+                "{name} is read-only because a disk write failed; run `quorate status` against it for the remedy"
+            );
+            list.add("read_only", text);
+        }
+        if deletes_only {
+            list.add(
+                "deletes_only",
+                format!("{name} accepts no new values because only its disk reserve is left; free some space"),
+            );
+        }
+        let settled = self.node.env.clock.now().since(status.since) >= STARTUP_GRACE;
+        if settled && writes_blocked && !read_only && !draining {
+            list.add(
+                "coordinates_nothing",
+                format!("{name} cannot coordinate writes; run `quorate status` against it for the reason"),
+            );
+        }
+        if settled && in_doubt {
+            let text =
+                format!("some partitions on {name} do not serve reads until they have synced with all other owners");
+            list.add_with_command("syncing", text, "quorate workers");
+        }
+        if pauses {
+            let text = format!("some background workers on {name} are paused");
+            list.add_with_command("paused", text, "quorate workers");
+        }
+    }
+
+    fn check_cluster(&self, layout: &Layout, list: &mut Warnings) {
+        let config = &self.node.config;
+        let (seeds, address) = (&config.node.seeds, &config.node.peer_address);
+        let me = layout.member_by_store(self.node.replica.identity().store()).map(|index| layout.member(index));
+        if let Some(me) = me.filter(|_| layout.members().len() > 1 && seedless(seeds, address)) {
+            list.add("no_seeds", no_seeds_message(me));
+        }
+        let n = layout.spec().default_bucket.n;
+        let stay: Vec<&str> = layout.members().iter().filter(|m| m.weight > 0).map(|m| m.region.as_str()).collect();
+        let members = stay.len();
+        if config.cluster.n != n {
+            let text = format!(
+                "cluster.n is {} on this node but is ignored: the cluster was created with {n}",
+                config.cluster.n
+            );
+            list.add("settings_differ", text);
+        }
+        if members < usize::from(n) {
+            let text = format!(
+                "the default replication factor is {n}, but the cluster has only {members} members and stores one \
+             replica on each"
+            );
+            list.add("fewer_than_n", text);
+        }
+        let wide = |(bucket, settings): (&Bucket, &BucketSettings)| {
+            let short = |region: &str| {
+                usize::from(settings.n_in(region)) > stay.iter().filter(|label| **label == region).count()
+            };
+            layout.regions().any(short).then(|| bucket.to_string())
+        };
+        let wide: Vec<String> = layout.spec().buckets.iter().filter_map(wide).collect();
+        if let Some(first) = wide.first() {
+            let others = if wide.len() > 1 { format!(" and {} more", wide.len() - 1) } else { String::new() };
+            let text = format!(
+                "the replication factor of bucket {first}{others} exceeds the number of members; each member stores \
+             one replica"
+            );
+            list.add_with_command("fewer_than_n", text, "quorate layout plan --add NAME");
+        }
+        list.0.extend(self.catalog.unsatisfiable_levels_warning(layout));
+        if let Some(reason) = single_node_warning(layout, seeds) {
+            list.add("alone", reason);
+        }
+    }
+}
+
+/// Warns about each member that is up but much slower than the others, which may be this node.
+fn check_degradation(layout: &Layout, up: &UpSet, list: &mut Warnings) {
+    for member in layout.members() {
+        if let Some(cause) = up.degradation(member.store) {
+            list.add(
+                "member_degraded",
+                format!("{} is degraded: {cause}; requests avoid it until it recovers", member.name),
+            );
+        }
+    }
+}
+
+/// Warns while quorums still count a removed store, or use fewer replicas than the newest layout provides.
+fn check_redundancy(snapshot: &LayoutSnapshot, list: &mut Warnings) {
+    let (oldest, newest) = (&snapshot.chain.live()[0], snapshot.newest());
+    let is_lost = |member: &&Member| {
+        snapshot.chain.removed_stores().contains(&member.store) && !oldest.partitions_of(member.store).is_empty()
+    };
+    let lost: Vec<&str> = oldest.members().iter().filter(is_lost).map(|member| member.name.as_str()).collect();
+    let replicas = |layout: &Layout| layout.spec().default_bucket.effective_n(layout);
+    let cause = if !lost.is_empty() {
+        format!("the replicas that {} stored are being rebuilt", lost.join(", "))
+    } else if replicas(oldest) < replicas(newest) {
+        format!("only {} of {} replicas are complete", replicas(oldest), replicas(newest))
+    } else {
+        return;
+    };
+    let text = format!(
+        "redundancy is reduced: {cause}; stopping another node before layout {} is complete can make quorums fail",
+        newest.version()
+    );
+    list.add_with_command("reduced_redundancy", text, "quorate layout show");
+}
+
+fn undrain_command(name: &str) -> String {
+    format!("quorate drain --node {} --undo", quoted(name))
+}
+
+fn no_seeds_message(member: &Member) -> String {
+    format!(
+        "{} has no other node among its seeds and would create a separate cluster if its data directory were \
+         emptied; set node.seeds and restart it",
+        member.name
+    )
+}

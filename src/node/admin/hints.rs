@@ -1,0 +1,65 @@
+//! The hint admin API: reports pending hints and waits for their handoff.
+
+use std::time::Duration;
+
+use crate::kv::admin::{HintAdmin, HintTarget, HintsLeft, HintsView, HintsWaited};
+use crate::kv::date;
+use crate::node::Node;
+use crate::platform::env::BoxFuture;
+use crate::platform::metrics::HintDropReason;
+use crate::protocol::types::{StoreId, Wall};
+
+impl HintAdmin for Node {
+    fn hints_view(&self) -> HintsView {
+        let (stats, metrics) = (self.inner.state.replica.hints(), &self.inner.state.metrics.hints);
+        let working = self.hints().map(|hints| hints.now()).unwrap_or_default();
+        let target = |(store, waiting): (StoreId, crate::dynamo::replica::TargetHintStats)| {
+            let replaying = working.get(&store).cloned().unwrap_or_default();
+            HintTarget {
+                node: self.inner.state.layout_manager.name(store),
+                store: store.to_string(),
+                keys: waiting.keys,
+                bytes: waiting.bytes,
+                owed: waiting.owed,
+                oldest: date::rfc3339(waiting.oldest),
+                state: replaying.stage.as_str().to_owned(),
+                replayed: replaying.replayed,
+                error: replaying.trouble,
+            }
+        };
+        let targets = stats.targets();
+        let sum = |select: fn(&crate::dynamo::replica::TargetHintStats) -> u64| targets.values().map(select).sum();
+        HintsView {
+            node: self.inner.state.config.node.name.clone(),
+            keys: sum(|waiting| waiting.keys),
+            bytes: sum(|waiting| waiting.bytes),
+            owed: sum(|waiting| waiting.owed),
+            targets: targets.clone().into_iter().map(target).collect(),
+            unreadable: stats.unreadable(),
+            max_bytes: stats.max_bytes(),
+            left: metrics.left.get(),
+            replayed: metrics.replayed.get(),
+            dropped: metrics.all_dropped(),
+            marked: stats.marked().len() as u64,
+        }
+    }
+
+    fn wait_for_hints(&self, timeout: Duration, until: Option<Wall>) -> BoxFuture<'_, HintsWaited> {
+        let until = until.unwrap_or_else(|| self.inner.state.env.clock.wall());
+        Box::pin(async move {
+            let left =
+                crate::dynamo::repair::wait_for_hints(&self.inner.state.env, &self.inner.state.replica, until, timeout)
+                    .await;
+            HintsWaited {
+                node: self.inner.state.config.node.name.clone(),
+                until,
+                done: left.is_empty(),
+                left: left
+                    .into_iter()
+                    .map(|(store, keys)| HintsLeft { node: self.inner.state.layout_manager.name(store), keys })
+                    .collect(),
+                dropped: self.inner.state.metrics.hints.dropped(HintDropReason::TooOld).get(),
+            }
+        })
+    }
+}

@@ -1,0 +1,80 @@
+//! Updates the gauges that are read on demand, and renders all metrics.
+
+use crate::dynamo::cluster::JoinState;
+use crate::node::state::NodeState;
+use crate::platform::metrics::{TransportMetrics, set_counter};
+use crate::platform::transport::counters::Stats;
+
+pub(super) fn text(node: &NodeState) -> String {
+    let metrics = &node.metrics;
+    let health = node.replica.health();
+    let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+    let is_serving = node.join_state() == JoinState::Serving && !node.is_draining();
+    metrics.replica.serving.set(i64::from(is_serving && node.peers.has_reached_cluster()));
+    metrics.repair.paused.set(count(node.worker_registry.all().iter().filter(|worker| worker.is_paused()).count()));
+    metrics.replica.quarantined.set(count(health.quarantined().len()));
+    metrics.replica.unsynced.set(count(health.unsynced().len()));
+    if let Some((space, reserve)) = health.disk_space().space() {
+        let bytes = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
+        metrics.replica.disk_free.set(bytes(space.free));
+        metrics.replica.disk_size.set(bytes(space.total));
+        metrics.replica.disk_reserve.set(bytes(reserve));
+    }
+    update_transport_metrics(&metrics.transport, &node.transport.stats());
+    update_storage_metrics(node);
+    update_security_metrics(node);
+    metrics.replica.queue.set(count(node.replica.queued()));
+    metrics.replica.read_only.set(i64::from(health.is_read_only()));
+    metrics.replica.deletes_only.set(i64::from(health.disk_space().is_below_reserve()));
+    let (keys, bytes) = node.replica.hints().total();
+    metrics.hints.waiting.set(i64::try_from(keys).unwrap_or(i64::MAX));
+    metrics.hints.owed.set(i64::try_from(node.replica.hints().quorum_counted()).unwrap_or(i64::MAX));
+    metrics.hints.waiting_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+    let layout = node.layout_manager.newest();
+    metrics.peers.members.set(count(layout.as_ref().map_or(0, |layout| layout.members().len())));
+    let version = layout.as_ref().map_or(0, |layout| layout.version());
+    metrics.peers.layout.set(i64::try_from(version).unwrap_or(i64::MAX));
+    metrics.degradation.set(&node.config.node.name, node.inspector.degraded_members());
+    metrics.text()
+}
+
+fn update_storage_metrics(node: &NodeState) {
+    node.metrics.upkeep.store_damaged.set(node.replica.file_damage().is_some().into());
+    if let Some(stats) = node.replica.storage().figures() {
+        let (metrics, number) = (&node.metrics.store, |n: u64| i64::try_from(n).unwrap_or(i64::MAX));
+        metrics.tables.set(number(stats.tables));
+        metrics.buffers.set(number(stats.buffers));
+        metrics.cached.set(number(stats.cached));
+        metrics.behind.set(number(stats.behind));
+        metrics.compactions.set(number(stats.compactions));
+        metrics.stopped.set(stats.stopped.into());
+    }
+    node.usage.update_metrics();
+}
+
+fn update_security_metrics(node: &NodeState) {
+    let (metrics, policy) = (&node.metrics.security, node.security.policy());
+    #[cfg(feature = "tls")]
+    let expiry = policy.tls.as_ref().map_or(0, |tls| tls.expires_at());
+    #[cfg(not(feature = "tls"))]
+    let expiry = 0;
+    metrics.tls_expiry.set(expiry);
+    metrics.tls_required.set(policy.requires_tls().into());
+    metrics.tokens_checksum.set(policy.tokens_checksum().into());
+    set_counter(&metrics.handshake_failures, node.security.handshake_failures.get());
+}
+
+/// Copies the transport's counters into the metrics.
+fn update_transport_metrics(metrics: &TransportMetrics, stats: &Stats) {
+    metrics.connections.set(i64::try_from(stats.open_inbound + stats.open_outbound).unwrap_or(i64::MAX));
+    for (counter, total) in [
+        (&metrics.frames_sent, stats.frames_out),
+        (&metrics.frames_received, stats.frames_in),
+        (&metrics.bytes_sent, stats.bytes_out),
+        (&metrics.bytes_received, stats.bytes_in),
+        (&metrics.bad_frames, stats.bad_checksums + stats.bad_frames),
+        (&metrics.rejected, stats.rejected_handshakes),
+    ] {
+        set_counter(counter, total);
+    }
+}

@@ -1,0 +1,17 @@
+//! The admin API: status, health, metrics, and the operations that an operator starts.
+
+#[cfg(feature = "http")]
+pub(super) mod backups;
+pub(crate) mod diagnostics;
+pub(super) mod faults;
+mod health;
+mod hints;
+pub(super) mod layout;
+mod metrics;
+mod regions;
+pub(super) mod repairs;
+pub(super) mod snapshots;
+mod staleness;
+mod tombstones;
+pub(super) mod view;
+mod workers;

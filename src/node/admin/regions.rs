@@ -1,0 +1,36 @@
+//! Summarizes heartbeats and pending hints by region.
+
+use std::collections::BTreeMap;
+
+use crate::kv::admin::{Reachability, RegionView, RegionsView};
+use crate::kv::date;
+use crate::node::state::NodeState;
+use crate::protocol::types::StoreId;
+
+pub(super) fn summarize_regions(node: &NodeState) -> RegionsView {
+    let layout = node.layout_manager.newest();
+    let mut regions: BTreeMap<&str, Vec<StoreId>> = BTreeMap::new();
+    for member in layout.iter().flat_map(|layout| layout.members()) {
+        regions.entry(&member.region).or_default().push(member.store);
+    }
+    let regions = regions.iter().map(|(name, members)| summarize_region(node, name, members)).collect();
+    let config = &node.config.node;
+    RegionsView { node: config.name.clone(), region: config.region.clone(), regions }
+}
+
+fn summarize_region(node: &NodeState, name: &str, members: &[StoreId]) -> RegionView {
+    let peers = &node.peers;
+    let up: Vec<StoreId> = members.iter().copied().filter(|store| peers.up().is_up(*store)).collect();
+    let mut round_trips: Vec<_> = up.iter().filter_map(|store| peers.round_trip(*store)).collect();
+    round_trips.sort_unstable();
+    let hints: Vec<_> = members.iter().filter_map(|store| node.replica.hints().waiting(*store)).collect();
+    RegionView {
+        name: name.to_owned(),
+        state: Reachability::of(up.len(), members.len()),
+        members: members.len(),
+        up: up.len(),
+        rtt_us: round_trips.get(round_trips.len() / 2).and_then(|median| median.as_micros().try_into().ok()),
+        backlog: hints.iter().map(|pending| pending.keys).sum(),
+        oldest: hints.iter().map(|pending| pending.oldest).min().map(date::rfc3339),
+    }
+}

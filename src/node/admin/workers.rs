@@ -1,0 +1,64 @@
+//! The worker admin API: lists, pauses, resumes and triggers background workers.
+
+use tracing::info;
+
+use crate::dynamo::repair::{Report, Worker, WorkerStatus};
+use crate::kv::admin::{ScrubView, WorkerAdmin, WorkerCommand, WorkerView, WorkersView, unknown_worker};
+use crate::kv::{Error, date};
+use crate::node::Node;
+use crate::node::state::NodeState;
+
+impl WorkerAdmin for Node {
+    fn workers_view(&self) -> WorkersView {
+        let workers = self.inner.state.worker_registry.all().iter().map(view).collect();
+        WorkersView { node: self.inner.state.config.node.name.clone(), workers, scrub: scrub_view(&self.inner.state) }
+    }
+
+    fn steer(&self, name: &str, command: WorkerCommand) -> Result<WorkerView, Error> {
+        let worker =
+            self.inner.state.worker_registry.named(name).ok_or_else(|| unknown_worker(name, &self.workers_view()))?;
+        info!(worker = name, told = command.as_str(), "received a worker control command");
+        match command {
+            WorkerCommand::Pause => worker.pause(),
+            WorkerCommand::Resume => worker.resume(),
+            WorkerCommand::Run => worker.run(),
+        }
+        self.inner.state.publish_heartbeat_flags();
+        Ok(view(&worker))
+    }
+}
+
+fn view(worker: &Worker) -> WorkerView {
+    let WorkerStatus { progress, runs, ended, error, .. } = worker.log();
+    WorkerView {
+        name: worker.name().into(),
+        about: worker.description().into(),
+        state: worker.state().into(),
+        done: progress.map(|(done, _)| done),
+        total: progress.map(|(_, total)| total),
+        rate: worker.rate(),
+        runs,
+        ended: ended.map(date::rfc3339),
+        error: error.as_ref().map(|(reason, _)| reason.clone()),
+        error_at: error.map(|(_, at)| date::rfc3339(at)),
+    }
+}
+
+/// Returns the report of the current or last scrub, or `None` if none has started.
+pub(super) fn scrub_view(node: &NodeState) -> Option<ScrubView> {
+    let report = node.workers.get()?.scrub.as_ref()?.report();
+    let Report { began, ended, keys, bytes, found, waiting, index, disagreed, leaves, gaps, .. } = report;
+    Some(ScrubView {
+        began: date::rfc3339(began?),
+        ended: ended.map(date::rfc3339),
+        keys,
+        bytes,
+        found,
+        mended: found.saturating_sub(waiting),
+        waiting,
+        index_entries: index,
+        disagreeing: disagreed,
+        leaves,
+        gaps,
+    })
+}

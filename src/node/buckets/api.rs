@@ -1,0 +1,130 @@
+//! Implements [`BucketAdmin`] for a node, and the calls of bucket handles that build on it.
+
+use std::time::Duration;
+
+use super::guard_rails;
+use crate::features::cache::Source;
+use crate::kv::admin::{
+    BucketAdmin, BucketDetails, BucketList, BucketSpec, BucketValues, BucketView, Buckets, CacheView, GuardRails,
+    Placement, Precondition,
+};
+use crate::kv::defaults::{CONFIGURE_TIMEOUT, parse_spec, replace_any};
+use crate::kv::ensure::ensure;
+use crate::kv::{BucketDefaults, Error};
+use crate::node::Node;
+use crate::platform::env::BoxFuture;
+use crate::protocol::ring::buckets::{delete, purge};
+use crate::protocol::types::Bucket;
+
+impl BucketAdmin for Node {
+    fn bucket_values(&self, bucket: &Bucket) -> BucketValues {
+        self.inner.catalog.bucket_values(bucket)
+    }
+
+    fn guard_rails(&self, bucket: &Bucket) -> GuardRails {
+        guard_rails::of(&self.inner.state, bucket)
+    }
+
+    fn group_by(&self, bucket: &Bucket) -> Option<char> {
+        self.inner.catalog.group_by(bucket)
+    }
+
+    fn is_linearizable(&self, bucket: &Bucket) -> bool {
+        self.inner.catalog.is_linearizable(bucket)
+    }
+
+    fn has_change_feed(&self, bucket: &Bucket) -> bool {
+        self.inner.state.newest_layout().is_ok_and(|layout| layout.settings(bucket).feed().is_some())
+    }
+
+    fn lock_clock_drift(&self, bucket: &Bucket) -> Option<Duration> {
+        self.inner.catalog.is_linearizable(bucket).then(|| self.config().cluster.max_clock_drift)
+    }
+
+    fn placement(&self, bucket: &Bucket) -> Option<Placement> {
+        Some(Placement::new(
+            &self.inner.state.layout_manager.snapshot()?.chain,
+            bucket,
+            &self.inner.catalog.rules_of(bucket),
+        ))
+    }
+
+    fn cache_view(&self, bucket: &Bucket) -> Option<CacheView> {
+        let cache = self.inner.state.cache.bucket(bucket)?;
+        (cache.source != Source::Unknown).then(|| CacheView::from(&cache.settings))
+    }
+
+    fn backing_bucket(&self, bucket: &Bucket) -> Option<Bucket> {
+        self.inner.state.cache.bucket(bucket)?.backing().cloned()
+    }
+
+    fn load_timeout(&self, bucket: &Bucket) -> Option<Duration> {
+        let cache = self.inner.state.cache.bucket(bucket)?;
+        matches!(cache.source, Source::Origin(_) | Source::Backing(_)).then(|| cache.load_timeout())
+    }
+
+    fn bucket(&self, bucket: &Bucket) -> Result<BucketView, Error> {
+        self.inner.catalog.bucket_view(bucket)
+    }
+
+    fn buckets(&self) -> Result<Buckets, Error> {
+        self.inner.catalog.configured()
+    }
+
+    fn all_buckets(&self, timeout: Duration) -> BoxFuture<'_, Result<BucketList, Error>> {
+        Box::pin(self.inner.catalog.all(timeout))
+    }
+
+    fn set_bucket(
+        &self,
+        bucket: Bucket,
+        spec: BucketSpec,
+        guard: Precondition,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(BucketView, bool), Error>> {
+        Box::pin(self.inner.bucket_changes.apply_settings(bucket, spec, guard, timeout))
+    }
+
+    fn purge_bucket(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketView, Error>> {
+        self.purge_bucket_if(bucket, Precondition::default(), timeout)
+    }
+
+    fn purge_bucket_if(
+        &self,
+        bucket: Bucket,
+        guard: Precondition,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<BucketView, Error>> {
+        Box::pin(self.inner.bucket_changes.empty_bucket(purge, bucket, guard, timeout))
+    }
+
+    fn delete_bucket(
+        &self,
+        bucket: Bucket,
+        guard: Precondition,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<BucketView, Error>> {
+        Box::pin(self.inner.bucket_changes.empty_bucket(delete, bucket, guard, timeout))
+    }
+}
+
+pub(crate) fn request_defaults(node: &Node, bucket: &Bucket) -> Result<BucketDefaults, Error> {
+    node.inner.state.ensure_serving()?;
+    let kind = node.inner.state.newest_layout()?.settings(bucket).kind();
+    let load_timeout = node.load_timeout(bucket).unwrap_or_default();
+    let defaults = BucketDefaults::new(&node.inner.catalog.rules_of(bucket), Some(kind), load_timeout);
+    Ok(BucketDefaults { max_clock_drift: node.lock_clock_drift(bucket), ..defaults })
+}
+
+pub(crate) async fn replace_settings(node: &Node, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {
+    let (spec, precondition) = (parse_spec(settings)?, replace_any(&node.bucket(&bucket)?));
+    node.set_bucket(bucket, spec, precondition, CONFIGURE_TIMEOUT).await.map(drop)
+}
+
+pub(crate) async fn ensure_settings(node: &Node, bucket: &Bucket, named: &serde_json::Value) -> Result<(), Error> {
+    let read = || async { Ok(BucketDetails::new(node, node.bucket(bucket)?)) };
+    let write = |settings, guard| async move {
+        node.set_bucket(bucket.clone(), parse_spec(settings)?, guard, CONFIGURE_TIMEOUT).await.map(drop)
+    };
+    ensure(&node.inner.state.env, named, read, write).await
+}

@@ -1,0 +1,198 @@
+//! Answers what this node knows of each bucket: its kind, its settings and the defaults of its requests.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::names;
+use crate::dynamo::cluster::LayoutSnapshot;
+use crate::features::cache::DEFAULT_TTL;
+use crate::kv::Error;
+use crate::kv::admin::{BucketList, BucketRules, BucketValues, BucketView, Buckets, GossipedSettings, HealthWarning};
+use crate::node::state::{NodeState, not_in_cluster_error};
+use crate::protocol::causality::BlindWrites;
+use crate::protocol::quorum::Level;
+use crate::protocol::ring::live::PendingStep;
+use crate::protocol::ring::{BucketKind, BucketSettings, Layout};
+use crate::protocol::types::Bucket;
+
+/// Read-only access to the settings of buckets.
+#[derive(Clone)]
+pub(crate) struct Catalog {
+    node: Arc<NodeState>,
+}
+
+impl Catalog {
+    pub(crate) fn new(node: &Arc<NodeState>) -> Self {
+        Self { node: Arc::clone(node) }
+    }
+
+    pub(crate) fn kind_of(&self, bucket: &Bucket) -> Option<BucketKind> {
+        Some(self.node.layout_manager.borrow_snapshot().as_ref()?.newest().settings(bucket).kind())
+    }
+
+    pub(crate) fn rules_of(&self, bucket: &Bucket) -> BucketRules {
+        self.default_rules().with(&self.bucket_values(bucket))
+    }
+
+    /// Returns the request defaults and limits that apply unless a bucket overrides them.
+    pub(crate) fn default_rules(&self) -> BucketRules {
+        let config = self.node.current_config.load();
+        let (cluster, node) = (&config.cluster, &config.node);
+        BucketRules {
+            ttl: None,
+            r: cluster.r,
+            w: cluster.w,
+            blind_writes: BlindWrites::Sibling,
+            max_value: node.max_value as u64,
+            max_siblings: node.max_siblings,
+            max_object: node.max_object as u64,
+            sloppy: false,
+        }
+    }
+
+    pub(super) fn bucket_values(&self, bucket: &Bucket) -> BucketValues {
+        let snapshot = self.node.layout_manager.borrow_snapshot();
+        snapshot.as_ref().map_or_else(BucketValues::default, |snapshot| {
+            let settings = snapshot.newest().settings(bucket);
+            let own = self.node.buckets.values(bucket, settings.gossip_id());
+            self.with_kind_defaults(bucket, settings.kind(), own)
+        })
+    }
+
+    pub(crate) fn group_by(&self, bucket: &Bucket) -> Option<char> {
+        Some(self.node.layout_manager.newest()?.settings(bucket).delimiter()?.byte().into())
+    }
+
+    pub(crate) fn is_linearizable(&self, bucket: &Bucket) -> bool {
+        self.kind_of(bucket) == Some(BucketKind::Linearizable)
+    }
+
+    pub(crate) fn configured(&self) -> Result<Buckets, Error> {
+        let layout = self.node.newest_layout()?;
+        let configured = layout.spec().buckets.iter().filter(|(_, settings)| settings.is_configured());
+        Ok(Buckets { buckets: configured.map(|(bucket, _)| self.bucket_view(bucket)).collect::<Result<_, _>>()? })
+    }
+
+    pub(crate) async fn all(&self, timeout: Duration) -> Result<BucketList, Error> {
+        let layout = self.node.newest_layout()?;
+        let replies = names::of_members(&self.node, &layout, timeout).await;
+        let mut names: BTreeSet<String> = self.configured()?.buckets.into_iter().map(|view| view.bucket).collect();
+        let mut incomplete = Vec::new();
+        for (member, reply) in layout.members().iter().zip(replies) {
+            names.extend(reply.names);
+            if !reply.complete {
+                incomplete.push(member.name.clone());
+            }
+        }
+        let buckets = names.iter().filter_map(|name| Bucket::new(name).ok()).map(|bucket| self.bucket_view(&bucket));
+        Ok(BucketList { buckets: buckets.collect::<Result<_, _>>()?, incomplete, ..BucketList::default() })
+    }
+
+    pub(super) fn bucket_view(&self, bucket: &Bucket) -> Result<BucketView, Error> {
+        let snapshot = self.node.layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
+        let chained = snapshot.newest().settings(bucket);
+        let values = self.node.buckets.values(bucket, chained.gossip_id());
+        let defaults =
+            self.default_rules().with(&self.with_kind_defaults(bucket, chained.kind(), BucketValues::default()));
+        Ok(BucketView {
+            layout: snapshot.newest().version(),
+            waits_for: lagging_members(&snapshot),
+            etag: self.bucket_etag(bucket, chained),
+            ..BucketView::new(bucket, chained, &values, &defaults)
+        })
+    }
+
+    /// Returns the ETag of a bucket's settings, or `None` if the bucket is not configured.
+    pub(super) fn bucket_etag(&self, bucket: &Bucket, chained: &BucketSettings) -> Option<String> {
+        let own = self.node.buckets.settings(bucket, chained.gossip_id());
+        chained.is_configured().then(|| settings_etag(bucket, chained, own.as_ref()))
+    }
+
+    /// Returns one warning for all buckets whose R or W exceeds their replica count, as can happen after members leave.
+    pub(crate) fn unsatisfiable_levels_warning(&self, layout: &Layout) -> Option<HealthWarning> {
+        let beyond = |(bucket, chained): (&Bucket, &BucketSettings)| {
+            let kept = chained.effective_n(layout);
+            let levels = self.node.buckets.values(bucket, chained.gossip_id()).unsatisfiable_levels(kept);
+            (!levels.is_empty()).then(|| (bucket.clone(), levels, kept))
+        };
+        let beyond: Vec<_> = layout.spec().buckets.iter().filter_map(beyond).collect();
+        let (bucket, levels, kept) = beyond.first()?;
+        let (name, level) = levels.first()?;
+        let others =
+            if beyond.len() > 1 { format!("; {} more buckets are affected", beyond.len() - 1) } else { String::new() };
+        let text = format!(
+            "bucket {bucket} has {name} = {level} but only {kept} replicas, so requests that do not override \
+             {name} are rejected{others}"
+        );
+        // Reset all levels in one command: a change that leaves one unsatisfiable is rejected.
+        let defaults: String = levels.iter().map(|(name, _)| format!(" {name}=default")).collect();
+        let command = format!("quorate bucket set {bucket}{defaults}");
+        Some(HealthWarning { code: "level_out_of_reach".into(), text, command })
+    }
+
+    /// Fills in the unset values for which the bucket's kind has its own defaults.
+    fn with_kind_defaults(&self, bucket: &Bucket, kind: BucketKind, own: BucketValues) -> BucketValues {
+        match kind {
+            BucketKind::Cache => self.with_cache_defaults(bucket, own),
+            BucketKind::Linearizable => with_majority_defaults(own),
+            BucketKind::Siblings | BucketKind::LastWriteWins | BucketKind::Mergeable(_) => own,
+        }
+    }
+
+    /// Fills in a cache bucket's unset values: the default TTL, and its backing bucket's levels and value limit.
+    fn with_cache_defaults(&self, bucket: &Bucket, own: BucketValues) -> BucketValues {
+        let Some(cache) = self.node.cache.bucket(bucket) else { return own };
+        let values_of = |backing| self.node.buckets.values(backing, cache.layout().settings(backing).gossip_id());
+        let backing = cache.backing().map(values_of).unwrap_or_default();
+        BucketValues {
+            ttl: own.ttl.or(Some(DEFAULT_TTL)),
+            r: own.r.or(backing.r),
+            w: own.w.or(backing.w),
+            sloppy: own.sloppy.or(backing.sloppy),
+            max_value: own.max_value.or(backing.max_value),
+            ..own
+        }
+    }
+}
+
+/// Fills in a linearizable bucket's unset levels. The cluster's defaults may be weaker than a majority.
+fn with_majority_defaults(own: BucketValues) -> BucketValues {
+    BucketValues { r: own.r.or(Some(Level::Quorum)), w: own.w.or(Some(Level::Quorum)), ..own }
+}
+
+fn settings_etag(bucket: &Bucket, chained: &BucketSettings, own: Option<&GossipedSettings>) -> String {
+    let BucketSettings { id, generation, n, n_in_region, mode, role } = chained;
+    let text = format!("{bucket} {id} {generation} {n} {n_in_region:?} {} {}", mode.as_str(), role.as_str());
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(text.as_bytes());
+    if let Some(own) = own {
+        hasher.update(&own.encode());
+    }
+    hasher.finalize().to_hex()[..16].to_owned()
+}
+
+/// Returns the names of the members that block the layout change, excluding those that are only waiting for others.
+pub(super) fn blocking_members(snapshot: &LayoutSnapshot) -> Vec<String> {
+    let waits = snapshot.view().pending_steps();
+    let is_blocking = waits.iter().any(|(_, awaited)| *awaited != PendingStep::SyncAck);
+    let name = |store| {
+        let newest = snapshot.newest();
+        newest.member_by_store(store).map(|index| newest.member(index).name.clone())
+    };
+    let to_report = waits.into_iter().filter(|(_, awaited)| !is_blocking || *awaited != PendingStep::SyncAck);
+    to_report.filter_map(|(store, _)| name(store)).collect()
+}
+
+/// Returns the names of the members that block the layout change, or that it has passed over.
+fn lagging_members(snapshot: &LayoutSnapshot) -> Vec<String> {
+    let newest = snapshot.newest();
+    let mut names = blocking_members(snapshot);
+    for member in newest.members() {
+        let is_behind = (1..newest.version()).contains(&snapshot.trackers.of(member.store).ack);
+        if is_behind && !names.contains(&member.name) {
+            names.push(member.name.clone());
+        }
+    }
+    names
+}

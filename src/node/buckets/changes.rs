@@ -1,0 +1,285 @@
+//! Changes buckets. Replication settings are stored in the layout; the other settings are gossiped.
+//!
+//! A change updates the layout first, which orders concurrent changes and assigns the bucket ID that the gossiped
+//! settings refer to. Until its timeout, a change waits for one in progress and retries if another proposal wins. Each
+//! retry rechecks the precondition ([`Precondition`]), which prevents lost updates.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::caches::check_cache_spec;
+use super::catalog::{Catalog, blocking_members};
+use super::emptiness::Emptiness;
+use super::exclusion::Exclusion;
+use super::releases::{self, check_members_support, check_special_mode};
+use super::{grouping, guard_rails};
+use crate::dynamo::cluster::{ExtraSettings, ProposalOutcome, ProposeError, SettingsUpdateError};
+use crate::features::cache::parse_settings;
+use crate::kv::admin::{BucketSpec, BucketValues, BucketView, GossipedSettings, Precondition};
+use crate::kv::{Error, ErrorCode, Outcome};
+use crate::node::state::NodeState;
+use crate::protocol::quorum::Level;
+use crate::protocol::ring::buckets::{BucketError, set_with_kind};
+use crate::protocol::ring::change::SuccessorError;
+use crate::protocol::ring::{BucketKind, Layout};
+use crate::protocol::types::{Bucket, Mono};
+
+/// Interval for polling a layout change in progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Time that a bucket change gives a progressing layout change to complete, which keeps the live layouts few.
+const OVERTAKE_AFTER: Duration = Duration::from_secs(2);
+/// Time for which a request that repeats this node's settings waits for a majority before it succeeds without one.
+const UNCHANGED_WAIT: Duration = Duration::from_secs(1);
+
+/// The service that creates, changes, purges and deletes buckets.
+pub(crate) struct BucketChanges {
+    node: Arc<NodeState>,
+    catalog: Catalog,
+}
+
+impl BucketChanges {
+    pub(crate) fn new(node: &Arc<NodeState>, catalog: &Catalog) -> Self {
+        Self { node: Arc::clone(node), catalog: catalog.clone() }
+    }
+
+    /// Proposes the layout that `make` derives from the newest one, retrying on conflict. Returns `None` if no change
+    /// is needed.
+    pub(super) async fn propose_bucket_change(
+        &self,
+        deadline: Mono,
+        make: impl Fn(&Layout) -> Result<Option<Layout>, Error>,
+    ) -> Result<Option<Layout>, Error> {
+        let (clock, layout_manager) = (&self.node.env.clock, &self.node.layout_manager);
+        let left = || deadline.since(clock.now());
+        let overtake_at = clock.now() + (left() / 2).min(OVERTAKE_AFTER);
+        loop {
+            let Some(next) = make(&self.node.newest_layout()?)? else { return Ok(None) };
+            if clock.now() < overtake_at && self.is_change_progressing() {
+                clock.sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            match layout_manager.propose(next, left()).await {
+                Ok(ProposalOutcome::Won { layout, .. }) => return Ok(Some(layout)),
+                Ok(ProposalOutcome::Conflict { .. }) if !left().is_zero() => {}
+                Ok(ProposalOutcome::Conflict { winner }) => {
+                    let detail =
+                        format!("a concurrent change was accepted as layout {}; retry the request", winner.version());
+                    return Err(Error::refused(ErrorCode::LayoutConflict, detail));
+                }
+                // Another change is in progress, or the proposal is based on an outdated layout.
+                Err(ProposeError::NotNow(
+                    SuccessorError::Unfinished { .. }
+                    | SuccessorError::NothingToAbort { .. }
+                    | SuccessorError::Chain(_),
+                )) if left() > POLL_INTERVAL => {
+                    clock.sleep(POLL_INTERVAL).await;
+                }
+                Err(ProposeError::NotNow(reason)) => {
+                    let waits = layout_manager
+                        .snapshot()
+                        .map_or_else(Vec::new, |snapshot| blocking_members(&snapshot))
+                        .join(", ");
+                    let detail = format!("{reason}; waiting for {waits}; see `quorate status`");
+                    return Err(Error::refused(ErrorCode::LayoutRefused, detail));
+                }
+                Err(ProposeError::NotServing) => {
+                    return Err(Error::refused(ErrorCode::NotServing, ProposeError::NotServing.to_string()));
+                }
+                Err(undecided) => {
+                    let detail =
+                        format!("{undecided}; read the bucket's settings to see whether the change was applied");
+                    return Err(Error::new(ErrorCode::Undecided, Outcome::Unknown, detail));
+                }
+            }
+        }
+    }
+
+    /// Returns whether a layout change is in progress and all members that it waits for can store it.
+    fn is_change_progressing(&self) -> bool {
+        let waits =
+            self.node.layout_manager.snapshot().map_or_else(Vec::new, |snapshot| snapshot.view().pending_steps());
+        let up = self.node.peers.up();
+        !waits.is_empty() && waits.iter().all(|(store, _)| up.has_working_disk(*store))
+    }
+
+    /// Waits until all members with a working disk use the newest layout, or until the deadline.
+    async fn wait_for_layout_acks(&self, deadline: Mono) {
+        let (clock, layout_manager, peers) = (&self.node.env.clock, &self.node.layout_manager, &self.node.peers);
+        let mut version = None;
+        while clock.now() < deadline {
+            let Some(snapshot) = layout_manager.snapshot() else { return };
+            let up = peers.up();
+            let version = *version.get_or_insert(snapshot.newest().version());
+            let is_behind = |store| {
+                let can_ack = store == snapshot.me || up.has_working_disk(store) && up.accepts_writes(store, false);
+                can_ack && snapshot.trackers.of(store).ack < version
+            };
+            if !snapshot.newest().members().iter().any(|member| is_behind(member.store)) {
+                return;
+            }
+            clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether applying `spec` would leave the bucket's settings on this node as they are.
+    fn has_settings(&self, bucket: &Bucket, spec: &BucketSpec) -> Result<bool, Error> {
+        let layout = self.node.newest_layout()?;
+        let current = layout.settings(bucket);
+        let Some(gossiped) = self.node.buckets.settings(bucket, current.gossip_id()) else { return Ok(false) };
+        let wanted = spec.layout_settings(current, &layout.spec().default_bucket)?;
+        Ok(matches!(set_with_kind(&layout, bucket, &wanted, spec.kind(current)?, spec.changes), Ok(None))
+            && spec.delimiter(current)? == current.delimiter()
+            && spec.values(&self.catalog.default_rules(), current.replicas_in(&layout))? == gossiped.values()
+            && parse_settings(spec, wanted.role)? == gossiped.cache()
+            && gossiped.guard_rails().with(spec) == gossiped.guard_rails())
+    }
+
+    pub(super) async fn apply_settings(
+        &self,
+        bucket: Bucket,
+        spec: BucketSpec,
+        guard: Precondition,
+        timeout: Duration,
+    ) -> Result<(BucketView, bool), Error> {
+        self.node.ensure_serving()?;
+        let deadline = self.node.env.clock.now() + timeout;
+        let left = || deadline.since(self.node.env.clock.now());
+        // Applications repeat their settings when they start, which must also work in a minority partition. With a
+        // majority the settings are written again, to supersede a change that has not arrived here.
+        let is_repeat = || guard.matches.as_deref() == Some("*") && self.has_settings(&bucket, &spec) == Ok(true);
+        if is_repeat()
+            && self.node.buckets.read_from_majority((left() / 2).min(UNCHANGED_WAIT)).await.is_err()
+            && is_repeat()
+        {
+            return Ok((self.catalog.bucket_view(&bucket)?, false));
+        }
+        self.node.buckets.read_from_majority(left()).await.map_err(|unset| settings_error(&unset))?;
+        let before = self.node.newest_layout()?;
+        let created = !before.settings(&bucket).is_configured();
+        // The ETag also covers the gossiped settings, which layout consensus does not protect.
+        let own = self.node.buckets.settings(&bucket, before.settings(&bucket).gossip_id());
+        let names_state = guard.absent || guard.matches.as_deref().is_some_and(|tag| tag != "*");
+        let is_as_taken = |current: Option<&GossipedSettings>| !names_state || current == own.as_ref();
+        let defaults = self.catalog.default_rules();
+        let cache = Box::pin(check_cache_spec(&self.node, &bucket, &spec, &before)).await?;
+        Box::pin(check_special_mode(&self.node, &bucket, &spec, &before, left())).await?;
+        guard_rails::check_members(&self.node, &bucket, &spec, &before)?;
+        grouping::check_members(&self.node, &bucket, &spec, &before, left()).await?;
+        let emptiness = Box::pin(Emptiness::check(&self.node, &bucket, &spec, left())).await?;
+        let exclusion = Box::pin(Exclusion::prepare(&self.node, &bucket, &spec, deadline)).await;
+        let decided = self.propose_bucket_change(deadline, |newest| {
+            let current = newest.settings(&bucket);
+            guard.check(&bucket, self.catalog.bucket_etag(&bucket, current).as_deref(), true)?;
+            let wanted = spec.layout_settings(current, &newest.spec().default_bucket)?;
+            let next = set_with_kind(newest, &bucket, &wanted, spec.kind(current)?, spec.changes)
+                .map_err(|error| bucket_error(&error))?;
+            let after = next.as_ref().unwrap_or(newest);
+            let chained = after.settings(&bucket);
+            let (values, kept) = (spec.values(&defaults, chained.replicas_in(after))?, chained.effective_n(after));
+            if let Some(setting) = spec.newer_setting(current)? {
+                // A node may have joined since the first check.
+                check_members_support(&self.node, &setting, releases::SPECIAL_MODES, newest)?;
+            }
+            if chained.kind() == BucketKind::Linearizable {
+                let regions = after.regions().filter(|region| chained.n_in(region) > 0).count();
+                check_majority_defaults(&values, kept, regions)?;
+            }
+            if let Some((name, level)) = values.unsatisfiable_levels(kept).first() {
+                let requested = chained.replicas_in(after);
+                let detail = format!(
+                    "{name} must be 1 to {kept}, quorum or all, got {level}; the bucket specifies {requested} \
+                     replicas, but there are only enough members for {kept}"
+                );
+                return Err(Error::refused(ErrorCode::BadParameter, detail));
+            }
+            emptiness.confirm(&bucket, &spec, current)?;
+            next.map(|next| exclusion.finish(newest, grouping::apply(&self.node, &bucket, &spec, newest, next)?))
+                .transpose()
+        });
+        let decided = decided.await?;
+        let layout = decided.clone().map_or_else(|| self.node.newest_layout(), Ok)?;
+        let chained = layout.settings(&bucket);
+        let values = spec.values(&defaults, chained.replicas_in(&layout))?;
+        let extra = ExtraSettings { cache: cache.as_ref(), guard_rails: Some(&spec) };
+        let changed = self.node.buckets.change_all(&bucket, chained.gossip_id(), &values, extra, is_as_taken, left());
+        changed.await.map_err(|unset| {
+            let mut error = settings_error(&unset);
+            if decided.is_some() {
+                error.outcome = Outcome::Unknown;
+                error.detail = format!(
+                    "n, regions and mode were applied in layout {}, but the other settings were not confirmed: \
+                     {unset}; read the bucket's settings and retry",
+                    layout.version()
+                );
+            }
+            error
+        })?;
+        if decided.is_some() {
+            self.wait_for_layout_acks(deadline).await;
+        }
+        self.node.usage.maintain();
+        let behind = exclusion.wait_until_in_effect(&layout, deadline).await;
+        let mut view = self.catalog.bucket_view(&bucket)?;
+        view.waits_for.retain(|member| !behind.contains(member));
+        view.waits_for.extend(behind);
+        Ok((view, created))
+    }
+
+    /// Purges or deletes a bucket, depending on `change`.
+    pub(super) async fn empty_bucket(
+        &self,
+        change: fn(&Layout, &Bucket) -> Result<Layout, BucketError>,
+        bucket: Bucket,
+        guard: Precondition,
+        timeout: Duration,
+    ) -> Result<BucketView, Error> {
+        self.node.ensure_serving()?;
+        let deadline = self.node.env.clock.now() + timeout;
+        guard_rails::check_unprotected(&self.node, &bucket, timeout).await?;
+        let make = |newest: &Layout| {
+            // The change may have waited for another one.
+            guard_rails::check_known_unprotected(&self.node, &bucket)?;
+            guard.check(&bucket, self.catalog.bucket_etag(&bucket, newest.settings(&bucket)).as_deref(), false)?;
+            change(newest, &bucket).map(Some).map_err(|error| bucket_error(&error))
+        };
+        self.propose_bucket_change(deadline, make).await?;
+        self.wait_for_layout_acks(deadline).await;
+        self.catalog.bucket_view(&bucket)
+    }
+}
+
+pub(super) fn bucket_error(error: &BucketError) -> Error {
+    let code = match error {
+        BucketError::NotConfigured(_) => ErrorCode::NotKnown,
+        BucketError::TooMany => ErrorCode::LayoutRefused,
+        BucketError::NoLayout(_) => ErrorCode::Internal,
+        _ => ErrorCode::BadParameter,
+    };
+    Error::refused(code, error.to_string())
+}
+
+pub(super) fn settings_error(unset: &SettingsUpdateError) -> Error {
+    let (code, outcome) = match unset {
+        SettingsUpdateError::NotServing => (ErrorCode::NotServing, Outcome::NotApplied),
+        SettingsUpdateError::TooFew { .. } => (ErrorCode::QuorumUnavailable, Outcome::NotApplied),
+        SettingsUpdateError::Unknown { .. } => (ErrorCode::Undecided, Outcome::Unknown),
+        SettingsUpdateError::Changed => (ErrorCode::PreconditionFailed, Outcome::NotApplied),
+        SettingsUpdateError::Fault(_) => (ErrorCode::ReadOnly, Outcome::Unknown),
+    };
+    Error::new(code, outcome, unset.to_string())
+}
+
+/// Rejects bucket defaults under which every write to a linearizable bucket with `replicas` replicas would fail.
+fn check_majority_defaults(values: &BucketValues, replicas: usize, regions: usize) -> Result<(), Error> {
+    let is_weak = values.w.is_some_and(|w| match w {
+        Level::Any => true,
+        Level::LocalOne => replicas > 1,
+        Level::LocalQuorum => regions > 1,
+        w => w.number().is_some_and(|count| 2 * count <= replicas),
+    });
+    if is_weak || values.sloppy == Some(true) {
+        let detail = "a linearizable bucket writes to a majority of all its replicas; leave w and sloppy unset";
+        return Err(Error::refused(ErrorCode::BadParameter, detail));
+    }
+    Ok(())
+}

@@ -1,0 +1,13 @@
+//! The settings of buckets: `catalog` reads them, `changes` changes them, and the other modules check a change.
+
+pub(super) mod api;
+mod caches;
+pub(super) mod catalog;
+pub(super) mod changes;
+mod emptiness;
+mod exclusion;
+mod grouping;
+pub(super) mod guard_rails;
+pub(super) mod locks;
+pub(super) mod names;
+mod releases;

@@ -1,0 +1,84 @@
+//! Checks that every member runs a release that knows a setting.
+
+use std::time::Duration;
+
+use crate::kv::admin::BucketSpec;
+use crate::kv::{Error, ErrorCode};
+use crate::node::state::NodeState;
+use crate::protocol::ring::Layout;
+use crate::protocol::types::Bucket;
+
+/// A major and minor version.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Release(u64, u64);
+
+/// Linearizable, counter, set and map buckets, and change feeds.
+pub(super) const SPECIAL_MODES: Release = Release(0, 3);
+pub(super) const TRANSACTIONS: Release = Release(0, 4);
+pub(super) const GROUPS: Release = Release(0, 5);
+pub(super) const EXCLUDED_REGIONS: Release = Release(0, 5);
+pub(super) const GUARD_RAILS: Release = Release(0, 5);
+
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Checks that `bucket` may get the mode and change feed that `spec` asks for.
+pub(super) async fn check_special_mode(
+    node: &NodeState,
+    bucket: &Bucket,
+    spec: &BucketSpec,
+    layout: &Layout,
+    timeout: Duration,
+) -> Result<(), Error> {
+    let current = layout.settings(bucket);
+    let Some(setting) = spec.newer_setting(current)? else { return Ok(()) };
+    let mode = spec.kind(current)?.special_mode().filter(|_| !current.is_configured());
+    if let Some((mode, cache)) = mode.zip(node.cache.cache_of(bucket)) {
+        let detail = format!("{bucket} cannot have mode={mode}, because it is the backing bucket of {cache}");
+        return Err(Error::refused(ErrorCode::BadParameter, detail));
+    }
+    wait_for_support(node, &setting, SPECIAL_MODES, layout, timeout / 2).await
+}
+
+/// Waits until the release of every member is known, and checks it.
+pub(super) async fn wait_for_support(
+    node: &NodeState,
+    setting: &str,
+    first: Release,
+    layout: &Layout,
+    timeout: Duration,
+) -> Result<(), Error> {
+    let clock = &node.env.clock;
+    let deadline = clock.now() + timeout;
+    loop {
+        match check_members_support(node, setting, first, layout) {
+            // A node that has just started has not heard from its peers yet.
+            Err(error) if error.code == ErrorCode::QuorumUnavailable && clock.now() < deadline => {
+                clock.sleep(RETRY_DELAY).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Checks the release that each member last gossiped. An older node cannot decode a layout with such a bucket.
+pub(super) fn check_members_support(
+    node: &NodeState,
+    setting: &str,
+    first: Release,
+    layout: &Layout,
+) -> Result<(), Error> {
+    let (gossip, me) = (node.gossiper.snapshot(), node.replica.identity().store());
+    for member in layout.members().iter().filter(|member| member.store != me) {
+        let name = &member.name;
+        let Some(release) = gossip.of(member.node).and_then(|metadata| metadata.software.as_deref()) else {
+            let detail = format!("cannot check that {name} supports {setting}; retry when it is up");
+            return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
+        };
+        let mut numbers = release.split('.').map(|number| number.parse().unwrap_or(0));
+        if Release(numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < first {
+            let detail = format!("{name} runs a release without {setting}; upgrade every member first");
+            return Err(Error::refused(ErrorCode::LayoutRefused, detail));
+        }
+    }
+    Ok(())
+}

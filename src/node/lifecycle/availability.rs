@@ -1,0 +1,40 @@
+//! Implements [`Availability`] for a node.
+
+use super::margin::owners_in_placement;
+use crate::kv::availability::Availability;
+use crate::node::Node;
+use crate::protocol::quorum::{Level, requirement};
+use crate::protocol::types::{Bucket, PartitionId, StoreId};
+
+impl Availability for Node {
+    fn is_draining(&self) -> bool {
+        self.inner.state.is_draining()
+    }
+
+    fn store(&self) -> StoreId {
+        self.inner.state.replica.identity().store()
+    }
+
+    fn is_up(&self, store: StoreId) -> bool {
+        self.inner.state.peers.up().is_up(store)
+    }
+
+    fn can_meet_level(&self, bucket: &Bucket, level: Level, sloppy: bool) -> bool {
+        let Some(snapshot) = self.inner.state.layout_manager.snapshot() else { return false };
+        let (layout, up) = (snapshot.view().read_layout(), self.inner.state.peers.up());
+        let members_up = layout.members().iter().filter(|member| up.is_up(member.store)).count();
+        if members_up == layout.members().len() || level == Level::Any {
+            return true;
+        }
+        let home = self.inner.state.config.node.region.as_str();
+        let owners = |partition: &PartitionId| [owners_in_placement(layout, *partition, Some(bucket))];
+        let is_met = |partition: &PartitionId| match requirement(level, &owners(partition), home) {
+            // Any member can be a fallback.
+            Ok(needed) if sloppy => needed.groups().iter().all(|group| group.need <= members_up),
+            Ok(needed) => needed.feasible(|store| up.is_up(store)).is_ok(),
+            // An invalid level is no fault of the node, and each request reports it.
+            Err(_) => true,
+        };
+        2 * layout.grid().partitions().filter(is_met).count() >= layout.grid().partitions().len()
+    }
+}

@@ -1,0 +1,49 @@
+//! The periodic tasks that run from a node's start.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::node::NodeServices;
+use crate::node::state::NodeState;
+use crate::protocol::membership::degradation::Cause;
+
+/// Interval for refreshing heartbeat flags, layout progress and free disk space.
+pub(super) const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(250);
+/// Client operations per housekeeping interval at which the node reports itself busy, so that background work yields.
+const BUSY_THRESHOLD: u64 = 8;
+/// Time for which the busy flag stays set, to prevent flapping.
+const BUSY_FOR: Duration = Duration::from_secs(5);
+
+/// Periodically updates the heartbeat flags, layout progress and usage.
+pub(super) async fn run(services: Arc<NodeServices>) {
+    let node = &services.state;
+    let (mut answered, mut busy_until) = (0, node.env.clock.now());
+    loop {
+        let (now, all) = (node.env.clock.now(), node.metrics.reads.all() + node.metrics.writes.all());
+        if all - answered >= BUSY_THRESHOLD {
+            busy_until = now + BUSY_FOR;
+        }
+        answered = all;
+        node.busy.store(now < busy_until, Ordering::Release);
+        node.publish_heartbeat_flags();
+        services.layouts.observe_layouts();
+        node.cache.maintain();
+        node.watches.maintain();
+        node.usage.maintain();
+        node.security.log_suppressed(node.env.clock.now());
+        node.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
+    }
+}
+
+/// Periodically measures free disk space, and probes a slow disk. Runs as its own task so that a hung disk does not
+/// stall housekeeping.
+pub(super) async fn monitor_disk(node: Arc<NodeState>) {
+    loop {
+        node.env.clock.sleep(HOUSEKEEPING_INTERVAL).await;
+        node.replica.measure().await;
+        if node.peers.own_degradation() == Some(Cause::SlowDisk) || node.disk_fault().is_some() {
+            node.replica.probe_disk().await;
+        }
+    }
+}

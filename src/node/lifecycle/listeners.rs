@@ -1,0 +1,205 @@
+//! A node's client, admin and Redis listeners.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::node::admin::backups::BackupRequests;
+use crate::node::admin::view::report_of;
+use crate::node::{Node, StartError};
+use crate::protocol::types::Setting;
+use crate::server::http::{
+    AdminToken, Api, ListenAddresses, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve_secured,
+};
+use crate::server::listener::connections::Connections;
+use crate::server::listener::open_files::connections_beside;
+use crate::server::listener::response_budget::ResponseBudget;
+use crate::server::listener::socket;
+#[cfg(feature = "redis")]
+use crate::server::redis::{Port as RedisPort, Server as RedisServer};
+
+/// Minimum request header timeout of the admin listener, so that a tight client timeout cannot lock operators out.
+const MIN_ADMIN_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_ADMIN_CONNECTIONS: usize = 64;
+
+/// Addresses and limits of the HTTP listeners. A listener without an address stays closed.
+#[derive(Debug, Default)]
+pub(crate) struct ListenerConfig {
+    pub(crate) client: Option<String>,
+    pub(crate) admin: Option<String>,
+    pub(crate) admin_token: Option<AdminToken>,
+    pub(crate) requests: RequestLimits,
+    pub(crate) connections: ServeLimits,
+}
+
+impl ListenerConfig {
+    /// Binds the addresses. Called before the node starts, so that a bad address fails before any data is touched.
+    pub(super) async fn bind(self, redis: Option<&str>) -> Result<BoundListeners, StartError> {
+        let (client, admin) = (bind(self.client.as_deref()).await?, bind(self.admin.as_deref()).await?);
+        Ok(BoundListeners { config: self, client, admin, redis: bind(redis).await? })
+    }
+}
+
+async fn bind(address: Option<&str>) -> Result<Option<TcpListener>, StartError> {
+    let Some(address) = address else { return Ok(None) };
+    let bound = socket::bind(address).await;
+    bound.map(Some).map_err(|error| StartError::Listen { address: address.into(), problem: error.to_string() })
+}
+
+/// Sockets that are bound but not yet served.
+pub(super) struct BoundListeners {
+    config: ListenerConfig,
+    client: Option<TcpListener>,
+    admin: Option<TcpListener>,
+    redis: Option<TcpListener>,
+}
+
+impl BoundListeners {
+    pub(crate) fn client_addr(&self) -> Option<SocketAddr> {
+        self.client.as_ref()?.local_addr().ok()
+    }
+
+    /// Serves `node` on the sockets until it shuts down.
+    pub(crate) fn serve(self, node: &Node) {
+        // Another member's admin listener may collect the report, even if this node has no listener.
+        let reporting = node.clone();
+        node.inner.state.inspector.serve_reports(move || report_of(&reporting.inner));
+        if self.client.is_none() && self.admin.is_none() && self.redis.is_none() {
+            return;
+        }
+        let (env, metrics, cluster) = (node.env(), node.metrics(), &node.config().cluster);
+        let max_value = node.config().node.max_value;
+        let listeners = node.inner.listeners.get_or_init(|| Listeners {
+            client_addr: self.client_addr(),
+            admin_addr: self.admin.as_ref().and_then(|socket| socket.local_addr().ok()),
+            #[cfg(feature = "redis")]
+            redis_addr: self.redis.as_ref().and_then(|socket| socket.local_addr().ok()),
+            requests: RequestLimits { r: cluster.r, w: cluster.w, max_value, ..self.config.requests }.into(),
+            clients: client_limits(node, self.config.connections).into(),
+            admins: admin_limits(self.config.connections).into(),
+            responses: ResponseBudget::new(node.options().resources.responses, env.clone(), Arc::clone(metrics)),
+            stop: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+        });
+        if let Some(admin) = listeners.admin_addr {
+            let advertised = &node.config().node.client_address;
+            node.inner.state.gossiper.advertise_admin_address(admin_address(advertised, listeners.client_addr, admin));
+        }
+        let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
+        let api = Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone());
+        let api = api.with_backups(Arc::new(BackupRequests(node.clone())));
+        let api = api.with_usage(Arc::clone(&node.inner.state.usage) as _);
+        let api = Arc::new(api.with_response_budget(Arc::clone(&listeners.responses)));
+        let clients = Connections::new();
+        let mut client_routes = client_router(Arc::clone(&api));
+        let mut admin_routes = admin_router(Arc::clone(&api), self.config.admin_token);
+        if let (Some(client), Some(admin)) = (listeners.client_addr, listeners.admin_addr) {
+            admin_routes.connect_console(&mut client_routes, ListenAddresses { client, admin });
+        }
+        for (socket, routes, connections, limits) in [
+            (self.client, client_routes, Arc::clone(&clients), listeners.clients.clone()),
+            (self.admin, admin_routes, Connections::new(), listeners.admins.clone()),
+        ] {
+            let Some(socket) = socket else { continue };
+            let (socket, stop) = (TcpSocket::new(socket, env.clone()), listeners.stop.clone());
+            listeners.tasks.spawn(serve_secured(socket, routes, connections, limits, Arc::clone(&api), stop));
+        }
+        #[cfg(feature = "redis")]
+        if let (Some(socket), Some(address)) = (self.redis, listeners.redis_addr) {
+            let (options, requests) = (&node.options().redis, listeners.requests.clone());
+            let server = RedisServer::start(
+                redis_services(node),
+                options,
+                requests,
+                (Arc::clone(&api.bodies), Arc::clone(&listeners.responses)),
+                Arc::clone(metrics),
+                env.clone(),
+            );
+            let port = RedisPort {
+                server,
+                address,
+                connections: clients.sharing_limit(),
+                limits: listeners.clients.clone(),
+                shutdown: listeners.stop.clone(),
+            };
+            listeners.tasks.spawn(port.serve(socket));
+        }
+        listeners.tasks.close();
+    }
+}
+
+#[cfg(feature = "redis")]
+pub(crate) fn redis_services(node: &Node) -> crate::server::redis::Services {
+    let directory = Arc::new(crate::features::clients::Directory(node.inner.state.peers.clone()));
+    crate::server::redis::Services {
+        node: Arc::new(node.clone()),
+        signals: Arc::clone(&node.inner.state.watches) as _,
+        broker: Arc::clone(&node.inner.state.broker) as _,
+        directory,
+        meter: Arc::clone(&node.inner.state.usage.meter),
+    }
+}
+
+/// The running listeners, with the limits that a reload can change.
+pub(crate) struct Listeners {
+    pub(crate) client_addr: Option<SocketAddr>,
+    pub(crate) admin_addr: Option<SocketAddr>,
+    #[cfg(feature = "redis")]
+    pub(crate) redis_addr: Option<SocketAddr>,
+    requests: Setting<RequestLimits>,
+    clients: Setting<ServeLimits>,
+    admins: Setting<ServeLimits>,
+    responses: Arc<ResponseBudget>,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+}
+
+fn client_limits(node: &Node, limits: ServeLimits) -> ServeLimits {
+    ServeLimits {
+        max_connections: connections_beside(node.options().resources.open_files.into(), limits.max_connections),
+        ..limits
+    }
+}
+
+fn admin_limits(limits: ServeLimits) -> ServeLimits {
+    let head_time = limits.head_time.max(MIN_ADMIN_HEADER_TIMEOUT);
+    ServeLimits { max_connections: MAX_ADMIN_CONNECTIONS, head_time, ..limits }
+}
+
+/// Returns the address under which others reach the admin listener. A container's ports may be published under other
+/// numbers, so the port moves as far as that of the `advertised` client address has.
+fn admin_address(advertised: &str, client: Option<SocketAddr>, admin: SocketAddr) -> String {
+    let Some((host, port)) = advertised.rsplit_once(':') else { return admin.to_string() };
+    let ip = admin.ip();
+    // Another machine must not be sent to its own loopback.
+    let has_own_host = |client: SocketAddr| ip != client.ip() && (!ip.is_loopback() || client.ip().is_loopback());
+    if !ip.is_unspecified() && client.is_some_and(has_own_host) {
+        return admin.to_string();
+    }
+    let moved = client.zip(port.parse::<u16>().ok()).map_or(0, |(client, port)| port.wrapping_sub(client.port()));
+    format!("{host}:{}", admin.port().wrapping_add(moved))
+}
+
+/// Replaces the limits of new requests and connections.
+#[cfg(feature = "cli")]
+pub(crate) fn set_http_limits(node: &Node, requests: RequestLimits, connections: ServeLimits) {
+    let Some(listeners) = node.inner.listeners.get() else { return };
+    listeners.requests.set(requests);
+    listeners.responses.set_limit(node.options().resources.responses);
+    listeners.clients.set(client_limits(node, connections));
+    listeners.admins.set(admin_limits(connections));
+}
+
+/// Stops accepting connections, and closes the open ones when their requests finish or after `drain`.
+pub(super) async fn stop_listeners(node: &Node, drain: Duration) {
+    let Some(listeners) = node.inner.listeners.get() else { return };
+    for limits in [&listeners.clients, &listeners.admins] {
+        limits.set(ServeLimits { drain, ..limits.get() });
+    }
+    listeners.stop.cancel();
+    listeners.tasks.wait().await;
+}

@@ -1,0 +1,53 @@
+//! Settings of a node's optional features.
+
+use crate::features::cache::CacheOptions;
+use crate::node::{ChangeLogOptions, ConfigError, ResourceOptions};
+use crate::platform::security::{AccessOptions, TlsOptions};
+use crate::protocol::pacing::SampleRate;
+
+/// Settings of a node's optional features, passed to [`Builder::options`](crate::Builder::options).
+///
+/// Unlike [`Config`](crate::Config), this type can gain fields. Start from the default and assign to it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct NodeOptions {
+    /// Memory limit and origins of cache buckets.
+    pub cache: CacheOptions,
+    /// Retention of the change logs.
+    pub changes: ChangeLogOptions,
+    /// TLS for the listeners and peer connections.
+    pub tls: TlsOptions,
+    /// Tokens and browser origins for the listeners.
+    pub access: AccessOptions,
+    /// Share of weak reads to check for staleness (`node.staleness.sample`).
+    pub staleness_sample: SampleRate,
+    /// Write buffers, background threads and open files of the storage engine.
+    pub resources: ResourceOptions,
+    /// Address and databases of the Redis listener.
+    #[cfg(feature = "redis")]
+    pub redis: crate::node::RedisOptions,
+}
+
+impl NodeOptions {
+    /// Validates each setting and the constraints between settings.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        if let Some((setting, problem)) = self.cache.problem() {
+            return Err(ConfigError::new(setting, problem));
+        }
+        #[cfg(feature = "redis")]
+        if let Some((setting, problem)) = self.redis.problem() {
+            return Err(ConfigError::new(setting, problem));
+        }
+        if let Some((setting, problem)) = self.changes.problem() {
+            return Err(ConfigError::new(setting, problem));
+        }
+        self.resources.check()
+    }
+
+    /// Reads and validates `node.origins.headers_file`.
+    pub(crate) fn read_origin_headers(&mut self) -> Result<(), ConfigError> {
+        self.cache
+            .read_origin_headers()
+            .map_err(|error| ConfigError::new("node.origins.headers_file", error.to_string()))
+    }
+}

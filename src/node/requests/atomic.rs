@@ -1,0 +1,115 @@
+//! Atomic requests on one key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::cache::check_cached_operation;
+use super::elements;
+use super::observation::{Metric, Observation};
+use super::store::with_trace_id;
+use crate::datatypes::atomic::{Action, Applied, Operation, Register};
+use crate::features::atomic::{AtomicPlan, AtomicResult};
+use crate::features::transactions::Registers;
+use crate::kv::atomic::not_atomic_error;
+use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
+use crate::node::buckets::catalog::Catalog;
+use crate::node::buckets::locks::LockSupport;
+use crate::node::state::NodeState;
+use crate::platform::request::RequestContext;
+use crate::protocol::quorum::Level;
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{Bucket, ObjectId};
+
+/// The service for linearizable buckets, and for atomic operations in caches.
+pub(crate) struct AtomicRequests {
+    pub(super) node: Arc<NodeState>,
+    pub(super) catalog: Catalog,
+    pub(crate) locks: LockSupport,
+}
+
+impl AtomicRequests {
+    pub(crate) async fn apply(&self, id: &ObjectId, plan: AtomicPlan) -> Result<AtomicResult, Error> {
+        self.node.ensure_serving()?;
+        if self.catalog.kind_of(&id.bucket) != Some(BucketKind::Linearizable) {
+            let cache = self.node.cache.bucket(&id.bucket).ok_or_else(|| not_atomic_error(id))?;
+            check_cached_operation(&self.node, &cache, id, &plan)?;
+        }
+        let registers = Registers::new(&self.node.transactor, id.bucket.clone(), plan.timeout);
+        registers.with(plan.durable, plan.trace).apply(id, plan).await
+    }
+
+    /// Applies an operation that is a part of the current request.
+    pub(super) async fn apply_at_quorum(
+        &self,
+        id: &ObjectId,
+        operation: Operation,
+        timeout: Duration,
+    ) -> Result<Applied, Error> {
+        self.node.wait_while_paused().await;
+        let mut observation = Observation::of_operation(&self.node, Metric::at_quorum(operation.is_read()));
+        let trace = RequestContext::current_trace();
+        let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace };
+        let mut result = self.apply(id, plan).await.map(|result| result.applied);
+        observation.end(&mut result, false);
+        result
+    }
+
+    pub(crate) async fn read(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
+        self.node.ensure_serving()?;
+        reject_sloppy(options.sloppy, &id.bucket)?;
+        let is_weak = self.node.proposer.is_below_majority(id, options.r)?;
+        if is_weak && options.floor.is_none() {
+            let found = self.node.coordinator.get(id, options, None).await?;
+            let mut state = found.object.as_deref().map(Register::to_read).unwrap_or_default();
+            state.entry.take_if(|entry| entry.is_expired(self.node.peers.corrected_wall_time()));
+            let read = elements::assemble(self, id, state.into_read(), options.timeout).await?;
+            let answer = read.into_read_answer(found.counted, with_trace_id(options.trace, found.explain));
+            return Ok(answer.without_version());
+        }
+        let plan = AtomicPlan {
+            operation: Operation::new(Action::Read),
+            level: if is_weak { Level::Quorum } else { options.r },
+            durable: 0,
+            timeout: options.timeout,
+            explain: options.explain,
+            trace: options.trace.map(|trace| trace.id),
+        };
+        let AtomicResult { applied, counted, explain, .. } = self.apply(id, plan).await?;
+        let applied = elements::assemble(self, id, applied, options.timeout).await?;
+        Ok(applied.into_read_answer(counted, with_trace_id(options.trace, explain)))
+    }
+
+    pub(crate) async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
+        self.node.ensure_serving()?;
+        let (id, options) = (&request.id, &request.options);
+        if self.catalog.kind_of(&id.bucket) == Some(BucketKind::Linearizable) {
+            reject_sloppy(options.sloppy || options.w == Level::Any, &id.bucket)?;
+        } else if self.node.cache.bucket(&id.bucket).is_none() {
+            return Err(not_atomic_error(id));
+        }
+        let plan = AtomicPlan {
+            operation: request.to_operation(&request.rules(self.catalog.rules_of(&id.bucket)))?,
+            level: options.w,
+            durable: options.durable,
+            timeout: options.timeout,
+            explain: options.explain,
+            trace: options.trace.map(|trace| trace.id),
+        };
+        let AtomicResult { applied, counted, explain, .. } = self.apply(id, plan).await?;
+        if applied.replayed {
+            self.node.metrics.quorum.replays.inc();
+        }
+        let explain = with_trace_id(options.trace, explain);
+        request.into_answer(applied, counted, explain, self.node.env.clock.wall())
+    }
+}
+
+fn reject_sloppy(sloppy: bool, bucket: &Bucket) -> Result<(), Error> {
+    if sloppy {
+        let detail = format!(
+            "bucket {bucket} is linearizable, so fallbacks cannot stand in for its replicas; omit sloppy and w"
+        );
+        return Err(Error::refused(ErrorCode::BadParameter, detail));
+    }
+    Ok(())
+}

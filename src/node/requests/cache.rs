@@ -1,0 +1,272 @@
+//! Requests to cache buckets, and the cache's access to this node's store.
+
+use std::future::ready;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::observation::{Metric, Observation};
+use super::store::StoreRequests;
+use crate::dynamo::replica::Change;
+use crate::features::atomic::AtomicPlan;
+use crate::features::cache::{CacheBucket, CacheHost, Source};
+use crate::kv::admin::BucketRules;
+use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, OnMiss};
+use crate::kv::{
+    ContextToken, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer,
+    WriteOptions, check_write, open_floor,
+};
+use crate::node::buckets::catalog::Catalog;
+use crate::node::state::NodeState;
+use crate::platform::env::{BoxFuture, bugs};
+use crate::protocol::causality::{BlindWrites, VersionVector};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
+
+/// The service for cache buckets and the store buckets behind them.
+pub(super) struct CacheRequests {
+    node: Arc<NodeState>,
+    catalog: Catalog,
+    store: Arc<StoreRequests>,
+}
+
+impl CacheRequests {
+    pub(super) fn new(node: &Arc<NodeState>, catalog: &Catalog, store: &Arc<StoreRequests>) -> Self {
+        Self { node: Arc::clone(node), catalog: catalog.clone(), store: Arc::clone(store) }
+    }
+
+    /// Lets the cache load from its backing buckets.
+    pub(super) fn serve(self: &Arc<Self>) {
+        self.node.cache.serve(&self.node.replica, WeakHost(Arc::downgrade(self)));
+    }
+
+    pub(super) fn read_locally(&self, bucket: &CacheBucket, id: &ObjectId, options: &ReadOptions) -> Option<CacheRead> {
+        let is_serving = !self.node.is_draining() && !self.node.peers.degradation().misses_layout();
+        is_serving.then(|| self.node.cache.read_local(bucket, &id.key, options.floor.as_ref()))?
+    }
+
+    pub(super) fn read(
+        &self,
+        bucket: Arc<CacheBucket>,
+        id: ObjectId,
+        options: ReadOptions,
+        on_miss: OnMiss,
+    ) -> BoxFuture<'_, Result<CacheRead, Error>> {
+        let cache = &self.node.cache;
+        if let Some(hit) = self.read_locally(&bucket, &id, &options) {
+            return Box::pin(ready(Ok(hit)));
+        }
+        Box::pin(async move {
+            self.node.wait_while_paused().await;
+            ensure_cache_serving(&self.node, &bucket, &id.bucket)?;
+            if let Some(read) = cache.read(&bucket, &id.key, &options, on_miss).await? {
+                return Ok(read);
+            }
+            let answer = self.read_backing(&bucket, &id, options).await?;
+            let status = CacheStatus { outcome: CacheOutcome::Loaded, age: Duration::ZERO };
+            Ok(CacheRead { answer, status: Some(status), lease: None })
+        })
+    }
+
+    async fn read_stored(&self, id: &ObjectId, options: ReadOptions) -> Result<ReadAnswer, Error> {
+        self.node.wait_while_paused().await;
+        let mut observation = Observation::of_operation(&self.node, Metric::Read(options.r));
+        let mut result = Box::pin(self.store.read(id, &options)).await;
+        observation.end(&mut result, options.explain);
+        result
+    }
+
+    async fn read_backing(
+        &self,
+        bucket: &CacheBucket,
+        id: &ObjectId,
+        options: ReadOptions,
+    ) -> Result<ReadAnswer, Error> {
+        let (stored, r) = self.backing_request(bucket, id, self.catalog.rules_of(&id.bucket).r)?;
+        let overwrites = self.catalog.rules_of(&stored.bucket).blind_writes != BlindWrites::Reject;
+        let mut answer = self.read_stored(&stored, ReadOptions { r, ..options }).await?;
+        if overwrites {
+            self.hide_older_siblings(&stored, &mut answer);
+        }
+        Ok(answer)
+    }
+
+    /// Reduces the siblings of concurrent puts to the most recent, with a context that covers no other (I-CONCUR). No such
+    /// context exists if two siblings have one actor, but those are never left by writes that overwrite.
+    fn hide_older_siblings(&self, stored: &ObjectId, answer: &mut ReadAnswer) {
+        let [latest, older @ ..] = &answer.siblings[..] else { return };
+        if older.is_empty() || older.iter().any(|older| older.dot.actor == latest.dot.actor) {
+            return;
+        }
+        let Some(keys) = self.node.token_keys() else { return };
+        let Ok((generation, _)) = open_floor(&keys, stored, &answer.floor) else { return };
+        let mut shown = VersionVector::new();
+        shown.add(latest.dot);
+        answer.context = ContextToken(keys.sign_both(stored, generation, &shown).0);
+        answer.siblings.truncate(1);
+        answer.siblings.retain(|latest| latest.value.is_some());
+    }
+
+    /// Returns the stored object behind `id`, and `level` widened to all regions if this one has no replica of it.
+    fn backing_request(&self, bucket: &CacheBucket, id: &ObjectId, level: Level) -> Result<(ObjectId, Level), Error> {
+        let layout = bucket.layout();
+        let Some(backing) = bucket.backing().filter(|backing| layout.settings(backing).kind().can_back_cache()) else {
+            let detail = format!("cache bucket {} is no longer backed by a store bucket; create it again", id.bucket);
+            return Err(Error::refused(ErrorCode::BadParameter, detail));
+        };
+        let level = match (level, layout.settings(backing).n_in(&self.node.config.node.region)) {
+            (Level::LocalOne, 0) => Level::One,
+            (Level::LocalQuorum, 0) => Level::Quorum,
+            _ => level,
+        };
+        Ok((ObjectId::new(backing.clone(), id.key.clone()), level))
+    }
+
+    /// Writes to a cache bucket, or to a store bucket that backs one.
+    pub(super) async fn write(
+        &self,
+        id: &ObjectId,
+        value: Option<Value>,
+        expires_at: Option<Wall>,
+        options: WriteOptions,
+        rules: BucketRules,
+    ) -> Result<WriteAnswer, Error> {
+        let Some(bucket) = self.node.cache.bucket(&id.bucket) else {
+            return self.write_and_invalidate(id, None, value, expires_at, options, rules).await;
+        };
+        ensure_cache_serving(&self.node, &bucket, &id.bucket)?;
+        check_write(value.as_ref(), &options, rules.max_value)?;
+        if bucket.backing().is_some() {
+            let (stored, w) = self.backing_request(&bucket, id, options.w)?;
+            let mut rules = self.catalog.rules_of(&stored.bucket);
+            // A put to a cache replaces the value.
+            if rules.blind_writes == BlindWrites::Sibling {
+                rules.blind_writes = BlindWrites::Overwrite;
+            }
+            // A delete must also remove the siblings that the cache hid, and its context does not cover.
+            let context = options.context.filter(|_| value.is_some() || rules.blind_writes == BlindWrites::Reject);
+            let options = self.with_stored_floor(&stored, WriteOptions { w, context, ..options }).await?;
+            return self.write_and_invalidate(&stored, Some(&id.bucket), value, expires_at, options, rules).await;
+        }
+        reject_durable(options.durable, &id.bucket)?;
+        let remaining =
+            |at: Wall| Duration::from_millis(at.0.saturating_sub(self.node.peers.corrected_wall_time().0).max(1));
+        let ttl = expires_at.map(remaining).map_or(options.ttl, Lifetime::For);
+        self.node.cache.write(&bucket, &id.key, value, &WriteOptions { ttl, ..options }).await
+    }
+
+    /// Makes a write without a context supersede what a quorum read shows, by adding that read's session floor. A context
+    /// would do the same, but would differ between attempts and so defeat the idempotency key.
+    async fn with_stored_floor(&self, stored: &ObjectId, options: WriteOptions) -> Result<WriteOptions, Error> {
+        if options.context.is_some() || self.node.env.buggify.breaks(bugs::WRITE_THROUGH_SKIPS_READ) {
+            return Ok(options);
+        }
+        let (began, is_local) = (self.node.env.clock.now(), matches!(options.w, Level::LocalOne | Level::LocalQuorum));
+        let r = if is_local { Level::LocalQuorum } else { Level::Quorum };
+        let read = ReadOptions { r, timeout: options.timeout / 2, trace: options.trace, ..ReadOptions::default() };
+        let needs_quorum = |quorum: Option<u32>| match options.w.number() {
+            Some(w) => w >= quorum.unwrap_or(2) as usize,
+            None => options.w != Level::LocalOne,
+        };
+        let floor = match self.read_stored(stored, read).await {
+            Ok(read) => Some(options.floor.iter().fold(read.floor, |floor, own| floor.and(own))),
+            Err(error) if needs_quorum(error.required) && !options.sloppy => return Err(error),
+            // A weaker write stays available without a quorum.
+            Err(_) => options.floor.clone(),
+        };
+        let timeout = options.timeout.saturating_sub(self.node.env.clock.now().since(began)).max(options.timeout / 4);
+        Ok(WriteOptions { floor, timeout, ..options })
+    }
+
+    async fn write_and_invalidate(
+        &self,
+        id: &ObjectId,
+        through: Option<&Bucket>,
+        value: Option<Value>,
+        expires_at: Option<Wall>,
+        options: WriteOptions,
+        rules: BucketRules,
+    ) -> Result<WriteAnswer, Error> {
+        let guard = self.node.cache.guard_write(id, through, options.w, options.timeout);
+        let result = self.store.write(id, value, expires_at, options, rules).await;
+        match &result {
+            Ok(answer) => guard.finish(&answer.floor).await?,
+            Err(error) if error.outcome == Outcome::NotApplied => guard.disarm(),
+            Err(_) => drop(guard),
+        }
+        result
+    }
+}
+
+fn reject_durable(durable: u32, bucket: &Bucket) -> Result<(), Error> {
+    if durable > 0 {
+        let detail = format!("cache bucket {bucket} is kept only in memory; omit durable, or use a store");
+        return Err(Error::refused(ErrorCode::BadParameter, detail));
+    }
+    Ok(())
+}
+
+pub(super) fn unknown_settings_error(cache: &Bucket) -> Error {
+    let detail = format!("the settings of cache bucket {cache} have not reached this node; retry, or set them again");
+    Error::refused(ErrorCode::NotServing, detail)
+}
+
+fn ensure_cache_serving(node: &NodeState, bucket: &CacheBucket, name: &Bucket) -> Result<(), Error> {
+    node.ensure_serving()?;
+    if bucket.source == Source::Unknown { Err(unknown_settings_error(name)) } else { Ok(()) }
+}
+
+pub(super) fn check_cached_operation(
+    node: &NodeState,
+    bucket: &CacheBucket,
+    id: &ObjectId,
+    plan: &AtomicPlan,
+) -> Result<(), Error> {
+    ensure_cache_serving(node, bucket, &id.bucket)?;
+    reject_durable(plan.durable, &id.bucket)
+}
+
+/// The cache's reference to its node. It is weak because the node owns the cache.
+struct WeakHost(Weak<CacheRequests>);
+
+impl CacheHost for WeakHost {
+    fn read_backing(
+        &self,
+        id: ObjectId,
+        floor: Option<FloorToken>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
+        Box::pin(async move {
+            let gone = || Error::refused(ErrorCode::NotServing, "the node stopped or the cache was deleted; retry");
+            let host = self.0.upgrade().ok_or_else(gone)?;
+            let bucket = host.node.cache.bucket(&id.bucket).ok_or_else(gone)?;
+            let sloppy = host.catalog.rules_of(&id.bucket).sloppy;
+            host.read_backing(&bucket, &id, ReadOptions { floor, timeout, sloppy, ..ReadOptions::default() }).await
+        })
+    }
+
+    fn floor_of(&self, change: &Change) -> Option<FloorToken> {
+        Some(FloorToken(
+            self.0.upgrade()?.node.token_keys()?.sign_both(&change.id, change.generation, &change.context).1,
+        ))
+    }
+
+    fn covers(&self, id: &ObjectId, have: &str, wanted: &str) -> bool {
+        let Some(keys) = self.0.upgrade().and_then(|host| host.node.token_keys()) else { return false };
+        let open = |floor: &str| open_floor(&keys, id, &FloorToken(floor.to_owned())).ok();
+        open(have).zip(open(wanted)).is_some_and(|(have, wanted)| have.0 == wanted.0 && have.1.covers_all(&wanted.1))
+    }
+
+    fn report_change(&self, bucket: &Bucket, key: &Key) {
+        if let Some(host) = self.0.upgrade() {
+            host.node.watches.report(bucket, key);
+        }
+    }
+
+    fn rules(&self, bucket: &Bucket) -> Option<BucketRules> {
+        Some(self.0.upgrade()?.catalog.rules_of(bucket))
+    }
+
+    fn options(&self) -> crate::features::cache::CacheOptions {
+        self.0.upgrade().map(|host| host.node.options.load().cache.clone()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,143 @@
+//! Sends each request to the service for its kind of bucket.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::TryFutureExt as _;
+
+use super::atomic::AtomicRequests;
+use super::cache::CacheRequests;
+use super::describe::{self, Response};
+use super::elements;
+use super::observation::{Metric, observe};
+use super::store::StoreRequests;
+use crate::datatypes::atomic::Applied;
+use crate::features::cache::CacheBucket;
+use crate::features::feed::FeedHost;
+use crate::kv::cache::{CacheRead, OnMiss};
+use crate::kv::mergeable::not_mergeable_error;
+use crate::kv::{ChangeOptions, ChangePage, Error, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
+use crate::node::buckets::catalog::Catalog;
+use crate::node::buckets::changes::BucketChanges;
+use crate::node::buckets::locks::LockSupport;
+use crate::node::state::NodeState;
+use crate::platform::env::BoxFuture;
+use crate::platform::request::{Metering, RequestContext, are_spans_enabled};
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{Bucket, ObjectId};
+
+/// The services that answer client requests.
+pub(crate) struct Requests {
+    pub(super) node: Arc<NodeState>,
+    pub(super) catalog: Catalog,
+    pub(crate) atomic: AtomicRequests,
+    store: Arc<StoreRequests>,
+    caches: Arc<CacheRequests>,
+}
+
+impl Requests {
+    pub(crate) fn start(node: &Arc<NodeState>, catalog: &Catalog, changes: &Arc<BucketChanges>) -> Self {
+        let store = Arc::new(StoreRequests::new(node, catalog));
+        let caches = Arc::new(CacheRequests::new(node, catalog, &store));
+        caches.serve();
+        let locks = LockSupport::new(node, changes);
+        let atomic = AtomicRequests { node: Arc::clone(node), catalog: catalog.clone(), locks };
+        Self { node: Arc::clone(node), catalog: catalog.clone(), atomic, store, caches }
+    }
+
+    /// Observes and answers a client's read. `from_cache` converts the result of a cache bucket.
+    pub(crate) fn get<T: Response + From<ReadAnswer>>(
+        &self,
+        id: ObjectId,
+        options: ReadOptions,
+        on_miss: OnMiss,
+        from_cache: impl FnOnce(CacheRead) -> T + Send + 'static,
+    ) -> BoxFuture<'_, Result<T, Error>> {
+        let cache = self.node.cache.bucket(&id.bucket);
+        if let Some(hit) = cache.as_ref().and_then(|cache| self.quick_hit(cache, &id, &options)) {
+            return Box::pin(ready(Ok(from_cache(hit))));
+        }
+        let metric = cache.is_none().then_some(Metric::Read(options.r));
+        observe(&self.node, describe::read(&id, &options), metric, options.explain, move |trace| {
+            let options = ReadOptions { trace, ..options };
+            match cache {
+                Some(cache) => Box::pin(self.caches.read(cache, id, options, on_miss).map_ok(from_cache)),
+                None => Box::pin(self.read_store(id, options)),
+            }
+        })
+    }
+
+    /// Answers a read from this node's cache, if counting it is all that an observation would do.
+    fn quick_hit(&self, cache: &CacheBucket, id: &ObjectId, options: &ReadOptions) -> Option<CacheRead> {
+        let meter = &self.node.usage.meter;
+        let is_plain = |context: &RequestContext| {
+            context.metering == Metering::New && !meter.is_limited(&context.client, &id.bucket)
+        };
+        let is_plain =
+            RequestContext::read(|own| Some(is_plain(own))).unwrap_or_else(|| is_plain(&RequestContext::default()));
+        if !is_plain || options.explain || are_spans_enabled() {
+            return None;
+        }
+        let read = self.caches.read_locally(cache, id, options);
+        if let Some(hit) = &read {
+            let key = id.key.as_bytes();
+            let bytes = (key.len() + hit.bytes()) as u64;
+            meter.count_hits(&id.bucket, 1, bytes);
+            meter.sample_hit(&id.bucket, key, bytes);
+        }
+        read
+    }
+
+    pub(super) async fn read_store<T: From<ReadAnswer>>(&self, id: ObjectId, options: ReadOptions) -> Result<T, Error> {
+        self.node.wait_while_paused().await;
+        match self.catalog.is_linearizable(&id.bucket) {
+            true => Box::pin(self.atomic.read(&id, &options)).await.map(T::from),
+            false => self.store.read(&id, &options).await.map(T::from),
+        }
+    }
+
+    pub(crate) async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
+        request.check(|| self.node.peers.corrected_wall_time())?;
+        self.node.wait_while_paused().await;
+        let kind = self.catalog.kind_of(&request.id.bucket);
+        if let Some(BucketKind::Mergeable(data_type)) = kind {
+            Box::pin(self.store.write_mergeable(data_type, request)).await
+        } else if request.is_update() {
+            self.node.ensure_serving().and(Err(not_mergeable_error(&request.id)))
+        } else if request.is_atomic() || kind == Some(BucketKind::Linearizable) {
+            Box::pin(self.atomic.write(request)).await
+        } else {
+            let rules = request.rules(self.catalog.rules_of(&request.id.bucket));
+            let WriteRequest { id, value, expires_at, options, .. } = request;
+            match self.node.cache.involves(&id.bucket) {
+                true => Box::pin(self.caches.write(&id, value, expires_at, options, rules)).await,
+                false => self.store.write(&id, value, expires_at, options, rules).await,
+            }
+        }
+    }
+
+    pub(crate) async fn changes(&self, bucket: Bucket, options: ChangeOptions) -> Result<ChangePage, Error> {
+        self.node.wait_while_paused().await;
+        self.node.feeds.changes(self, bucket, options).await
+    }
+}
+
+impl FeedHost for Requests {
+    fn check_serving(&self) -> Result<(), Error> {
+        self.node.ensure_serving().map(drop)
+    }
+
+    fn read_key<'a>(&'a self, id: &'a ObjectId, options: &'a ReadOptions) -> BoxFuture<'a, Result<ReadAnswer, Error>> {
+        Box::pin(self.store.read(id, options))
+    }
+
+    fn assemble<'a>(
+        &'a self,
+        id: &'a ObjectId,
+        read: Applied,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Applied, Error>> {
+        Box::pin(elements::assemble(&self.atomic, id, read, timeout))
+    }
+}

@@ -1,0 +1,135 @@
+//! Implements [`Keyspace`] for a node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::dispatch::Requests;
+use super::list::list_range;
+use super::observation::{Metric, Observation};
+use crate::dynamo::coordinator::{ListMode, ListPlan};
+use crate::features::cache::Source;
+use crate::kv::keyspace::{KeyCount, KeyRange, Keys, Keyspace, KeyspaceKind};
+use crate::kv::{Error, ErrorCode, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS};
+use crate::node::Node;
+use crate::node::buckets::guard_rails;
+use crate::node::state::NodeState;
+use crate::platform::env::BoxFuture;
+use crate::protocol::quorum::Level;
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{Bucket, ListRange, Wall};
+
+impl Keyspace for Node {
+    fn check_unprotected<'a>(&'a self, bucket: &'a Bucket, timeout: Duration) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(guard_rails::check_unprotected(&self.inner.state, bucket, timeout))
+    }
+
+    fn kind(&self, bucket: &Bucket) -> Result<KeyspaceKind, Error> {
+        self.inner.state.ensure_serving()?;
+        let snapshot = self.inner.state.layout_manager.borrow_snapshot();
+        let settings = snapshot.as_ref().map(|snapshot| snapshot.newest().settings(bucket));
+        let Some(settings) = settings.filter(|settings| settings.is_configured()) else {
+            return Ok(KeyspaceKind::Unconfigured);
+        };
+        Ok(match settings.kind() {
+            BucketKind::Siblings => KeyspaceKind::Siblings,
+            BucketKind::LastWriteWins => KeyspaceKind::LastWriteWins,
+            BucketKind::Linearizable => KeyspaceKind::Linearizable,
+            BucketKind::Mergeable(data_type) => KeyspaceKind::Mergeable(data_type),
+            BucketKind::Cache => match self.inner.state.cache.bucket(bucket).as_ref().map(|cache| &cache.source) {
+                Some(Source::Callers) => KeyspaceKind::Cache,
+                Some(Source::Origin(_)) => KeyspaceKind::OriginCache,
+                Some(Source::Backing(_)) => KeyspaceKind::BackedCache,
+                Some(Source::Unknown) | None => return Err(super::cache::unknown_settings_error(bucket)),
+            },
+        })
+    }
+
+    fn local_hit_if(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes> {
+        let is_draining = self.inner.state.is_draining();
+        if is_draining || self.inner.state.peers.degradation().misses_layout() {
+            None
+        } else {
+            self.inner.state.cache.local_value(bucket, key, accepted)
+        }
+    }
+
+    fn keys<'a>(
+        &'a self,
+        bucket: &'a Bucket,
+        range: &'a KeyRange,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Keys, Error>> {
+        Box::pin(async move {
+            let Some(cache) = self.inner.state.cache.bucket(bucket) else {
+                return stored_keys(&self.inner.requests, bucket, range, timeout).await;
+            };
+            self.inner.state.wait_while_paused().await;
+            self.inner.state.ensure_serving()?;
+            self.inner.state.cache.list(&cache, range, &ListRange::default(), timeout).await
+        })
+    }
+
+    fn count<'a>(&'a self, bucket: &'a Bucket, timeout: Duration) -> BoxFuture<'a, Result<KeyCount, Error>> {
+        Box::pin(async move {
+            let mut range = KeyRange { prefix: Bytes::new(), after: Bytes::new(), limit: MAX_PAGE_KEYS };
+            let mut keys = 0;
+            loop {
+                let page = self.keys(bucket, &range, timeout).await?;
+                keys += page.keys.len();
+                let Some(after) = page.resume_after else { break };
+                range.after = after;
+            }
+            let is_store = keys > 0 && self.inner.state.cache.bucket(bucket).is_none();
+            let lasting = if is_store { count_lasting(&self.inner.state, bucket, timeout).await? } else { 0 };
+            Ok(KeyCount { keys, expiring: keys.saturating_sub(lasting) })
+        })
+    }
+}
+
+fn incomplete_error(bucket: &Bucket) -> Error {
+    let detail = format!("too few replicas of {bucket} responded to list all its keys; retry");
+    Error::refused(ErrorCode::QuorumUnavailable, detail)
+}
+
+/// Counts the keys without an expiry, which a listing at the end of time still shows.
+async fn count_lasting(node: &NodeState, bucket: &Bucket, timeout: Duration) -> Result<usize, Error> {
+    let (mut count, mut next) = (0, Some(Bytes::new()));
+    while let Some(after) = next {
+        let plan = ListPlan {
+            bucket: bucket.clone(),
+            prefix: Bytes::new(),
+            after,
+            keys: MAX_PAGE_KEYS,
+            bytes: LIST_BYTES,
+            values: false,
+            r: Level::Quorum,
+            timeout,
+            trace: None,
+            now: Wall(u64::MAX / 2),
+        };
+        let page = node.coordinator.list_keys(&plan, &ListRange::default(), ListMode::OnlyKeys).await?;
+        if !page.gaps.is_empty() {
+            return Err(incomplete_error(bucket));
+        }
+        (count, next) = (count + page.keys.len(), page.upto);
+    }
+    Ok(count)
+}
+
+async fn stored_keys(requests: &Requests, bucket: &Bucket, range: &KeyRange, timeout: Duration) -> Result<Keys, Error> {
+    let KeyRange { prefix, after, limit } = range.clone();
+    let cursor = (!after.is_empty()).then(|| ListCursor::after(bucket, &prefix, &after));
+    let options = ListOptions { prefix, limit, cursor, r: Level::Quorum, timeout, ..ListOptions::default() };
+    let mut observation = Observation::of_operation(&requests.node, Metric::Listing);
+    let mut result = list_range(requests, bucket, &ListRange::default(), options, ListMode::OnlyKeys).await;
+    observation.end(&mut result, false);
+    let page = result?;
+    if !page.gaps.is_empty() {
+        return Err(incomplete_error(bucket));
+    }
+    Ok(Keys {
+        keys: page.keys.into_iter().map(|listed| listed.view.key.as_bytes().clone()).collect(),
+        resume_after: page.cursor.map(|cursor| cursor.start_after(bucket, &range.prefix)).transpose()?,
+    })
+}

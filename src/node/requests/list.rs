@@ -1,0 +1,204 @@
+//! Key listing: validates the options, and converts the coordinator's page into a client response.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+
+use super::dispatch::Requests;
+use super::elements;
+use super::observation::{Metric, Observation};
+use crate::datatypes::atomic::Register;
+use crate::datatypes::redis::paged;
+use crate::dynamo::coordinator::{FoundKey, GroupPage, GroupRead, ListMode, ListPlan, PlannedGap, time_left};
+use crate::kv::mergeable::tokens_of;
+use crate::kv::{
+    ETag, Error, ErrorCode, KeyGap, KeyView, LIST_BYTES, ListOptions, Outcome, RangeKey, RangePage, ReadAnswer,
+    ReadOptions, ReplicaReport, SMALL_PAGE_BYTES, SiblingView, views,
+};
+use crate::protocol::causality::TokenKeys;
+use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, ObjectId, Trace};
+
+/// Number of keys of a page that are read or assembled at once.
+const CONCURRENT_READS: usize = 8;
+
+pub(super) async fn list_range(
+    requests: &Requests,
+    bucket: &Bucket,
+    range: &ListRange,
+    options: ListOptions,
+    mode: ListMode,
+) -> Result<RangePage, Error> {
+    let node = &requests.node;
+    node.wait_while_paused().await;
+    let token_keys = node.ensure_serving()?;
+    let after = range.resume_after(bucket, &options)?;
+    if let Some(cache) = node.cache.bucket(bucket) {
+        let advice = cache.backing().map(|backing| format!("; list {backing} instead")).unwrap_or_default();
+        let detail = format!("{bucket} is a cache bucket, whose keys cannot be listed{advice}");
+        return Err(Error::refused(ErrorCode::BadParameter, detail));
+    }
+    let bytes =
+        if range.has_small_pages(&options, requests.catalog.group_by(bucket)) { SMALL_PAGE_BYTES } else { LIST_BYTES };
+    let ListOptions { prefix, limit, values, r, timeout, trace, .. } = options;
+    let plan = ListPlan {
+        bucket: bucket.clone(),
+        prefix,
+        after,
+        keys: limit,
+        bytes,
+        values,
+        r,
+        timeout,
+        trace: trace.map(|trace| trace.id),
+        now: node.peers.corrected_wall_time(),
+    };
+    let builder = PageBuilder {
+        requests,
+        plan: &plan,
+        range,
+        token_keys: &token_keys,
+        // Taken first: after a purge, a context of the older generation replaces nothing.
+        generation: node.newest_layout()?.settings(bucket).generation,
+        deadline: node.env.clock.now() + timeout,
+        trace,
+    };
+    let coordinator = &node.coordinator;
+    if let Some(GroupPage { keys, upto, layout }) = GroupRead::page(coordinator, &plan, range).await? {
+        node.metrics.lists.keys.inc_by(keys.len() as u64);
+        return Ok(RangePage { layout, ..builder.build(keys, upto).await? });
+    }
+    let page = coordinator.list_keys(&plan, range, mode).await?;
+    let keys = page
+        .keys
+        .into_iter()
+        .map(|(position, found)| (position, Some(found).filter(|found| found.siblings > 0)))
+        .collect();
+    let gaps = page.gaps.into_iter().map(to_gap).collect();
+    Ok(RangePage { gaps, layout: page.layout, ..builder.build(keys, page.upto).await? })
+}
+
+fn to_gap(PlannedGap { partitions, silent }: PlannedGap) -> KeyGap {
+    KeyGap {
+        partitions: partitions.iter().map(|partition| partition.0).collect(),
+        replicas: silent.into_iter().map(|(node, state)| ReplicaReport { node, state: state.to_owned() }).collect(),
+    }
+}
+
+/// Turns listed keys into a page. Those on which the replicas differ, and large collections, need further reads.
+struct PageBuilder<'a> {
+    requests: &'a Requests,
+    plan: &'a ListPlan,
+    range: &'a ListRange,
+    token_keys: &'a TokenKeys,
+    generation: u64,
+    deadline: Mono,
+    trace: Option<Trace>,
+}
+
+impl PageBuilder<'_> {
+    /// Ends the page before `upto` if those reads take too many bytes or too long.
+    async fn build(&self, listed: Vec<(Bytes, Option<FoundKey>)>, mut upto: Option<Bytes>) -> Result<RangePage, Error> {
+        let mut keys = Vec::with_capacity(listed.len());
+        if listed.iter().all(|(_, found)| found.as_ref().is_some_and(|found| root_state(found).is_none())) {
+            for (position, found) in listed {
+                let id = self.id_at(position)?;
+                keys.extend(found.map(|found| self.describe(id, &found)));
+            }
+        } else {
+            let reads = listed.into_iter().map(|(position, found)| self.complete(position, found));
+            let mut reads = Box::pin(stream::iter(reads.collect::<Vec<_>>()).buffered(CONCURRENT_READS));
+            let mut bytes = 0;
+            while let Some(read) = reads.next().await {
+                let (position, key) = read?;
+                let values = key.iter().flat_map(|key| key.view.values.iter().flatten());
+                bytes += values.filter_map(|sibling| Some(sibling.value.as_ref()?.bytes.len())).sum::<usize>();
+                keys.extend(key);
+                if bytes >= self.plan.bytes || self.time_left() < self.plan.timeout / 4 {
+                    upto = Some(position);
+                    break;
+                }
+            }
+        }
+        let cursor = upto.map(|position| self.range.cursor_after(&self.plan.bucket, &self.plan.prefix, position));
+        Ok(RangePage { keys, cursor, ..RangePage::default() })
+    }
+
+    fn time_left(&self) -> Duration {
+        time_left(self.deadline, self.requests.node.env.clock.now())
+    }
+
+    fn id_at(&self, position: Bytes) -> Result<ObjectId, Error> {
+        let key = Key::new(self.range.key_at(position)).map_err(|_| {
+            let detail = "a replica listed an invalid key; this is a bug, please report it";
+            Error::new(ErrorCode::Internal, Outcome::Unknown, detail)
+        })?;
+        Ok(ObjectId::new(self.plan.bucket.clone(), key))
+    }
+
+    fn describe(&self, id: ObjectId, found: &FoundKey) -> RangeKey {
+        let object = found.object.as_ref().filter(|_| self.plan.values);
+        let context = object.and_then(|object| match object.is_register() {
+            false => Some(tokens_of(self.token_keys, &id, self.generation, object).0),
+            // The coordinator gives a version that is known to be chosen as the ETag.
+            true if found.digest == ETag::from(object.register_version()).digest => {
+                Some(Register::to_read(object).into_read().into_read_answer(Default::default(), None).context)
+            }
+            true => None,
+        });
+        let view = KeyView {
+            key: id.key,
+            etag: ETag { digest: found.digest, expired: found.expired as usize },
+            siblings: found.siblings,
+            values: object.map(|object| live(views(object, self.plan.now))),
+        };
+        RangeKey { view, context }
+    }
+
+    /// Returns a key after any further read that it needs, or `None` if that finds it deleted.
+    async fn complete(&self, position: Bytes, found: Option<FoundKey>) -> Result<(Bytes, Option<RangeKey>), Error> {
+        let id = self.id_at(position.clone())?;
+        let timeout = self.time_left().max(self.plan.timeout / 4);
+        let Some(found) = found else { return Ok((position, self.read(id, timeout).await?)) };
+        let mut key = self.describe(id.clone(), &found);
+        if let Some(state) = root_state(&found) {
+            let version = state.version;
+            let read = elements::assemble(&self.requests.atomic, &id, state.into_read(), timeout).await?;
+            if read.version != version {
+                key.view.etag = read.version.into();
+                key.context = None;
+            }
+            key.view.values = Some(read.into_read_answer(Default::default(), None).siblings);
+        }
+        Ok((position, Some(key).filter(|key| key.view.values.as_ref().is_none_or(|values| !values.is_empty()))))
+    }
+
+    /// Reads one key, which merges and repairs its copies.
+    async fn read(&self, id: ObjectId, timeout: Duration) -> Result<Option<RangeKey>, Error> {
+        let options = ReadOptions { r: self.plan.r, timeout, trace: self.trace, ..ReadOptions::default() };
+        let mut observation = Observation::of_operation(&self.requests.node, Metric::Read(options.r));
+        let mut result = Box::pin(self.requests.read_store::<ReadAnswer>(id.clone(), options)).await;
+        observation.end(&mut result, false);
+        let answer = result?;
+        let siblings = u32::try_from(answer.siblings.len()).unwrap_or(u32::MAX);
+        if siblings == 0 {
+            return Ok(None);
+        }
+        let context = answer.etag.filter(|_| self.plan.values).map(|_| answer.context);
+        // A linearizable key that was read from a minority has no ETag. This one matches no condition.
+        let etag = answer.etag.unwrap_or(ETag { digest: Digest([0; _]), expired: 0 });
+        let values = self.plan.values.then(|| live(answer.siblings));
+        Ok(Some(RangeKey { view: KeyView { key: id.key, etag, siblings, values }, context }))
+    }
+}
+
+fn live(mut siblings: Vec<SiblingView>) -> Vec<SiblingView> {
+    siblings.retain(|sibling| sibling.value.is_some());
+    siblings
+}
+
+/// Returns the state of a listed key, if it holds a collection that has pages.
+fn root_state(found: &FoundKey) -> Option<Register> {
+    let state = Register::to_read(found.object.as_ref().filter(|object| object.is_register())?);
+    state.entry.as_ref().and_then(paged::tree_of).map(|_| state)
+}

@@ -1,0 +1,104 @@
+//! Patches and deletes in buckets of counters, sets and maps.
+
+use super::store::{StoreRequests, decode_floor, with_trace_id};
+use crate::dynamo::coordinator::{SessionFloor, WritePlan};
+use crate::kv::mergeable::tokens_of;
+use crate::kv::{
+    Error, ErrorCode, ErrorReason, Outcome, ReadOptions, RepairMode, WriteAnswer, WriteRequest, open_context,
+};
+use crate::platform::env::bugs;
+use crate::protocol::causality::mergeable::{DataType, floor_of_context, removal_context};
+use crate::protocol::causality::{Payload, Supersedes, VersionVector};
+use crate::protocol::quorum::Level;
+
+impl StoreRequests {
+    pub(super) async fn write_mergeable(
+        &self,
+        data_type: DataType,
+        request: WriteRequest,
+    ) -> Result<WriteAnswer, Error> {
+        let keys = self.node.ensure_serving()?;
+        let (id, options, rules) =
+            (&request.id, &request.options, request.rules(self.catalog.rules_of(&request.id.bucket)));
+        let command = request.to_command(data_type, &rules)?;
+        let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
+        let clock = &self.node.env.clock;
+        let mut plan = WritePlan {
+            payload: Payload { expires_at: request.expires_at, ..command.to_payload(clock.wall()) },
+            ttl: options.ttl.within(rules.ttl).filter(|_| request.expires_at.is_none()),
+            supersedes: Supersedes::Tombstones,
+            shown_under: None,
+            request: request.update_request(context.as_ref().map(|(_, context)| context)),
+            w: options.w,
+            floor: options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?,
+            durable: options.durable,
+            timeout: options.timeout,
+            return_body: true,
+            explain: options.explain,
+            max_siblings: rules.max_siblings,
+            max_object: rules.max_object,
+            sloppy: options.sloppy || options.w == Level::Any,
+            trace: options.trace.map(|trace| trace.id),
+        };
+        let wrote = match context.filter(|_| command.update.uses_context()) {
+            Some((generation, context)) => {
+                self.node.coordinator.put(id, self.covering(plan, generation, context)).await
+            }
+            None if !command.update.uses_context() => self.node.coordinator.put(id, plan).await,
+            None => {
+                let deadline = clock.now() + options.timeout;
+                loop {
+                    let (generation, context) = self.read_removal_context(&request, &plan).await?;
+                    plan.timeout = deadline.since(clock.now());
+                    let wrote = self.node.coordinator.put(id, self.covering(plan.clone(), generation, context)).await;
+                    // A busy counter can outrun its log between the read and the write.
+                    plan.timeout = deadline.since(clock.now());
+                    let is_outdated = |error: &Error| error.reason() == Some(ErrorReason::ContextOutdated);
+                    if !wrote.as_ref().is_err_and(is_outdated) || plan.timeout < options.timeout / 4 {
+                        break wrote;
+                    }
+                }
+            }
+        }?;
+        let Some(object) = &wrote.object else {
+            return Err(Error::new(ErrorCode::Internal, Outcome::Applied, "the coordinator returned no value"));
+        };
+        let tokens = tokens_of(&keys, id, wrote.generation, object);
+        let answer = request.update_answer(object, tokens, wrote.counted, self.node.peers.corrected_wall_time());
+        Ok(WriteAnswer { replayed: wrote.replayed, explain: with_trace_id(options.trace, wrote.explain), ..answer })
+    }
+
+    /// Makes a write remove what `context` covers. The context is also a session floor, because a coordinator can
+    /// remove only the entries that it has.
+    fn covering(&self, plan: WritePlan, generation: u64, context: VersionVector) -> WritePlan {
+        let mut floor = SessionFloor { generation, seen: floor_of_context(&context) };
+        match plan.floor {
+            Some(session) if session.generation > generation => floor = session,
+            Some(session) if session.generation == generation => floor.seen.join(&session.seen),
+            _ => {}
+        }
+        let floor = Some(floor).filter(|_| !self.node.env.buggify.breaks(bugs::REMOVE_SKIPS_FLOOR));
+        WritePlan { supersedes: Supersedes::Covered(context), shown_under: Some(generation), floor, ..plan }
+    }
+
+    /// Reads the key at a write's level, and returns the bucket's generation and the context of the result.
+    async fn read_removal_context(
+        &self,
+        request: &WriteRequest,
+        plan: &WritePlan,
+    ) -> Result<(u64, VersionVector), Error> {
+        let options = ReadOptions {
+            r: if plan.w == Level::Any { Level::One } else { plan.w },
+            timeout: plan.timeout / 2,
+            repair: Some(RepairMode::Off),
+            sloppy: plan.sloppy,
+            trace: request.options.trace,
+            ..ReadOptions::default()
+        };
+        let found = self.node.coordinator.get(&request.id, &options, plan.floor.as_ref()).await.map_err(|error| {
+            let detail = format!("could not read what to remove or replace, so nothing was written: {}", error.detail);
+            Error { outcome: Outcome::NotApplied, detail, ..error }
+        })?;
+        Ok((found.generation, found.object.as_deref().map(removal_context).unwrap_or_default()))
+    }
+}

@@ -1,0 +1,17 @@
+//! Client requests: `observation` admits and records each one, and `dispatch` sends it to the service for its bucket.
+
+mod api;
+mod atomic;
+mod cache;
+mod cache_api;
+pub(super) mod describe;
+pub(super) mod dispatch;
+mod elements;
+mod keyspace;
+mod list;
+mod mergeable;
+pub(super) mod observation;
+mod routing;
+mod store;
+mod transactions;
+mod watch;

@@ -1,0 +1,145 @@
+//! Quorum reads and writes: verifies and signs tokens, and converts objects to responses.
+
+use std::sync::Arc;
+
+use crate::dynamo::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
+use crate::kv::admin::BucketRules;
+use crate::kv::mergeable::tokens_of;
+use crate::kv::{
+    ContextToken, ETag, Error, ErrorCode, FloorToken, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions,
+    check_write, expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
+};
+use crate::node::buckets::catalog::Catalog;
+use crate::node::state::NodeState;
+use crate::protocol::causality::{Object, Payload, Supersedes, TokenKeys};
+use crate::protocol::pacing::Sampler;
+use crate::protocol::quorum::{Explain, Level};
+use crate::protocol::types::{ObjectId, Trace, Wall};
+
+/// The service for buckets of siblings, last writes and mergeable values.
+pub(super) struct StoreRequests {
+    pub(super) node: Arc<NodeState>,
+    pub(super) catalog: Catalog,
+    staleness_sampler: Sampler,
+}
+
+impl StoreRequests {
+    pub(super) fn new(node: &Arc<NodeState>, catalog: &Catalog) -> Self {
+        Self { node: Arc::clone(node), catalog: catalog.clone(), staleness_sampler: Sampler::default() }
+    }
+
+    pub(super) async fn read(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
+        let keys = self.node.ensure_serving()?;
+        let floor = options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?;
+        let found = self.node.coordinator.get(id, options, floor.as_ref()).await?;
+        self.sample_staleness(id, options, &found);
+        let CoordinatedRead { object, digest, generation, counted, explain, .. } = found;
+        let explain = with_trace_id(options.trace, explain);
+        let now = self.node.peers.corrected_wall_time();
+        let siblings = object.as_ref().map_or_else(Vec::new, |object| views(object, now));
+        if !siblings.is_empty() {
+            self.node.metrics.quorum.siblings.observe(siblings.len() as f64);
+        }
+        let (context, floor) = tokens_of(&keys, id, generation, object.as_deref().unwrap_or(&Object::new()));
+        Ok(ReadAnswer {
+            siblings,
+            context,
+            floor,
+            etag: object.as_ref().map(|object| ETag {
+                digest: digest.unwrap_or_else(|| object.digest()),
+                expired: expired(object, now),
+            }),
+            counted,
+            explain,
+        })
+    }
+
+    pub(super) async fn write(
+        &self,
+        id: &ObjectId,
+        value: Option<Value>,
+        expires_at: Option<Wall>,
+        options: WriteOptions,
+        rules: BucketRules,
+    ) -> Result<WriteAnswer, Error> {
+        let keys = self.node.ensure_serving()?;
+        check_write(value.as_ref(), &options, rules.max_value)?;
+        let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
+        let (context_generation, context) = context.unzip();
+        let lifetime = requested_lifetime(options.ttl, expires_at);
+        let request =
+            options.idempotency_key.as_ref().map(|key| request_of(key, id, value.as_ref(), lifetime, context.as_ref()));
+        let supersedes = match value {
+            Some(_) => Supersedes::for_put(context, rules.blind_writes),
+            None => Supersedes::for_delete(context, rules.blind_writes),
+        };
+        let supersedes = supersedes.map_err(|error| Error::refused(ErrorCode::ContextRequired, error.to_string()))?;
+        let trace = options.trace;
+        let plan = WritePlan {
+            ttl: options.ttl.within(rules.ttl).filter(|_| value.is_some() && expires_at.is_none()),
+            payload: Payload { expires_at, ..payload_of(value, self.node.env.clock.wall()) },
+            supersedes,
+            shown_under: context_generation,
+            floor: options.floor.as_ref().map(|token| decode_floor(&keys, id, token)).transpose()?,
+            request,
+            w: options.w,
+            durable: options.durable,
+            timeout: options.timeout,
+            return_body: options.return_body,
+            explain: options.explain,
+            max_siblings: rules.max_siblings,
+            max_object: rules.max_object,
+            // At level `any`, a hint alone is enough.
+            sloppy: options.sloppy || options.w == Level::Any,
+            trace: trace.map(|trace| trace.id),
+        };
+        let mut wrote = self.node.coordinator.put(id, plan).await?;
+        wrote.explain = with_trace_id(trace, wrote.explain);
+        Ok(self.write_response(&keys, id, wrote))
+    }
+
+    fn write_response(&self, keys: &TokenKeys, id: &ObjectId, wrote: CoordinatedWrite) -> WriteAnswer {
+        let now = self.node.peers.corrected_wall_time();
+        // A context must cover only values that the client has seen.
+        let shown = wrote.alone || wrote.object.is_some();
+        let (context, floor) = keys.sign_both(id, wrote.generation, &wrote.context);
+        WriteAnswer {
+            context: shown.then_some(ContextToken(context)),
+            floor: FloorToken(floor),
+            etag: ETag {
+                digest: wrote.digest,
+                expired: wrote.object.as_ref().map_or(0, |object| expired(object, now)),
+            },
+            sibling_count: wrote.siblings,
+            siblings: wrote.object.as_ref().map(|object| views(object, now)),
+            expires_at: wrote.expires_at,
+            replayed: wrote.replayed,
+            counted: wrote.counted,
+            explain: wrote.explain,
+        }
+    }
+
+    /// Starts a background staleness check if this read is weak and falls in the sample.
+    fn sample_staleness(&self, id: &ObjectId, options: &ReadOptions, read: &CoordinatedRead) {
+        let (sampler, coordinator) = (&self.staleness_sampler, &self.node.coordinator);
+        let rate = self.node.options.load().staleness_sample;
+        if !sampler.select(rate) {
+            return;
+        }
+        let rules = self.catalog.rules_of(&id.bucket);
+        let weak = options.sloppy || coordinator.is_weak_read(id, options.r, rules.w);
+        if weak && sampler.admit(rate, self.node.env.clock.now()) {
+            coordinator.check_staleness(id, options.r, read);
+        }
+    }
+}
+
+/// Adds the trace ID to an explain trace.
+pub(super) fn with_trace_id(trace: Option<Trace>, explain: Option<Explain>) -> Option<Explain> {
+    explain.map(|explain| Explain { trace: trace.map(|trace| trace.id.to_string()), ..explain })
+}
+
+pub(super) fn decode_floor(keys: &TokenKeys, id: &ObjectId, token: &FloorToken) -> Result<SessionFloor, Error> {
+    let (generation, seen) = open_floor(keys, id, token)?;
+    Ok(SessionFloor { generation, seen })
+}

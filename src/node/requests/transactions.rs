@@ -1,0 +1,59 @@
+//! Validates and runs transactions.
+
+use std::time::Duration;
+
+use super::atomic::AtomicRequests;
+use crate::features::transactions::{self, Registers, Timing};
+use crate::kv::atomic::{Body, Output};
+use crate::kv::transaction::{TransactionPlan, not_linearizable_error};
+use crate::kv::{Error, TransactionAnswer, TransactionRequest};
+use crate::node::buckets::locks;
+use crate::platform::env::Bug;
+use crate::protocol::ring::BucketKind;
+use crate::protocol::types::{Bucket, Trace};
+
+#[derive(Clone, Copy)]
+pub(super) struct TransactionOptions {
+    pub(super) timeout: Duration,
+    pub(super) timing: Timing,
+    /// Number of replicas that must flush each step.
+    pub(super) durable: u32,
+    pub(super) trace: Option<Trace>,
+}
+
+pub(super) async fn run(
+    atomic: &AtomicRequests,
+    bucket: &Bucket,
+    body: &dyn Body,
+    options: TransactionOptions,
+) -> Result<Output, Error> {
+    atomic.node.wait_while_paused().await;
+    atomic.node.ensure_serving()?;
+    locks::check_available(&atomic.node, bucket)?;
+    let registers =
+        Registers::new(&atomic.node.transactor, bucket.clone(), options.timeout).with_timing(options.timing);
+    transactions::run(&registers.with(options.durable, options.trace.map(|trace| trace.id)), &atomic.locks, body).await
+}
+
+pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionRequest) -> Result<TransactionAnswer, Error> {
+    atomic.node.ensure_serving()?;
+    let bucket = &request.bucket;
+    if atomic.catalog.kind_of(bucket) != Some(BucketKind::Linearizable) {
+        return Err(not_linearizable_error(bucket));
+    }
+    let mut plan = TransactionPlan::new(
+        &request,
+        &atomic.catalog.rules_of(bucket),
+        atomic.node.config.cluster.idempotency_window,
+    )?;
+    if atomic.node.env.buggify.injects(Bug::IgnoreReceipt) {
+        plan = plan.without_receipt();
+    }
+    let options = TransactionOptions {
+        timeout: request.timeout,
+        timing: Timing::Fixed,
+        durable: request.durable,
+        trace: request.trace,
+    };
+    plan.answer(run(atomic, bucket, &plan, options).await?)
+}

@@ -1,0 +1,59 @@
+//! Implements [`WatchKv`] for an embedded node.
+
+use std::time::Duration;
+
+use super::describe;
+use super::observation::observe;
+use crate::features::watch::KeyWait;
+use crate::kv::usage::{Effect, Request};
+use crate::kv::{Error, FloorToken, Invalidations, ReadAnswer, ReadOptions, Until, WatchKv, check_wait};
+use crate::node::Node;
+use crate::platform::env::{BoxFuture, Env};
+use crate::protocol::types::{Bucket, ObjectId};
+
+impl WatchKv for Node {
+    fn wait(
+        &self,
+        id: ObjectId,
+        until: Until,
+        wait: Duration,
+        mut options: ReadOptions,
+    ) -> BoxFuture<'_, Result<Option<ReadAnswer>, Error>> {
+        let request = Request { wait, trace: options.trace, ..describe::on_key("wait", Effect::Read, &id) };
+        observe(&self.inner.state, request, None, false, move |trace| {
+            Box::pin(async move {
+                options.trace = trace;
+                check_wait(wait)?;
+                self.inner.state.ensure_serving()?;
+                if self.inner.catalog.is_linearizable(&id.bucket) {
+                    // A read below a majority has no ETag to compare.
+                    options.floor = Some(FloorToken::latest());
+                }
+                self.inner
+                    .state
+                    .watches
+                    .wait(self, || self.inner.state.peers.corrected_wall_time(), KeyWait { id, until, wait, options })
+                    .await
+            })
+        })
+    }
+
+    fn invalidations(
+        &self,
+        bucket: Bucket,
+        cursor: Option<String>,
+        wait: Duration,
+    ) -> BoxFuture<'_, Result<Invalidations, Error>> {
+        Box::pin(async move {
+            check_wait(wait)?;
+            self.inner.state.wait_while_paused().await;
+            self.inner.state.ensure_serving()?;
+            let invalidations = self.inner.state.watches.invalidations(&bucket, cursor.as_deref(), wait).await?;
+            self.inner.state.ensure_serving().and(Ok(invalidations))
+        })
+    }
+
+    fn watch_env(&self) -> &Env {
+        &self.inner.state.env
+    }
+}
