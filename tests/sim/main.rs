@@ -39,6 +39,7 @@ mod linearizable;
 mod lists;
 mod maintenance;
 mod mergeable;
+mod missed_writes;
 mod nearest;
 mod older_fields;
 mod operators;

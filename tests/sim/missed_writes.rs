@@ -1,0 +1,131 @@
+//! Requests that meet a replica which has missed writes.
+
+use quorate::kv::admin::BucketAdmin as _;
+use quorate::listing::ListRange;
+use quorate::sim::cluster::Setup;
+use quorate::sim::time::SimTime;
+use quorate::transport::messages::RequestBody;
+use quorate::{Bucket, Condition, ErrorCode, Kv as _, Level, ListOptions, WriteOptions, WriteRequest};
+use serde_json::{Value, json};
+
+use crate::sloppy::{SECOND, kill_and_wait, sim};
+use crate::world::{World, id, is_message};
+
+const BUCKET: &str = "orders";
+const KEYS: usize = 10;
+
+fn bucket() -> Bucket {
+    Bucket::new(BUCKET).unwrap()
+}
+
+fn settings_that_need_an_empty_bucket() -> [Value; 4] {
+    [json!({"mode": "linearizable"}), json!({"mode": "counter"}), json!({"role": "cache"}), json!({"group_by": "/"})]
+}
+
+fn carries_data(body: &RequestBody) -> bool {
+    matches!(body, RequestBody::Write(_) | RequestBody::Writes(_) | RequestBody::CompareRoots(_))
+        || is_message(body, "atomic.vote")
+}
+
+async fn three_nodes(time: SimTime) -> World {
+    World::of(time, Setup { hints: false, partitions: 16, ..Setup::new(1, 3) }).await
+}
+
+async fn write_keys(world: &World) {
+    let kv = world.cluster.kv(0).unwrap();
+    for key in 0..KEYS {
+        kv.put(id(BUCKET, &key.to_string()), "v".into(), WriteOptions::default()).await.unwrap();
+    }
+}
+
+#[test]
+fn restarted_node_refuses_settings_that_would_hide_the_writes_that_it_missed() {
+    for settings in settings_that_need_an_empty_bucket() {
+        for has_member_down in [false, true] {
+            let settings = settings.clone();
+            sim(1, |time| async move {
+                let world = three_nodes(time).await;
+                world.cluster.stop(2).await.unwrap();
+                write_keys(&world).await;
+                if has_member_down {
+                    world.kill(1);
+                }
+                world.lose(|_, _, body| carries_data(body));
+                world.revive(2).await;
+                let result = world.cluster.node(2).unwrap().configure_bucket(bucket(), settings.clone()).await;
+                assert_eq!(result.map_err(|error| error.code), Err(ErrorCode::BadParameter), "{settings}");
+                world.heal();
+                for key in 0..KEYS {
+                    assert_eq!(world.read(2, id(BUCKET, &key.to_string())).await.unwrap(), "v", "{settings}");
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn node_that_missed_a_bucket_delete_does_not_create_it_again_over_new_keys() {
+    for settings in settings_that_need_an_empty_bucket() {
+        sim(1, |time| async move {
+            let world = three_nodes(time).await;
+            world.configure(BUCKET, settings.clone()).await;
+            world.isolate(&[2]).await;
+            time.sleep(10 * SECOND).await;
+            world.cluster.node(0).unwrap().delete_bucket(bucket(), Default::default(), 10 * SECOND).await.unwrap();
+            write_keys(&world).await;
+            world.heal();
+            let lagging = world.cluster.node(2).unwrap();
+            // The node may also find that it has these settings already, and change nothing.
+            let result = lagging.configure_bucket(bucket(), settings.clone()).await;
+            time.sleep(5 * SECOND).await;
+            assert_eq!(world.read(0, id(BUCKET, "0")).await.unwrap(), "v", "{settings}: {result:?}");
+        });
+    }
+}
+
+#[test]
+fn empty_bucket_gets_its_settings_beside_a_member_that_is_down_or_paused() {
+    for settings in settings_that_need_an_empty_bucket() {
+        for is_paused in [false, true] {
+            let settings = settings.clone();
+            sim(1, |time| async move {
+                let world = three_nodes(time).await;
+                time.sleep(5 * SECOND).await;
+                match is_paused {
+                    true => world.cluster.pause(1),
+                    false => kill_and_wait(&world.cluster, &[1]).await,
+                }
+                let result = world.cluster.node(0).unwrap().configure_bucket(bucket(), settings.clone()).await;
+                assert_eq!(result, Ok(()), "{settings}, paused: {is_paused}");
+            });
+        }
+    }
+}
+
+#[test]
+fn listed_proposal_of_one_replica_has_no_version_that_replaces_another_value() {
+    sim(1, |time| async move {
+        let world = World::of(time, Setup { hints: false, lag: 0.0, ..Setup::new(1, 4) }).await;
+        world.configure(BUCKET, json!({"mode": "linearizable"})).await;
+        let [first, second, third, _] = world.by_ownership(BUCKET);
+        let put = |value: &'static str| WriteRequest::put(id(BUCKET, "k"), value);
+        let proposer = world.cluster.kv(first).unwrap();
+        world.lose(move |_, to, body| to == third && carries_data(body));
+        proposer.submit(put("chosen")).await.unwrap();
+
+        // The listing asks the first replica, which alone has the proposal, and the third, which lacks the key.
+        world.lose(move |_, to, body| carries_data(body) || (to == second && matches!(body, RequestBody::List(_))));
+        proposer.submit(put("stranded")).await.unwrap_err();
+        let options = ListOptions { r: Level::Quorum, values: true, ..ListOptions::default() };
+        let listed = proposer.list_range(bucket(), ListRange::default(), options).await.unwrap().keys.remove(0);
+        assert_eq!(listed.view.values.unwrap()[0].value, Some("stranded".into()));
+
+        kill_and_wait(&world.cluster, &[first]).await;
+        world.heal();
+        let kv = world.cluster.kv(second).unwrap();
+        kv.submit(put("rival")).await.unwrap();
+        let swap = put("swapped").with_condition(Condition::Version(listed.view.etag.version()));
+        assert_eq!(kv.submit(swap).await.map(drop).map_err(|error| error.code), Err(ErrorCode::PreconditionFailed));
+        assert_eq!(listed.context, None);
+    });
+}
