@@ -72,13 +72,27 @@ impl Coordinator {
                 Box::pin(self.forward_read(&located, options, &requirements, deadline)).await
             };
             let Err(error) = found else { return permit.finish(found) };
-            if !self.can_retry_in_new_layout(&snapshot, deadline)
-                && !Box::pin(self.wait_for_floor_retry(&error, &mut floor_attempts, deadline)).await
-                && !Box::pin(self.wait_for_join_retry(&error, deadline)).await
-            {
+            if !Box::pin(self.wait_until_retryable(&error, &snapshot, &mut floor_attempts, deadline)).await {
                 return permit.finish(Err(error));
             }
         }
+    }
+
+    /// Returns whether to retry a request that failed in the layouts of `snapshot`, after the wait that its cause needs.
+    pub(super) async fn wait_until_retryable(
+        &self,
+        error: &Error,
+        snapshot: &LayoutSnapshot,
+        floor_attempts: &mut u32,
+        deadline: Mono,
+    ) -> bool {
+        if self.can_retry_in_new_layout(snapshot, deadline) {
+            return true;
+        }
+        if self.wait_for_floor_retry(error, floor_attempts, deadline).await {
+            return true;
+        }
+        self.wait_for_join_retry(error, deadline).await
     }
 
     /// Reads as the coordinating owner.

@@ -70,13 +70,7 @@ impl Coordinator {
         if error.outcome != Outcome::NotApplied {
             return false;
         }
-        if self.can_retry_in_new_layout(snapshot, deadline) {
-            return true;
-        }
-        if self.wait_for_floor_retry(error, floor_attempts, deadline).await {
-            return true;
-        }
-        if self.wait_for_join_retry(error, deadline).await {
+        if self.wait_until_retryable(error, snapshot, floor_attempts, deadline).await {
             return true;
         }
         withdrawal::wait_for_retry(self, error, deadline).await
