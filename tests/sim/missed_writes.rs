@@ -1,6 +1,5 @@
 //! Requests that meet a replica which has missed writes.
 
-use quorate::kv::admin::BucketAdmin as _;
 use quorate::listing::ListRange;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
@@ -8,7 +7,7 @@ use quorate::transport::messages::RequestBody;
 use quorate::{Bucket, Condition, ErrorCode, Kv as _, Level, ListOptions, WriteOptions, WriteRequest};
 use serde_json::{Value, json};
 
-use crate::sloppy::{SECOND, kill_and_wait, sim};
+use crate::sloppy::{SECOND, kill_and_wait, sim, start_cluster};
 use crate::world::{World, id, is_message};
 
 const BUCKET: &str = "orders";
@@ -64,23 +63,20 @@ fn restarted_node_refuses_settings_that_would_hide_the_writes_that_it_missed() {
 }
 
 #[test]
-fn node_that_missed_a_bucket_delete_does_not_create_it_again_over_new_keys() {
-    for settings in settings_that_need_an_empty_bucket() {
-        sim(1, |time| async move {
-            let world = three_nodes(time).await;
-            world.configure(BUCKET, settings.clone()).await;
-            world.isolate(&[2]).await;
-            time.sleep(10 * SECOND).await;
-            world.cluster.node(0).unwrap().delete_bucket(bucket(), Default::default(), 10 * SECOND).await.unwrap();
-            write_keys(&world).await;
-            world.heal();
-            let lagging = world.cluster.node(2).unwrap();
-            // The node may also find that it has these settings already, and change nothing.
-            let result = lagging.configure_bucket(bucket(), settings.clone()).await;
-            time.sleep(5 * SECOND).await;
-            assert_eq!(world.read(0, id(BUCKET, "0")).await.unwrap(), "v", "{settings}: {result:?}");
-        });
-    }
+fn one_of_two_replicas_shows_whether_a_bucket_has_quorum_writes() {
+    sim(1, |time| async move {
+        let world = World::built_by(time, Default::default(), async |wraps| {
+            start_cluster(time, Setup { wraps, ..Setup::new(1, 3) }, |_, config| config.cluster.n = 2).await
+        })
+        .await;
+        write_keys(&world).await;
+        time.sleep(5 * SECOND).await;
+        kill_and_wait(&world.cluster, &[1]).await;
+        let node = world.cluster.node(0).unwrap();
+        let refused = node.configure_bucket(bucket(), json!({"mode": "counter"})).await;
+        assert_eq!(refused.map_err(|error| error.code), Err(ErrorCode::BadParameter));
+        assert_eq!(node.configure_bucket(Bucket::new("empty").unwrap(), json!({"mode": "counter"})).await, Ok(()));
+    });
 }
 
 #[test]

@@ -275,7 +275,7 @@ impl LayoutOperations {
     }
 
     /// Do not update the layout manager while holding the guard: publishing takes the same lock.
-    pub(crate) fn state(&self) -> MutexGuard<'_, LayoutAdminState> {
+    pub(super) fn state(&self) -> MutexGuard<'_, LayoutAdminState> {
         self.state.lock()
     }
 

@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use super::caches::check_cache_spec;
 use super::catalog::{Catalog, blocking_members};
-use super::emptiness::Emptiness;
 use super::exclusion::Exclusion;
 use super::releases::{self, check_members_support, check_special_mode};
-use super::{grouping, guard_rails};
+use super::{emptiness, grouping, guard_rails};
 use crate::dynamo::cluster::{ExtraSettings, ProposalOutcome, ProposeError, SettingsUpdateError};
 use crate::features::cache::parse_settings;
 use crate::kv::admin::{BucketSpec, BucketValues, BucketView, GossipedSettings, Precondition};
@@ -165,7 +164,7 @@ impl BucketChanges {
         Box::pin(check_special_mode(&self.node, &bucket, &spec, &before, left())).await?;
         guard_rails::check_members(&self.node, &bucket, &spec, &before)?;
         grouping::check_members(&self.node, &bucket, &spec, &before, left()).await?;
-        let emptiness = Box::pin(Emptiness::check(&self.node, &bucket, &spec, left())).await?;
+        Box::pin(emptiness::check(&self.node, &bucket, &spec, left())).await?;
         let exclusion = Box::pin(Exclusion::prepare(&self.node, &bucket, &spec, deadline)).await;
         let decided = self.propose_bucket_change(deadline, |newest| {
             let current = newest.settings(&bucket);
@@ -192,7 +191,7 @@ impl BucketChanges {
                 );
                 return Err(Error::refused(ErrorCode::BadParameter, detail));
             }
-            emptiness.confirm(&bucket, &spec, current)?;
+            spec.delimiter(current)?;
             next.map(|next| exclusion.finish(newest, grouping::apply(&self.node, &bucket, &spec, newest, next)?))
                 .transpose()
         });

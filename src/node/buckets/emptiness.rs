@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::dynamo::coordinator::ListPlan;
 use crate::kv::admin::BucketSpec;
-use crate::kv::{Error, ErrorCode, LIST_BYTES};
+use crate::kv::{Error, ErrorCode, LIST_BYTES, Outcome};
 use crate::node::state::NodeState;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::{BucketSettings, Layout};
@@ -52,56 +52,36 @@ impl HidingSetting {
     }
 }
 
-/// The result of the check.
-pub(super) struct Emptiness {
-    /// The bucket's generation that had no keys, or `None` if the change needed no check.
-    generation: Option<u64>,
-}
-
-impl Emptiness {
-    /// Fails if `spec` would hide keys of the bucket, or if too few replicas respond to rule that out.
-    pub(super) async fn check(
-        node: &NodeState,
-        bucket: &Bucket,
-        spec: &BucketSpec,
-        timeout: Duration,
-    ) -> Result<Self, Error> {
-        let clock = &node.env.clock;
-        let deadline = clock.now() + timeout / 2;
-        loop {
-            let layout = node.newest_layout()?;
-            let current = layout.settings(bucket);
-            let Some(setting) = HidingSetting::added_by(spec, current)? else { return Ok(Self { generation: None }) };
-            // A write at `one` may be on any replica, but no node may be required.
-            let found = match has_keys(node, bucket, Level::All, timeout / 4).await {
-                Err(_) => has_keys(node, bucket, level_overlapping_quorums(&layout, current), timeout / 4).await,
-                found => found,
-            };
-            // Another request has created or purged the bucket meanwhile.
-            let is_outdated = node.newest_layout()?.settings(bucket) != current;
-            let has_time = clock.now() < deadline;
-            match found {
-                _ if is_outdated && has_time => {}
-                _ if is_outdated => return Ok(Self { generation: None }),
-                Ok(false) => return Ok(Self { generation: Some(current.generation) }),
-                Ok(true) => return Err(setting.refusal(bucket)),
-                // A node that has just started has not heard from its peers yet.
-                Err(_) if has_time => clock.sleep(RETRY_DELAY).await,
-                Err(error) => {
-                    let detail = format!("cannot check that {bucket} has no stored data: {}", error.detail);
-                    return Err(Error::refused(error.code, detail));
-                }
+/// Fails if `spec` would hide keys of the bucket, or if too few replicas respond to rule that out.
+pub(super) async fn check(
+    node: &NodeState,
+    bucket: &Bucket,
+    spec: &BucketSpec,
+    timeout: Duration,
+) -> Result<(), Error> {
+    let clock = &node.env.clock;
+    let deadline = clock.now() + timeout / 2;
+    loop {
+        let layout = node.newest_layout()?;
+        let current = layout.settings(bucket);
+        let Some(setting) = HidingSetting::added_by(spec, current)? else { return Ok(()) };
+        // A write at `one` may be on any replica, but no node may be required.
+        let found = match has_keys(node, bucket, Level::All, timeout / 4).await {
+            Err(_) => has_keys(node, bucket, level_overlapping_quorums(&layout, current), timeout / 4).await,
+            found => found,
+        };
+        match found {
+            Ok(false) => return Ok(()),
+            // A concurrent request created the bucket. The precondition decides whether this one may change it.
+            _ if node.newest_layout()?.settings(bucket).is_configured() => return Ok(()),
+            Ok(true) => return Err(setting.refusal(bucket)),
+            // A node that has just started has not heard from its peers yet.
+            Err(_) if clock.now() < deadline => clock.sleep(RETRY_DELAY).await,
+            Err(error) => {
+                let detail = format!("cannot check that {bucket} has no stored data: {}", error.detail);
+                return Err(Error { outcome: Outcome::NotApplied, detail, ..error });
             }
         }
-    }
-
-    /// Fails if `spec` would hide keys of a generation that was not checked. `current` is from the layout to be changed.
-    pub(super) fn confirm(&self, bucket: &Bucket, spec: &BucketSpec, current: &BucketSettings) -> Result<(), Error> {
-        if HidingSetting::added_by(spec, current)?.is_some() && self.generation != Some(current.generation) {
-            let detail = format!("another request purged or deleted {bucket} during this change; retry the request");
-            return Err(Error::refused(ErrorCode::LayoutConflict, detail));
-        }
-        Ok(())
     }
 }
 
