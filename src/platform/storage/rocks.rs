@@ -195,11 +195,18 @@ impl RocksStorage {
 
     fn to_write_batch(&self, batch: &Batch) -> Result<WriteBatch, StorageError> {
         let mut record = WriteBatch::with_capacity_bytes(record_size(batch));
+        // Finding a column family compares names, so each is looked up once.
+        let mut families: [Option<&ColumnFamily>; _] = [None; Keyspace::ALL.len()];
         for change in batch.changes() {
+            let (Change::Put(keyspace, ..) | Change::Delete(keyspace, _) | Change::Add(keyspace, ..)) = change;
+            let family = match &mut families[*keyspace as usize] {
+                Some(family) => *family,
+                unknown => *unknown.insert(self.family(*keyspace)?),
+            };
             match change {
-                Change::Put(keyspace, key, value) => record.put_cf(self.family(*keyspace)?, key, value),
-                Change::Delete(keyspace, key) => record.delete_cf(self.family(*keyspace)?, key),
-                Change::Add(keyspace, key, delta) => record.merge_cf(self.family(*keyspace)?, key, delta.to_le_bytes()),
+                Change::Put(_, key, value) => record.put_cf(family, key, value),
+                Change::Delete(_, key) => record.delete_cf(family, key),
+                Change::Add(_, key, delta) => record.merge_cf(family, key, delta.to_le_bytes()),
             }
         }
         Ok(record)
