@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::raw_http;
 use crate::raw_http::Response;
 use crate::support::embedded;
+use crate::support::wait::until;
 
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
@@ -63,16 +64,16 @@ impl Cluster {
 
     /// Waits until all nodes report the same bucket settings, and returns them.
     pub(crate) async fn wait_for_agreement(&self, bucket: &str) -> Value {
-        loop {
-            let mut views = Vec::new();
+        let mut views = Vec::new();
+        until("the nodes agree on the bucket", async || {
+            views.clear();
             for index in 0..3 {
                 views.push(self.bucket(index, bucket).await);
             }
-            if views.iter().all(|view| *view == views[0] && view["waits_for"] == json!([])) {
-                return views.remove(0);
-            }
-            tokio::task::yield_now().await;
-        }
+            views.iter().all(|view| *view == views[0] && view["waits_for"] == json!([]))
+        })
+        .await;
+        views.remove(0)
     }
 
     async fn put(&self, index: usize, key: &str, value: &str) -> Response {
@@ -290,6 +291,7 @@ async fn purge_removes_objects_from_every_node_permanently() {
         assert_eq!(cluster.put(key % 3, &format!("b/{key}"), "old").await.status, 204);
         assert_eq!(cluster.put(key % 3, &format!("kept/{key}"), "old").await.status, 204);
     }
+    until("the third replicas have the writes", async || cluster.objects() == [80; 3]).await;
     let context = cluster.get(0, "b/1").await.header("quorate-context").unwrap().to_owned();
     let purged = cluster.send(1, "POST", "/v1/buckets/b/purge", &[], b"").await;
     assert_eq!((purged.status, &purged.json()["generation"]), (200, &json!(1)));
@@ -301,13 +303,15 @@ async fn purge_removes_objects_from_every_node_permanently() {
     let put = cluster.send(2, "PUT", "/v1/kv/b/1", &[("quorate-context", &context)], b"new").await;
     assert_eq!(put.status, 204, "{}", String::from_utf8_lossy(&put.body));
     assert_eq!(cluster.get(0, "b/1").await.body, b"new");
-    while cluster.objects() != [41; 3] {
-        tokio::task::yield_now().await;
-    }
+    until("the old objects are deleted", async || cluster.objects() == [41; 3]).await;
     let proofs: u64 = cluster.nodes.iter().map(|node| node.metrics().replica.rollback_proofs.get()).sum();
     assert_eq!(proofs, 0, "an old context must not be mistaken for proof of a rollback");
-    let dropped: u64 = cluster.nodes.iter().map(|node| node.metrics().replica.purged.get()).sum();
-    assert_eq!(dropped, 3 * 40, "each node dropped what it had");
+    for node in &cluster.nodes {
+        // The worker counts objects after their deletion is committed.
+        let purged = &node.metrics().replica.purged;
+        until("the deletions are counted", async || purged.get() >= 40).await;
+        assert_eq!(purged.get(), 40);
+    }
     assert_eq!(cluster.get(1, "b/1").await.body, b"new");
     cluster.end().await;
 }

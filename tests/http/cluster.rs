@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::raw_http;
 use crate::raw_http::cases::{self, Listeners};
 use crate::support::embedded;
+use crate::support::wait::until;
 
 struct Cluster {
     nodes: Vec<Node>,
@@ -75,7 +76,7 @@ async fn invalid_requests_store_nothing_on_any_node() {
     cases::invalid_requests_are_rejected(&cluster.listeners).await;
     assert_eq!(cluster.objects(), [0; 3]);
     cases::sloppy_writes_are_accepted(&cluster.listeners).await;
-    assert_eq!(cluster.objects(), [1; 3]);
+    until("every replica has the object", async || cluster.objects() == [1; 3]).await;
     // A sloppy read cannot guarantee that the owners are repaired.
     let target = "/v1/kv/b/sloppy?sloppy=on&repair=sync";
     let both = raw_http::send(cluster.listeners.round_robin(1), "GET", target, &[], b"").await;

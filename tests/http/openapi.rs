@@ -198,7 +198,7 @@ async fn every_openapi_example_succeeds() {
                 if !is_early {
                     break answer;
                 }
-                tokio::task::yield_now().await;
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             };
             match refused {
                 // A HEAD response has no body with an error code.

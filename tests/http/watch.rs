@@ -16,6 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 use crate::raw_http::{self, Response};
+use crate::support::wait::until;
 use crate::support::{embedded, ports::free_addresses};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,15 +47,6 @@ fn open(node: &Node, bucket: &str) -> BucketHandle {
 fn metric(metrics: &Metrics, name: &str) -> u64 {
     let value = |line: &str| line.strip_prefix("quorate_")?.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
     metrics.text().lines().find_map(value).unwrap()
-}
-
-async fn until(what: &str, condition: impl AsyncFn() -> bool) {
-    let poll = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 async fn get(node: &Node, query: &str, etag: Option<&str>) -> Response {

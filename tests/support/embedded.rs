@@ -7,6 +7,7 @@ use quorate::replica;
 use quorate::ring::Grid;
 
 use super::ports::free_addresses;
+use super::wait::until;
 
 /// Number of partitions in the test ring.
 pub(crate) const PARTITIONS: u32 = 64;
@@ -67,10 +68,14 @@ pub(crate) async fn wait_until_all_up(nodes: &[Node]) {
     }
     // A node serves before it sees a quorum, but the tests need one.
     for node in nodes {
-        while node.status().members.iter().any(|member| member.state != "up") {
-            tokio::task::yield_now().await;
-        }
+        until("all members are up", async || node.status().members.iter().all(|member| member.state == "up")).await;
     }
+}
+
+/// Waits until every node has dropped all layouts but the newest. A bucket change is acknowledged before that.
+pub(crate) async fn wait_for_one_layout(nodes: &[Node]) {
+    let has_one = |node: &Node| node.layouts().snapshot().is_some_and(|snapshot| snapshot.chain.live().len() == 1);
+    until("the older layouts are dropped", async || nodes.iter().all(has_one)).await;
 }
 
 pub(crate) async fn stop(nodes: Vec<Node>) {

@@ -18,6 +18,7 @@ pub(crate) mod redis;
 pub(crate) mod server;
 pub(crate) mod skip;
 pub(crate) mod tmpfs;
+pub(crate) mod wait;
 
 /// Returns whether `QUORATE_FULL=1` requests the full-size version of each test.
 pub(crate) fn is_full_run() -> bool {

@@ -261,6 +261,12 @@ impl Drop for Server {
         if self.child.is_some() {
             self.kill();
         }
+        if std::thread::panicking() {
+            let log = self.log();
+            let lines: Vec<&str> = log.lines().collect();
+            let last = lines[lines.len().saturating_sub(20)..].join("\n");
+            println!("the log of {} ends with:\n{last}", self.directory.display());
+        }
     }
 }
 

@@ -1,4 +1,6 @@
 //! Caches in front of a store bucket.
+//!
+//! A node reloads its entries when it drops the layout that preceded the cache, so tests that expect a hit wait for that.
 
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use serde_json::json;
 
 use super::{TIMEOUT, configure, eventually, id, put, read, reading, two_regions, writing};
 use crate::support::cpu;
-use crate::support::embedded::{cluster, stop};
+use crate::support::embedded::{cluster, stop, wait_for_one_layout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn region_without_replicas_caches_and_writes_through() {
@@ -18,6 +20,7 @@ async fn region_without_replicas_caches_and_writes_through() {
     let (eu, us) = (nodes[0].clone(), nodes[2].clone());
     configure(&eu, "s", json!({"regions": {"us": 0}, "r": "local_quorum"})).await.unwrap();
     configure(&eu, "c", json!({"role": "cache", "backing": "s"})).await.unwrap();
+    wait_for_one_layout(&nodes).await;
     let (stored, cached, brief) = (id("s", "k"), id("c", "k"), id("brief", "k"));
     for value in ["one", "two"] {
         us.put(cached.clone(), value.into(), WriteOptions { w: Level::LocalQuorum, ..writing() }).await.unwrap();
@@ -45,6 +48,7 @@ async fn cache_follows_siblings_sessions_purges_and_expiry_of_its_store() {
     let nodes = cluster(1).await;
     let (node, stored, cached) = (&nodes[0], id("s", "k"), id("c", "k"));
     configure(node, "c", json!({"role": "cache", "backing": "s"})).await.unwrap();
+    wait_for_one_layout(&nodes).await;
     put(node, &stored, "a").await;
     put(node, &stored, "b").await;
     let both = node.get(cached.clone(), reading()).await.unwrap();

@@ -134,10 +134,9 @@ async fn without_a_majority_commands_report_that_nothing_changed() {
     let mut client = super::connect(&nodes[0]).await;
     assert_eq!(client.call("SET a 1").await, "OK");
     crate::support::embedded::stop(nodes.split_off(1)).await;
-    while quorate::kv::admin::NodeView::status(&nodes[0]).members.iter().filter(|node| node.state == "down").count() < 2
-    {
-        tokio::task::yield_now().await;
-    }
+    let down =
+        || quorate::kv::admin::NodeView::status(&nodes[0]).members.iter().filter(|node| node.state == "down").count();
+    crate::support::wait::until("two members are down", async || down() == 2).await;
     let commands = ["GET a", "INCR a", "MSET a 2 b 2", "DEL a b", "DBSIZE", "FLUSHDB", "WATCH a"];
     client.expect(&commands.map(|command| (command, "-TRYAGAIN"))).await;
     client.expect(&[("MULTI", "OK"), ("INCR a", "QUEUED"), ("EXEC", "-EXECABORT")]).await;

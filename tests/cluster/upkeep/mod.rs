@@ -13,7 +13,6 @@ mod stalls;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::time::Duration;
 
 use quorate::env::Entropy;
 use quorate::kv::Kv;
@@ -23,7 +22,8 @@ use quorate::types::ObjectId;
 
 use crate::support::data::{self, read, write};
 use crate::support::process::{quorate, stderr};
-use crate::support::server::{Server, pause};
+use crate::support::server::Server;
+use crate::support::wait::until;
 
 fn cluster(size: usize, root: &Path) -> Vec<Server> {
     let mut servers = Server::cluster(size, root);
@@ -105,14 +105,4 @@ fn named_cluster(size: usize, root: &Path) -> Vec<Server> {
         server.flags.push("--enable-faults".into());
     }
     servers
-}
-
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    for _ in 0..600 {
-        if condition().await {
-            return;
-        }
-        pause(Duration::from_millis(100)).await;
-    }
-    panic!("timed out waiting until {what}");
 }

@@ -17,6 +17,7 @@ use crate::support::ports::free_addresses;
 use crate::support::process::{quorate, stdout};
 use crate::support::redis::Connection;
 use crate::support::server::{Server, pause};
+use crate::support::wait::until;
 
 /// Three nodes with Redis listeners.
 struct Cluster {
@@ -106,17 +107,6 @@ impl Cluster {
         }
         connection
     }
-}
-
-/// Polls a condition for about a minute.
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    for _ in 0..600 {
-        if condition().await {
-            return;
-        }
-        pause(Duration::from_millis(100)).await;
-    }
-    panic!("timed out waiting until {what}");
 }
 
 /// Serves `router` on a loopback port, and returns its address.
