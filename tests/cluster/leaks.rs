@@ -1,10 +1,10 @@
-//! Starts and stops ten in-process nodes 20 times, and checks that no task, file, thread or port leaks.
+//! Starts and stops ten in-process nodes repeatedly, and checks that no task, file, thread or port leaks.
 
 use std::net::TcpListener;
 use std::time::Duration;
 
 use quorate::cluster::JoinState;
-use quorate::kv::{ErrorCode, Kv, ReadOptions, WriteOptions};
+use quorate::kv::{ErrorCode, Kv, Outcome, ReadOptions, WriteOptions};
 use quorate::node::{Builder, Config, Node};
 use quorate::types::{Bucket, Key, ObjectId};
 
@@ -51,18 +51,25 @@ async fn repeated_start_and_shutdown_leaks_nothing() {
         return;
     }
     let addresses = free_addresses(10);
+    let timeout = Duration::from_secs(60);
+    let write = WriteOptions { timeout, ..WriteOptions::default() };
+    let read = ReadOptions { timeout, ..ReadOptions::default() };
     let mut first = None;
-    for round in 0..20 {
+    let rounds = if crate::support::is_full_run() { 20 } else { 3 };
+    for round in 0..rounds {
         let directory = tempfile::tempdir().unwrap();
         let nodes = start(directory.path(), &addresses).await;
         let id = ObjectId::new(Bucket::new("b").unwrap(), Key::new("k").unwrap());
         // Members count as down until their first heartbeat, so retry until there is a quorum.
-        while nodes[round % 10].put(id.clone(), "v".into(), WriteOptions::default()).await.is_err() {
-            tokio::task::yield_now().await;
+        while let Err(error) = nodes[round % 10].put(id.clone(), "v".into(), write.clone()).await {
+            assert_eq!(error.outcome, Outcome::NotApplied, "a retry could add a sibling: {error}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let found = loop {
-            match nodes[0].get(id.clone(), ReadOptions::default()).await {
-                Err(error) if error.code == ErrorCode::QuorumUnavailable => tokio::task::yield_now().await,
+            match nodes[0].get(id.clone(), read.clone()).await {
+                Err(error) if error.code == ErrorCode::QuorumUnavailable => {
+                    tokio::time::sleep(Duration::from_millis(10)).await
+                }
                 found => break found.unwrap(),
             }
         };

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::raw_http;
 use crate::raw_http::{receive, request};
+use crate::support::wait::until;
 
 struct Server {
     address: SocketAddr,
@@ -40,16 +41,6 @@ impl Server {
     async fn put(&self, key: &str, bytes: usize) -> raw_http::Response {
         raw_http::send(self.address, "PUT", &format!("/v1/kv/b/{key}"), &[], &vec![b'v'; bytes]).await
     }
-}
-
-/// Polls a condition and panics after a minute.
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let waited = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    assert!(tokio::time::timeout(Duration::from_secs(60), waited).await.is_ok(), "{what}");
 }
 
 #[tokio::test]
@@ -88,7 +79,8 @@ async fn pipelining_flood_does_not_starve_other_connections() {
     let flood = tokio::spawn(async move { while requests.write_all(&one.repeat(100)).await.is_ok() {} });
     let drain = tokio::spawn(async move { while answers.read(&mut [0; 1 << 16]).await.is_ok_and(|read| read > 0) {} });
     until("the flood is not answered", async || server.metrics.http.count("GET", 400) > 1000).await;
-    for key in 0..100 {
+    let puts = if crate::support::is_full_run() { 100 } else { 10 };
+    for key in 0..puts {
         assert_eq!(server.put(&key.to_string(), 1).await.status, 204);
     }
     assert!(!flood.is_finished() && !drain.is_finished());

@@ -43,7 +43,7 @@ async fn trace_id_reaches_all_replicas_and_slow_requests_are_logged() {
     }
 
     let listed = trace_id(0x123);
-    let options = ListOptions { r: all, trace: Some(listed.into()), ..ListOptions::default() };
+    let options = ListOptions { r: all, timeout: patient, trace: Some(listed.into()), ..ListOptions::default() };
     assert_eq!(client.list(id.bucket.clone(), options).await.unwrap().keys.len(), 1);
     until("a replica logs the traced listing", || !served(&servers[1].log(), listed).is_empty()).await;
 
