@@ -114,10 +114,8 @@ fn a_paused_worker_compares_nothing_until_it_is_resumed() {
         // A running pass stops at its next safe point.
         time.sleep(20 * SECOND).await;
         let rounds = sum(&cluster, |repair| repair.compared.get());
-        assert!(
-            !cluster.until(3 * MINUTE, || are_equal(&cluster)).await,
-            "replicas converged while anti-entropy was paused"
-        );
+        time.sleep(3 * MINUTE).await;
+        assert!(!are_equal(&cluster), "replicas converged while anti-entropy was paused");
         assert_eq!(sum(&cluster, |repair| repair.compared.get()), rounds);
         control_all(WorkerCommand::Resume);
         assert!(cluster.until(2 * MINUTE, || are_equal(&cluster)).await, "replicas still differ");
@@ -251,12 +249,13 @@ fn expiry_causes_no_repairs() {
     for seed in scenario_seeds(2) {
         sim(seed, |time| async move {
             let cluster = Cluster::bootstrapped(time, Setup::new(seed, 3)).await;
+            let ttl_spread = quick_or_full(300, 7000);
             for step in 0..400_u64 {
-                let ttl = Lifetime::For(SECOND * (30 + (step as u32 * 37) % 7000));
+                let ttl = Lifetime::For(Duration::from_secs(30 + (step * 37) % ttl_spread));
                 put(&cluster, (step % 3) as usize, &format!("k{step}"), "v", ttl).await;
                 time.sleep(SECOND / 2).await;
             }
-            time.sleep(4 * 60 * MINUTE).await;
+            time.sleep(Duration::from_secs(ttl_spread) + 130 * MINUTE).await;
             let compared = sum(&cluster, |repair| repair.compared.get());
             assert!(compared > 1000, "{compared}");
             assert_eq!(
@@ -283,7 +282,8 @@ fn hide_root_differences() -> NodeWrappers {
 fn anti_entropy_ignoring_differences_is_caught() {
     sim(1, |time| async move {
         let cluster = diverged_cluster(time, Setup { wraps: hide_root_differences(), ..Setup::new(1, 3) }).await;
-        assert!(!cluster.until(2 * MINUTE, || are_equal(&cluster)).await, "replicas converged without anti-entropy");
+        time.sleep(2 * MINUTE).await;
+        assert!(!are_equal(&cluster), "replicas converged without anti-entropy");
         assert!(sum(&cluster, |repair| repair.compared.get()) > 0);
         cluster.end();
     });

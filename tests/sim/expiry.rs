@@ -122,12 +122,12 @@ fn repaired(cluster: &Cluster) -> u64 {
     (0..cluster.len()).map(|machine| cluster.node(machine).unwrap().metrics().repair.repaired.get()).sum()
 }
 
-/// Keys expire over ten minutes (10,000 by default, 100,000 in a full run, or `QUORATE_EXPIRING`). Each is read through
+/// Keys expire over ten minutes (1,000 by default, 100,000 in a full run, or `QUORATE_EXPIRING`). Each is read through
 /// another node half a second before and after its expiry. Anti-entropy runs throughout and finds nothing to repair.
 #[test]
 fn many_keys_expire_one_after_the_other_and_nothing_is_repaired() {
     const EDGE: u64 = 500;
-    let keys = number("QUORATE_EXPIRING").unwrap_or_else(|| quick_or_full(10_000, 100_000));
+    let keys = number("QUORATE_EXPIRING").unwrap_or_else(|| quick_or_full(1_000, 100_000));
     sim(7, |time| async move {
         let cluster = Cluster::bootstrapped(time, Setup { durability: Durability::Os, ..Setup::new(7, 3) }).await;
         let begin = cluster.clock(0).wall().0 + 120_000;

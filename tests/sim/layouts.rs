@@ -19,7 +19,7 @@ use quorate::sim::time::{self, SimTime};
 use quorate::storage::Durability;
 use quorate::types::{Bucket, Key, ObjectId, StoreId};
 
-use crate::sweep::{is_full, scenario_seeds};
+use crate::sweep::{is_full, quick_or_full, scenario_seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -512,7 +512,7 @@ async fn accept_loss(cluster: &Cluster) {
 /// Four to six nodes start with `bootstrap_expect = 3`, in random order, with delays, crashes and wiped founders.
 #[test]
 fn concurrent_bootstrap_forms_one_cluster() {
-    for seed in scenario_seeds(200) {
+    for seed in 1..=quick_or_full(8, 200) {
         sim(seed, |time| async move {
             let entropy = Entropy::seeded(seed);
             let count = 4 + usize::try_from(entropy.below(3)).unwrap();

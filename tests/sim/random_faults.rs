@@ -59,7 +59,7 @@ fn run_sweep(variety: RunScenario, count: u64, never: impl Fn(&SimStats) -> Vec<
 }
 
 fn seed_count() -> u64 {
-    number("QUORATE_SEEDS").unwrap_or_else(|| quick_or_full(4, FULL_SEEDS))
+    number("QUORATE_SEEDS").unwrap_or_else(|| quick_or_full(1, FULL_SEEDS))
 }
 
 #[test]

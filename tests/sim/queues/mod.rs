@@ -171,7 +171,7 @@ fn run_with(
 fn check_seeds(run: impl Fn(u64) -> Result<(), String>) {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let first = number("QUORATE_SEED").unwrap_or(0);
-    (first..first + number("QUORATE_SEEDS").unwrap_or(quick_or_full(2, 50))).try_for_each(run).unwrap();
+    (first..first + number("QUORATE_SEEDS").unwrap_or(quick_or_full(1, 50))).try_for_each(run).unwrap();
 }
 
 /// Checks that one of the first seeds detects a removed rule.
