@@ -12,8 +12,8 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${QUORATE_TARGET_DIR:-${XDG_CACHE_H
 # Programs that the scripts fetch or build for their own use.
 TOOLS="$CARGO_TARGET_DIR/tools"
 export PATH="$PATH:$TOOLS"
-# A link to the binary that build_quorate built last, whichever RocksDB it uses.
-QUORATE_LINK="$CARGO_TARGET_DIR/bin/quorate"
+# The Cargo features that the selected build adds to the default ones.
+BUILD_FEATURES=''
 
 # Diagnostics go to stderr, leaving stdout for results.
 say() { printf '%s\n' "$*" >&2; }
@@ -33,6 +33,24 @@ help_wanted() {
     esac
   done
 }
+
+# Reports the elapsed time every minute, until stop_progress or the end of the script. The arguments are a command that
+# prints the current activity.
+start_progress() {
+  (
+    started=$SECONDS minutes=0
+    while sleep 1 && kill -0 $$ 2>/dev/null; do
+      [ $(((SECONDS - started) / 60)) -gt "$minutes" ] || continue
+      minutes=$(((SECONDS - started) / 60))
+      # Erase cargo's progress bar.
+      if [ -t 2 ]; then printf '\r\033[K' >&2; fi
+      say "[$minutes min] $("$@")"
+    done
+  ) >/dev/null &
+  PROGRESS_PID=$!
+}
+
+stop_progress() { { kill "$PROGRESS_PID" && wait "$PROGRESS_PID"; } 2>/dev/null || true; }
 
 as_root() {
   if [ "$(id -u)" -eq 0 ]; then "$@"
@@ -239,13 +257,31 @@ use_prebuilt_rocksdb() {
   export ROCKSDB_LIB_DIR="$prefix/lib" CARGO_TARGET_DIR="$CARGO_TARGET_DIR/prebuilt"
 }
 
-# Follows QUORATE_ROCKSDB. If it is unset, prefers the prebuilt library and falls back to the bundled sources.
+# Links the RocksDB that scripts/build-rocksdb compiles, also in a target directory of its own. Fails if that build does.
+use_unity_rocksdb() {
+  if [ -n "${ROCKSDB_LIB_DIR:-}" ]; then return; fi
+  local directory
+  directory=$("$ROOT/scripts/build-rocksdb") || return
+  export ROCKSDB_LIB_DIR=$directory ROCKSDB_STATIC=1 CARGO_TARGET_DIR="$CARGO_TARGET_DIR/unity"
+}
+
+# Checks whether cargo has compiled RocksDB in the profile $1.
+bundled_rocksdb_here() { compgen -G "$CARGO_TARGET_DIR/$1/build/librocksdb-sys-*/out/librocksdb.a" >/dev/null; }
+
+# Chooses the RocksDB that is ready soonest.
+use_default_rocksdb() {
+  if use_prebuilt_rocksdb; then return; fi
+  if [ ! -d "$CARGO_TARGET_DIR/unity" ] && bundled_rocksdb_here release; then return; fi
+  use_unity_rocksdb || say "note: cargo will compile RocksDB instead"
+}
+
 choose_rocksdb() {
   case ${QUORATE_ROCKSDB:-} in
     bundled) unset ROCKSDB_LIB_DIR ;;
     prebuilt) use_prebuilt_rocksdb || die "QUORATE_ROCKSDB=prebuilt needs a working RocksDB from micromamba, mamba or conda" ;;
-    "") use_prebuilt_rocksdb || true ;;
-    *) die "QUORATE_ROCKSDB must be bundled, prebuilt or unset, not $QUORATE_ROCKSDB" ;;
+    unity) use_unity_rocksdb || die "QUORATE_ROCKSDB=unity failed; try QUORATE_ROCKSDB=bundled" ;;
+    "") use_default_rocksdb ;;
+    *) die "QUORATE_ROCKSDB must be bundled, prebuilt, unity or unset, not $QUORATE_ROCKSDB" ;;
   esac
 }
 
@@ -253,7 +289,7 @@ choose_rocksdb() {
 # shellcheck disable=SC2120
 announce_build() {
   if [ -n "${ROCKSDB_LIB_DIR:-}" ]; then return; fi
-  if ! compgen -G "$CARGO_TARGET_DIR/${1:-release}/build/librocksdb-sys-*/out/librocksdb.a" >/dev/null; then
+  if ! bundled_rocksdb_here "${1:-release}"; then
     say "the first build compiles RocksDB, which takes about half an hour on two cores; later runs reuse"
     say "  $CARGO_TARGET_DIR   (QUORATE_TARGET_DIR chooses another place)"
     if [ -z "${QUORATE_ROCKSDB:-}" ] && ! have micromamba && ! have mamba && ! have conda; then
@@ -290,14 +326,30 @@ prepare() {
 # Keeps the compiler's state for the next edit. That slows a first build, and CI has no next one.
 use_incremental_build() { if [ -z "${CI:-}" ]; then export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1}; fi; }
 
-# Compiles this package with little optimisation, unless the run is a full one. Dependencies are shared with the other
-# scripts, but the binary goes to its own directory, so that it does not replace the optimised one.
-use_test_build() {
-  if [ "${QUORATE_FULL:-}" = 1 ]; then return; fi
-  use_incremental_build
-  export RUSTC_WORKSPACE_WRAPPER="$ROOT/scripts/rustc-for-tests"
+# Puts the binary in the subdirectory $1, so that it does not replace the demo's. Compiled dependencies stay shared.
+use_output_directory() {
   export CARGO_BUILD_BUILD_DIR="${CARGO_BUILD_BUILD_DIR:-$CARGO_TARGET_DIR}"
-  export CARGO_TARGET_DIR="$CARGO_TARGET_DIR/quick"
+  export CARGO_TARGET_DIR="$CARGO_TARGET_DIR/$1"
+}
+
+# Selects the optimised build that benchmarks and full test runs share. It is incremental and has the feature `unstable`,
+# which the tests need. In CI or with CARGO_INCREMENTAL=0, selects the ordinary build, which the demo also uses.
+use_optimised_build() {
+  use_incremental_build
+  use_output_directory optimised
+  if [ "${CARGO_INCREMENTAL:-}" != 1 ]; then return; fi
+  # After an edit, small units leave less to recompile. Cargo.toml keeps the dependencies at one unit.
+  export CARGO_PROFILE_RELEASE_CODEGEN_UNITS=256
+  BUILD_FEATURES=unstable
+  say "using the incremental build (CARGO_INCREMENTAL=0 selects the ordinary one, for figures to publish)"
+}
+
+# Compiles this package with little optimisation, unless the run is a full one.
+use_test_build() {
+  if [ "${QUORATE_FULL:-}" = 1 ]; then use_optimised_build; return; fi
+  use_incremental_build
+  use_output_directory quick
+  export RUSTC_WORKSPACE_WRAPPER="$ROOT/scripts/rustc-for-tests"
   # Unoptimised async tests have large stack frames.
   export RUST_MIN_STACK=$((32 << 20))
 }
@@ -308,10 +360,20 @@ locked() { if [ -n "${CI:-}" ]; then printf '%s\n' --locked; fi; }
 # Builds the binary with the same dependency features as the tests, so that they share one build. Adding an example
 # makes cargo enable the features of the dev-dependencies.
 build_quorate() {
+  start_progress echo "building; the crate quorate comes last and takes longest"
   # shellcheck disable=SC2046
-  cargo build --release $(locked) --bin quorate --example placement >&2
-  mkdir -p "$(dirname "$QUORATE_LINK")"
-  ln -sf "$(cd "$CARGO_TARGET_DIR" && pwd)/release/quorate" "$QUORATE_LINK"
+  cargo build --release $(locked) --features "$BUILD_FEATURES" --bin quorate --example placement >&2
+  stop_progress
+}
+
+# Builds the binary of use_optimised_build, and sets `quorate` to its path.
+build_optimised_quorate() {
+  prepare
+  announce_build
+  use_optimised_build
+  build_quorate
+  # shellcheck disable=SC2034
+  quorate=$(cd "$CARGO_TARGET_DIR" && pwd)/release/quorate
 }
 
 # shellcheck disable=SC2034
@@ -330,173 +392,27 @@ commit_of() {
 }
 
 # Builds a release once, as quorate-VERSION in the directory QUORATE_RELEASES. Needs `prepare` and the git history.
-# $1: version.
+# Call it before selecting a build. $1: version.
 need_released_binary() {
-  export QUORATE_RELEASES="$CARGO_TARGET_DIR/releases"
+  local target
+  target=$(cd "$CARGO_TARGET_DIR" && pwd)
+  export QUORATE_RELEASES="$target/releases"
   if [ -x "$QUORATE_RELEASES/quorate-$1" ]; then return; fi
   say "building release $1 (commit $(commit_of "$1"))"
+  mkdir -p "$QUORATE_RELEASES"
   (
     sources=$(mktemp -d)
     trap 'rm -rf "$sources"' EXIT
-    git archive "$(commit_of "$1")" | tar -x -C "$sources"
+    git archive "$(commit_of "$1")" | tar -xm -C "$sources"
     # The early releases have no build script to record the path of a prebuilt RocksDB.
     cp build.rs "$sources"
     cd "$sources" || exit
-    # Sharing the target directory reuses unchanged dependencies.
-    ROOT=$sources take_over_target
-    # Benchmarks compare a release with this checkout, so it gets the same number of codegen units.
-    export CARGO_PROFILE_RELEASE_CODEGEN_UNITS=${CARGO_PROFILE_RELEASE_CODEGEN_UNITS:-4}
-    cargo build --release --locked --bin quorate --example placement >&2
+    # Unchanged dependencies are reused. This checkout has a later version, so cargo keeps its builds apart.
+    # Benchmarks compare a release with the ordinary build, so it gets the same settings.
+    CARGO_BUILD_BUILD_DIR=${CARGO_BUILD_BUILD_DIR:-$target} CARGO_TARGET_DIR=$sources/target CARGO_INCREMENTAL=0 \
+      CARGO_PROFILE_RELEASE_CODEGEN_UNITS=${CARGO_PROFILE_RELEASE_CODEGEN_UNITS:-4} build_quorate
+    cp target/release/quorate "$QUORATE_RELEASES/quorate-$1"
   )
-  mkdir -p "$QUORATE_RELEASES"
-  cp "$CARGO_TARGET_DIR/release/quorate" "$QUORATE_RELEASES/quorate-$1"
-  take_over_target
-}
-
-# Repeats a Redis command until it returns OK. $1: port. Then: arguments of redis-cli.
-wait_for_ok() {
-  local deadline=$((SECONDS + 60)) reply
-  until reply=$(redis-cli -p "$@" 2>&1) && [ "$reply" = OK ]; do
-    [ "$SECONDS" -lt "$deadline" ] || die "port $1 is not ready: $reply"
-    sleep 0.1
-  done
-}
-
-# Starts three servers, whose Redis database 0 is linearizable and 1 is a cache. Sets REDIS_PORTS, and SERVER_PIDS and
-# SERVER_DIR, which are removed at exit. $1: binary. $2: first port. Then: further arguments of the servers.
-start_redis_cluster() {
-  local port seeds="127.0.0.1:$(($2 + 2)),127.0.0.1:$(($2 + 12)),127.0.0.1:$(($2 + 22))"
-  SERVER_DIR=$(mktemp -d) SERVER_PIDS=() REDIS_PORTS=()
-  trap 'kill "${SERVER_PIDS[@]}" 2>/dev/null || true; wait; rm -rf "$SERVER_DIR"' EXIT
-  for port in "$2" $(($2 + 10)) $(($2 + 20)); do
-    "$1" server --data-dir "$SERVER_DIR/$port" --client-listen "127.0.0.1:$port" --admin-listen "127.0.0.1:$((port + 1))" \
-      --peer-listen "127.0.0.1:$((port + 2))" --redis-listen "127.0.0.1:$((port + 3))" --set "node.seeds=$seeds" \
-      --set node.disk_reserve=64MiB --set node.log.filter=error "${@:3}" >/dev/null &
-    SERVER_PIDS+=($!) REDIS_PORTS+=($((port + 3)))
-  done
-  for port in "${REDIS_PORTS[@]}"; do wait_for_ok "$port" SET ready 1; done
-  "$1" bucket set redis1 role=cache ttl=1h --endpoint "http://127.0.0.1:$2" >/dev/null
-  for port in "${REDIS_PORTS[@]}"; do wait_for_ok "$port" -n 1 FLUSHDB; done
-}
-
-# Starts one redis-server, without persistence unless the options enable it, and adds it to SERVER_PIDS. Its data goes
-# in SERVER_DIR. $1: port. Then: options.
-start_redis_server() {
-  mkdir -p "$SERVER_DIR/$1"
-  redis-server --bind 127.0.0.1 --save '' --dir "$SERVER_DIR/$1" --port "$@" >>"$SERVER_DIR/$1.log" &
-  SERVER_PIDS+=($!)
-  wait_for_ok "$1" SET ready 1
-}
-
-# Starts one redis-server in the place of start_redis_cluster's three nodes, and sets the same variables. $1: port.
-# Then: options.
-start_redis_alone() {
-  SERVER_DIR=$(mktemp -d) SERVER_PIDS=() REDIS_PORTS=("$1" "$1" "$1")
-  trap 'kill "${SERVER_PIDS[@]}" 2>/dev/null || true; wait; rm -rf "$SERVER_DIR"' EXIT
-  start_redis_server "$@"
-}
-
-# Copies a directory of tests/redis_clients to where its dependencies are kept, and prints that path. $1: its name.
-copy_redis_client() {
-  mkdir -p "$TOOLS/redis-clients"
-  cp -R "$ROOT/tests/redis_clients/$1" "$TOOLS/redis-clients"
-  (cd "$TOOLS/redis-clients/$1" && pwd)
-}
-
-# Installs tests/redis_clients/python_libraries in the directory PYTHON_LIBRARIES, with a virtual environment in venv.
-need_python_libraries() {
-  have python3 || die "the Python libraries need Python 3.11 or later"
-  PYTHON_LIBRARIES=$(copy_redis_client python_libraries)
-  local requirements=$PYTHON_LIBRARIES/requirements.txt venv=$PYTHON_LIBRARIES/venv
-  if cmp -s "$requirements" "$venv/installed.txt"; then return; fi
-  python3 -c 'import ensurepip, venv' 2>/dev/null || apt_get install "for the Python libraries" python3-venv
-  say "installing the Python libraries"
-  python3 -m venv --clear "$venv"
-  "$venv/bin/pip" install --quiet --disable-pip-version-check --requirement "$requirements" >&2
-  cp "$requirements" "$venv/installed.txt"
-}
-
-# Installs tests/redis_clients/node_libraries in the directory NODE_LIBRARIES.
-need_node_libraries() {
-  have npm || die "the Node.js libraries need Node.js 20 or later and npm"
-  NODE_LIBRARIES=$(copy_redis_client node_libraries)
-  local lock=$NODE_LIBRARIES/package-lock.json installed=$NODE_LIBRARIES/node_modules/installed-lock.json
-  if cmp -s "$lock" "$installed"; then return; fi
-  say "installing the Node.js libraries"
-  (cd "$NODE_LIBRARIES" && npm ci --silent --ignore-scripts --no-audit --no-fund >&2)
-  cp "$lock" "$installed"
-}
-
-# Extracts HAProxy from Debian's package, whose installation would start a system service, and installs its libraries.
-need_haproxy() (
-  if have haproxy; then return; fi
-  download=$(mktemp -d)
-  trap 'rm -rf "$download"' EXIT
-  cd "$download" || exit
-  apt_get download "as a load balancer" haproxy
-  dpkg-deb --extract ./*.deb files
-  if ! files/usr/sbin/haproxy -v >/dev/null 2>&1; then
-    mapfile -t libraries < <(dpkg-deb --field ./*.deb Depends | tr , '\n' | awk '$1 ~ /^lib/ { print $1 }')
-    apt_get install "for HAProxy" --no-upgrade "${libraries[@]}"
-  fi
-  cd "$ROOT" && mkdir -p "$TOOLS" && mv "$download/files/usr/sbin/haproxy" "$TOOLS/"
-)
-
-# Installs conda-forge's Apache Kvrocks, unless there is a kvrocks on PATH. Fails if it is unavailable.
-need_kvrocks() {
-  local conda prefix=$TOOLS/kvrocks-2.14.0
-  PATH=$PATH:$prefix/bin
-  if have kvrocks; then return; fi
-  for conda in micromamba mamba conda; do
-    have "$conda" || continue
-    say "installing Apache Kvrocks from conda-forge with $conda"
-    "$conda" create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge kvrocks==2.14.0 >&2 && return
-  done
-  return 1
-}
-
-# -- Benchmarks of the Redis listener --
-
-# Runs redis-benchmark with 100-byte values and prints its rate. It fails at the first error reply. $1: port.
-redis_rate() {
-  redis-benchmark -h 127.0.0.1 -d 100 --csv -p "$@" | awk -F '"' 'NR == 2 { print $4; found = 1 } END { exit !found }'
-}
-
-# Prints the clock ticks that the processes have used.
-cpu_ticks() {
-  local pid
-  for pid in "$@"; do cat "/proc/$pid/stat"; done | sed 's/.*) //' | awk '{ sum += $12 + $13 } END { print sum }'
-}
-
-# Prints the server's CPU microseconds per command. $1: server processes, separated by spaces. $2: port. $3: number of
-# commands. Then: arguments of redis-benchmark.
-cpu_per_command() {
-  local pids before
-  read -ra pids <<<"$1"
-  before=$(cpu_ticks "${pids[@]}")
-  redis_rate "$2" -n "${@:3}" >/dev/null || return
-  awk "BEGIN { print ($(cpu_ticks "${pids[@]}") - $before) * 1e6 / $(getconf CLK_TCK) / $3 }"
-}
-
-# Prints the head of a table of median_row rows. $1: subject. $2 and $3: the two things compared.
-ratio_table() { printf '\n| %s | %s | %s | Ratio | Range |\n|---|---|---|---|---|\n' "$@"; }
-
-# Reads pairs of figures, and prints the one with the median ratio as a table row. $1: name. $2: format of a figure.
-median_row() {
-  awk '{ print ($2 > 0 ? $1 / $2 : 0), $1, $2 }' | sort -g |
-    awk -v name="$1" -v figure="$2" '{ rounds[NR] = $0 } END {
-      if (!NR) exit 1
-      split(rounds[1], low); split(rounds[int((NR + 1) / 2)], median); split(rounds[NR], high)
-      ratio = median[1] < 0.1 ? "%.3f" : "%.2f"
-      printf "| %s | " figure " | " figure " | " ratio " | " ratio " to " ratio " |\n",
-        name, median[2], median[3], median[1], low[1], high[1]
-    }'
-}
-
-# Prints SET commands for redis-cli --pipe, with 100-byte values and keys numbered as redis-benchmark numbers them.
-# $1: key prefix. $2: number of keys.
-set_commands() {
-  awk -v prefix="$1" -v keys="$2" 'BEGIN { for (n = 0; n < keys; n++) printf "SET %s:%012d %0100d\r\n", prefix, n, 0 }'
 }
 
 # -- Read-only checks shared by scripts/test and scripts/check --
@@ -516,13 +432,18 @@ check_format() {
   cargo fmt --check
 }
 
-check_lints() {
+run_clippy() {
   need_component clippy clippy
   # shellcheck disable=SC2046
-  cargo clippy --release $(locked) --features unstable --all-targets -- -D warnings
-  # Also lint the pure-Rust, in-memory build.
-  # shellcheck disable=SC2046
-  cargo clippy --release $(locked) --no-default-features --all-targets -- -D warnings
+  cargo clippy --release $(locked) "$@" -- -D warnings
+}
+
+lint_all_features() { run_clippy --features unstable --all-targets; }
+
+check_lints() {
+  lint_all_features
+  # Also lint the pure-Rust, in-memory library, and in a full run its tests.
+  run_clippy --no-default-features ${QUORATE_FULL:+--all-targets}
 }
 
 check_docs() {

@@ -218,7 +218,7 @@ fn dockerfile_copies_existing_files() {
 
 #[test]
 fn scripts_use_strict_mode_and_have_help() {
-    for name in names_in("scripts").into_iter().filter(|name| name != "lib.sh") {
+    for name in names_in("scripts").into_iter().filter(|name| !name.ends_with(".sh")) {
         let path = format!("scripts/{name}");
         let text = read(&path);
         assert!(text.starts_with("#!/usr/bin/env bash\n# "), "{path}");
