@@ -25,6 +25,7 @@ async fn trace_id_reaches_all_replicas_and_slow_requests_are_logged() {
     let mut servers = Server::cluster(3, root.path());
     for server in &mut servers {
         server.set("node.log.filter", "info,quorate::trace=trace");
+        server.set("cluster.partitions", "16");
         server.set("node.log.slow", "300ms");
     }
     start_all(&mut servers).await;
@@ -43,7 +44,7 @@ async fn trace_id_reaches_all_replicas_and_slow_requests_are_logged() {
     }
 
     let listed = trace_id(0x123);
-    let options = ListOptions { r: all, timeout: patient, trace: Some(listed.into()), ..ListOptions::default() };
+    let options = ListOptions { r: all, trace: Some(listed.into()), ..ListOptions::default() };
     assert_eq!(client.list(id.bucket.clone(), options).await.unwrap().keys.len(), 1);
     until("a replica logs the traced listing", || !served(&servers[1].log(), listed).is_empty()).await;
 
