@@ -13,11 +13,14 @@ mod api_0_2_0;
 mod api_0_3_0;
 #[rustfmt::skip]
 mod api_0_4_0;
+#[rustfmt::skip]
+mod api_0_5_0;
 mod cache_upgrade;
 mod format_2_data;
 mod format_2_upgrade;
 mod format_3_data;
 mod format_3_upgrade;
+mod format_4_data;
 mod rolling_upgrade;
 mod stored_data;
 mod token_file;
@@ -37,6 +40,7 @@ enum Release {
     V0_2_0,
     V0_3_0,
     V0_4_0,
+    V0_5_0,
 }
 
 impl Release {
@@ -46,6 +50,7 @@ impl Release {
             Self::V0_2_0 => "0.2.0",
             Self::V0_3_0 => "0.3.0",
             Self::V0_4_0 => "0.4.0",
+            Self::V0_5_0 => "0.5.0",
         }
     }
 
@@ -61,6 +66,11 @@ impl Release {
     /// Returns whether the release has transactions, collections with pages, streams and backups.
     fn has_format_3(self) -> bool {
         self >= Self::V0_4_0
+    }
+
+    /// Returns whether the release has groups, excluded regions and guard rails.
+    fn has_format_4(self) -> bool {
+        self >= Self::V0_5_0
     }
 
     /// Returns the path of the release's binary, which `scripts/test-upgrade` builds.

@@ -103,6 +103,12 @@ async fn rolling_upgrade_from_0_4_0_fails_no_transaction_and_no_backup() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binary: scripts/test-upgrade"]
+async fn rolling_upgrade_from_0_5_0_fails_no_request() {
+    upgrade_from(Release::V0_5_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binary: scripts/test-upgrade"]
 async fn rolling_upgrade_from_0_4_0_finishes_a_join_while_two_releases_run() {
     upgrade_during_a_join(2).await;
 }

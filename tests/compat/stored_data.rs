@@ -3,7 +3,7 @@
 //! A fixture holds three data directories, each with its part of a snapshot, and the responses that the release gave
 //! for every key. `n1` was killed with hints pending for `n3`; the other two were stopped cleanly. From 0.2.0 on, it
 //! also has cache buckets and a token file, from 0.3.0 on the records of [`format_2_data`], and from 0.4.0 on those of
-//! [`format_3_data`] and a backup.
+//! [`format_3_data`] and a backup. From 0.5.0 on, it includes the cluster of [`format_4_data`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -16,7 +16,8 @@ use tempfile::TempDir;
 
 use crate::support::server::{Server, pause, start_all};
 use crate::{
-    Release, api_request, enable_redis, format_2_data, format_3_data, request, run, run_cli, send, token_file,
+    Release, api_request, enable_redis, format_2_data, format_3_data, format_4_data, request, run, run_cli, send,
+    token_file,
 };
 
 /// Each cache bucket's name and settings.
@@ -33,7 +34,7 @@ const RESTORED_FIELDS: [&str; 5] = ["value", "value_b64", "content_type", "meta"
 /// A read response and its session token, by `bucket/key`.
 type Responses = BTreeMap<String, (Value, String)>;
 
-fn cluster(root: &Path) -> Vec<Server> {
+pub(crate) fn cluster(root: &Path) -> Vec<Server> {
     let mut servers = Server::cluster(3, root);
     for (index, server) in servers.iter_mut().enumerate() {
         server.set("node.name", &format!("n{}", index + 1));
@@ -51,13 +52,18 @@ fn cluster_on_recorded_ports(release: Release, root: &Path) -> Vec<Server> {
         Release::V0_2_0 => [7972, 7982, 7992],
         Release::V0_3_0 => [7943, 7953, 7963],
         Release::V0_4_0 => [7973, 7983, 7993],
+        Release::V0_5_0 => [7944, 7954, 7964],
     };
     let mut servers = cluster(root);
+    use_peer_ports(&mut servers, ports);
+    servers
+}
+
+pub(crate) fn use_peer_ports(servers: &mut [Server], ports: [u16; 3]) {
     for (server, port) in servers.iter_mut().zip(ports) {
         server.ports.peer = port;
         server.seeds = ports.map(|port| format!("127.0.0.1:{port}")).into();
     }
-    servers
 }
 
 /// Reads a key without repairing it, retrying while replicas are still syncing.
@@ -94,7 +100,7 @@ async fn assert_contents(servers: &[Server], expected: &Responses) {
 }
 
 /// Returns a bucket's settings, without the fields that a restore changes.
-async fn bucket_settings(server: &Server, bucket: &str) -> Map<String, Value> {
+pub(crate) async fn bucket_settings(server: &Server, bucket: &str) -> Map<String, Value> {
     let response = send(api_request(server, Method::GET, &format!("buckets/{bucket}"))).await;
     let mut settings: Map<String, Value> = serde_json::from_slice(&response.bytes().await.unwrap()).unwrap();
     settings.retain(|name, _| !["etag", "layout", "waits_for", "defaults"].contains(&name.as_str()));
@@ -139,6 +145,11 @@ async fn data_directories_bucket_kinds_redis_types_and_cursors_of_0_3_0_still_wo
 #[tokio::test]
 async fn data_directories_pages_streams_and_receipts_of_0_4_0_still_work() {
     open_data_directories(Release::V0_4_0).await;
+}
+
+#[tokio::test]
+async fn data_directories_of_0_5_0_still_work() {
+    open_data_directories(Release::V0_5_0).await;
 }
 
 async fn open_data_directories(release: Release) {
@@ -205,20 +216,16 @@ async fn snapshot_of_0_4_0_restores_completely() {
     restore_snapshot(Release::V0_4_0).await;
 }
 
+#[tokio::test]
+async fn snapshot_of_0_5_0_restores_completely() {
+    restore_snapshot(Release::V0_5_0).await;
+}
+
 async fn restore_snapshot(release: Release) {
     let (root, mut expected) = unpack(release);
     expected.remove(HINTED).unwrap();
     let mut servers = cluster(&root.path().join("restored"));
-    let map: Vec<String> =
-        (1..).zip(&servers).map(|(n, server)| format!("--map=n{n}=127.0.0.1:{}", server.ports.peer)).collect();
-    for (n, server) in (1..).zip(&servers) {
-        run(Command::new(&server.binary)
-            .arg("restore")
-            .arg(root.path().join(format!("n{n}/snapshots/fixture")))
-            .args(["--as", "copy", "--data-dir"])
-            .arg(&server.directory)
-            .args(&map));
-    }
+    restore_directories(&servers, root.path());
     start_all(&mut servers).await;
     assert_contents(&servers, &expected).await;
     if release.has_caches_and_token_files() {
@@ -232,13 +239,36 @@ async fn restore_snapshot(release: Release) {
     }
 }
 
-fn backup_url(root: &Path) -> String {
+/// Restores the data directory of each server from its part of the snapshot below `root`.
+pub(crate) fn restore_directories(servers: &[Server], root: &Path) {
+    let map: Vec<String> =
+        (1..).zip(servers).map(|(n, server)| format!("--map=n{n}=127.0.0.1:{}", server.ports.peer)).collect();
+    for (n, server) in (1..).zip(servers) {
+        run(Command::new(&server.binary)
+            .arg("restore")
+            .arg(root.join(format!("n{n}/snapshots/fixture")))
+            .args(["--as", "copy", "--data-dir"])
+            .arg(&server.directory)
+            .args(&map));
+    }
+}
+
+pub(crate) fn backup_url(root: &Path) -> String {
     format!("file://{}/backups", root.display())
 }
 
 #[tokio::test]
 async fn backup_of_0_4_0_restores_into_a_running_cluster() {
-    let (root, mut expected) = unpack(Release::V0_4_0);
+    restore_backup(Release::V0_4_0).await;
+}
+
+#[tokio::test]
+async fn backup_of_0_5_0_restores_into_a_running_cluster() {
+    restore_backup(Release::V0_5_0).await;
+}
+
+async fn restore_backup(release: Release) {
+    let (root, mut expected) = unpack(release);
     expected.remove(HINTED).unwrap();
     let mut servers = cluster(&root.path().join("restored"));
     start_all(&mut servers).await;
@@ -304,6 +334,12 @@ async fn write_fixture_0_4_0() {
     write_fixture(Release::V0_4_0).await;
 }
 
+#[tokio::test]
+#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.5.0"]
+async fn write_fixture_0_5_0() {
+    write_fixture(Release::V0_5_0).await;
+}
+
 async fn write_fixture(release: Release) {
     let root = tempfile::tempdir().unwrap();
     let mut servers = cluster_on_recorded_ports(release, root.path());
@@ -344,6 +380,9 @@ async fn write_fixture(release: Release) {
     }
     assert!(servers[1].terminate().success());
     servers[0].kill();
+    if release.has_format_4() {
+        format_4_data::write(release, root.path()).await;
+    }
 
     std::fs::write(root.path().join("responses.json"), serde_json::to_vec(&responses).unwrap()).unwrap();
     let logs = ["--exclude=LOG*", "--exclude=n?.log"];

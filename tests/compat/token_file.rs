@@ -6,16 +6,18 @@ use std::time::Duration;
 
 use reqwest::Method;
 
+use crate::format_4_data::wait_for_refusal;
 use crate::support::server::{Server, pause};
 use crate::{Release, api_request, run};
 
 /// Each token's name and rights.
 const TOKENS: [(&str, &str); 3] =
     [("shop", "--read carts --write carts"), ("reports", "--read eu.*"), ("ops", "--admin --manage *")];
+const LIMITED_TOKEN: (&str, &str) = ("limited", "--read carts --max-rate 1");
 
 /// Has a release write the file `tokens` in `root`, and each secret to `NAME.token`.
 pub(crate) fn write(release: Release, root: &Path) {
-    for (name, rights) in TOKENS {
+    for (name, rights) in TOKENS.into_iter().chain(release.has_format_4().then_some(LIMITED_TOKEN)) {
         let mut create = Command::new(release.binary());
         create.args(["token", "create", name, "--file", "tokens"]).args(rights.split(' ')).current_dir(root);
         std::fs::write(root.join(format!("{name}.token")), run(&mut create)).unwrap();
@@ -35,6 +37,11 @@ async fn token_file_of_0_3_0_grants_the_same_rights() {
 #[tokio::test]
 async fn token_file_of_0_4_0_grants_the_same_rights() {
     assert_rights(Release::V0_4_0).await;
+}
+
+#[tokio::test]
+async fn token_file_of_0_5_0_grants_the_same_rights_and_rates() {
+    assert_rights(Release::V0_5_0).await;
 }
 
 async fn assert_rights(release: Release) {
@@ -69,4 +76,8 @@ async fn assert_rights(release: Release) {
         assert_eq!(status(token, method.clone(), path).await, Some(expected), "{token}: {method} {path}");
     }
     assert_eq!(api_request(&server, Method::GET, "kv/carts/anna").send().await.unwrap().status(), 401);
+    if release.has_format_4() {
+        let secret = std::fs::read_to_string(root.path().join("limited.token")).unwrap();
+        wait_for_refusal(api_request(&server, Method::GET, "kv/carts/anna").bearer_auth(secret.trim()), 429).await;
+    }
 }
