@@ -298,14 +298,14 @@ announce_build() {
   fi
 }
 
-# Cargo detects changes by modification time, so it could mistake another checkout's build for this one's. Cleans this
+# Cargo detects changes by modification time, so it could mistake another checkout's build for this one's. Rebuilds this
 # package when the checkout changes, and keeps RocksDB and the other dependencies.
 take_over_target() {
   local owner="$CARGO_TARGET_DIR/checkout" profile
   if [ "$(cat "$owner" 2>/dev/null || true)" = "$ROOT" ]; then return; fi
   for profile in release dist; do
-    [ -d "$CARGO_TARGET_DIR/$profile" ] || continue
-    cargo clean --profile "$profile" --package quorate >&2 || say "note: could not remove another checkout's build output"
+    # `cargo clean --package` would also remove the dependencies that are named like a test target, such as `http`.
+    rm -rf "$CARGO_TARGET_DIR/$profile"/.fingerprint/quorate-*
   done
   mkdir -p "$CARGO_TARGET_DIR"
   printf '%s\n' "$ROOT" >"$owner"
