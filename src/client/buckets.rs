@@ -57,7 +57,7 @@ impl Client {
         self.send_bucket_request(Request::new(Method::GET, (path(bucket, "")?, Vec::new())), timeout).await
     }
 
-    /// Creates or updates a bucket. `document` holds its complete settings; omitted ones revert to the cluster
+    /// Creates or updates a bucket. `document` holds its complete settings; most omitted ones revert to the cluster
     /// defaults.
     pub async fn set_bucket(
         &self,

@@ -179,7 +179,7 @@ impl<C> BucketHandle<C> {
         Ok(result?)
     }
 
-    /// Replaces all of the bucket's settings: unlike with [`ensure`](Self::ensure), omitted ones revert to their defaults.
+    /// Replaces the bucket's settings: unlike with [`ensure`](Self::ensure), most omitted ones revert to their defaults.
     /// A change needs a majority of the members; repeating the settings that the node already has does not.
     pub async fn configure(&self, settings: serde_json::Value) -> Result<(), HandleError> {
         let attempt = || self.kv.configure_bucket(self.bucket.clone(), settings.clone());

@@ -1,4 +1,4 @@
-//! Fault injection for `quorate fault`, on nodes built with [`Builder::fault_injection`](crate::Builder).
+//! Fault injection for `quorate fault`, on nodes built with [`Builder::fault_injection`](Builder).
 //!
 //! [`FaultyTransport`] disrupts links, [`SkewedClock`] skews the wall clock, [`FlushDelay`] slows the disk, and the
 //! [`FaultHost`] kills and restarts nodes. Other nodes do not have these wrappers and pay nothing for them.
@@ -10,8 +10,8 @@ use crate::kv::admin::{
     DiskFault, DiskFaultView, FaultAdmin, FaultKind, FaultRequest, FaultView, FaultsView, no_faults,
 };
 use crate::kv::{Error, ErrorCode};
-use crate::node::Node;
 use crate::node::state::NodeState;
+use crate::node::{Builder, Node};
 use crate::platform::env::SkewedClock;
 use crate::platform::storage::flush_delay::FlushDelay;
 use crate::platform::transport::faults::{FaultyTransport, LinkFault};
@@ -40,7 +40,7 @@ impl FaultHost for NoHost {
     }
 }
 
-impl crate::Builder {
+impl Builder {
     /// Lets a test cut this node's links with a [`RegionCut`](crate::diagnostics::RegionCut). With `admin_listen`, it also
     /// lets `quorate fault` disturb the node, so do not use it in production.
     #[must_use]

@@ -319,7 +319,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         path: "/v1/buckets/{bucket}",
         id: "putBucket",
         requires: Requirement::Bucket(Right::Manage),
-        description: "Replace a bucket's settings. Omitted settings revert to the cluster defaults",
+        description: "Replace a bucket's settings. Most omitted settings revert to the cluster defaults",
         parameters: &["timeout"],
         headers: fields::BUCKET_REQUEST_HEADERS,
         body: Some(json_of::<BucketSpec>()),
