@@ -28,6 +28,7 @@ use super::marks::Marks;
 use super::pacer::Priority;
 use super::rate::RateLimiter;
 use super::recovery::merge_into;
+use super::slow_disk::yield_to_layout_change;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::{Peers, Rank};
@@ -697,7 +698,10 @@ impl AntiEntropy {
         peer: StoreId,
         body: RequestBody,
     ) -> Result<ReplyBody, RepairError> {
-        let reply = self.inner.peers.call(peer, body, snapshot.newest().version(), RPC_TIMEOUT).await;
+        let Inner { peers, layout_manager, .. } = &*self.inner;
+        let version = snapshot.newest().version();
+        let call = peers.call(peer, body, version, RPC_TIMEOUT);
+        let reply = yield_to_layout_change(layout_manager, peers, peer, version, call).await;
         match reply?.tell {
             Some(ReplyBody::Refused(refused)) => Err(RepairError::Refused(refused.detail)),
             Some(body) => Ok(body),

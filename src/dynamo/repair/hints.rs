@@ -34,6 +34,7 @@ use tracing::{debug, info};
 use bundles::{Bundles, Destination};
 
 use super::rate::RateLimiter;
+use super::slow_disk::yield_to_layout_change;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::{Peers, Rank};
@@ -712,7 +713,9 @@ impl Hints {
         let (layout_manager, flush) = (&self.inner.layout_manager, write.flush);
         let mut layouts = snapshot.live();
         layouts.reverse();
-        let is_layout_mismatch = match bundles.send(Destination { to, layouts }, write).await {
+        let sent = bundles.send(Destination { to, layouts }, write);
+        let sent = yield_to_layout_change(layout_manager, &self.inner.peers, to, snapshot.newest().version(), sent);
+        let is_layout_mismatch = match sent.await {
             Ok(Some(ReplyBody::Written(written))) if flush && !written.flushed => {
                 return Err(DeliveryError::Key("the target accepted the write but did not flush it".into()));
             }

@@ -30,6 +30,7 @@ mod purge;
 mod rate;
 mod recovery;
 mod scrub;
+mod slow_disk;
 mod snapshot;
 mod transfer;
 mod worker;

@@ -151,9 +151,13 @@ fn bucket_change_does_not_wait_out_the_writes_to_a_hung_disk() {
         let check = async {
             load::run(&world, 7 * SECOND, SECOND).await;
             healthy.open_bucket("plain").unwrap().put("k", "in flight").await.unwrap();
-            tokio::select! {
-                purged = healthy.purge_bucket(Bucket::new("cache").unwrap(), 10 * SECOND) => drop(purged.unwrap()),
-                () = world.time.sleep(3 * SECOND) => panic!("the purge still waits for the hung disk"),
+            // One of the purges meets a hint delivery that has just begun.
+            for _ in 0..5 {
+                tokio::select! {
+                    purged = healthy.purge_bucket(Bucket::new("cache").unwrap(), 10 * SECOND) => drop(purged.unwrap()),
+                    () = world.time.sleep(3 * SECOND) => panic!("the purge still waits for the hung disk"),
+                }
+                world.time.sleep(SECOND).await;
             }
         };
         tokio::join!(inject(&world, Fault::HungDisk, 1, 20 * SECOND), check);
