@@ -50,6 +50,8 @@ fn is_same(name: &str, reported: Option<&Value>, wanted: Option<&Value>) -> bool
     let time = |value| parse::duration_or_seconds(&text(value)).ok();
     match name {
         _ if text(reported) == text(wanted) => true,
+        // A node does not store this.
+        "ignore_unreachable" => true,
         "max_rate" | "max_bytes" => size(wanted).is_some_and(|wanted| wanted == size(reported).unwrap_or(0)),
         "max_value" | "max_object" => size(wanted).is_some() && size(reported) == size(wanted),
         _ => time(wanted).is_some() && time(reported) == time(wanted),

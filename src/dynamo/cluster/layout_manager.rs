@@ -18,6 +18,7 @@ use tracing::{debug, error, info, warn};
 
 use super::checkpoints::{Checkpoint, FINISHED_PREFIX, RESUME_PREFIX, checkpoint_key, load_checkpoints};
 use super::confirmations::ConfirmationState;
+use super::fences::{FenceTable, WriteFences};
 use super::in_flight::InFlightOps;
 use super::layout_snapshot::LayoutSnapshot;
 use super::transfer_activity::TransferActivity;
@@ -80,6 +81,7 @@ pub(super) struct Inner {
     publishing: Mutex<()>,
     pub(super) progress: tokio::sync::Mutex<LocalProgress>,
     in_flight: InFlightOps,
+    pub(super) fences: FenceTable,
     /// Copy of `LocalProgress::sync_ack_fence` for lock-free reads.
     sync_ack_fence: AtomicU64,
     /// Whether Paxos voting is suspended after a rollback; cached for lock-free reads.
@@ -139,6 +141,7 @@ impl LayoutManager {
             publishing: Mutex::default(),
             progress: tokio::sync::Mutex::default(),
             in_flight: InFlightOps::default(),
+            fences: FenceTable::default(),
             sync_ack_fence: AtomicU64::new(0),
             voting_suspended: AtomicBool::new(false),
             proposals: Mutex::default(),
@@ -203,6 +206,7 @@ impl LayoutManager {
         *progress =
             LocalProgress { own: OwnTracker::stored(own), sync_ack_fence: pledged, confirmations, newest_since };
         inner.sync_ack_fence.store(pledged, Ordering::Release);
+        WriteFences(self).load()?;
         self.publish(|_| LayoutSnapshot::new(Arc::new(chain), Arc::new(trackers), Arc::new(merged), inner.me));
         Ok(())
     }

@@ -50,6 +50,7 @@ mod sizes;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
+mod values;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;

@@ -325,6 +325,8 @@ pub struct BucketSpec {
     pub ttl_jitter: Option<u32>,
     /// Cache only: time limit for one load from the origin or backing bucket.
     pub origin_timeout: Option<String>,
+    /// Whether to create the bucket although unreachable members may have keys that it would hide. It is not stored.
+    pub ignore_unreachable: Option<bool>,
     #[schemars(with = "serde_json::Value")]
     bucket: IgnoredAny,
     #[schemars(with = "serde_json::Value")]

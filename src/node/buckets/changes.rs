@@ -9,22 +9,24 @@ use std::time::Duration;
 
 use super::caches::check_cache_spec;
 use super::catalog::{Catalog, blocking_members};
-use super::exclusion::Exclusion;
+use super::emptiness::{Checked, EmptinessCheck};
 use super::releases::{self, check_members_support, check_special_mode};
-use super::{emptiness, grouping, guard_rails};
+use super::{exclusion, grouping, guard_rails};
 use crate::dynamo::cluster::{ExtraSettings, ProposalOutcome, ProposeError, SettingsUpdateError};
 use crate::features::cache::parse_settings;
 use crate::kv::admin::{BucketSpec, BucketValues, BucketView, GossipedSettings, Precondition};
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::node::state::NodeState;
+use crate::node::state::{NodeState, not_in_cluster_error};
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::buckets::{BucketError, set_with_kind};
-use crate::protocol::ring::change::SuccessorError;
+use crate::protocol::ring::change::{SuccessorError, classify_successor};
 use crate::protocol::ring::{BucketKind, Layout};
 use crate::protocol::types::{Bucket, Mono};
 
 /// Interval for polling a layout change in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Pause before an emptiness check is repeated.
+const RECHECK_DELAY: Duration = Duration::from_millis(100);
 /// Time that a bucket change gives a progressing layout change to complete, which keeps the live layouts few.
 const OVERTAKE_AFTER: Duration = Duration::from_secs(2);
 /// Time for which a request that repeats this node's settings waits for a majority before it succeeds without one.
@@ -34,11 +36,13 @@ const UNCHANGED_WAIT: Duration = Duration::from_secs(1);
 pub(crate) struct BucketChanges {
     node: Arc<NodeState>,
     catalog: Catalog,
+    /// Held from an emptiness check to the end of its proposal. Concurrent checks would only outdate each other.
+    checking: tokio::sync::Mutex<()>,
 }
 
 impl BucketChanges {
     pub(crate) fn new(node: &Arc<NodeState>, catalog: &Catalog) -> Self {
-        Self { node: Arc::clone(node), catalog: catalog.clone() }
+        Self { node: Arc::clone(node), catalog: catalog.clone(), checking: tokio::sync::Mutex::default() }
     }
 
     /// Proposes the layout that `make` derives from the newest one, retrying on conflict. Returns `None` if no change
@@ -46,18 +50,39 @@ impl BucketChanges {
     pub(super) async fn propose_bucket_change(
         &self,
         deadline: Mono,
+        check: Option<&EmptinessCheck<'_>>,
         make: impl Fn(&Layout) -> Result<Option<Layout>, Error>,
     ) -> Result<Option<Layout>, Error> {
         let (clock, layout_manager) = (&self.node.env.clock, &self.node.layout_manager);
         let left = || deadline.since(clock.now());
         let overtake_at = clock.now() + (left() / 2).min(OVERTAKE_AFTER);
+        let mut turn = None;
         loop {
-            let Some(next) = make(&self.node.newest_layout()?)? else { return Ok(None) };
+            let snapshot = layout_manager.snapshot().ok_or_else(not_in_cluster_error)?;
+            let Some(next) = make(snapshot.newest())? else { return Ok(None) };
             if clock.now() < overtake_at && self.is_change_progressing() {
                 clock.sleep(POLL_INTERVAL).await;
                 continue;
             }
-            match layout_manager.propose(next, left()).await {
+            let check = check.filter(|check| check.is_needed(snapshot.newest(), &next));
+            let proposed = match (classify_successor(&snapshot.chain, snapshot.view().is_complete(), &next), check) {
+                (Err(reason), _) => Err(ProposeError::NotNow(reason)),
+                (Ok(_), None) => layout_manager.propose(next, left()).await,
+                (Ok(_), Some(_)) if turn.is_none() => {
+                    turn = Some(self.node.env.timeout(left(), self.checking.lock()).await.map_err(|_| busy_error())?);
+                    continue;
+                }
+                (Ok(_), Some(check)) => match Box::pin(check.run(&snapshot, next)).await? {
+                    Checked::Passed(next) => layout_manager.propose(next, left()).await,
+                    Checked::Again if left() <= RECHECK_DELAY => return Err(busy_error()),
+                    Checked::Again => {
+                        turn = None;
+                        clock.sleep(RECHECK_DELAY).await;
+                        continue;
+                    }
+                },
+            };
+            match proposed {
                 Ok(ProposalOutcome::Won { layout, .. }) => return Ok(Some(layout)),
                 Ok(ProposalOutcome::Conflict { .. }) if !left().is_zero() => {}
                 Ok(ProposalOutcome::Conflict { winner }) => {
@@ -164,9 +189,8 @@ impl BucketChanges {
         Box::pin(check_special_mode(&self.node, &bucket, &spec, &before, left())).await?;
         guard_rails::check_members(&self.node, &bucket, &spec, &before)?;
         grouping::check_members(&self.node, &bucket, &spec, &before, left()).await?;
-        Box::pin(emptiness::check(&self.node, &bucket, &spec, left())).await?;
-        let exclusion = Box::pin(Exclusion::prepare(&self.node, &bucket, &spec, deadline)).await;
-        let decided = self.propose_bucket_change(deadline, |newest| {
+        let emptiness = EmptinessCheck::new(&self.node, &bucket, spec.ignore_unreachable == Some(true), deadline);
+        let decided = self.propose_bucket_change(deadline, Some(&emptiness), |newest| {
             let current = newest.settings(&bucket);
             guard.check(&bucket, self.catalog.bucket_etag(&bucket, current).as_deref(), true)?;
             let wanted = spec.layout_settings(current, &newest.spec().default_bucket)?;
@@ -192,8 +216,9 @@ impl BucketChanges {
                 return Err(Error::refused(ErrorCode::BadParameter, detail));
             }
             spec.delimiter(current)?;
-            next.map(|next| exclusion.finish(newest, grouping::apply(&self.node, &bucket, &spec, newest, next)?))
-                .transpose()
+            let Some(next) = next else { return Ok(None) };
+            exclusion::check_members(&self.node, &bucket, newest, &next)?;
+            grouping::apply(&self.node, &bucket, &spec, newest, next).map(Some)
         });
         let decided = decided.await?;
         let layout = decided.clone().map_or_else(|| self.node.newest_layout(), Ok)?;
@@ -217,7 +242,7 @@ impl BucketChanges {
             self.wait_for_layout_acks(deadline).await;
         }
         self.node.usage.maintain();
-        let behind = exclusion.wait_until_in_effect(&layout, deadline).await;
+        let behind = exclusion::wait_until_in_effect(&self.node, &bucket, &layout, deadline).await;
         let mut view = self.catalog.bucket_view(&bucket)?;
         view.waits_for.retain(|member| !behind.contains(member));
         view.waits_for.extend(behind);
@@ -241,10 +266,14 @@ impl BucketChanges {
             guard.check(&bucket, self.catalog.bucket_etag(&bucket, newest.settings(&bucket)).as_deref(), false)?;
             change(newest, &bucket).map(Some).map_err(|error| bucket_error(&error))
         };
-        self.propose_bucket_change(deadline, make).await?;
+        self.propose_bucket_change(deadline, None, make).await?;
         self.wait_for_layout_acks(deadline).await;
         self.catalog.bucket_view(&bucket)
     }
+}
+
+pub(super) fn busy_error() -> Error {
+    Error::refused(ErrorCode::LayoutConflict, "concurrent changes left no time for this one; retry the request")
 }
 
 pub(super) fn bucket_error(error: &BucketError) -> Error {

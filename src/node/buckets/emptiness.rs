@@ -1,119 +1,121 @@
-//! The check that a bucket has no keys, before it gets a setting that would hide them.
+//! The check that a bucket has no keys, before a layout hides them or moves the bucket without copying (I-CREATE).
+//!
+//! The check holds for one successor of one layout. If another is decided, the change checks again.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
-
-use crate::dynamo::coordinator::ListPlan;
-use crate::kv::admin::BucketSpec;
-use crate::kv::{Error, ErrorCode, LIST_BYTES, Outcome};
+use super::exclusion;
+use super::survey::{self, Finding, Survey};
+use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
+use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
-use crate::protocol::quorum::Level;
+use crate::protocol::ring::exclusion::mark_empty;
 use crate::protocol::ring::{BucketSettings, Layout};
-use crate::protocol::types::Bucket;
+use crate::protocol::types::{Bucket, Mono, StoreId};
 
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-/// A setting under which a bucket's earlier keys cannot be read.
-#[derive(Clone, Copy)]
-enum HidingSetting {
-    Cache,
-    Mode(&'static str),
-    GroupBy,
+/// The result of a check that has not refused the change.
+pub(super) enum Checked {
+    /// This layout must be proposed next.
+    Passed(Layout),
+    Again,
 }
 
-impl HidingSetting {
-    fn added_by(spec: &BucketSpec, current: &BucketSettings) -> Result<Option<Self>, Error> {
-        let kind = spec.kind(current)?;
-        let adds_groups = spec.delimiter(current)? != current.delimiter();
-        // The kind of a configured bucket is fixed, which the layout change reports.
-        let is_new = !current.is_configured();
-        Ok(match kind.special_mode() {
-            Some(mode) if is_new => Some(Self::Mode(mode)),
-            None if is_new && kind.is_cache() => Some(Self::Cache),
-            _ => adds_groups.then_some(Self::GroupBy),
-        })
-    }
-
-    fn refusal(self, bucket: &Bucket) -> Error {
-        let detail = match self {
-            Self::Cache => format!(
-                "{bucket} has stored data, which a cache of that name would hide; purge it first, or give the cache \
-                 another name and backing={bucket}"
-            ),
-            Self::Mode(mode) => {
-                format!("{bucket} has stored data, and only an empty bucket can get mode={mode}; purge it first")
-            }
-            Self::GroupBy => {
-                format!("{bucket} has keys, which group_by would hide; create another bucket, or purge this one first")
-            }
-        };
-        Error::refused(ErrorCode::BadParameter, detail)
-    }
+/// The checks of one request to change a bucket.
+pub(super) struct EmptinessCheck<'a> {
+    node: &'a NodeState,
+    bucket: &'a Bucket,
+    ignores_unreachable: bool,
+    /// The end of the wait for a member that is starting, or for an earlier change.
+    retry_until: Mono,
+    deadline: Mono,
 }
 
-/// Fails if `spec` would hide keys of the bucket, or if too few replicas respond to rule that out.
-pub(super) async fn check(
-    node: &NodeState,
-    bucket: &Bucket,
-    spec: &BucketSpec,
-    timeout: Duration,
-) -> Result<(), Error> {
-    let clock = &node.env.clock;
-    let deadline = clock.now() + timeout / 2;
-    loop {
-        let layout = node.newest_layout()?;
-        let current = layout.settings(bucket);
-        let Some(setting) = HidingSetting::added_by(spec, current)? else { return Ok(()) };
-        // A write at `one` may be on any replica, but no node may be required.
-        let found = match has_keys(node, bucket, Level::All, timeout / 4).await {
-            Err(_) => has_keys(node, bucket, level_overlapping_quorums(&layout, current), timeout / 4).await,
-            found => found,
-        };
-        match found {
-            Ok(false) => return Ok(()),
-            // A concurrent request created the bucket. The precondition decides whether this one may change it.
-            _ if node.newest_layout()?.settings(bucket).is_configured() => return Ok(()),
-            Ok(true) => return Err(setting.refusal(bucket)),
-            // A node that has just started has not heard from its peers yet.
-            Err(_) if clock.now() < deadline => clock.sleep(RETRY_DELAY).await,
-            Err(error) => {
-                let detail = format!("cannot check that {bucket} has no stored data: {}", error.detail);
-                return Err(Error { outcome: Outcome::NotApplied, detail, ..error });
-            }
+impl<'a> EmptinessCheck<'a> {
+    pub(super) fn new(node: &'a NodeState, bucket: &'a Bucket, ignores_unreachable: bool, deadline: Mono) -> Self {
+        let now = node.env.clock.now();
+        let retry_until = now + (deadline.since(now) / 4).min(survey::MAX_WAIT);
+        Self { node, bucket, ignores_unreachable, retry_until, deadline }
+    }
+
+    pub(super) fn is_needed(&self, newest: &Layout, next: &Layout) -> bool {
+        self.hides_keys(newest, next) || exclusion::may_skip_copying(newest, next, self.bucket)
+    }
+
+    fn hides_keys(&self, newest: &Layout, next: &Layout) -> bool {
+        next.settings(self.bucket).hides(newest.settings(self.bucket))
+    }
+
+    /// Fails if `next` would hide keys, or if too few members respond to rule that out.
+    pub(super) async fn run(&self, snapshot: &LayoutSnapshot, next: Layout) -> Result<Checked, Error> {
+        let Self { node, bucket, .. } = *self;
+        let newest = snapshot.newest();
+        let may_retry = || node.env.clock.now() < self.retry_until;
+        let hides_keys = self.hides_keys(newest, &next);
+        let excludes = exclusion::may_skip_copying(newest, &next, bucket);
+        let can_mark = excludes && exclusion::can_mark(node, snapshot, bucket);
+        if excludes && !can_mark && may_retry() {
+            return Ok(Checked::Again);
         }
+        if !hides_keys && !can_mark {
+            return Ok(Checked::Passed(next));
+        }
+        let needs_quorums = hides_keys && !self.ignores_unreachable;
+        let unchecked_region =
+            |absent: &BTreeSet<StoreId>| snapshot.chain.region_with_quorum_of(absent, bucket).filter(|_| needs_quorums);
+        let timeout = (self.deadline.since(node.env.clock.now()) / 2).min(survey::MAX_WAIT);
+        let survey = Survey::new(NodeContext::of(&node.layout_manager), snapshot, bucket);
+        let absent = match survey.run(timeout, |absent| unchecked_region(absent).is_none()).await {
+            Finding::EmptyExcept(absent) => absent,
+            Finding::Outdated => return Ok(Checked::Again),
+            Finding::ValuesOn(store) if hides_keys => {
+                return Err(has_keys_error(bucket, next.settings(bucket), &snapshot.chain.name(store)));
+            }
+            Finding::ValuesOn(_) => return Ok(Checked::Passed(next)),
+        };
+        if let Some(region) = unchecked_region(&absent) {
+            return if may_retry() {
+                Ok(Checked::Again)
+            } else {
+                Err(unchecked_error(snapshot, bucket, region, &absent))
+            };
+        }
+        let next = match can_mark && newest.check_bucket_without(bucket, &absent).is_ok() {
+            true => {
+                mark_empty(&next, bucket).map_err(|error| Error::refused(ErrorCode::Internal, error.to_string()))?
+            }
+            false => next,
+        };
+        survey.keep_fences();
+        Ok(Checked::Passed(next))
     }
 }
 
-/// Returns a level that finds every quorum write, and that one member's failure does not put out of reach.
-fn level_overlapping_quorums(layout: &Layout, settings: &BucketSettings) -> Level {
-    // Both of two replicas have each quorum write.
-    if settings.effective_n(layout) == 2 && layout.regions().count() == 1 { Level::One } else { Level::Quorum }
-}
-
-async fn has_keys(node: &NodeState, bucket: &Bucket, r: Level, timeout: Duration) -> Result<bool, Error> {
-    let mut plan = ListPlan {
-        bucket: bucket.clone(),
-        prefix: Bytes::new(),
-        after: Bytes::new(),
-        keys: 1,
-        bytes: LIST_BYTES,
-        values: false,
-        r,
-        timeout,
-        trace: None,
-        now: node.peers.corrected_wall_time(),
+fn has_keys_error(bucket: &Bucket, wanted: &BucketSettings, member: &str) -> Error {
+    let detail = match wanted.kind().special_mode() {
+        Some(mode) => {
+            format!(
+                "{bucket} has stored data on {member}, and only an empty bucket can get mode={mode}; purge it first"
+            )
+        }
+        None if wanted.kind().is_cache() => format!(
+            "{bucket} has stored data on {member}, which a cache of that name would hide; purge it first, or give the \
+             cache another name and backing={bucket}"
+        ),
+        None => format!(
+            "{bucket} has keys on {member}, which group_by would hide; create another bucket, or purge this one first"
+        ),
     };
-    loop {
-        let page = node.coordinator.list(&plan).await?;
-        if !page.keys.is_empty() {
-            return Ok(true);
-        }
-        if !page.gaps.is_empty() {
-            let detail = "too few of its replicas responded; retry when more nodes are up";
-            return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
-        }
-        let Some(after) = page.upto else { return Ok(false) };
-        plan.after = after;
-    }
+    Error::refused(ErrorCode::BadParameter, detail)
+}
+
+fn unchecked_error(snapshot: &LayoutSnapshot, bucket: &Bucket, region: &str, absent: &BTreeSet<StoreId>) -> Error {
+    let members = absent.iter().filter_map(|store| snapshot.chain.member(*store));
+    let mut names: Vec<&str> = members.filter(|member| member.region == region).map(|member| &*member.name).collect();
+    names.sort_unstable();
+    let detail = format!(
+        "cannot check that {bucket} has no stored data: {} in region {region:?} did not confirm that, and could have \
+         acknowledged writes alone; retry when `quorate status` shows no problem there, or add ignore_unreachable=true",
+        names.join(", ")
+    );
+    Error::refused(ErrorCode::QuorumUnavailable, detail)
 }

@@ -40,7 +40,7 @@ impl TransactionHost for LockSupport {
             }
             // Concurrent proposals from one node would only preempt each other.
             let _one_at_a_time = self.marking_bucket.lock().await;
-            self.changes.propose_bucket_change(deadline, mark).await.map(drop)
+            self.changes.propose_bucket_change(deadline, None, mark).await.map(drop)
         })
     }
 }

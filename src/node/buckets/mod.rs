@@ -11,3 +11,4 @@ pub(super) mod guard_rails;
 pub(super) mod locks;
 pub(super) mod names;
 mod releases;
+pub(super) mod survey;

@@ -13,8 +13,10 @@ use super::elements;
 use super::observation::{Metric, observe};
 use super::store::StoreRequests;
 use crate::datatypes::atomic::Applied;
+use crate::dynamo::cluster::WriteFences;
 use crate::features::cache::CacheBucket;
 use crate::features::feed::FeedHost;
+use crate::kv::Outcome;
 use crate::kv::cache::{CacheRead, OnMiss};
 use crate::kv::mergeable::not_mergeable_error;
 use crate::kv::{ChangeOptions, ChangePage, Error, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
@@ -97,9 +99,33 @@ impl Requests {
         }
     }
 
-    pub(crate) async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
+    pub(crate) async fn write(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.check(|| self.node.peers.corrected_wall_time())?;
         self.node.wait_while_paused().await;
+        let fences = WriteFences(&self.node.layout_manager);
+        let clock = &self.node.env.clock;
+        let deadline = clock.now() + request.options.timeout;
+        loop {
+            let bucket = &request.id.bucket;
+            if fences.is_fenced(bucket) {
+                fences.wait(bucket, || deadline).await?;
+                request.options.timeout = deadline.since(clock.now());
+            }
+            // If the bucket is created meanwhile, the write may need another service.
+            let unconfigured_in =
+                self.node.layout_manager.newest().filter(|layout| !layout.settings(bucket).is_configured());
+            let retry = unconfigured_in.map(|layout| (layout, request.clone()));
+            let result = self.write_by_kind(request).await;
+            let was_refused = result.as_ref().is_err_and(|error| error.outcome == Outcome::NotApplied);
+            match retry.filter(|_| was_refused && clock.now() < deadline) {
+                Some((layout, copy)) if fences.was_created_since(&copy.id.bucket, &layout) => request = copy,
+                _ => return result,
+            }
+            request.options.timeout = deadline.since(clock.now());
+        }
+    }
+
+    async fn write_by_kind(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
         let kind = self.catalog.kind_of(&request.id.bucket);
         if let Some(BucketKind::Mergeable(data_type)) = kind {
             Box::pin(self.store.write_mergeable(data_type, request)).await

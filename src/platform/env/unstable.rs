@@ -35,6 +35,12 @@ macro_rules! bugs {
 }
 
 bugs! {
+    // Bucket changes
+    /// A member acknowledges writes to a bucket after it has reported that bucket empty.
+    IgnoreFence = IGNORE_FENCE,
+    /// A member forgets its write fences when it restarts.
+    ForgetFence = FORGET_FENCE,
+
     // Degraded nodes
 
     /// Requests use a degraded node like any other.

@@ -7,7 +7,7 @@
 //! [`Chain::check_successor`](super::Chain::check_successor) rejects any decrease.
 //!
 //! Configuring a bucket keeps its generation, and so its existing objects. With `mode = lww`, each keeps its sibling
-//! with the highest timestamp. A linearizable bucket starts a new generation instead, because it stores other records.
+//! with the highest timestamp. The other kinds start a new generation instead; see `creation`.
 //!
 //! Owner lists are `replicas_max` long and a bucket uses the first n entries, so changing n adds or removes replicas
 //! without moving others. The rules in `change` apply as to any layout.
@@ -199,7 +199,7 @@ pub(crate) fn set_with_kind(
         }
     }
     let id = if before.is_configured() { before.id } else { new_id(newest, kind) };
-    let starts_generation = !before.is_configured() && kind.special_mode().is_some();
+    let starts_generation = !before.is_configured() && kind.starts_generation();
     let generation = if starts_generation { before.next_generation(before.delimiter()) } else { before.generation };
     let mut after = BucketSettings { id, generation, mode: wanted.mode, role: wanted.role, ..before.clone() };
     after.set_replica_counts(wanted.n, n_in_region);

@@ -36,6 +36,7 @@ mod compat;
 pub mod confirmation;
 #[cfg(not(feature = "unstable"))]
 pub(crate) mod confirmation;
+mod creation;
 pub(crate) mod exclusion;
 mod feed;
 mod grid;

@@ -46,6 +46,9 @@ Caches: role=cache creates an in-memory cache. It can load misses from an origin
 bucket. Its other settings are stale_while_revalidate, stale_if_error, negative_ttl, origin_timeout (times) and
 ttl_jitter (percent). role and backing are fixed at creation.
 
+A cache, a linearizable or mergeable bucket, or one with group_by must start empty. ignore_unreachable=true creates it
+although unreachable members may have acknowledged writes to it; see `quorate bucket stranded --help`.
+
 Changing n changes the layout: replicas are added or removed in the background while the cluster serves requests. The
 command fails without effect if another client changes the bucket concurrently.
 

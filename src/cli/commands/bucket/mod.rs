@@ -37,7 +37,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Setting names accepted by `bucket set`.
-const SETTINGS: [&str; 25] = [
+const SETTINGS: [&str; 26] = [
     "n",
     "regions.REGION",
     "mode",
@@ -63,6 +63,7 @@ const SETTINGS: [&str; 25] = [
     "negative_ttl",
     "ttl_jitter",
     "origin_timeout",
+    "ignore_unreachable",
 ];
 
 pub(super) async fn bucket(args: BucketArgs) -> Result<(), Failure> {
@@ -294,7 +295,7 @@ fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, 
                 Ok(bytes) => bytes.into(),
                 Err(_) => config::size(text).map_err(|error| usage(format!("{name} {error}")))?.into(),
             },
-            "sloppy" | "changes" | "only_listed_regions" | "protected" => {
+            "sloppy" | "changes" | "only_listed_regions" | "protected" | "ignore_unreachable" => {
                 parse::boolean(text).map_err(|error| usage(format!("{name} {error}")))?.into()
             }
             _ => text.into(),

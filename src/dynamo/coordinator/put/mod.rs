@@ -22,6 +22,7 @@ use super::replies::not_applied_error;
 use super::state::Coordinator;
 use super::withdrawal::{self, Interrupted, Withdrawal, forward_to_healthy_owner, is_withdrawn};
 use crate::dynamo::cluster::LayoutSnapshot;
+use crate::dynamo::cluster::{Fenced, WriteFences};
 use crate::dynamo::peers::Rank;
 use crate::dynamo::replica::{Claim, ClientWriteRequest, ReplicaError};
 use crate::kv::{Error, ErrorCode, Outcome};
@@ -139,7 +140,7 @@ impl Coordinator {
 
     /// Rejects a write with invalid parameters or too few available replicas, before anything is sent.
     pub(super) fn check_write(&self, located: &ObjectRoute, plan: &WritePlan) -> Result<(), Error> {
-        if located.kind() == BucketKind::Linearizable
+        if matches!(located.kind(), BucketKind::Linearizable | BucketKind::Cache)
             || located.kind().data_type() != Command::data_type_of(&plan.payload)
         {
             let detail = format!("the mode of bucket {} changed during the request; retry", located.id.bucket);
@@ -173,6 +174,8 @@ impl Coordinator {
         guard: impl Send + 'static,
     ) -> Result<CoordinatedWrite, Error> {
         let env = &self.inner.env;
+        let fences = WriteFences(&self.inner.layout_manager);
+        fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await?;
         let withdrawal = Withdrawal { coordinator: self, located: &located, level: plan.w };
         withdrawal.check()?;
         let idempotency_claim = plan.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
@@ -229,9 +232,10 @@ impl Coordinator {
             self.inner.metrics.quorum.stood_in.inc();
         }
         let partition = located.place.partition;
+        let located = Arc::new(located);
         let mut task = WriteTask {
             coordinator: self.clone(),
-            located: Arc::new(located),
+            located: Arc::clone(&located),
             plan,
             fallback_for,
             began,
@@ -246,10 +250,17 @@ impl Coordinator {
             task.run(minting).await;
         });
         self.inner.write_drivers.run(partition, write);
-        let answered = answered.await;
-        answered.unwrap_or_else(|_| {
+        let answered = answered.await.unwrap_or_else(|_| {
             Err(Error::new(ErrorCode::NotServing, Outcome::Unknown, "the node stopped before the write was answered"))
-        })
+        });
+        match fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await {
+            Ok(()) => answered,
+            // The new bucket does not have the write, so a retry applies it once.
+            Err(Fenced::Created) => Err(Fenced::Created.into()),
+            Err(undecided) => {
+                answered.and(Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, undecided.to_string())))
+            }
+        }
     }
 
     pub(crate) fn client_error(&self, fault: &ReplicaError) -> Error {

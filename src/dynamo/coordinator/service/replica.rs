@@ -4,15 +4,18 @@ use std::time::Duration;
 
 use super::validation::{malformed, refusal_reply, replica_error_reply};
 use crate::dynamo::cluster::LayoutSnapshot;
+use crate::dynamo::cluster::{FENCE_TIMEOUT, WriteFences};
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::replica::{DigestRead, MergeCause, MergeRequest, ValueHintRequest};
 use crate::platform::env::rare_paths;
+use crate::platform::transport::messages::RefusalCode;
 use crate::platform::transport::messages::{
     CopyStatus, Read, ReadReply, Reply, ReplyBody, StoreHintRequest, Write, WriteAck,
 };
 use crate::protocol::causality::digest_of_record;
 use crate::protocol::gc::Epoch;
 use crate::protocol::ring::validation::RequestLayouts;
+use crate::protocol::types::Bucket;
 use crate::protocol::types::{Digest, StoreId};
 
 impl Coordinator {
@@ -85,7 +88,7 @@ impl Coordinator {
             env.clock.sleep(Duration::from_micros(env.entropy.below(2_000_000))).await;
         }
         match merged {
-            Ok(flushed) => Reply::new(ReplyBody::Written(WriteAck { flushed, layouts })),
+            Ok(flushed) => acknowledge(self, snapshot, &found.id.bucket, WriteAck { flushed, layouts }).await,
             Err(error) => replica_error_reply(&error),
         }
     }
@@ -110,7 +113,7 @@ impl Coordinator {
         let (place, rules, sealed) = (found.place, found.rules, Epoch(sealed));
         let request = ValueHintRequest { place, owner, record, epoch, sealed, rules, flush, since: None };
         match self.inner.replica.store_value_hint(request).await {
-            Ok(flushed) => Reply::new(ReplyBody::Written(WriteAck { flushed, layouts })),
+            Ok(flushed) => acknowledge(self, snapshot, &found.id.bucket, WriteAck { flushed, layouts }).await,
             Err(error) => replica_error_reply(&error),
         }
     }
@@ -127,5 +130,15 @@ impl Coordinator {
             Ok(Some((record, epoch))) => (CopyStatus::Object, Some(record), epoch),
         };
         Reply::new(ReplyBody::Copy(ReadReply { held: stored.into(), record, epoch, sealed: 0 }))
+    }
+}
+
+/// Acknowledges a stored write or hint, once it has passed the bucket's write fences.
+async fn acknowledge(coordinator: &Coordinator, snapshot: &LayoutSnapshot, bucket: &Bucket, ack: WriteAck) -> Reply {
+    let inner = &coordinator.inner;
+    let deadline = || inner.env.clock.now() + FENCE_TIMEOUT;
+    match WriteFences(&inner.layout_manager).pass(bucket, snapshot.newest(), deadline).await {
+        Ok(()) => Reply::new(ReplyBody::Written(ack)),
+        Err(fenced) => Reply::refused(RefusalCode::Layout, fenced.to_string()),
     }
 }

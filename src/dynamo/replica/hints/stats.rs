@@ -165,7 +165,7 @@ impl HintStats {
     }
 
     /// Returns all known targets of stored hints, readable or not.
-    pub(super) fn known_owners(&self) -> BTreeSet<StoreId> {
+    pub(in crate::dynamo::replica) fn known_owners(&self) -> BTreeSet<StoreId> {
         self.state.lock().targets.keys().chain(self.unreadable.keys()).copied().collect()
     }
 
