@@ -100,6 +100,22 @@ impl Client {
         self.send_bucket_request(request, timeout).await
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) async fn stranded_keys(
+        &self,
+        bucket: &Bucket,
+        cursor: Option<crate::kv::ListCursor>,
+        timeout: Duration,
+    ) -> Result<crate::kv::wire::PageDocument, Error> {
+        let query = Vec::from_iter(cursor.map(|cursor| ("cursor", cursor.0)));
+        self.send_bucket_request(Request::new(Method::GET, (path(bucket, "/stranded")?, query)), timeout).await
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) async fn discard_stranded_keys(&self, bucket: &Bucket, timeout: Duration) -> Result<BucketView, Error> {
+        self.send_bucket_request(Request::new(Method::DELETE, (path(bucket, "/stranded")?, Vec::new())), timeout).await
+    }
+
     async fn send_bucket_request<T: DeserializeOwned>(&self, request: Request, timeout: Duration) -> Result<T, Error> {
         let safe = request.method == Method::GET;
         let answer: SuccessResponse = self.execute(Route::AnyNode, request, timeout, safe, true).await?;

@@ -24,7 +24,7 @@ use tracing::{debug, error, warn};
 use super::node_metadata::{DiskState, LayoutHead, NodeMetadata, rounded_used_bytes};
 use super::{BucketSettingsManager, LayoutManager, confirmations};
 use crate::dynamo::peers::{Peers, Service};
-use crate::dynamo::replica::{Replica, ReplicaError, WriteBlockReason};
+use crate::dynamo::replica::{Replica, ReplicaError, StrandedKeys, WriteBlockReason};
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::gossip::{
@@ -36,7 +36,7 @@ use crate::protocol::membership::{Delta, Digest, GossipEvent, GossipView, Name, 
 use crate::protocol::ring::confirmation::Confirmations;
 use crate::protocol::ring::{Layout, Member, Tracker};
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{NodeId, StoreId, Wall};
+use crate::protocol::types::{Bucket, NodeId, StoreId, Wall};
 
 /// Number of live peers contacted per gossip round.
 const FANOUT: usize = 3;
@@ -109,6 +109,9 @@ enum ExchangeError {
 const ADMIN_ADDRESS: &str = "admin_address";
 const CONFIRMATIONS: &str = "confirmations";
 const COPIED_PAGES: &str = "copied_pages";
+/// The first buckets of which a node has stranded keys, separated by slashes.
+const STRANDED: &str = "stranded";
+const MAX_STRANDED_BUCKETS: usize = 32;
 
 /// Service that runs gossip rounds and answers peers' gossip requests.
 #[derive(Clone)]
@@ -237,6 +240,11 @@ impl Gossiper {
         self.attribute(node, ADMIN_ADDRESS)
     }
 
+    /// Returns buckets of which a node has stranded keys.
+    pub(crate) fn stranded_buckets_of(&self, node: NodeId) -> Vec<Bucket> {
+        self.attribute(node, STRANDED).unwrap_or_default().split('/').flat_map(Bucket::new).collect()
+    }
+
     fn attribute(&self, node: NodeId, name: &str) -> Option<String> {
         let value = self.inner.view.lock().as_ref()?.get(node)?.get(&Name::new(name).ok()?).cloned()?;
         String::from_utf8(value.to_vec()).ok()
@@ -254,6 +262,11 @@ impl Gossiper {
         let mut values = self.local_metadata().values();
         values.extend(attribute(CONFIRMATIONS, own.as_ref().map(confirmations::to_text)));
         values.extend(attribute(COPIED_PAGES, Some(pages)));
+        let stranded = StrandedKeys(&self.inner.replica).buckets();
+        if !stranded.is_empty() || self.attribute(self.inner.replica.identity().node(), STRANDED).is_some() {
+            let names: Vec<&str> = stranded.iter().take(MAX_STRANDED_BUCKETS).map(Bucket::as_str).collect();
+            values.extend(attribute(STRANDED, Some(names.join("/"))));
+        }
         values.extend(attribute(ADMIN_ADDRESS, self.inner.admin_address.get().cloned()));
         let generation = self.inner.replica.identity().generation();
         let _started = self.with_view(|view| {

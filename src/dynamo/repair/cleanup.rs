@@ -183,8 +183,13 @@ impl CleanupWorker {
         let mut by_bucket: BTreeMap<Bucket, BTreeMap<Bytes, Digest>> = BTreeMap::new();
         for (stored, digest) in left {
             let Some((id, generation)) = name_of(&stored) else { continue };
+            let settings = snapshot.newest().settings(&id.bucket);
+            // The purge worker keeps the stranded keys among these, and then deletes them.
+            if settings.replaced_generations().contains(&generation) {
+                continue;
+            }
             // Objects of a purged or deleted bucket need no handoff.
-            if generation < snapshot.newest().settings(&id.bucket).generation {
+            if generation < settings.generation {
                 covered.push((stored, digest));
             } else {
                 by_bucket.entry(id.bucket).or_default().insert(stored, digest);

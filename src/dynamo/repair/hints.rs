@@ -38,6 +38,7 @@ use super::slow_disk::yield_to_layout_change;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::{Peers, Rank};
+use crate::dynamo::replica::StrandedKeys;
 use crate::dynamo::replica::{
     Hint, HintEnd, HintPage, MergeCause, MergeRequest, Place, Replica, ReplicaError, ValueHintRequest, name_of,
 };
@@ -47,6 +48,7 @@ use crate::platform::transport::messages::{RefusalCode, ReplyBody, Target, Write
 use crate::protocol::causality::{MergeRules, decode_object, digest_of_record, encode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::{AdaptiveWindow, Backoff};
+use crate::protocol::ring::BucketSettings;
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, ObjectId, PartitionId, Setting, StoreId, Wall};
@@ -572,6 +574,7 @@ impl Hints {
         };
         let settings = layout.settings(&id.bucket);
         if generation < settings.generation {
+            keep_if_stranded(replica, settings, &id, generation, &hint).await.map_err(local_error)?;
             return end(HintEnd::Dropped(HintDropReason::Purged)).await.map(|()| None);
         }
         let place = Place::of(layout.grid(), &id, generation);
@@ -609,8 +612,10 @@ impl Hints {
         let Some(snapshot) = layout_manager.snapshot() else {
             return Err(DeliveryError::Owner("this node is not in a cluster".into()));
         };
-        if generation < snapshot.newest().settings(&id.bucket).generation {
+        let settings = snapshot.newest().settings(&id.bucket);
+        if generation < settings.generation {
             // The bucket was purged during the wait.
+            keep_if_stranded(replica, settings, &id, generation, &hint).await.map_err(local_error)?;
             return end(HintEnd::Dropped(HintDropReason::Purged)).await.map(|()| None);
         }
         let target_of = Target { bucket: id.bucket.as_str().to_owned(), generation, key: id.key.as_bytes().clone() };
@@ -800,6 +805,20 @@ pub async fn wait_for(env: &Env, replica: &Replica, until: Wall, timeout: Durati
 
 fn local_store_error(error: ReplicaError) -> DeliveryError {
     DeliveryError::Key(format!("cannot store a hinted object on this node: {error}"))
+}
+
+/// Keeps the value of a hint from an old generation, if the bucket's creation ended that generation.
+async fn keep_if_stranded(
+    replica: &Replica,
+    settings: &BucketSettings,
+    id: &ObjectId,
+    generation: u64,
+    hint: &Hint,
+) -> Result<(), ReplicaError> {
+    if let Some(kept) = hint.kept.as_ref().filter(|_| settings.replaced_generations().contains(&generation)) {
+        StrandedKeys(replica).keep(id.clone(), kept.record.clone()).await?;
+    }
+    Ok(())
 }
 
 /// Merges a value hint's record with this node's own copy.

@@ -19,6 +19,7 @@ use tracing::{info, warn};
 use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, NodeContext};
+use crate::dynamo::replica::StrandedKeys;
 use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
@@ -157,6 +158,11 @@ impl Purger {
             self.worker.wait_if_paused().await;
             while self.replica.snapshot_in_progress() {
                 self.env.clock.sleep(RETRY_DELAY).await;
+            }
+            if bucket.parent().is_none() {
+                let stranded = StrandedKeys(&self.replica);
+                self.retry_if_overloaded(|| stranded.keep_partition(partition, bucket, layout.settings(bucket)))
+                    .await?;
             }
             loop {
                 let began = self.env.clock.now();

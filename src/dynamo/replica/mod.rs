@@ -48,6 +48,7 @@ mod shard;
 mod shared_commit;
 mod sizes;
 pub(crate) mod snapshot;
+mod stranded;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -84,6 +85,7 @@ pub use restored::{clear_meta, copied_from, restore};
 pub use scrub::{Leaves, Scrubbed};
 pub use shard::{ClientWriteRequest, MergeCause, MergeRequest, VersionedWrite};
 pub(crate) use sizes::Size;
+pub(crate) use stranded::StrandedKeys;
 
 use crate::platform::env::{Blocking, Buggify, Clock, Env, rare_paths};
 use crate::platform::metrics::Metrics;
@@ -144,6 +146,7 @@ struct Inner {
     observers: observer::Observers,
     change_logs: Arc<change_log::ChangeLogs>,
     next_keys: Arc<list::NextKeys>,
+    stranded: stranded::StrandedBuckets,
     metrics: Arc<Metrics>,
     queues: Vec<mpsc::Sender<Op>>,
     queue_memory: Arc<queue_memory::QueueMemory>,
@@ -209,6 +212,7 @@ impl Replica {
     ) -> Result<Self, StorageError> {
         let health = Arc::new(Health::open(&*storage, options.reserve)?);
         check_power_loss(&*storage, &health, &identity, options)?;
+        let stranded = stranded::load(&*storage)?;
         let recorded = class::load_classes(&*storage)?;
         let hints = Arc::new(hints::open(&*storage, options)?);
         metrics.hints.unreadable.inc_by(hints.unreadable());
@@ -283,6 +287,7 @@ impl Replica {
                 observers,
                 change_logs,
                 next_keys,
+                stranded,
                 metrics: Arc::clone(metrics),
                 queues,
                 queue_memory,

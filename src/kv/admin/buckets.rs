@@ -12,7 +12,8 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::{BLIND_WRITES, BucketStatistics, BucketValues, CacheView, GuardRails, Placement, blind_writes_name};
-use crate::kv::{Error, ErrorCode, Lifetime, LifetimeError};
+use crate::kv::wire::PageDocument;
+use crate::kv::{Error, ErrorCode, Lifetime, LifetimeError, ListCursor};
 use crate::platform::env::BoxFuture;
 use crate::protocol::causality::BlindWrites;
 use crate::protocol::causality::mergeable::DataType;
@@ -632,6 +633,21 @@ pub trait BucketAdmin: Send + Sync {
             self.purge_bucket(bucket, timeout).await
         })
     }
+    /// Lists a page of the keys, with their values, that the bucket's creation hid on members it could not reach.
+    fn stranded_keys(
+        &self,
+        _bucket: Bucket,
+        _cursor: Option<ListCursor>,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, Result<PageDocument, Error>> {
+        Box::pin(async { Err(bad_parameter("only a node has stranded keys")) })
+    }
+
+    /// Permanently deletes the bucket's stranded keys. A member refuses until its last page has been listed.
+    fn discard_stranded_keys(&self, _bucket: Bucket, _timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Err(bad_parameter("only a node has stranded keys")) })
+    }
+
     /// Deletes a bucket's data and settings. Later writes to the same name use the cluster defaults.
     fn delete_bucket(
         &self,

@@ -13,6 +13,7 @@ use crate::kv::admin::plans::{awaited_name, quoted};
 use crate::kv::admin::{FaultsView, HealthWarning};
 use crate::kv::date;
 use crate::node::buckets::catalog::Catalog;
+use crate::node::buckets::stranded;
 use crate::node::state::NodeState;
 use crate::protocol::ring::bootstrap::{seedless, single_node_warning};
 use crate::protocol::ring::risk::unavailable_partitions;
@@ -64,6 +65,7 @@ impl HealthCheck<'_> {
             }
             check_degradation(layout, &self.node.peers.up(), &mut list);
             self.check_cluster(layout, &mut list);
+            list.0.extend(stranded::warnings(self.node, layout));
         }
         if let Some(snapshot) = self.node.layout_manager.snapshot() {
             self.check_layout_changes(&snapshot, &mut list);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::guard_rails;
+use super::{guard_rails, stranded};
 use crate::features::cache::Source;
 use crate::kv::admin::{
     BucketAdmin, BucketDetails, BucketList, BucketSpec, BucketValues, BucketView, Buckets, CacheView, GuardRails,
@@ -10,7 +10,8 @@ use crate::kv::admin::{
 };
 use crate::kv::defaults::{CONFIGURE_TIMEOUT, parse_spec, replace_any};
 use crate::kv::ensure::ensure;
-use crate::kv::{BucketDefaults, Error};
+use crate::kv::wire::PageDocument;
+use crate::kv::{BucketDefaults, Error, ListCursor};
 use crate::node::Node;
 use crate::platform::env::BoxFuture;
 use crate::protocol::ring::buckets::{delete, purge};
@@ -96,6 +97,19 @@ impl BucketAdmin for Node {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<BucketView, Error>> {
         Box::pin(self.inner.bucket_changes.empty_bucket(purge, bucket, guard, timeout))
+    }
+
+    fn stranded_keys(
+        &self,
+        bucket: Bucket,
+        cursor: Option<ListCursor>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<PageDocument, Error>> {
+        Box::pin(stranded::list(&self.inner.state, bucket, cursor, timeout))
+    }
+
+    fn discard_stranded_keys(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(stranded::discard(&self.inner.state, bucket, timeout))
     }
 
     fn delete_bucket(

@@ -11,4 +11,5 @@ pub(super) mod guard_rails;
 pub(super) mod locks;
 pub(super) mod names;
 mod releases;
+pub(super) mod stranded;
 pub(super) mod survey;

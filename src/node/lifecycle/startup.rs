@@ -35,7 +35,7 @@ use crate::node::admin::snapshots::SnapshotOperations;
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::changes::BucketChanges;
 use crate::node::buckets::names;
-use crate::node::buckets::survey;
+use crate::node::buckets::{stranded, survey};
 use crate::node::inspect::Inspector;
 use crate::node::requests::dispatch::Requests;
 use crate::node::state::NodeState;
@@ -165,6 +165,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let page_cache_bytes = node_options.resources.responses / 2;
     let proposer = Proposer::start(&context, &coordinator, page_cache_bytes);
     names::serve(&context);
+    stranded::serve(&context);
     survey::serve(&context);
     let backups = repair::Backups::start(&context);
     let feeds = Feeds::start(&context, &proposer, drift);

@@ -25,12 +25,12 @@ impl BucketSettings {
         !before.is_configured() && self.generations_at_creation() > 0
     }
 
-    /// Returns whether the bucket's creation may have ended `generation`. After a purge, that generation instead holds
-    /// objects of the bucket's own kind, or none.
-    pub(crate) fn may_have_replaced(&self, generation: u64) -> bool {
-        let earlier = Generation::decode(generation);
+    /// Returns the generation that the bucket's creation has ended, in each form that it may have had. After a purge, the
+    /// result instead holds objects of the bucket's own kind, or none.
+    pub(crate) fn replaced_generations(&self) -> Vec<u64> {
         let steps = self.generations_at_creation();
-        steps > 0 && earlier.delimiter.is_none() && earlier.count + steps == self.generation_count()
+        let Some(count) = self.generation_count().checked_sub(steps).filter(|_| steps > 0) else { return Vec::new() };
+        [false, true].map(|is_wide| Generation { count, delimiter: None, is_wide }.encode()).into()
     }
 }
 

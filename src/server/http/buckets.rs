@@ -1,4 +1,4 @@
-//! Handlers for `/v1/buckets`, `/v1/buckets/{bucket}` and `/v1/buckets/{bucket}/purge`.
+//! Handlers for `/v1/buckets`, `/v1/buckets/{bucket}`, and its `purge` and `stranded`.
 //!
 //! Any node can serve them. Updating a configured bucket requires `If-Match`, which prevents lost updates. The response
 //! is sent once the change is committed, flushed by a majority of members, and in use on all that are up. Its
@@ -13,7 +13,7 @@ use super::params;
 use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
 use crate::kv::admin::{BucketAdmin, BucketDetails, BucketSpec, BucketView, Precondition};
-use crate::kv::{Error, Outcome};
+use crate::kv::{Error, ListCursor, Outcome};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::Bucket;
 
@@ -77,6 +77,18 @@ pub(super) async fn purge(call: Call<'_>) -> Result<Reply, Problem> {
     let guard = parse_precondition(&call.parts.headers)?;
     let purged = admin.purge_bucket_if(bucket, guard, timeout).await;
     bucket_response(admin, StatusCode::OK, purged.map_err(|error| purge_problem(error, before))?)
+}
+
+pub(super) async fn list_stranded(call: Call<'_>) -> Result<Reply, Problem> {
+    let cursor = call.query.get("cursor").map(|cursor| ListCursor(cursor.to_owned()));
+    let page = admin(&call)?.stranded_keys(call.bucket()?, cursor, call.timeout(DEFAULT_TIMEOUT)?);
+    json(&page.await?)
+}
+
+pub(super) async fn discard_stranded(call: Call<'_>) -> Result<Reply, Problem> {
+    let discarded = admin(&call)?.discard_stranded_keys(call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
+    discarded.await?;
+    get(&call)
 }
 
 /// Converts a delete error. If the outcome is unknown, a retry could delete a re-created bucket, so it is advised only

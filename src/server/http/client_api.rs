@@ -360,6 +360,29 @@ pub(super) const TABLE: &[Endpoint] = &[
         ..POST
     },
     Endpoint {
+        path: "/v1/buckets/{bucket}/stranded",
+        id: "listStrandedKeys",
+        requires: Requirement::Bucket(Right::Read),
+        description: "List a page of the keys and values that the bucket's creation hid on unreachable members",
+        parameters: &["cursor", "timeout"],
+        answers: &[ok(&[json_of::<RangePageDocument>()])],
+        problems: &[BUCKET, &[of(ErrorCode::QuorumUnavailable)]],
+        serve: Some(|call| Box::pin(buckets::list_stranded(call))),
+        ..GET
+    },
+    Endpoint {
+        method: Verb::Delete,
+        path: "/v1/buckets/{bucket}/stranded",
+        id: "discardStrandedKeys",
+        requires: Requirement::Bucket(Right::Manage),
+        description: "Permanently delete the bucket's stranded keys, once they have been listed to the end",
+        parameters: &["timeout"],
+        answers: &[BUCKET_RESPONSE],
+        problems: &[BUCKET, &[of(ErrorCode::QuorumUnavailable), of(ErrorCode::PreconditionFailed)]],
+        serve: Some(|call| Box::pin(buckets::discard_stranded(call))),
+        ..GET
+    },
+    Endpoint {
         path: "/v1/buckets/{bucket}/cached-keys",
         id: "listCachedKeys",
         requires: Requirement::Bucket(Right::Read),

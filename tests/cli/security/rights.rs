@@ -47,6 +47,7 @@ fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
         ("writer", "/v1/buckets/{bucket}") => reads,
         ("writer", _) => !reads && method != "PATCH" && path.starts_with("/v1/kv"),
         ("monitor", _) => reads && !path.starts_with("/v1"),
+        ("manager", "/v1/buckets/{bucket}/stranded") => !reads,
         ("manager", _) => matches!(path, "/v1/buckets/{bucket}" | "/v1/buckets/{bucket}/purge"),
         ("operator", _) => !path.starts_with("/v1"),
         _ => false,

@@ -80,6 +80,15 @@ Examples:
   quorate bucket delete orders
   quorate bucket delete orders --yes                  skip the confirmation prompt";
 
+const STRANDED: &str = "\
+A cache, a linearizable or mergeable bucket, or one with group_by cannot read keys that were written before its
+creation. A member that was unreachable then keeps such keys, and `quorate status` reports them. This command prints
+them in the format of `quorate export`. They can include values that a client has since replaced or deleted.
+
+Examples:
+  quorate bucket stranded orders >stranded.jsonl
+  quorate bucket stranded orders --discard            delete them after the export";
+
 #[derive(Args, Debug)]
 pub(in crate::cli) struct BucketArgs {
     #[command(subcommand)]
@@ -103,6 +112,9 @@ pub(super) enum BucketCommand {
     /// Delete a bucket and all its data.
     #[command(after_help = DELETE)]
     Delete(PurgeOrDeleteArgs),
+    /// Export or discard the keys that a bucket's creation has hidden.
+    #[command(after_help = STRANDED)]
+    Stranded(StrandedArgs),
 }
 
 #[derive(Args, Debug)]
@@ -143,6 +155,17 @@ pub(super) struct PurgeOrDeleteArgs {
     /// Timeout for the change, including the wait for any layout change in progress.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = config::duration)]
     pub(super) wait: Duration,
+    #[command(flatten)]
+    pub(super) reach: ConnectionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct StrandedArgs {
+    /// The bucket.
+    pub(super) bucket: String,
+    /// Permanently delete the stranded keys that have been exported.
+    #[arg(long)]
+    pub(super) discard: bool,
     #[command(flatten)]
     pub(super) reach: ConnectionArgs,
 }

@@ -1,4 +1,4 @@
-//! `bucket`: list, show, set, purge, delete.
+//! `bucket`: list, show, set, purge, delete, stranded.
 //!
 //! `set` is a read-modify-write guarded by the bucket's ETag, so it cannot undo a concurrent change. Settings that
 //! inherit the cluster default keep inheriting it.
@@ -9,6 +9,7 @@
 
 mod args;
 mod render;
+mod stranded;
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -73,6 +74,7 @@ pub(super) async fn bucket(args: BucketArgs) -> Result<(), Failure> {
         BucketCommand::Set(args) => set(args).await,
         BucketCommand::Purge(args) => purge_or_delete(args, true).await,
         BucketCommand::Delete(args) => purge_or_delete(args, false).await,
+        BucketCommand::Stranded(args) => stranded::run(args).await,
     }
 }
 

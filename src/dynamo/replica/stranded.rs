@@ -1,0 +1,178 @@
+//! Stores stranded keys: values that a bucket's creation has hidden, because its check could not reach this node.
+//!
+//! The workers that delete old generations copy such values to [`Keyspace::Meta`] first, where no repair or layout change
+//! touches them. They stay until an operator discards them. A copy needs no flush, because the log has it before the delete.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::class::bucket_prefix;
+use super::shard::Shard;
+use super::{Replica, ReplicaError, clear_meta, name_of};
+use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use crate::protocol::causality::{MergeRules, decode_object, encode_object};
+use crate::protocol::ring::BucketSettings;
+use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{Bucket, ObjectId, PartitionId};
+
+/// A record has the key `stranded/BUCKET/KEY`.
+const PREFIX: &[u8] = b"stranded/";
+const END: &[u8] = b"stranded0";
+const PAGE_KEYS: usize = 256;
+const PAGE_BYTES: usize = 1 << 20;
+
+/// Whether a client has read a bucket's last page since this node started or found another key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Export {
+    Pending,
+    Done,
+}
+
+pub(super) type StrandedBuckets = Arc<Mutex<BTreeMap<Bucket, Export>>>;
+
+/// Keys and their records, in byte order.
+#[derive(Default)]
+pub(crate) struct RecordPage {
+    pub(crate) records: Vec<(Bytes, Bytes)>,
+    pub(crate) has_more: bool,
+}
+
+impl RecordPage {
+    fn read(storage: &dyn Storage, keyspace: Keyspace, after: &[u8], end: &[u8]) -> Result<Self, StorageError> {
+        let mut page = Self::default();
+        let mut bytes = 0;
+        for entry in storage.scan(keyspace, Excluded(after), Excluded(end)) {
+            page.has_more = page.records.len() == PAGE_KEYS || bytes >= PAGE_BYTES;
+            if page.has_more {
+                break;
+            }
+            let (key, record) = entry?;
+            bytes += record.len();
+            page.records.push((key, record));
+        }
+        Ok(page)
+    }
+}
+
+fn key_of(bucket: &Bucket, key: &[u8]) -> Vec<u8> {
+    [PREFIX, bucket.as_str().as_bytes(), b"/", key].concat()
+}
+
+fn end_of(bucket: &[u8]) -> Vec<u8> {
+    [PREFIX, bucket, b"0"].concat()
+}
+
+pub(super) fn load(storage: &dyn Storage) -> Result<StrandedBuckets, StorageError> {
+    let mut buckets = BTreeMap::new();
+    let mut from = PREFIX.to_vec();
+    loop {
+        let first = storage.scan(Keyspace::Meta, Included(&from[..]), Excluded(END)).next().transpose()?;
+        let Some((key, _)) = first else { return Ok(Arc::new(Mutex::new(buckets))) };
+        let name = key[PREFIX.len()..].split(|byte| *byte == b'/').next().unwrap_or_default();
+        buckets.extend(Bucket::new(&String::from_utf8_lossy(name)).ok().map(|bucket| (bucket, Export::Pending)));
+        from = end_of(name);
+    }
+}
+
+fn commit(shard: &Shard, batch: Batch, durability: Durability) -> Result<(), ReplicaError> {
+    shard.storage.commit(batch, durability).map(drop).map_err(|error| {
+        shard.enter_read_only(&error);
+        ReplicaError::ReadOnly(error.to_string())
+    })
+}
+
+/// The stranded keys of a replica. The thread of the first partition makes every change.
+#[derive(Clone, Copy)]
+pub(crate) struct StrandedKeys<'a>(pub(crate) &'a Replica);
+
+impl StrandedKeys<'_> {
+    pub(crate) fn buckets(self) -> Vec<Bucket> {
+        self.0.inner.stranded.lock().keys().cloned().collect()
+    }
+
+    /// Keeps the values of a partition that the creation of a bucket with these `settings` has hidden.
+    pub(crate) async fn keep_partition(
+        self,
+        partition: PartitionId,
+        bucket: &Bucket,
+        settings: &BucketSettings,
+    ) -> Result<(), ReplicaError> {
+        let start_of =
+            |generation: u64| Bytes::from([&bucket_prefix(partition, bucket)[..], &generation.to_be_bytes()].concat());
+        for generation in settings.replaced_generations() {
+            let mut next = Some(start_of(generation));
+            while let Some(after) = next.take() {
+                let end = start_of(generation + 1);
+                let read = move |storage: &dyn Storage| RecordPage::read(storage, Keyspace::Objects, &after, &end);
+                let page = self.0.run_read(partition, read).await??;
+                for (stored, record) in page.records {
+                    let Some((id, _)) = name_of(&stored) else { continue };
+                    if !self.keep(id, record).await? {
+                        return Ok(());
+                    }
+                    next = page.has_more.then_some(stored);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps a record of a replaced generation, if it has a value. Returns `false` if the record shows that a purge ended
+    /// its generation instead.
+    pub(crate) async fn keep(self, id: ObjectId, record: Bytes) -> Result<bool, ReplicaError> {
+        let Ok(mut object) = decode_object(record) else { return Ok(true) };
+        if object.is_register() || object.is_mergeable() {
+            return Ok(false);
+        }
+        if !object.is_live(self.0.inner.clock.wall()) {
+            return Ok(true);
+        }
+        let buckets = Arc::clone(&self.0.inner.stranded);
+        let store = move |shard: &Shard| {
+            let key = key_of(&id.bucket, id.key.as_bytes());
+            if let Some(Ok(earlier)) = shard.storage.get(Keyspace::Meta, &key)?.map(decode_object) {
+                object.merge(&earlier, &MergeRules::default());
+            }
+            let mut batch = Batch::new();
+            batch.put(Keyspace::Meta, key, encode_object(&object));
+            commit(shard, batch, Durability::Os)?;
+            buckets.lock().insert(id.bucket, Export::Pending);
+            Ok(true)
+        };
+        self.0.run(PartitionId(0), store).await?
+    }
+
+    /// Returns a page of the bucket's stranded keys after the key `after`.
+    pub(crate) async fn page(self, bucket: Bucket, after: Bytes) -> Result<RecordPage, ReplicaError> {
+        let buckets = Arc::clone(&self.0.inner.stranded);
+        let read = move |shard: &Shard| {
+            let end = end_of(bucket.as_str().as_bytes());
+            let mut page = RecordPage::read(&*shard.storage, Keyspace::Meta, &key_of(&bucket, &after), &end)?;
+            page.records.iter_mut().for_each(|(key, _)| *key = key.slice(end.len()..));
+            if !page.has_more {
+                buckets.lock().entry(bucket).and_modify(|export| *export = Export::Done);
+            }
+            Ok(page)
+        };
+        self.0.run(PartitionId(0), read).await?
+    }
+
+    /// Deletes the bucket's stranded keys. Returns `false`, and keeps them, if no client has read them to the end.
+    pub(crate) async fn discard(self, bucket: Bucket) -> Result<bool, ReplicaError> {
+        let buckets = Arc::clone(&self.0.inner.stranded);
+        let discard = move |shard: &Shard| {
+            let export = buckets.lock().get(&bucket).copied();
+            if export == Some(Export::Done) {
+                let mut batch = Batch::new();
+                clear_meta(&*shard.storage, &mut batch, &[&key_of(&bucket, b"")])?;
+                commit(shard, batch, Durability::Flush)?;
+                buckets.lock().remove(&bucket);
+            }
+            Ok(export != Some(Export::Pending))
+        };
+        self.0.run(PartitionId(0), discard).await?
+    }
+}

@@ -1,0 +1,187 @@
+//! Reports, lists and discards the members' [`StrandedKeys`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use crate::dynamo::cluster::NodeContext;
+use crate::dynamo::replica::{Replica, StrandedKeys};
+use crate::kv::admin::HealthWarning;
+use crate::kv::admin::plans::quoted;
+use crate::kv::convert::{expired, views};
+use crate::kv::wire::{KeyDocument, PageDocument, from_base64, to_base64};
+use crate::kv::{ETag, Error, ErrorCode, KeyView, ListCursor, Outcome};
+use crate::node::state::NodeState;
+use crate::platform::transport::messages::extension::Extension;
+use crate::protocol::causality::{MergeRules, Object, decode_object};
+use crate::protocol::ring::{Layout, Member};
+use crate::protocol::types::{Bucket, Key};
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct StrandedRequest {
+    #[prost(string, tag = "1")]
+    bucket: String,
+    /// The key after which the page begins.
+    #[prost(bytes = "bytes", tag = "2")]
+    after: Bytes,
+    /// Whether to discard the keys instead of listing them.
+    #[prost(bool, tag = "3")]
+    discard: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct StrandedReply {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    keys: Vec<Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    records: Vec<Bytes>,
+    /// Whether the member has keys after this page, or has kept keys that no client has read.
+    #[prost(bool, tag = "3")]
+    has_more: bool,
+    /// The message of the member's error.
+    #[prost(string, optional, tag = "4")]
+    failure: Option<String>,
+}
+
+impl Extension for StrandedRequest {
+    const NAME: &'static str = "buckets.stranded";
+    type Reply = StrandedReply;
+}
+
+impl StrandedReply {
+    fn failed(error: impl ToString) -> Self {
+        Self { failure: Some(error.to_string()), ..Self::default() }
+    }
+}
+
+/// Answers other members' requests for this node's stranded keys.
+pub(crate) fn serve(context: &NodeContext) {
+    context.peers.register(context.replica.clone(), |replica, _, request| answer(replica, request));
+}
+
+async fn answer(replica: Replica, request: StrandedRequest) -> StrandedReply {
+    let stranded = StrandedKeys(&replica);
+    let reply = match Bucket::new(&request.bucket) {
+        Err(invalid) => return StrandedReply::failed(invalid),
+        Ok(bucket) if request.discard => stranded
+            .discard(bucket)
+            .await
+            .map(|is_gone| StrandedReply { has_more: !is_gone, ..StrandedReply::default() }),
+        Ok(bucket) => stranded.page(bucket, request.after).await.map(|page| {
+            let (keys, records) = page.records.into_iter().unzip();
+            StrandedReply { keys, records, has_more: page.has_more, failure: None }
+        }),
+    };
+    reply.unwrap_or_else(StrandedReply::failed)
+}
+
+/// Returns the members that have stranded keys of each bucket.
+fn holders<'a>(node: &NodeState, layout: &'a Layout) -> BTreeMap<Bucket, Vec<&'a Member>> {
+    let mut holders: BTreeMap<Bucket, Vec<&Member>> = BTreeMap::new();
+    for member in layout.members() {
+        for bucket in node.gossiper.stranded_buckets_of(member.node) {
+            holders.entry(bucket).or_default().push(member);
+        }
+    }
+    holders
+}
+
+pub(crate) fn warnings(node: &NodeState, layout: &Layout) -> Vec<HealthWarning> {
+    let warning = |(bucket, members): (Bucket, Vec<&Member>)| HealthWarning {
+        code: "stranded_keys".into(),
+        text: format!(
+            "keys were written to {bucket} before it was created, and the bucket cannot read them; export them from {}, \
+             then discard them",
+            Vec::from_iter(members.iter().map(|member| member.name.as_str())).join(", ")
+        ),
+        command: format!("quorate bucket stranded {}", quoted(bucket.as_str())),
+    };
+    holders(node, layout).into_iter().map(warning).collect()
+}
+
+/// Returns the replies of the members that are up, by name. Fails without that of a member known to have such keys.
+async fn ask_members(
+    node: &NodeState,
+    bucket: &Bucket,
+    request: &StrandedRequest,
+    timeout: Duration,
+) -> Result<Vec<(String, StrandedReply)>, Error> {
+    node.ensure_serving()?;
+    let layout = node.newest_layout()?;
+    let replies = join_all(layout.members().iter().map(|member| ask(node, member, request, timeout / 2))).await;
+    let holders = holders(node, &layout).remove(bucket).unwrap_or_default();
+    let check = |(member, reply): (&Member, StrandedReply)| match &reply.failure {
+        Some(failure) if holders.contains(&member) => {
+            let outcome = if request.discard { Outcome::Unknown } else { Outcome::NotApplied };
+            let detail = format!("cannot reach the stranded keys of {bucket} on {}: {failure}", member.name);
+            Err(Error::new(ErrorCode::QuorumUnavailable, outcome, detail))
+        }
+        _ => Ok((member.name.clone(), reply)),
+    };
+    layout.members().iter().zip(replies).map(check).collect()
+}
+
+async fn ask(node: &NodeState, member: &Member, request: &StrandedRequest, timeout: Duration) -> StrandedReply {
+    if member.store == node.replica.identity().store() {
+        let reply = node.env.timeout(timeout, answer(node.replica.clone(), request.clone())).await;
+        reply.unwrap_or_else(|_| StrandedReply::failed("its disk did not respond in time"))
+    } else if node.peers.up().is_up(member.store) {
+        node.peers.send(member.store, request, timeout).await.unwrap_or_else(StrandedReply::failed)
+    } else {
+        StrandedReply::failed("it is down")
+    }
+}
+
+/// Returns a page of the bucket's stranded keys, merged from all members.
+pub(super) async fn list(
+    node: &NodeState,
+    bucket: Bucket,
+    cursor: Option<ListCursor>,
+    timeout: Duration,
+) -> Result<PageDocument, Error> {
+    let invalid = || Error::refused(ErrorCode::BadParameter, "cursor must be that of the previous page");
+    let after = cursor.map(|cursor| from_base64(&cursor.0).ok_or_else(invalid)).transpose()?.unwrap_or_default();
+    let request = StrandedRequest { bucket: bucket.to_string(), after, discard: false };
+    let replies = ask_members(node, &bucket, &request, timeout).await?;
+    let unfinished = replies.iter().filter(|(_, reply)| reply.has_more);
+    let last = unfinished.filter_map(|(_, reply)| reply.keys.last()).min().cloned();
+    let mut objects: BTreeMap<Key, Object> = BTreeMap::new();
+    for (member, reply) in replies {
+        let records = reply.keys.into_iter().zip(reply.records);
+        for (key, record) in records.filter(|(key, _)| last.as_ref().is_none_or(|last| key <= last)) {
+            let (Ok(key), Ok(object)) = (Key::new(key), decode_object(record)) else {
+                return Err(Error::refused(ErrorCode::Internal, format!("a stranded key on {member} is damaged")));
+            };
+            objects.entry(key).or_default().merge(&object, &MergeRules::default());
+        }
+    }
+    let now = node.peers.corrected_wall_time();
+    let describe = |(key, object): (Key, Object)| {
+        let values = views(&object, now);
+        let etag = ETag { digest: object.digest(), expired: expired(&object, now) };
+        KeyDocument::from(&KeyView { key, etag, siblings: values.len() as u32, values: Some(values) })
+    };
+    Ok(PageDocument {
+        bucket: request.bucket,
+        keys: objects.into_iter().filter(|(_, object)| object.is_live(now)).map(describe).collect(),
+        cursor: last.map(|last| ListCursor(to_base64(&last))),
+        gaps: Vec::new(),
+        layout: node.newest_layout()?.version(),
+    })
+}
+
+/// Deletes the stranded keys that a client has listed. A member that has returned since then keeps its keys.
+pub(super) async fn discard(node: &NodeState, bucket: Bucket, timeout: Duration) -> Result<(), Error> {
+    let request = StrandedRequest { bucket: bucket.to_string(), after: Bytes::new(), discard: true };
+    match ask_members(node, &bucket, &request, timeout).await?.iter().find(|(_, reply)| reply.has_more) {
+        None => Ok(()),
+        Some((member, _)) => Err(Error::refused(
+            ErrorCode::PreconditionFailed,
+            format!(
+                "{member} keeps stranded keys of {bucket} that may not have been exported; export them to a new file first"
+            ),
+        )),
+    }
+}
