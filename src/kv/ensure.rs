@@ -10,8 +10,8 @@ use super::{Error, ErrorCode, Outcome};
 use crate::platform::env::Env;
 use crate::protocol::types::{json, parse};
 
-/// Shortest time from a write to the read that checks it. Of two concurrent writes through different nodes, both can
-/// succeed and only one remains.
+/// Shortest time from a write to the read that checks it. Before release 0.6.0, two concurrent writes through
+/// different nodes can both succeed, and only one remains.
 const CHECK_DELAY: Duration = Duration::from_millis(250);
 /// After this many writes over the same settings, the node reports one in another spelling, or a client restores them.
 const MAX_FUTILE_WRITES: usize = 2;

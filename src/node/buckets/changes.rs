@@ -10,9 +10,10 @@ use std::time::Duration;
 use super::caches::check_cache_spec;
 use super::catalog::{Catalog, blocking_members};
 use super::emptiness::{Checked, EmptinessCheck};
+use super::lease::SettingsLeases;
 use super::releases::{self, check_members_support, check_special_mode};
 use super::{exclusion, grouping, guard_rails};
-use crate::dynamo::cluster::{ExtraSettings, ProposalOutcome, ProposeError, SettingsUpdateError};
+use crate::dynamo::cluster::{ExtraSettings, NodeContext, ProposalOutcome, ProposeError, SettingsUpdateError};
 use crate::features::cache::parse_settings;
 use crate::kv::admin::{BucketSpec, BucketValues, BucketView, GossipedSettings, Precondition};
 use crate::kv::{Error, ErrorCode, Outcome};
@@ -36,13 +37,15 @@ const UNCHANGED_WAIT: Duration = Duration::from_secs(1);
 pub(crate) struct BucketChanges {
     node: Arc<NodeState>,
     catalog: Catalog,
+    leases: SettingsLeases,
     /// Held from an emptiness check to the end of its proposal. Concurrent checks would only outdate each other.
     checking: tokio::sync::Mutex<()>,
 }
 
 impl BucketChanges {
     pub(crate) fn new(node: &Arc<NodeState>, catalog: &Catalog) -> Self {
-        Self { node: Arc::clone(node), catalog: catalog.clone(), checking: tokio::sync::Mutex::default() }
+        let leases = SettingsLeases::start(NodeContext::of(&node.layout_manager));
+        Self { node: Arc::clone(node), catalog: catalog.clone(), leases, checking: tokio::sync::Mutex::default() }
     }
 
     /// Proposes the layout that `make` derives from the newest one, retrying on conflict. Returns `None` if no change
@@ -178,11 +181,16 @@ impl BucketChanges {
             return Ok((self.catalog.bucket_view(&bucket)?, false));
         }
         self.node.buckets.read_from_majority(left()).await.map_err(|unset| settings_error(&unset))?;
+        // The ETag also covers the gossiped settings, which layout consensus does not protect.
+        let mut lease = None;
+        if guard.matches.as_deref().is_some_and(|tag| tag != "*") {
+            lease = Some(self.leases.take(&self.node.newest_layout()?, &bucket, deadline).await?);
+            self.node.buckets.read_from_majority(left()).await.map_err(|unset| settings_error(&unset))?;
+        }
         let before = self.node.newest_layout()?;
         let created = !before.settings(&bucket).is_configured();
-        // The ETag also covers the gossiped settings, which layout consensus does not protect.
         let own = self.node.buckets.settings(&bucket, before.settings(&bucket).gossip_id());
-        let names_state = guard.absent || guard.matches.as_deref().is_some_and(|tag| tag != "*");
+        let names_state = guard.absent || lease.is_some();
         let is_as_taken = |current: Option<&GossipedSettings>| !names_state || current == own.as_ref();
         let defaults = self.catalog.default_rules();
         let cache = Box::pin(check_cache_spec(&self.node, &bucket, &spec, &before)).await?;
@@ -238,6 +246,9 @@ impl BucketChanges {
             }
             error
         })?;
+        if let Some(lease) = lease {
+            lease.confirm().await?;
+        }
         if decided.is_some() {
             self.wait_for_layout_acks(deadline).await;
         }

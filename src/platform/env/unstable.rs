@@ -40,6 +40,8 @@ bugs! {
     IgnoreFence = IGNORE_FENCE,
     /// A member forgets its write fences when it restarts.
     ForgetFence = FORGET_FENCE,
+    /// A settings change succeeds without checking that it has held its lease throughout.
+    TrustSettingsLease = TRUST_SETTINGS_LEASE,
 
     // Degraded nodes
 
