@@ -246,7 +246,7 @@ pub(crate) struct WriteArgs {
     /// Overwrite only the versions that this causal context covers.
     #[arg(long, conflicts_with = "blind")]
     pub(crate) context: Option<String>,
-    /// Send no context: a put may create a sibling, and a delete removes the versions that the coordinator sees.
+    /// Send no context: a put may create a sibling, and a delete removes all versions in its quorum.
     #[arg(long)]
     pub(crate) blind: bool,
     /// Succeed only if the key has no value. Needs a linearizable bucket, or a cache without a source.

@@ -169,7 +169,7 @@ struct Inner {
 #[derive(Debug)]
 pub struct PendingWrite {
     early: oneshot::Receiver<Result<VersionedWrite, WriteFailure>>,
-    done: oneshot::Receiver<Result<bool, ReplicaError>>,
+    done: oneshot::Receiver<shard::Merged>,
     claim: Claim,
     _span: Option<Box<OpenSpan>>,
 }
@@ -191,7 +191,7 @@ impl PendingWrite {
 
     /// Waits for the local commit and returns whether it was flushed.
     pub async fn durable(self) -> Result<bool, ReplicaError> {
-        self.done.await.unwrap_or(Err(ReplicaError::Stopping))
+        self.done.await.unwrap_or(Err(ReplicaError::Stopping)).map(|stored| stored.flushed)
     }
 }
 
@@ -354,6 +354,10 @@ impl Replica {
 
     /// Merges an object into the local copy, waits for the commit and returns whether it was flushed.
     pub async fn merge(&self, request: MergeRequest) -> Result<bool, ReplicaError> {
+        self.merge_and_compare(request).await.map(|stored| stored.flushed)
+    }
+
+    pub(crate) async fn merge_and_compare(&self, request: MergeRequest) -> Result<shard::Stored, ReplicaError> {
         self.inject_overload()?;
         let _span = self.commit_span(request.flush);
         let (answer, answered) = oneshot::channel();

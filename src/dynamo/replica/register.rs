@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::shard::{Loaded, Merged, Op, Shard};
+use super::shard::{Loaded, Op, Shard};
 use super::{ClientWriteRequest, MergeRequest, Replica, ReplicaError, VersionedWrite};
 use crate::platform::env::bugs;
 use crate::protocol::causality::{Dot, Object, Sibling};
@@ -40,7 +40,8 @@ impl Replica {
         &self,
         request: ClientWriteRequest,
         phase: Phase,
-    ) -> Result<Option<(VersionedWrite, impl Future<Output = Merged> + Send + use<>)>, ReplicaError> {
+    ) -> Result<Option<(VersionedWrite, impl Future<Output = Result<bool, ReplicaError>> + Send + use<>)>, ReplicaError>
+    {
         self.inject_overload()?;
         let span = self.commit_span(request.flush);
         let ((early, added), (done, committed)) = (oneshot::channel(), oneshot::channel());
@@ -48,7 +49,7 @@ impl Replica {
         let added = added.await.unwrap_or(Err(ReplicaError::Stopping))?;
         let committed = async move {
             let _span = span;
-            committed.await.unwrap_or(Err(ReplicaError::Stopping))
+            committed.await.unwrap_or(Err(ReplicaError::Stopping)).map(|stored| stored.flushed)
         };
         Ok(added.map(|write| (write, committed)))
     }

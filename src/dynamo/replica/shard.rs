@@ -127,8 +127,27 @@ pub struct MergeRequest {
     pub epoch: Epoch,
 }
 
-/// The result of a commit: whether it was flushed.
-pub(super) type Merged = Result<bool, ReplicaError>;
+/// The result of a committed operation.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stored {
+    pub(crate) flushed: bool,
+    /// Whether a merge has left a sibling that the incoming object had not seen.
+    pub(crate) has_unseen: bool,
+}
+
+pub(super) type Merged = Result<Stored, ReplicaError>;
+
+/// A caller that waits for a commit.
+struct Waiter {
+    answer: oneshot::Sender<Merged>,
+    has_unseen: bool,
+}
+
+impl From<oneshot::Sender<Merged>> for Waiter {
+    fn from(answer: oneshot::Sender<Merged>) -> Self {
+        Self { answer, has_unseen: false }
+    }
+}
 
 pub(super) enum Op {
     Read {
@@ -194,7 +213,7 @@ pub(super) struct Prepared {
     durability: Durability,
     /// Whether an empty batch needs a flush too.
     always_flushes: bool,
-    waiting: Vec<oneshot::Sender<Merged>>,
+    waiting: Vec<Waiter>,
     /// Keys whose quarantine ends with this commit.
     mended: Vec<Bytes>,
     hints: HintWork,
@@ -283,10 +302,10 @@ impl Shard {
         let mut hints = HintWork::default();
         // A batch with only reference hints needs no flush.
         let (mut data, mut flush, mut always_flushes) = (false, false, false);
-        let mut await_commit = |answer, has_data: bool, needs_flush: bool| {
+        let mut await_commit = |waiter: Waiter, has_data: bool, needs_flush: bool| {
             data |= has_data;
             flush |= needs_flush;
-            waiting.push(answer);
+            waiting.push(waiter);
         };
         for op in ops {
             match op {
@@ -299,22 +318,22 @@ impl Shard {
                 Op::Flush { answer } => match self.check_writable() {
                     Ok(()) => {
                         always_flushes = true;
-                        await_commit(answer, true, true);
+                        await_commit(answer.into(), true, true);
                     }
                     Err(error) => drop(answer.send(Err(error))),
                 },
                 Op::Hint(op) => {
                     let (retains, flush) = op.durability_needs();
                     if let Some(answer) = self.apply_hint_op(&mut hints, op) {
-                        await_commit(answer, retains, flush);
+                        await_commit(answer.into(), retains, flush);
                     }
                 }
                 Op::Merge { request, answer } => match self.merge(&mut loaded, &request) {
-                    Ok(()) => {
+                    Ok(has_unseen) => {
                         if request.cause == MergeCause::Mend {
                             mended.push(request.place.stored.clone());
                         }
-                        await_commit(answer, true, request.flush);
+                        await_commit(Waiter { answer, has_unseen }, true, request.flush);
                     }
                     Err(error) => drop(answer.send(Err(error))),
                 },
@@ -322,7 +341,7 @@ impl Shard {
                     match self.apply_client_write(&mut loaded, &mut hints, &request, &claim) {
                         Ok(coordinated) => {
                             versioned.push((early, Ok(coordinated)));
-                            await_commit(done, true, request.flush);
+                            await_commit(done.into(), true, request.flush);
                         }
                         Err(error) => drop(early.send(Err(error))),
                     }
@@ -330,14 +349,14 @@ impl Shard {
                 Op::AddToRegister { request, phase, early, done } => {
                     let result = self.add_to_register(&mut loaded, &request, phase);
                     if matches!(result, Ok(Some(_))) {
-                        await_commit(done, true, request.flush);
+                        await_commit(done.into(), true, request.flush);
                     }
                     added.push((early, result));
                 }
                 Op::Vote { request, dot, vote, answer } => match self.merge_and_vote(&mut loaded, &request, dot) {
                     Ok(result) => {
                         let _ = vote.send(result);
-                        await_commit(answer, true, request.flush);
+                        await_commit(answer.into(), true, request.flush);
                     }
                     Err(error) => drop(answer.send(Err(error))),
                 },
@@ -421,7 +440,9 @@ impl Shard {
 
     /// Sends a commit's result to all waiting callers.
     pub(super) fn send_commit_replies(&self, CommitReplies { waiting, result }: CommitReplies) {
-        self.replies.send(waiting.into_iter().map(|caller| (caller, result.clone())).collect());
+        let reply =
+            |Waiter { answer, has_unseen }| (answer, result.clone().map(|flushed| Stored { flushed, has_unseen }));
+        self.replies.send(waiting.into_iter().map(reply).collect());
     }
 
     pub(super) fn enter_read_only(&self, failed: &StorageError) {
@@ -589,11 +610,12 @@ impl Shard {
         self.identity.renew(Renewal::RolledBack)
     }
 
+    /// Merges an object, and returns whether the result has a sibling that the object had not seen.
     pub(super) fn merge(
         &self,
         loaded: &mut BTreeMap<Bytes, Loaded>,
         request: &MergeRequest,
-    ) -> Result<(), ReplicaError> {
+    ) -> Result<bool, ReplicaError> {
         self.check_writable()?;
         let place = &request.place;
         let incoming =
@@ -625,7 +647,7 @@ impl Shard {
             self.health.disk_space().charge(record.len());
             entry.set_dirty(digest_of_record(&record), record, place, request.class);
         }
-        Ok(())
+        Ok(entry.object.siblings().iter().any(|sibling| !incoming.context().covers(sibling.dot)))
     }
 
     /// Counts and logs dots that appeared with two different values.
@@ -882,8 +904,9 @@ impl Loaded {
 
 /// The replies to send after a commit.
 pub(super) struct CommitReplies {
-    waiting: Vec<oneshot::Sender<Merged>>,
-    result: Merged,
+    waiting: Vec<Waiter>,
+    /// Whether the commit was flushed.
+    result: Result<bool, ReplicaError>,
 }
 
 impl ReplicaError {

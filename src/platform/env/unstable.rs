@@ -43,6 +43,10 @@ bugs! {
     /// A settings change succeeds without checking that it has held its lease throughout.
     TrustSettingsLease = TRUST_SETTINGS_LEASE,
 
+    // Blind writes
+    /// A blind delete or overwrite replaces only the versions of its coordinator.
+    KeepUnseenVersions = KEEP_UNSEEN_VERSIONS,
+
     // Degraded nodes
 
     /// Requests use a degraded node like any other.

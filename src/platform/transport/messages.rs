@@ -23,6 +23,7 @@ pub(crate) mod merkle_slices;
 pub(crate) mod probes;
 pub(crate) mod relay;
 pub mod snapshot;
+mod unseen;
 
 use bytes::Bytes;
 use prost::{Message, Oneof};

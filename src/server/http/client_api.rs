@@ -172,7 +172,7 @@ const DELETE_OBJECT: Endpoint = Endpoint {
     id: "deleteObject",
     requires: Requirement::Bucket(Right::Write),
     parameters: fields::DELETE,
-    description: "Delete the versions that the context covers or, without a context, all versions the coordinator sees",
+    description: "Delete the versions that the context covers or, without a context, all versions in its quorum",
     headers: fields::DELETE_REQUEST_HEADERS,
     body: None,
     example: "",

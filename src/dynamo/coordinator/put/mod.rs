@@ -9,13 +9,14 @@ mod driver;
 mod replicate;
 mod send;
 mod task;
+mod unseen;
 
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
 pub(super) use self::driver::WriteDrivers;
-use self::task::WriteTask;
+use self::task::{Acknowledged, WriteTask};
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedWrite, WritePlan};
 use super::replies::not_applied_error;
@@ -173,6 +174,24 @@ impl Coordinator {
         deadline: Mono,
         guard: impl Send + 'static,
     ) -> Result<CoordinatedWrite, Error> {
+        let Acknowledged { wrote, unseen } =
+            self.write_version(located, plan, fallback_for, began, deadline, guard).await?;
+        match unseen {
+            None => Ok(wrote),
+            Some(unseen) => Box::pin(unseen.replace(wrote)).await,
+        }
+    }
+
+    /// Assigns one version to a write, and waits for its quorum.
+    async fn write_version(
+        &self,
+        located: ObjectRoute,
+        plan: WritePlan,
+        fallback_for: Option<StoreId>,
+        began: Mono,
+        deadline: Mono,
+        guard: impl Send + 'static,
+    ) -> Result<Acknowledged, Error> {
         let env = &self.inner.env;
         let fences = WriteFences(&self.inner.layout_manager);
         fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await?;
@@ -244,6 +263,7 @@ impl Coordinator {
             idempotency_claim,
             explain_from: None,
             layout_retries: Vec::new(),
+            differing: Vec::new(),
         };
         let write = Box::pin(async move {
             let _guard = guard;

@@ -149,7 +149,7 @@ impl WriteTask {
         Box::pin(async move {
             match minting.durable().await.map_err(|error| classify_replica_error(&error)) {
                 Ok(flushed) if is_fallback => Event::FallbackAcked { from, layouts, flushed },
-                Ok(flushed) => Event::Acked { from, layouts, flushed },
+                Ok(flushed) => Event::Acked { from, layouts, flushed, has_unseen: false },
                 Err(why) if is_fallback => Event::FallbackFailed { from, why, because_of_layouts: false },
                 Err(why) => Event::Failed { from, why },
             }
@@ -278,7 +278,10 @@ impl WriteTask {
     ) -> Vec<PutAction> {
         let now = self.coordinator.inner.env.clock.now();
         match event {
-            Event::Acked { from, layouts, flushed } => {
+            Event::Acked { from, layouts, flushed, has_unseen } => {
+                if has_unseen && self.plan.is_blind_delete() {
+                    self.differing.push(from);
+                }
                 let mut decided = core.on_ack(now, from, &layouts, flushed);
                 let buggify = &self.coordinator.inner.env.buggify;
                 if let Some((successor, layout)) = injected_bugs::wrongly_credited_owner(buggify, &self.located, from) {

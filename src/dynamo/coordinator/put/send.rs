@@ -93,7 +93,7 @@ impl WriteTask {
                 merged = merge(record, epoch).await;
             }
             match merged {
-                Ok(flushed) => Event::Acked { from, layouts, flushed },
+                Ok(flushed) => Event::Acked { from, layouts, flushed, has_unseen: false },
                 Err(error) => Event::Failed { from, why: classify_replica_error(&error) },
             }
         })
@@ -228,7 +228,7 @@ impl OwnerCall {
     }
 
     fn acked(&self, ack: WriteAck) -> Event {
-        Event::Acked { from: self.to, layouts: ack.layouts, flushed: ack.flushed }
+        Event::Acked { from: self.to, has_unseen: ack.has_unseen(), layouts: ack.layouts, flushed: ack.flushed }
     }
 
     /// Converts the owner's reply to the write with `dot`, after any resends or layout fetch that it calls for.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use super::unseen::Unseen;
 use crate::dynamo::cluster::QuorumGuard;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedWrite, WritePlan};
@@ -20,6 +21,8 @@ pub(super) enum Event {
         from: StoreId,
         layouts: Vec<u64>,
         flushed: bool,
+        /// Whether the owner has a sibling that the write had not seen.
+        has_unseen: bool,
     },
     Failed {
         from: StoreId,
@@ -49,6 +52,12 @@ pub(super) enum Event {
     },
 }
 
+/// A write that has its quorum.
+pub(super) struct Acknowledged {
+    pub(super) wrote: CoordinatedWrite,
+    pub(super) unseen: Option<Box<Unseen>>,
+}
+
 /// A write that has been submitted to the local replica.
 pub(super) struct WriteTask {
     pub(super) coordinator: Coordinator,
@@ -59,12 +68,14 @@ pub(super) struct WriteTask {
     pub(super) began: Mono,
     pub(super) deadline: Mono,
     /// The response channel, and a guard that registers the quorum as open until the response is sent.
-    pub(super) answer: Option<(oneshot::Sender<Result<CoordinatedWrite, Error>>, QuorumGuard)>,
+    pub(super) answer: Option<(oneshot::Sender<Result<Acknowledged, Error>>, QuorumGuard)>,
     pub(super) idempotency_claim: Option<IdempotencyClaim>,
     /// The time from which the response includes an explain trace.
     pub(super) explain_from: Option<Mono>,
     /// Number of layout mismatches per owner that did not lead to a newer layout.
     pub(super) layout_retries: Vec<(StoreId, u32)>,
+    /// The owners whose acks showed siblings that a blind delete or overwrite had not seen.
+    pub(super) differing: Vec<StoreId>,
 }
 
 impl WriteTask {
@@ -117,6 +128,7 @@ impl WriteTask {
             }
             PutAction::Send { .. } | PutAction::Hint { .. } => return,
         };
+        let result = result.map(|wrote| Acknowledged { wrote, unseen: Unseen::of(self, coordinated) });
         self.respond(result);
     }
 
@@ -129,7 +141,7 @@ impl WriteTask {
         }
     }
 
-    pub(super) fn respond(&mut self, result: Result<CoordinatedWrite, Error>) {
+    pub(super) fn respond(&mut self, result: Result<Acknowledged, Error>) {
         if let Some((answer, counting)) = self.answer.take() {
             drop(counting);
             // The client may have disconnected.

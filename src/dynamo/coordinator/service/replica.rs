@@ -82,13 +82,16 @@ impl Coordinator {
             cause: if write.repair { MergeCause::Repair } else { MergeCause::Written },
             epoch: Epoch(write.epoch),
         };
-        let merged = self.inner.replica.merge(request).await;
+        let merged = self.inner.replica.merge_and_compare(request).await;
         let env = &self.inner.env;
         if env.buggify.at(rare_paths::LATE_ACK) {
             env.clock.sleep(Duration::from_micros(env.entropy.below(2_000_000))).await;
         }
         match merged {
-            Ok(flushed) => acknowledge(self, snapshot, &found.id.bucket, WriteAck { flushed, layouts }).await,
+            Ok(stored) => {
+                let ack = WriteAck { flushed: stored.flushed, layouts }.with_unseen(stored.has_unseen && !write.repair);
+                acknowledge(self, snapshot, &found.id.bucket, ack).await
+            }
             Err(error) => replica_error_reply(&error),
         }
     }

@@ -206,7 +206,7 @@ impl Replica {
             partition,
             crate::dynamo::replica::shard::Op::Hint(HintOp::Keep { request: Box::new(request), answer }),
         )?;
-        answered.await.unwrap_or(Err(ReplicaError::Stopping))
+        answered.await.unwrap_or(Err(ReplicaError::Stopping)).map(|stored| stored.flushed)
     }
 
     /// Returns the merge of a key's value hints for all targets, with their lowest read epoch.
