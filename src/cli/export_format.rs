@@ -30,9 +30,59 @@ pub(crate) struct ExportedKey {
     /// If the value is one part of a large collection, the number of elements in the parts before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) offset: Option<u64>,
+    #[serde(default, skip_serializing_if = "ExportedBucket::is_empty")]
+    pub(crate) bucket: ExportedBucket,
+}
+
+/// The `bucket` field of a line. It is the only place where release 0.5.0 ignores unknown fields.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct ExportedBucket {
     /// Every line has them, so that any of an export's keys can be imported alone.
-    #[serde(default, skip_serializing_if = "ExportedSettings::is_empty")]
-    pub(crate) bucket: ExportedSettings,
+    #[serde(flatten)]
+    pub(crate) settings: ExportedSettings,
+    #[serde(rename = "export", skip_serializing_if = "Option::is_none")]
+    pub(crate) boundary: Option<Boundary>,
+}
+
+impl ExportedBucket {
+    fn is_empty(&self) -> bool {
+        self.settings.is_empty() && self.boundary.is_none()
+    }
+}
+
+/// The mark on the first or last line of an export that has several lines.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Boundary {
+    First,
+    Last { lines: u64 },
+}
+
+/// A check that a file has all lines of its exports. It only counts, so they may be concatenated or sorted.
+#[derive(Default)]
+pub(crate) struct LineTally {
+    firsts: u64,
+    lasts: u64,
+    expected: u64,
+    found: u64,
+}
+
+impl LineTally {
+    pub(crate) fn add_line(&mut self, boundary: Option<Boundary>) {
+        self.found += 1;
+        match boundary {
+            Some(Boundary::First) => self.firsts += 1,
+            Some(Boundary::Last { lines }) => {
+                self.lasts += 1;
+                self.expected = self.expected.saturating_add(lines);
+            }
+            None => {}
+        }
+    }
+
+    pub(crate) const fn is_incomplete(&self) -> bool {
+        self.firsts != self.lasts || self.found < self.expected
+    }
 }
 
 /// The settings that a bucket needs to hold the exported keys, where they differ from the defaults.
@@ -131,7 +181,8 @@ pub(crate) enum FieldError {
 }
 
 impl ExportedKey {
-    pub(crate) fn new(key: &Key, siblings: Vec<SiblingView>, bucket: ExportedSettings) -> Self {
+    pub(crate) fn new(key: &Key, siblings: Vec<SiblingView>, settings: ExportedSettings) -> Self {
+        let bucket = ExportedBucket { settings, boundary: None };
         let (key, key_b64) = encode(key.as_bytes());
         Self { key, key_b64, siblings: siblings.into_iter().map(ExportedSibling::new).collect(), offset: None, bucket }
     }

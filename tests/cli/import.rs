@@ -242,7 +242,44 @@ async fn expiry_is_exact_when_writes_are_forwarded_to_an_owner() {
     let line = |key| format!(r#"{{"key":"{key}","siblings":[{{"value":"v","expires_at":"{at}"}}]}}"#) + "\n";
     let exported: String = (10..60).map(line).collect();
     import(0, base, "b --no-routing", &exported);
-    assert_eq!(export(base, "b"), exported);
+    assert_eq!(without_marks(&export(base, "b"), 50), exported);
+}
+
+/// Returns the export of a bucket without settings as release 0.5.0 writes it.
+fn without_marks(export: &str, lines: usize) -> String {
+    let last = r#","bucket":{"export":{"last":{"lines":N}}}"#.replace('N', &lines.to_string());
+    export.replace(r#","bucket":{"export":"first"}"#, "").replace(&last, "")
+}
+
+#[test]
+fn import_warns_only_if_an_export_lacks_lines() {
+    let (_node, base) = single_node();
+    import(0, base, "numbers --key id", numbered_rows(3));
+    import(0, base, "letters --key id", "id,name\na,tea\nb,jam\n");
+    let whole = export(base, "numbers");
+    let other = export(base, "letters");
+    let lines: Vec<_> = whole.split_inclusive('\n').collect();
+    assert_eq!(values(&whole).len(), 3);
+    for (content, is_incomplete) in [
+        (whole.clone(), false),
+        (without_marks(&whole, 3), false),
+        (format!("{whole}{other}"), false),
+        ([lines[2], lines[0], lines[1]].concat(), false),
+        (lines[0].to_owned(), true),
+        (lines[..2].concat(), true),
+        (lines[1..].concat(), true),
+        ([lines[0], lines[2]].concat(), true),
+        (format!("{}{other}", lines[0]), true),
+    ] {
+        let plain = import(0, base, "copy -o json", &content);
+        let compressed = import(0, base, "copy -o json --dry-run", gzip(&content));
+        for output in [plain, compressed] {
+            let report = stderr(&output);
+            assert_eq!(report.contains("the file is incomplete"), is_incomplete, "{content}{report}");
+            assert_eq!(json(&output).get("incomplete").is_some(), is_incomplete, "{content}");
+            assert!(!report.contains("create"), "a mark is not a bucket setting: {report}");
+        }
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::bucket::parse_bucket;
 use super::keys::gap_line;
-use crate::cli::export_format::{ExportedKey, ExportedSettings, INCOMPLETE_MARKER};
+use crate::cli::export_format::{Boundary, ExportedKey, ExportedSettings, INCOMPLETE_MARKER};
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
 use crate::cli::support::output::{Exit, Failure, note, print, print_if_open};
@@ -42,14 +42,22 @@ pub(super) struct ExportArgs {
 
 pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
     let (bucket, client) = (parse_bucket(&args.bucket)?, client(&args.reach, |_| {})?);
-    let exported = write_keys(&client, &bucket, args).await;
+    let mut writer = LineWriter::default();
+    let exported = write_keys(&client, &bucket, args, &mut writer).await;
     if exported.is_err() {
+        writer.release_newest();
+        writer.flush()?;
         print(format!("{INCOMPLETE_MARKER}\n").as_bytes())?;
     }
     exported
 }
 
-async fn write_keys(client: &Client, bucket: &Bucket, args: ExportArgs) -> Result<(), Failure> {
+async fn write_keys(
+    client: &Client,
+    bucket: &Bucket,
+    args: ExportArgs,
+    writer: &mut LineWriter,
+) -> Result<(), Failure> {
     let failed = |error: Error| Failure::from_read_error(&error);
     let timeout = args.reach.timeout.max(ListOptions::default().timeout);
     let details = client.bucket_details(bucket, timeout).await.map_err(failed)?;
@@ -65,7 +73,6 @@ async fn write_keys(client: &Client, bucket: &Bucket, args: ExportArgs) -> Resul
             let text = format!("the export is incomplete after {count} keys: {}", gap_line(gap));
             return Err(Failure::new(Exit::Quorum, text, "check `quorate status` for down nodes, then export again"));
         }
-        let mut lines = Vec::new();
         for listed in page.keys {
             let key = listed.key.clone();
             let siblings = all_siblings(client, bucket, listed, &read).await.map_err(failed)?;
@@ -75,24 +82,61 @@ async fn write_keys(client: &Client, bucket: &Bucket, args: ExportArgs) -> Resul
                 [only] if only.value.as_ref().is_some_and(|value| is_summary(value.content_type.as_deref())) => {
                     let collection =
                         Collection { id: ObjectId::new(bucket.clone(), key), summary: only, settings: &settings };
-                    if !print_if_open(&std::mem::take(&mut lines))? || !collection.write(client, timeout).await? {
+                    if !collection.write(client, timeout, writer).await? {
                         return Ok(());
                     }
                 }
-                _ => push_line(&mut lines, &ExportedKey::new(&key, siblings, settings.clone())),
+                _ => writer.push(ExportedKey::new(&key, siblings, settings.clone())),
             }
         }
-        if !print_if_open(&lines)? {
+        if !writer.flush()? {
             return Ok(());
         }
     }
-    note(&format!("{bucket}: {count} exported"));
+    if writer.finish()? {
+        note(&format!("{bucket}: {count} exported"));
+    }
     Ok(())
 }
 
-fn push_line(lines: &mut Vec<u8>, line: &ExportedKey) {
-    serde_json::to_writer(&mut *lines, line).expect("strings serialize to a Vec");
-    lines.push(b'\n');
+/// A buffer for stdout that marks the first and the last line.
+#[derive(Default)]
+struct LineWriter {
+    encoded: Vec<u8>,
+    /// Kept back until it is known whether another line follows.
+    newest: Option<ExportedKey>,
+    lines: u64,
+}
+
+impl LineWriter {
+    fn push(&mut self, line: ExportedKey) {
+        self.release_newest();
+        self.newest = Some(line);
+        self.lines += 1;
+    }
+
+    /// Encodes the newest line as one that does not complete the export.
+    fn release_newest(&mut self) {
+        self.encode_newest((self.lines == 1).then_some(Boundary::First));
+    }
+
+    fn encode_newest(&mut self, boundary: Option<Boundary>) {
+        let Some(mut line) = self.newest.take() else { return };
+        line.bucket.boundary = boundary;
+        serde_json::to_writer(&mut self.encoded, &line).expect("strings serialize to a Vec");
+        self.encoded.push(b'\n');
+    }
+
+    /// Prints the encoded lines. Returns whether stdout is still open.
+    fn flush(&mut self) -> Result<bool, Failure> {
+        print_if_open(&std::mem::take(&mut self.encoded))
+    }
+
+    /// Prints the rest of a complete export. Returns whether stdout is still open.
+    fn finish(&mut self) -> Result<bool, Failure> {
+        self.encode_newest((self.lines > 1).then_some(Boundary::Last { lines: self.lines }));
+        self.flush()
+    }
 }
 
 /// A Redis collection that is too large for one value.
@@ -104,21 +148,26 @@ struct Collection<'a> {
 
 impl Collection<'_> {
     /// Writes the value that has replaced the collection, if there is one.
-    async fn write_successor(&self, client: &Client, timeout: Duration) -> Result<bool, Failure> {
+    async fn write_successor(
+        &self,
+        client: &Client,
+        timeout: Duration,
+        writer: &mut LineWriter,
+    ) -> Result<bool, Failure> {
         let read =
             client.get(self.id.clone(), ReadOptions { r: Level::Quorum, timeout, ..ReadOptions::default() }).await;
-        let (siblings, mut line) = (read.map_err(|error| Failure::from_read_error(&error))?.siblings, Vec::new());
+        let siblings = read.map_err(|error| Failure::from_read_error(&error))?.siblings;
         if siblings.iter().flat_map(|sibling| &sibling.value).any(|value| is_summary(value.content_type.as_deref())) {
-            return Box::pin(self.write(client, timeout)).await;
+            return Box::pin(self.write(client, timeout, writer)).await;
         }
         if !siblings.is_empty() {
-            push_line(&mut line, &ExportedKey::new(&self.id.key, siblings, self.settings.clone()));
+            writer.push(ExportedKey::new(&self.id.key, siblings, self.settings.clone()));
         }
-        print_if_open(&line)
+        writer.flush()
     }
 
     /// Writes one line for each part. Returns whether stdout is still open.
-    async fn write(&self, client: &Client, timeout: Duration) -> Result<bool, Failure> {
+    async fn write(&self, client: &Client, timeout: Duration, writer: &mut LineWriter) -> Result<bool, Failure> {
         let (mut cursor, mut offset) = (None, 0);
         let meta = self.summary.value.as_ref().map(|value| value.meta.clone()).unwrap_or_default();
         loop {
@@ -126,7 +175,7 @@ impl Collection<'_> {
                 Ok(page) => page,
                 // The key was deleted or overwritten after it was listed.
                 Err(error) if error.code == ErrorCode::PreconditionFailed && offset == 0 => {
-                    return self.write_successor(client, timeout).await;
+                    return self.write_successor(client, timeout, writer).await;
                 }
                 Err(error) if error.code == ErrorCode::PreconditionFailed => {
                     let text = format!("{} was deleted, replaced or drained while it was exported", self.id);
@@ -135,11 +184,10 @@ impl Collection<'_> {
                 Err(error) => return Err(Failure::from_read_error(&error)),
             };
             let part = SiblingView { value: Some(Value { meta: meta.clone(), ..page.value }), ..self.summary.clone() };
-            let (mut exported, mut line) =
-                (ExportedKey::new(&self.id.key, vec![part], self.settings.clone()), Vec::new());
+            let mut exported = ExportedKey::new(&self.id.key, vec![part], self.settings.clone());
             exported.offset = Some(offset);
-            push_line(&mut line, &exported);
-            let is_open = print_if_open(&line)?;
+            writer.push(exported);
+            let is_open = writer.flush()?;
             if !is_open || page.cursor.is_none() {
                 return Ok(is_open);
             }

@@ -168,6 +168,8 @@ impl Cluster {
         let line = |line: &str| {
             let mut key: Value = serde_json::from_str(line).unwrap();
             key["siblings"].as_array_mut().unwrap().sort_by_key(Value::to_string);
+            // The marks of the first and last line depend on the other keys.
+            key["bucket"]["export"] = Value::Null;
             key
         };
         self.run(&format!("export {bucket}")).lines().map(line).collect()

@@ -51,6 +51,8 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(10);
 const DISCOVERY_WAIT: Duration = Duration::from_millis(500);
 const REPEAT_WARNING: &str =
     "note: the imported rows remain; importing them again overwrites any newer writes to their keys";
+const INCOMPLETE_WARNING: &str = "the file is incomplete: it lacks lines of the export, so keys or parts of a \
+    collection are missing; unless you removed them on purpose, copy the file or export again";
 const UNVERIFIED_WARNING: &str = "any imported row may be wrong, because gzip data from a pipe is verified only at its \
     end; import an intact copy from a file, and delete the keys that it does not have";
 
@@ -94,6 +96,9 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
     }
     if !args.dry_run && totals.imported > 0 && progress.is_unverified() {
         warn("warning:", UNVERIFIED_WARNING);
+    }
+    if totals.incomplete {
+        warn("warning:", INCOMPLETE_WARNING);
     }
     result?;
     if totals.rejected > 0 {

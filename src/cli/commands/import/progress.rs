@@ -34,6 +34,9 @@ pub(crate) struct Totals {
     expired: u64,
     retries: u64,
     dry_run: bool,
+    /// Whether the file lacks lines of an export.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) incomplete: bool,
     /// Whether the rows come from a backup, and so have no line numbers.
     #[serde(skip)]
     is_restore: bool,
@@ -83,6 +86,10 @@ impl Progress {
         let progress = Self::new(false);
         progress.totals().is_restore = true;
         progress
+    }
+
+    pub(super) fn set_incomplete(&self, incomplete: bool) {
+        self.totals().incomplete = incomplete;
     }
 
     pub(super) fn set_unverified(&self, unverified: bool) {

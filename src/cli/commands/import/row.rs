@@ -2,7 +2,7 @@
 
 use super::error::{FileError, RowError};
 use super::mergeable::is_part_of;
-use crate::cli::export_format::{ExportedKey, ExportedSettings, FieldError};
+use crate::cli::export_format::{Boundary, ExportedKey, ExportedSettings, FieldError};
 use crate::kv::{Error, Lifetime, SiblingView, Update, Value, WriteOptions, check_expiry, check_write};
 use crate::protocol::types::{Key, Wall};
 use crate::server::http::check_header_safe;
@@ -21,6 +21,8 @@ pub(crate) struct Row {
     pub(super) offset: Option<u64>,
     /// The settings of the bucket that the row was exported from.
     pub(super) settings: ExportedSettings,
+    /// Set if the row is the first or last line of an export.
+    pub(super) boundary: Option<Boundary>,
 }
 
 pub(super) struct Version {
@@ -55,6 +57,7 @@ impl Row {
             exceeds_limits: false,
             offset: None,
             settings: ExportedSettings::default(),
+            boundary: None,
         })
     }
 
@@ -66,7 +69,8 @@ impl Row {
             was_stored: true,
             exceeds_limits: false,
             offset: exported.offset,
-            settings: exported.bucket,
+            settings: exported.bucket.settings,
+            boundary: exported.bucket.boundary,
         };
         for sibling in exported.siblings.into_iter().rev() {
             let expiry = sibling.expires_at()?.map_or(Expiry::After(Lifetime::Forever), Expiry::At);
@@ -83,7 +87,16 @@ impl Row {
             expiry: expires_at.map_or(Expiry::After(Lifetime::Forever), Expiry::At),
         };
         let versions = siblings.into_iter().rev().map(version).collect();
-        Self { key, versions, updates: Vec::new(), was_stored: true, exceeds_limits: false, offset: None, settings }
+        Self {
+            key,
+            versions,
+            updates: Vec::new(),
+            was_stored: true,
+            exceeds_limits: false,
+            offset: None,
+            settings,
+            boundary: None,
+        }
     }
 
     /// Returns whether a key has a part of this row and nothing else, as after an interruption.

@@ -10,7 +10,7 @@ use super::input::Input;
 use super::mergeable::MergeableBucket;
 use super::progress::Progress;
 use super::row::{Expiry, ParsedRow, Row, RowReader};
-use crate::cli::export_format::ExportedSettings;
+use crate::cli::export_format::{ExportedSettings, LineTally};
 use crate::kv::admin::{BucketView, LARGEST_MERGED_OBJECT};
 use crate::kv::batch::MAX_BATCH_OPS;
 use crate::node::Config;
@@ -137,7 +137,7 @@ pub(super) fn read(
         if args.key.is_empty() { LARGEST_MERGED_OBJECT } else { max_object.max(Limits::default().max_object) };
     let input = Input::open(args, ENCODING_OVERHEAD * max_object)?;
     progress.set_unverified(input.is_unverified);
-    let mut reader = open_reader(input, args)?;
+    let mut reader = CountingReader { rows: open_reader(input, args)?, tally: LineTally::default(), progress };
     let first = loop {
         match reader.next_row()? {
             Some((line, Err(error))) => progress.reject(line, &error),
@@ -173,9 +173,27 @@ pub(super) fn read(
     }
 }
 
+/// A reader that reports, at the end of the file, whether an export lacks lines.
+struct CountingReader<'a> {
+    rows: Box<dyn RowReader>,
+    tally: LineTally,
+    progress: &'a Progress,
+}
+
+impl RowReader for CountingReader<'_> {
+    fn next_row(&mut self) -> Result<Option<ParsedRow>, FileError> {
+        let next = self.rows.next_row()?;
+        match &next {
+            Some((_, parsed)) => self.tally.add_line(parsed.as_ref().ok().and_then(|row| row.boundary)),
+            None => self.progress.set_incomplete(self.tally.is_incomplete()),
+        }
+        Ok(next)
+    }
+}
+
 struct Source<'a> {
     first: Option<(u64, Row)>,
-    reader: Box<dyn RowReader>,
+    reader: CountingReader<'a>,
     seen: SeenKeys,
     /// The key of the last row, if that was a part of a collection.
     continued: Option<Key>,
