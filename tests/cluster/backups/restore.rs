@@ -130,3 +130,50 @@ async fn restore_keeps_the_n_of_a_configured_bucket_where_the_default_is_lower()
     succeed(new.backup(&store, "restore --name monday"));
     assert_eq!(json_of(new.aim(quorate(["bucket", "show", "stock"])))["n"], 3);
 }
+
+/// Sends a batch of one operation, and returns that operation's status.
+async fn batch_status(cluster: &Cluster, operation: Value) -> Value {
+    let url = format!("http://{}/v1/batch?timeout=20s", cluster.servers[0].client_address());
+    let request = cluster.http.post(url).header("content-type", "application/json");
+    let response = request.body(json!({ "ops": [operation] }).to_string()).send().await.unwrap();
+    let body: Value = serde_json::from_str(&response.text().await.unwrap()).unwrap();
+    body["results"][0]["status"].clone()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn buckets_named_with_dots_are_restored_and_a_refused_key_stops_no_other() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let store = Store::directory(&root.path().join("backups"));
+    let old = Cluster::new(1, root.path()).start().await;
+    // The restore sends a large value outside a batch, which cannot reach such a bucket.
+    for (bucket, key, size) in [(".", "large", 600_000), (".", "k", 1), ("..", "k", 1), ("carts", "k", 1)] {
+        let put = json!({ "op": "put", "bucket": bucket, "key": key, "value": "x".repeat(size) });
+        assert_eq!(batch_status(&old, put).await, 204);
+    }
+    succeed(old.backup(&store, "create --name monday"));
+    let new = Cluster::new(1, &root.path().join("new")).start().await;
+    fail(new.backup(&store, "restore --name monday"), 1, "key large: buckets named");
+    for bucket in [".", "..", "carts"] {
+        let get = json!({ "op": "get", "bucket": bucket, "key": "k" });
+        assert_eq!(batch_status(&new, get).await, 200, "{bucket}");
+    }
+    succeed(new.backup(&store, "restore --name monday --bucket . --into dot"));
+    assert_eq!(new.export("dot").len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bucket_that_cannot_be_restored_stops_no_other() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let store = Store::directory(&root.path().join("backups"));
+    let old = Cluster::new(1, root.path()).start().await;
+    old.send("PUT", "accounts/anna", "7").await;
+    old.send("PUT", "carts/anna", "tea").await;
+    succeed(old.backup(&store, "create --name monday"));
+    let new = Cluster::new(1, &root.path().join("new")).start().await;
+    new.run("bucket set accounts mode=counter");
+    let report = fail(new.backup(&store, "restore --name monday"), 7, "failed for the buckets [accounts]");
+    assert!(report.contains("exists with mode=counter"), "{report}");
+    assert_eq!(new.export("carts"), old.export("carts"));
+}

@@ -32,10 +32,14 @@ impl CollectionWriter<'_> {
             return Ok(());
         };
         for attempt in 0.. {
-            match self.send(key, entry, &root, self.tree_id(root.tree, attempt)).await? {
-                PagesOutcome::TreeInUse => continue,
-                PagesOutcome::KeyExists => progress.add_skipped(),
-                PagesOutcome::Stored => progress.add_imported(1),
+            match self.send(key, entry, &root, self.tree_id(root.tree, attempt)).await {
+                Ok(PagesOutcome::TreeInUse) => continue,
+                Ok(PagesOutcome::KeyExists) => progress.add_skipped(),
+                Ok(PagesOutcome::Stored) => progress.add_imported(1),
+                Err(BackupError::Cluster(error)) if self.loader.can_skip_key(&error) => {
+                    progress.reject_key(0, key, &error.detail);
+                }
+                Err(error) => return Err(error),
             }
             break;
         }

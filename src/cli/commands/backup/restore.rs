@@ -1,7 +1,8 @@
 //! `quorate backup restore`: downloads a backup, and writes its keys into a running cluster as a client does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::Args;
 
@@ -16,7 +17,10 @@ use crate::cli::support::args::{AdminArgs, Format};
 use crate::cli::support::connect::admin_client;
 use crate::cli::support::output::{Exit, Failure, json, note, print, warn};
 use crate::client::Client;
+use crate::kv::ErrorCode;
 use crate::protocol::types::Bucket;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) const HELP: &str = "\
 Creates each bucket with its settings, unless it is configured, and writes the keys with their siblings, metadata and
@@ -75,11 +79,12 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         |bucket: &Bucket| if args.accept_data_loss { Ok(()) } else { manifest.check_majority(bucket, &args.without) };
     only.iter().try_for_each(check_majority)?;
     let target_of = |source: &Bucket| Target::new(&client, &manifest, source, into.as_ref().unwrap_or(source));
+    let mut failed = FailedBuckets { client: &client, args: &args, failures: BTreeMap::new() };
 
     // Only the download shows the buckets that have no settings, so check the others before it.
     let known = only.clone().map_or_else(|| configured(&manifest), |only| [only].into());
     for source in known.iter().filter(|source| check_majority(source).is_ok()) {
-        target_of(source).check(&args).await?;
+        failed.check(&target_of(source)).await?;
     }
     let scratch = ScratchDir::new("quorate-backup")?;
     check_space(scratch.path(), parts.iter().map(|part| part.bytes()).sum())?;
@@ -104,15 +109,56 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         warn("warning:", &format!("{source} may lack acknowledged writes, and have keys that were deleted"));
     }
     for source in sources.difference(&known) {
-        target_of(source).check(&args).await?;
+        failed.check(&target_of(source)).await?;
     }
     let mut targets: Vec<_> = sources.iter().map(target_of).collect();
+    targets.retain(|target| !failed.failures.contains_key(&target.bucket));
     // A cache needs its backing bucket.
     targets.sort_by_key(Target::is_cache);
-    restore_all(&client, &args, &contents, &targets).await?;
+    restore_all(&client, &args, &contents, &targets, failed).await?;
     warn_of_absent(&manifest);
     let mut causes = lacking.into_iter().map(|(_, cause)| cause).chain(unknown.filter(|_| !args.accept_data_loss));
     causes.next().map_or(Ok(()), |cause| Err(cause.into()))
+}
+
+/// The buckets that a restore has given up on, in order to continue with the others.
+struct FailedBuckets<'a> {
+    client: &'a Client,
+    args: &'a RestoreArgs,
+    failures: BTreeMap<Bucket, Failure>,
+}
+
+impl FailedBuckets<'_> {
+    /// Records a bucket that cannot be restored. Fails if the user must first choose what happens to its keys.
+    async fn check(&mut self, target: &Target<'_>) -> Result<(), Failure> {
+        match Box::pin(target.needs_choice(self.args)).await {
+            Ok(false) => Ok(()),
+            Ok(true) => {
+                let text = format!("bucket {} has keys, so nothing was restored", target.bucket);
+                let next = "add --skip-existing to keep its values, which also continues an interrupted restore, or \
+                    --overwrite to replace them, or restore --into another bucket";
+                Err(Failure::new(Exit::Condition, text, next))
+            }
+            Err(failure) => {
+                let text = format!("{} is not restored: {}", target.bucket, failure.text);
+                self.record(&target.bucket, Failure { text, ..failure }).await
+            }
+        }
+    }
+
+    /// Prints and records a failure, or returns it if no other bucket could be restored.
+    async fn record(&mut self, bucket: &Bucket, failure: Failure) -> Result<(), Failure> {
+        if self.args.bucket.is_some() {
+            return Err(failure);
+        }
+        let probe = Box::pin(self.client.buckets(PROBE_TIMEOUT)).await;
+        if probe.is_err_and(|error| error.code == ErrorCode::Unreachable) {
+            return Err(failure);
+        }
+        let _exit = failure.report();
+        self.failures.insert(bucket.clone(), failure);
+        Ok(())
+    }
 }
 
 fn configured(manifest: &Manifest) -> BTreeSet<Bucket> {
@@ -137,6 +183,7 @@ async fn restore_all(
     args: &RestoreArgs,
     contents: &Arc<Contents>,
     targets: &[Target<'_>],
+    mut failed: FailedBuckets<'_>,
 ) -> Result<(), Failure> {
     let (mut reports, mut rejected) = (Vec::new(), 0);
     let again = if args.overwrite { "run the command again" } else { "run the command again with --skip-existing" };
@@ -146,8 +193,17 @@ async fn restore_all(
             next: format!("{}; then {again}", failure.next),
             ..failure
         };
-        let view = target.prepare().await.map_err(incomplete)?;
-        let totals = Box::pin(load(client, args, contents, target, &view)).await.map_err(incomplete)?;
+        let loaded = match target.prepare().await {
+            Ok(view) => Box::pin(load(client, args, contents, target, &view)).await,
+            Err(failure) => Err(failure),
+        };
+        let totals = match loaded {
+            Ok(totals) => totals,
+            Err(failure) => {
+                failed.record(&target.bucket, incomplete(failure)).await?;
+                continue;
+            }
+        };
         note(&format!("{}: {totals}", target.bucket));
         rejected += totals.rejected;
         reports.push(serde_json::json!({
@@ -158,8 +214,13 @@ async fn restore_all(
             "rejected": totals.rejected,
         }));
     }
+    let names: Vec<_> = failed.failures.keys().map(Bucket::as_str).collect();
     if args.admin.reach.output == Some(Format::Json) {
-        print(&json(&serde_json::json!({ "buckets": reports }))?)?;
+        print(&json(&serde_json::json!({ "buckets": reports, "failed": names }))?)?;
+    }
+    if let Some(first) = failed.failures.values().next() {
+        let text = format!("the restore failed for the buckets [{}]", names.join(", "));
+        return Err(Failure::new(first.exit, text, format!("correct the causes named above, then {again}")));
     }
     if rejected > 0 {
         let next = format!(

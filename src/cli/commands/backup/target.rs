@@ -10,8 +10,8 @@ use crate::cli::commands::import::has_keys;
 use crate::cli::export_format::ExportedSettings;
 use crate::cli::support::output::{Exit, Failure, note, warn};
 use crate::client::Client;
-use crate::kv::ErrorCode;
 use crate::kv::admin::{BucketDetails, BucketView, Precondition};
+use crate::kv::{Error, ErrorCode};
 use crate::protocol::ring::{BucketKind, BucketSettings};
 use crate::protocol::types::Bucket;
 
@@ -49,10 +49,28 @@ impl<'a> Target<'a> {
         self.original().kind().is_cache()
     }
 
+    /// Returns whether a URL can name the bucket. Only batches reach the others.
+    fn is_addressable(&self) -> bool {
+        !matches!(self.bucket.as_str(), "." | "..")
+    }
+
+    async fn fetch_view(&self) -> Result<BucketView, Error> {
+        if self.is_addressable() {
+            return self.client.bucket(&self.bucket, TIMEOUT).await;
+        }
+        let configured = self.client.buckets(TIMEOUT).await?.buckets;
+        if let Some(view) = configured.into_iter().find(|view| view.bucket == self.bucket.as_str()) {
+            return Ok(view);
+        }
+        // No bucket is named after a snapshot's random ID, so that one has the defaults.
+        let unused = Bucket::new(&self.manifest.snapshot.id).unwrap_or_else(|_| self.bucket.clone());
+        self.client.bucket(&unused, TIMEOUT).await
+    }
+
     /// Returns the bucket's settings, unless they or its data keep it from having the original's mode.
     async fn view(&self) -> Result<BucketView, Failure> {
         let Self { client, bucket, source, .. } = self;
-        let view = client.bucket(bucket, TIMEOUT).await.map_err(|error| Failure::from_read_error(&error))?;
+        let view = self.fetch_view().await.map_err(|error| Failure::from_read_error(&error))?;
         // A new mode would change or hide the keys that the bucket already has.
         if view.kind() != Some(self.original().kind())
             && (view.configured || has_keys(client, bucket, "", TIMEOUT).await?)
@@ -68,16 +86,16 @@ impl<'a> Target<'a> {
         Ok(view)
     }
 
-    /// Checks that the restore would change no data without being told to.
-    pub(super) async fn check(&self, args: &RestoreArgs) -> Result<(), Failure> {
+    /// Returns whether the bucket has keys, and `args` do not specify what happens to them. Fails if it cannot be
+    /// restored.
+    pub(super) async fn needs_choice(&self, args: &RestoreArgs) -> Result<bool, Failure> {
         self.view().await?;
         let is_allowed = args.overwrite || args.skip_existing || self.is_cache();
-        if is_allowed || !has_keys(self.client, &self.bucket, &args.prefix, TIMEOUT).await? {
-            return Ok(());
+        // A bucket that cannot be listed keeps its values, as with --skip-existing.
+        if is_allowed || !self.is_addressable() {
+            return Ok(false);
         }
-        let next = "add --skip-existing to keep its values, which also continues an interrupted restore, or --overwrite \
-            to replace them, or restore --into another bucket";
-        Err(Failure::new(Exit::Condition, format!("bucket {} has keys, so nothing was restored", self.bucket), next))
+        has_keys(self.client, &self.bucket, &args.prefix, TIMEOUT).await
     }
 
     /// Gives the bucket the original's settings, unless it has its own. Returns those that it then has.

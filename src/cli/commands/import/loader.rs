@@ -71,6 +71,7 @@ impl Loader<'_> {
         while !rows.is_empty() {
             let before = updates_left(&rows);
             let deferred = rows.split_off(window.min(rows.len()));
+            let is_alone = rows.len() == 1;
             let result = self.advance(&mut rows).await;
             rows.extend(deferred);
             if updates_left(&rows) < before {
@@ -78,7 +79,16 @@ impl Loader<'_> {
             }
             if let Err(error) = result {
                 if !is_worth_retrying(&error) || clock.now().since(last_progress) >= self.retry_for {
-                    return Err(error);
+                    if !self.can_skip_key(&error) {
+                        return Err(error);
+                    }
+                    // One key can fail a whole request, so only a row that failed alone is rejected.
+                    if is_alone {
+                        self.reject(&rows.remove(0), &error);
+                        last_progress = clock.now();
+                    }
+                    window = 1;
+                    continue;
                 }
                 clock
                     .sleep(error.retry_after.unwrap_or_default() + BACKOFF.delay(failures, self.env.entropy.u64()))
@@ -89,6 +99,19 @@ impl Loader<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether this is a restore, and its other keys may succeed although one has finally failed with `error`.
+    pub(crate) fn can_skip_key(&self, error: &Error) -> bool {
+        use ErrorCode::{BadContext, BadParameter, IdempotencyInFlight, ObjectTooLarge, ValueTooLarge};
+        self.progress.is_restore()
+            && matches!(error.code, BadContext | BadParameter | IdempotencyInFlight | ObjectTooLarge | ValueTooLarge)
+    }
+
+    fn reject(&self, pending: &PendingRow, error: &Error) {
+        let position = format!("{}: ", self.progress.position(pending.line, &pending.row.key));
+        let reason = error.detail.strip_prefix(position.as_str()).unwrap_or(&error.detail);
+        self.progress.reject_key(pending.line, &pending.row.key, &reason);
     }
 
     /// Adds the batch's only row to the collection that the rows before it have built.

@@ -129,9 +129,13 @@ impl Progress {
         self.totals().expired += 1;
     }
 
+    pub(super) fn is_restore(&self) -> bool {
+        self.totals().is_restore
+    }
+
     /// Names a row in a message.
     pub(super) fn position(&self, line: u64, key: &Key) -> String {
-        if self.totals().is_restore { format!("key {key}") } else { format!("line {line}") }
+        if self.is_restore() { format!("key {key}") } else { format!("line {line}") }
     }
 
     pub(super) fn reject(&self, line: u64, reason: &dyn Display) {
