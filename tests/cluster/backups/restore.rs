@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Cluster, Store, add_elements, fail, json_of, succeed};
 use crate::support::cpu;
-use crate::support::process::quorate;
+use crate::support::process::{quorate, stderr};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_undoes_a_purge_and_changes_existing_keys_only_if_told() {
@@ -176,4 +176,20 @@ async fn bucket_that_cannot_be_restored_stops_no_other() {
     let report = fail(new.backup(&store, "restore --name monday"), 7, "failed for the buckets [accounts]");
     assert!(report.contains("exists with mode=counter"), "{report}");
     assert_eq!(new.export("carts"), old.export("carts"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn skip_existing_warns_of_concurrent_writes_only_in_an_lww_bucket() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let store = Store::directory(&root.path().join("backups"));
+    let cluster = Cluster::new(1, root.path()).start().await;
+    cluster.run("bucket set profiles mode=lww");
+    cluster.send("PUT", "profiles/anna", "older").await;
+    cluster.send("PUT", "carts/anna", "tea").await;
+    succeed(cluster.backup(&store, "create --name monday"));
+    cluster.send("PUT", "profiles/anna", "newer").await;
+    let report = stderr(&succeed(cluster.backup(&store, "restore --name monday --skip-existing")));
+    assert!(report.contains("profiles has mode=lww") && !report.contains("carts has"), "{report}");
+    assert_eq!(cluster.export("profiles")[0]["siblings"][0]["value"], "newer");
 }

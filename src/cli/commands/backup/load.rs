@@ -13,7 +13,7 @@ use crate::cli::backup::{BackupError, Contents};
 use crate::cli::commands::import::{BATCH_BYTES, Batch, Limits, Loader, Progress, Row, Totals};
 use crate::cli::export_format::ExportedSettings;
 use crate::cli::support::levels::Levels;
-use crate::cli::support::output::Failure;
+use crate::cli::support::output::{Failure, warn};
 use crate::client::Client;
 use crate::datatypes::atomic::{Entry, Register};
 use crate::datatypes::redis::paged;
@@ -22,6 +22,7 @@ use crate::kv::batch::MAX_BATCH_OPS;
 use crate::kv::views;
 use crate::platform::env::Env;
 use crate::protocol::quorum::Level;
+use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{Bucket, Key};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,6 +43,15 @@ pub(super) async fn load(
     let (env, progress, retry_for) = (Env::real(), Arc::new(Progress::for_restore()), args.repository.retry_for);
     if target.is_cache() {
         return Ok(progress.finish());
+    }
+    // Such a bucket has no conditional write, and a response does not show what the write replaced.
+    if args.skip_existing && view.kind() == Some(BucketKind::LastWriteWins) {
+        let text = format!(
+            "{} has mode=lww, so --skip-existing can replace a value that a client writes during the restore; stop \
+             its writers, or restore --into another bucket",
+            target.bucket
+        );
+        warn("warning:", &text);
     }
     let levels = Levels::for_write(None, None, Some(Level::Quorum), false);
     let loader = Loader {
