@@ -1,10 +1,12 @@
 //! Requests that meet a replica which has missed writes.
 
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use quorate::listing::ListRange;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
 use quorate::transport::messages::RequestBody;
-use quorate::{Bucket, Condition, ErrorCode, Kv as _, Level, ListOptions, WriteOptions, WriteRequest};
+use quorate::{Bucket, Condition, ErrorCode, Kv as _, Level, ListOptions, ReadOptions, WriteOptions, WriteRequest};
 use serde_json::{Value, json};
 
 use crate::sloppy::{SECOND, kill_and_wait, sim, start_cluster};
@@ -123,5 +125,25 @@ fn listed_proposal_of_one_replica_has_no_version_that_replaces_another_value() {
         let swap = put("swapped").with_condition(Condition::Version(listed.view.etag.version()));
         assert_eq!(kv.submit(swap).await.map(drop).map_err(|error| error.code), Err(ErrorCode::PreconditionFailed));
         assert_eq!(listed.context, None);
+    });
+}
+
+#[test]
+fn read_at_all_outlasts_a_failed_fetch_of_a_missed_layout() {
+    sim(1, |time| async move {
+        let world = three_nodes(time).await;
+        write_keys(&world).await;
+        let is_fetch = |from, body: &RequestBody| from == 2 && matches!(body, RequestBody::Layouts(_));
+        world.lose(move |from, _, body| is_fetch(from, body));
+        world.configure("other", json!({"mode": "lww"})).await;
+        // The fetches fail until the node has asked both peers, and then asks again.
+        let reads = AtomicU32::new(0);
+        world.lose(move |from, _, body| {
+            let is_read = from == 2 && matches!(body, RequestBody::Read(_));
+            reads.fetch_add(is_read.into(), Ordering::Relaxed) <= 2 && is_fetch(from, body)
+        });
+        let options = ReadOptions { r: Level::All, ..ReadOptions::default() };
+        let read = world.cluster.kv(2).unwrap().get(id(BUCKET, "0"), options).await;
+        assert_eq!(read.unwrap().siblings.len(), 1);
     });
 }

@@ -6,6 +6,7 @@
 mod attempt;
 mod calls;
 mod first_round;
+mod layout_retry;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use futures_util::future::join_all;
 
 use self::attempt::ReadAttempt;
 use self::first_round::{FirstRound, ReadContext};
+use self::layout_retry::LayoutRetry;
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedRead, ReadRequirements, SessionFloor};
@@ -45,6 +47,7 @@ impl Coordinator {
         let deadline = began + options.timeout;
         let permit = self.acquire_permit(&self.inner.reads, options.timeout / 4 * 3).await?;
         let mut floor_attempts = 0;
+        let mut layout_retry = LayoutRetry::new(self);
         loop {
             let located = self.locate(id)?.with_trace(options.trace.map(|trace| trace.id));
             // Reject an invalid consistency level before forwarding: every node would reject it.
@@ -72,7 +75,10 @@ impl Coordinator {
                 Box::pin(self.forward_read(&located, options, &requirements, deadline)).await
             };
             let Err(error) = found else { return permit.finish(found) };
-            if !Box::pin(self.wait_until_retryable(&error, &snapshot, &mut floor_attempts, deadline)).await {
+            if Box::pin(self.wait_until_retryable(&error, &snapshot, &mut floor_attempts, deadline)).await {
+                continue;
+            }
+            if !layout_retry.wait(self, &error, deadline).await {
                 return permit.finish(Err(error));
             }
         }

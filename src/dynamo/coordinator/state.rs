@@ -70,6 +70,8 @@ pub(super) struct Inner {
     pub(super) writes: Arc<Admission>,
     pub(super) write_drivers: WriteDrivers,
     pub(super) lists: AtomicUsize,
+    /// Number of requests that peers have refused because their layouts differed.
+    pub(super) layout_mismatches: AtomicU64,
     pub(super) requests: Mutex<BTreeSet<RequestId>>,
     pub(super) relay_buffer: Mutex<RelayBuffer>,
     pub(super) hedges: Mutex<Budget>,
@@ -132,6 +134,7 @@ impl Coordinator {
             read_memory: ReadMemory::new(),
             writes: Arc::default(),
             lists: AtomicUsize::new(0),
+            layout_mismatches: AtomicU64::new(0),
             requests: Mutex::default(),
             relay_buffer: Mutex::default(),
             hedges: Mutex::new(if env.buggify.at(rare_paths::NO_HEDGE_BUDGET) {
@@ -284,6 +287,7 @@ impl Coordinator {
         if store == self.inner.me {
             return;
         }
+        self.inner.layout_mismatches.fetch_add(1, Ordering::Relaxed);
         // The peer may have a newer layout or only newer sync progress; fetch either.
         if let Err(reason) = Box::pin(self.inner.layout_manager.catch_up(store, 0)).await {
             debug!(%store, why = %reason, "could not fetch layout state from a peer that rejected a request");
