@@ -9,6 +9,10 @@
 mod acceptor_recovery;
 mod addresses;
 mod anti_entropy;
+#[cfg(feature = "unstable")]
+mod blind_writes;
+#[cfg(feature = "unstable")]
+mod bucket_changes;
 mod buckets;
 mod cache;
 mod changes;

@@ -1,0 +1,96 @@
+//! A blind delete or overwrite replaces every earlier write whose quorum overlaps its own (I-REPLACE).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use quorate::sim::cluster::Setup;
+use quorate::sim::time::SimTime;
+use quorate::transport::messages::RequestBody;
+use quorate::{Error, Level, Outcome, ReadOptions, WriteAnswer, WriteOptions, WriteRequest};
+use serde_json::json;
+
+use crate::sloppy::{SECOND, sim};
+use crate::world::{World, id};
+
+const LAGGING: usize = 2;
+
+async fn write(
+    world: &World,
+    machine: usize,
+    value: Option<&'static str>,
+    options: WriteOptions,
+) -> Result<WriteAnswer, Error> {
+    let request = match value {
+        Some(value) => WriteRequest::put(id("b", "k"), value),
+        None => WriteRequest::delete(id("b", "k")),
+    };
+    world.cluster.kv(machine).unwrap().submit(request.with_options(options)).await
+}
+
+fn at(w: Level) -> WriteOptions {
+    WriteOptions { w, ..WriteOptions::default() }
+}
+
+/// Starts three nodes, of which one has missed a quorum write.
+async fn after_missed_write(time: SimTime, value: Option<&'static str>) -> World {
+    let world = World::of(time, Setup { hints: false, partitions: 16, ..Setup::new(1, 3) }).await;
+    world.configure("b", json!({"blind_writes": "overwrite"})).await;
+    world.lose(|_, to, body| to == LAGGING && matches!(body, RequestBody::Write(_)));
+    write(&world, 0, value, at(Level::Quorum)).await.unwrap();
+    time.sleep(SECOND / 20).await;
+    world.heal();
+    world
+}
+
+async fn assert_only(world: &World, value: Option<&'static str>) {
+    let read = world.cluster.kv(0).unwrap().get(id("b", "k"), ReadOptions::default()).await.unwrap();
+    let values: Vec<_> = read.siblings.into_iter().map(|sibling| sibling.value).collect();
+    assert_eq!(values, Vec::from_iter(value.map(|value| Some(value.into()))));
+}
+
+#[test]
+fn write_through_a_lagging_node_replaces_what_that_node_missed() {
+    for (missed, value) in [(Some("old"), None), (Some("old"), Some("new")), (None, Some("new"))] {
+        for w in [Level::Quorum, Level::All] {
+            sim(1, |time| async move {
+                let world = after_missed_write(time, missed).await;
+                write(&world, LAGGING, value, at(w)).await.unwrap();
+                assert_only(&world, value).await;
+            });
+        }
+    }
+}
+
+#[test]
+fn write_to_agreeing_replicas_sends_each_one_message() {
+    sim(1, |time| async move {
+        let world = after_missed_write(time, Some("old")).await;
+        let calls = Arc::new(AtomicU32::new(0));
+        let counted = Arc::clone(&calls);
+        world.lose(move |_, _, body| {
+            counted.fetch_add(matches!(body, RequestBody::Write(_) | RequestBody::Read(_)).into(), Ordering::Relaxed);
+            false
+        });
+        for (machine, value) in [(0, Some("a")), (2, Some("b")), (1, None)] {
+            write(&world, machine, value, at(Level::All)).await.unwrap();
+        }
+        assert_eq!(calls.load(Ordering::Relaxed), 3 * 2);
+    });
+}
+
+#[test]
+fn failed_second_round_is_unknown_and_a_retry_completes_it() {
+    sim(1, |time| async move {
+        let world = after_missed_write(time, Some("old")).await;
+        let options = WriteOptions { idempotency_key: Some("once".into()), ..at(Level::All) };
+        world.lose(|_, _, body| matches!(body, RequestBody::Read(_)));
+        assert_eq!(write(&world, LAGGING, None, options.clone()).await.unwrap_err().outcome, Outcome::Unknown);
+        world.heal();
+        assert!(write(&world, 1, None, options.clone()).await.unwrap().replayed);
+        assert_only(&world, None).await;
+
+        write(&world, 0, Some("later"), at(Level::All)).await.unwrap();
+        assert!(write(&world, 1, None, options).await.unwrap().replayed);
+        assert_only(&world, Some("later")).await;
+    });
+}
