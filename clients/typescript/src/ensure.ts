@@ -1,7 +1,7 @@
 // Creating a bucket, or changing some of its settings.
 //
 // A PUT replaces all settings, so this reads them, merges the named ones, and writes on condition of the ETag. Two
-// writes at the same moment can both succeed despite that, and the later one wins. The settings are therefore read
+// writes at the same moment can both succeed before release 0.6.0, and the later wins. The settings are therefore read
 // again after a write.
 
 import { CALL, checked } from './checks.js';
@@ -65,6 +65,7 @@ function parseSize(text: string): number | string {
 
 /** Returns one form for a setting as it is sent and as a node reports it. */
 function comparable(name: string, value: unknown): unknown {
+  if (name === 'ignore_unreachable') return null;
   if (DURATIONS.includes(name)) return typeof value === 'string' && value !== 'never' ? parseDuration(value) : null;
   if (SIZES.includes(name) && typeof value === 'string') return parseSize(value);
   if (SIZES.includes(name) || NO_GUARD_RAILS.has(name)) return value ?? NO_GUARD_RAILS.get(name);

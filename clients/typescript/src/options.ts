@@ -112,6 +112,8 @@ export interface BucketSettings {
   onlyListedRegions?: boolean;
   mode?: 'siblings' | 'lww' | 'linearizable' | 'counter' | 'set' | 'map';
   groupBy?: string;
+  /** Whether to create the bucket although unreachable members may have keys that it would hide. Not stored. */
+  ignoreUnreachable?: boolean;
   role?: 'store' | 'cache';
   r?: Level;
   w?: Level;

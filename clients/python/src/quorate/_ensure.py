@@ -1,8 +1,8 @@
 """The plan that creates a bucket or changes some of its settings.
 
-A PUT replaces all settings, so the plan reads them, merges the named ones, and writes on condition of the ETag. Two
-writes at the same moment can both succeed despite that, and the later one wins. The plan therefore reads the settings
-again after a write.
+A PUT replaces all settings, so the plan reads them, merges the named ones, and writes on condition of the ETag. Before
+release 0.6.0, two writes at the same moment can both succeed despite that, and the later one wins. The plan therefore
+reads the settings again after a write.
 """
 
 import random
@@ -77,6 +77,8 @@ class BucketSettings(TypedDict, total=False):
     negative_ttl: Duration
     ttl_jitter: int
     origin_timeout: Duration
+    ignore_unreachable: bool
+    """Whether to create the bucket although unreachable members may have keys that it would hide. Not stored."""
 
 
 def _encode(name: str, value: Any) -> Any:
@@ -140,7 +142,7 @@ def ensure(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration)
                 merged["regions"] = {**own.get("regions", {}), **named["regions"]}
             if own.get("only_listed_regions") and merged["only_listed_regions"]:
                 merged["n"] = 0  # The node would ignore any other.
-            names = named.keys() | removed
+            names = (named.keys() | removed) - {"ignore_unreachable"}
             holds = all(_comparable(name, own.get(name)) == _comparable(name, merged.get(name)) for name in names)
             if (etag and holds) or replaced.count(own) >= _MAX_FUTILE_WRITES:
                 return
