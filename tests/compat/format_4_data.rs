@@ -202,5 +202,12 @@ async fn rolling_upgrade_from_0_5_0_keeps_groups_regions_and_limits() {
         }
         assert_buckets(&servers, root.path()).await;
         assert_writable(&servers, &format!("stage{stage}")).await;
+        for (creator, settings) in ["group_by=/", "group_by=/ mode=linearizable", "role=cache"].iter().enumerate() {
+            let bucket = format!("new{stage}-{creator}");
+            run_cli(&servers[creator], &format!("bucket set {bucket} {settings}"));
+            run_cli(&servers[creator], &format!("bucket set {bucket} ttl=1h"));
+            run_cli(&servers[(creator + 1) % 3], &format!("put {bucket} k v"));
+            run_cli(&servers[(creator + 2) % 3], &format!("get {bucket} k"));
+        }
     }
 }
