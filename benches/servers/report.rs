@@ -23,6 +23,7 @@ impl Report {
             && !options.quick
             && options.keys.is_none()
             && options.settings.is_empty()
+            && (options.build.is_some() || !is_incremental())
             && !options.uses_prebuilt_rocksdb();
         let page = options.page.clone().or(is_standard.then(|| PAGE.into()));
         if let Some(page) = &page
@@ -77,9 +78,16 @@ impl Report {
     }
 }
 
+fn is_incremental() -> bool {
+    std::env::var_os("CARGO_INCREMENTAL").is_some_and(|value| value == "1")
+}
+
 fn describe_setup(options: &Options) -> Result<String> {
     let mut build = vec![options.build.clone().unwrap_or_else(|| "release profile, without LTO".into())];
-    build.extend(options.uses_prebuilt_rocksdb().then(|| "prebuilt RocksDB".into()));
+    build.extend((options.build.is_none() && is_incremental()).then(|| "incremental".into()));
+    let rocksdb =
+        if std::env::var_os("ROCKSDB_STATIC").is_some() { "RocksDB in large units" } else { "prebuilt RocksDB" };
+    build.extend(options.uses_prebuilt_rocksdb().then(|| rocksdb.into()));
     build.extend(options.settings.iter().cloned());
     build.extend(options.quick.then(|| "quick run on little data".into()));
     let cpuinfo = fs::read_to_string("/proc/cpuinfo")?;
