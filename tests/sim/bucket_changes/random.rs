@@ -48,11 +48,12 @@ struct Run {
 impl Run {
     async fn on_any_node<T>(&self, call: impl AsyncFnOnce(Arc<dyn Kv>) -> Result<T, Error>) -> Result<T, Outcome> {
         let kv = self.cluster.kv(self.entropy.below(NODES as u64) as usize).ok_or(Outcome::NotApplied)?;
+        let time = self.cluster.time();
         tokio::select! {
             biased;
             result = call(kv) => result.map_err(|error| error.outcome),
             // The node crashed or is paused.
-            () = self.cluster.time().sleep(12 * SECOND) => Err(Outcome::Unknown),
+            () = time.sleep(12 * SECOND) => Err(Outcome::Unknown),
         }
     }
 
