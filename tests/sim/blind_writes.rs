@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use futures_util::future::join_all;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
 use quorate::transport::messages::RequestBody;
@@ -92,5 +93,39 @@ fn failed_second_round_is_unknown_and_a_retry_completes_it() {
         write(&world, 0, Some("later"), at(Level::All)).await.unwrap();
         assert!(write(&world, 1, None, options).await.unwrap().replayed);
         assert_only(&world, Some("later")).await;
+    });
+}
+
+#[test]
+fn second_round_spares_a_write_that_has_replaced_the_first() {
+    sim(1, |time| async move {
+        let world = after_missed_write(time, Some("old")).await;
+        world.delay(LAGGING, 0, SECOND / 10);
+        // Node 1 has sent its copy, and that of node 0 is still to come.
+        let follow = async {
+            time.sleep(SECOND / 7).await;
+            world.lose(|from, to, body| (from, to) == (1, 0) && matches!(body, RequestBody::Write(_)));
+            let read = world.cluster.kv(1).unwrap().get(id("b", "k"), ReadOptions::default()).await.unwrap();
+            assert_eq!(read.siblings.len(), 2);
+            write(&world, 1, Some("later"), WriteOptions { context: Some(read.context), ..at(Level::Quorum) }).await
+        };
+        let (first, later) = tokio::join!(write(&world, LAGGING, Some("new"), at(Level::All)), follow);
+        first.and(later).unwrap();
+        world.heal();
+        assert_only(&world, Some("later")).await;
+    });
+}
+
+#[test]
+fn concurrent_overwrites_through_every_node_all_succeed() {
+    sim(1, |time| async move {
+        let world = &after_missed_write(time, Some("old")).await;
+        let client = async |client: usize| {
+            for _ in 0..20 {
+                write(world, client % 3, Some("new"), at(Level::Quorum)).await.unwrap();
+            }
+        };
+        join_all((0..12).map(client)).await;
+        assert!(!world.read(0, id("b", "k")).await.unwrap().contains("old"));
     });
 }

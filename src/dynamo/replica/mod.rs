@@ -62,6 +62,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::platform::request::{OpenSpan, RequestContext};
+use crate::protocol::causality::Dot;
 use crate::protocol::types::sync::Mutex;
 
 pub use audit::{Audit, audit};
@@ -367,11 +368,20 @@ impl Replica {
 
     /// Queues a client write to be assigned a dot and committed. It proceeds even if the returned handle is dropped.
     pub fn submit_write(&self, request: ClientWriteRequest) -> Result<PendingWrite, ReplicaError> {
+        self.submit_write_replacing(request, None)
+    }
+
+    /// Like [`Self::submit_write`], but the write is too late once the sibling `replaces` is gone.
+    pub(crate) fn submit_write_replacing(
+        &self,
+        request: ClientWriteRequest,
+        replaces: Option<Dot>,
+    ) -> Result<PendingWrite, ReplicaError> {
         self.inject_overload()?;
         let ((early, early_answer), (done, done_answer)) = (oneshot::channel(), oneshot::channel());
         let span = self.commit_span(request.flush);
         let (request, claim) = (Box::new(request), Claim::default());
-        self.send(request.place.partition, Op::Mint { request, claim: claim.clone(), early, done })?;
+        self.send(request.place.partition, Op::Mint { request, claim: claim.clone(), replaces, early, done })?;
         Ok(PendingWrite { early: early_answer, done: done_answer, claim, _span: span })
     }
 

@@ -161,6 +161,8 @@ pub(super) enum Op {
     Mint {
         request: Box<ClientWriteRequest>,
         claim: Claim,
+        /// A sibling that the object must still have.
+        replaces: Option<causality::Dot>,
         early: oneshot::Sender<Result<VersionedWrite, WriteFailure>>,
         done: oneshot::Sender<Merged>,
     },
@@ -337,8 +339,8 @@ impl Shard {
                     }
                     Err(error) => drop(answer.send(Err(error))),
                 },
-                Op::Mint { request, claim, early, done } => {
-                    match self.apply_client_write(&mut loaded, &mut hints, &request, &claim) {
+                Op::Mint { request, claim, replaces, early, done } => {
+                    match self.apply_client_write(&mut loaded, &mut hints, &request, &claim, replaces) {
                         Ok(coordinated) => {
                             versioned.push((early, Ok(coordinated)));
                             await_commit(done.into(), true, request.flush);
@@ -665,6 +667,7 @@ impl Shard {
         hints: &mut HintWork,
         request: &ClientWriteRequest,
         claim: &Claim,
+        replaces: Option<causality::Dot>,
     ) -> Result<VersionedWrite, WriteFailure> {
         self.check_can_start(request)?;
         let take_claim = || if claim.take() { Ok(()) } else { Err(ReplicaError::TooLate) };
@@ -673,6 +676,9 @@ impl Shard {
             return self.write_as_fallback(hints, request, owner);
         }
         let entry = self.load_for_write(loaded, request)?;
+        if replaces.is_some_and(|dot| entry.object.siblings().iter().all(|sibling| sibling.dot != dot)) {
+            return Err(ReplicaError::TooLate.into());
+        }
         let minted = self.assign_version(&entry.object, request, None, Stamp::default())?;
         // The steps above can wait for the disk. They change no object, and the dot has not left this thread.
         take_claim()?;

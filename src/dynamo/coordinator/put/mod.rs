@@ -32,6 +32,15 @@ use crate::protocol::causality::{self, Payload, Supersedes, VersionVector};
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{Mono, ObjectId, StoreId};
 
+/// The part that this node plays for one version of a write.
+#[derive(Clone, Copy)]
+struct Round {
+    /// The owner for which this node acts as fallback, if any.
+    fallback_for: Option<StoreId>,
+    /// In a second round, the version of the first.
+    replaces: Option<causality::Dot>,
+}
+
 impl Coordinator {
     /// Writes an object, locally or by forwarding to an owner.
     pub async fn put(&self, id: &ObjectId, mut plan: WritePlan) -> Result<CoordinatedWrite, Error> {
@@ -175,7 +184,7 @@ impl Coordinator {
         guard: impl Send + 'static,
     ) -> Result<CoordinatedWrite, Error> {
         let Acknowledged { wrote, unseen } =
-            self.write_version(located, plan, fallback_for, began, deadline, guard).await?;
+            self.write_version(located, plan, Round { fallback_for, replaces: None }, began, deadline, guard).await?;
         match unseen {
             None => Ok(wrote),
             Some(unseen) => Box::pin(unseen.replace(wrote)).await,
@@ -187,14 +196,12 @@ impl Coordinator {
         &self,
         located: ObjectRoute,
         plan: WritePlan,
-        fallback_for: Option<StoreId>,
+        Round { fallback_for, replaces }: Round,
         began: Mono,
         deadline: Mono,
         guard: impl Send + 'static,
     ) -> Result<Acknowledged, Error> {
         let env = &self.inner.env;
-        let fences = WriteFences(&self.inner.layout_manager);
-        fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await?;
         let withdrawal = Withdrawal { coordinator: self, located: &located, level: plan.w };
         withdrawal.check()?;
         let idempotency_claim = plan.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
@@ -223,6 +230,8 @@ impl Coordinator {
                 }
             }
         }
+        let fences = WriteFences(&self.inner.layout_manager);
+        fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await?;
         // Expiry uses the coordinator's clock. A node whose clock is known to be wrong does not assign versions.
         let expires_at = plan.expires_at(|| env.clock.wall());
         let write = causality::Write {
@@ -231,21 +240,19 @@ impl Coordinator {
             request: plan.request,
         };
         let counting = self.inner.layout_manager.in_flight().begin_quorum(located.place.partition);
-        let minting = self
-            .inner
-            .replica
-            .submit_write(ClientWriteRequest {
-                place: located.place.clone(),
-                write,
-                rules: located.rules,
-                class: located.class,
-                max_siblings: plan.max_siblings as usize,
-                max_object: usize::try_from(plan.max_object).unwrap_or(usize::MAX),
-                deadline,
-                flush: plan.durable > 0,
-                stands_for: fallback_for,
-            })
-            .map_err(|fault| self.client_error(&fault))?;
+        let request = ClientWriteRequest {
+            place: located.place.clone(),
+            write,
+            rules: located.rules,
+            class: located.class,
+            max_siblings: plan.max_siblings as usize,
+            max_object: usize::try_from(plan.max_object).unwrap_or(usize::MAX),
+            deadline,
+            flush: plan.durable > 0,
+            stands_for: fallback_for,
+        };
+        let minting =
+            self.inner.replica.submit_write_replacing(request, replaces).map_err(|fault| self.client_error(&fault))?;
         let (answer, answered) = oneshot::channel();
         if fallback_for.is_some() {
             self.inner.metrics.quorum.stood_in.inc();

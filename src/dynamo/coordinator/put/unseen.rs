@@ -2,11 +2,16 @@
 //!
 //! An ack says whether its replica has a sibling that the write had not seen. The coordinator then fetches those replicas'
 //! copies and writes again. One more round is enough, because each earlier write was stored before the first.
+//!
+//! The second version must not erase a write that has replaced the first. In that case the coordinator only waits for the
+//! earlier values to be gone.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 
+use super::Round;
 use super::task::WriteTask;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedWrite, WritePlan};
@@ -16,9 +21,12 @@ use crate::dynamo::replica::{MergeCause, MergeRequest, VersionedWrite};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, bugs};
 use crate::platform::transport::messages::{Read, ReplyBody, RequestBody};
-use crate::protocol::causality::{Object, Sibling, Supersedes, VersionVector, decode_object};
+use crate::protocol::causality::{Object, Sibling, decode_object};
 use crate::protocol::gc::Epoch;
+use crate::protocol::pacing::Backoff;
 use crate::protocol::types::{Mono, StoreId};
+
+const BACKOFF: Backoff = Backoff { base: Duration::from_millis(5), cap: Duration::from_millis(200) };
 
 /// An acknowledged blind write that may have left earlier versions.
 pub(super) struct Unseen {
@@ -60,16 +68,20 @@ impl Unseen {
     /// Returns the result of the second round, or `wrote` if the write needs none.
     pub(super) async fn replace(&self, wrote: CoordinatedWrite) -> Result<CoordinatedWrite, Error> {
         let env = &self.coordinator.inner.env;
+        let mut attempt = 0;
         let cause = loop {
-            let snapshot = self.coordinator.inner.layout_manager.snapshot();
-            match env.timeout(self.deadline.since(env.clock.now()), Box::pin(self.write_again())).await {
+            let error = match env.timeout(self.deadline.since(env.clock.now()), Box::pin(self.write_again())).await {
                 Ok(Ok(None)) => return Ok(wrote),
                 Ok(Ok(Some(again))) => return Ok(CoordinatedWrite { replayed: wrote.replayed, ..again }),
-                Ok(Err(_))
-                    if snapshot.is_some_and(|old| self.coordinator.can_retry_in_new_layout(&old, self.deadline)) => {}
-                Ok(Err(error)) => break error.detail,
+                Ok(Err(error)) => error,
                 Err(_) => break "the timeout has passed".to_owned(),
+            };
+            let delay = BACKOFF.delay(attempt, env.entropy.u64());
+            if error.outcome != Outcome::NotApplied || env.clock.now() + delay >= self.deadline {
+                break error.detail;
             }
+            env.clock.sleep(delay).await;
+            attempt += 1;
         };
         let detail = format!("the write was stored, but an earlier value may remain beside it: {cause}");
         Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail))
@@ -90,32 +102,32 @@ impl Unseen {
         for copy in try_join_all(self.differing.iter().map(|owner| self.fetch(&located, *owner))).await? {
             merged.merge(&copy, &located.rules);
         }
-        let Some(supersedes) = self.to_supersede(&merged) else { return Ok(None) };
-        let plan = WritePlan { supersedes, request: None, floor: None, ..self.plan.clone() };
-        Ok(Some(coordinator.write_version(located, plan, None, self.began, self.deadline, guard).await?.wrote))
+        if !self.needs_second_version(&merged)? {
+            return Ok(None);
+        }
+        let plan = WritePlan { request: None, floor: None, ..self.plan.clone() };
+        let round = Round { fallback_for: None, replaces: Some(self.first.dot) };
+        Ok(Some(coordinator.write_version(located, plan, round, self.began, self.deadline, guard).await?.wrote))
     }
 
-    /// Returns what a second version must replace, or `None` if no sibling can be from an earlier write.
-    fn to_supersede(&self, merged: &Object) -> Option<Supersedes> {
+    /// Returns whether a sibling can be from an earlier write. Fails if replacing it could also erase a later one.
+    fn needs_second_version(&self, merged: &Object) -> Result<bool, Error> {
         let VersionedWrite { dot, replayed, .. } = self.first;
         let now = self.coordinator.inner.env.clock.wall();
-        let is_current = merged.siblings().iter().any(|sibling| sibling.dot == dot);
         let is_visible = |sibling: &&Sibling| sibling.is_live(now) || sibling.is_tombstone() && self.plan.adds_value();
-        let mut others =
-            merged.siblings().iter().filter(is_visible).map(|sibling| sibling.dot).filter(|other| *other != dot);
-        if !replayed {
+        let others = || merged.siblings().iter().filter(is_visible).filter(|sibling| sibling.dot != dot);
+        let has_older = others().any(|other| other.dot.stamp < dot.stamp);
+        let has_newer = others().any(|other| other.dot.stamp >= dot.stamp);
+        let conflict =
+            |outcome| Error::new(ErrorCode::WriteTimeout, outcome, "another client has also written the key");
+        match merged.siblings().iter().any(|sibling| sibling.dot == dot) {
+            // The first attempt may have succeeded long ago.
+            true if replayed && has_newer => Err(conflict(Outcome::Unknown)),
+            true => Ok(has_older || has_newer),
             // A version that has replaced this write has a later timestamp.
-            return others.any(|other| is_current || other.stamp < dot.stamp).then_some(Supersedes::Seen);
+            false if has_older => Err(conflict(Outcome::NotApplied)),
+            false => Ok(false),
         }
-        // The first attempt may have succeeded, so a retry spares the writes since then.
-        let mut earlier = VersionVector::new();
-        for other in others.filter(|other| other.stamp < dot.stamp) {
-            earlier.add(other);
-        }
-        (is_current && !earlier.is_empty()).then(|| {
-            earlier.add(dot);
-            Supersedes::Covered(earlier)
-        })
     }
 
     /// Merges an owner's copy into the local one, and returns it.
