@@ -45,9 +45,7 @@ pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
     let mut writer = LineWriter::default();
     let exported = write_keys(&client, &bucket, args, &mut writer).await;
     if exported.is_err() {
-        writer.release_newest();
-        writer.flush()?;
-        print(format!("{INCOMPLETE_MARKER}\n").as_bytes())?;
+        writer.abandon()?;
     }
     exported
 }
@@ -101,7 +99,7 @@ async fn write_keys(
 
 /// A buffer for stdout that marks the first and the last line.
 #[derive(Default)]
-struct LineWriter {
+pub(super) struct LineWriter {
     encoded: Vec<u8>,
     /// Kept back until it is known whether another line follows.
     newest: Option<ExportedKey>,
@@ -109,7 +107,7 @@ struct LineWriter {
 }
 
 impl LineWriter {
-    fn push(&mut self, line: ExportedKey) {
+    pub(super) fn push(&mut self, line: ExportedKey) {
         self.release_newest();
         self.newest = Some(line);
         self.lines += 1;
@@ -128,12 +126,19 @@ impl LineWriter {
     }
 
     /// Prints the encoded lines. Returns whether stdout is still open.
-    fn flush(&mut self) -> Result<bool, Failure> {
+    pub(super) fn flush(&mut self) -> Result<bool, Failure> {
         print_if_open(&std::mem::take(&mut self.encoded))
     }
 
+    /// Prints the rest of a failed export.
+    pub(super) fn abandon(&mut self) -> Result<(), Failure> {
+        self.release_newest();
+        self.flush()?;
+        print(format!("{INCOMPLETE_MARKER}\n").as_bytes())
+    }
+
     /// Prints the rest of a complete export. Returns whether stdout is still open.
-    fn finish(&mut self) -> Result<bool, Failure> {
+    pub(super) fn finish(&mut self) -> Result<bool, Failure> {
         self.encode_newest((self.lines > 1).then_some(Boundary::Last { lines: self.lines }));
         self.flush()
     }

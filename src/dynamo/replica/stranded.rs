@@ -24,10 +24,11 @@ const END: &[u8] = b"stranded0";
 const PAGE_KEYS: usize = 256;
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Whether a client has read a bucket's last page since this node started or found another key.
+/// How far a client has listed a bucket's keys since this node started or found another key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Export {
     Pending,
+    Begun,
     Done,
 }
 
@@ -74,6 +75,12 @@ pub(super) fn load(storage: &dyn Storage) -> Result<StrandedBuckets, StorageErro
         let name = key[PREFIX.len()..].split(|byte| *byte == b'/').next().unwrap_or_default();
         buckets.extend(Bucket::new(&String::from_utf8_lossy(name)).ok().map(|bucket| (bucket, Export::Pending)));
         from = end_of(name);
+    }
+}
+
+fn advance(buckets: &StrandedBuckets, bucket: &Bucket, from: Export, to: Export) {
+    if let Some(export) = buckets.lock().get_mut(bucket).filter(|export| **export == from) {
+        *export = to;
     }
 }
 
@@ -152,12 +159,21 @@ impl StrandedKeys<'_> {
             let end = end_of(bucket.as_str().as_bytes());
             let mut page = RecordPage::read(&*shard.storage, Keyspace::Meta, &key_of(&bucket, &after), &end)?;
             page.records.iter_mut().for_each(|(key, _)| *key = key.slice(end.len()..));
-            if !page.has_more {
-                buckets.lock().entry(bucket).and_modify(|export| *export = Export::Done);
+            if after.is_empty() {
+                advance(&buckets, &bucket, Export::Pending, Export::Begun);
             }
             Ok(page)
         };
         self.0.run(PartitionId(0), read).await?
+    }
+
+    /// Records that a listing of all members' keys has ended.
+    pub(crate) fn finish_export(self, bucket: &Bucket) {
+        advance(&self.0.inner.stranded, bucket, Export::Begun, Export::Done);
+    }
+
+    pub(crate) fn is_exported(self, bucket: &Bucket) -> bool {
+        self.0.inner.stranded.lock().get(bucket).is_none_or(|export| *export == Export::Done)
     }
 
     /// Deletes the bucket's stranded keys. Returns `false`, and keeps them, if no client has read them to the end.
@@ -171,7 +187,7 @@ impl StrandedKeys<'_> {
                 commit(shard, batch, Durability::Flush)?;
                 buckets.lock().remove(&bucket);
             }
-            Ok(export != Some(Export::Pending))
+            Ok(export.is_none_or(|export| export == Export::Done))
         };
         self.0.run(PartitionId(0), discard).await?
     }

@@ -643,7 +643,7 @@ pub trait BucketAdmin: Send + Sync {
         Box::pin(async { Err(bad_parameter("only a node has stranded keys")) })
     }
 
-    /// Permanently deletes the bucket's stranded keys. A member refuses until its last page has been listed.
+    /// Permanently deletes the bucket's stranded keys. Fails unless they have all been listed.
     fn discard_stranded_keys(&self, _bucket: Bucket, _timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { Err(bad_parameter("only a node has stranded keys")) })
     }

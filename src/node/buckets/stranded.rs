@@ -25,9 +25,17 @@ struct StrandedRequest {
     /// The key after which the page begins.
     #[prost(bytes = "bytes", tag = "2")]
     after: Bytes,
-    /// Whether to discard the keys instead of listing them.
-    #[prost(bool, tag = "3")]
-    discard: bool,
+    #[prost(enumeration = "Step", tag = "3")]
+    step: i32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
+#[repr(i32)]
+enum Step {
+    List = 0,
+    FinishExport = 1,
+    CheckExport = 2,
+    Discard = 3,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -62,13 +70,16 @@ pub(crate) fn serve(context: &NodeContext) {
 
 async fn answer(replica: Replica, request: StrandedRequest) -> StrandedReply {
     let stranded = StrandedKeys(&replica);
-    let reply = match Bucket::new(&request.bucket) {
-        Err(invalid) => return StrandedReply::failed(invalid),
-        Ok(bucket) if request.discard => stranded
-            .discard(bucket)
-            .await
-            .map(|is_gone| StrandedReply { has_more: !is_gone, ..StrandedReply::default() }),
-        Ok(bucket) => stranded.page(bucket, request.after).await.map(|page| {
+    let Ok(bucket) = Bucket::new(&request.bucket) else { return StrandedReply::failed("invalid bucket name") };
+    let report = |is_exported: bool| StrandedReply { has_more: !is_exported, ..StrandedReply::default() };
+    let reply = match request.step() {
+        Step::FinishExport => {
+            stranded.finish_export(&bucket);
+            Ok(StrandedReply::default())
+        }
+        Step::CheckExport => Ok(report(stranded.is_exported(&bucket))),
+        Step::Discard => stranded.discard(bucket).await.map(report),
+        Step::List => stranded.page(bucket, request.after).await.map(|page| {
             let (keys, records) = page.records.into_iter().unzip();
             StrandedReply { keys, records, has_more: page.has_more, failure: None }
         }),
@@ -109,11 +120,11 @@ async fn ask_members(
 ) -> Result<Vec<(String, StrandedReply)>, Error> {
     node.ensure_serving()?;
     let layout = node.newest_layout()?;
-    let replies = join_all(layout.members().iter().map(|member| ask(node, member, request, timeout / 2))).await;
+    let replies = join_all(layout.members().iter().map(|member| ask(node, member, request, timeout / 3))).await;
     let holders = holders(node, &layout).remove(bucket).unwrap_or_default();
     let check = |(member, reply): (&Member, StrandedReply)| match &reply.failure {
         Some(failure) if holders.contains(&member) => {
-            let outcome = if request.discard { Outcome::Unknown } else { Outcome::NotApplied };
+            let outcome = if request.step() == Step::Discard { Outcome::Unknown } else { Outcome::NotApplied };
             let detail = format!("cannot reach the stranded keys of {bucket} on {}: {failure}", member.name);
             Err(Error::new(ErrorCode::QuorumUnavailable, outcome, detail))
         }
@@ -142,7 +153,7 @@ pub(super) async fn list(
 ) -> Result<PageDocument, Error> {
     let invalid = || Error::refused(ErrorCode::BadParameter, "cursor must be that of the previous page");
     let after = cursor.map(|cursor| from_base64(&cursor.0).ok_or_else(invalid)).transpose()?.unwrap_or_default();
-    let request = StrandedRequest { bucket: bucket.to_string(), after, discard: false };
+    let request = StrandedRequest { bucket: bucket.to_string(), after, step: Step::List.into() };
     let replies = ask_members(node, &bucket, &request, timeout).await?;
     let unfinished = replies.iter().filter(|(_, reply)| reply.has_more);
     let last = unfinished.filter_map(|(_, reply)| reply.keys.last()).min().cloned();
@@ -155,6 +166,10 @@ pub(super) async fn list(
             };
             objects.entry(key).or_default().merge(&object, &MergeRules::default());
         }
+    }
+    if last.is_none() {
+        let finish = StrandedRequest { step: Step::FinishExport.into(), ..request.clone() };
+        ask_members(node, &bucket, &finish, timeout).await?;
     }
     let now = node.peers.corrected_wall_time();
     let describe = |(key, object): (Key, Object)| {
@@ -173,14 +188,13 @@ pub(super) async fn list(
 
 /// Deletes the stranded keys that a client has listed. A member that has returned since then keeps its keys.
 pub(super) async fn discard(node: &NodeState, bucket: Bucket, timeout: Duration) -> Result<(), Error> {
-    let request = StrandedRequest { bucket: bucket.to_string(), after: Bytes::new(), discard: true };
-    match ask_members(node, &bucket, &request, timeout).await?.iter().find(|(_, reply)| reply.has_more) {
-        None => Ok(()),
-        Some((member, _)) => Err(Error::refused(
-            ErrorCode::PreconditionFailed,
-            format!(
-                "{member} keeps stranded keys of {bucket} that may not have been exported; export them to a new file first"
-            ),
-        )),
+    for (step, outcome) in [(Step::CheckExport, Outcome::NotApplied), (Step::Discard, Outcome::Unknown)] {
+        let request = StrandedRequest { bucket: bucket.to_string(), after: Bytes::new(), step: step.into() };
+        let replies = ask_members(node, &bucket, &request, timeout).await?;
+        if let Some((member, _)) = replies.iter().find(|(_, reply)| reply.has_more) {
+            let detail = format!("{member} has stranded keys of {bucket} that may not have been exported");
+            return Err(Error::new(ErrorCode::PreconditionFailed, outcome, detail));
+        }
     }
+    Ok(())
 }

@@ -67,6 +67,10 @@ fn writes_of_an_ignored_region_are_exported_once_each() {
         create(&world, 0, &json!({"mode": "counter", "ignore_unreachable": true})).await.unwrap();
         world.heal();
         time.sleep(30 * SECOND).await;
+        // An export that has stopped does not count.
+        let node = world.cluster.node(0).unwrap();
+        node.stranded_keys(bucket(), None, 5 * SECOND).await.unwrap();
+        node.discard_stranded_keys(bucket(), 5 * SECOND).await.unwrap_err();
         assert_eq!(export(&world).await, keys);
     });
 }

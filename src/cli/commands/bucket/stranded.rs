@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use super::args::StrandedArgs;
 use super::{MIN_LIST_TIMEOUT, parse_bucket};
-use crate::cli::export_format::{ExportedKey, ExportedSettings, INCOMPLETE_MARKER};
+use crate::cli::commands::export::LineWriter;
+use crate::cli::export_format::{ExportedKey, ExportedSettings};
 use crate::cli::support::connect::client;
-use crate::cli::support::output::{Exit, Failure, note, print, print_if_open};
+use crate::cli::support::output::{Exit, Failure, note};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
 use crate::protocol::types::Bucket;
@@ -22,14 +23,15 @@ pub(super) async fn run(args: StrandedArgs) -> Result<(), Failure> {
         note(&format!("{bucket}: stranded keys discarded"));
         return Ok(());
     }
-    let exported = export(&client, &bucket, timeout).await;
+    let mut writer = LineWriter::default();
+    let exported = export(&client, &bucket, timeout, &mut writer).await;
     if exported.is_err() {
-        print(format!("{INCOMPLETE_MARKER}\n").as_bytes())?;
+        writer.abandon()?;
     }
     exported
 }
 
-async fn export(client: &Client, bucket: &Bucket, timeout: Duration) -> Result<(), Failure> {
+async fn export(client: &Client, bucket: &Bucket, timeout: Duration, writer: &mut LineWriter) -> Result<(), Failure> {
     let malformed = || Failure::new(Exit::Failed, "the node sent a malformed key", "retry through another node");
     let mut cursor = None;
     let mut count = 0;
@@ -37,19 +39,19 @@ async fn export(client: &Client, bucket: &Bucket, timeout: Duration) -> Result<(
         let page =
             client.stranded_keys(bucket, cursor, timeout).await.map_err(|error| Failure::from_read_error(&error))?;
         count += page.keys.len();
-        let mut lines = Vec::new();
         for listed in page.keys {
             let listed = listed.view().ok_or_else(malformed)?;
             let line = ExportedKey::new(&listed.key, listed.values.unwrap_or_default(), ExportedSettings::default());
-            serde_json::to_writer(&mut lines, &line).expect("strings serialize to a Vec");
-            lines.push(b'\n');
+            writer.push(line);
         }
-        if !print_if_open(&lines)? {
+        if !writer.flush()? {
             return Ok(());
         }
         cursor = page.cursor;
         if cursor.is_none() {
-            note(&format!("{bucket}: {count} exported"));
+            if writer.finish()? {
+                note(&format!("{bucket}: {count} exported"));
+            }
             return Ok(());
         }
     }
