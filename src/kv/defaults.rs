@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use super::admin::{
-    BucketAdmin, BucketRules, BucketSpec, BucketView, CacheView, LARGEST_OBJECT, Precondition, parse_blind_writes,
-};
+use super::admin::{BucketRules, BucketSpec, BucketView, CacheView, LARGEST_OBJECT, Precondition, parse_blind_writes};
 use super::{Error, ErrorCode};
 use crate::protocol::causality::BlindWrites;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::BucketKind;
-use crate::protocol::types::{Bucket, parse};
+use crate::protocol::types::parse;
 
 /// Time limit of [`Kv::configure_bucket`](super::Kv::configure_bucket).
 pub(crate) const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,11 +24,6 @@ impl BucketRules {
         max_object: LARGEST_OBJECT,
         sloppy: false,
     };
-
-    /// Resolves a bucket's rules from these node-wide ones. Listeners, embedded handles and the write path all use this.
-    pub(crate) fn for_bucket(self, admin: &dyn BucketAdmin, bucket: &Bucket) -> Self {
-        self.with(&admin.bucket_values(bucket))
-    }
 }
 
 /// A bucket's defaults for requests that do not specify their own.

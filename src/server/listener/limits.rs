@@ -38,7 +38,7 @@ impl RequestLimits {
         let Some(admin) = node.bucket_admin() else { return self };
         let Self { r, w, sloppy, max_value, .. } = self;
         let listener = BucketRules { r, w, sloppy, max_value: max_value as u64, ..BucketRules::BUILT_IN };
-        let BucketRules { r, w, sloppy, max_value, .. } = listener.for_bucket(admin, bucket);
+        let BucketRules { r, w, sloppy, max_value, .. } = listener.with(&admin.bucket_values(bucket));
         Self { r, w, sloppy, max_value: usize::try_from(max_value).unwrap_or(usize::MAX), ..self }
     }
 
