@@ -148,7 +148,10 @@ fn run(seed: u64, broken: Bug) -> Result<u64, Vec<String>> {
             }
         };
         let ((), buckets) = tokio::join!(Box::pin(faults), join_all((0..BUCKETS).map(|number| run.use_bucket(number))));
-        assert!(cluster.wait_until_healthy(120 * SECOND).await, "seed {seed}: {:?}", cluster.health_problems());
+        // A write that was not acknowledged may be stranded.
+        let has_recovered =
+            || cluster.health_problems().iter().all(|problem| problem.contains("before it was created"));
+        assert!(cluster.until(120 * SECOND, has_recovered).await, "seed {seed}: {:?}", cluster.health_problems());
         time.sleep(10 * SECOND).await;
         for keys in buckets {
             assert_eq!(run.check_at_rest(&keys).await, Ok(()), "seed {seed}: {}", keys[0].id.bucket);
