@@ -217,6 +217,8 @@ struct Operator {
     down: BTreeMap<usize, Absence>,
     /// The periods, in microseconds, from a crash until every member had noticed it.
     undetected: Vec<Range<u64>>,
+    /// The time from which those periods and the clients' history count.
+    origin: u64,
 }
 
 impl Operator {
@@ -226,6 +228,7 @@ impl Operator {
             running: Arc::new(Mutex::new((0..cluster.len()).collect())),
             down: BTreeMap::new(),
             undetected: Vec::new(),
+            origin: cluster.time().now(),
         }
     }
 
@@ -272,7 +275,7 @@ impl Operator {
         };
         let all_have_noticed = || self.running().into_iter().all(has_noticed);
         assert!(self.cluster.until(5 * SECOND, all_have_noticed).await, "{victims:?} are not marked down");
-        self.undetected.push(started..time.now());
+        self.undetected.push(started - self.origin..time.now() - self.origin);
     }
 
     async fn take_down(&mut self, victims: &[(usize, CrashKind)]) {
