@@ -142,7 +142,13 @@ fn concurrent_puts_leave_siblings_only_in_the_store_and_a_retry_applies_once() {
         keyed(b).await.unwrap();
         assert_eq!(world.get(d).await, "");
 
-        tokio::join!(world.put(a, "x"), world.put(b, "y"));
+        // Neither put may learn of the other from an ack, or it would replace that one.
+        world.lose(|_, _, body| matches!(body, RequestBody::Write(_)));
+        let put = |machine, value| world.write(machine, id("cache", "k"), Some(value), at_level(Level::One));
+        let (x, y) = tokio::join!(put(a, "x"), put(b, "y"));
+        x.and(y).unwrap();
+        world.heal();
+        time.sleep(15 * SECOND).await;
         let stored = world.read(d, id("store", "k")).await.unwrap();
         assert!(stored == "x+y" || stored == "y+x", "{stored}");
         for machine in 0..4 {
