@@ -18,7 +18,7 @@ use quorate::storage::Durability;
 use quorate::types::{Bucket, Key, ObjectId};
 
 use crate::options::number;
-use crate::sweep::{quick_or_full, scenario_seeds};
+use crate::sweep::{is_full, quick_or_full, scenario_seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -50,6 +50,13 @@ async fn put(cluster: &Cluster, machine: usize, key: &str, text: &str, ttl: Life
 async fn get(cluster: &Cluster, machine: usize, key: &str, repair: RepairMode) -> ReadAnswer {
     let options = ReadOptions { r: Level::Quorum, repair: Some(repair), ..ReadOptions::default() };
     cluster.kv(machine).unwrap().get(id(key), options).await.unwrap()
+}
+
+/// Lets time pass in an idle cluster. Unless the run is a full one, the wall clocks jump over all but the last minutes.
+async fn pass_time(cluster: &Cluster, length: Duration) {
+    let simulated = if is_full() { length } else { length.min(5 * MINUTE) };
+    (0..cluster.len()).for_each(|machine| cluster.clock(machine).jump((length - simulated).as_millis() as i64));
+    cluster.time().sleep(simulated).await;
 }
 
 fn records(cluster: &Cluster) -> usize {
@@ -106,7 +113,7 @@ fn values_are_read_until_they_expire_and_never_after() {
                     }
                 }
             }
-            time.sleep(130 * MINUTE).await;
+            pass_time(&cluster, 130 * MINUTE).await;
             assert_eq!(records(&cluster), 0, "seed {seed}: expired records remain on disk");
             assert!(dropped(&cluster) >= 3 * 150, "each owner must drop its own copies");
             for key in written.keys() {
@@ -165,7 +172,7 @@ fn many_keys_expire_one_after_the_other_and_nothing_is_repaired() {
             time.sleep(Duration::from_millis(50)).await;
         }
         assert_eq!(records(&cluster) as u64, 3 * keys, "expired records must still be on disk");
-        time.sleep(130 * MINUTE).await;
+        pass_time(&cluster, 130 * MINUTE).await;
         assert_eq!(records(&cluster), 0);
         assert_eq!((dropped(&cluster), repaired(&cluster)), (3 * keys, 0), "each owner drops by itself");
         cluster.end();
@@ -219,7 +226,7 @@ fn overwritten_value_stays_superseded_after_ttl() {
             for key in 0..20 {
                 put(&cluster, 0, &format!("k{key}"), "a minute", Lifetime::For(MINUTE)).await.unwrap();
             }
-            time.sleep(150 * MINUTE).await;
+            pass_time(&cluster, 150 * MINUTE).await;
             cluster.start(2).await.unwrap();
             assert!(cluster.wait_until_healthy(MINUTE).await, "{:?}", cluster.health_problems());
             assert!(records(&cluster) >= 60, "expired records that supersede a value without a TTL must be kept");
@@ -269,7 +276,7 @@ fn late_write_of_expired_object_is_dropped_again() {
                     assert_eq!(value(&read), (key < 5).then_some(&b"new"[..]), "seed {seed}: k{key} at n{index}");
                 }
             }
-            time.sleep(120 * MINUTE).await;
+            pass_time(&cluster, 120 * MINUTE).await;
             assert_eq!(records(&cluster), 15, "only the new values may remain");
             assert!(dropped_by(&cluster, 2) > 0, "seed {seed}: the late writes must arrive and be dropped");
             cluster.end();
@@ -327,7 +334,9 @@ fn rollbacks_detected_during_expiry(seed: u64, wraps: NodeWrappers) -> u64 {
             contexts.push(get(&cluster, 0, &format!("k{key}"), RepairMode::Sync).await.context);
         }
         // Wait until the first owner starts dropping records.
-        let until = 3 * 60 * MINUTE;
+        pass_time(&cluster, 55 * MINUTE).await;
+        assert_eq!(dropped(&cluster), 0);
+        let until = 2 * 60 * MINUTE;
         assert!(cluster.until(until, || dropped(&cluster) > 0).await, "no owner dropped a record");
         let at_first = dropped(&cluster);
         for (key, context) in contexts.into_iter().enumerate() {
@@ -346,7 +355,7 @@ fn rollbacks_detected_during_expiry(seed: u64, wraps: NodeWrappers) -> u64 {
             time.sleep(3 * SECOND).await;
         }
         assert!(dropped(&cluster) > at_first, "others dropped meanwhile");
-        time.sleep(60 * MINUTE).await;
+        pass_time(&cluster, 60 * MINUTE).await;
         for (at, key) in (0..3).flat_map(|at| (0..60).map(move |key| (at, key))).filter(|_| sound) {
             let read = get(&cluster, at, &format!("k{key}"), RepairMode::Sync).await;
             assert_eq!(value(&read), Some(&b"new"[..]), "seed {seed}: k{key} at n{at}");
@@ -373,7 +382,7 @@ fn expired_values_do_not_accumulate_as_siblings() {
             assert_eq!(written.sibling_count, 1, "{round}");
             assert!(written.context.is_some() && written.expires_at.is_some(), "{round}");
             // Occasionally wait until reads treat the whole object as absent.
-            time.sleep(if round % 50 == 49 { 20 * MINUTE } else { 15 * SECOND }).await;
+            pass_time(&cluster, if round % 50 == 49 { 20 * MINUTE } else { 15 * SECOND }).await;
         }
         assert_eq!(rollbacks_detected(&cluster), 0);
         cluster.end();

@@ -237,7 +237,7 @@ fn former_owner_ack_must_not_count_toward_new_layout_quorum() {
         stalled_change(seed, wraps, |w, chain| Some(with_weight(w, chain, 5, 10)), |w, chain| leaves(w, chain, &[4]))
     };
     assert_bug_caught(
-        38,
+        50,
         "count an ex-owner",
         &inject_bug(bugs::FORMER_OWNER_ACK_COUNTS),
         &["stale", "lost"],
