@@ -58,6 +58,11 @@ fn is_same(name: &str, reported: Option<&Value>, wanted: Option<&Value>) -> bool
     }
 }
 
+/// Returns whether a bucket's `own` settings are the `wanted` ones.
+pub(crate) fn holds(own: &Settings, wanted: &Settings) -> bool {
+    own.keys().chain(wanted.keys()).all(|name| is_same(name, own.get(name), wanted.get(name)))
+}
+
 /// Writes until the bucket is configured with the `named` settings. If it already is, one read is enough.
 pub(crate) async fn ensure<Read, Write>(
     env: &Env,
@@ -82,9 +87,8 @@ where
             // The node would ignore any other.
             wanted.insert("n".to_owned(), 0.into());
         }
-        let holds = own.keys().chain(wanted.keys()).all(|name| is_same(name, own.get(name), wanted.get(name)));
         let futile_writes = replaced.iter().filter(|earlier| **earlier == own).count();
-        if before.view.configured && holds || futile_writes == MAX_FUTILE_WRITES {
+        if before.view.configured && holds(&own, &wanted) || futile_writes == MAX_FUTILE_WRITES {
             return Ok(());
         }
         let guard = Precondition { absent: before.view.etag.is_none(), matches: before.view.etag };
@@ -92,7 +96,7 @@ where
         match written {
             _ if env.clock.now() >= deadline => return written,
             Ok(()) => replaced.push(own),
-            Err(error) if error.code == ErrorCode::PreconditionFailed => {}
+            Err(error) if matches!(error.code, ErrorCode::PreconditionFailed | ErrorCode::Undecided) => {}
             Err(error) => return Err(error),
         }
         env.clock.sleep(CHECK_DELAY + Duration::from_millis(env.entropy.u64() % 250)).await;

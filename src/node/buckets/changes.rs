@@ -181,16 +181,16 @@ impl BucketChanges {
             return Ok((self.catalog.bucket_view(&bucket)?, false));
         }
         self.node.buckets.read_from_majority(left()).await.map_err(|unset| settings_error(&unset))?;
-        // The ETag also covers the gossiped settings, which layout consensus does not protect.
+        // Layout consensus does not protect the gossiped settings, and two creations can propose the same layout.
         let mut lease = None;
-        if guard.matches.as_deref().is_some_and(|tag| tag != "*") {
+        if guard.absent || guard.matches.as_deref().is_some_and(|tag| tag != "*") {
             lease = Some(self.leases.take(&self.node.newest_layout()?, &bucket, deadline).await?);
             self.node.buckets.read_from_majority(left()).await.map_err(|unset| settings_error(&unset))?;
         }
         let before = self.node.newest_layout()?;
         let created = !before.settings(&bucket).is_configured();
         let own = self.node.buckets.settings(&bucket, before.settings(&bucket).gossip_id());
-        let names_state = guard.absent || lease.is_some();
+        let names_state = lease.is_some();
         let is_as_taken = |current: Option<&GossipedSettings>| !names_state || current == own.as_ref();
         let defaults = self.catalog.default_rules();
         let cache = Box::pin(check_cache_spec(&self.node, &bucket, &spec, &before)).await?;
@@ -240,7 +240,7 @@ impl BucketChanges {
                 error.outcome = Outcome::Unknown;
                 error.detail = format!(
                     "n, regions and mode were applied in layout {}, but the other settings were not confirmed: \
-                     {unset}; read the bucket's settings and retry",
+                     {unset}",
                     layout.version()
                 );
             }

@@ -1,6 +1,6 @@
-//! Lets at most one of the settings changes with the same ETag succeed (I-SETTINGS).
+//! Lets at most one of the settings changes with the same precondition succeed (I-SETTINGS).
 //!
-//! A change takes the bucket's lease from a majority, reads the settings from a majority, checks its ETag and writes. It
+//! A change takes the bucket's lease from a majority, reads the settings from a majority, checks them and writes. It
 //! succeeds only if the same members then confirm the same grants. Two successful changes share such a member, so one
 //! had written before the other read. An expiry or a restart can end a grant early, which makes the outcome unknown.
 
@@ -27,6 +27,8 @@ use crate::protocol::types::{Bucket, Mono, StoreId};
 /// Time after which another change may take a grant.
 const LEASE_TIME: Duration = Duration::from_secs(5);
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+/// The grant of a member without leases.
+const UNCHECKED: u64 = 0;
 const CONFIRM_ATTEMPTS: usize = 3;
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration::from_secs(1) };
 
@@ -102,7 +104,7 @@ impl SettingsLeases {
             }
             match this.context.peers.send(store, &request, RPC_TIMEOUT).await {
                 // A release before 0.6.0 has no leases, and must not block changes during an upgrade.
-                Err(ExtensionError::Unsupported) => Some(LeaseReply { grant: Some(0) }),
+                Err(ExtensionError::Unsupported) => Some(LeaseReply { grant: Some(UNCHECKED) }),
                 reply => reply.ok(),
             }
         })
@@ -135,14 +137,23 @@ impl SettingsLeases {
             replies.push(async move { (store, call.await) });
         }
         let majority = replies.len() / 2 + 1;
-        while lease.grants.len() < majority {
-            if lease.grants.len() + replies.len() < majority {
-                return None;
+        let mut granted = 0;
+        let mut refused = 0;
+        while granted < majority
+            && refused < majority
+            && let Some((store, reply)) = replies.next().await
+        {
+            match reply.map(|reply| reply.grant) {
+                Some(Some(grant)) => {
+                    granted += usize::from(grant != UNCHECKED);
+                    lease.grants.push((store, grant));
+                }
+                Some(None) => refused += 1,
+                None => {}
             }
-            let (store, reply) = replies.next().await?;
-            lease.grants.extend(reply.and_then(|reply| Some((store, reply.grant?))));
         }
-        Some(lease)
+        // Members without leases count only if no other member objects.
+        (granted >= majority || refused == 0 && lease.grants.len() >= majority).then_some(lease)
     }
 }
 

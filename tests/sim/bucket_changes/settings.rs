@@ -7,7 +7,7 @@ use quorate::sim::time::SimTime;
 use quorate::transport::messages::RequestBody;
 use serde_json::json;
 
-use super::{BUCKET, Bug, bucket, start};
+use super::{BUCKET, Bug, MS, bucket, start};
 use crate::sloppy::{SECOND, kill_and_wait, sim};
 use crate::world::World;
 
@@ -36,6 +36,21 @@ fn one_of_two_changes_with_the_same_etag_fails_its_precondition() {
             assert_eq!(a.or(b), Ok(world.cluster.node(0).unwrap().bucket(&bucket()).unwrap().max_siblings));
         }
     });
+}
+
+#[test]
+fn one_of_two_creations_fails_its_precondition() {
+    for delay_ms in [0, 10, 20, 40] {
+        sim(1, |time| async move {
+            let world = start(time, 3, None).await;
+            world.delay(0, 1, delay_ms * MS);
+            let guard = Precondition { matches: None, absent: true };
+            let (a, b) = tokio::join!(set(&world, 0, &guard, 2), set(&world, 1, &guard, 3));
+            assert_eq!(a.and(b), Err(ErrorCode::PreconditionFailed));
+            time.sleep(SECOND).await;
+            assert_eq!(a.or(b), Ok(world.cluster.node(0).unwrap().bucket(&bucket()).unwrap().max_siblings));
+        });
+    }
 }
 
 /// Returns the result of a change whose write reaches no other node until a second change has succeeded.

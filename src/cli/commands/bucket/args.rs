@@ -50,7 +50,7 @@ A cache, a linearizable or mergeable bucket, or one with group_by must start emp
 although unreachable members may have acknowledged writes to it; see `quorate bucket stranded --help`.
 
 Changing n changes the layout: replicas are added or removed in the background while the cluster serves requests. The
-command fails without effect if another client changes the bucket concurrently.
+command fails without effect if another client makes a different change concurrently.
 
 Examples:
   quorate bucket set orders n=5

@@ -24,6 +24,7 @@ use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, not
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
 use crate::kv::admin::{BucketDetails, BucketView, Precondition};
+use crate::kv::ensure::holds;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::platform::env::Env;
 use crate::protocol::types::{Bucket, Mono, parse};
@@ -93,6 +94,7 @@ fn change_failure(error: &Error) -> Failure {
         ErrorCode::LayoutRefused | ErrorCode::LayoutConflict => {
             "check `quorate status` for a layout change in progress, then retry, with a longer --wait if needed"
         }
+        ErrorCode::QuorumUnavailable => "check `quorate status` for members that are down, then retry",
         ErrorCode::Undecided => "check `quorate bucket show BUCKET`, and retry if the change was not applied",
         ErrorCode::BadParameter => "`quorate bucket set --help` lists the valid settings",
         _ => return failure,
@@ -170,6 +172,15 @@ async fn set_until_done(
             Ok(after) => return Ok(after),
             Err(error) => error,
         };
+        // Another client may have made the same change.
+        if error.code == ErrorCode::PreconditionFailed
+            && let Ok(current) = client.bucket_details(bucket, args.reach.timeout).await
+            && let Value::Object(wanted) = apply_settings(&current, &args.settings)?
+            && current.view.configured
+            && holds(&current.own_settings(), &wanted)
+        {
+            return Ok(current);
+        }
         if error.outcome != Outcome::Unknown || until.since(clock.now()) < 2 * RETRY_INTERVAL {
             // An earlier attempt may still take effect.
             return Err(change_failure(&Error { outcome: weakest.max(error.outcome), ..error }));
