@@ -111,7 +111,7 @@ const CONFIRMATIONS: &str = "confirmations";
 const COPIED_PAGES: &str = "copied_pages";
 /// The first buckets of which a node has stranded keys, separated by slashes.
 const STRANDED: &str = "stranded";
-const MAX_STRANDED_BUCKETS: usize = 32;
+pub(crate) const MAX_STRANDED_BUCKETS: usize = 32;
 
 /// Service that runs gossip rounds and answers peers' gossip requests.
 #[derive(Clone)]

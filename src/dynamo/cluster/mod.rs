@@ -41,6 +41,7 @@ pub use checkpoints::resume_key;
 pub use consensus::{ProposalOutcome, ProposeError};
 pub(crate) use context::NodeContext;
 pub(crate) use fences::{FENCE_TIMEOUT, Fenced, WriteFences};
+pub(crate) use gossiper::MAX_STRANDED_BUCKETS;
 pub use gossiper::{GossipSnapshot, Gossiper, VersionedMetadata};
 pub use in_flight::{InFlightGuard, InFlightOps, QuorumGuard};
 pub use joiners::{Joiner, Joiners};

@@ -8,6 +8,7 @@ use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tracing::warn;
 
 use super::class::bucket_prefix;
 use super::shard::Shard;
@@ -146,7 +147,9 @@ impl StrandedKeys<'_> {
             let mut batch = Batch::new();
             batch.put(Keyspace::Meta, key, encode_object(&object));
             commit(shard, batch, Durability::Os)?;
-            buckets.lock().insert(id.bucket, Export::Pending);
+            if buckets.lock().insert(id.bucket.clone(), Export::Pending).is_none() {
+                warn!(bucket = %id.bucket, "this node has keys that the bucket's creation hid; see `quorate bucket stranded`");
+            }
             Ok(true)
         };
         self.0.run(PartitionId(0), store).await?

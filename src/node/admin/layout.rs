@@ -25,6 +25,7 @@ use crate::kv::admin::progress::{LocalObservations, layout_view, operation_stage
 use crate::kv::admin::{ChangeView, LayoutAdmin};
 use crate::kv::{Error, ErrorCode, ErrorReason, date};
 use crate::node::Node;
+use crate::node::buckets::stranded;
 use crate::node::state::NodeState;
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::storage::{Keyspace, Storage};
@@ -396,8 +397,10 @@ impl LayoutOperations {
     fn make_plan(&self, request: PlanRequest) -> Result<Plan, Error> {
         let snapshot = self.serving_layouts()?;
         let changes = request.into();
-        self.with_facts(&snapshot, |view, facts| operations::plan(view, facts, &changes))
-            .map_err(|reason| refused(&reason))
+        let plan = self.with_facts(&snapshot, |view, facts| operations::plan(view, facts, &changes));
+        let plan = plan.map_err(|reason| refused(&reason))?;
+        stranded::check_none_leave(&self.node, snapshot.newest(), &plan.next)?;
+        Ok(plan)
     }
 
     async fn propose(&self, plan: Plan, request: CommitRequest) -> Result<LayoutChangeStarted, Error> {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use crate::dynamo::cluster::NodeContext;
+use crate::dynamo::cluster::{MAX_STRANDED_BUCKETS, NodeContext};
 use crate::dynamo::replica::{Replica, StrandedKeys};
 use crate::kv::admin::HealthWarning;
 use crate::kv::admin::plans::quoted;
 use crate::kv::wire::{KeyDocument, PageDocument, from_base64, to_base64};
-use crate::kv::{ETag, Error, ErrorCode, KeyView, ListCursor, Outcome, expired, views};
+use crate::kv::{ETag, Error, ErrorCode, KeyGap, KeyView, ListCursor, Outcome, ReplicaReport, expired, views};
 use crate::node::state::NodeState;
 use crate::platform::transport::messages::extension::Extension;
 use crate::protocol::causality::{MergeRules, Object, decode_object};
@@ -108,7 +108,37 @@ pub(crate) fn warnings(node: &NodeState, layout: &Layout) -> Vec<HealthWarning> 
         ),
         command: format!("quorate bucket stranded {}", quoted(bucket.as_str())),
     };
-    holders(node, layout).into_iter().map(warning).collect()
+    let overflow = |member: &Member| HealthWarning {
+        code: "stranded_keys".into(),
+        text: format!(
+            "{} may have stranded keys of more buckets, which appear as you discard those above",
+            member.name
+        ),
+        command: String::new(),
+    };
+    let overflows = layout.members().iter().filter(|member| may_have_more(node, member)).map(overflow);
+    holders(node, layout).into_iter().map(warning).chain(overflows).collect()
+}
+
+fn may_have_more(node: &NodeState, member: &Member) -> bool {
+    node.gossiper.stranded_buckets_of(member.node).len() >= MAX_STRANDED_BUCKETS
+}
+
+/// Fails if a running member would leave the cluster with stranded keys in the layout `next`.
+pub(crate) fn check_none_leave(node: &NodeState, newest: &Layout, next: &Layout) -> Result<(), Error> {
+    let stays = |member: &Member| next.members().iter().any(|other| other.store == member.store && other.weight > 0);
+    let leaves = |member: &&Member| member.weight > 0 && !stays(member) && node.peers.up().is_up(member.store);
+    for (bucket, members) in holders(node, newest) {
+        if let Some(member) = members.into_iter().find(leaves) {
+            let detail = format!(
+                "{} would take the stranded keys of {bucket} with it; export and discard them first, with `quorate \
+                 bucket stranded`",
+                member.name
+            );
+            return Err(Error::refused(ErrorCode::LayoutRefused, detail));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the replies of the members that are up, by name. Fails without that of a member known to have such keys.
@@ -123,7 +153,7 @@ async fn ask_members(
     let replies = join_all(layout.members().iter().map(|member| ask(node, member, request, timeout / 3))).await;
     let holders = holders(node, &layout).remove(bucket).unwrap_or_default();
     let check = |(member, reply): (&Member, StrandedReply)| match &reply.failure {
-        Some(failure) if holders.contains(&member) => {
+        Some(failure) if holders.contains(&member) || may_have_more(node, member) => {
             let outcome = if request.step() == Step::Discard { Outcome::Unknown } else { Outcome::NotApplied };
             let detail = format!("cannot reach the stranded keys of {bucket} on {}: {failure}", member.name);
             Err(Error::new(ErrorCode::QuorumUnavailable, outcome, detail))
@@ -144,7 +174,7 @@ async fn ask(node: &NodeState, member: &Member, request: &StrandedRequest, timeo
     }
 }
 
-/// Returns a page of the bucket's stranded keys, merged from all members.
+/// Returns a page of the bucket's stranded keys, merged from all members. A gap names those that did not answer.
 pub(super) async fn list(
     node: &NodeState,
     bucket: Bucket,
@@ -157,6 +187,10 @@ pub(super) async fn list(
     let replies = ask_members(node, &bucket, &request, timeout).await?;
     let unfinished = replies.iter().filter(|(_, reply)| reply.has_more);
     let last = unfinished.filter_map(|(_, reply)| reply.keys.last()).min().cloned();
+    let silent = replies.iter().filter(|(_, reply)| reply.failure.is_some());
+    let replicas: Vec<_> =
+        silent.map(|(name, _)| ReplicaReport { node: name.clone(), state: "error".into() }).collect();
+    let gap = (!replicas.is_empty()).then(|| KeyGap { partitions: Vec::new(), replicas });
     let mut objects: BTreeMap<Key, Object> = BTreeMap::new();
     for (member, reply) in replies {
         let records = reply.keys.into_iter().zip(reply.records);
@@ -181,7 +215,7 @@ pub(super) async fn list(
         bucket: request.bucket,
         keys: objects.into_iter().filter(|(_, object)| object.is_live(now)).map(describe).collect(),
         cursor: last.map(|last| ListCursor(to_base64(&last))),
-        gaps: Vec::new(),
+        gaps: gap.into_iter().collect(),
         layout: node.newest_layout()?.version(),
     })
 }

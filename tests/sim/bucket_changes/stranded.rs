@@ -1,6 +1,7 @@
 //! Keys that a creation has hidden on an unreachable member are kept and reported.
 
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
+use quorate::kv::admin::layouts::PlanRequest;
+use quorate::kv::admin::{BucketAdmin as _, LayoutAdmin as _, NodeView as _};
 use quorate::{ErrorCode, Level};
 use serde_json::json;
 
@@ -45,6 +46,8 @@ fn weak_write_on_an_isolated_owner_or_fallback_stays_until_it_is_exported_and_di
             time.sleep(5 * SECOND).await;
 
             let node = world.cluster.node(0).unwrap();
+            let leave = PlanRequest { leave: vec![format!("n{isolated}")], ..PlanRequest::default() };
+            assert!(node.plan(leave).await.unwrap_err().detail.contains("stranded keys"));
             let early = node.discard_stranded_keys(bucket(), 5 * SECOND).await;
             assert_eq!(early.unwrap_err().code, ErrorCode::PreconditionFailed);
             assert_eq!(export(&world).await, ["k"], "{settings}");
@@ -65,6 +68,8 @@ fn writes_of_an_ignored_region_are_exported_once_each() {
             put(&world, 5, key, Level::LocalQuorum).await.unwrap();
         }
         create(&world, 0, &json!({"mode": "counter", "ignore_unreachable": true})).await.unwrap();
+        let page = world.cluster.node(0).unwrap().stranded_keys(bucket(), None, 5 * SECOND).await.unwrap();
+        assert_eq!(page.gaps[0].replicas.len(), 3);
         world.heal();
         time.sleep(30 * SECOND).await;
         // An export that has stopped does not count.

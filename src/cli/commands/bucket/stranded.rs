@@ -1,5 +1,6 @@
 //! `quorate bucket stranded`: exports or discards the keys that a bucket's creation has hidden.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::args::StrandedArgs;
@@ -7,7 +8,7 @@ use super::{MIN_LIST_TIMEOUT, parse_bucket};
 use crate::cli::commands::export::LineWriter;
 use crate::cli::export_format::{ExportedKey, ExportedSettings};
 use crate::cli::support::connect::client;
-use crate::cli::support::output::{Exit, Failure, note};
+use crate::cli::support::output::{Exit, Failure, note, warn};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
 use crate::protocol::types::Bucket;
@@ -20,7 +21,7 @@ pub(super) async fn run(args: StrandedArgs) -> Result<(), Failure> {
         let next = format!("`quorate bucket stranded {}` exports the keys that remain", quoted(&args.bucket));
         let discarded = client.discard_stranded_keys(&bucket, timeout).await;
         discarded.map_err(|error| Failure { next, ..Failure::from_write_error(&error) })?;
-        note(&format!("{bucket}: stranded keys discarded"));
+        note(&format!("{bucket}: no stranded keys remain on the members that are up"));
         return Ok(());
     }
     let mut writer = LineWriter::default();
@@ -33,12 +34,21 @@ pub(super) async fn run(args: StrandedArgs) -> Result<(), Failure> {
 
 async fn export(client: &Client, bucket: &Bucket, timeout: Duration, writer: &mut LineWriter) -> Result<(), Failure> {
     let malformed = || Failure::new(Exit::Failed, "the node sent a malformed key", "retry through another node");
+    let failed = |error| Failure {
+        next: "check `quorate status`, then export again".into(),
+        ..Failure::from_read_error(&error)
+    };
+    let mut silent = BTreeSet::new();
     let mut cursor = None;
     let mut count = 0;
     loop {
-        let page =
-            client.stranded_keys(bucket, cursor, timeout).await.map_err(|error| Failure::from_read_error(&error))?;
+        let page = client.stranded_keys(bucket, cursor, timeout).await.map_err(failed)?;
         count += page.keys.len();
+        for member in page.gaps.into_iter().flat_map(|gap| gap.replicas) {
+            if silent.insert(member.node.clone()) {
+                warn("warning:", &format!("{} did not answer, and may have other stranded keys", member.node));
+            }
+        }
         for listed in page.keys {
             let listed = listed.view().ok_or_else(malformed)?;
             let line = ExportedKey::new(&listed.key, listed.values.unwrap_or_default(), ExportedSettings::default());
