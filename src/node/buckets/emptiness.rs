@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use super::changes::busy_error;
 use super::exclusion;
 use super::survey::{self, Finding, Survey};
 use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
@@ -73,11 +74,12 @@ impl<'a> EmptinessCheck<'a> {
             Finding::ValuesOn(_) => return Ok(Checked::Passed(next)),
         };
         if let Some(region) = unchecked_region(&absent) {
-            return if may_retry() {
-                Ok(Checked::Again)
-            } else {
-                Err(unchecked_error(snapshot, bucket, region, &absent))
-            };
+            if may_retry() {
+                return Ok(Checked::Again);
+            }
+            let was_hurried =
+                timeout < survey::MAX_WAIT && absent.iter().all(|store| node.peers.up().has_working_disk(*store));
+            return Err(if was_hurried { busy_error() } else { unchecked_error(snapshot, bucket, region, &absent) });
         }
         let next = match can_mark && newest.check_bucket_without(bucket, &absent).is_ok() {
             true => {
@@ -94,15 +96,17 @@ fn has_keys_error(bucket: &Bucket, wanted: &BucketSettings, member: &str) -> Err
     let detail = match wanted.kind().special_mode() {
         Some(mode) => {
             format!(
-                "{bucket} has stored data on {member}, and only an empty bucket can get mode={mode}; purge it first"
+                "{bucket} has stored data (found on {member}), and only an empty bucket can get mode={mode}; create \
+                 another bucket, or purge this one first"
             )
         }
         None if wanted.kind().is_cache() => format!(
-            "{bucket} has stored data on {member}, which a cache of that name would hide; purge it first, or give the \
+            "{bucket} has stored data (found on {member}), which a cache of that name would hide; purge it first, or give the \
              cache another name and backing={bucket}"
         ),
         None => format!(
-            "{bucket} has keys on {member}, which group_by would hide; create another bucket, or purge this one first"
+            "{bucket} has keys (found on {member}), which group_by would hide; create another bucket, or \
+             purge this one first"
         ),
     };
     Error::refused(ErrorCode::BadParameter, detail)
@@ -114,7 +118,8 @@ fn unchecked_error(snapshot: &LayoutSnapshot, bucket: &Bucket, region: &str, abs
     names.sort_unstable();
     let detail = format!(
         "cannot check that {bucket} has no stored data: {} in region {region:?} did not confirm that, and could have \
-         acknowledged writes alone; retry when `quorate status` shows no problem there, or add ignore_unreachable=true",
+         acknowledged writes alone; retry when `quorate status` shows no problem there, or add the setting \
+         ignore_unreachable=true to strand any such writes",
         names.join(", ")
     );
     Error::refused(ErrorCode::QuorumUnavailable, detail)

@@ -15,6 +15,7 @@ use super::store::StoreRequests;
 use crate::datatypes::atomic::Applied;
 use crate::dynamo::cluster::WriteFences;
 use crate::features::cache::CacheBucket;
+use crate::features::cache::Source;
 use crate::features::feed::FeedHost;
 use crate::kv::Outcome;
 use crate::kv::cache::{CacheRead, OnMiss};
@@ -28,6 +29,8 @@ use crate::platform::env::BoxFuture;
 use crate::platform::request::{Metering, RequestContext, are_spans_enabled};
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{Bucket, ObjectId};
+
+const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The services that answer client requests.
 pub(crate) struct Requests {
@@ -125,8 +128,22 @@ impl Requests {
         }
     }
 
-    async fn write_by_kind(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
+    /// Gives the settings of a new cache half of the write's time to follow its layout to this node.
+    async fn wait_for_cache_settings(&self, request: &mut WriteRequest) {
+        let reserved = request.options.timeout / 2;
+        let is_unknown =
+            || self.node.cache.bucket(&request.id.bucket).is_none_or(|cache| cache.source == Source::Unknown);
+        while is_unknown() && request.options.timeout > reserved + SETTINGS_POLL_INTERVAL {
+            self.node.env.clock.sleep(SETTINGS_POLL_INTERVAL).await;
+            request.options.timeout -= SETTINGS_POLL_INTERVAL;
+        }
+    }
+
+    async fn write_by_kind(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
         let kind = self.catalog.kind_of(&request.id.bucket);
+        if kind == Some(BucketKind::Cache) {
+            self.wait_for_cache_settings(&mut request).await;
+        }
         if let Some(BucketKind::Mergeable(data_type)) = kind {
             Box::pin(self.store.write_mergeable(data_type, request)).await
         } else if request.is_update() {
