@@ -109,7 +109,8 @@ fn member(number: usize) -> Item {
 }
 
 fn seeds() -> impl Iterator<Item = (StdRng, usize)> {
-    (0..12).map(|seed| (StdRng::seed_from_u64(seed), [32, 100, 400][seed as usize % 3]))
+    let count = if std::env::var_os("QUORATE_FULL").is_some() { 12 } else { 3 };
+    (0..count).map(|seed| (StdRng::seed_from_u64(seed), [32, 100, 400][seed as usize % 3]))
 }
 
 #[test]
