@@ -41,6 +41,8 @@ mod layout_rules;
 mod layouts;
 mod linearizable;
 mod lists;
+#[cfg(feature = "unstable")]
+mod lww_expiry;
 mod maintenance;
 mod mergeable;
 mod missed_writes;

@@ -25,7 +25,7 @@ use super::transfer_activity::TransferActivity;
 use super::{DirectoryContents, JoinState};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{Replica, ReplicaError};
-use crate::platform::env::{Env, bugs};
+use crate::platform::env::{Bug, Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Keyspace, Storage};
 use crate::platform::transport::Hello;
@@ -303,6 +303,9 @@ impl LayoutManager {
         };
         inner.replica.follow_layout(head, gained);
         inner.replica.follow_feeds(next.newest());
+        if !inner.env.buggify.injects(Bug::ExpireLwwAlone) {
+            inner.replica.expiry_holds().follow_layout(next.newest());
+        }
         inner.snapshot.store(Some(next));
         // Must follow the snapshot: a write registered under the new version has to see that layout.
         inner.in_flight.on_layout_published(head);

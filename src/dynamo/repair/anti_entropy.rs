@@ -1,15 +1,16 @@
 //! Anti-entropy: two replicas compare Merkle trees and exchange the objects that differ.
 //!
 //! In each pair of members, the one with the smaller store ID compares their shared partitions: once per interval and
-//! soon after either comes up. A node also compares on request, and for partitions in which it dropped hints. A
-//! scheduled comparison waits, for a limited time, until hints for either node are delivered. A round exchanges many
-//! roots in one message, descends into differing trees (see `merkle`), then sends objects both ways through the normal
-//! write path. Partitions that a layout change is moving count as unfinished, and are retried.
+//! soon after either comes up. A node also compares on request, and for partitions in which it dropped hints or holds
+//! expired objects. A scheduled comparison waits, for a limited time, until hints for either node are delivered. A round
+//! exchanges many roots in one message, descends into differing trees (see `merkle`), then sends objects both ways through
+//! the normal write path. Partitions that a layout change is moving count as unfinished, and are retried.
 //!
 //! Limits: one round works at a time, with up to 128 partitions per request, 16 objects in flight, and a byte rate. It
 //! rests after each request and its repairs (see `pacer`). An unfinished round is retried in one to two minutes. The
 //! worker backs off when a storage queue is full. Degraded peers are compared last.
 
+mod expiry_holds;
 mod slices;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -251,6 +252,8 @@ impl AntiEntropy {
     async fn run(self) {
         let worker = &self.inner.worker;
         let mut signal = worker.run_signal();
+        let clock = &self.inner.env.clock;
+        let mut next_release = clock.now();
         loop {
             let triggered = worker.wait_for_next_run(&mut signal, TICK).await;
             let Some(snapshot) = self.member_layouts() else { continue };
@@ -258,8 +261,12 @@ impl AntiEntropy {
                 self.repair(Scope::default()).await;
             }
             self.repair_marked_partition(&snapshot).await;
+            if clock.now() >= next_release {
+                Box::pin(expiry_holds::release(&self, &snapshot)).await;
+                next_release = clock.now() + RETRY;
+            }
             for peer in self.healthy_first(self.due_now(&snapshot)) {
-                let (done, _) = self.round(peer, &Scope::default(), &|_| {}).await;
+                let (done, _) = self.round(peer, &Scope::default(), None, &|_| {}).await;
                 if done.keys > 0 {
                     info!(%peer, ?done, "anti-entropy found differences between replicas");
                 }
@@ -319,7 +326,7 @@ impl AntiEntropy {
                 sum.add(*round);
                 on_progress(&sum);
             };
-            let (round, last_error) = self.round(peer, scope, &so_far).await;
+            let (round, last_error) = self.round(peer, scope, None, &so_far).await;
             done.add(round);
             reason = last_error.or(reason);
         }
@@ -398,20 +405,30 @@ impl AntiEntropy {
     }
 
     /// Runs one anti-entropy round with `peer`. Returns its statistics and last error.
-    async fn round(&self, peer: StoreId, scope: &Scope, on_progress: ProgressFn<'_>) -> (Repaired, Option<String>) {
+    ///
+    /// With `only`, compares no other partition, and removes from that set the partitions that may still differ.
+    async fn round(
+        &self,
+        peer: StoreId,
+        scope: &Scope,
+        mut only: Option<&mut BTreeSet<PartitionId>>,
+        on_progress: ProgressFn<'_>,
+    ) -> (Repaired, Option<String>) {
         let mut permit = RoundPermit::acquire(&self.inner).await;
         let (mut done, mut last_error) = (Repaired::default(), None);
         let Some(snapshot) = self.member_layouts() else {
             return (Repaired { unfinished: 1, ..done }, Some(RepairError::NotInCluster.to_string()));
         };
         let _run = self.inner.worker.begin();
-        for (classes, partitions) in
+        for (classes, mut partitions) in
             scope.restrict(snapshot.newest(), shared_partitions(snapshot.newest(), snapshot.me, peer))
         {
-            let mut unfinished: BTreeSet<PartitionId> = partitions.iter().copied().collect();
-            unfinished.retain(|partition| !is_moving(&snapshot, *partition, &classes));
-            if unfinished.len() < partitions.len() {
-                done.unfinished += (partitions.len() - unfinished.len()) as u64;
+            partitions.retain(|partition| only.as_ref().is_none_or(|only| only.contains(partition)));
+            let (moving, mut unfinished): (BTreeSet<PartitionId>, BTreeSet<PartitionId>) =
+                partitions.iter().partition(|partition| is_moving(&snapshot, **partition, &classes));
+            let failed_before = done.failed;
+            if !moving.is_empty() {
+                done.unfinished += moving.len() as u64;
                 last_error = Some(RepairError::LayoutChanging.to_string());
             }
             // Finish sealed GC rounds first, or tombstones that the peers have dropped would show as differences.
@@ -430,6 +447,15 @@ impl AntiEntropy {
                 last_error = Some(reason);
             }
             done.unfinished += unfinished.len() as u64;
+            if let Some(only) = &mut only {
+                let may_differ = |partition| {
+                    done.failed > failed_before || moving.contains(partition) || unfinished.contains(partition)
+                };
+                partitions
+                    .iter()
+                    .filter(|partition| may_differ(*partition))
+                    .for_each(|partition| _ = only.remove(partition));
+            }
         }
         let metrics = &self.inner.metrics.repair;
         metrics.rounds.inc();

@@ -2,7 +2,7 @@
 //! every node's clock, so no coordination is needed (model: `tests/models/expiry.rs`).
 //!
 //! An object is kept for a further `max_clock_drift` or the idempotency window, whichever is longer, because it holds
-//! the request IDs.
+//! the request IDs. In an `lww` bucket it also waits for a comparison (see `expiry_holds`).
 //!
 //! Removal works in whole hours. Merkle leaves are grouped by expiry hour and anti-entropy ignores past hours, so
 //! replicas that remove at different times do not appear to differ. An hour's leaves show whether there is work, and
@@ -10,12 +10,14 @@
 //! `replica::scrub`).
 
 use std::ops::Bound::{Excluded, Included};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::delete::ScanCursor;
+use super::expiry_holds::ExpiryHolds;
 use super::index::index_digest;
-use super::place::{leaf_key, range_of};
+use super::place::{bucket_name_of, leaf_key, range_of};
 use super::shard::Shard;
 use super::{Replica, ReplicaError};
 use crate::platform::env::bugs;
@@ -36,15 +38,39 @@ impl Replica {
         if !self.inner.identity.is_clock_confirmed() {
             return Ok((0, None));
         }
-        let kept = first_retained_hour(self.now(), self.inner.expiry_grace);
-        self.run(partition, move |shard| shard.expire(partition, kept, &after)).await?
+        let now = self.now();
+        let grace = self.inner.expiry_grace;
+        let kept = first_retained_hour(now, grace);
+        let holds = Arc::clone(&self.inner.expiry_holds);
+        if after.is_empty() && holds.is_held(partition, kept) {
+            return Ok((0, None));
+        }
+        let is_held = move |stored: &[u8], hour: u32| {
+            let time = holds.expiry_time(partition, bucket_name_of(stored).unwrap_or_default(), now);
+            let is_held = hour >= first_retained_hour(time, grace);
+            if is_held {
+                holds.hold(partition, kept);
+            }
+            is_held
+        };
+        self.run(partition, move |shard| shard.expire(partition, kept, &after, is_held)).await?
+    }
+
+    pub(crate) fn expiry_holds(&self) -> &ExpiryHolds {
+        &self.inner.expiry_holds
     }
 }
 
 impl Shard {
-    /// Removes one chunk of objects that expired before hour `kept`. Skips the partition if its Merkle leaves show
-    /// none.
-    fn expire(&self, partition: PartitionId, kept: u32, after: &Bytes) -> Result<(u64, Option<Bytes>), ReplicaError> {
+    /// Removes one chunk of objects that expired before hour `kept`, unless `is_held` is true for their storage key and
+    /// hour. Skips the partition if its Merkle leaves show none.
+    fn expire(
+        &self,
+        partition: PartitionId,
+        kept: u32,
+        after: &Bytes,
+        is_held: impl Fn(&[u8], u32) -> bool,
+    ) -> Result<(u64, Option<Bytes>), ReplicaError> {
         if after.is_empty() && self.leaves_before(partition, kept)?.is_empty() {
             return Ok((0, None));
         }
@@ -57,7 +83,7 @@ impl Shard {
         let gc_state = self.gc_states.of(partition);
         for entry in self.storage.scan(Keyspace::Index, from, end).take(CHUNK) {
             let (stored, entry) = entry.map_err(ReplicaError::from)?;
-            if index_digest(&entry).is_some_and(|(_, hour)| has_passed(hour))
+            if index_digest(&entry).is_some_and(|(_, hour)| has_passed(hour) && !is_held(&stored, hour))
                 && !gc_state.as_ref().is_some_and(|gc_state| gc_state.is_pending_candidate(&stored))
                 && let Some((head, size)) = self.head(&stored)
             {

@@ -188,8 +188,9 @@ impl Replica {
         // Drop partial results of failed partitions. Also drop fully expired objects, to agree with replicas that have
         // removed them.
         let is_included = |partition: PartitionId, listed: &LocalListEntry| {
+            let bucket = wanted.bucket.as_str().as_bytes();
             let outlived =
-                wanted.dead && listed.record.is_some() && self.hide_if_expired(listed.record.clone()).is_none();
+                wanted.dead && listed.record.as_ref().is_some_and(|record| self.is_outlived(partition, bucket, record));
             !listing.has_failed(partition) && !outlived
         };
         keys.retain(|(partition, _, listed)| is_included(*partition, listed));

@@ -22,6 +22,7 @@ mod delete;
 mod disk_space;
 mod error;
 mod expiry;
+mod expiry_holds;
 mod gc;
 mod health;
 mod hints;
@@ -161,6 +162,7 @@ struct Inner {
     buggify: Buggify,
     clock: Arc<dyn Clock>,
     expiry_grace: Duration,
+    expiry_holds: Arc<expiry_holds::ExpiryHolds>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     blocking: Blocking,
     durability: Durability,
@@ -299,6 +301,7 @@ impl Replica {
                 buggify: env.buggify.clone(),
                 clock: Arc::clone(&env.clock),
                 expiry_grace: options.max_clock_drift.max(options.idempotency_window),
+                expiry_holds: Arc::default(),
                 threads,
                 blocking: env.blocking,
                 durability: options.durability,

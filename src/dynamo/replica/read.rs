@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::index::{ListVisibility, index_visibility};
+use super::place::bucket_name_of;
 use super::shard::Op;
 use super::{Place, Replica, ReplicaError};
 use crate::platform::env::rare_paths;
@@ -36,25 +37,27 @@ impl Replica {
         if !self.can_serve_key(&place) {
             return Err(ReplicaError::Syncing);
         }
-        let partition = place.partition;
-        self.finish_read(partition, self.read_for_recovery(place).await?)
+        self.finish_read(&place, self.read_for_recovery(place.clone()).await?)
     }
 
     /// Rejects a record if its partition started to resync during the read, since a resync can empty it first.
-    fn finish_read(&self, partition: PartitionId, record: Option<Bytes>) -> Result<Option<Bytes>, ReplicaError> {
-        if self.can_serve_partition(partition) { Ok(self.hide_if_expired(record)) } else { Err(ReplicaError::Syncing) }
+    fn finish_read(&self, place: &Place, record: Option<Bytes>) -> Result<Option<Bytes>, ReplicaError> {
+        if self.can_serve_key(place) { Ok(self.hide_if_expired(place, record)) } else { Err(ReplicaError::Syncing) }
     }
 
-    /// Hides a record whose maximum expiry time and grace period have passed, to agree with replicas that have already
-    /// removed it.
-    pub(super) fn hide_if_expired(&self, record: Option<Bytes>) -> Option<Bytes> {
-        let horizon = horizon_of_record(record.as_deref()?);
-        match horizon {
-            None | Some(Horizon::INFINITE) => record,
-            Some(horizon) => record.filter(|_| {
-                !self.inner.identity.is_clock_confirmed() || !horizon.is_past(self.now(), self.inner.expiry_grace)
-            }),
-        }
+    fn hide_if_expired(&self, place: &Place, record: Option<Bytes>) -> Option<Bytes> {
+        let bucket = bucket_name_of(&place.stored).unwrap_or_default();
+        record.filter(|record| !self.is_outlived(place.partition, bucket, record))
+    }
+
+    /// Returns whether a record's maximum expiry time and grace period have passed. Reads then hide it, to agree with
+    /// replicas that have already removed it.
+    pub(super) fn is_outlived(&self, partition: PartitionId, bucket: &[u8], record: &[u8]) -> bool {
+        let horizon = horizon_of_record(record).filter(|horizon| *horizon != Horizon::INFINITE);
+        let Some(horizon) = horizon.filter(|_| self.inner.identity.is_clock_confirmed()) else { return false };
+        let now = self.now();
+        let is_past = |time| horizon.is_past(time, self.inner.expiry_grace);
+        is_past(now) && is_past(self.inner.expiry_holds.expiry_time(partition, bucket, now))
     }
 
     pub(super) fn now(&self) -> Wall {
@@ -83,7 +86,7 @@ impl Replica {
             return Some((Err(ReplicaError::Syncing), None));
         }
         let (found, digest) = self.cached(place)?;
-        let found = self.hide_if_expired(found);
+        let found = self.hide_if_expired(place, found);
         let digest = digest.filter(|_| found.is_some());
         Some((Ok(found), digest))
     }
@@ -93,8 +96,7 @@ impl Replica {
         if !self.can_serve_key(&place) {
             return Err(ReplicaError::Syncing);
         }
-        let partition = place.partition;
-        self.finish_read(partition, self.read_uncached(place).await?)
+        self.finish_read(&place, self.read_uncached(place.clone()).await?)
     }
 
     fn cached(&self, place: &Place) -> Option<(Option<Bytes>, Option<Digest>)> {

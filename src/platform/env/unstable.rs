@@ -47,6 +47,10 @@ bugs! {
     /// A blind delete or overwrite replaces only the versions of its coordinator.
     KeepUnseenVersions = KEEP_UNSEEN_VERSIONS,
 
+    // Expiry
+    /// A replica forgets an expired object of an `lww` bucket without comparing with the other owners.
+    ExpireLwwAlone = EXPIRE_LWW_ALONE,
+
     // Degraded nodes
 
     /// Requests use a degraded node like any other.
