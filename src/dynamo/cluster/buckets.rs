@@ -202,10 +202,15 @@ impl BucketSettingsManager {
         let inner = &self.inner;
         let mut table = inner.current.load().table.clone();
         let before = table.hash();
+        let newest = inner.manager.newest();
+        let prune = |table: &mut SettingsTable| newest.as_ref().map_or_else(Vec::new, |layout| table.prune(layout));
+        // A deleted bucket must not fill the table for its successor.
+        let mut gone = prune(&mut table);
         let merged =
             entries.into_iter().filter_map(|(bucket, settings)| table.merge(&bucket, &settings).then_some(bucket));
         let merged: BTreeSet<Bucket> = merged.collect();
-        let gone = inner.manager.newest().map_or_else(Vec::new, |layout| table.prune(&layout));
+        gone.extend(prune(&mut table));
+        gone.retain(|bucket| table.get(bucket).is_none());
         if table.hash() == before {
             return Ok(());
         }

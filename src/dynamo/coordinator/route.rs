@@ -136,7 +136,7 @@ pub(super) struct Routes {
     snapshot: Arc<LayoutSnapshot>,
     home: String,
     classes: Vec<ReplicationClass>,
-    /// The class of each bucket that was ever configured; all others are in the first.
+    /// The class of each bucket with its own replica counts; all others are in the first.
     of_bucket: BTreeMap<Bucket, usize>,
 }
 
@@ -155,7 +155,7 @@ impl Routes {
             })
         };
         let _first = class_of(live.iter().map(|layout| &layout.spec().default_bucket).collect());
-        for bucket in live.iter().flat_map(|layout| layout.spec().buckets.keys()) {
+        for bucket in live.iter().flat_map(Layout::buckets_with_own_counts) {
             let class = class_of(live.iter().map(|layout| layout.settings(bucket)).collect());
             of_bucket.insert(bucket.clone(), class);
             if known.newest().settings(bucket).kind() == crate::protocol::ring::BucketKind::Linearizable {

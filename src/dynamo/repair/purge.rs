@@ -101,7 +101,11 @@ impl Purger {
             .map(|(bucket, settings)| (bucket.clone(), (settings.generation, layout.class_of(settings))))
             .collect();
         let mut classes: BTreeMap<Bucket, u16> = BTreeMap::new();
-        for (bucket, (_, class)) in &wanted {
+        // A placeholder's N cannot change without a new generation.
+        let may_differ = |(bucket, wanted): &&(Bucket, PurgeState)| {
+            layout.settings(bucket).is_configured() || self.done.get(bucket) != Some(wanted)
+        };
+        for (bucket, (_, class)) in wanted.iter().filter(may_differ) {
             classes.insert(bucket.clone(), *class);
             classes.extend(layout.settings(bucket).has_transactions().then(|| (bucket.hidden(), *class)));
         }

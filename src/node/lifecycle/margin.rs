@@ -111,7 +111,8 @@ pub(super) fn describe_buckets_without_margin(
     if layout.members().len() == 1 {
         return None;
     }
-    let buckets = std::iter::once(None).chain(layout.spec().buckets.keys().map(Some));
+    let configured = layout.spec().buckets.iter().filter(|(_, settings)| settings.is_configured());
+    let buckets = std::iter::once(None).chain(configured.map(|(bucket, _)| Some(bucket)));
     let mut found =
         buckets.filter_map(|bucket| Some((bucket, level_without_margin(node, catalog, layout, bucket, stopping)?)));
     let (bucket, (name, level)) = found.next()?;

@@ -12,7 +12,7 @@
 //! Owner lists are `replicas_max` long and a bucket uses the first n entries, so changing n adds or removes replicas
 //! without moving others. The rules in `change` apply as to any layout.
 //!
-//! Bound: [`BUCKETS_MAX`] entries, including placeholders.
+//! Bounds: [`BUCKETS_MAX`] configured buckets, and `ENTRIES_MAX_BYTES` for all entries, including placeholders.
 
 use thiserror::Error;
 
@@ -22,8 +22,12 @@ use crate::protocol::types::Bucket;
 
 pub use crate::protocol::ring::compat::buckets_aliases::*;
 
-/// Maximum number of bucket entries. Every layout contains all of them.
+/// Maximum number of configured buckets.
 pub const BUCKETS_MAX: usize = 4096;
+/// Maximum encoded size of all entries, for a new name to be added. Every layout contains all of them.
+const ENTRIES_MAX_BYTES: usize = 2 << 20;
+/// Encoded size of an entry without its name and regions.
+const ENTRY_BYTES: usize = 21;
 
 impl BucketSettings {
     /// Returns whether the bucket was explicitly configured, as opposed to using the cluster defaults.
@@ -52,6 +56,12 @@ impl BucketSettings {
 }
 
 impl Layout {
+    /// Returns the buckets whose replica counts differ from the default.
+    pub(crate) fn buckets_with_own_counts(&self) -> impl Iterator<Item = &Bucket> {
+        let buckets = self.spec().buckets.iter();
+        buckets.filter(|(_, settings)| self.class_of(settings) != 0).map(|(bucket, _)| bucket)
+    }
+
     /// Returns the bucket's placement class. Buckets with equal replica counts share a class, and the cluster default
     /// is class 0. Per-region counts are hashed; a collision only makes anti-entropy compare more than necessary.
     #[must_use]
@@ -140,9 +150,11 @@ pub enum BucketError {
     /// The bucket to delete is not configured.
     #[error("bucket {0} is not configured, so it cannot be deleted; to remove its data permanently, purge it")]
     NotConfigured(Bucket),
-    /// The layout already has [`BUCKETS_MAX`] bucket entries.
+    /// The layout already has [`BUCKETS_MAX`] configured buckets, or no space for another name.
     #[error(
-        "the limit of {BUCKETS_MAX} bucket names, including deleted ones, has been reached; reuse an existing name"
+        "a cluster can have {BUCKETS_MAX} configured buckets, and {} MiB of names including deleted ones; delete a \
+         bucket, or reuse the name of a deleted one",
+        ENTRIES_MAX_BYTES >> 20
     )]
     TooMany,
     /// The resulting layout would be invalid.
@@ -279,7 +291,14 @@ pub(super) fn successor_with_bucket(
         cluster: Some(newest.cluster()),
         ..newest.spec().clone()
     };
-    if spec.buckets.insert(bucket.clone(), settings).is_none() && spec.buckets.len() > BUCKETS_MAX {
+    let is_created = settings.is_configured() && !newest.settings(bucket).is_configured();
+    let is_new_name = spec.buckets.insert(bucket.clone(), settings).is_none();
+    if is_created && spec.buckets.values().filter(|settings| settings.is_configured()).count() > BUCKETS_MAX {
+        return Err(BucketError::TooMany);
+    }
+    if is_new_name
+        && spec.buckets.keys().map(|name| ENTRY_BYTES + name.as_str().len()).sum::<usize>() > ENTRIES_MAX_BYTES
+    {
         return Err(BucketError::TooMany);
     }
     Ok(super::feed::restart_affected_feeds(std::slice::from_ref(newest), Layout::new(spec)?, &[])?)

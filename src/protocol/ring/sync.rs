@@ -88,7 +88,7 @@ pub fn placements(live: &[Layout]) -> Vec<Option<Bucket>> {
     };
     let default = counts(None);
     let mut seen = BTreeSet::new();
-    let configured: BTreeSet<&Bucket> = live.iter().flat_map(|layout| layout.spec().buckets.keys()).collect();
+    let configured: BTreeSet<&Bucket> = live.iter().flat_map(Layout::buckets_with_own_counts).collect();
     let distinct = configured.into_iter().filter(|bucket| {
         let counts = counts(Some(bucket));
         // A cache or an empty bucket moves no data, so it must not represent one that does.

@@ -128,8 +128,27 @@ fn bucket_limit_blocks_new_names_but_not_updates() {
     }
     let full = Layout::new(spec).unwrap();
     assert_eq!(set(&full, &name("one-more"), &wanted(3)), Err(BucketError::TooMany));
-    assert_eq!(purge(&full, &name("one-more")), Err(BucketError::TooMany));
-    assert!(set(&full, &name("b7"), &wanted(2)).unwrap().is_some() && delete(&full, &name("b7")).is_ok());
+    assert!(set(&full, &name("b7"), &wanted(2)).unwrap().is_some());
+    let purged = purge(&full, &name("one-more")).unwrap();
+    assert_eq!(set(&purged, &name("one-more"), &wanted(3)), Err(BucketError::TooMany));
+    let freed = delete(&full, &name("b7")).unwrap();
+    assert!(set(&freed, &name("one-more"), &wanted(3)).unwrap().is_some());
+}
+
+#[test]
+fn deleted_names_are_limited_by_their_size() {
+    let empty = founded(&[1, 2, 3]).newest().clone();
+    let long_name = |index: usize| name(&format!("{index:0107}"));
+    let placeholder = purge(&empty, &long_name(0)).unwrap().settings(&long_name(0)).clone();
+    let mut spec = empty.spec().clone();
+    for index in 1..ENTRIES_MAX_BYTES / 128 {
+        let id = placeholder.id + index as u64;
+        spec.buckets.insert(long_name(index), BucketSettings { id, ..placeholder.clone() });
+    }
+    let full = purge(&Layout::new(spec).unwrap(), &long_name(0)).unwrap();
+    assert!(full.encode().len().abs_diff(empty.encode().len() + ENTRIES_MAX_BYTES) < 64);
+    assert_eq!(set(&full, &name("new"), &wanted(3)), Err(BucketError::TooMany));
+    assert!(set(&full, &long_name(7), &wanted(3)).unwrap().is_some());
 }
 
 #[test]
