@@ -20,7 +20,7 @@ use crate::cli::config;
 use crate::cli::support::args::Format;
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::BUCKET_NAME_ADVICE;
-use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, note, print};
+use crate::cli::support::output::{Exit, Failure, OutputStyle, confirm, json, note, print, warn};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
 use crate::kv::admin::{BucketDetails, BucketView, Precondition};
@@ -244,6 +244,11 @@ async fn purge_or_delete(args: PurgeOrDeleteArgs, purge: bool) -> Result<(), Fai
     });
     let after = with_progress(&client, &bucket, ended).await.map_err(|error| change_failure(&error))?;
     report_change(&after, if purge { "emptied" } else { "deleted" });
+    if !after.waits_for.is_empty() {
+        let text =
+            "a member that has not learned of this may still acknowledge writes to the bucket, which it then discards";
+        warn("warning:", text);
+    }
     match args.reach.output {
         Some(Format::Json) => print(&json(&after)?),
         _ => Ok(()),
