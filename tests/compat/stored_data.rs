@@ -107,11 +107,13 @@ pub(crate) async fn bucket_settings(server: &Server, bucket: &str) -> Map<String
     settings
 }
 
-/// Checks that the cache buckets have the settings that the release reported, and serve as caches.
-async fn assert_caches(servers: &[Server], root: &Path) {
+/// Checks that the cache buckets have the settings that the release reported, except the `ignored` ones, and serve as
+/// caches.
+async fn assert_caches(servers: &[Server], root: &Path, ignored: &[&str]) {
     for (bucket, _) in CACHES {
         let file = std::fs::read(root.join(format!("{bucket}.json"))).unwrap();
-        let released: Map<String, Value> = serde_json::from_slice(&file).unwrap();
+        let mut released: Map<String, Value> = serde_json::from_slice(&file).unwrap();
+        released.retain(|name, _| !ignored.contains(&name.as_str()));
         assert_eq!(released["role"], "cache");
         for server in servers {
             let mut settings = bucket_settings(server, bucket).await;
@@ -177,7 +179,7 @@ async fn open_data_directories(release: Release) {
     }
     assert_contents(&servers, &expected).await;
     if release.has_caches_and_token_files() {
-        assert_caches(&servers, root.path()).await;
+        assert_caches(&servers, root.path(), &[]).await;
     }
     if release.has_format_2() {
         format_2_data::assert_values(&servers).await;
@@ -229,7 +231,7 @@ async fn restore_snapshot(release: Release) {
     start_all(&mut servers).await;
     assert_contents(&servers, &expected).await;
     if release.has_caches_and_token_files() {
-        assert_caches(&servers, root.path()).await;
+        assert_caches(&servers, root.path(), &[]).await;
     }
     if release.has_format_2() {
         format_2_data::assert_values(&servers).await;
@@ -283,7 +285,8 @@ async fn restore_backup(release: Release) {
     for (key, (response, _)) in &expected {
         assert_eq!(contents(&read(&servers[1], key, "quorum").await.0), contents(response), "{key}");
     }
-    assert_caches(&servers, root.path()).await;
+    // The restore creates the caches, and each starts a generation of this cluster.
+    assert_caches(&servers, root.path(), &["generation"]).await;
     format_2_data::assert_values(&servers).await;
     format_3_data::assert_values(&servers).await;
 }
