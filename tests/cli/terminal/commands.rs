@@ -348,9 +348,12 @@ impl TestCluster {
     /// Runs a case and returns its snapshot text and any violated output rules.
     fn capture(&self, case: &Case) -> (String, Vec<String>) {
         let captures = std::iter::repeat_with(|| self.capture_once(case));
-        // A periodic worker can start between the wait and the command.
-        let is_disturbed = |text: &str| case.line.starts_with("workers") && text.contains("  running  ");
-        let undisturbed = captures.take(3).find(|(text, _)| !is_disturbed(text));
+        // A periodic worker can start between the wait and the command. If its row is cut off, only the width of the
+        // column shows that.
+        let is_disturbed = |text: &str| {
+            case.line.starts_with("workers") && (text.contains("  running  ") || text.contains("STATE    PROGRESS"))
+        };
+        let undisturbed = captures.take(6).find(|(text, _)| !is_disturbed(text));
         undisturbed.unwrap_or_else(|| self.capture_once(case))
     }
 
