@@ -38,6 +38,17 @@ fn records(world: &World, machine: usize) -> usize {
     world.cluster.audit(machine).records.len()
 }
 
+/// Reads the key as soon as the node has a quorum.
+async fn first_read(world: &World, machine: usize) -> String {
+    for _ in 0..500 {
+        match world.read(machine, id(BUCKET, "k")).await {
+            Ok(value) => return value,
+            Err(_) => world.time.sleep(SECOND / 100).await,
+        }
+    }
+    panic!("n{machine} has no quorum");
+}
+
 /// Returns what quorum reads give once the only replica of the older value is back.
 async fn reads_after_expiry(time: SimTime, broken: Option<&'static str>) -> Vec<String> {
     let world = start(time, broken).await;
@@ -53,7 +64,7 @@ async fn reads_after_expiry(time: SimTime, broken: Option<&'static str>) -> Vec<
     for wait in [Duration::ZERO, 5 * MINUTE] {
         time.sleep(wait).await;
         for machine in [2, 0, 1] {
-            reads.push(world.read(machine, id(BUCKET, "k")).await.unwrap());
+            reads.push(first_read(&world, machine).await);
         }
     }
     reads
