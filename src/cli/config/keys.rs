@@ -83,7 +83,12 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     ("node.redis.databases", Restart, |s, v| set(&mut s.options_mut().redis.databases, v.list())),
     ("node.redis.timeout", Restart, |s, v| set(&mut s.options_mut().redis.timeout, v.duration())),
     ("node.redis.error_replies", Restart, |s, v| set(&mut s.options_mut().redis.error_replies, v.boolean())),
-    ("node.redis.refuse_cross_key", Restart, |s, v| set(&mut s.options_mut().redis.refuse_cross_key, v.boolean())),
+    ("node.redis.refuse_cross_key", Restart, |s, v| {
+        let redis = &mut s.options_mut().redis;
+        redis.refuse_cross_key = v.boolean()?;
+        redis.split_transactions = !redis.refuse_cross_key;
+        Ok(())
+    }),
     ("node.redis.redeliver_pops", Restart, |s, v| set(&mut s.options_mut().redis.redeliver_pops, v.boolean())),
     ("node.redis.unordered_pipelines", Restart, |s, v| {
         set(&mut s.options_mut().redis.unordered_pipelines, v.boolean())

@@ -19,6 +19,9 @@ pub struct RedisOptions {
     pub databases: Vec<String>,
     /// Whether to refuse a write across keys that would not be atomic (`node.redis.refuse_cross_key`).
     pub refuse_cross_key: bool,
+    /// Whether a `MULTI` that cannot be atomic runs in parts, even in a bucket that has transactions. Setting
+    /// `node.redis.refuse_cross_key` to `false` turns this on. It has no effect beside [`Self::refuse_cross_key`].
+    pub split_transactions: bool,
     /// Whether a pipeline's commands on different keys may take effect in any order (`node.redis.unordered_pipelines`).
     pub unordered_pipelines: bool,
     /// Whether the element of a `BLPOP` or `BRPOP` returns to its list if the connection ends before its next command
@@ -37,6 +40,7 @@ impl Default for RedisOptions {
             listen: None,
             databases: Vec::new(),
             refuse_cross_key: false,
+            split_transactions: false,
             unordered_pipelines: false,
             redeliver_pops: false,
             timeout: Duration::from_secs(30),

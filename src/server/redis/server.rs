@@ -68,6 +68,7 @@ pub(crate) struct Server {
     /// The bucket of each database.
     pub(super) buckets: Vec<Bucket>,
     pub(super) refuse_cross_key: bool,
+    pub(super) split_transactions: bool,
     pub(super) unordered_pipelines: bool,
     pub(super) redeliver_pops: bool,
     /// Time for which a command waits for the cluster.
@@ -104,6 +105,7 @@ impl Server {
         let server = Arc::new(Self {
             access: AccessControl::new(view, Arc::clone(&security), Arc::clone(&metrics), Arc::clone(&env.clock)),
             refuse_cross_key: options.refuse_cross_key,
+            split_transactions: options.split_transactions,
             unordered_pipelines: options.unordered_pipelines,
             redeliver_pops: options.redeliver_pops,
             timeout: options.timeout,

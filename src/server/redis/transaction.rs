@@ -1,7 +1,7 @@
 //! `MULTI`, `EXEC` and `WATCH`.
 //!
-//! The commands that use keys run as one program. If the bucket or a limit rules that out, they run in order in parts,
-//! which cannot be combined with `WATCH`.
+//! The commands that use keys run as one program. If a limit rules that out, `EXEC` fails. In a bucket without
+//! transactions, or if the operator has chosen so, they run in order in parts, which cannot be combined with `WATCH`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,6 +23,8 @@ use crate::datatypes::redis::{Reply, Scope, is_cancelled};
 const MAX_WATCHED_BYTES: usize = 2 << 20;
 const BYTES_PER_WATCH: usize = 64;
 const ONE_DATABASE: &str = "the watched keys and the transaction must be in one database";
+const NOT_ISOLATED: &str = "a command on all keys cannot be atomic with other commands; send it outside MULTI";
+const SEND_LESS: &str = "send smaller transactions, or a pipeline without MULTI (transaction=False in redis-py)";
 
 #[derive(Default)]
 pub(super) struct Transaction {
@@ -194,6 +196,12 @@ impl Session<'_> {
         if needs_database && !is_atomic && self.server.refuse_cross_key {
             return Err(Failure::Aborted("it would not be atomic, and node.redis.refuse_cross_key is set"));
         }
+        if uses_all_keys
+            && calls.iter().filter(|call| call.command.scope != Scope::Connection).count() > 1
+            && database.as_ref().is_some_and(|database| !may_run_in_parts(database))
+        {
+            return Err(Failure::Aborted(NOT_ISOLATED));
+        }
         let (mut steps, mut scripts) = (Vec::with_capacity(calls.len()), self.server.scripts.stage());
         for call in calls {
             steps.push(Step::prepare(call, &mut scripts).await);
@@ -215,9 +223,12 @@ impl Session<'_> {
         let mut atomic = match result {
             Err(Failure::DiskFull(detail)) if !only_deletes => return Err(Failure::DiskFull(detail)),
             Err(Failure::NoTransaction(_) | Failure::DiskFull(_))
-                if watched.is_none() && !self.server.refuse_cross_key =>
+                if watched.is_none() && may_run_in_parts(&database) =>
             {
                 return self.exec_in_order(Some(&database), steps).await;
+            }
+            Err(Failure::NoTransaction(limit)) if watched.is_none() => {
+                return Err(Failure::NoTransaction(format!("{limit}; {SEND_LESS}")));
             }
             result => result?.into_iter(),
         };
@@ -295,6 +306,12 @@ impl Session<'_> {
             }
         }
     }
+}
+
+/// Returns whether a transaction that cannot be atomic runs anyway. Libraries wrap pipelines in `MULTI`, so by default it does
+/// where no transaction can be atomic.
+fn may_run_in_parts(database: &Database<'_>) -> bool {
+    !database.server.refuse_cross_key && (database.server.split_transactions || !database.has_transactions())
 }
 
 /// Returns the command of each step that runs in the program. A `PUBLISH` before a script does, so that its message precedes

@@ -1,6 +1,6 @@
 //! `MULTI`, `WATCH` and scripts.
 
-use super::{cluster, configure, connect};
+use super::{Connection, cluster, configure, connect};
 use crate::support::cpu;
 use crate::support::embedded::stop;
 
@@ -118,8 +118,48 @@ async fn transaction_that_cannot_keep_its_promise_runs_nothing() {
     client.expect(&[("WATCH b", "OK"), ("SELECT 1", "OK"), MULTI, set, aborted, unchanged]).await;
     client.expect(&[MULTI, set, ("GET", "-ERR wrong number"), aborted, unchanged]).await;
     client.expect(&[MULTI, set, ("MULTI", "-ERR MULTI calls"), ("DISCARD", "OK"), unchanged]).await;
-    let steps = [MULTI, ("MSET a 1 b 2", "QUEUED"), ("INCR a", "QUEUED"), ("DBSIZE", "QUEUED"), ("EXEC", "[OK, 2, 2]")];
-    client.expect(&steps).await;
+    client.expect(&[MULTI, set, ("DBSIZE", "QUEUED"), aborted, unchanged]).await;
+    client.expect(&[MULTI, ("PING", "QUEUED"), ("DBSIZE", "QUEUED"), ("EXEC", "[PONG, 0]")]).await;
+    stop(nodes).await;
+}
+
+/// Sends a transaction that writes 17 values of almost 1 MiB, and returns the reply of `EXEC`.
+async fn exec_oversized(client: &mut Connection) -> String {
+    client.expect(&[MULTI]).await;
+    for key in 0..17 {
+        assert_eq!(client.set_long(&format!("k{key}"), 1000 << 10).await, "QUEUED");
+    }
+    client.call("EXEC").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn oversized_transaction_is_refused_where_the_bucket_has_transactions() {
+    let _cpu = cpu::shared().await;
+    let nodes = cluster(1, |_| {}).await;
+    configure(&nodes, "redis1", serde_json::json!({"role": "cache"})).await;
+    configure(&nodes, "redis2", serde_json::json!({"mode": "lww"})).await;
+    let mut client = connect(&nodes[0]).await;
+    for select in ["SELECT 0", "SELECT 1"] {
+        client.expect(&[(select, "OK")]).await;
+        let reply = exec_oversized(&mut client).await;
+        assert!(reply.starts_with("-ERR") && reply.contains("transaction=False"), "{select}: {reply}");
+        client.expect(&[("DBSIZE", "0")]).await;
+    }
+    client.expect(&[("SELECT 2", "OK")]).await;
+    assert_eq!(exec_oversized(&mut client).await.matches("OK").count(), 17);
+    stop(nodes).await;
+}
+
+#[cfg(feature = "cli")]
+#[tokio::test(flavor = "multi_thread")]
+async fn setting_that_is_explicitly_false_runs_transactions_in_parts() {
+    let _cpu = cpu::shared().await;
+    let mut settings = quorate::config::Settings::default();
+    settings.apply_file("[node.redis]\nrefuse_cross_key = false", "quorate.toml").unwrap();
+    let nodes = cluster(1, |options| options.redis = settings.options().redis.clone()).await;
+    let mut client = connect(&nodes[0]).await;
+    assert_eq!(exec_oversized(&mut client).await.matches("OK").count(), 17);
+    client.expect(&[MULTI, ("INCR a", "QUEUED"), ("DBSIZE", "QUEUED"), ("EXEC", "[1, 18]")]).await;
     stop(nodes).await;
 }
 
