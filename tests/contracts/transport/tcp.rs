@@ -316,6 +316,37 @@ async fn unresponsive_link_is_detected_without_a_socket_error() {
     assert_eq!(downs.load(Ordering::Relaxed), 1, "the link must be reported down once");
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn forwarded_write_fails_with_a_lost_machine_but_outlasts_a_paused_process() {
+    use quorate::transport::messages::{Request, RequestBody};
+    use socket2::{SockFilter, SockRef};
+
+    let (a, _, _) = serving(1, TcpConfig::default()).await;
+    let forward = async || {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let write = Request::new(RequestBody::HandedWrite(Default::default()));
+        let call = tokio::spawn(a.call(&address, None, write, LONG_TIMEOUT));
+        let mut peer = raw_accept(&listener).await;
+        let (_, id, _) = receive(&mut peer).await.unwrap();
+        (address, call, peer, id)
+    };
+    let (paused_address, to_paused, mut paused, id) = forward().await;
+    let (lost_address, to_lost, lost, _) = forward().await;
+    // The program `ret #0` drops every packet before TCP can acknowledge it.
+    SockRef::from(&lost).attach_filter(&[SockFilter::new(0x06, 0, 0, 0)]).unwrap();
+    for address in [paused_address, lost_address] {
+        let heartbeat = a.call(&address, None, echo_request("heartbeat"), Duration::from_millis(500));
+        assert_eq!(heartbeat.await.unwrap_err(), CallError::TimedOut);
+    }
+    let failed = to_lost.await.unwrap();
+    assert!(matches!(&failed, Err(CallError::Lost(reason)) if reason.contains("timed out")), "{failed:?}");
+    send(&mut paused, FrameKind::Reply, id, &Reply::default().encode_to_vec()).await;
+    to_paused.await.unwrap().unwrap();
+    a.shutdown().await;
+}
+
 #[tokio::test]
 async fn corrupt_frame_length_ends_the_connection_although_the_peer_keeps_sending() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

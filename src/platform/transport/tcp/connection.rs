@@ -14,7 +14,7 @@
 //! verification.
 //!
 //! A forwarded write cannot be sent again, and the peer may only be paused. If one has a long timeout, the silent connection
-//! is retired instead, and stays open for those writes alone.
+//! is retired instead, and stays open for those writes alone, unless `net` finds that the peer's machine is lost.
 //!
 //! **Backpressure.** The serving side stops reading while [`Tuning::serving`] requests are in progress or
 //! [`HIGH_WATER`] bytes of replies are queued. It never drops requests.

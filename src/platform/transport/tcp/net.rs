@@ -55,8 +55,21 @@ impl Net for TokioNet {
         Box::pin(async move {
             let stream = tokio::net::TcpStream::connect(&address).await?;
             stream.set_nodelay(true)?;
+            #[cfg(target_os = "linux")]
+            close_when_host_is_lost(&stream);
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
+    }
+}
+
+/// Makes a connection fail once the peer's kernel stops acknowledging data. The failure detector cannot tell a lost
+/// machine from a paused process, whose kernel still acknowledges, and for which forwarded writes keep waiting.
+#[cfg(target_os = "linux")]
+fn close_when_host_is_lost(stream: &tokio::net::TcpStream) {
+    // Allows for five retransmissions, the last of them after 6.2 s.
+    let timeout = std::time::Duration::from_secs(7);
+    if let Err(error) = socket2::SockRef::from(stream).set_tcp_user_timeout(Some(timeout)) {
+        tracing::debug!(%error, "cannot set TCP_USER_TIMEOUT; writes to a lost machine wait for their timeout");
     }
 }
 
