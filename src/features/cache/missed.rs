@@ -19,6 +19,10 @@ pub(super) struct MissedWrites {
 }
 
 impl MissedWrites {
+    pub(super) fn with_watermarks(watermarks: BTreeMap<StoreId, u64>) -> Self {
+        Self { watermarks, ..Self::default() }
+    }
+
     pub(super) fn record(&mut self, owner: StoreId, token: Token, version: u64) {
         for recorded in [self.versions.entry(token).or_default(), self.latest.entry(owner).or_default()] {
             *recorded = version.max(*recorded);

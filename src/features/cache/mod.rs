@@ -1,7 +1,7 @@
 //! Cache buckets: in-memory entries, local to each region, with read-through from a loader, origin or backing bucket.
 //!
 //! A write goes to all of the key's owners (`write`, `invalidate`). The first owner that responds runs the key's loads
-//! (`load`); the other owners copy its result, and non-owners forward every read (`read`). Nothing here touches the disk.
+//! (`load`); the other owners copy its result, and non-owners forward every read (`read`). Only `unconfirmed` uses the disk.
 //!
 //! Invalidations can be lost, so nodes stay in `contact`. Each records the `gaps` in which it may have missed one,
 //! treats the entries that they concern as *suspect* (`suspicion`), and checks those before their next use
@@ -34,6 +34,7 @@ mod state;
 mod status;
 mod suspicion;
 mod table;
+mod unconfirmed;
 mod write;
 
 pub(crate) use backing::CacheHost;

@@ -16,10 +16,12 @@ use super::options::CacheOptions;
 use super::origin::Origins;
 use super::suspicion::Suspicion;
 use super::table::Table;
+use super::unconfirmed::UnconfirmedWrites;
 use crate::dynamo::cluster::{BucketSettingsManager, LayoutManager, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
+use crate::platform::storage::StorageError;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, StoreId};
 
@@ -46,6 +48,7 @@ pub(crate) struct Cache {
     pub(super) catalog_changed: Notify,
     pub(super) revalidations: Semaphore,
     missed_writes: Mutex<MissedWrites>,
+    pub(super) unconfirmed: UnconfirmedWrites,
     pub(super) forwarded_reads: Semaphore,
     /// Orders the atomic operations on the keys of one stripe.
     pub(super) operation_locks: [Mutex<()>; 256],
@@ -59,14 +62,21 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    pub(crate) fn new(context: &NodeContext, settings: &BucketSettingsManager, options: &CacheOptions) -> Arc<Self> {
-        let NodeContext { env, peers, layout_manager, metrics, .. } = context;
+    pub(crate) fn new(
+        context: &NodeContext,
+        settings: &BucketSettingsManager,
+        options: &CacheOptions,
+    ) -> Result<Arc<Self>, StorageError> {
+        let NodeContext { env, replica, peers, layout_manager, metrics } = context;
         let hello = peers.hello();
         let contacts = Arc::new(Contacts::new(env));
+        let unconfirmed = UnconfirmedWrites::load(replica)?;
+        // A watermark can be ahead of the clock, and must not cover the writes from now on.
+        unconfirmed.inherited.values().for_each(|watermark| contacts.observe_clock(*watermark));
         let host = Arc::new(OnceLock::new());
         let suspicion = Suspicion { contacts: Arc::clone(&contacts), host: Arc::clone(&host) };
         metrics.cache.capacity.set(gauge_value(options.size));
-        Arc::new(Self {
+        Ok(Arc::new(Self {
             origins: Origins::default(),
             env: env.clone(),
             peers: peers.clone(),
@@ -78,7 +88,8 @@ impl Cache {
             contacts,
             catalog_changed: Notify::new(),
             revalidations: Semaphore::new(MAX_REVALIDATIONS),
-            missed_writes: Mutex::default(),
+            missed_writes: Mutex::new(MissedWrites::with_watermarks(unconfirmed.inherited.clone())),
+            unconfirmed,
             forwarded_reads: Semaphore::new(MAX_FORWARDED_READS),
             shared_runs: super::shared_runs::SharedRuns::default(),
             operation_locks: std::array::from_fn(|_| Mutex::default()),
@@ -88,7 +99,7 @@ impl Cache {
             settings: settings.clone(),
             catalog: ArcSwap::default(),
             last_sweep: Mutex::default(),
-        })
+        }))
     }
 
     /// Returns the current catalog, rebuilding it if the layout or the settings have changed.

@@ -25,6 +25,10 @@ impl Cache {
             running.retain(|store, _| members.contains(store));
             for store in members {
                 running.entry(store).or_insert_with(|| {
+                    if self.unconfirmed.inherited.contains_key(&store) {
+                        // The member then includes this node in its revalidations.
+                        self.contacts.count_miss(store, None);
+                    }
                     let (this, stop) = (Arc::clone(&self), CancellationToken::new());
                     let guard = stop.clone().drop_guard();
                     self.env.tasks.spawn(async move {

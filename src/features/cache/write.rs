@@ -14,7 +14,7 @@ use super::state::Cache;
 use super::table::MAX_REQUESTS;
 use crate::kv::{ETag, Error, ErrorCode, Lifetime, Outcome, Value, WriteAnswer, WriteOptions, request_of};
 use crate::platform::env::bugs;
-use crate::protocol::types::{Digest, Key, ObjectId};
+use crate::protocol::types::{Digest, Key, Mono, ObjectId};
 
 /// Stands for a write without an idempotency key in [`CacheRecord::requests`].
 pub(super) const NO_REQUEST: u64 = 0;
@@ -58,6 +58,9 @@ impl Cache {
         let wait = owner_wait(options.timeout);
         let optional_deadline = (began + wait).max(self.env.clock.now() + wait / 4);
         self.confirm(&target, &mut delivery, &required, (optional_deadline, began + options.timeout)).await?;
+        if delivery.confirmed.is_empty() && !self.env.buggify.breaks(bugs::CACHE_FORGETS_MISSED_WRITES) {
+            Box::pin(self.record_unconfirmed(&target, change.written, began + options.timeout)).await?;
+        }
 
         let confirmed = self.local_owners(&target).filter(|owner| delivery.confirmed.contains(owner)).count();
         let mut counted = bucket.counted(target.partition, u32::try_from(confirmed).unwrap_or(u32::MAX));
@@ -74,6 +77,19 @@ impl Cache {
             counted: read.counted,
             explain: None,
         })
+    }
+
+    /// Makes a write that only this node knows of survive its restart.
+    async fn record_unconfirmed(&self, target: &Target, version: u64, deadline: Mono) -> Result<(), Error> {
+        let owners = target.bucket.all_owners(target.partition).filter(|owner| *owner != self.me).collect();
+        let recording = self.unconfirmed.record(owners, version);
+        let cause = match self.env.timeout(deadline.since(self.env.clock.now()), recording).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "its disk did not respond in time".to_owned(),
+        };
+        let detail = format!("no cache owner confirmed the write, and this node cannot record that: {cause}; retry");
+        Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail))
     }
 
     /// Returns the change to deliver, and whether the request is a retry. For a retry the change is the key's newest

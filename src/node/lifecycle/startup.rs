@@ -154,7 +154,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
         node.seeds.clone(),
     );
     let context = NodeContext::of(&layout_manager);
-    let cache = Cache::new(&context, &buckets, &node_options.cache);
+    let cache = Cache::new(&context, &buckets, &node_options.cache)?;
     let watches = Watches::start(&context, &cache);
     let broker = Broker::start(&context);
     let gossip = Arc::new(gossiper.clone());

@@ -23,6 +23,7 @@ needs! {
     later_write_wins_after_a_cut_despite_skew: CACHE_CLOCK_IGNORES_PEERS;
     abandoned_put_does_not_restore_a_deleted_value: CACHE_APPLIES_RETRY;
     paused_owner_does_not_restore_a_deleted_value: CACHE_FORGETS_MISSED_WRITES;
+    unconfirmed_write_survives_restarts_of_its_writer: CACHE_FORGETS_MISSED_WRITES;
     lost_invalidation_is_noticed: CACHE_IGNORES_MISSED_COUNT;
     unanswered_revalidation_is_repeated: CACHE_TRUSTS_INCOMPLETE_PROBE;
     writer_dies_before_reporting_a_miss: CACHE_IGNORES_LOST_CONTACT;
@@ -136,6 +137,30 @@ async fn paused_owner_does_not_restore_a_deleted_value(time: SimTime, bug: Bug) 
             time.sleep(Duration::from_millis(5)).await;
         }
         is_gone &= world.get(a).await.is_empty();
+    }
+    is_gone
+}
+
+async fn unconfirmed_write_survives_restarts_of_its_writer(time: SimTime, bug: Bug) -> bool {
+    let mut is_gone = true;
+    for (n, silence) in [(3, Duration::ZERO), (1, BOUND)] {
+        let (world, machines @ [a, _, _, d]) = four_nodes(time, bug, n).await;
+        world.isolate(&[d]).await;
+        time.sleep(silence).await;
+        put_hastily(&world, d, "new").await;
+        world.kill(d);
+        world.heal();
+        world.revive(d).await;
+        world.kill(d);
+        world.revive(d).await;
+        time.sleep(BOUND).await;
+        for machine in machines {
+            is_gone &= world.get(machine).await != "old";
+        }
+        world.put(a, "later").await;
+        world.kill(d);
+        world.revive(d).await;
+        assert_eq!(world.get_after_bound(a).await, "later", "the watermark must not cover later writes");
     }
     is_gone
 }
