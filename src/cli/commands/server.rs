@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use tokio::signal::unix::SignalKind;
+use tokio::signal::unix::{Signal, SignalKind};
 use tracing::{info, warn};
 
 use crate::cli::daemon::hosts::OwnProcess;
 use crate::cli::daemon::logs::Logs;
 use crate::cli::daemon::notify::ServiceManager;
 use crate::cli::daemon::reload::reload;
+use crate::cli::daemon::restart::RestartCheck;
 use crate::cli::daemon::running::{RunningNode, has_durable_storage};
 use crate::cli::daemon::settings::{load, settings_failure};
 use crate::cli::daemon::startup::report_until_ready;
@@ -22,9 +23,9 @@ use crate::platform::env::Env;
 pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
     let resolved = load(&args)?.resolve().map_err(settings_failure)?;
     let logs = Logs::start(&resolved.settings.log, &resolved.settings.config.node.name)?;
-    let mut signals = Signals::for_server()?;
-    let mut hangup = listen_for(SignalKind::hangup())?;
-    let settings = resolved.settings.clone();
+    let signals = Signals::for_server()?;
+    let hangup = listen_for(SignalKind::hangup())?;
+    let settings = &resolved.settings;
     for ignored in &settings.ignored {
         warn!(ignored, "ignoring an environment variable");
     }
@@ -41,45 +42,20 @@ pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
     if host.is_some() {
         warn!("--enable-faults is set: anyone with access to the admin API can crash or isolate this node");
     }
-    let mut running = RunningNode::start(resolved, host).await?;
-    let node = running.node.clone();
-    node.env().tasks.spawn(crate::cli::daemon::log_queue::count_drops(node.env().clone(), Arc::clone(node.metrics())));
-    info!(
-        clients = settings.client_listen,
-        admin = settings.admin_listen,
-        peers = settings.peer_listen,
-        redis = settings.options().redis.listen,
-        data_dir = %settings.data_dir.display(),
-        "listening"
-    );
     let manager = ServiceManager::from_env();
-    let mut startup = std::pin::pin!(report_until_ready(&node, &manager, &settings.client_listen));
-    let (mut announced, mut is_ready) = (false, false);
+    let mut process = Process { args, logs, signals, hangup, manager, restart_check: RestartCheck::default() };
+    let mut running = RunningNode::start(resolved, host.clone()).await?;
     let stopped_by = loop {
-        tokio::select! {
-            biased;
-            name = signals.next() => break name,
-            _ = hangup.recv() => reload(&args, &logs, &mut running),
-            () = &mut startup, if !is_ready => is_ready = true,
-            join_state = node.wait_until_serving(), if !announced => {
-                announced = true;
-                match join_state {
-                    JoinState::Refused(reason) => {
-                        warn!(why = reason, "this node refuses to join the cluster; its admin API stays available until it \
-                            is stopped");
-                    }
-                    _ => {
-                        let (name, clients) = (&settings.config.node.name, &settings.client_listen);
-                        let (admin, scheme) = (&settings.admin_listen, settings.options().tls.scheme());
-                        let line = format!("{name} serves on {scheme}://{clients} (admin {scheme}://{admin})\n");
-                        print_in_background(line);
-                    }
-                }
-            }
+        if let Some(signal) = process.supervise(&mut running).await {
+            break signal;
         }
+        warn!("restarting the node, because its store accepts writes again only after it is reopened");
+        let resolved = running.resolved();
+        running.stop().await?;
+        running = RunningNode::start(resolved, host.clone()).await?;
     };
     info!(signal = stopped_by, "stopping: rejecting new requests and finishing those in flight");
-    manager.stopping("finishing in-flight requests");
+    process.manager.stopping("finishing in-flight requests");
     tokio::select! {
         biased;
         ended = running.stop() => {
@@ -87,9 +63,66 @@ pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
             info!("stopped cleanly");
             Ok(())
         }
-        name = signals.next() => {
+        name = process.signals.next() => {
             let next = "no acknowledged write is lost; the node resyncs with the other replicas on its next start";
             Err(Failure::new(Exit::Failed, format!("received a second {name}: stopped immediately"), next))
+        }
+    }
+}
+
+/// The parts of the server that outlive a restart of its node.
+struct Process {
+    args: ServerArgs,
+    logs: Logs,
+    signals: Signals,
+    hangup: Signal,
+    manager: ServiceManager,
+    restart_check: RestartCheck,
+}
+
+impl Process {
+    /// Reports the node's startup and reloads its settings. Returns the name of a shutdown signal, or `None` if the node
+    /// needs a restart.
+    async fn supervise(&mut self, running: &mut RunningNode) -> Option<&'static str> {
+        let settings = running.settings.clone();
+        let node = running.node.clone();
+        node.env()
+            .tasks
+            .spawn(crate::cli::daemon::log_queue::count_drops(node.env().clone(), Arc::clone(node.metrics())));
+        info!(
+            clients = settings.client_listen,
+            admin = settings.admin_listen,
+            peers = settings.peer_listen,
+            redis = settings.options().redis.listen,
+            data_dir = %settings.data_dir.display(),
+            "listening"
+        );
+        let mut startup = std::pin::pin!(report_until_ready(&node, &self.manager, &settings.client_listen));
+        let (mut announced, mut is_ready) = (false, false);
+        let mut needs_restart = std::pin::pin!(self.restart_check.wait_until_needed(&node));
+        loop {
+            tokio::select! {
+                biased;
+                name = self.signals.next() => break Some(name),
+                () = &mut needs_restart => break None,
+                _ = self.hangup.recv() => reload(&self.args, &self.logs, running),
+                () = &mut startup, if !is_ready => is_ready = true,
+                join_state = node.wait_until_serving(), if !announced => {
+                    announced = true;
+                    match join_state {
+                        JoinState::Refused(reason) => {
+                            warn!(why = reason, "this node refuses to join the cluster; its admin API stays available until it \
+                                is stopped");
+                        }
+                        _ => {
+                            let (name, clients) = (&settings.config.node.name, &settings.client_listen);
+                            let (admin, scheme) = (&settings.admin_listen, settings.options().tls.scheme());
+                            let line = format!("{name} serves on {scheme}://{clients} (admin {scheme}://{admin})\n");
+                            print_in_background(line);
+                        }
+                    }
+                }
+            }
         }
     }
 }

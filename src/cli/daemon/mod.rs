@@ -7,6 +7,7 @@ pub(super) mod logs;
 pub(super) mod notify;
 pub(super) mod open_files;
 pub(super) mod reload;
+pub(super) mod restart;
 pub(super) mod running;
 pub(super) mod settings;
 pub(super) mod startup;

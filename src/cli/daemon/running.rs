@@ -45,6 +45,11 @@ impl RunningNode {
         Ok(ChangedCredentials { admin_token: new_token, tls_or_tokens: self.node.reloader().apply_security(policy) })
     }
 
+    /// Returns the settings with which to start the node again.
+    pub(crate) fn resolved(&self) -> ResolvedSettings {
+        ResolvedSettings { settings: self.settings.clone(), admin_token: self.admin_token.clone() }
+    }
+
     /// Drains in-flight requests, flushes storage and writes the clean-shutdown marker.
     pub(crate) async fn stop(self) -> Result<(), Failure> {
         self.node.shutdown_within(self.settings.shutdown_timeout).await.map_err(|error| {

@@ -40,6 +40,12 @@ pub trait Maintenance {
     fn wait_for_space(&self, waiters: Option<Arc<AtomicUsize>>) {
         let _ = waiters;
     }
+
+    /// Returns whether the store has stopped its writes for a cause that reopening it now ends, with no commit lost.
+    #[doc(hidden)]
+    fn recovers_by_reopening(&self) -> bool {
+        false
+    }
 }
 
 /// An estimate of a store's size, in bytes.

@@ -27,6 +27,7 @@ mod garbage;
 mod lock;
 mod maintenance;
 mod open;
+mod reopen;
 mod scan;
 mod tables;
 mod tuning;

@@ -81,6 +81,10 @@ async fn filled(size: usize, root: &Path) -> Vec<Server> {
     servers
 }
 
+async fn is_writable(server: &Server) -> bool {
+    server.client().put(id(u64::MAX), "v".into(), write(Level::One)).await.is_ok()
+}
+
 async fn corrupt_table(server: &mut Server, members: usize) {
     assert!(server.terminate().success());
     start_and_sync(server, members).await;
@@ -176,8 +180,7 @@ async fn corruption_found_by_compaction_is_reported_and_salvage_loses_only_its_b
     corrupt_table(server, 1).await;
     let compacted = stderr(&admin(server, &["compact"]));
     assert!(compacted.contains("quorate salvage"), "{compacted}");
-    server.kill();
-    start_and_sync(server, 1).await;
+    until("the node accepts writes again", async || is_writable(server).await).await;
     assert!(has_warning(&server.client().status().await.unwrap(), "disk_damaged"));
     put(server, KEYS..KEYS + 1, SIZE).await;
     assert!(server.terminate().success());
@@ -185,6 +188,55 @@ async fn corruption_found_by_compaction_is_reported_and_salvage_loses_only_its_b
     start_and_sync(server, 1).await;
     let lost = 300 - count(server, 0..KEYS, SIZE).await;
     assert!(lost <= 5 && report.contains(&format!("skipped {lost} unreadable objects")), "{lost}: {report}");
+}
+
+/// A library that fails the writes to files in a store while the file `$OVER_QUOTA` exists. Real quotas need privileges.
+#[cfg(target_os = "linux")]
+const QUOTA_LIBRARY: &str = r#"
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+ssize_t write(int fd, const void *bytes, size_t count) {
+    char link[64], path[4096] = {0};
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    if (readlink(link, path, sizeof path - 1) > 0 && strstr(path, "/store/") && !access(getenv("OVER_QUOTA"), F_OK)) {
+        errno = EDQUOT;
+        return -1;
+    }
+    return syscall(SYS_write, fd, bytes, count);
+}
+"#;
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn node_serves_reads_over_its_quota_and_writes_again_once_there_is_room() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let [source, library, over_quota] = ["quota.c", "quota.so", "over-quota"].map(|name| root.path().join(name));
+    fs::write(&source, QUOTA_LIBRARY).unwrap();
+    let mut compiler = std::process::Command::new("cc");
+    assert!(compiler.args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status().unwrap().success());
+    let server = &mut cluster(1, root.path())[0];
+    server.runner =
+        vec!["env".into(), format!("LD_PRELOAD={}", library.display()), format!("OVER_QUOTA={}", over_quota.display())];
+    start_and_sync(server, 1).await;
+    server.wait_until_ready().await;
+    put(server, 0..20, SIZE).await;
+
+    fs::write(&over_quota, "").unwrap();
+    assert!(!is_writable(server).await);
+    until("the node finds no room", async || server.log().contains("still exceeded")).await;
+    assert!(has_warning(&server.client().status().await.unwrap(), "read_only"));
+    assert_eq!(count(server, 0..20, SIZE).await, 20);
+
+    fs::remove_file(&over_quota).unwrap();
+    until("the node accepts writes again", async || is_writable(server).await).await;
+    assert_eq!(count(server, 0..20, SIZE).await, 20);
+    assert_eq!(server.log().matches("restarting the node").count(), 1);
+    assert!(server.terminate().success());
 }
 
 #[tokio::test]

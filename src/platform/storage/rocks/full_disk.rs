@@ -14,7 +14,7 @@ use super::{RocksStorage, disk_space};
 use crate::platform::storage::{COMPACTION_INPUT, StorageError};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The only lack of space from which RocksDB recovers. An exceeded quota is not one.
+/// The only lack of space from which RocksDB recovers. After an exceeded quota, see `reopen`.
 const NO_SPACE: &str = "No space left on device";
 
 impl RocksStorage {

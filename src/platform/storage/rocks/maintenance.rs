@@ -27,6 +27,10 @@ impl Maintenance for RocksStorage {
         *self.space_waiters.lock() = waiters;
     }
 
+    fn recovers_by_reopening(&self) -> bool {
+        self.has_passing_failure() && self.has_all_commits_on_disk()
+    }
+
     fn damage(&self) -> Option<&str> {
         self.damage.as_ref()?.get()
     }

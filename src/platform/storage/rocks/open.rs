@@ -139,7 +139,7 @@ pub(crate) fn read_all(path: &Path) -> Result<(), StorageError> {
 }
 
 /// Reads the keys of `keyspaces` that sort before `end`.
-fn open_and_read(
+pub(super) fn open_and_read(
     path: &Path,
     options: &RocksOptions,
     synced: u64,
