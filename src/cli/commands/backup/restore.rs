@@ -193,6 +193,7 @@ async fn restore_all(
             next: format!("{}; then {again}", failure.next),
             ..failure
         };
+        Box::pin(target.warn_of_lower_fencing_tokens()).await;
         let loaded = match target.prepare().await {
             Ok(view) => Box::pin(load(client, args, contents, target, &view)).await,
             Err(failure) => Err(failure),

@@ -98,6 +98,23 @@ impl<'a> Target<'a> {
         has_keys(self.client, &self.bucket, &args.prefix, TIMEOUT).await
     }
 
+    /// Warns if the bucket's new versions can be lower than those that the original's locks have issued.
+    pub(super) async fn warn_of_lower_fencing_tokens(&self) {
+        if self.original().kind() != BucketKind::Linearizable {
+            return;
+        }
+        let cluster = self.client.status().await.ok().and_then(|status| status.cluster);
+        if cluster != Some(self.manifest.layout.cluster().to_string()) {
+            let text = format!(
+                "{} gets new versions in this cluster, so its fencing tokens can be lower than before; stop the old \
+                 lock holders and reset the tokens that resources have stored, or use `quorate restore`, which keeps \
+                 them rising",
+                self.bucket
+            );
+            warn("warning:", &text);
+        }
+    }
+
     /// Gives the bucket the original's settings, unless it has its own. Returns those that it then has.
     pub(super) async fn prepare(&self) -> Result<BucketView, Failure> {
         let (Self { client, bucket, .. }, view) = (self, self.view().await?);
