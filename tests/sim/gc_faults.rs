@@ -8,8 +8,8 @@ use quorate::causality::decode_object;
 use quorate::cluster::JoinState;
 use quorate::env::bugs;
 use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, LayoutAdmin as _, PlanRequest, SkipRequest};
-use quorate::kv::admin::{NodeView as _, TombstonesView};
-use quorate::kv::admin::{RepairAdmin as _, RepairRequest, TombstoneAdmin as _};
+use quorate::kv::admin::{BucketAdmin as _, NodeView as _, TombstonesView};
+use quorate::kv::admin::{RepairAdmin as _, RepairRequest, TombstoneAdmin as _, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{ReadOptions, RepairMode, WriteOptions};
 use quorate::quorum::Level;
 use quorate::sim::cluster::{Cluster, Setup};
@@ -38,6 +38,12 @@ async fn read_values(cluster: &Cluster, nodes: &[usize], key: &str) -> Vec<Bytes
         read_back.extend(answer.siblings.into_iter().filter_map(|sibling| Some(sibling.value?.bytes)));
     }
     read_back
+}
+
+async fn stranded_values(cluster: &Cluster) -> Vec<Bytes> {
+    let page = cluster.node(0).unwrap().stranded_keys(id("k").bucket, None, 5 * SECOND).await.unwrap();
+    let siblings = page.keys.into_iter().flat_map(|key| key.view().unwrap().values.unwrap());
+    siblings.map(|sibling| sibling.value.unwrap().bytes).collect()
 }
 
 fn partition_of(cluster: &Cluster, key: &str) -> PartitionId {
@@ -408,8 +414,7 @@ fn stale_replica_keeps_last_readable_copy() {
 }
 
 /// A rollback restores a fallback's hint for a value that has since been deleted and garbage-collected. Owners reject
-/// the hint, but it is not discarded. It blocks the partition's GC and the fallback's leave; status names the node and
-/// the remedy.
+/// the hint, which blocks the partition's GC and the fallback's leave until its value is kept as a stranded key.
 #[test]
 fn hint_restored_by_rollback_is_rejected_and_reported() {
     for seed in scenario_seeds(2) {
@@ -434,7 +439,13 @@ fn hint_restored_by_rollback_is_rejected_and_reported() {
             time.sleep(5 * SECOND).await;
             cluster.crash(holder, CrashKind::Killed);
             cluster.disk(holder, |disk| disk.roll_back());
-            restart(&cluster, &[holder]).await;
+            // The hint waits for its target, so that the worker can be paused in time.
+            cluster.crash(owners[0], CrashKind::Killed);
+            cluster.start(holder).await.unwrap();
+            let steer = |command| cluster.node(holder).unwrap().steer("hints", command).is_ok();
+            assert!(cluster.until(MINUTE, || steer(WorkerCommand::Pause)).await, "seed {seed}");
+            cluster.start(owners[0]).await.unwrap();
+            time.sleep(30 * SECOND).await;
             frames.redeliver_all().await;
             let other = key_in_same_partition(&cluster, "k");
             put(&cluster, owners[0], &other, "old").await;
@@ -449,6 +460,10 @@ fn hint_restored_by_rollback_is_rejected_and_reported() {
             let plan = node.plan(leave).await.unwrap();
             let commit = CommitRequest { version: plan.version, force: false, accept_data_loss: false };
             node.commit(plan.id, commit).await.unwrap();
+            let version = || cluster.node(holder).unwrap().layouts().newest().unwrap().version();
+            assert!(cluster.until(MINUTE, || version() >= plan.version).await, "seed {seed}");
+            assert!(steer(WorkerCommand::Resume));
+            time.sleep(MINUTE).await;
             let waits = || {
                 let warnings = cluster.node(holder).unwrap().status().attention;
                 warnings.into_iter().find(|warning| warning.code == "leave_waits_for_hints")
@@ -459,11 +474,9 @@ fn hint_restored_by_rollback_is_rejected_and_reported() {
             assert_eq!(warning.command, "quorate layout abort");
             node.abort(AbortRequest::default()).await.unwrap();
             settled(&cluster, 2 * MINUTE).await.unwrap_or_else(|reason| panic!("{reason}"));
-            // Once wiped, the node rejoins as its own replacement.
-            cluster.crash(holder, CrashKind::Killed);
-            cluster.disk(holder, |disk| disk.wipe());
-            restart(&cluster, &[holder]).await;
             assert!(await_collected(&cluster, &other).await, "seed {seed}: {:?}", views(&cluster));
+            assert!(node.status().attention.iter().any(|warning| warning.code == "stranded_keys"), "seed {seed}");
+            assert_eq!(stranded_values(&cluster).await, ["old"], "seed {seed}");
             assert_eq!(read_values(&cluster, &(0..5).collect::<Vec<_>>(), "k").await, [""; 0], "seed {seed}");
             cluster.end();
         });

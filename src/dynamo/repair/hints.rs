@@ -29,7 +29,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use bundles::{Bundles, Destination};
 
@@ -579,6 +579,13 @@ impl Hints {
         }
         let place = Place::of(layout.grid(), &id, generation);
         let partition = place.partition;
+        // A leaving node would take its stranded keys with it, so there the hint stays and blocks the change.
+        let me = layout.member_by_store(replica.identity().store());
+        let is_staying = me.is_some_and(|index| layout.member(index).weight > 0);
+        if is_staying && hint.predates(replica.highest_known_sealed(partition)) {
+            strand_rejected(replica, id, &hint).await?;
+            return end(HintEnd::Dropped(HintDropReason::TooOld)).await.map(|()| None);
+        }
         // Hold the permit from loading the object until it is sent.
         let Ok(_guard) = self.inner.permits.acquire().await else { return Ok(None) };
         // Take the GC epoch before reading. Data that is no longer owned keeps its recorded epoch, regardless of newer
@@ -819,6 +826,17 @@ async fn keep_if_stranded(
         StrandedKeys(replica).keep(id.clone(), kept.record.clone()).await?;
     }
     Ok(())
+}
+
+/// Keeps the value of a hint that a rollback has brought back from before a sealed GC epoch. Delivering it could resurrect
+/// a deleted value, and keeping the hint would block GC.
+async fn strand_rejected(replica: &Replica, id: ObjectId, hint: &Hint) -> Result<(), DeliveryError> {
+    let Some(kept) = &hint.kept else { return Ok(()) };
+    let object = decode_object(kept.record.clone()).map_err(|_| local_store_error(ReplicaError::Damaged))?;
+    if object.siblings().iter().flat_map(|sibling| sibling.payloads.iter()).all(|payload| payload.is_tombstone()) {
+        warn!(bucket = %id.bucket, key = ?id.key, "dropping a hinted delete from before this node's rollback");
+    }
+    StrandedKeys(replica).keep_object(id, object).await.map_err(local_store_error)
 }
 
 /// Merges a value hint's record with this node's own copy.

@@ -9,7 +9,8 @@
 //! sets the same mark when it suspects data loss.
 //!
 //! A *value hint* (see `fallback`) is a full copy stored by a fallback node and counts toward a quorum. It reaches the
-//! configured durability before it is acknowledged, and is dropped only with its bucket. A hint that is unreadable or
+//! configured durability before it is acknowledged, and is dropped only with its bucket, or once
+//! the owners would reject it. A hint that is unreadable or
 //! has a newer format is treated as quorum-counted: it is never overwritten, and its partition is marked.
 //!
 //! `ReplicaOptions::max_hint_bytes` limits the total size; each storage thread may overshoot by one batch. At the
@@ -68,6 +69,13 @@ pub struct HintPage {
     pub next: Option<Bytes>,
     /// Number of unreadable hints. An unreadable range counts as one.
     pub unreadable: u64,
+}
+
+impl Hint {
+    /// Returns whether this is a value hint that was read before the GC epoch `sealed`, so that owners reject it.
+    pub(crate) fn predates(&self, sealed: Epoch) -> bool {
+        self.kept.as_ref().is_some_and(|kept| Epoch(kept.epoch) < sealed)
+    }
 }
 
 /// A hint operation for a storage thread.
@@ -241,7 +249,13 @@ impl Shard {
         let slot = self.slot(work, target, stored)?;
         // Even quorum-counted hints are dropped with their bucket.
         let released = matches!(reason, HintEnd::Replayed | HintEnd::Dropped(HintDropReason::Purged));
-        let ends = |hint: &Hint| (any || hint.revision == revision) && (released || !hint.owed);
+        // So are those from before a sealed GC epoch. The caller has kept their values as stranded keys.
+        let is_rejected = |hint: &Hint| {
+            let gc_state = partition_of(stored).and_then(|partition| self.gc_states.of(partition));
+            reason == HintEnd::Dropped(HintDropReason::TooOld)
+                && gc_state.is_some_and(|gc_state| hint.predates(gc_state.highest_known_sealed()))
+        };
+        let ends = |hint: &Hint| (any || hint.revision == revision) && (released || !hint.owed || is_rejected(hint));
         // Keep value hints during a snapshot: the target may have been copied before it received them.
         let copied = self.snapshotting.is_open() && !self.env.buggify.breaks(bugs::DELETE_DURING_SNAPSHOT);
         let stays = |hint: &Hint| copied && hint.kept.is_some();

@@ -1,4 +1,5 @@
-//! Stores stranded keys: values that a bucket's creation has hidden, because its check could not reach this node.
+//! Stores stranded keys: values that a bucket's creation has hidden, because its check could not reach this node,
+//! and those of hints that a rollback has made undeliverable.
 //!
 //! The workers that delete old generations copy such values to [`Keyspace::Meta`] first, where no repair or layout change
 //! touches them. They stay until an operator discards them. A copy needs no flush, because the log has it before the delete.
@@ -14,7 +15,7 @@ use super::class::bucket_prefix;
 use super::shard::Shard;
 use super::{Replica, ReplicaError, clear_meta, name_of};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
-use crate::protocol::causality::{MergeRules, decode_object, encode_object};
+use crate::protocol::causality::{MergeRules, Object, decode_object, encode_object};
 use crate::protocol::ring::BucketSettings;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, ObjectId, PartitionId};
@@ -131,12 +132,17 @@ impl StrandedKeys<'_> {
     /// Keeps a record of a replaced generation, if it has a value. Returns `false` if the record shows that a purge ended
     /// its generation instead.
     pub(crate) async fn keep(self, id: ObjectId, record: Bytes) -> Result<bool, ReplicaError> {
-        let Ok(mut object) = decode_object(record) else { return Ok(true) };
+        let Ok(object) = decode_object(record) else { return Ok(true) };
         if object.is_register() || object.is_mergeable() {
             return Ok(false);
         }
+        self.keep_object(id, object).await.map(|()| true)
+    }
+
+    /// Keeps an object of any kind, if it has a value.
+    pub(crate) async fn keep_object(self, id: ObjectId, mut object: Object) -> Result<(), ReplicaError> {
         if !object.is_live(self.0.inner.clock.wall()) {
-            return Ok(true);
+            return Ok(());
         }
         let buckets = Arc::clone(&self.0.inner.stranded);
         let store = move |shard: &Shard| {
@@ -148,9 +154,9 @@ impl StrandedKeys<'_> {
             batch.put(Keyspace::Meta, key, encode_object(&object));
             commit(shard, batch, Durability::Os)?;
             if buckets.lock().insert(id.bucket.clone(), Export::Pending).is_none() {
-                warn!(bucket = %id.bucket, "this node has keys that the bucket's creation hid; see `quorate bucket stranded`");
+                warn!(bucket = %id.bucket, "this node has keys that the bucket cannot read; see `quorate bucket stranded`");
             }
-            Ok(true)
+            Ok(())
         };
         self.0.run(PartitionId(0), store).await?
     }

@@ -341,8 +341,8 @@ impl HealthCheck<'_> {
             _ if refused > 0 => {
                 let text = format!(
                     "the owners reject {refused} of them as older than their last tombstone GC, because this \
-                     node's data directory was rolled back. Abort the change, wait until `quorate hints` shows \
-                     no other pending hints, restart this node with an empty store, and let it leave again"
+                     node's data directory was rolled back. Abort the change, export and discard the keys \
+                     that `quorate status` then reports as stranded, and let the node leave again"
                 );
                 (text, "quorate layout abort".to_owned())
             }

@@ -102,8 +102,8 @@ pub(crate) fn warnings(node: &NodeState, layout: &Layout) -> Vec<HealthWarning> 
     let warning = |(bucket, members): (Bucket, Vec<&Member>)| HealthWarning {
         code: "stranded_keys".into(),
         text: format!(
-            "keys were written to {bucket} before it was created, and the bucket cannot read them; export them from {}, \
-             then discard them",
+            "{bucket} cannot read some keys, which were written before it was created or come from the hints of a \
+             rolled-back data directory; export them from {}, then discard them",
             Vec::from_iter(members.iter().map(|member| member.name.as_str())).join(", ")
         ),
         command: format!("quorate bucket stranded {}", quoted(bucket.as_str())),

@@ -18,7 +18,7 @@ pub enum HintDropReason {
     Full,
     /// Free disk space is down to the reserve.
     NoRoom,
-    /// The hint is older than the hint window.
+    /// The hint is older than the hint window, or than the last tombstone GC.
     TooOld,
     /// This node no longer stores the object.
     Gone,

@@ -154,7 +154,7 @@ async fn oversized_transaction_is_refused_where_the_bucket_has_transactions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn setting_that_is_explicitly_false_runs_transactions_in_parts() {
     let _cpu = cpu::shared().await;
-    let mut settings = quorate::config::Settings::default();
+    let mut settings = quorate::cli::config::Settings::default();
     settings.apply_file("[node.redis]\nrefuse_cross_key = false", "quorate.toml").unwrap();
     let nodes = cluster(1, |options| options.redis = settings.options().redis.clone()).await;
     let mut client = connect(&nodes[0]).await;

@@ -107,7 +107,11 @@ async fn step(
         }
         GcRequestStep::Drain => match replica.drain(partition, id.epoch).await? {
             true => Ok(()),
-            false => no(&"it has undelivered hints from before the GC round"),
+            false => {
+                // After an undetected rollback, this shows which hints the owners will never accept.
+                replica.record_peer_epochs(partition, Epoch(request.sealed), Epoch::FIRST).await?;
+                no(&"it has undelivered hints from before the GC round")
+            }
         },
         GcRequestStep::Seal => replica.seal(partition, id).await?.or_else(|reason| no(&reason)),
         GcRequestStep::Drop => replica.drop_round(partition, id).await?.map(drop).or_else(|reason| no(&reason)),
