@@ -37,6 +37,8 @@ pub(super) struct Request {
     pub(super) body: Option<Bytes>,
     /// The time for which the node may hold the request, in addition to its timeout.
     pub(super) wait: Duration,
+    /// The time since an earlier call that may have applied the write.
+    pub(super) retry_age: Option<Duration>,
 }
 
 /// A node's URL, with the headers that depend on the node.
@@ -68,11 +70,20 @@ pub(super) struct SuccessResponse {
 
 impl Request {
     pub(super) fn new(method: Method, (path, query): (String, Params)) -> Self {
-        Self { method, path, query, headers: Vec::new(), body: None, wait: Duration::ZERO }
+        Self { method, path, query, headers: Vec::new(), body: None, wait: Duration::ZERO, retry_age: None }
     }
 
     pub(super) fn header(&mut self, name: &str, value: impl Into<Vec<u8>>) {
         self.headers.push((name.to_owned(), value.into()));
+    }
+
+    /// Returns the request for one attempt, with `Quorate-Retry-Age` if it is a retry.
+    pub(super) fn for_attempt(&self, retry_age: Option<Duration>) -> std::borrow::Cow<'_, Self> {
+        let mut request = std::borrow::Cow::Borrowed(self);
+        if let Some(age) = retry_age {
+            request.to_mut().header(wire::RETRY_AGE, age.as_micros().div_ceil(1000).to_string());
+        }
+        request
     }
 
     /// Adds a `traceparent` header if `trace` is set.

@@ -87,6 +87,7 @@ impl Client {
         let first = object_of(&items[0].1).clone();
         let (mut operations, mut ops) = (Vec::with_capacity(items.len()), Vec::with_capacity(items.len()));
         let (mut explain, mut safe, mut trace) = (false, true, None);
+        let mut oldest_retry = None;
         for (position, mut item) in items {
             operations.push((position, matches!(item, BatchItem::Read(..))));
             match &mut item {
@@ -94,7 +95,8 @@ impl Client {
                     explain |= options.explain;
                     trace = trace.or(options.trace);
                 }
-                BatchItem::Write(WriteRequest { options, .. }) => {
+                BatchItem::Write(WriteRequest { options, retry_age, .. }) => {
+                    oldest_retry = oldest_retry.max(*retry_age);
                     explain |= options.explain;
                     trace = trace.or(options.trace);
                     if options.idempotency_key.is_none() && self.inner.config.idempotent {
@@ -111,6 +113,7 @@ impl Client {
         }
         let mut request = Request::new(Method::POST, ("/v1/batch".to_owned(), Vec::new()));
         request.header("accept", ENVELOPE_TYPE);
+        request.retry_age = oldest_retry;
         request.trace(trace);
         if explain {
             request.param("explain", "1");

@@ -4,6 +4,8 @@
 //! idempotency key. If any attempt has an unknown outcome, so does a failed call (I-HONEST). The call's timeout covers
 //! all attempts and backoff, and the remaining time is sent to the node.
 //!
+//! After an attempt that may have been applied, a write carries its age, so that it cannot apply twice (I-RETRY).
+//!
 //! If a node has not responded after half the time, the next is tried. A read stays open on the first node, and moves
 //! on sooner if that node is frozen. A write is limited to that half and never moves on sooner, because two nodes
 //! coordinating it at once could each create a version.
@@ -53,17 +55,19 @@ impl Client {
         timed: bool,
     ) -> Result<SuccessResponse, Error> {
         let inner @ Inner { config, env, .. } = &*self.inner;
-        let mut targets = self.targets(route, env.clock.now());
+        let called = env.clock.now();
+        let mut targets = self.targets(route, called);
         if self.probes_endpoints {
             Box::pin(self.put_responder_first(&mut targets)).await;
         }
         let start = env.clock.now();
         let left = || budget.saturating_sub(env.clock.now().since(start).saturating_sub(request.wait));
-        let send = |at: usize, began: Mono, (time, grace): (Duration, Duration)| {
+        let send = |at: usize, began: Mono, (time, grace): (Duration, Duration), is_retry: bool| {
             let (target, request) = (&targets[at], &request);
             let time = time.clamp(Duration::from_millis(1), MAX_TIMEOUT);
             async move {
-                let sent = target.send(inner, request, timed.then_some(time));
+                let age = || request.retry_age.unwrap_or_default().saturating_add(env.clock.now().since(called));
+                let sent = target.send(inner, request, timed.then_some(time), is_retry.then(age));
                 let late = |_| Err(Failure::NoResponse(format!("{} did not respond in time", target.url(inner))));
                 (at, began, env.timeout(request.wait + time + grace, sent).await.unwrap_or_else(late))
             }
@@ -86,7 +90,12 @@ impl Client {
                 let half = left() / 2;
                 let time = if others && !reads { (half, GRACE.min(half / 4)) } else { (left(), GRACE) };
                 for at in [Some(at), probe.filter(|_| started == 0)].into_iter().flatten() {
-                    in_flight.push(send(at, now, time));
+                    in_flight.push(send(
+                        at,
+                        now,
+                        time,
+                        request.retry_age.is_some() || !reads && retry.may_have_applied(),
+                    ));
                     pending.push((at, now));
                 }
                 // Without a probe, a frozen node would hold a request for its whole wait.

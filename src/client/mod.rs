@@ -495,7 +495,7 @@ impl Client {
 
     async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.check_fields()?;
-        let WriteRequest { id, value, mut options, expires_at, condition, patch, ignores_limits } = request;
+        let WriteRequest { id, value, mut options, expires_at, condition, patch, retry_age, ignores_limits } = request;
         let method = match (&value, &patch) {
             (_, Some(_)) => Method::PATCH,
             (Some(_), None) => Method::PUT,
@@ -507,6 +507,7 @@ impl Client {
         }
         let safe = options.idempotency_key.is_some();
         let mut request = attempt::write_request(method, &id, value, &options)?.inheriting(self.inherit);
+        request.retry_age = retry_age;
         if let Some(at) = expires_at {
             request.param("expires_at", date::rfc3339(at));
         }

@@ -29,13 +29,14 @@ pub(super) struct Retry {
     max_attempts: u32,
     attempts: u32,
     unknown: bool,
+    may_have_applied: bool,
     last: Option<Error>,
 }
 
 impl Retry {
     /// Starts tracking a call. `safe` means it is idempotent: a read, or a write with an idempotency key.
     pub(super) fn new(safe: bool, max_attempts: u32) -> Self {
-        Self { safe, max_attempts, attempts: 0, unknown: false, last: None }
+        Self { safe, max_attempts, attempts: 0, unknown: false, may_have_applied: false, last: None }
     }
 
     /// Returns the number of failed attempts.
@@ -53,6 +54,11 @@ impl Retry {
         self.unknown
     }
 
+    /// Returns whether any failed attempt may have been applied, or was.
+    pub(super) fn may_have_applied(&self) -> bool {
+        self.may_have_applied
+    }
+
     /// Records a failed attempt. A write that may have been applied is retried only if it is idempotent (I-HONEST).
     pub(super) fn on_failure(&mut self, failure: Failure) -> RetryDecision {
         self.attempts += 1;
@@ -66,6 +72,7 @@ impl Retry {
         };
         let harmless = self.safe || error.outcome == Outcome::NotApplied;
         self.unknown |= error.outcome == Outcome::Unknown;
+        self.may_have_applied |= error.outcome != Outcome::NotApplied;
         let again = transient && harmless && self.attempts < self.max_attempts;
         self.last = Some(error);
         if again { RetryDecision::Again } else { RetryDecision::GiveUp(self.final_error()) }
@@ -82,9 +89,9 @@ impl Retry {
     }
 }
 
-/// Returns whether a retry could succeed soon. A full bucket is full on every node.
+/// Returns whether a retry could succeed soon. A full bucket is full on every node, and a retry only gets older.
 pub(crate) fn is_worth_retrying(error: &Error) -> bool {
-    is_transient(error.code) && error.reason() != Some(ErrorReason::BucketFull)
+    is_transient(error.code) && !matches!(error.reason(), Some(ErrorReason::BucketFull | ErrorReason::RetryTooOld))
 }
 
 /// Returns whether a request with this error could succeed later or on another node.

@@ -71,9 +71,11 @@ impl Target<'_> {
         client: &Inner,
         request: &Request,
         mut time: Option<Duration>,
+        mut retry_age: Option<Duration>,
     ) -> Result<SuccessResponse, Failure> {
         let Self::Member(member) = self else {
-            return attempt::send(&client.http, client.destination(self.url(client)), request, time).await;
+            let request = request.for_attempt(retry_age);
+            return attempt::send(&client.http, client.destination(self.url(client)), &request, time).await;
         };
         let began = client.env.clock.now();
         if !member.has_responded_recently(began) {
@@ -81,9 +83,11 @@ impl Target<'_> {
                 let detail = format!("{}: the member {:?} is no longer serving there", member.url, member.name);
                 return Err(Failure::NotSent(Error::refused(ErrorCode::Unreachable, detail)));
             }
-            time = time.map(|time| time.saturating_sub(client.env.clock.now().since(began)));
+            let delay = client.env.clock.now().since(began);
+            time = time.map(|time| time.saturating_sub(delay));
+            retry_age = retry_age.map(|age| age.saturating_add(delay));
         }
-        attempt::send(&client.http, member.destination(client), request, time).await
+        attempt::send(&client.http, member.destination(client), &request.for_attempt(retry_age), time).await
     }
 
     /// Completes if the node stops responding. Poll it only while a request to the node is waiting.

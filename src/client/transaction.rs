@@ -17,6 +17,7 @@ pub(super) async fn send(client: &Client, transaction: TransactionRequest) -> Re
     let mut request =
         Request::new(Method::POST, (format!("/v1/buckets/{}/transaction", transaction.bucket), Vec::new()));
     request.headers.extend(key.iter().map(|key| (IDEMPOTENCY_KEY.to_owned(), key.to_vec())));
+    request.retry_age = transaction.retry_age;
     request.trace(transaction.trace);
     if transaction.durable > 0 {
         request.param("durable", transaction.durable.to_string());

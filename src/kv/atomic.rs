@@ -193,7 +193,14 @@ impl WriteRequest {
             (None, None) => Action::Delete,
         };
         let idempotency = options.idempotency_key.as_ref().map(|key| self.idempotency(key, id, condition));
-        Ok(Operation { action, condition, idempotency, max_value: rules.max_value, default_ttl: rules.ttl })
+        Ok(Operation {
+            action,
+            condition,
+            idempotency,
+            first_attempt: None,
+            max_value: rules.max_value,
+            default_ttl: rules.ttl,
+        })
     }
 
     /// Returns the request's condition if that names one state, and otherwise the one that its context stands for.
@@ -321,6 +328,7 @@ pub(super) fn rejection_error(id: &ObjectId, rejection: Rejection, applied: &App
             format!("the new value of {id} would exceed the bucket's max_value"),
         ),
         Rejection::Locked => Error::refused(ErrorCode::WriteTimeout, format!("a transaction has locked {id}; retry")),
+        Rejection::RetryTooOld => Error::retry_too_old(),
         Rejection::KeyReused => Error::refused(
             ErrorCode::IdempotencyReused,
             "this Idempotency-Key was used for another request; use a new key",

@@ -198,6 +198,7 @@ async fn run_operation<K: Kv + ?Sized>(kv: &K, item: BatchItem, spent: Duration,
         BatchItem::Read(id, options) => BatchResult::Read(kv.get(id, ReadOptions { timeout: left, ..options }).await),
         BatchItem::Write(mut request) => {
             request.options.timeout = left;
+            request.add_delay(spent);
             BatchResult::Wrote(kv.submit(request).await)
         }
     }

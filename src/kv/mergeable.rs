@@ -132,6 +132,7 @@ impl From<Rejection> for Error {
             Rejection::ContextOutdated => (ErrorCode::PreconditionFailed, Some(ErrorReason::ContextOutdated)),
             Rejection::TooManyEntries(_) | Rejection::ValueTooLarge { .. } => (ErrorCode::ValueTooLarge, None),
             Rejection::KeyReused => (ErrorCode::IdempotencyReused, None),
+            Rejection::RetryTooOld => return Self::retry_too_old(),
             Rejection::Unreadable(_) => (ErrorCode::Internal, None),
         };
         reason.into_iter().fold(Self::refused(code, rejection.to_string()), Self::with_reason)

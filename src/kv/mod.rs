@@ -48,6 +48,7 @@ pub(crate) mod notifications;
 mod range;
 mod reason;
 mod request;
+mod retry;
 mod session;
 pub(crate) mod streams;
 pub(crate) mod transaction;

@@ -62,6 +62,9 @@ pub enum ErrorReason {
     BucketFull,
     /// The bucket has `protected=true`, and cannot be purged, deleted or flushed (409).
     Protected,
+    /// The key may have forgotten an earlier attempt of the write, so it did not apply this one. The outcome stays
+    /// unknown; read the key instead of retrying.
+    RetryTooOld,
 }
 
 impl ErrorReason {

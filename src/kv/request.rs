@@ -3,6 +3,8 @@
 //! [`WriteOptions`] cannot gain fields, so a new option is a field of [`WriteRequest`]. Wrappers pass the request on
 //! whole, and need no change for it.
 
+use std::time::Duration;
+
 use super::admin::{BucketRules, LARGEST_MERGED_OBJECT, LARGEST_OBJECT};
 use super::{Condition, Error, ErrorCode, ErrorReason, Kv, Update, Value, WriteAnswer, WriteOptions, check_expiry};
 use crate::platform::env::BoxFuture;
@@ -62,6 +64,8 @@ pub struct WriteRequest {
     pub condition: Option<Condition>,
     /// The change to apply instead of a put or delete. The response has the new value.
     pub patch: Option<Patch>,
+    /// The time since the first attempt, if that may have been applied; see [`WriteRequest::with_retry_age`].
+    pub retry_age: Option<Duration>,
     /// Whether the key may exceed its bucket's limits, as concurrent writes can make it. Imports and restores need that.
     pub(crate) ignores_limits: bool,
 }
@@ -90,6 +94,7 @@ impl WriteRequest {
             expires_at: None,
             condition: None,
             patch: None,
+            retry_age: None,
             ignores_limits: false,
         }
     }
@@ -145,6 +150,18 @@ impl WriteRequest {
         Self { expires_at: Some(expires_at), ..self }
     }
 
+    /// Marks the write as the repeat of one that began `age` ago, had the same idempotency key and an unknown outcome.
+    /// If its key cannot remember that far back, it fails with [`ErrorReason::RetryTooOld`] instead of applying twice.
+    #[must_use]
+    pub fn with_retry_age(self, age: Duration) -> Self {
+        Self { retry_age: Some(age), ..self }
+    }
+
+    /// Adds the time for which the request has waited to its age, if it is a retry.
+    pub(crate) fn add_delay(&mut self, delay: Duration) {
+        self.retry_age = self.retry_age.map(|age| age.saturating_add(delay));
+    }
+
     /// Rejects fields that contradict each other.
     pub(crate) fn check_fields(&self) -> Result<(), Error> {
         if self.value.is_some() && self.patch.is_some() {
@@ -164,14 +181,14 @@ impl WriteRequest {
     }
 
     /// Sends the request through the basic methods of a [`Kv`]. An option that they cannot express must be rejected
-    /// here, never dropped.
+    /// here, never dropped. The age of a retry is the exception, because clients add it by themselves.
     pub(super) fn send_by_parts<K: Kv + ?Sized>(self, kv: &K) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         if self.is_atomic() {
             let detail = "this Kv implementation supports neither conditions nor patches; it must implement `submit`";
             let error = Error::refused(ErrorCode::BadParameter, detail).with_reason(ErrorReason::NotLinearizable);
             return Box::pin(async move { Err(error) });
         }
-        let Self { id, value, options, expires_at, condition: _, patch: _, ignores_limits: _ } = self;
+        let Self { id, value, options, expires_at, condition: _, patch: _, retry_age: _, ignores_limits: _ } = self;
         match (value, expires_at) {
             (Some(value), None) => kv.put(id, value, options),
             (Some(value), Some(expires_at)) => kv.put_until(id, value, expires_at, options),

@@ -93,6 +93,18 @@ impl History {
         self.requests.iter().find(|known| known.request.id == id)
     }
 
+    /// Returns the time up to which requests may have been evicted to stay within the limits.
+    pub(super) fn evicted_until(&self) -> Option<Wall> {
+        let mut counts = BTreeMap::<u16, usize>::new();
+        let mut newest_first = self.requests.iter().rev().zip(1..);
+        let last_that_fits = newest_first.find(|(known, in_all)| {
+            let on_route = counts.entry(known.route).or_default();
+            *on_route += 1;
+            *on_route == MAX_REQUESTS_PER_ROUTE || *in_all == MAX_REQUESTS
+        });
+        last_that_fits.map(|(known, _)| known.at)
+    }
+
     pub(super) fn add_request(&mut self, request: RequestRecord) {
         self.requests.push(request);
     }

@@ -10,6 +10,7 @@ use crate::datatypes::redis::{Context, Program};
 use crate::protocol::types::Wall;
 use crate::protocol::types::entry::{Change, Entry, Rejection};
 use crate::protocol::types::lock::Lock;
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::version::Version;
 
 /// The state that a key must be in for a write to apply.
@@ -65,6 +66,8 @@ pub(crate) struct Operation {
     pub(crate) action: Action,
     pub(crate) condition: Option<Condition>,
     pub(crate) idempotency: Option<Idempotency>,
+    /// Set if the operation has an idempotency key, and another attempt may have been applied.
+    pub(crate) first_attempt: Option<FirstAttempt>,
     /// Maximum size of the resulting value in bytes.
     pub(crate) max_value: u64,
     /// The bucket's default time to live.
@@ -106,7 +109,7 @@ impl Applied {
 impl Operation {
     /// Creates an unconditional operation without limits.
     pub(crate) const fn new(action: Action) -> Self {
-        Self { action, condition: None, idempotency: None, max_value: u64::MAX, default_ttl: None }
+        Self { action, condition: None, idempotency: None, first_attempt: None, max_value: u64::MAX, default_ttl: None }
     }
 
     /// Returns whether the operation never changes the key.

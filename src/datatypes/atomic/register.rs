@@ -150,6 +150,11 @@ impl Register {
                 false => self.result(Err(Rejection::KeyReused)),
             };
         }
+        if let Some(first) = operation.first_attempt
+            && first.may_be_forgotten(moment.now, moment.idempotency_window, self.history.evicted_until())
+        {
+            return self.result(Err(Rejection::RetryTooOld));
+        }
         let (current, next) = (self.entry.as_ref(), self.next_version(moment));
         let output = operation.apply_with_lock(current, [self.version, next], &mut self.lock, moment.now, pages);
         let output = output.map(|(change, output)| {

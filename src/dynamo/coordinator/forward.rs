@@ -14,7 +14,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedRead, CoordinatedWrite, ReadRequirements, WritePlan};
+use super::operation::{ClientWrite, CoordinatedRead, CoordinatedWrite, ReadRequirements, WritePlan};
 use super::replies::{can_retry_elsewhere, is_layout_mismatch, not_applied_error};
 use super::state::{Coordinator, time_left};
 use super::withdrawal::is_withdrawn;
@@ -23,6 +23,7 @@ use crate::dynamo::replica::ReplicaError;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::platform::transport::CallError;
 use crate::platform::transport::messages::expiring_write::ExpiringWrite;
+use crate::platform::transport::messages::retried_write::RetriedWrite;
 use crate::platform::transport::messages::{
     self, ForwardedRead, ForwardedWrite, RefusalCode, Reply, ReplyBody, RequestBody, Superseding,
 };
@@ -30,6 +31,7 @@ use crate::protocol::causality::{Supersedes, decode_object, decode_vector, diges
 use crate::protocol::gc::Epoch;
 use crate::protocol::membership::proximity::Distance;
 use crate::protocol::quorum::{Explain, Level};
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Digest, Mono, StoreId, Wall};
 
 /// Longest wait for the layouts of an owner that has refused a forwarded request.
@@ -165,7 +167,7 @@ impl Coordinator {
     pub(super) async fn forward_write(
         &self,
         located: &ObjectRoute,
-        plan: &WritePlan,
+        plan: &ClientWrite,
         deadline: Mono,
     ) -> Result<CoordinatedWrite, Error> {
         let hosts = self.forwarding_targets(located, plan.w, Some(plan));
@@ -177,7 +179,7 @@ impl Coordinator {
     pub(super) async fn forward_write_to(
         &self,
         located: &ObjectRoute,
-        plan: &WritePlan,
+        plan: &ClientWrite,
         hosts: &[StoreId],
         deadline: Mono,
         mut last: Error,
@@ -185,12 +187,11 @@ impl Coordinator {
         // The caller retries a withdrawn write, so a later refusal must not hide that.
         let mut withdrawn = None;
         for &host in hosts {
-            let budget = time_left(deadline, self.inner.env.clock.now());
-            if budget.is_zero() {
+            if self.inner.env.clock.now() >= deadline {
                 break;
             }
             self.inner.metrics.quorum.handovers.inc();
-            match self.send_write(host, located, plan, budget).await {
+            match self.send_write(host, located, plan, deadline).await {
                 Ok(reply) => match reply.tell {
                     Some(ReplyBody::WriteDone(done)) => {
                         return decode_write_result(&done, located.generation, plan.return_body);
@@ -234,10 +235,22 @@ impl Coordinator {
         &self,
         host: StoreId,
         located: &ObjectRoute,
-        plan: &WritePlan,
-        budget: Duration,
+        plan: &ClientWrite,
+        deadline: Mono,
     ) -> Result<Reply, CallError> {
+        let mut budget = time_left(deadline, self.inner.env.clock.now());
         let (peers, write) = (self.inner.peers.traced(located.trace), forwarded_write_message(located, plan));
+        if let Some(FirstAttempt(Wall(first_attempt_ms))) = plan.first_attempt {
+            let expires_at_ms = plan.payload.expires_at.map(|at| at.0);
+            let retried = RetriedWrite { write: write.clone(), expires_at_ms, first_attempt_ms };
+            match peers.send(host, &retried, budget).await {
+                Ok(reply) => return Ok(reply),
+                Err(ExtensionError::Call(failed)) => return Err(failed),
+                Err(ExtensionError::Refused(why)) => return Ok(Reply::refused(RefusalCode::Unknown, why)),
+                // An older release also ignores the age when a client sends it the retry directly.
+                Err(ExtensionError::Unsupported) => budget = time_left(deadline, self.inner.env.clock.now()),
+            }
+        }
         let Some(Wall(expires_at_ms)) = plan.payload.expires_at else {
             return peers.call(host, RequestBody::HandedWrite(write), located.version(), budget).await;
         };

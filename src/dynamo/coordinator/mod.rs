@@ -47,6 +47,7 @@ pub(crate) mod withdrawal;
 
 pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};
 pub(crate) use list::{GroupPage, GroupRead, ListMode};
+pub(crate) use operation::ClientWrite;
 pub use operation::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 pub use service::DataService;
 pub(crate) use state::time_left;

@@ -7,6 +7,7 @@ use crate::kv::{Counted, RepairMode};
 use crate::protocol::causality::{Fingerprint, Object, Payload, RequestId, Supersedes, VersionVector};
 use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::{self, Explain, Level, Requirement};
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Digest, TraceId, Wall};
 
 /// The versions of an object that a client session has already seen.
@@ -105,6 +106,22 @@ impl WritePlan {
     /// Returns whether the write supersedes whatever its coordinator stores, as a delete without a context does.
     pub(super) fn is_blind_delete(&self) -> bool {
         matches!(self.supersedes, Supersedes::Seen)
+    }
+}
+
+/// A [`WritePlan`] with the options that this released type cannot gain.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientWrite {
+    pub(crate) plan: WritePlan,
+    /// Set if the write has an idempotency key, and another attempt may have been applied.
+    pub(crate) first_attempt: Option<FirstAttempt>,
+}
+
+impl std::ops::Deref for ClientWrite {
+    type Target = WritePlan;
+
+    fn deref(&self) -> &WritePlan {
+        &self.plan
     }
 }
 

@@ -18,7 +18,9 @@ use futures_util::future::join_all;
 
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedRead, CoordinatedWrite, ReadRequirements, SessionFloor, WritePlan, covers_versions};
+use super::operation::{
+    ClientWrite, CoordinatedRead, CoordinatedWrite, ReadRequirements, SessionFloor, WritePlan, covers_versions,
+};
 use super::replies::{can_retry_elsewhere, classify_call_error, reply_of_body, reply_of_read};
 use super::state::{Coordinator, time_left};
 use crate::dynamo::replica::{ReplicaError, ValueHintRequest};
@@ -84,7 +86,7 @@ impl Coordinator {
     pub(super) async fn write_via_fallback(
         &self,
         located: ObjectRoute,
-        plan: &WritePlan,
+        plan: &ClientWrite,
         mut last: Error,
         began: Mono,
         deadline: Mono,

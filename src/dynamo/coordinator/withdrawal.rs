@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::alarm::Alarm;
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedWrite, WritePlan};
+use super::operation::{ClientWrite, CoordinatedWrite};
 use super::replies::can_retry_elsewhere;
 use super::state::{Coordinator, time_left};
 use crate::dynamo::peers::Rank;
@@ -125,7 +125,7 @@ pub(crate) async fn wait_for_retry(coordinator: &Coordinator, error: &Error, dea
 pub(super) async fn forward_to_healthy_owner(
     coordinator: &Coordinator,
     located: &ObjectRoute,
-    plan: &WritePlan,
+    plan: &ClientWrite,
     deadline: Mono,
 ) -> Option<Result<CoordinatedWrite, Error>> {
     let (mut hosts, up) = (coordinator.forwarding_targets(located, plan.w, Some(plan)), coordinator.inner.peers.up());

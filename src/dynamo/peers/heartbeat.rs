@@ -36,6 +36,11 @@ impl Peers {
         self.detector().has_stalled(self.inner.env.clock.now(), within)
     }
 
+    /// Returns the time since such a stall began, if it ended less than `within` ago.
+    pub(crate) fn recent_stall(&self, within: Duration) -> Option<Duration> {
+        self.detector().recent_stall(self.inner.env.clock.now(), within)
+    }
+
     pub(super) fn down_causes(&self) -> MutexGuard<'_, BTreeMap<StoreId, DownCause>> {
         self.inner.down_causes.lock()
     }

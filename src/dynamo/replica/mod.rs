@@ -63,7 +63,6 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::platform::request::{OpenSpan, RequestContext};
-use crate::protocol::causality::Dot;
 use crate::protocol::types::sync::Mutex;
 
 pub use audit::{Audit, audit};
@@ -85,6 +84,7 @@ pub(crate) use read::{DigestRead, LocalRead};
 pub(crate) use register::{Phase, Vote};
 pub use restored::{clear_meta, copied_from, restore};
 pub use scrub::{Leaves, Scrubbed};
+pub(crate) use shard::WriteConditions;
 pub use shard::{ClientWriteRequest, MergeCause, MergeRequest, VersionedWrite};
 pub(crate) use sizes::Size;
 pub(crate) use stranded::StrandedKeys;
@@ -371,20 +371,20 @@ impl Replica {
 
     /// Queues a client write to be assigned a dot and committed. It proceeds even if the returned handle is dropped.
     pub fn submit_write(&self, request: ClientWriteRequest) -> Result<PendingWrite, ReplicaError> {
-        self.submit_write_replacing(request, None)
+        self.submit_write_if(request, WriteConditions::default())
     }
 
-    /// Like [`Self::submit_write`], but the write is too late once the sibling `replaces` is gone.
-    pub(crate) fn submit_write_replacing(
+    /// Like [`Self::submit_write`], but the write fails unless `conditions` hold.
+    pub(crate) fn submit_write_if(
         &self,
         request: ClientWriteRequest,
-        replaces: Option<Dot>,
+        conditions: WriteConditions,
     ) -> Result<PendingWrite, ReplicaError> {
         self.inject_overload()?;
         let ((early, early_answer), (done, done_answer)) = (oneshot::channel(), oneshot::channel());
         let span = self.commit_span(request.flush);
         let (request, claim) = (Box::new(request), Claim::default());
-        self.send(request.place.partition, Op::Mint { request, claim: claim.clone(), replaces, early, done })?;
+        self.send(request.place.partition, Op::Mint { request, claim: claim.clone(), conditions, early, done })?;
         Ok(PendingWrite { early: early_answer, done: done_answer, claim, _span: span })
     }
 

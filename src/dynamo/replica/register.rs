@@ -95,7 +95,7 @@ impl Shard {
         if basis.is_some() && entry.object.highest().map(|sibling| sibling.dot) != basis {
             return Ok(None);
         }
-        let added = self.assign_version(&entry.object, request, None, floor)?;
+        let added = self.assign_version(&entry.object, request, None, floor, None)?;
         // A new actor may have forgotten proposals under the old one's ballot.
         if basis.is_some_and(|basis| basis.actor != added.dot.actor) {
             return Ok(None);

@@ -39,12 +39,13 @@ use super::{Claim, ReplicaError, ReplicaOptions, WriteFailure};
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Batch, Committed, Durability, Keyspace, Storage, StorageError};
-use crate::protocol::causality::mergeable::{Command, Writer};
+use crate::protocol::causality::mergeable::{Command, Rejection, Writer};
 use crate::protocol::causality::{
     self, Fingerprint, MergeRules, NodeClock, Object, decode_object, digest_of_record, encode_object, rollback_proof,
 };
 use crate::protocol::gc::{Epoch, GcState};
 use crate::protocol::merkle::{hour_of, leaf_element};
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Digest, Mono, PartitionId, Stamp, StoreId};
 
@@ -76,6 +77,15 @@ pub struct ClientWriteRequest {
     pub flush: bool,
     /// The replica that this node is a fallback for, or `None` if this node is itself a replica.
     pub stands_for: Option<StoreId>,
+}
+
+/// The conditions of a client's write for which [`ClientWriteRequest`] has no fields.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WriteConditions {
+    /// A sibling that the object must still have. Otherwise the write is too late.
+    pub(crate) replaces: Option<causality::Dot>,
+    /// For a retry, the time since which the object must remember all requests.
+    pub(crate) first_attempt: Option<FirstAttempt>,
 }
 
 /// A write that has its dot and can be replicated, but may not be locally durable yet.
@@ -161,8 +171,7 @@ pub(super) enum Op {
     Mint {
         request: Box<ClientWriteRequest>,
         claim: Claim,
-        /// A sibling that the object must still have.
-        replaces: Option<causality::Dot>,
+        conditions: WriteConditions,
         early: oneshot::Sender<Result<VersionedWrite, WriteFailure>>,
         done: oneshot::Sender<Merged>,
     },
@@ -339,8 +348,8 @@ impl Shard {
                     }
                     Err(error) => drop(answer.send(Err(error))),
                 },
-                Op::Mint { request, claim, replaces, early, done } => {
-                    match self.apply_client_write(&mut loaded, &mut hints, &request, &claim, replaces) {
+                Op::Mint { request, claim, conditions, early, done } => {
+                    match self.apply_client_write(&mut loaded, &mut hints, &request, &claim, conditions) {
                         Ok(coordinated) => {
                             versioned.push((early, Ok(coordinated)));
                             await_commit(done.into(), true, request.flush);
@@ -667,19 +676,19 @@ impl Shard {
         hints: &mut HintWork,
         request: &ClientWriteRequest,
         claim: &Claim,
-        replaces: Option<causality::Dot>,
+        WriteConditions { replaces, first_attempt }: WriteConditions,
     ) -> Result<VersionedWrite, WriteFailure> {
         self.check_can_start(request)?;
         let take_claim = || if claim.take() { Ok(()) } else { Err(ReplicaError::TooLate) };
         if let Some(owner) = request.stands_for {
             take_claim()?;
-            return self.write_as_fallback(hints, request, owner);
+            return self.write_as_fallback(hints, request, owner, first_attempt);
         }
         let entry = self.load_for_write(loaded, request)?;
         if replaces.is_some_and(|dot| entry.object.siblings().iter().all(|sibling| sibling.dot != dot)) {
             return Err(ReplicaError::TooLate.into());
         }
-        let minted = self.assign_version(&entry.object, request, None, Stamp::default())?;
+        let minted = self.assign_version(&entry.object, request, None, Stamp::default(), first_attempt)?;
         // The steps above can wait for the disk. They change no object, and the dot has not left this thread.
         take_claim()?;
         if !minted.replayed {
@@ -727,6 +736,7 @@ impl Shard {
         request: &ClientWriteRequest,
         on_hint: Option<u64>,
         above: Stamp,
+        first_attempt: Option<FirstAttempt>,
     ) -> Result<VersionedWrite, WriteFailure> {
         let ClientWriteRequest { place, write, rules, max_siblings, max_object, .. } = request;
         let epoch = self.epoch(place.partition);
@@ -735,6 +745,14 @@ impl Shard {
             let window = rules.idempotency_window + self.drift;
             if let Some(found) = local.recent().find(id, self.env.clock.wall(), window) {
                 return Ok(replay(local, found, fingerprint, epoch)?);
+            }
+            // An update has its own log, in which the first attempt may yet be found.
+            if let Some(first) = first_attempt.filter(|_| Command::data_type_of(&write.payload).is_none()) {
+                // Requests are trimmed by the newest timestamp, which can be ahead of the clock.
+                let now = self.env.clock.wall().max(local.greatest_stamp().unwrap_or_default().wall());
+                if first.may_be_forgotten(now, rules.idempotency_window, local.recent().evicted_until()) {
+                    return Err(WriteFailure::Rejected(Rejection::RetryTooOld));
+                }
             }
         }
         if write.payload.value.is_some()
@@ -765,7 +783,8 @@ impl Shard {
         if let Some(command) = Command::of(&write.payload) {
             let command = command.map_err(|invalid| WriteFailure::Rejected(invalid.into()))?;
             let (stamp, idempotency_window) = (reading.max(minter.floor.next()), rules.idempotency_window + self.drift);
-            return self.apply_update(local, request, &command, Writer { actor, stamp, now: wall, idempotency_window });
+            let writer = Writer { actor, stamp, now: wall, idempotency_window, first_attempt };
+            return self.apply_update(local, request, &command, writer);
         }
         // Expired values are invisible to readers, so do not keep them as siblings.
         let shed = local.without_expired(wall, self.drift).filter(|_| self.identity.is_clock_confirmed());

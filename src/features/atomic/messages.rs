@@ -13,6 +13,7 @@ use crate::platform::transport::messages::{QuorumCounts, RefusalReply, Target};
 use crate::protocol::types::Wall;
 use crate::protocol::types::entry::WireEntry;
 use crate::protocol::types::lock::Lock;
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::version::WireVersion;
 
 /// Merges an object, and asks whether one of its siblings then ranks highest.
@@ -130,6 +131,9 @@ pub(crate) struct WireOperation {
     max_value: u64,
     #[prost(uint64, optional, tag = "24")]
     default_ttl_ms: Option<u64>,
+    /// Releases before 0.6.0 ignore it.
+    #[prost(uint64, optional, tag = "25")]
+    first_attempt_ms: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -231,7 +235,7 @@ impl From<WireProgram> for Program {
 }
 
 impl From<Operation> for WireOperation {
-    fn from(Operation { action, condition, idempotency, max_value, default_ttl }: Operation) -> Self {
+    fn from(Operation { action, condition, idempotency, first_attempt, max_value, default_ttl }: Operation) -> Self {
         let (action, expiry) = match action {
             Action::Read => (WireAction::Read(()), Expiry::Keep),
             Action::Put(entry, expiry) => (WireAction::Put(entry.into()), expiry),
@@ -257,6 +261,7 @@ impl From<Operation> for WireOperation {
             fingerprint: idempotency.map_or(0, |request| request.fingerprint),
             max_value,
             default_ttl_ms: default_ttl.map(millis),
+            first_attempt_ms: first_attempt.map(|FirstAttempt(at)| at.0),
         }
     }
 }
@@ -284,6 +289,7 @@ impl WireOperation {
                 WireCondition::Version(version) => Condition::Version(version.into()),
             }),
             idempotency: self.request_id.map(|id| Idempotency { id, fingerprint: self.fingerprint }),
+            first_attempt: self.first_attempt_ms.map(|at| FirstAttempt(Wall(at))),
             max_value: self.max_value,
             default_ttl: self.default_ttl_ms.map(Duration::from_millis),
         })

@@ -42,6 +42,7 @@ use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::probes::SupportProbe;
 use crate::protocol::quorum::{Explain, Level, OwnersIn, Requirement};
 use crate::protocol::ring::BucketKind;
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Mono, ObjectId, Stamp, StoreId, TraceId};
 
 /// Time after a pause in which a node works off the requests that waited for it.
@@ -68,13 +69,15 @@ pub(crate) struct AtomicResult {
     pub(crate) explain: Option<Explain>,
     /// If the operation met a lock, the failure of an earlier proposer that may still apply it.
     pub(crate) uncertain: Option<Box<Error>>,
+    /// The value of [`Operation::first_attempt`] with which to send the operation again.
+    pub(crate) first_attempt: Option<FirstAttempt>,
     /// Whether the proposer needed more than one round, usually because of another.
     was_contended: bool,
 }
 
 impl AtomicResult {
     pub(crate) const fn new(applied: Applied, counted: Counted, explain: Option<Explain>) -> Self {
-        Self { applied, counted, explain, uncertain: None, was_contended: false }
+        Self { applied, counted, explain, uncertain: None, first_attempt: None, was_contended: false }
     }
 }
 

@@ -1,6 +1,8 @@
 //! Sends an operation to the key's proposer. An operation travels at most one hop.
 
+use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::Proposer;
 use super::bundles::phase_of;
@@ -16,9 +18,10 @@ use crate::dynamo::coordinator::time_left;
 use crate::dynamo::coordinator::withdrawal::{self, is_withdrawn};
 use crate::dynamo::peers::{Caller, ExtensionError};
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::platform::env::rare_paths;
+use crate::platform::env::{Bug, rare_paths};
 use crate::platform::transport::messages::{RefusalCode, RefusalReply};
 use crate::protocol::quorum::Level;
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Mono, ObjectId, Stamp, StoreId, Wall};
 
 impl Proposer {
@@ -31,21 +34,25 @@ impl Proposer {
     ) -> Result<AtomicResult, Error> {
         // The first failure after which the operation may have been applied.
         let mut uncertain = None;
+        let mut plan = Cow::Borrowed(plan);
         let error = loop {
             let located = match self.locate_register(id, plan.trace) {
                 Ok(located) => located,
                 Err(error) => break error,
             };
             let snapshot = Arc::clone(&located.snapshot);
-            let result = self.try_proposers(&located, plan, min_ballot, deadline, &mut uncertain).await;
+            let result = self.try_proposers(&located, &mut plan, min_ballot, deadline, &mut uncertain).await;
             if result.as_ref().map_or_else(|error| !is_withdrawn(error), |result| result.was_contended) {
                 self.inner.contended.insert(&located.place.stored, self.inner.env.clock.now());
             }
             let error = match result {
-                Ok(result) => return Ok(AtomicResult { uncertain: uncertain.map(Box::new), ..result }),
+                Ok(result) => {
+                    let first_attempt = plan.operation.first_attempt;
+                    return Ok(AtomicResult { uncertain: uncertain.map(Box::new), first_attempt, ..result });
+                }
                 Err(error) => error,
             };
-            if uncertain.is_some() && !is_repeatable(plan) {
+            if uncertain.is_some() && !is_repeatable(&plan) {
                 break error;
             }
             if !self.wait_until_retryable(&error, &snapshot, deadline).await {
@@ -77,7 +84,7 @@ impl Proposer {
     async fn try_proposers(
         &self,
         located: &ObjectRoute,
-        plan: &AtomicPlan,
+        plan: &mut Cow<'_, AtomicPlan>,
         min_ballot: Stamp,
         deadline: Mono,
         uncertain: &mut Option<Error>,
@@ -98,7 +105,7 @@ impl Proposer {
             let has_next = can_move && index + 1 < proposers.len();
             let deadline = if has_next { now + time_left(deadline, now) / 2 } else { deadline };
             let result = match proposer == self.inner.me {
-                true => self.propose(located, plan.clone(), proposer, min_ballot, deadline).await,
+                true => self.propose(located, AtomicPlan::clone(plan), proposer, min_ballot, deadline).await,
                 false => self.forward_operation(proposer, located, plan, min_ballot, deadline).await,
             };
             let Err(error) = result else { return result };
@@ -109,6 +116,7 @@ impl Proposer {
                     || plan.operation.is_read()
             } else {
                 uncertain.get_or_insert_with(|| error.clone());
+                self.mark_as_retry(plan, self.inner.env.clock.now().since(now));
                 is_repeatable(plan)
             };
             if !tries_next {
@@ -118,6 +126,15 @@ impl Proposer {
             last = last.filter(is_withdrawn).or(Some(error));
         }
         Err(last.unwrap_or_else(|| self.coordinator().no_coordinator_error(located, Level::Quorum, "request")))
+    }
+
+    /// Records that an attempt which began `age` ago may have applied the operation (I-RETRY).
+    fn mark_as_retry(&self, plan: &mut Cow<'_, AtomicPlan>, age: Duration) {
+        let env = &self.inner.env;
+        if plan.operation.idempotency.is_some() && !env.buggify.injects(Bug::IgnoreRetryAge) {
+            let first = FirstAttempt::of_age(age, env.clock.wall(), self.inner.replica.max_clock_drift());
+            plan.to_mut().operation.first_attempt.get_or_insert(first);
+        }
     }
 
     /// Returns the owners that are up: those of the nearest site first, unless the key is contended, and then in the order

@@ -198,6 +198,9 @@ impl Cache {
 
         let request = operation.idempotency.map(|request| request.id ^ u64::from(request.fingerprint));
         match request.and_then(|request| record.requests.iter().position(|known| *known == request)) {
+            None if operation.first_attempt.is_some_and(|first| self.may_have_forgotten(first, [record])) => {
+                return Err(Error::retry_too_old());
+            }
             None => {}
             Some(0) => {
                 let sum = current.as_ref().filter(|_| matches!(operation.action, Action::Increment(..)));

@@ -15,7 +15,7 @@ use crate::protocol::types::{ActorId, Digest, Mono, PartitionId, Stamp, Wall};
 /// Minimum time between a failed load or revalidation and the next, while a stale value can be served.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time for which an expired entry is kept if it helps the next load, through validators, or is a marker.
-const KEEP_FOR_RELOAD_MS: u64 = 600_000;
+pub(super) const KEEP_FOR_RELOAD_MS: u64 = 600_000;
 /// The context and floor of values that have no causal history. Writes to such buckets ignore both.
 const NO_HISTORY: &str = "cache";
 

@@ -4,9 +4,10 @@
 //! before any owner applies it. It then delivers the change to every owner.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::catalog::{CacheBucket, Target};
-use super::entry::{answer_of, record_of};
+use super::entry::{KEEP_FOR_RELOAD_MS, answer_of, record_of};
 use super::invalidate::{Required, owner_wait};
 use super::messages::CacheRecord;
 use super::settings::ttl_required;
@@ -14,7 +15,8 @@ use super::state::Cache;
 use super::table::MAX_REQUESTS;
 use crate::kv::{ETag, Error, ErrorCode, Lifetime, Outcome, Value, WriteAnswer, WriteOptions, request_of};
 use crate::platform::env::bugs;
-use crate::protocol::types::{Digest, Key, Mono, ObjectId};
+use crate::protocol::types::retry::FirstAttempt;
+use crate::protocol::types::{Digest, Key, Mono, ObjectId, Wall};
 
 /// Stands for a write without an idempotency key in [`CacheRecord::requests`].
 pub(super) const NO_REQUEST: u64 = 0;
@@ -33,6 +35,7 @@ impl Cache {
         key: &Key,
         value: Option<Value>,
         options: &WriteOptions,
+        first_attempt: Option<FirstAttempt>,
     ) -> Result<WriteAnswer, Error> {
         let (target, began, wall) = (Target::new(bucket, key), self.env.clock.now(), self.env.clock.wall());
         let ttl = options.ttl.within(Some(bucket.ttl)).ok_or_else(ttl_required)?;
@@ -47,7 +50,7 @@ impl Cache {
             return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
         }
 
-        let (change, replayed) = self.assign_version(&target, record.clone(), request, options).await?;
+        let (change, replayed) = self.assign_version(&target, record.clone(), request, first_attempt, options).await?;
         // The owners may have changed during the probe.
         let current = self.bucket(&bucket.name).filter(|current| current.namespace == bucket.namespace);
         let bucket = current.as_ref().unwrap_or(bucket);
@@ -92,6 +95,21 @@ impl Cache {
         Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail))
     }
 
+    /// Returns whether a key with these records may have forgotten an attempt (I-RETRY). A record has no time for each
+    /// request, so any write since the attempt may have evicted it from a full list.
+    pub(super) fn may_have_forgotten<'a>(
+        &self,
+        first: FirstAttempt,
+        records: impl IntoIterator<Item = &'a CacheRecord>,
+    ) -> bool {
+        let now = self.env.clock.wall();
+        let full = records.into_iter().filter(|record| record.requests.len() >= MAX_REQUESTS);
+        // Versions are readings of a clock in microseconds, which all nodes follow.
+        let age_ms = |written: u64| self.contacts.tick().saturating_sub(written) / 1000;
+        let evicted_until = full.map(|record| Wall(now.0.saturating_sub(age_ms(record.written)))).max();
+        first.may_be_forgotten(now, Duration::from_millis(KEEP_FOR_RELOAD_MS), evicted_until)
+    }
+
     /// Returns the change to deliver, and whether the request is a retry. For a retry the change is the key's newest
     /// record, because the first attempt may not have reached enough owners.
     async fn assign_version(
@@ -99,6 +117,7 @@ impl Cache {
         target: &Target,
         record: CacheRecord,
         request: Option<u64>,
+        first_attempt: Option<FirstAttempt>,
         options: &WriteOptions,
     ) -> Result<(CacheRecord, bool), Error> {
         // Read before the probe, so that a coordinator that stalls in it does not overtake later writes.
@@ -119,6 +138,10 @@ impl Cache {
             if !(fetched.is_marker() && record.value.is_some() && fetched.requests.first() == request.as_ref()) {
                 return Ok((fetched, true));
             }
+        } else if first_attempt
+            .is_some_and(|first| self.may_have_forgotten(first, records.iter().map(|(_, known)| known)))
+        {
+            return Err(Error::retry_too_old());
         }
         if self.env.buggify.breaks(bugs::CACHE_WRITE_IGNORES_VERSIONS) {
             records.clear();

@@ -60,7 +60,7 @@ impl Registers {
     async fn apply_past_locks(
         &self,
         id: &ObjectId,
-        plan: AtomicPlan,
+        mut plan: AtomicPlan,
         mut result: AtomicResult,
         mut sent: Mono,
     ) -> Result<AtomicResult, Error> {
@@ -68,6 +68,7 @@ impl Registers {
         let error = loop {
             let Some(&lock) = result.applied.blocker() else { return Ok(result) };
             uncertain = uncertain.or(result.uncertain.take().filter(|_| !plan.operation.is_read()));
+            plan.operation.first_attempt = plan.operation.first_attempt.or(result.first_attempt);
             first_met.take_if(|(attempt, _)| *attempt != lock.attempt);
             let (_, since) = *first_met.get_or_insert((lock.attempt, sent));
             if plan.operation.outranks(&lock) || self.is_overdue(&lock, since) {

@@ -115,8 +115,8 @@ impl<C: Codec> BucketHandle<C> {
 
 impl<C> BucketHandle<C> {
     /// Adds `amount` to the key's decimal value, starting from 0, and returns the sum. The key keeps its expiry unless
-    /// the handle has a [`ttl`](Self::ttl). A client retries after a lost response, which counts twice if the key has
-    /// since had 128 other writes through the same node, or 16 in a cache, or 256 in a bucket with `mode=counter`.
+    /// the handle has a [`ttl`](Self::ttl). A client retries after a lost response. If the key is too busy to remember
+    /// the first attempt, the increment fails with an unknown outcome.
     pub async fn increment(&self, key: &str, amount: i64) -> Result<i64, HandleError> {
         let answer = self.submit(key, WriteRequest::increment(self.id(key)?, amount)).await?;
         let missing = || Error::new(ErrorCode::Internal, Outcome::Applied, "the response to an increment has no sum");

@@ -32,7 +32,8 @@ impl MockKv {
             supersedes: context.map_or(Supersedes::Seen, Supersedes::Covered),
         };
         let idempotency_window = MergeRules::default().idempotency_window;
-        let writer = Writer { actor: ACTOR, stamp: state.clock.next(now), now, idempotency_window };
+        let writer =
+            Writer { actor: ACTOR, stamp: state.clock.next(now), now, idempotency_window, first_attempt: None };
         let local = state.objects.get(id).cloned().unwrap_or_default();
         let (object, replayed) = match command.apply(&local, &write, writer)? {
             Applied::Written(minted) => (minted.object, false),

@@ -45,6 +45,9 @@ pub struct TransactionRequest {
     pub operations: Vec<(Key, KeyOperation)>,
     /// Makes a retry return the first result instead of applying again. A client generates one.
     pub idempotency_key: Option<Bytes>,
+    /// The time since the first attempt, if that may have been applied; see
+    /// [`WriteRequest::with_retry_age`](super::WriteRequest::with_retry_age).
+    pub retry_age: Option<Duration>,
     /// Number of replicas that must flush. If it is above zero, all do.
     pub durable: u32,
     /// Time limit, including any wait for other transactions.
@@ -94,7 +97,16 @@ impl TransactionRequest {
     #[must_use]
     pub fn new(bucket: Bucket) -> Self {
         let (conditions, operations, timeout) = (Vec::new(), Vec::new(), WriteOptions::default().timeout);
-        Self { bucket, conditions, operations, idempotency_key: None, durable: 0, timeout, trace: None }
+        Self {
+            bucket,
+            conditions,
+            operations,
+            idempotency_key: None,
+            retry_age: None,
+            durable: 0,
+            timeout,
+            trace: None,
+        }
     }
 
     /// Adds a condition.

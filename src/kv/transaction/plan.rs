@@ -14,6 +14,7 @@ use crate::datatypes::transactions::{MAX_RESULT_BYTES, TooLarge, View};
 use crate::kv::admin::BucketRules;
 use crate::kv::atomic::{Body, Output, rejection_error, value_of};
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, WriteOptions, WriteRequest};
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Bucket, ObjectId, Wall};
 
 /// A request that is valid under its bucket's rules.
@@ -25,6 +26,7 @@ pub(crate) struct TransactionPlan {
     fingerprint: Vec<u8>,
     /// Minimum time for which the receipt is kept.
     idempotency_window: Duration,
+    first_attempt: Option<FirstAttempt>,
     max_value: u64,
 }
 
@@ -58,12 +60,17 @@ impl TransactionPlan {
             receipt: receipt_id(request),
             fingerprint: fingerprint(request),
             idempotency_window: window,
+            first_attempt: None,
             max_value: rules.max_value,
         })
     }
 
     pub(crate) fn without_receipt(self) -> Self {
         Self { receipt: None, ..self }
+    }
+
+    pub(crate) fn with_first_attempt(self, first_attempt: Option<FirstAttempt>) -> Self {
+        Self { first_attempt, ..self }
     }
 
     fn evaluate(&self, view: &mut View) -> Receipt {
@@ -100,6 +107,9 @@ impl TransactionPlan {
 
     /// Converts the output of the run that took effect.
     pub(crate) fn answer(&self, output: Output) -> Result<TransactionAnswer, Error> {
+        if output == Err(Rejection::RetryTooOld) {
+            return Err(Error::retry_too_old());
+        }
         let damaged = || Error::new(ErrorCode::Internal, Outcome::Unknown, "the transaction's receipt is damaged");
         let receipt = output.ok().and_then(|bytes| Receipt::decode(bytes).ok()).ok_or_else(damaged)?;
         if receipt.fingerprint != self.fingerprint {
@@ -135,6 +145,9 @@ impl Body for TransactionPlan {
         if let Some(earlier) = view.get(id) {
             let earlier = Receipt::decode(earlier.value.clone()).map_err(|_| Rejection::KeyReused)?;
             return Ok(Receipt { replayed: true, ..earlier }.encode_to_vec().into());
+        }
+        if self.first_attempt.is_some_and(|first| first.may_be_forgotten(view.now(), self.idempotency_window, None)) {
+            return Err(Rejection::RetryTooOld);
         }
         let (value, now) = (Bytes::from(self.evaluate(view).encode_to_vec()), view.now());
         let expires_at = Some(now + self.idempotency_window);

@@ -37,6 +37,9 @@ pub const CONTEXT: &str = "quorate-context";
 pub const FLOOR: &str = "quorate-floor";
 /// `Idempotency-Key`: deduplicates retries of a write.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
+/// `Quorate-Retry-Age`: on a retry, the milliseconds since the first attempt.
+#[cfg(any(feature = "http", feature = "client"))]
+pub(crate) const RETRY_AGE: &str = "quorate-retry-age";
 /// `Quorate-Meta-*`: user-defined metadata.
 pub const META_PREFIX: &str = "quorate-meta-";
 /// `Quorate-Replicas`: answered/needed/N.

@@ -160,7 +160,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let gossip = Arc::new(gossiper.clone());
     coordinator.serve_relayed_writes();
     coordinator.serve_ranges();
-    coordinator.serve_expiring_writes();
+    coordinator.serve_extended_writes();
     coordinator.serve_merkle_slices();
     let page_cache_bytes = node_options.resources.responses / 2;
     let proposer = Proposer::start(&context, &coordinator, page_cache_bytes);

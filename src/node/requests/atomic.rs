@@ -18,6 +18,7 @@ use crate::node::state::NodeState;
 use crate::platform::request::RequestContext;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::BucketKind;
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Bucket, ObjectId};
 
 /// The service for linearizable buckets, and for atomic operations in caches.
@@ -79,7 +80,11 @@ impl AtomicRequests {
         Ok(applied.into_read_answer(counted, with_trace_id(options.trace, explain)))
     }
 
-    pub(crate) async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
+    pub(crate) async fn write(
+        &self,
+        request: WriteRequest,
+        first_attempt: Option<FirstAttempt>,
+    ) -> Result<WriteAnswer, Error> {
         self.node.ensure_serving()?;
         let (id, options) = (&request.id, &request.options);
         if self.catalog.kind_of(&id.bucket) == Some(BucketKind::Linearizable) {
@@ -87,8 +92,9 @@ impl AtomicRequests {
         } else if self.node.cache.bucket(&id.bucket).is_none() {
             return Err(not_atomic_error(id));
         }
+        let operation = request.to_operation(&request.rules(self.catalog.rules_of(&id.bucket)))?;
         let plan = AtomicPlan {
-            operation: request.to_operation(&request.rules(self.catalog.rules_of(&id.bucket)))?,
+            operation: Operation { first_attempt, ..operation },
             level: options.w,
             durable: options.durable,
             timeout: options.timeout,

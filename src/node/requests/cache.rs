@@ -5,15 +5,15 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::observation::{Metric, Observation};
-use super::store::StoreRequests;
+use super::store::{PlainWrite, StoreRequests};
 use crate::dynamo::replica::Change;
 use crate::features::atomic::AtomicPlan;
 use crate::features::cache::{CacheBucket, CacheHost, Source};
 use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, OnMiss};
 use crate::kv::{
-    ContextToken, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, Value, WriteAnswer,
-    WriteOptions, check_write, open_floor,
+    ContextToken, Error, ErrorCode, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions,
+    check_write, open_floor,
 };
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
@@ -125,14 +125,13 @@ impl CacheRequests {
     pub(super) async fn write(
         &self,
         id: &ObjectId,
-        value: Option<Value>,
-        expires_at: Option<Wall>,
-        options: WriteOptions,
+        write: PlainWrite,
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
         let Some(bucket) = self.node.cache.bucket(&id.bucket) else {
-            return self.write_and_invalidate(id, None, value, expires_at, options, rules).await;
+            return self.write_and_invalidate(id, None, write, rules).await;
         };
+        let PlainWrite { value, expires_at, options, first_attempt } = write;
         ensure_cache_serving(&self.node, &bucket, &id.bucket)?;
         check_write(value.as_ref(), &options, rules.max_value)?;
         if bucket.backing().is_some() {
@@ -145,13 +144,14 @@ impl CacheRequests {
             // A delete must also remove the siblings that the cache hid, and its context does not cover.
             let context = options.context.filter(|_| value.is_some() || rules.blind_writes == BlindWrites::Reject);
             let options = self.with_stored_floor(&stored, WriteOptions { w, context, ..options }).await?;
-            return self.write_and_invalidate(&stored, Some(&id.bucket), value, expires_at, options, rules).await;
+            let write = PlainWrite { value, expires_at, options, first_attempt };
+            return self.write_and_invalidate(&stored, Some(&id.bucket), write, rules).await;
         }
         reject_durable(options.durable, &id.bucket)?;
         let remaining =
             |at: Wall| Duration::from_millis(at.0.saturating_sub(self.node.peers.corrected_wall_time().0).max(1));
         let ttl = expires_at.map(remaining).map_or(options.ttl, Lifetime::For);
-        self.node.cache.write(&bucket, &id.key, value, &WriteOptions { ttl, ..options }).await
+        self.node.cache.write(&bucket, &id.key, value, &WriteOptions { ttl, ..options }, first_attempt).await
     }
 
     /// Makes a write without a context supersede what a quorum read shows, by adding that read's session floor. A context
@@ -181,13 +181,11 @@ impl CacheRequests {
         &self,
         id: &ObjectId,
         through: Option<&Bucket>,
-        value: Option<Value>,
-        expires_at: Option<Wall>,
-        options: WriteOptions,
+        write: PlainWrite,
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
-        let guard = self.node.cache.guard_write(id, through, options.w, options.timeout);
-        let result = self.store.write(id, value, expires_at, options, rules).await;
+        let guard = self.node.cache.guard_write(id, through, write.options.w, write.options.timeout);
+        let result = self.store.write(id, write, rules).await;
         match &result {
             Ok(answer) => guard.finish(&answer.floor).await?,
             Err(error) if error.outcome == Outcome::NotApplied => guard.disarm(),

@@ -11,7 +11,8 @@ use super::cache::CacheRequests;
 use super::describe::{self, Response};
 use super::elements;
 use super::observation::{Metric, observe};
-use super::store::StoreRequests;
+use super::retry;
+use super::store::{PlainWrite, StoreRequests};
 use crate::datatypes::atomic::Applied;
 use crate::dynamo::cluster::WriteFences;
 use crate::features::cache::CacheBucket;
@@ -28,6 +29,7 @@ use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
 use crate::platform::request::{Metering, RequestContext, are_spans_enabled};
 use crate::protocol::ring::BucketKind;
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Bucket, ObjectId};
 
 const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -104,6 +106,8 @@ impl Requests {
 
     pub(crate) async fn write(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.check(|| self.node.peers.corrected_wall_time())?;
+        let has_key = request.options.idempotency_key.is_some();
+        let first_attempt = has_key.then(|| retry::first_attempt(&self.node, request.retry_age)).flatten();
         self.node.wait_while_paused().await;
         let fences = WriteFences(&self.node.layout_manager);
         let clock = &self.node.env.clock;
@@ -118,7 +122,7 @@ impl Requests {
             let unconfigured_in =
                 self.node.layout_manager.newest().filter(|layout| !layout.settings(bucket).is_configured());
             let retry = unconfigured_in.map(|layout| (layout, request.clone()));
-            let result = self.write_by_kind(request).await;
+            let result = self.write_by_kind(request, first_attempt).await;
             let was_refused = result.as_ref().is_err_and(|error| error.outcome == Outcome::NotApplied);
             match retry.filter(|_| was_refused && clock.now() < deadline) {
                 Some((layout, copy)) if fences.was_created_since(&copy.id.bucket, &layout) => request = copy,
@@ -139,25 +143,33 @@ impl Requests {
         }
     }
 
-    async fn write_by_kind(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
+    async fn write_by_kind(
+        &self,
+        mut request: WriteRequest,
+        first_attempt: Option<FirstAttempt>,
+    ) -> Result<WriteAnswer, Error> {
         let kind = self.catalog.kind_of(&request.id.bucket);
         if kind == Some(BucketKind::Cache) {
             self.wait_for_cache_settings(&mut request).await;
         }
-        if let Some(BucketKind::Mergeable(data_type)) = kind {
-            Box::pin(self.store.write_mergeable(data_type, request)).await
+        // In a linearizable bucket, this node may have made the earlier attempt itself.
+        let is_first = request.retry_age.is_none() && kind != Some(BucketKind::Linearizable);
+        let result = if let Some(BucketKind::Mergeable(data_type)) = kind {
+            Box::pin(self.store.write_mergeable(data_type, request, first_attempt)).await
         } else if request.is_update() {
             self.node.ensure_serving().and(Err(not_mergeable_error(&request.id)))
         } else if request.is_atomic() || kind == Some(BucketKind::Linearizable) {
-            Box::pin(self.atomic.write(request)).await
+            Box::pin(self.atomic.write(request, first_attempt)).await
         } else {
             let rules = request.rules(self.catalog.rules_of(&request.id.bucket));
             let WriteRequest { id, value, expires_at, options, .. } = request;
+            let write = PlainWrite { value, expires_at, options, first_attempt };
             match self.node.cache.involves(&id.bucket) {
-                true => Box::pin(self.caches.write(&id, value, expires_at, options, rules)).await,
-                false => self.store.write(&id, value, expires_at, options, rules).await,
+                true => Box::pin(self.caches.write(&id, write, rules)).await,
+                false => self.store.write(&id, write, rules).await,
             }
-        }
+        };
+        result.map_err(|error| if is_first { error.for_delayed_write() } else { error })
     }
 
     pub(crate) async fn changes(&self, bucket: Bucket, options: ChangeOptions) -> Result<ChangePage, Error> {

@@ -1,7 +1,7 @@
 //! Patches and deletes in buckets of counters, sets and maps.
 
 use super::store::{StoreRequests, decode_floor, with_trace_id};
-use crate::dynamo::coordinator::{SessionFloor, WritePlan};
+use crate::dynamo::coordinator::{ClientWrite, SessionFloor, WritePlan};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
     Error, ErrorCode, ErrorReason, Outcome, ReadOptions, RepairMode, WriteAnswer, WriteRequest, open_context,
@@ -10,12 +10,14 @@ use crate::platform::env::bugs;
 use crate::protocol::causality::mergeable::{DataType, floor_of_context, removal_context};
 use crate::protocol::causality::{Payload, Supersedes, VersionVector};
 use crate::protocol::quorum::Level;
+use crate::protocol::types::retry::FirstAttempt;
 
 impl StoreRequests {
     pub(super) async fn write_mergeable(
         &self,
         data_type: DataType,
         request: WriteRequest,
+        first_attempt: Option<FirstAttempt>,
     ) -> Result<WriteAnswer, Error> {
         let keys = self.node.ensure_serving()?;
         let (id, options, rules) =
@@ -40,17 +42,16 @@ impl StoreRequests {
             sloppy: options.sloppy || options.w == Level::Any,
             trace: options.trace.map(|trace| trace.id),
         };
+        let write = |plan| self.node.coordinator.write(id, ClientWrite { plan, first_attempt });
         let wrote = match context.filter(|_| command.update.uses_context()) {
-            Some((generation, context)) => {
-                self.node.coordinator.put(id, self.covering(plan, generation, context)).await
-            }
-            None if !command.update.uses_context() => self.node.coordinator.put(id, plan).await,
+            Some((generation, context)) => write(self.covering(plan, generation, context)).await,
+            None if !command.update.uses_context() => write(plan).await,
             None => {
                 let deadline = clock.now() + options.timeout;
                 loop {
                     let (generation, context) = self.read_removal_context(&request, &plan).await?;
                     plan.timeout = deadline.since(clock.now());
-                    let wrote = self.node.coordinator.put(id, self.covering(plan.clone(), generation, context)).await;
+                    let wrote = write(self.covering(plan.clone(), generation, context)).await;
                     // A busy counter can outrun its log between the read and the write.
                     plan.timeout = deadline.since(clock.now());
                     let is_outdated = |error: &Error| error.reason() == Some(ErrorReason::ContextOutdated);

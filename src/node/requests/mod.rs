@@ -11,6 +11,7 @@ mod keyspace;
 mod list;
 mod mergeable;
 pub(super) mod observation;
+mod retry;
 mod routing;
 mod store;
 mod transactions;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::dynamo::coordinator::{CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
+use crate::dynamo::coordinator::{ClientWrite, CoordinatedRead, CoordinatedWrite, SessionFloor, WritePlan};
 use crate::kv::admin::BucketRules;
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
@@ -14,7 +14,16 @@ use crate::node::state::NodeState;
 use crate::protocol::causality::{Object, Payload, Supersedes, TokenKeys};
 use crate::protocol::pacing::Sampler;
 use crate::protocol::quorum::{Explain, Level};
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{ObjectId, Trace, Wall};
+
+/// A put or delete without a condition.
+pub(super) struct PlainWrite {
+    pub(super) value: Option<Value>,
+    pub(super) expires_at: Option<Wall>,
+    pub(super) options: WriteOptions,
+    pub(super) first_attempt: Option<FirstAttempt>,
+}
 
 /// The service for buckets of siblings, last writes and mergeable values.
 pub(super) struct StoreRequests {
@@ -57,9 +66,7 @@ impl StoreRequests {
     pub(super) async fn write(
         &self,
         id: &ObjectId,
-        value: Option<Value>,
-        expires_at: Option<Wall>,
-        options: WriteOptions,
+        PlainWrite { value, expires_at, options, first_attempt }: PlainWrite,
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
         let keys = self.node.ensure_serving()?;
@@ -93,7 +100,7 @@ impl StoreRequests {
             sloppy: options.sloppy || options.w == Level::Any,
             trace: trace.map(|trace| trace.id),
         };
-        let mut wrote = self.node.coordinator.put(id, plan).await?;
+        let mut wrote = self.node.coordinator.write(id, ClientWrite { plan, first_attempt }).await?;
         wrote.explain = with_trace_id(trace, wrote.explain);
         Ok(self.write_response(&keys, id, wrote))
     }

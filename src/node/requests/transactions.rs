@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::atomic::AtomicRequests;
+use super::retry;
 use crate::features::transactions::{self, Registers, Timing};
 use crate::kv::atomic::{Body, Output};
 use crate::kv::transaction::{TransactionPlan, not_linearizable_error};
@@ -45,7 +46,8 @@ pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionReques
         &request,
         &atomic.catalog.rules_of(bucket),
         atomic.node.config.cluster.idempotency_window,
-    )?;
+    )?
+    .with_first_attempt(retry::first_attempt(&atomic.node, request.retry_age));
     if atomic.node.env.buggify.injects(Bug::IgnoreReceipt) {
         plan = plan.without_receipt();
     }
@@ -55,5 +57,6 @@ pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionReques
         durable: request.durable,
         trace: request.trace,
     };
-    plan.answer(run(atomic, bucket, &plan, options).await?)
+    let answer = plan.answer(run(atomic, bucket, &plan, options).await?);
+    answer.map_err(|error| if request.retry_age.is_none() { error.for_delayed_write() } else { error })
 }

@@ -51,6 +51,12 @@ bugs! {
     /// A replica forgets an expired object of an `lww` bucket without comparing with the other owners.
     ExpireLwwAlone = EXPIRE_LWW_ALONE,
 
+    // Retries
+    /// A key applies a retry although it may have forgotten the first attempt.
+    IgnoreRetryAge = IGNORE_RETRY_AGE,
+    /// A coordinator applies a retry, or restarts an expired key, although it could not read the other replicas.
+    WriteAfterFailedRead = WRITE_AFTER_FAILED_READ,
+
     // Degraded nodes
 
     /// Requests use a degraded node like any other.

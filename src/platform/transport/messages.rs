@@ -22,6 +22,7 @@ pub mod merkle;
 pub(crate) mod merkle_slices;
 pub(crate) mod probes;
 pub(crate) mod relay;
+pub(crate) mod retried_write;
 pub mod snapshot;
 mod unseen;
 

@@ -60,6 +60,11 @@ impl RecentRequests {
         self.0.iter().find(|recent| recent.id == id && recent.dot.stamp.wall() + window >= now)
     }
 
+    /// Returns the time up to which requests may have been evicted to stay within [`RECENT_MAX`].
+    pub(crate) fn evicted_until(&self) -> Option<Wall> {
+        self.0.iter().rev().nth(RECENT_MAX - 1).map(|oldest| oldest.dot.stamp.wall())
+    }
+
     /// Wraps a list of requests, or returns `None` unless it is strictly sorted, oldest first.
     pub(super) fn from_sorted(sorted: Vec<RecentRequest>) -> Option<Self> {
         sorted.is_sorted_by(|a, b| order(a) < order(b)).then_some(Self(sorted))

@@ -89,13 +89,15 @@ pub struct FailureDetector {
     observed: Option<Mono>,
     /// End of the last local stall.
     resumed: Option<Mono>,
+    /// The start of the stall that ended at `resumed`.
+    stalled: Mono,
 }
 
 impl FailureDetector {
     /// Creates a detector with no peers.
     #[must_use]
     pub const fn new(rules: PhiRules) -> Self {
-        Self { rules, peers: BTreeMap::new(), observed: None, resumed: None }
+        Self { rules, peers: BTreeMap::new(), observed: None, resumed: None, stalled: Mono(0) }
     }
 
     /// Starts monitoring a peer, unless it is already monitored.
@@ -165,12 +167,18 @@ impl FailureDetector {
 
     /// Returns whether this node stalled until less than `within` ago.
     pub(crate) fn has_stalled(&mut self, now: Mono, within: Duration) -> bool {
+        self.recent_stall(now, within).is_some()
+    }
+
+    /// Returns the time since this node's last stall began, if that ended less than `within` ago.
+    pub(crate) fn recent_stall(&mut self, now: Mono, within: Duration) -> Option<Duration> {
         self.detect_local_stall(now);
-        self.resumed.is_some_and(|resumed| now.since(resumed) < within)
+        self.resumed.filter(|resumed| now.since(*resumed) < within).map(|_| now.since(self.stalled))
     }
 
     fn detect_local_stall(&mut self, now: Mono) {
-        if self.observed.is_some_and(|before| now.since(before) > self.rules.stall) {
+        if let Some(before) = self.observed.filter(|before| now.since(*before) > self.rules.stall) {
+            self.stalled = before;
             self.resumed = Some(now);
         }
         self.observed = self.observed.max(Some(now));

@@ -75,12 +75,22 @@ pub(crate) enum Rejection {
     KeyReused,
     /// A transaction has locked the key.
     Locked,
+    /// The key may have forgotten an earlier attempt. It is never stored, and is sent only in reply to a request that has
+    /// the time of that attempt, so an older release never sees it.
+    RetryTooOld,
 }
 
 impl Rejection {
     /// The rejections in the order of their stored and transmitted codes, which start at 1.
-    const BY_CODE: [Self; 6] =
-        [Self::ConditionFailed, Self::NotAnInteger, Self::Overflow, Self::ValueTooLarge, Self::KeyReused, Self::Locked];
+    const BY_CODE: [Self; 7] = [
+        Self::ConditionFailed,
+        Self::NotAnInteger,
+        Self::Overflow,
+        Self::ValueTooLarge,
+        Self::KeyReused,
+        Self::Locked,
+        Self::RetryTooOld,
+    ];
 
     pub(crate) fn code(self) -> u8 {
         (1..).zip(Self::BY_CODE).find(|(_, known)| *known == self).map_or(0, |(code, _)| code)

@@ -13,6 +13,7 @@ pub(crate) mod lock;
 mod nearest;
 pub(crate) mod parse;
 mod range;
+pub(crate) mod retry;
 pub(crate) mod secret;
 mod setting;
 mod stamp;

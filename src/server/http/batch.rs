@@ -5,6 +5,7 @@
 //! fails only its own result.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -47,12 +48,14 @@ pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
     // An invalid query parameter affects every operation, so it fails the whole batch.
     let explain = query.batch_options(&api.limits.get())?.explain;
     let (as_envelope, key) = (accepts_envelope(&parts.headers), idempotency_key(&parts.headers)?);
+    let retry_age = params::retry_age(&parts.headers)?;
     let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), MAX_BATCH_BYTES).await?;
     let (bytes, _guard) = bytes.ok_or_else(too_large)?;
     let documents = parse_operations(&bytes, caller)?;
+    let retry_age = retry_age.map(|age| age.saturating_add(api.env.clock.now().since(begun.at)));
+    let attempt = Attempt { key: key.as_deref(), retry_age };
     let results =
-        run_operations(api, caller, &query, documents, key.as_deref(), begun.trace(&parts.headers), as_envelope)
-            .await?;
+        run_operations(api, caller, &query, documents, attempt, begun.trace(&parts.headers), as_envelope).await?;
     let results = results.into_iter().map(|mut body| {
         let explain = Explanation::merge(api, body.document.explain.take(), body.report.take(), begun.at);
         Explained { explain, body }
@@ -258,20 +261,28 @@ impl<'de> Deserialize<'de> for Ops {
     }
 }
 
+/// The headers that let a batch be sent again.
+#[derive(Clone, Copy)]
+struct Attempt<'a> {
+    key: Option<&'a [u8]>,
+    retry_age: Option<Duration>,
+}
+
 /// Runs the valid operations and returns a result for every operation, in request order.
 async fn run_operations(
     api: &Api,
     caller: &Caller<'_>,
     query: &Query<'_>,
     documents: Vec<ItemDocument>,
-    key: Option<&[u8]>,
+    Attempt { key, retry_age }: Attempt<'_>,
     trace: Option<Trace>,
     as_envelope: bool,
 ) -> Result<Vec<ItemResult>, Problem> {
     let mut results: Vec<Result<ObjectId, Problem>> = Vec::with_capacity(documents.len());
     let mut operations = Vec::with_capacity(documents.len());
     for (index, document) in documents.into_iter().enumerate() {
-        let parsed = operation(api, query, document, trace, key.map(|key| derive_idempotency_key(key, index)));
+        let parsed =
+            operation(api, query, document, trace, key.map(|key| derive_idempotency_key(key, index)), retry_age);
         let admit = |item| {
             let id = authorize(api, caller, &item)?;
             if matches!(&item, BatchItem::Write(request) if request.returns_value()) {
@@ -308,6 +319,7 @@ fn operation(
     ItemDocument { document, extra, update }: ItemDocument,
     trace: Option<Trace>,
     key: Option<Bytes>,
+    retry_age: Option<Duration>,
 ) -> Result<BatchItem, Problem> {
     let default = BatchDefaults { trace, ..query.batch_options(&api.limits_of(&document.id()?.bucket))? };
     let mut item = match update {
@@ -329,6 +341,7 @@ fn operation(
                 request.options.ttl = query.ttl()?;
             }
             request.options.idempotency_key = request.options.idempotency_key.take().or(key);
+            request.retry_age = retry_age;
             (request.expires_at, request.condition) = (expires_at, condition);
         }
     }

@@ -201,6 +201,12 @@ const IDEMPOTENCY_KEY: FieldSpec = field(
     ValueFormat::Pattern("^.{1,255}$"),
     "1 to 255 bytes; retries of the write within `cluster.idempotency.window` are deduplicated",
 );
+const RETRY_AGE: FieldSpec = field(
+    "Quorate-Retry-Age",
+    ValueFormat::Pattern("^[0-9]+$"),
+    "on a retry after an unknown outcome, the milliseconds since the first attempt. If the key cannot remember that \
+     far back, the write gets 504 with the reason `retry_too_old` instead of applying twice",
+);
 const META: FieldSpec = field(
     "Quorate-Meta-Note",
     ValueFormat::Text,
@@ -259,6 +265,7 @@ pub(super) const PUT_REQUEST_HEADERS: &[FieldSpec] = &[
     CONTEXT,
     FLOOR,
     IDEMPOTENCY_KEY,
+    RETRY_AGE,
     IF_VERSION_MATCHES,
     IF_NO_VALUE,
     META,
@@ -273,6 +280,7 @@ pub(super) const DELETE_REQUEST_HEADERS: &[FieldSpec] = &[
     CONTEXT,
     FLOOR,
     IDEMPOTENCY_KEY,
+    RETRY_AGE,
     IF_VERSION_MATCHES,
     IF_NO_VALUE,
     UPDATE_LEASE,
@@ -285,6 +293,7 @@ pub(super) const PATCH_REQUEST_HEADERS: &[FieldSpec] = &[
     CONTEXT,
     FLOOR,
     IDEMPOTENCY_KEY,
+    RETRY_AGE,
     IF_VERSION_MATCHES,
     IF_NO_VALUE,
     CONSISTENCY,
@@ -294,8 +303,8 @@ pub(super) const PATCH_REQUEST_HEADERS: &[FieldSpec] = &[
     TRACEPARENT,
 ];
 pub(super) const BATCH_REQUEST_HEADERS: &[FieldSpec] =
-    &[IDEMPOTENCY_KEY, CONSISTENCY, X_CONSISTENCY, R, W, TTL, TRACEPARENT];
-pub(super) const TRANSACTION_REQUEST_HEADERS: &[FieldSpec] = &[IDEMPOTENCY_KEY, TRACEPARENT];
+    &[IDEMPOTENCY_KEY, RETRY_AGE, CONSISTENCY, X_CONSISTENCY, R, W, TTL, TRACEPARENT];
+pub(super) const TRANSACTION_REQUEST_HEADERS: &[FieldSpec] = &[IDEMPOTENCY_KEY, RETRY_AGE, TRACEPARENT];
 pub(super) const BUCKET_REQUEST_HEADERS: &[FieldSpec] = &[IF_MATCH, IF_ABSENT];
 
 const COUNT: ValueFormat = ValueFormat::Pattern("^[0-9]+$");

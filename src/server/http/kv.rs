@@ -159,7 +159,9 @@ async fn handle_object(
         let stores_value = || parts.method != Method::DELETE && !headers::has_lease(&parts.headers);
         let expires_at = query.get("expires_at").map(|text| params::expires_at(text, stores_value())).transpose()?;
         let ignores_limits = query.boolean("ignore_limits")?.unwrap_or(false);
-        let request = WriteRequest { options, expires_at, condition, ignores_limits, ..WriteRequest::delete(id) };
+        let retry_age = params::retry_age(&parts.headers)?;
+        let request =
+            WriteRequest { options, expires_at, condition, retry_age, ignores_limits, ..WriteRequest::delete(id) };
         atomic::authorize_write(api, &caller, &request)?;
         // The request does not have its patch yet, because that is in the body.
         if parts.method == Method::PATCH {
@@ -249,6 +251,9 @@ async fn write(
     let (id, has_version) = (request.id.clone(), atomic::is_linearizable(api, &request.id.bucket));
     if request.returns_value() {
         api.responses.check_not_full()?;
+    }
+    if request.retry_age.is_some() {
+        request.add_delay(api.env.clock.now().since(started));
     }
     let mut answer = api.kv.submit(request).await.map_err(|error| atomic::write_problem(error, has_version))?;
     let mut reservation = api.responses.reservation();

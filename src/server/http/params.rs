@@ -365,6 +365,18 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>, Prob
     }
 }
 
+/// Parses `Quorate-Retry-Age`. An age that is too large to represent is older than any key remembers.
+pub(super) fn retry_age(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
+    let Some(text) = header_text(headers, wire::RETRY_AGE)? else { return Ok(None) };
+    if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(Problem::bad_parameter(format!(
+            "Quorate-Retry-Age must be a whole number of milliseconds, got {:?}",
+            excerpt(text)
+        )));
+    }
+    Ok(Some(Duration::from_millis(text.parse().unwrap_or(u64::MAX))))
+}
+
 /// Rejects a value from a JSON body whose content type or metadata could not be returned as GET response headers.
 pub(crate) fn check_header_safe(value: &Value) -> Result<(), Error> {
     let is_header = |text: &str| HeaderValue::from_str(text).is_ok();

@@ -79,6 +79,7 @@ impl Problem {
         }
         let Code { status, title, .. } = codes::of(error.code);
         let retry = match (error.outcome, error.code) {
+            _ if reason == Some(ErrorReason::RetryTooOld) => None,
             (_, ErrorCode::ReadTimeout) => Some("now"),
             // Retrying a commit is safe, because the same plan produces the same layout.
             (_, ErrorCode::Undecided | ErrorCode::SessionUnmet) => Some("later"),

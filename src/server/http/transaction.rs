@@ -1,6 +1,6 @@
 //! Handler for `POST /v1/buckets/{bucket}/transaction`.
 
-use super::params::{check_header_safe, idempotency_key};
+use super::params::{check_header_safe, idempotency_key, retry_age};
 use super::problem::Problem;
 use super::route_table::{Call, Reply};
 use super::{body, explain};
@@ -15,11 +15,13 @@ pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
         return Err(Problem::bad_parameter("a transaction takes no conditional header; add to its conditions"));
     }
     let (options, idempotency_key) = (query.batch_options(&api.limits_of(&bucket))?, idempotency_key(&parts.headers)?);
+    let retry_age = retry_age(&parts.headers)?;
     let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), MAX_TRANSACTION_BYTES).await?;
     let too_large = format!("a transaction's body must be at most {} MiB; split it", MAX_TRANSACTION_BYTES >> 20);
     let (bytes, _guard) = bytes.ok_or_else(|| Error::refused(ErrorCode::ValueTooLarge, too_large))?;
     let request = TransactionRequest {
         idempotency_key,
+        retry_age: retry_age.map(|age| age.saturating_add(api.env.clock.now().since(begun.at))),
         durable: options.durable,
         timeout: options.timeout,
         trace: begun.trace(&parts.headers),

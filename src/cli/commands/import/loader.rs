@@ -8,7 +8,7 @@
 //!
 //! A counter, set or map is cleared and refilled in one update. Concurrent attempts would add up, so that always has the
 //! derived idempotency key, and is repeated unchanged until it succeeds or is refused. One that exceeds the limits of a
-//! client takes further updates.
+//! client takes further updates. If the key cannot tell whether it has applied a repeated update, the row starts again.
 
 use std::time::Duration;
 
@@ -20,11 +20,12 @@ use super::source::{BATCH_BYTES, Batch};
 use crate::client::{Client, is_worth_retrying};
 use crate::kv::batch::{BatchItem, BatchResult, Operation, run_items};
 use crate::kv::{
-    ContextToken, Error, ErrorCode, Kv, Outcome, Patch, ReadAnswer, ReadOptions, Update, WriteOptions, WriteRequest,
+    ContextToken, Error, ErrorCode, ErrorReason, Kv, Outcome, Patch, ReadAnswer, ReadOptions, Update, WriteOptions,
+    WriteRequest,
 };
 use crate::platform::env::Env;
 use crate::protocol::pacing::Backoff;
-use crate::protocol::types::{Bucket, ObjectId};
+use crate::protocol::types::{Bucket, Mono, ObjectId};
 
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(5) };
 /// Number of repeats after which a row is written without an idempotency key, and so can race with another import.
@@ -51,6 +52,8 @@ struct PendingRow {
     replays: u8,
     /// Set once this run has begun to write the key.
     has_begun: bool,
+    /// The time of the first attempt that may have applied the step's update.
+    first_attempt: Option<Mono>,
 }
 
 enum Step {
@@ -64,7 +67,14 @@ impl Loader<'_> {
         let clock = &self.env.clock;
         let mut rows: Vec<_> = batch
             .into_iter()
-            .map(|(line, row)| PendingRow { line, row, step: Step::Read, replays: 0, has_begun: false })
+            .map(|(line, row)| PendingRow {
+                line,
+                row,
+                step: Step::Read,
+                replays: 0,
+                has_begun: false,
+                first_attempt: None,
+            })
             .collect();
         let (mut last_progress, mut failures) = (clock.now(), 0);
         let mut window = rows.len();
@@ -145,10 +155,11 @@ impl Loader<'_> {
 
     /// Runs the next step of every row and removes the finished ones. Returns the most serious error.
     async fn advance(&self, rows: &mut Vec<PendingRow>) -> Result<(), Error> {
+        let sent_at = self.env.clock.now();
         let results = match self.send(rows.iter().map(|row| self.operation(row)).collect()).await {
             Ok(results) => results,
             Err(error) => {
-                rows.iter_mut().for_each(PendingRow::prepare_retry);
+                rows.iter_mut().for_each(|row| row.prepare_retry(&error, sent_at));
                 self.progress.add_retries(if is_worth_retrying(&error) { rows.len() } else { 0 });
                 return Err(error);
             }
@@ -178,7 +189,7 @@ impl Loader<'_> {
             }
             match row.next_step(result) {
                 Ok(None) => self.progress.add_imported(1),
-                Ok(Some(step)) => rows.push(PendingRow { step, has_begun: true, ..row }),
+                Ok(Some(step)) => rows.push(PendingRow { step, has_begun: true, first_attempt: None, ..row }),
                 // After a rejected first part, the other parts would be added to the key's old value.
                 Err(error) if is_caused_by_row(&error, &row.row) && row.row.offset.is_none() => {
                     self.progress.reject_key(row.line, &row.row.key, &error.detail)
@@ -186,8 +197,8 @@ impl Loader<'_> {
                 Err(error) => {
                     self.progress.add_retries(is_worth_retrying(&error).into());
                     let position = self.progress.position(row.line, &row.row.key);
+                    row.prepare_retry(&error, sent_at);
                     errors.push(Error { detail: format!("{position}: {}", error.detail), ..error });
-                    row.prepare_retry();
                     rows.push(row);
                 }
             }
@@ -239,7 +250,8 @@ impl Loader<'_> {
             (None, Some(value)) => WriteRequest::put(id, value),
             (None, None) => return Operation::Delete(id, options).into(),
         };
-        let request = WriteRequest { ignores_limits: row.exceeds_limits, ..request };
+        let retry_age = pending.first_attempt.map(|at| self.env.clock.now().since(at));
+        let request = WriteRequest { retry_age, ignores_limits: row.exceeds_limits, ..request };
         BatchItem::Write(match version.expiry {
             Expiry::After(ttl) => request.with_options(WriteOptions { ttl, ..options }),
             Expiry::At(at) => request.with_options(options).with_expiry(at),
@@ -248,9 +260,11 @@ impl Loader<'_> {
 }
 
 impl PendingRow {
-    fn prepare_retry(&mut self) {
+    fn prepare_retry(&mut self, error: &Error, sent_at: Mono) {
         if self.row.updates.is_empty() {
             self.step = Step::Read;
+        } else if error.outcome != Outcome::NotApplied {
+            self.first_attempt.get_or_insert(sent_at);
         }
     }
 
@@ -273,11 +287,13 @@ impl PendingRow {
         }
         // In a linearizable bucket the context is a condition. Its failure is remembered under the idempotency key. An
         // update's key counts as reused until a read sees the earlier import.
-        if let Err(Error { code: ErrorCode::PreconditionFailed | ErrorCode::IdempotencyReused, outcome, .. }) = written
+        if let Err(error) = &written
+            && (matches!(error.code, ErrorCode::PreconditionFailed | ErrorCode::IdempotencyReused)
+                || error.reason() == Some(ErrorReason::RetryTooOld))
         {
             (self.replays, self.step) = (MAX_REPLAYS, Step::Read);
             let detail = "the key keeps changing; stop other writers";
-            return Err(Error::new(ErrorCode::IdempotencyInFlight, outcome, detail));
+            return Err(Error::new(ErrorCode::IdempotencyInFlight, error.outcome, detail));
         }
         let (stored, expected) = (written?.sibling_count as usize, self.row.versions.len());
         match &self.step {

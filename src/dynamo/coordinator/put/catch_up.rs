@@ -1,12 +1,12 @@
-//! The read with which an owner brings its copy up to date before it coordinates a write. It is best effort: what it
-//! looks for may be only on unreachable replicas.
+//! The read with which an owner brings its copy up to date before it coordinates a write. Most writes go ahead if it
+//! fails. A retry and the restart of an expired key do not, unless they are sloppy.
 
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::WritePlan;
+use crate::dynamo::coordinator::operation::ClientWrite;
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
 use crate::dynamo::replica::{MergeCause, MergeRequest};
-use crate::kv::{ReadOptions, RepairMode};
-use crate::platform::env::bugs;
+use crate::kv::{Error, ErrorCode, ReadOptions, RepairMode};
+use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::mergeable::LONG_AGO;
 use crate::protocol::causality::{decode_head, encode_object};
 use crate::protocol::quorum::Level;
@@ -23,20 +23,37 @@ enum LocalCopy {
 
 impl Coordinator {
     /// Fetches an earlier attempt of a write with an idempotency key, and the expiry of a counter, set or map.
-    pub(super) async fn catch_up(&self, located: &ObjectRoute, plan: &WritePlan, deadline: Mono) {
+    pub(super) async fn catch_up(
+        &self,
+        located: &ObjectRoute,
+        plan: &ClientWrite,
+        deadline: Mono,
+    ) -> Result<(), Error> {
         let needs_expiry =
             located.kind().data_type().is_some() && !self.inner.env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY);
         let is_missing = needs_expiry && self.local_copy(located).await != LocalCopy::Live;
-        if is_missing || plan.request.is_some() {
-            self.fetch_other_copies(located, self.deduplication_read_level(located, plan.w), deadline).await;
+        if !is_missing && plan.request.is_none() {
+            return Ok(());
         }
+        let fetched = self.fetch_other_copies(located, self.deduplication_read_level(located, plan.w), deadline).await;
         // The update would remove the expired entries permanently, so ask every owner that may have extended the key.
-        if is_missing && self.local_copy(located).await == LocalCopy::Expired {
+        let restarts_key = is_missing && self.local_copy(located).await == LocalCopy::Expired;
+        if restarts_key {
             let owners = u8::try_from(located.stores().count()).unwrap_or(u8::MAX);
             if let Some(r) = (2..=owners).rev().map(Level::Count).find(|r| self.can_read_at(located, *r)) {
-                self.fetch_other_copies(located, r, deadline).await;
+                // Some owners may be slow, and the write's level does not need them.
+                let _ = self.fetch_other_copies(located, r, deadline).await;
             }
         }
+        let needs_read = (restarts_key || plan.first_attempt.is_some()) && !plan.sloppy;
+        if !needs_read || self.inner.env.buggify.injects(Bug::WriteAfterFailedRead) {
+            return Ok(());
+        }
+        fetched.map_err(|cause| {
+            let subject = if restarts_key { "a later expiry" } else { "an earlier attempt" };
+            let detail = format!("could not check the replicas for {subject}, so nothing was written: {cause}");
+            self.with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail))
+        })
     }
 
     async fn local_copy(&self, located: &ObjectRoute) -> LocalCopy {
@@ -58,9 +75,9 @@ impl Coordinator {
     }
 
     /// Merges the result of a read at level `r` into the local copy, if that read succeeds in half the remaining time.
-    async fn fetch_other_copies(&self, located: &ObjectRoute, r: Level, deadline: Mono) {
+    async fn fetch_other_copies(&self, located: &ObjectRoute, r: Level, deadline: Mono) -> Result<(), Error> {
         let half = time_left(deadline, self.inner.env.clock.now()) / 2;
-        let Ok(again) = self.locate(&located.id).map(|again| again.with_trace(located.trace)) else { return };
+        let again = self.locate(&located.id)?.with_trace(located.trace);
         let options = ReadOptions {
             r,
             timeout: half,
@@ -70,12 +87,12 @@ impl Coordinator {
             ..ReadOptions::default()
         };
         let now = self.inner.env.clock.now();
-        let Ok(found) = self.coordinate_read(again, &options, None, now, now + half).await else { return };
-        let Some(object) = found.object else { return };
+        let found = self.coordinate_read(again, &options, None, now, now + half).await?;
+        let Some(object) = found.object else { return Ok(()) };
         let record = encode_object(&object);
         if matches!(self.inner.replica.read_cached(&located.place), Some(Ok(Some(local))) if local == record) {
             // The merge would change nothing, but would wait for a whole commit.
-            return;
+            return Ok(());
         }
         let merge = MergeRequest {
             place: located.place.clone(),
@@ -86,9 +103,7 @@ impl Coordinator {
             cause: MergeCause::Repair,
             epoch: found.epoch,
         };
-        // A failed merge leaves the local copy unchanged. The write then fails for the same reason or proceeds without
-        // it.
-        let _ = self.inner.replica.merge(merge).await;
+        self.inner.replica.merge(merge).await.map(drop).map_err(|error| self.client_error(&error))
     }
 
     /// Chooses the read level for detecting a duplicate request. A quorum finds more duplicates than a smaller W, but W

@@ -18,14 +18,14 @@ use tokio::sync::oneshot;
 pub(super) use self::driver::WriteDrivers;
 use self::task::{Acknowledged, WriteTask};
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedWrite, WritePlan};
+use super::operation::{ClientWrite, CoordinatedWrite, WritePlan};
 use super::replies::not_applied_error;
 use super::state::Coordinator;
 use super::withdrawal::{self, Interrupted, Withdrawal, forward_to_healthy_owner, is_withdrawn};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::cluster::{Fenced, WriteFences};
 use crate::dynamo::peers::Rank;
-use crate::dynamo::replica::{Claim, ClientWriteRequest, ReplicaError};
+use crate::dynamo::replica::{Claim, ClientWriteRequest, ReplicaError, WriteConditions};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::protocol::causality::mergeable::Command;
 use crate::protocol::causality::{self, Payload, Supersedes, VersionVector};
@@ -43,24 +43,29 @@ struct Round {
 
 impl Coordinator {
     /// Writes an object, locally or by forwarding to an owner.
-    pub async fn put(&self, id: &ObjectId, mut plan: WritePlan) -> Result<CoordinatedWrite, Error> {
+    pub async fn put(&self, id: &ObjectId, plan: WritePlan) -> Result<CoordinatedWrite, Error> {
+        self.write(id, ClientWrite { plan, first_attempt: None }).await
+    }
+
+    /// Like [`Coordinator::put`], for a write that may be a retry.
+    pub(crate) async fn write(&self, id: &ObjectId, mut write: ClientWrite) -> Result<CoordinatedWrite, Error> {
         let admitted = Arc::new(self.admit()?);
         let began = self.inner.env.clock.now();
-        let deadline = began + plan.timeout;
+        let deadline = began + write.timeout;
         // Leave part of the timeout for the write itself, and more if an Idempotency-Key requires a read first.
-        let timeout = if plan.request.is_some() { plan.timeout / 2 } else { plan.timeout / 4 * 3 };
+        let timeout = if write.request.is_some() { write.timeout / 2 } else { write.timeout / 4 * 3 };
         let permit = self.acquire_permit(&self.inner.writes, timeout).await?;
         let mut floor_attempts = 0;
         loop {
             // Register as in flight before reading the layouts; see `InFlightOps`.
             let guard = self.inner.layout_manager.in_flight().take();
-            let located = self.locate(id)?.with_trace(plan.trace);
+            let located = self.locate(id)?.with_trace(write.trace);
             let snapshot = Arc::clone(&located.snapshot);
-            if plan.shown_under.take_if(|shown| *shown < located.generation).is_some() {
+            if write.plan.shown_under.take_if(|shown| *shown < located.generation).is_some() {
                 // The bucket was emptied after the context was issued, so the context covers nothing in it.
-                plan.supersedes = Supersedes::Covered(VersionVector::new());
+                write.plan.supersedes = Supersedes::Covered(VersionVector::new());
             }
-            let wrote = self.route_write(id, located, &plan, began, deadline, (Arc::clone(&admitted), guard)).await;
+            let wrote = self.route_write(id, located, &write, began, deadline, (Arc::clone(&admitted), guard)).await;
             let Err(error) = wrote else { return permit.finish(wrote) };
             // Boxed to keep the future small for writes that succeed.
             if !Box::pin(self.wait_until_write_retryable(&error, &snapshot, &mut floor_attempts, deadline)).await {
@@ -91,7 +96,7 @@ impl Coordinator {
         &self,
         id: &ObjectId,
         located: ObjectRoute,
-        plan: &WritePlan,
+        plan: &ClientWrite,
         began: Mono,
         deadline: Mono,
         guard: impl Send + 'static,
@@ -177,7 +182,7 @@ impl Coordinator {
     pub(super) async fn coordinate_write(
         &self,
         located: ObjectRoute,
-        plan: WritePlan,
+        plan: ClientWrite,
         fallback_for: Option<StoreId>,
         began: Mono,
         deadline: Mono,
@@ -195,7 +200,7 @@ impl Coordinator {
     async fn write_version(
         &self,
         located: ObjectRoute,
-        plan: WritePlan,
+        plan: ClientWrite,
         Round { fallback_for, replaces }: Round,
         began: Mono,
         deadline: Mono,
@@ -209,14 +214,17 @@ impl Coordinator {
             let caught_up = async {
                 match fallback_for {
                     None => self.catch_up(&located, &plan, deadline).await,
-                    Some(owner) => self.fetch_hints_for_deduplication(&located, owner, deadline).await,
+                    Some(owner) => {
+                        self.fetch_hints_for_deduplication(&located, owner, deadline).await;
+                        Ok(())
+                    }
                 }
             };
-            // After a timeout, version assignment reports the failure.
-            if let Err(Interrupted::Withdrawn(error)) =
-                Box::pin(withdrawal.wait(caught_up, &Claim::default(), deadline)).await
-            {
-                return Err(error);
+            match Box::pin(withdrawal.wait(caught_up, &Claim::default(), deadline)).await {
+                Ok(caught_up) => caught_up?,
+                Err(Interrupted::Withdrawn(error)) => return Err(error),
+                // Version assignment reports the failure.
+                Err(Interrupted::TimedOut) => {}
             }
         }
         if plan.floor.is_some() {
@@ -251,8 +259,9 @@ impl Coordinator {
             flush: plan.durable > 0,
             stands_for: fallback_for,
         };
+        let conditions = WriteConditions { replaces, first_attempt: plan.first_attempt };
         let minting =
-            self.inner.replica.submit_write_replacing(request, replaces).map_err(|fault| self.client_error(&fault))?;
+            self.inner.replica.submit_write_if(request, conditions).map_err(|fault| self.client_error(&fault))?;
         let (answer, answered) = oneshot::channel();
         if fallback_for.is_some() {
             self.inner.metrics.quorum.stood_in.inc();
@@ -262,7 +271,7 @@ impl Coordinator {
         let mut task = WriteTask {
             coordinator: self.clone(),
             located: Arc::clone(&located),
-            plan,
+            plan: plan.plan,
             fallback_for,
             began,
             deadline,

@@ -14,7 +14,7 @@ use futures_util::future::try_join_all;
 use super::Round;
 use super::task::WriteTask;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::{CoordinatedWrite, WritePlan};
+use crate::dynamo::coordinator::operation::{ClientWrite, CoordinatedWrite, WritePlan};
 use crate::dynamo::coordinator::replies::is_layout_mismatch;
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::replica::{MergeCause, MergeRequest, VersionedWrite};
@@ -106,6 +106,7 @@ impl Unseen {
             return Ok(None);
         }
         let plan = WritePlan { request: None, floor: None, ..self.plan.clone() };
+        let plan = ClientWrite { plan, first_attempt: None };
         let round = Round { fallback_for: None, replaces: Some(self.first.dot) };
         Ok(Some(coordinator.write_version(located, plan, round, self.began, self.deadline, guard).await?.wrote))
     }

@@ -6,13 +6,15 @@ use bytes::Bytes;
 
 use super::validation::{malformed, refusal_reply, replica_error_reply};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::{SessionFloor, WritePlan};
+use crate::dynamo::coordinator::operation::{ClientWrite, SessionFloor, WritePlan};
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
 use crate::kv::{Counted, Error, ReadOptions, RepairMode};
+use crate::platform::env::Bug;
 use crate::platform::transport::Hello;
 use crate::platform::transport::messages::expiring_write::ExpiringWrite;
+use crate::platform::transport::messages::retried_write::RetriedWrite;
 use crate::platform::transport::messages::{
     Failed, ForwardedRead, ForwardedWrite, QuorumCounts, ReadDone, RefusalCode, RefusalReply, Reply, ReplyBody,
     Superseding, Target, WriteDone,
@@ -21,7 +23,15 @@ use crate::protocol::causality::{
     Fingerprint, Payload, RecordError, RequestId, Supersedes, decode_vector, encode_object, encode_vector,
 };
 use crate::protocol::quorum::Level;
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Trace, TraceId, Wall};
+
+/// The options of a forwarded write that only extension messages have.
+#[derive(Clone, Copy, Default)]
+pub(super) struct WriteExtras {
+    expires_at: Option<Wall>,
+    first_attempt: Option<FirstAttempt>,
+}
 
 impl Coordinator {
     pub(super) async fn serve_forwarded_read(
@@ -70,25 +80,32 @@ impl Coordinator {
         }
     }
 
-    /// Registers the handler for forwarded writes that have a fixed expiry time.
-    pub(crate) fn serve_expiring_writes(&self) {
-        self.inner.peers.register(self.clone(), Self::serve_expiring_write);
+    /// Registers the handlers for forwarded writes that have a fixed expiry time, or are retries.
+    pub(crate) fn serve_extended_writes(&self) {
+        self.inner.peers.register(self.clone(), |this, caller, message: ExpiringWrite| {
+            let extras = WriteExtras { expires_at: Some(Wall(message.expires_at_ms)), first_attempt: None };
+            Self::serve_extended_write(this, caller, message.write, extras)
+        });
+        self.inner.peers.register(self.clone(), |this, caller, message: RetriedWrite| {
+            let first_attempt = Some(FirstAttempt(Wall(message.first_attempt_ms)));
+            let extras = WriteExtras { expires_at: message.expires_at_ms.map(Wall), first_attempt };
+            Self::serve_extended_write(this, caller, message.write, extras)
+        });
     }
 
-    async fn serve_expiring_write(self, caller: Caller, message: ExpiringWrite) -> Reply {
+    async fn serve_extended_write(self, caller: Caller, write: ForwardedWrite, extras: WriteExtras) -> Reply {
         self.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
         if let Err(refused) = self.check_sender(&caller.hello) {
             return refusal_reply(refused);
         }
-        let expires_at = Some(Wall(message.expires_at_ms));
-        self.serve_forwarded_write(&caller.hello, message.write, expires_at, caller.budget, caller.trace).await
+        self.serve_forwarded_write(&caller.hello, write, extras, caller.budget, caller.trace).await
     }
 
     pub(super) async fn serve_forwarded_write(
         &self,
         from: &Hello,
         write: ForwardedWrite,
-        expires_at: Option<Wall>,
+        WriteExtras { expires_at, first_attempt }: WriteExtras,
         budget: Duration,
         trace: Option<TraceId>,
     ) -> Reply {
@@ -166,7 +183,9 @@ impl Coordinator {
             Ok(admitted) => admitted,
             Err(error) => return client_error_reply(&error),
         };
-        match self.coordinate_write(located, plan, fallback_for, began, began + budget, (admitted, guard)).await {
+        let delayed_since = if first_attempt.is_none() { self.delayed_since(&plan) } else { None };
+        let write = ClientWrite { plan, first_attempt: first_attempt.or(delayed_since) };
+        match self.coordinate_write(located, write, fallback_for, began, began + budget, (admitted, guard)).await {
             Ok(wrote) => Reply::new(ReplyBody::WriteDone(WriteDone {
                 record: wrote.object.as_ref().map(encode_object),
                 digest: Bytes::copy_from_slice(&wrote.digest.0),
@@ -178,8 +197,18 @@ impl Coordinator {
                 context: encode_vector(&wrote.context),
                 expires_at_ms: wrote.expires_at.map(|at| at.0),
             })),
+            Err(error) if delayed_since.is_some() => client_error_reply(&error.for_delayed_write()),
             Err(error) => client_error_reply(&error),
         }
+    }
+
+    /// Returns the time at which the sender received a write, if it may have given up, so that the client has retried.
+    fn delayed_since(&self, plan: &WritePlan) -> Option<FirstAttempt> {
+        plan.request?;
+        let received = plan.payload.written_at;
+        let env = &self.inner.env;
+        let is_late = received + plan.timeout < env.clock.wall() && !env.buggify.injects(Bug::IgnoreRetryAge);
+        is_late.then(|| FirstAttempt::of_age(Duration::ZERO, received, self.inner.replica.max_clock_drift()))
     }
 
     /// Parses a forwarded operation's level and rejects it if it would mean another region here. The sender's own check

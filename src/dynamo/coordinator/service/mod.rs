@@ -118,7 +118,9 @@ impl Coordinator {
                 self.serve_list(snapshot, named, &request, &ListRange::default(), budget).await
             }
             Some(RequestBody::HandedRead(read)) => self.serve_forwarded_read(from, read, budget, trace).await,
-            Some(RequestBody::HandedWrite(write)) => self.serve_forwarded_write(from, write, None, budget, trace).await,
+            Some(RequestBody::HandedWrite(write)) => {
+                self.serve_forwarded_write(from, write, forwarded::WriteExtras::default(), budget, trace).await
+            }
             _ => Reply::refused(RefusalCode::Unknown, "this node does not support the request type"),
         }
     }

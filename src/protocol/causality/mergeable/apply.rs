@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::entry::{Entry, Head, LONG_AGO};
-use super::ledger::{Increment, Item, Request};
+use super::ledger::{Increment, Item, Request, stamp_of_retry};
 use super::state::{Lifetime, State, Stored};
 use super::{DataType, Update, context};
 use crate::protocol::causality::{
     Dot, Horizon, MintedWrite, Object, Payload, RecordError, Sibling, Supersedes, VersionVector, Write,
 };
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
 /// Maximum entries of one key. Concurrent updates can exceed it together.
@@ -47,6 +48,8 @@ pub(crate) struct Writer {
     pub(crate) stamp: Stamp,
     pub(crate) now: Wall,
     pub(crate) idempotency_window: Duration,
+    /// Set if another attempt of the update may have been applied.
+    pub(crate) first_attempt: Option<FirstAttempt>,
 }
 
 /// The result of an update that was not rejected.
@@ -73,6 +76,8 @@ pub(crate) enum Rejection {
     ValueTooLarge { bytes: usize, limit: u64 },
     #[error("the Idempotency-Key was already used for a different request; use a new key")]
     KeyReused,
+    #[error("the key may have forgotten an earlier attempt")]
+    RetryTooOld,
     #[error(transparent)]
     Unreadable(#[from] RecordError),
 }
@@ -107,6 +112,11 @@ impl Command {
         {
             let is_retry = state.ledger.requests_with(request.id).any(|logged| logged == request);
             return if is_retry { Ok(Applied::Replayed(state.newest.0)) } else { Err(Rejection::KeyReused) };
+        }
+        if let Some(first) = writer.first_attempt
+            && first.may_be_forgotten(writer.now, writer.idempotency_window, state.ledger.evicted_until())
+        {
+            return Err(Rejection::RetryTooOld);
         }
         let covered = match &write.supersedes {
             Supersedes::Covered(context) if self.update.uses_context() => {
@@ -230,6 +240,9 @@ impl<'a> Edit<'a> {
             let is_own_share = |stored: &Stored<'_>| {
                 stored.dot.actor == actor && matches!(stored.entry, Entry::Share { name: own, .. } if own == name)
             };
+            if self.writer.first_attempt.is_some() {
+                self.next_stamp = stamp_of_retry(self.next_stamp);
+            }
             let own = self.state.entries.iter().position(is_own_share).map(|at| self.state.entries.remove(at));
             let (first, previous, total) = match own {
                 Some(Stored { dot, entry: Entry::Share { first, total, .. }, .. }) => (first, dot.stamp, total),

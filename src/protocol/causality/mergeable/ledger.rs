@@ -20,8 +20,10 @@ use crate::protocol::causality::codec::{Input, put_dot, put_int, put_len};
 use crate::protocol::causality::{Dot, Fingerprint, RecordError, RequestId};
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
-/// Maximum items in the log.
+/// Number of latest items that the log keeps.
 pub(super) const LOG_ITEMS: usize = 256;
+/// Number of earlier items that it also keeps, because they are retries whose first attempt may yet surface.
+pub(super) const MAX_KEPT_RETRIES: usize = 256;
 /// Time for which increments stay in the log, and deductions outlast their shares.
 pub(super) const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Maximum deductions for shares that no longer exist.
@@ -29,6 +31,12 @@ pub(super) const MAX_ORPHANS: usize = 1024;
 
 /// Identifies a share by the dot of its first increment.
 pub(super) type ShareId = Dot;
+
+/// Returns the timestamp for the increment of a retry: the last of the millisecond. That marks it within the released
+/// format. Another increment that gets such a timestamp only stays in the log for longer.
+pub(super) const fn stamp_of_retry(lowest: Stamp) -> Stamp {
+    Stamp(lowest.0 | ((1 << Stamp::LOGICAL_BITS) - 1))
+}
 
 /// Short hashes of a request's idempotency key and of its contents.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -50,6 +58,12 @@ pub(super) struct Item {
     pub(super) actor: ActorId,
     pub(super) request: Option<Request>,
     pub(super) increment: Option<Increment>,
+}
+
+impl Item {
+    fn is_retried_increment(&self) -> bool {
+        self.request.is_some() && self.increment.is_some() && self.stamp == stamp_of_retry(self.stamp)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -100,6 +114,11 @@ impl Ledger {
     /// Iterates over the logged requests that have this ID.
     pub(super) fn requests_with(&self, id: u64) -> impl Iterator<Item = Request> {
         self.log.iter().filter_map(|item| item.request).filter(move |request| request.id == id)
+    }
+
+    /// Returns the time up to which items may have been evicted to stay within [`LOG_ITEMS`].
+    pub(super) fn evicted_until(&self) -> Option<Wall> {
+        self.log.iter().rev().nth(LOG_ITEMS - 1).map(|oldest| oldest.stamp.wall())
     }
 
     /// Appends an item, which must be newer than all others.
@@ -162,12 +181,17 @@ impl Ledger {
         if surplus == 0 {
             return;
         }
-        for (at, share, amount) in self.duplicates().into_iter().take_while(|(at, ..)| *at < surplus) {
+        let duplicates = self.duplicates();
+        for &(at, share, amount) in duplicates.iter().take_while(|(at, ..)| *at < surplus) {
             let deduction = self.deductions.entry(share).or_default();
             deduction.amount = deduction.amount.wrapping_add(amount.into());
             (deduction.through, deduction.written_at) = (self.log[at].stamp, now);
         }
-        self.log.drain(..surplus);
+        // The first attempt may be on a replica that is cut off. Only the retry's item can then cancel one of the two.
+        let stays = |at: &usize| self.log[*at].is_retried_increment() && duplicates.iter().all(|(own, ..)| own != at);
+        let retries: Vec<Item> =
+            (outdated..surplus).rev().filter(stays).take(MAX_KEPT_RETRIES).map(|at| self.log[at]).collect();
+        self.log.splice(..surplus, retries.into_iter().rev());
     }
 
     /// Drops deductions for shares that no longer exist. Such an orphan is needed only if the share's actor has

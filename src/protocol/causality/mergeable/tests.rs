@@ -64,7 +64,8 @@ impl Replica {
             payload,
         };
         let idempotency_window = Duration::from_secs(600);
-        let writer = Writer { actor: ActorId(self.actor), stamp: Stamp::at(now), now, idempotency_window };
+        let writer =
+            Writer { actor: ActorId(self.actor), stamp: Stamp::at(now), now, idempotency_window, first_attempt: None };
         match Command::of(&write.payload).unwrap()?.apply(&self.object, &write, writer)? {
             Applied::Written(minted) => self.object = decode_object(encode_object(&minted.object))?,
             Applied::Replayed(_) => return Ok(false),

@@ -1,0 +1,29 @@
+//! The rule that keeps a retry from applying twice (I-RETRY).
+//!
+//! A key remembers only its latest requests. If it does not find a retry among them, the first attempt either never
+//! arrived or has been forgotten. The time of that attempt tells which.
+
+use std::time::Duration;
+
+use super::Wall;
+
+/// Time that a request may take to reach a node after its sender has measured its age.
+pub(crate) const MAX_TRANSIT: Duration = Duration::from_millis(500);
+
+/// A time before which no node, by its own clock, has applied another attempt of a write.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct FirstAttempt(pub(crate) Wall);
+
+impl FirstAttempt {
+    /// Returns the bound for an attempt that began `age` before `now`, if clocks differ by at most `drift`.
+    pub(crate) fn of_age(age: Duration, now: Wall, drift: Duration) -> Self {
+        let millis = u64::try_from(age.saturating_add(drift).as_millis()).unwrap_or(u64::MAX);
+        Self(Wall(now.0.saturating_sub(millis)))
+    }
+
+    /// Returns whether a key may have forgotten the attempt. It remembers requests for `window`, but may have evicted
+    /// those up to `evicted_until` to stay within its size.
+    pub(crate) fn may_be_forgotten(self, now: Wall, window: Duration, evicted_until: Option<Wall>) -> bool {
+        self.0 + window <= now || evicted_until.is_some_and(|until| self.0 <= until)
+    }
+}
