@@ -95,6 +95,41 @@ async fn two_regions_update_a_cart_and_a_counter_during_a_cut_and_agree_afterwar
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn increment_that_is_retried_after_300_others_does_not_count_twice() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let servers = start_cluster(root.path(), &["eu", "eu", "eu"]).await;
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let increment = async |node: usize, key: &str, retry_age: Option<&str>| {
+        let url = format!("http://{}/v1/kv/likes/{key}?timeout=20s", servers[node].client_address());
+        let mut request = http.patch(url).header("Idempotency-Key", "once").body(r#"{"increment": 1000}"#);
+        if let Some(age) = retry_age {
+            request = request.header("Quorate-Retry-Age", age);
+        }
+        let response = request.send().await.unwrap();
+        let status = response.status().as_u16();
+        (status, serde_json::from_slice::<serde_json::Value>(&response.bytes().await.unwrap()).unwrap())
+    };
+    let began = std::time::Instant::now();
+    wait_until("the first attempt succeeds", async || increment(0, "post", None).await.0 == 200).await;
+    let likes = open(&servers[0], "likes", Level::Quorum).counters();
+    for _ in 0..300 {
+        likes.increment("post", 1).await.unwrap();
+    }
+
+    let age = began.elapsed().as_millis().to_string();
+    let (status, problem) = increment(1, "post", Some(&age)).await;
+    assert_eq!(likes.get("post").await.unwrap(), Some(1300));
+    assert_eq!((status, &problem["outcome"], &problem["reason"]), (504, &"unknown".into(), &"retry_too_old".into()));
+    assert_eq!(problem.get("retry"), None);
+
+    for (invalid, status) in [("", 400), ("-1", 400), ("1.5", 400), ("1s", 400), ("99999999999999999999999", 504)] {
+        assert_eq!(increment(1, "quiet", Some(invalid)).await.0, status, "{invalid:?}");
+    }
+    assert_eq!(increment(1, "quiet", Some(&age)).await, (200, 1000.into()), "its first attempt never arrived");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_restores_values_and_idempotency_keys() {
     let _cpu = cpu::shared().await;
     let root = tempfile::tempdir().unwrap();

@@ -95,6 +95,48 @@ fn id(key: &[u8]) -> ObjectId {
     ObjectId::new(Bucket::new("b").unwrap(), Key::new(key.to_vec()).unwrap())
 }
 
+/// Starts an endpoint that answers successive requests with these errors, and records each one's `Quorate-Retry-Age`.
+async fn failing(tasks: &Tasks, errors: Vec<Error>) -> (String, Arc<std::sync::Mutex<Vec<Option<u64>>>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let ages = Arc::<std::sync::Mutex<Vec<_>>>::default();
+    let seen = Arc::clone(&ages);
+    tasks.spawn(async move {
+        for error in errors {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = vec![0; 65536];
+            let length = stream.read(&mut request).await.unwrap();
+            let request = String::from_utf8_lossy(&request[..length]);
+            let age = request.lines().find_map(|line| line.strip_prefix("quorate-retry-age: "));
+            seen.lock().unwrap().push(age.map(|age| age.parse().unwrap()));
+            let reason = error.reason();
+            let mut body = serde_json::json!(quorate::kv::wire::ProblemDocument::of(error, 504, "", None));
+            body["reason"] = serde_json::json!(reason);
+            let response = format!("HTTP/1.1 504 Failed\r\nconnection: close\r\n\r\n{body}");
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    });
+    (url, ages)
+}
+
+#[tokio::test]
+async fn write_carries_its_age_after_an_attempt_that_may_have_applied() {
+    let tasks = Tasks::default();
+    let refused = Error::refused(ErrorCode::Overloaded, "busy");
+    let too_old = write_timeout().with_reason(quorate::kv::ErrorReason::RetryTooOld);
+    let (url, ages) = failing(&tasks, vec![refused.clone(), write_timeout(), refused, too_old.clone(), too_old]).await;
+    let client = client(vec![url], |config| config.max_attempts = 8);
+    let options = WriteOptions { timeout: Duration::from_secs(30), ..WriteOptions::default() };
+    let delete = quorate::WriteRequest::delete(id(b"k")).with_options(options);
+
+    let error = client.submit(delete.clone()).await.unwrap_err();
+    assert_eq!((error.outcome, error.reason()), (Outcome::Unknown, Some(quorate::kv::ErrorReason::RetryTooOld)));
+    assert_eq!(Vec::from_iter(ages.lock().unwrap().iter().map(Option::is_some)), [false, false, true, true]);
+
+    client.submit(delete.with_retry_age(Duration::from_secs(3600))).await.unwrap_err();
+    assert!(ages.lock().unwrap()[4] >= Some(3_600_000), "a repeat adds to the age that its caller gives");
+}
+
 #[tokio::test]
 async fn client_returns_the_same_results_as_the_store() {
     let tasks = Tasks::default();

@@ -35,6 +35,8 @@ mod handoffs;
 mod hedging;
 mod hints;
 mod injected_bugs;
+#[cfg(feature = "unstable")]
+mod intercept;
 mod large_cluster;
 mod layout_bugs;
 mod layout_rules;
@@ -61,6 +63,8 @@ mod redis;
 mod regions;
 mod relay;
 mod reply_rewriting;
+#[cfg(feature = "unstable")]
+mod retries;
 mod scenarios;
 mod scrub;
 mod sessions;
