@@ -13,6 +13,7 @@ from quorate import (
     Client,
     ConditionFailedError,
     ErrorCode,
+    ErrorReason,
     Get,
     Increment,
     NotAppliedError,
@@ -29,6 +30,70 @@ def losing_responses(cluster):
         return response if request.method == "GET" else None
 
     return proxy(respond)
+
+
+def increment_in_batch(bucket, key, **options):
+    [result] = bucket.batch([Increment(key, **options)])
+    if isinstance(result, Exception):
+        raise result
+
+
+INCREMENTS = [
+    lambda bucket, key, **options: bucket.increment(key, **options),
+    increment_in_batch,
+    lambda bucket, key, **options: bucket.transact([Increment(key)], **options),
+]
+
+
+@pytest.mark.parametrize("increment", INCREMENTS[:2])
+def test_a_retry_after_many_other_increments_does_not_count_twice(cluster, client, key, increment):
+    counters = client.bucket("counters", JSON)
+
+    def respond(request):
+        response = request.forward(cluster.endpoints[0])
+        if request.method == "GET" or "quorate-retry-age" in request.headers:
+            return response
+        for _ in range(300):
+            counters.increment(key)
+        return None
+
+    with (
+        proxy(respond) as (url, requests),
+        Client(url, timeout=300) as lossy,
+        pytest.raises(UnknownOutcomeError) as unknown,
+    ):
+        increment(lossy.bucket("counters"), key)
+    assert (unknown.value.reason, unknown.value.is_transient) == (ErrorReason.RETRY_TOO_OLD, False)
+    assert sum(request.method != "GET" for request in requests) == 2
+    with pytest.raises(UnknownOutcomeError, match="no longer remembers"):
+        increment(counters, key, **unknown.value.retry_options)
+    assert counters.get(key).value == 301
+
+
+@pytest.mark.parametrize("increment", INCREMENTS)
+def test_a_repeat_applies_only_if_its_key_can_remember_the_first_call(client, key, increment):
+    bucket, options = client.bucket("atomic", JSON), {"idempotency_key": key, "repeat": True}
+    long_ago = time.time() - 3600
+    with pytest.raises(UnknownOutcomeError) as unknown:
+        increment(bucket, key, **options, first_attempt_at=long_ago)
+    assert unknown.value.reason is ErrorReason.RETRY_TOO_OLD
+    assert unknown.value.retry_options["first_attempt_at"] == long_ago
+    increment(bucket, key, **options, first_attempt_at=time.time() - 5)
+    assert bucket.get(key).value == 1
+    with pytest.raises(ValueError, match="first_attempt_at"):
+        increment(bucket, key, **options, first_attempt_at="now")
+
+
+def test_a_write_has_an_age_only_after_an_attempt_that_may_have_applied():
+    refused, unknown = problem(503, "overloaded", "not_applied"), problem(504, "write_timeout", "unknown")
+    script = [refused, unknown, refused, refused]
+    with (
+        proxy(lambda _: script.pop(0)) as (url, requests),
+        Client(url, timeout=60, max_attempts=4) as client,
+        pytest.raises(UnknownOutcomeError),
+    ):
+        client.bucket("b").put("k", b"", blind=True)
+    assert ["quorate-retry-age" in request.headers for request in requests] == [False, False, True, True]
 
 
 @pytest.mark.parametrize(

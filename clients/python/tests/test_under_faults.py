@@ -12,13 +12,13 @@ from quorate import JSON, AsyncClient, Client, NotAppliedError, UnknownOutcomeEr
 
 CLIENTS = 8
 ROUNDS = 24 if os.environ.get("QUORATE_FULL") == "1" else 2
-# A key remembers the idempotency keys of only its last 128 writes through a node, so a round must have fewer.
+# A key remembers only its last 128 writes through a node, so each round has fewer, and its own counter.
 STEPS = 10
 
 
 class Workload:
     def __init__(self, key):
-        self.key = key
+        self.key = self.counter = key
         self.acknowledged, self.refused, self.sums = set(), set(), []
 
     def run(self, number, endpoints):
@@ -52,7 +52,7 @@ class Workload:
 
         def attempt():
             try:
-                return finish(client.bucket("atomic").increment(self.key, **options))
+                return finish(client.bucket("atomic").increment(self.counter, **options))
             except UnknownOutcomeError as error:
                 options.update(error.retry_options)
             except NotAppliedError:
@@ -67,6 +67,7 @@ def test_no_item_is_lost_and_no_increment_counts_twice(cluster, client, key):
     with ThreadPoolExecutor(CLIENTS) as pool:
         for number in range(ROUNDS):
             node, done = number % 3, len(work.sums)
+            work.counter = f"{key}/{number}"
             inject, heal = [(cluster.kill, cluster.start), (cluster.pause, cluster.resume)][number % 2]
             clients = [pool.submit(work.run, index, cluster.endpoints) for index in range(CLIENTS)]
             until(lambda done=done: len(work.sums) >= done + total // 8)
@@ -79,10 +80,10 @@ def test_no_item_is_lost_and_no_increment_counts_twice(cluster, client, key):
             for running in clients:
                 running.result(DEADLINE)
             cluster.wait_until_healthy()
+            assert sorted(work.sums[done:]) == list(range(1, total + 1))
 
     cart = set().union(*client.bucket("plain", JSON).get(key, r="all").values)
     assert len(work.acknowledged) == ROUNDS * total
     assert work.acknowledged <= cart
     assert not work.refused & cart
-    assert sorted(work.sums) == list(range(1, ROUNDS * total + 1))
-    assert client.bucket("atomic", JSON).get(key).value == ROUNDS * total
+    assert {client.bucket("atomic", JSON).get(f"{key}/{number}").value for number in range(ROUNDS)} == {total}

@@ -71,6 +71,7 @@ async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: Call
   const totalMs = options.timeoutMs ?? core.nodes.timeoutMs;
   let deadline = performance.now() + totalMs;
   for (let attempt = 1, timeoutMs = options.timeoutMs; ; attempt++) {
+    const sentAt = Date.now();
     const ending = await send(core, items, { ...options, timeoutMs });
     const delays = new Map<Item<T>, number>();
     let [isFull, shouldLeave] = [false, false];
@@ -83,7 +84,9 @@ async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: Call
       const { op, idempotency_key, context } = item.document;
       const inDoubt = ('value' in ending && ending.inDoubt) || item.result instanceof UnknownOutcomeError;
       const mayApply = op !== 'get' && (inDoubt || item.repeat || reply.mayApply);
-      item.result = toError({ ...reply, mayApply }, idempotency_key, context);
+      if (op !== 'get' && (inDoubt || reply.mayApply)) item.document.firstAttemptAt ??= sentAt;
+      const { firstAttemptAt } = item.document;
+      item.result = toError({ ...reply, mayApply, firstAttemptAt }, idempotency_key, context);
       const isRetried = isTransient(reply) || core.dropRejectedFloor(item.document, reply.code);
       if (isRetried) delays.set(item, reply.retryAfterMs ?? 0);
       isFull ||= reply.code === 'overloaded' && !reply.retryAfterMs;
@@ -125,10 +128,13 @@ async function send<T>(
       return op === 'get' || op === 'patch' ? decodeRead(key_b64, result, core.codec) : decodeWrite(result);
     });
   };
-  const ops = items.map(({ document }) => ({ ...document, bucket: core.name, explain: undefined }));
+  const shared = { bucket: core.name, explain: undefined, firstAttemptAt: undefined };
+  const ops = items.map(({ document }) => ({ ...document, ...shared }));
   const writes = ops.some(({ op }) => op !== 'get');
   // A node explains all operations of a batch or none.
   const explain = items.some(({ document }) => document.explain);
-  const request = { method: 'POST', path: '/v1/batch', body: formatJson({ ops }), writes, explain };
+  const firstAttempts = items.flatMap(({ document }) => document.firstAttemptAt ?? []);
+  const firstAttemptAt = firstAttempts.length > 0 ? Math.min(...firstAttempts) : undefined;
+  const request = { method: 'POST', path: '/v1/batch', body: formatJson({ ops }), writes, explain, firstAttemptAt };
   return core.nodes.tryCall(request, decode, options);
 }

@@ -7,7 +7,8 @@ export const LEVELS = ['w', 'durable', 'sloppy', 'explain'];
 export const DESCRIPTION = ['meta', 'contentType'];
 export const BUCKET = [...CALL, 'r', ...LEVELS, 'ttlMs'];
 export const PATCH_PARTS = ['add', 'remove', 'set', 'increment', 'clear'];
-const WRITE = [...LEVELS, 'context', 'blind', 'ifMatch', 'ifAbsent', 'idempotencyKey', 'repeat'];
+export const RETRY = ['idempotencyKey', 'repeat', 'firstAttemptAt'];
+const WRITE = [...LEVELS, 'context', 'blind', 'ifMatch', 'ifAbsent', ...RETRY];
 
 /** The fields that each kind of operation can have, besides `op` and `key`. */
 export const FIELDS = {
@@ -24,6 +25,9 @@ export function checked<O extends object>(options: O, allowed: string[]): O {
     if (!allowed.includes(name)) throw new TypeError(`unknown option ${name}; expected one of ${allowed.join(', ')}`);
     if ((name === 'context' || name === 'ifMatch') && !value) {
       throw new TypeError(`${name} is empty; omit it, or use ifAbsent for a key without a value`);
+    }
+    if (name === 'firstAttemptAt' && value !== undefined && !(Number.isFinite(value) && value > 0)) {
+      throw new RangeError(`firstAttemptAt must be a result of Date.now(), got ${String(value)}`);
     }
   }
   if ('repeat' in options && options.repeat && !('idempotencyKey' in options && options.idempotencyKey)) {

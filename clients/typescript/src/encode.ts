@@ -25,6 +25,8 @@ export interface Document extends Patch {
   if_none_match?: string;
   idempotency_key?: string;
   lease?: string;
+  /** Becomes a header of the request, also in a batch. */
+  firstAttemptAt?: number;
   /** A parameter of the request, also in a batch. */
   explain?: boolean;
 }
@@ -38,6 +40,8 @@ export interface Request {
   body?: Uint8Array | string;
   writes?: boolean;
   idempotencyKey?: string;
+  /** The `Date.now()` at which an earlier call began, if that may have applied the write. */
+  firstAttemptAt?: number;
   /** The time for which the node may hold the request, in addition to its timeout. */
   waitMs?: number;
   /** Set for a route without the parameter `timeout`. */
@@ -115,6 +119,7 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
     if_match: checkHeader('ifMatch', given.ifMatch),
     if_none_match: given.ifAbsent ? '*' : undefined,
     idempotency_key: checkHeader('idempotencyKey', given.idempotencyKey),
+    firstAttemptAt: given.firstAttemptAt,
   };
 }
 
@@ -139,6 +144,7 @@ export function objectRequest(bucket: string, document: Document): Request {
     body: op === 'patch' ? formatJson(pick(document, PATCH_PARTS)) : value,
     writes: op !== 'get',
     idempotencyKey: document.idempotency_key,
+    firstAttemptAt: document.firstAttemptAt,
     explain: document.explain,
   };
 }

@@ -19,7 +19,7 @@ export const ERROR_CODES = [
 export const ERROR_REASONS = [
   'bucket_full', 'changes_disabled', 'context_outdated', 'decommissioned', 'disk_stalled', 'needs_patch',
   'not_an_integer', 'not_linearizable', 'not_mergeable', 'origin_failed', 'overflow', 'protected', 'rate_limited',
-  'transaction_too_large', 'transactions_unavailable',
+  'retry_too_old', 'transaction_too_large', 'transactions_unavailable',
 ] as const;
 
 /** The kind of failure, as in the HTTP reference. */
@@ -43,22 +43,27 @@ export interface Failure {
   retryAfterMs?: number;
   condition?: number;
   explain?: Explain;
+  /** The `Date.now()` at which the write's first attempt began. */
+  firstAttemptAt?: number;
 }
 
 interface RetryOptions {
   idempotencyKey?: string;
   context?: string;
   repeat?: boolean;
+  firstAttemptAt?: number;
 }
 
-export const isTransient = (failure: Failure): boolean => TRANSIENT.has(failure.code);
+export const isTransient = ({ code, reason }: Failure): boolean => TRANSIENT.has(code) && reason !== 'retry_too_old';
 
 /** Returns whether a call failed because the cluster is unavailable, and not because it was invalid or denied. */
 export const isOutage = (error: unknown): boolean => error instanceof RequestError && error.isTransient;
 
 /** Returns the error of a call that ended with this failure. Its `mayApply` must cover all the call's attempts. */
 export function toError(failure: Failure, idempotencyKey?: string, context?: string): RequestError {
-  const retryOptions = { idempotencyKey, ...(context && { context }), repeat: true };
+  const { firstAttemptAt } = failure;
+  const known = { ...(context && { context }), ...(firstAttemptAt && { firstAttemptAt }) };
+  const retryOptions = { idempotencyKey, ...known, repeat: true };
   if (failure.mayApply) return new UnknownOutcomeError(failure, retryOptions);
   if (failure.code === 'precondition_failed') return new ConditionFailedError(failure);
   if (failure.code === 'cursor_expired') return new CursorExpiredError(failure);
@@ -66,11 +71,12 @@ export function toError(failure: Failure, idempotencyKey?: string, context?: str
 }
 
 /** Keeps a failed repeat unknown. Only a transaction's failed condition shows that the first call did not apply. */
-export function unknownIfRepeat<R>(call: Promise<R>, { repeat, idempotencyKey, context }: RetryOptions): Promise<R> {
+export function unknownIfRepeat<R>(call: Promise<R>, options: RetryOptions): Promise<R> {
+  const { repeat, idempotencyKey, context, firstAttemptAt } = options;
   return call.catch((error: unknown) => {
     const isProof = error instanceof ConditionFailedError && error.condition !== undefined;
     if (!repeat || isProof || !(error instanceof NotAppliedError)) throw error;
-    throw toError({ ...error, mayApply: true }, idempotencyKey, context);
+    throw toError({ ...error, mayApply: true, firstAttemptAt }, idempotencyKey, context);
   });
 }
 

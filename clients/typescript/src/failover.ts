@@ -4,6 +4,9 @@
 // that coordinate one write at once could each create a version. While other nodes are untried, an attempt gets half of
 // the remaining time, which leaves the rest for them if its node is frozen.
 //
+// After an attempt that may have been applied, a write carries its age, so that a key which has forgotten that attempt
+// does not apply it again.
+//
 // A rate limit applies to the whole cluster, so a request that exceeds one waits and stays with its node.
 
 import { checked, CLIENT } from './checks.js';
@@ -99,12 +102,17 @@ export class Nodes {
     const count = this.endpoints.length;
     const queue = this.endpoints.map((_, offset) => ({ index: (this.preferred + offset) % count, readyAt: 0 }));
     let deadline = performance.now() + checkDuration('timeoutMs', options.timeoutMs ?? this.timeoutMs);
+    const firstAttemptAt = request.firstAttemptAt ?? Date.now();
+    const began = performance.now() - Math.max(Date.now() - firstAttemptAt, 0);
     let mayApply = false;
     for (let attempts = 1, rateLimited = 0; ; attempts++) {
       const [node, started] = [queue[0]!, performance.now()];
       const canFailOver = attempts - rateLimited < count && attempts < this.maxAttempts;
       const share = Math.max(deadline - started, 1) / (canFailOver ? 2 : 1);
       const limit = Math.min(share, MAX_NODE_TIMEOUT_MS);
+      if (mayApply || request.firstAttemptAt) {
+        request = { ...request, headers: { ...request.headers, 'quorate-retry-age': `${Math.ceil(started - began)}` } };
+      }
       const attempt = await this.attempt(this.endpoints[node.index]!, request, decode, limit, options.signal);
       if ('value' in attempt) return { value: attempt.value, inDoubt: mayApply, node: node.index };
       const { failure, timedOut } = attempt;
@@ -124,7 +132,7 @@ export class Nodes {
       }
       const { readyAt } = queue[0]!;
       if (!isTransient(failure) || attempts >= this.maxAttempts || Math.max(now, readyAt) >= deadline) {
-        return { failure: { ...failure, mayApply } };
+        return { failure: { ...failure, mayApply, firstAttemptAt } };
       }
       // A timer can fire slightly early.
       while (performance.now() < readyAt) await sleep(readyAt - performance.now(), options.signal);

@@ -63,6 +63,8 @@ export interface DeleteOptions extends WriteLevels {
   idempotencyKey?: string;
   /** Marks the repeat of a write with an unknown outcome. `retryOptions` sets it. */
   repeat?: boolean;
+  /** In a repeat, the `Date.now()` at which the first call began. `retryOptions` sets it. */
+  firstAttemptAt?: number;
 }
 
 export interface PatchOptions extends DeleteOptions, Expiry {}
@@ -147,6 +149,8 @@ export interface TransactOptions extends CallOptions, Explainable {
   idempotencyKey?: string;
   /** Marks the repeat of a write with an unknown outcome. `retryOptions` sets it. */
   repeat?: boolean;
+  /** In a repeat, the `Date.now()` at which the first call began. `retryOptions` sets it. */
+  firstAttemptAt?: number;
 }
 
 type Step<Kind, Options> = { op: Kind; key: Key } & Omit<Options, keyof CallOptions>;

@@ -1,6 +1,6 @@
 // Transactions.
 
-import { CALL, checked, checkHeader, DESCRIPTION, pick } from './checks.js';
+import { CALL, checked, checkHeader, DESCRIPTION, pick, RETRY } from './checks.js';
 import { text } from './codecs.js';
 import type { Core } from './core.js';
 import { decodeEntry, type Reply, required, type WireSibling } from './decode.js';
@@ -55,6 +55,7 @@ function send<T>(core: Core<T>, ops: WireOperation[], options: TransactOptions):
     body: formatJson({ conditions, ops }),
     writes: ops.some(({ op }) => op !== 'get'),
     idempotencyKey: checkHeader('idempotencyKey', options.idempotencyKey),
+    firstAttemptAt: options.firstAttemptAt,
     explain: options.explain ?? core.defaults.explain,
   };
   const written = ops.filter(({ op }) => op !== 'get').map(({ key_b64 }) => key_b64);
@@ -72,7 +73,7 @@ export async function transact<T>(
   options: TransactOptions,
 ): Promise<Entry<T>[]> {
   const ops = operations.map((operation) => encode(core, operation));
-  return send(core, ops, checked(options, [...CALL, 'conditions', 'idempotencyKey', 'repeat', 'explain']));
+  return send(core, ops, checked(options, [...CALL, 'conditions', ...RETRY, 'explain']));
 }
 
 /** One run of a transaction's function. Its reads become the conditions of its writes. */

@@ -11,11 +11,12 @@ import { client, cluster } from './fixtures.js';
 
 const CLIENTS = 8;
 const ROUNDS = process.env.QUORATE_FULL === '1' ? 24 : 2;
-// A key remembers the idempotency keys of only its last 128 writes through a node, so a round must have fewer.
+// A key remembers only its last 128 writes through a node, so each round has fewer, and its own counter.
 const STEPS = 10;
 
 class Workload {
   readonly key = randomUUID();
+  counter = '';
   readonly acknowledged: string[] = [];
   readonly refused: string[] = [];
   readonly sums: number[] = [];
@@ -47,7 +48,7 @@ class Workload {
   private async increment(own: Client): Promise<void> {
     let options = {};
     const sum = await until(() =>
-      own.bucket('atomic').increment(this.key, 1, options).catch((error: unknown) => {
+      own.bucket('atomic').increment(this.counter, 1, options).catch((error: unknown) => {
         if (error instanceof UnknownOutcomeError) options = error.retryOptions;
         else if (!(error instanceof NotAppliedError)) throw error;
       }),
@@ -69,14 +70,18 @@ test('no item is lost and no increment counts twice', async () => {
     else cluster.signal(node, 'SIGCONT');
   };
   for (let round = 0; round < ROUNDS; round++) {
+    work.counter = `${work.key}/${round}`;
     await Promise.all([injectFault(round), ...Array.from({ length: CLIENTS }, (_, number) => work.run(number))]);
     await cluster.waitUntilHealthy();
+    const sums = work.sums.slice(round * total).sort((a, b) => a - b);
+    assert.deepEqual(sums, Array.from({ length: total }, (_, index) => index + 1));
   }
 
   const cart = new Set((await client.bucket('plain', json<string[]>()).get(work.key, { r: 'all' })).values.flat());
   assert.equal(work.acknowledged.length, ROUNDS * total);
   assert.deepEqual(work.acknowledged.filter((item) => !cart.has(item)), []);
   assert.deepEqual(work.refused.filter((item) => cart.has(item)), []);
-  assert.deepEqual(work.sums.sort((a, b) => a - b), Array.from({ length: ROUNDS * total }, (_, index) => index + 1));
-  assert.equal((await client.bucket('atomic', json()).get(work.key)).value, ROUNDS * total);
+  for (let round = 0; round < ROUNDS; round++) {
+    assert.equal((await client.bucket('atomic', json()).get(`${work.key}/${round}`)).value, total);
+  }
 });

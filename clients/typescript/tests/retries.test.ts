@@ -8,8 +8,10 @@ import { type AddressInfo, createServer as createTcpServer } from 'node:net';
 import { test } from 'node:test';
 
 import {
+  type Bucket,
   Client,
   ConditionFailedError,
+  type DeleteOptions,
   type ErrorCode,
   json,
   NotAppliedError,
@@ -35,6 +37,60 @@ test('a write whose response is lost applies once', async () => {
   assert.equal((await bucket.transact([{ op: 'increment', key }]))[0]?.value, 3);
   assert.equal((await bucket.get(key)).value, 3);
   assert.equal(new Set(requests.map(({ url }) => url.port)).size, 3);
+});
+
+type Increment = (bucket: Bucket<number>, key: string, options?: DeleteOptions) => Promise<unknown>;
+
+const INCREMENTS: Increment[] = [
+  (bucket, key, options) => bucket.increment(key, 1, options),
+  async (bucket, key, options) => {
+    const [result] = await bucket.batch([{ op: 'increment', key, ...options }]);
+    if (result instanceof Error) throw result;
+  },
+  (bucket, key, options) => bucket.transact([{ op: 'increment', key }], options),
+];
+
+test('a retry after many other increments does not count twice', async () => {
+  const counters = client.bucket('counters', json<number>());
+  for (const increment of INCREMENTS.slice(0, 2)) {
+    const key = randomUUID();
+    const lossy = intercept(
+      async ({ forward, method, headers }) => {
+        const response = await forward();
+        if (method === 'GET' || headers.has('quorate-retry-age')) return response;
+        for (let count = 0; count < 300; count++) await counters.increment(key);
+        return undefined;
+      },
+      { timeoutMs: 300_000 },
+    );
+    const error = await failure(increment(lossy.client.bucket('counters', json()), key), UnknownOutcomeError);
+    assert.deepEqual([error.reason, error.isTransient], ['retry_too_old', false]);
+    assert.equal(lossy.requests.filter(({ method }) => method !== 'GET').length, 2);
+    const repeated = await failure(increment(counters, key, error.retryOptions), UnknownOutcomeError);
+    assert.equal(repeated.reason, 'retry_too_old');
+    assert.equal((await counters.get(key)).value, 301);
+  }
+});
+
+test('a repeat applies only if its key can remember the first call', async () => {
+  const bucket = client.bucket('atomic', json<number>());
+  for (const increment of INCREMENTS) {
+    const [key, longAgo] = [randomUUID(), Date.now() - 3_600_000];
+    const repeat = (at: number) => increment(bucket, key, { idempotencyKey: key, repeat: true, firstAttemptAt: at });
+    const error = await failure(repeat(longAgo), UnknownOutcomeError);
+    assert.deepEqual([error.reason, error.retryOptions.firstAttemptAt], ['retry_too_old', longAgo]);
+    await repeat(Date.now() - 5000);
+    assert.equal((await bucket.get(key)).value, 1);
+    await assert.rejects(repeat(NaN), /firstAttemptAt/);
+  }
+});
+
+test('a write has an age only after an attempt that may have applied', async () => {
+  const refused = () => problem(503, 'overloaded', 'not_applied');
+  const script = [refused(), problem(504, 'write_timeout', 'unknown'), refused(), refused()];
+  const { client, requests } = intercept(() => script.shift(), { maxAttempts: 4 });
+  await failure(blindPut(client), UnknownOutcomeError);
+  assert.deepEqual(requests.map(({ headers }) => headers.has('quorate-retry-age')), [false, false, true, true]);
 });
 
 test('an unknown outcome is resolved with its retry options', async () => {
@@ -93,6 +149,7 @@ test('a batch repeats only the operations with transient errors', async () => {
   assert.deepEqual(results.map((result) => result.constructor), [WriteResult, UnknownOutcomeError]);
   const [first, second] = requests.map(({ body }) => (JSON.parse(body as string) as { ops: unknown[] }).ops);
   assert.deepEqual(second, first?.slice(1));
+  assert.deepEqual(requests.map(({ headers }) => headers.has('quorate-retry-age')), [false, true]);
 });
 
 test('a failed repeat stays unknown', async () => {

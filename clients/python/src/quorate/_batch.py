@@ -79,12 +79,16 @@ def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> P
     timeout = wire.seconds("timeout", bucket.defaults.get("timeout", bucket.nodes.timeout))
     results: dict[int, BatchResult[T]] = {}
     repeats = {index for index, document in pending.items() if document.pop("repeat", False)}
+    first_attempts = {index: at for index, document in pending.items() if (at := document.pop("first_attempt_at", 0))}
     attempt, deadline = 0, time.monotonic() + timeout
     while True:
         attempt += 1
         documents = list(pending.values())
+        sent_at = time.time()
+        oldest = min((first_attempts[index] for index in pending.keys() & first_attempts), default=None)
+        time_left = max(deadline - time.monotonic(), 0.001)
         try:
-            replies, in_doubt, node = yield from _send(bucket, documents, max(deadline - time.monotonic(), 0.001))
+            replies, in_doubt, node = yield from _send(bucket, documents, time_left, oldest)
         except RequestError as error:
             replies, in_doubt, node = [error.args[0]] * len(documents), isinstance(error, UnknownOutcomeError), None
         delays, is_full, should_leave = {}, False, False
@@ -92,11 +96,14 @@ def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> P
             if not isinstance(reply, Failure):
                 results[index] = reply
                 continue
+            if (in_doubt or reply.may_apply) and document["op"] != "get":
+                first_attempts.setdefault(index, sent_at)
             may_apply = in_doubt or reply.may_apply or isinstance(results.get(index), UnknownOutcomeError)
             results[index] = reply.error(
                 may_apply=(may_apply or index in repeats) and document["op"] != "get",
                 idempotency_key=document.get("idempotency_key"),
                 context=document.get("context"),
+                first_attempt_at=first_attempts.get(index),
             )
             if reply.is_transient or bucket.drop_rejected_floor(document, reply.code):
                 delays[index] = reply.retry_after
@@ -117,7 +124,9 @@ def _send_with_retries(bucket: BucketCore[T], pending: dict[int, Document]) -> P
     return results
 
 
-def _send(bucket: BucketCore[T], documents: list[Document], timeout: float) -> Plan[tuple[list[_Reply[T]], bool, int]]:
+def _send(
+    bucket: BucketCore[T], documents: list[Document], timeout: float, first_attempt_at: float | None
+) -> Plan[tuple[list[_Reply[T]], bool, int]]:
     def decode(response: httpx.Response) -> list[_Reply[T]]:
         replies: list[_Reply[T]] = []
         for document, sent, result in zip(documents, held, response.json()["results"], strict=True):
@@ -141,4 +150,5 @@ def _send(bucket: BucketCore[T], documents: list[Document], timeout: float) -> P
     explain = any(document.get("explain") for document in documents)
     ops = [{name: value for name, value in document.items() if name != "explain"} for document in documents]
     request = wire.Request("POST", "/v1/batch", body=encode_json({"ops": ops}), writes=writes, explain=explain)
+    request.first_attempt_at = first_attempt_at
     return (yield from bucket.nodes.call_with_doubt(request, decode, timeout))

@@ -79,6 +79,7 @@ class ErrorReason(StrEnum):
     OVERFLOW = auto()
     PROTECTED = auto()
     RATE_LIMITED = auto()
+    RETRY_TOO_OLD = auto()
     TRANSACTION_TOO_LARGE = auto()
     TRANSACTIONS_UNAVAILABLE = auto()
 
@@ -119,10 +120,12 @@ class Failure:
     condition: int | None = None
     explain: Explain | None = None
 
-    def error(self, *, may_apply: bool, idempotency_key: str | None, context: str | None) -> "RequestError":
+    def error(
+        self, *, may_apply: bool, idempotency_key: str | None, context: str | None, first_attempt_at: float | None
+    ) -> "RequestError":
         """Returns the error of a call that ended with this failure. `may_apply` covers all its attempts."""
         if may_apply:
-            return UnknownOutcomeError(self, idempotency_key, context)
+            return UnknownOutcomeError(self, idempotency_key, context, first_attempt_at)
         if self.code is ErrorCode.PRECONDITION_FAILED:
             return ConditionFailedError(self)
         if self.code is ErrorCode.CURSOR_EXPIRED:
@@ -131,7 +134,7 @@ class Failure:
 
     @property
     def is_transient(self) -> bool:
-        return self.code in _TRANSIENT
+        return self.code in _TRANSIENT and self.reason is not ErrorReason.RETRY_TOO_OLD
 
 
 class QuorateError(Exception):
@@ -165,9 +168,20 @@ class NotAppliedError(RequestError):
 class UnknownOutcomeError(RequestError):
     """A write that may have been applied, or may be later."""
 
-    def __init__(self, failure: Failure, idempotency_key: str | None = None, context: str | None = None) -> None:
+    def __init__(
+        self,
+        failure: Failure,
+        idempotency_key: str | None = None,
+        context: str | None = None,
+        first_attempt_at: float | None = None,
+    ) -> None:
         super().__init__(failure)
-        options = {"idempotency_key": idempotency_key, "context": context, "repeat": True}
+        options = {
+            "idempotency_key": idempotency_key,
+            "context": context,
+            "repeat": True,
+            "first_attempt_at": first_attempt_at,
+        }
         self.retry_options: dict[str, Any] = {name: value for name, value in options.items() if value}
         """The options with which the same write can be repeated without applying twice."""
 
@@ -210,5 +224,7 @@ def unknown_if_repeat(options: Mapping[str, Any]) -> Iterator[None]:
         yield
     except NotAppliedError as error:
         if options.get("repeat") and error.args[0].condition is None:
-            raise UnknownOutcomeError(error.args[0], options["idempotency_key"], options.get("context")) from None
+            raise UnknownOutcomeError(
+                error.args[0], options["idempotency_key"], options.get("context"), options.get("first_attempt_at")
+            ) from None
         raise

@@ -4,9 +4,13 @@ Every write has an idempotency key, so any transient failure is retried. Attempt
 coordinate one write at once could each create a version. While other nodes are untried, an attempt gets half of the
 remaining time, which leaves the rest for them if its node is frozen.
 
+After an attempt that may have been applied, a write carries its age, so that a key which has forgotten that attempt
+does not apply it again.
+
 A rate limit applies to the whole cluster, so a request that exceeds one waits and stays with its node.
 """
 
+import math
 import os
 import re
 import ssl
@@ -100,6 +104,8 @@ class Nodes:
         if trace := trace_headers(self._inject_trace):
             request = replace(request, headers=request.headers | trace)
         deadline = time.monotonic() + (self.timeout if timeout is None else seconds("timeout", timeout))
+        first_attempt_at = request.first_attempt_at or time.time()
+        began = time.monotonic() - max(time.time() - first_attempt_at, 0)
         count, node = len(self._endpoints), self._preferred
         ready_at = {(node + offset) % count: 0.0 for offset in range(count)}
         attempts, rate_limited, may_apply = 0, 0, False
@@ -108,7 +114,8 @@ class Nodes:
             started = time.monotonic()
             can_fail_over = attempts - rate_limited < count and attempts < self.max_attempts
             limit = max(deadline - started, 0.001) / (2 if can_fail_over else 1)
-            reply = yield Send(self._build(node, request, limit))
+            retry_age = started - began if may_apply or request.first_attempt_at else None
+            reply = yield Send(self._build(node, request, limit, retry_age))
             if isinstance(reply, httpx.Response) and (reply.is_success or (request.wait and reply.status_code == 304)):
                 try:
                     return decode(reply), may_apply, node
@@ -133,8 +140,12 @@ class Nodes:
                     ready_at[node] = (now + deadline) / 2  # The node may be frozen, so retry the others first.
                 node = min(ready_at, key=ready_at.__getitem__)
             if not failure.is_transient or attempts >= self.max_attempts or max(now, ready_at[node]) >= deadline:
-                context = request.headers.get("quorate-context")
-                raise failure.error(may_apply=may_apply, idempotency_key=request.idempotency_key, context=context)
+                raise failure.error(
+                    may_apply=may_apply,
+                    idempotency_key=request.idempotency_key,
+                    context=request.headers.get("quorate-context"),
+                    first_attempt_at=first_attempt_at,
+                )
             if ready_at[node] > now:
                 yield Sleep(ready_at[node] - now)
 
@@ -143,7 +154,7 @@ class Nodes:
         if self._preferred == node:
             self._preferred = (node + 1) % len(self._endpoints)
 
-    def _build(self, node: int, request: Request, attempt_limit: float) -> httpx.Request:
+    def _build(self, node: int, request: Request, attempt_limit: float, retry_age: float | None) -> httpx.Request:
         limit = min(attempt_limit, _MAX_NODE_TIMEOUT)
         wait_and_grace = request.wait + min(_GRACE, limit / 4)
         query = dict(request.query)
@@ -156,6 +167,8 @@ class Nodes:
             query["explain"] = 1
         if request.idempotency_key is not None:
             headers["idempotency-key"] = request.idempotency_key
+        if retry_age is not None:
+            headers["quorate-retry-age"] = str(math.ceil(retry_age * 1000))
         timeout = httpx.Timeout(limit, read=limit + wait_and_grace)
         return httpx.Request(
             request.method,

@@ -1,5 +1,6 @@
 """Operations on one key, and their options."""
 
+import math
 from collections.abc import Collection, Mapping
 from datetime import timedelta
 from typing import Any, ClassVar, Generic, Literal, Never, TypedDict, TypeVar, Unpack
@@ -53,6 +54,7 @@ class DeleteOptions(_WriteLevels, total=False):
     if_absent: bool
     idempotency_key: str
     repeat: bool
+    first_attempt_at: float
 
 
 class IncrementOptions(DeleteOptions, _Expiry):
@@ -80,6 +82,8 @@ def checked(options: Mapping[str, Any], allowed: type) -> dict[str, Any]:
             raise ValueError(f"{name} is {value!r}; omit it, or use if_absent=True for a key without a value")
     if options.get("repeat") and not options.get("idempotency_key"):
         raise ValueError("repeat needs the idempotency_key of the first call")
+    if (at := options.get("first_attempt_at")) is not None and not (isinstance(at, int | float) and 0 < at < math.inf):
+        raise ValueError(f"first_attempt_at must be a result of time.time(), got {at!r}")
     return {name: value for name, value in options.items() if value is not None}
 
 

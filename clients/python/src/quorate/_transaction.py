@@ -29,6 +29,7 @@ class TransactOptions(TypedDict, total=False):
     timeout: Duration
     idempotency_key: str
     repeat: bool
+    first_attempt_at: float
     explain: bool
 
 
@@ -73,6 +74,7 @@ def _send(
     body = {"conditions": [_encode_condition(*condition) for condition in conditions.items()], "ops": documents}
     request = wire.Request("POST", f"/v1/buckets/{bucket.name}/transaction", body=encode_json(body))
     request.writes = any(document["op"] != "get" for document in documents)
+    request.first_attempt_at = given.get("first_attempt_at")
     request.explain = given.get("explain", False)
     if "durable" in given:
         request.query["durable"] = given["durable"]

@@ -46,6 +46,8 @@ class Request:
     body: bytes | None = None
     writes: bool = False
     idempotency_key: str | None = None
+    first_attempt_at: float | None = None
+    """The `time.time()` at which an earlier call began, if that may have applied the write."""
     wait: float = 0
     """Seconds for which the node may hold the request, in addition to its timeout."""
     takes_timeout: bool = True
@@ -106,7 +108,7 @@ def _check_increment(increment: object) -> None:
 
 
 def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping[str, Any]) -> Document:
-    """Returns the document, with the client's own options `timeout`, `blind`, `repeat` and `explain` still in it."""
+    """Returns the document, with the client's own options, such as `timeout` and `blind`, still in it."""
     document = {name: value for name, value in defaults.items() if name in operation.allowed.__annotations__}
     document |= {**operation.options, "op": operation.kind, "key_b64": encode_key(operation.key)}
     if operation.kind == "put":
@@ -138,6 +140,7 @@ def object_request(bucket: str, document: Document) -> Request:
     # A key in the path would be subject to URL normalisation, such as the removal of `..`.
     request = Request(document["op"].upper(), f"/v1/kv/{bucket}", writes=document["op"] != "get")
     request.idempotency_key = document.get("idempotency_key")
+    request.first_attempt_at = document.get("first_attempt_at")
     request.explain = document.get("explain", False)
     request.query = {name: document[name] for name in _PARAMETERS if name in document}
     request.headers = {header: document[name] for name, header in _HEADERS.items() if name in document}
