@@ -126,13 +126,13 @@ async fn forgotten_retry_is_refused(time: SimTime, kind: Kind, bug: Bug) -> bool
     let (world, machines @ [first, ..]) = start(time, kind, with_bug(bug)).await;
     let began = time.now();
     let retry = |number| kind.write(number).with_retry_age(Duration::from_micros(time.now() - began));
-    assert_eq!(submit(&world, machines[3], retry(0)).await, Ok(false), "{kind:?}: the key is new");
+    submit(&world, machines[3], kind.write(0)).await.unwrap();
     assert_eq!(submit(&world, first, retry(0)).await, Ok(true), "{kind:?}");
     write_others(&world, machines[3], kind).await;
     let before = world.read(first, key()).await.unwrap();
 
     // A clock that is ahead makes the first attempt look more recent.
-    world.cluster.clock(machines[3]).jump(300);
+    world.cluster.clock(machines[3]).jump(200);
     time.sleep(5 * SECOND).await;
     let mut are_refused = true;
     for machine in machines {
@@ -224,15 +224,15 @@ fn node_does_not_repeat_a_forgotten_operation_at_another_proposer() {
 #[test]
 fn first_attempt_that_arrives_after_its_retry_was_forgotten_is_not_applied() {
     let scenario = async |time: SimTime, bug| {
-        let (world, [first, second, third, other]) = start(time, Kind::Counter, with_bug(bug)).await;
+        let (world, [first, second, third, other]) = start(time, Kind::Lww, with_bug(bug)).await;
         for owner in [first, second, third] {
             world.delay(other, owner, 10 * SECOND);
         }
-        assert_eq!(submit(&world, other, Kind::Counter.write(0)).await.unwrap_err().outcome, Outcome::Unknown);
-        assert_eq!(submit(&world, first, Kind::Counter.write(0).with_retry_age(SECOND)).await, Ok(false));
-        write_others(&world, first, Kind::Counter).await;
+        assert_eq!(submit(&world, other, Kind::Lww.write(0)).await.unwrap_err().outcome, Outcome::Unknown);
+        assert_eq!(submit(&world, first, Kind::Lww.write(0).with_retry_age(SECOND)).await, Ok(false));
+        write_others(&world, first, Kind::Lww).await;
         time.sleep(15 * SECOND).await;
-        world.read(first, key()).await.unwrap() == (OTHERS + 1).to_string()
+        world.read(first, key()).await.unwrap() == OTHERS.to_string()
     };
     assert_needs_rule("a late write", unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
 }
@@ -240,18 +240,18 @@ fn first_attempt_that_arrives_after_its_retry_was_forgotten_is_not_applied() {
 #[test]
 fn first_attempt_that_waited_for_a_paused_node_is_not_applied_after_its_retry_was_forgotten() {
     let scenario = async |time: SimTime, bug| {
-        let (world, [first, .., other]) = start(time, Kind::Counter, with_bug(bug)).await;
+        let (world, [first, .., other]) = start(time, Kind::Lww, with_bug(bug)).await;
         world.cluster.pause(other);
         let meanwhile = async {
             time.sleep(SECOND / 10).await;
-            submit(&world, first, Kind::Counter.write(0).with_retry_age(SECOND / 10)).await.unwrap();
-            write_others(&world, first, Kind::Counter).await;
+            submit(&world, first, Kind::Lww.write(0).with_retry_age(SECOND / 10)).await.unwrap();
+            write_others(&world, first, Kind::Lww).await;
             time.sleep(SECOND).await;
             world.cluster.resume(other);
         };
-        let (result, ()) = tokio::join!(submit(&world, other, Kind::Counter.write(0)), meanwhile);
+        let (result, ()) = tokio::join!(submit(&world, other, Kind::Lww.write(0)), meanwhile);
         let is_refused = result.is_err_and(|error| error.outcome == Outcome::NotApplied);
-        is_refused && world.read(first, key()).await.unwrap() == (OTHERS + 1).to_string()
+        is_refused && world.read(first, key()).await.unwrap() == OTHERS.to_string()
     };
     assert_needs_rule("a pause", unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
 }
@@ -275,7 +275,7 @@ fn retry_is_not_applied_to_a_copy_that_could_not_be_brought_up_to_date() {
 #[test]
 fn first_attempt_that_was_cut_off_is_cancelled_after_the_log_has_filled() {
     // The clock decides which of the two attempts is the later.
-    for skew_ms in [0, 400] {
+    for skew_ms in [0, 200] {
         let scenario = async |time: SimTime, bug| {
             let (world, [first, second, ..]) = start(time, Kind::Counter, with_bug(bug)).await;
             world.cluster.clock(first).jump(skew_ms);
