@@ -7,9 +7,9 @@ use tokio::sync::oneshot;
 
 use super::shard::{Loaded, Op, Shard};
 use super::{ClientWriteRequest, MergeRequest, Replica, ReplicaError, VersionedWrite};
-use crate::platform::env::bugs;
+use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::{Dot, Object, Sibling};
-use crate::protocol::gc::Epoch;
+use crate::protocol::gc::{Epoch, StaleEpochError};
 use crate::protocol::types::Stamp;
 
 /// The condition under which this node adds a sibling to its acceptor state.
@@ -104,12 +104,29 @@ impl Shard {
         Ok(Some(added))
     }
 
+    /// Rejects a proposal from before this owner marked its key for GC. It could be a crashed node's renewal of the expired
+    /// value, which the other owners go on to drop.
+    ///
+    /// A recent proposal passes, so that a stuck GC round does not block the key. It cannot be such a renewal, because the
+    /// value expired at least a GC grace period ago, and that is no shorter than the idempotency window.
+    fn check_not_late(&self, request: &MergeRequest, dot: Dot) -> Result<(), StaleEpochError> {
+        let epoch = self.epoch(request.place.partition);
+        if request.epoch >= epoch || self.env.buggify.injects(Bug::AcceptLateRenewal) {
+            return Ok(());
+        }
+        let is_old = dot.stamp.wall() + request.rules.idempotency_window / 2 < self.env.clock.wall();
+        let gc_state = self.gc_states.of(request.place.partition);
+        let is_marked = gc_state.is_some_and(|gc_state| gc_state.is_pending_candidate(&request.place.stored));
+        if is_old && is_marked { Err(StaleEpochError { read: request.epoch, sealed: epoch }) } else { Ok(()) }
+    }
+
     pub(super) fn merge_and_vote(
         &self,
         loaded: &mut BTreeMap<Bytes, Loaded>,
         request: &MergeRequest,
         dot: Dot,
     ) -> Result<Vote, ReplicaError> {
+        self.check_not_late(request, dot)?;
         self.merge(loaded, request)?;
         let object = &self.load(loaded, &request.place)?.object;
         let highest = object.highest();

@@ -44,7 +44,8 @@ bugs! {
     TrustSettingsLease = TRUST_SETTINGS_LEASE,
 
     // Blind writes
-    /// A blind delete or overwrite replaces only the versions of its coordinator.
+    /// A blind delete or overwrite replaces only the versions of its coordinator, and an update ignores a
+    /// concurrent expiry.
     KeepUnseenVersions = KEEP_UNSEEN_VERSIONS,
 
     // Expiry
@@ -70,6 +71,11 @@ bugs! {
 
     /// A node deletes old change log entries although a consumer could not reach them.
     TrimUnreadableLog = TRIM_UNREADABLE_LOG,
+
+    // Linearizable buckets
+
+    /// An owner that has marked an expired value for GC accepts a renewal that was sent long before.
+    AcceptLateRenewal = ACCEPT_LATE_RENEWAL,
 
     // Transactions
 

@@ -174,8 +174,8 @@ fn expired_lock_stays_expired() {
     renewal.check("expiry, GC", add_read, &[Bug::AcceptIgnoresEpoch]);
 }
 
-/// A documented limit. The model lets the renewal arrive after the GC grace period, when the owners have marked the
-/// expired value.
+/// The model lets the renewal arrive after the GC grace period, when the owners have marked the expired value. Real owners
+/// refuse it by its age, which the model lacks; `tests/sim/linearizable/late_renewal.rs` checks that.
 #[test]
 fn late_renewal_of_a_crashed_proposer_can_undo_the_collection_of_an_expired_value() {
     let renewal = Scenario { expires: true, collects: true, crashes: 1, ..scenario(0, &[(0, &[Renew(1)], 1)]) };

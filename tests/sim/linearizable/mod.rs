@@ -1,6 +1,8 @@
 //! The guarantee of linearizable buckets (I-LINEAR): a scenario for each rule, and random fault schedules.
 
 mod check;
+#[cfg(feature = "unstable")]
+mod late_renewal;
 mod random;
 mod rules;
 
