@@ -141,7 +141,8 @@ pub struct MergeRequest {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stored {
     pub(crate) flushed: bool,
-    /// Whether a merge has left a sibling that the incoming object had not seen.
+    /// Whether a merge has left a sibling that the incoming object had not seen. In a counter, set or map, it counts only
+    /// if the key would outlive its expiry.
     pub(crate) has_unseen: bool,
 }
 
@@ -658,7 +659,9 @@ impl Shard {
             self.health.disk_space().charge(record.len());
             entry.set_dirty(digest_of_record(&record), record, place, request.class);
         }
-        Ok(entry.object.siblings().iter().any(|sibling| !incoming.context().covers(sibling.dot)))
+        let has_unseen = entry.object.siblings().iter().any(|sibling| !incoming.context().covers(sibling.dot));
+        // Concurrent updates are normal in a counter, set or map.
+        Ok(has_unseen && (!entry.object.is_mergeable() || entry.object.outlives_its_expiry(self.env.clock.wall())))
     }
 
     /// Counts and logs dots that appeared with two different values.

@@ -107,6 +107,63 @@ needs! {
     fallback_removes_a_member_that_it_holds_for_another_owner: FALLBACK_REMOVES_FROM_ONE_HINT;
 }
 
+/// Returns the value after an update through a replica that missed a `ttl`, once that has passed.
+#[cfg(feature = "unstable")]
+async fn value_after_missed_ttl(time: SimTime, bug: Bug) -> Value {
+    let (world, [first, _, third, _]) = start(time, "counter", bug).await;
+    world.count(first, 1, at(Level::All)).await.unwrap();
+    world.lose(move |_, to, request| to == third && is_replication(request));
+    let ttl = WriteOptions { ttl: Lifetime::For(60 * SECOND), ..at(Level::Quorum) };
+    world.count(first, 10, ttl).await.unwrap();
+    world.count(third, 100, at(Level::Quorum)).await.unwrap();
+    assert_eq!(world.merged_value().await, json!(111));
+    time.sleep(60 * SECOND).await;
+    world.merged_value().await
+}
+
+#[test]
+#[cfg(feature = "unstable")]
+fn update_that_missed_a_ttl_does_not_cancel_it() {
+    assert_eq!(sim(1, |time| value_after_missed_ttl(time, None)), Value::Null);
+    let bug = Some(quorate::env::unstable::KEEP_UNSEEN_VERSIONS);
+    assert_eq!(sim(1, |time| value_after_missed_ttl(time, bug)), json!(111));
+}
+
+#[test]
+#[cfg(feature = "unstable")]
+fn expired_key_is_not_restarted_without_a_read_at_the_level_of_the_update() {
+    for bug in [None, Some(quorate::env::unstable::WRITE_AFTER_FAILED_READ)] {
+        sim(1, |time| async move {
+            let (world, [first, _, third, _]) = start(time, "counter", bug).await;
+            let ttl = |w, seconds: u32| WriteOptions { ttl: Lifetime::For(seconds * SECOND), ..at(w) };
+            world.count(first, 1, ttl(Level::All, 1)).await.unwrap();
+            world.lose(move |from, to, request| {
+                to == third && is_replication(request) || from == third && matches!(request, RequestBody::Read(_))
+            });
+            world.count(first, 10, ttl(Level::Quorum, 3600)).await.unwrap();
+            time.sleep(2 * SECOND).await;
+            let restarted = world.count(third, 100, at(Level::Quorum)).await;
+            assert_eq!(restarted.is_err_and(|error| error.outcome == Outcome::NotApplied), bug.is_none());
+            assert_eq!(world.merged_value().await, json!(if bug.is_none() { 11 } else { 110 }));
+        });
+    }
+}
+
+#[test]
+fn removed_amount_stays_removed_when_a_concurrent_increment_arrives_after_a_month() {
+    sim(1, |time| async move {
+        let (world, [first, second, ..]) = start(time, "counter", None).await;
+        world.count(first, 1, at(Level::All)).await.unwrap();
+        world.isolate(&[first]).await;
+        assert_eq!(world.count(first, 10, at(Level::One)).await, Ok(json!(11)));
+        world.delete_key(second).await;
+        (0..4).for_each(|machine| world.cluster.clock(machine).jump(30 * 24 * 3600 * 1000));
+        time.sleep(30 * SECOND).await;
+        assert_eq!(world.count(second, 100, at(Level::Quorum)).await, Ok(json!(100)));
+        assert_eq!(world.merged_value().await, json!(110));
+    });
+}
+
 #[test]
 fn set_through_a_stale_coordinator_replaces_acknowledged_increments() {
     sim(1, |time| async move {

@@ -279,7 +279,7 @@ impl WriteTask {
         let now = self.coordinator.inner.env.clock.now();
         match event {
             Event::Acked { from, layouts, flushed, has_unseen } => {
-                if has_unseen && self.plan.is_blind_delete() {
+                if has_unseen && (self.plan.is_blind_delete() || self.located.kind().data_type().is_some()) {
                     self.differing.push(from);
                 }
                 let mut decided = core.on_ack(now, from, &layouts, flushed);

@@ -5,6 +5,9 @@
 //!
 //! The second version must not erase a write that has replaced the first. In that case the coordinator only waits for the
 //! earlier values to be gone.
+//!
+//! An update of a counter, set or map takes a second round if an ack shows that it or a concurrent one has missed a new
+//! expiry. That round is an empty update, which adopts the expiry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +24,7 @@ use crate::dynamo::replica::{MergeCause, MergeRequest, VersionedWrite};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, bugs};
 use crate::platform::transport::messages::{Read, ReplyBody, RequestBody};
+use crate::protocol::causality::mergeable::Command;
 use crate::protocol::causality::{Object, Sibling, decode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
@@ -28,7 +32,7 @@ use crate::protocol::types::{Mono, StoreId};
 
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(5), cap: Duration::from_millis(200) };
 
-/// An acknowledged blind write that may have left earlier versions.
+/// An acknowledged write that may need a second round.
 pub(super) struct Unseen {
     coordinator: Coordinator,
     located: Arc<ObjectRoute>,
@@ -41,9 +45,16 @@ pub(super) struct Unseen {
 
 impl Unseen {
     pub(super) fn of(task: &WriteTask, first: &VersionedWrite) -> Option<Box<Self>> {
+        let is_update = task.located.kind().data_type().is_some();
+        if !is_update && !task.plan.is_blind_delete() {
+            return None;
+        }
         // A retry may follow an attempt that failed after its first round.
-        let may_have_left = !task.differing.is_empty() || first.replayed && first.object.siblings().len() > 1;
-        if !may_have_left || !task.plan.is_blind_delete() {
+        let is_unfinished = || match is_update {
+            true => first.object.outlives_its_expiry(task.coordinator.inner.env.clock.wall()),
+            false => first.object.siblings().len() > 1,
+        };
+        if task.differing.is_empty() && !(first.replayed && is_unfinished()) {
             return None;
         }
         // Timestamps decide in an `lww` bucket, and a fallback has no copy to bring up to date.
@@ -83,7 +94,10 @@ impl Unseen {
             env.clock.sleep(delay).await;
             attempt += 1;
         };
-        let detail = format!("the write was stored, but an earlier value may remain beside it: {cause}");
+        let detail = match self.located.kind().data_type() {
+            Some(_) => format!("the update was stored, but the key may outlive its latest ttl: {cause}"),
+            None => format!("the write was stored, but an earlier value may remain beside it: {cause}"),
+        };
         Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail))
     }
 
@@ -102,12 +116,17 @@ impl Unseen {
         for copy in try_join_all(self.differing.iter().map(|owner| self.fetch(&located, *owner))).await? {
             merged.merge(&copy, &located.rules);
         }
-        if !self.needs_second_version(&merged)? {
-            return Ok(None);
+        let mut plan = WritePlan { request: None, floor: None, ..self.plan.clone() };
+        let mut round = Round { fallback_for: None, replaces: None };
+        let now = coordinator.inner.env.clock.wall();
+        match located.kind().data_type() {
+            Some(data_type) if merged.outlives_its_expiry(now) => {
+                plan.payload = Command::adopt_expiry(data_type).to_payload(now);
+            }
+            None if self.needs_second_version(&merged)? => round.replaces = Some(self.first.dot),
+            _ => return Ok(None),
         }
-        let plan = WritePlan { request: None, floor: None, ..self.plan.clone() };
         let plan = ClientWrite { plan, first_attempt: None };
-        let round = Round { fallback_for: None, replaces: Some(self.first.dot) };
         Ok(Some(coordinator.write_version(located, plan, round, self.began, self.deadline, guard).await?.wrote))
     }
 

@@ -90,6 +90,18 @@ impl Command {
         Payload { value: self.update.adds().then(Bytes::new), meta, written_at, ..Payload::default() }
     }
 
+    /// Returns the command that only replaces the heads it sees, and so gives the key the most recently set expiry.
+    pub(crate) fn adopt_expiry(data_type: DataType) -> Self {
+        Self {
+            data_type,
+            update: Update::new(),
+            keeps_expiry: true,
+            deletes_if_empty: true,
+            max_value: u64::MAX,
+            ignores_limits: true,
+        }
+    }
+
     /// Returns the data type if a write carries a command.
     pub(crate) fn data_type_of(payload: &Payload) -> Option<DataType> {
         DataType::named(payload.meta.get(COMMAND_TYPE)?)
@@ -268,7 +280,7 @@ impl<'a> Edit<'a> {
         };
         let shares: BTreeSet<Dot> = entries.iter().filter_map(share_id).collect();
         ledger.trim_log(now, idempotency_window);
-        ledger.trim_deductions(|share| shares.contains(&share), actor, now);
+        ledger.trim_deductions(|share| shares.contains(&share), actor);
         let Lifetime { began, expires_at, expiry_set } = lifetime;
         let head = Head { began, expiry_set, ledger }.into_payload(command.data_type, now, expires_at);
 

@@ -24,7 +24,7 @@ use crate::protocol::types::{ActorId, Stamp, Wall};
 pub(super) const LOG_ITEMS: usize = 256;
 /// Number of earlier items that it also keeps, because they are retries whose first attempt may yet surface.
 pub(super) const MAX_KEPT_RETRIES: usize = 256;
-/// Time for which increments stay in the log, and deductions outlast their shares.
+/// Time for which increments stay in the log, and a deleted key keeps its deductions.
 pub(super) const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Maximum deductions for shares that no longer exist.
 pub(super) const MAX_ORPHANS: usize = 1024;
@@ -195,14 +195,15 @@ impl Ledger {
     }
 
     /// Drops deductions for shares that no longer exist. Such an orphan is needed only if the share's actor has
-    /// incremented it concurrently, which `writer` knows that it has not.
-    pub(super) fn trim_deductions(&mut self, exists: impl Fn(ShareId) -> bool, writer: ActorId, now: Wall) {
+    /// incremented it concurrently, which `writer` knows that it has not. Its age proves nothing, because that actor may
+    /// be cut off for any time.
+    pub(super) fn trim_deductions(&mut self, exists: impl Fn(ShareId) -> bool, writer: ActorId) {
         let mut orphans = Vec::new();
         self.deductions.retain(|&share, deduction| {
             if exists(share) {
                 return true;
             }
-            let may_return = share.actor != writer && deduction.written_at + RETENTION >= now;
+            let may_return = share.actor != writer;
             orphans.extend(may_return.then_some((deduction.written_at, deduction.through, share)));
             may_return
         });

@@ -160,6 +160,22 @@ impl<'a> State<'a> {
     }
 }
 
+impl Object {
+    /// Returns whether an update that missed the most recently set expiry would keep a counter, set or map beyond it.
+    pub(crate) fn outlives_its_expiry(&self, now: Wall) -> bool {
+        let heads = self.siblings().iter().filter(|sibling| sibling.is_head());
+        let mut expiries = heads.flat_map(|head| &head.payloads).map(|payload| payload.expires_at);
+        let first = expiries.next();
+        if expiries.all(|expiry| Some(expiry) == first) {
+            return false;
+        }
+        let Some(Ok(state)) = State::of(self, now) else { return false };
+        // The bucket's default is no request to shorten the key's life.
+        let chosen = state.inherited.filter(|inherited| inherited.expiry_set != Stamp(0));
+        chosen.zip(state.lifetime).is_some_and(|(chosen, current)| chosen.end() < current.end())
+    }
+}
+
 /// Combines the lifetimes of concurrent heads. The result is the one that ends last, extended back to the start of every
 /// other that had not ended when it began.
 fn current_lifetime(mut lifetimes: Vec<Lifetime>, now: Wall) -> Option<Lifetime> {

@@ -370,8 +370,10 @@ fn removed_members_and_fields_leave_nothing_lasting() {
         b.patch(json!({"remove": names().collect::<Vec<_>>()}), at(round));
     }
     assert!(b.size() < 45 * MAX_ORPHANS + 24 * LOG_ITEMS, "{} bytes", b.size());
-    b.patch(json!({}), at(RETENTION.as_millis() as u64 + 1000));
-    assert!(b.size() <= size + 24, "{} bytes, from {size}", b.size());
+    // Only the actor of the shares knows that none of them can return.
+    a.merge(&b);
+    a.patch(json!({}), at(RETENTION.as_millis() as u64 + 1000));
+    assert!(a.size() <= size + 48, "{} bytes, from {size}", a.size());
 }
 
 #[test]
