@@ -10,6 +10,8 @@ mod support;
 mod addresses;
 #[cfg(feature = "backup")]
 mod backups;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod bucket_changes;
 mod cache;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod corruption;
