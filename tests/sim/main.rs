@@ -53,6 +53,8 @@ mod older_fields;
 mod operators;
 #[path = "../options/mod.rs"]
 mod options;
+#[cfg(feature = "unstable")]
+mod product;
 mod queues;
 mod random_faults;
 mod ranges;

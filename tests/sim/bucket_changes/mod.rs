@@ -1,7 +1,6 @@
 //! Bucket changes that meet writes, faults and each other (I-CREATE, I-SETTINGS).
 
 mod creation;
-mod random;
 mod settings;
 mod stranded;
 

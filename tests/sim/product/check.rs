@@ -1,0 +1,232 @@
+//! Checks each read against the writes and purges of its key.
+//!
+//! An acknowledged item must be present unless something *may* have removed it, and absent if something *must* have. A
+//! request with an unknown outcome may take effect at any time after it began, and never must.
+
+use std::fmt;
+use std::time::Duration;
+
+use quorate::Outcome;
+
+use super::coverage::{Coverage, Event};
+use super::history::{History, KeyHistory, Purge, Reach, Read, Timing, Write};
+use super::operator::BUCKET_TTL;
+use super::plan::{BucketPlan, Feature, Kind};
+
+/// Allowance for `max_clock_drift` around an expiry, in microseconds.
+const EXPIRY_MARGIN: u64 = 1_000_000;
+/// Timestamps order two writes only if they are in different milliseconds.
+const TIMESTAMP_MARGIN: u64 = 2_000;
+
+/// The guarantees that a run's faults have left intact.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Assumptions {
+    pub(super) has_true_clocks: bool,
+    /// Also needs a run without restarts, after which a node's timestamps lead its clock.
+    pub(super) has_true_timestamps: bool,
+    /// No disk has lost data, so one copy is enough.
+    pub(super) keeps_every_copy: bool,
+    /// No replica has answered from a rolled-back directory.
+    pub(super) has_overlapping_quorums: bool,
+    /// No region has gained or lost a member.
+    pub(super) has_fixed_regions: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Rule {
+    /// The item's write was refused, or had not begun.
+    NeverWritten,
+    AppliedTwice,
+    Lost(Timing),
+    SurvivedBlindWrite,
+    SurvivedContext,
+    SurvivedPurge,
+    SurvivedTtl,
+}
+
+#[derive(Debug)]
+pub(super) struct Violation {
+    pub(super) rule: Rule,
+    detail: String,
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {}", self.rule, self.detail)
+    }
+}
+
+/// Returns the first violation of each key.
+pub(super) fn violations(
+    bucket: &BucketPlan,
+    history: &History,
+    assumed: Assumptions,
+    coverage: &Coverage,
+) -> Vec<Violation> {
+    let first_violation = |(name, key): (&&str, &KeyHistory)| {
+        let checker = Checker { bucket, key, purges: &history.purges, assumed, coverage };
+        let (read, (item, rule)) = key.reads.iter().find_map(|read| Some((read, checker.check(read)?)))?;
+        let mut detail = format!("item {item} of {name} in {bucket:?}\n  {read:?}");
+        detail.extend(key.writes.iter().enumerate().map(|(item, write)| format!("\n  {item}: {write:?}")));
+        detail.extend(history.purges.iter().map(|purge| format!("\n  {purge:?}")));
+        Some(Violation { rule, detail })
+    };
+    history.keys.iter().filter_map(first_violation).collect()
+}
+
+fn micros(duration: Duration) -> u64 {
+    duration.as_micros() as u64
+}
+
+struct Checker<'a> {
+    bucket: &'a BucketPlan,
+    key: &'a KeyHistory,
+    purges: &'a [Purge],
+    assumed: Assumptions,
+    coverage: &'a Coverage,
+}
+
+impl Checker<'_> {
+    /// Returns an item on which the read is wrong.
+    fn check(&self, read: &Read) -> Option<(usize, Rule)> {
+        if let Some(pair) = read.items.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Some((pair[0], Rule::AppliedTwice));
+        }
+        let puts = || self.key.writes.iter().enumerate().filter(|(_, write)| !write.is_delete);
+        let is_written = |item: &usize| puts().any(|(own, write)| own == *item && write.call.may_precede(&read.call));
+        if let Some(item) = read.items.iter().find(|item| !is_written(item)) {
+            return Some((*item, Rule::NeverWritten));
+        }
+        let explained = self.explained_writes(read);
+        for (item, write) in puts() {
+            let is_present = read.items.contains(&item);
+            match self.reason_for_absence(item, read) {
+                Some(rule) if is_present => return Some((item, rule)),
+                Some(rule) => self.coverage.count_absence(rule, read.source),
+                None if !self.must_see(write, read) => {}
+                None if is_present => self.coverage.count(Event::Kept(read.source)),
+                None if explained[item] => {}
+                None => return Some((item, Rule::Lost(write.call.timing))),
+            }
+        }
+        None
+    }
+
+    /// Returns whether every request with the reach `later` meets a replica that has the write.
+    fn overlaps(&self, write: &Write, later: Reach) -> bool {
+        let Assumptions { keeps_every_copy, has_overlapping_quorums, has_fixed_regions, .. } = self.assumed;
+        if write.is_cached {
+            return write.reach == Reach::All;
+        }
+        match (write.reach, later) {
+            (Reach::Few, Reach::AllAtRest) => keeps_every_copy,
+            (Reach::Region { .. }, Reach::AllAtRest) => has_fixed_regions,
+            (_, Reach::AllAtRest) => true,
+            _ if !has_overlapping_quorums => false,
+            (Reach::Few, _) | (_, Reach::Few) => false,
+            (Reach::Majority | Reach::All, Reach::Majority | Reach::All) => true,
+            (Reach::All, _) | (_, Reach::All) => has_fixed_regions,
+            (earlier, later) => earlier == later && has_fixed_regions,
+        }
+    }
+
+    fn must_see(&self, write: &Write, read: &Read) -> bool {
+        write.call.succeeded_before(&read.call) && self.overlaps(write, read.reach)
+    }
+
+    /// Returns, for each write, whether the read shows it or may lack it.
+    ///
+    /// A write that may have been replaced counts only if its replacement does, so two puts cannot excuse each other.
+    fn explained_writes(&self, read: &Read) -> Vec<bool> {
+        let writes = &self.key.writes;
+        let is_explained = |(item, write): (usize, &Write)| {
+            // A creation may hide only what no quorum has acknowledged.
+            let may_be_stranded = write.reach == Reach::Few || write.call.outcome == Outcome::Unknown;
+            read.items.contains(&item)
+                || write.is_delete
+                || write.is_cached
+                || may_be_stranded && self.key.stranded.contains(&item)
+                || self.may_have_expired(write, read)
+                || self.purges.iter().any(|purge| may_purge(purge, write) && purge.call.may_precede(&read.call))
+        };
+        let mut explained: Vec<_> = writes.iter().enumerate().map(is_explained).collect();
+        loop {
+            let is_replaced = |item: usize| {
+                let mut others = writes.iter().zip(&explained).filter(|(_, is_explained)| **is_explained);
+                others.any(|(other, _)| other.call.may_precede(&read.call) && self.may_replace(other, item))
+            };
+            match (0..writes.len()).find(|item| !explained[*item] && is_replaced(*item)) {
+                Some(item) => explained[item] = true,
+                None => return explained,
+            }
+        }
+    }
+
+    fn may_have_expired(&self, write: &Write, read: &Read) -> bool {
+        let has_passed = |write: &Write| {
+            let ttl = write.ttl.or(self.bucket.has(Feature::BucketTtl).then_some(BUCKET_TTL));
+            let is_due = |ttl| write.call.began + micros(ttl) <= read.call.ended + EXPIRY_MARGIN;
+            write.call.may_precede(&read.call) && ttl.is_some_and(|ttl| is_due(ttl) || !self.assumed.has_true_clocks)
+        };
+        // A counter, set or map expires as a whole.
+        if self.bucket.kind.is_mergeable() { self.key.writes.iter().any(has_passed) } else { has_passed(write) }
+    }
+
+    fn may_replace(&self, later: &Write, item: usize) -> bool {
+        let earlier = &self.key.writes[item].call;
+        let may_follow = earlier.may_precede(&later.call);
+        match (self.bucket.kind, &later.context) {
+            (Kind::Lww, _) => {
+                may_follow || !self.assumed.has_true_timestamps || earlier.began <= later.call.ended + TIMESTAMP_MARGIN
+            }
+            (Kind::Linearizable, _) => may_follow,
+            (_, Some(context)) => context.items.contains(&item),
+            (kind, None) => may_follow && (later.is_delete || kind == Kind::Overwrite || later.is_cached),
+        }
+    }
+
+    /// Returns the rule that the read would break by showing the item.
+    fn reason_for_absence(&self, item: usize, read: &Read) -> Option<Rule> {
+        let write = &self.key.writes[item];
+        let is_purged = |purge: &Purge| {
+            // An isolated member serves the old data until it learns of the purge.
+            let is_known = purge.generation.is_some_and(|generation| generation <= read.call.generation);
+            write.call.succeeded_before(&purge.call) && purge.call.succeeded_before(&read.call) && is_known
+        };
+        // A later update can extend the life of a counter, set or map.
+        let is_expired = |ttl| {
+            self.assumed.has_true_clocks
+                && !self.bucket.kind.is_mergeable()
+                && write.call.outcome == Outcome::Applied
+                && write.call.ended + micros(ttl) + EXPIRY_MARGIN < read.call.began
+        };
+        let mut seen_writes = self.key.writes.iter().filter(|later| self.must_see(later, read));
+        seen_writes
+            .find_map(|later| self.must_replace(later, item))
+            .or_else(|| self.purges.iter().any(is_purged).then_some(Rule::SurvivedPurge))
+            .or_else(|| write.ttl.is_some_and(is_expired).then_some(Rule::SurvivedTtl))
+    }
+
+    fn must_replace(&self, later: &Write, item: usize) -> Option<Rule> {
+        let earlier = &self.key.writes[item];
+        // Until it is acknowledged, a write can get a second version that the context lacks.
+        let is_covered = |context: &Read| context.items.contains(&item) && earlier.call.succeeded_before(&context.call);
+        if let Some(context) = later.context.as_ref().filter(|_| !later.is_cached) {
+            return is_covered(context).then_some(Rule::SurvivedContext);
+        }
+        let replaces_earlier_writes = match self.bucket.kind {
+            Kind::Lww => {
+                self.assumed.has_true_timestamps
+                    && earlier.call.ended + TIMESTAMP_MARGIN < later.call.began
+                    && (later.is_delete || later.call.kind == Kind::Lww)
+            }
+            _ => later.is_delete || matches!(later.call.kind, Kind::Overwrite | Kind::Linearizable | Kind::Cache),
+        };
+        let is_earlier = earlier.call.succeeded_before(&later.call) && self.overlaps(earlier, later.reach);
+        (replaces_earlier_writes && is_earlier).then_some(Rule::SurvivedBlindWrite)
+    }
+}
+
+fn may_purge(purge: &Purge, write: &Write) -> bool {
+    purge.generation.is_none_or(|generation| write.call.generation < generation)
+}

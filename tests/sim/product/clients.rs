@@ -1,0 +1,235 @@
+//! The clients of a bucket. They send each request to a random node, and record it.
+
+use std::ops::Range;
+
+use futures_util::future::join_all;
+use quorate::kv::ErrorReason;
+use quorate::listing::{ListOptions, ListRange};
+use quorate::{ContextToken, WriteOptions, WriteRequest};
+use quorate::{Error, ErrorCode, Level, Lifetime, Outcome, ReadAnswer, ReadOptions, SiblingView};
+
+use super::coverage::Event;
+use super::history::{Call, Reach, Read, Source, Write};
+use super::items::{MAX_ITEMS, adding, items_in};
+use super::plan::{Feature, Kind, MS, REMOTE_MACHINES, Start, pick};
+use super::run::BucketRun;
+use crate::sloppy::SECOND;
+
+/// In order. The first three are one group.
+pub(super) const KEYS: [&str; 5] = ["a/0", "a/1", "a/2", "b/0", "b/1"];
+const GROUP: Range<usize> = 0..3;
+const WRITERS: usize = 3;
+
+/// A request's level, and the replicas that it therefore reaches.
+#[derive(Clone, Copy)]
+pub(super) struct Consistency {
+    level: Level,
+    is_sloppy: bool,
+    reach: Reach,
+}
+
+impl Consistency {
+    pub(super) const AT_REST: Self = Self::strict(Level::All, Reach::AllAtRest);
+    const QUORUM: Self = Self::strict(Level::Quorum, Reach::Majority);
+    const ALL: Self = Self::strict(Level::All, Reach::All);
+
+    const fn strict(level: Level, reach: Reach) -> Self {
+        Self { level, is_sloppy: false, reach }
+    }
+
+    fn for_read(bucket: &BucketRun<'_>, machine: usize) -> Self {
+        let BucketRun { run, plan, .. } = bucket;
+        if plan.has(Feature::LocalLevels) && run.plan.has_regions && run.entropy.chance(0.7) {
+            return Self::strict(Level::LocalQuorum, Reach::Region { is_remote: REMOTE_MACHINES.contains(&machine) });
+        }
+        if run.entropy.chance(0.15) { Self::ALL } else { Self::QUORUM }
+    }
+
+    fn for_write(bucket: &BucketRun<'_>, machine: usize) -> Self {
+        let BucketRun { run, plan, .. } = bucket;
+        let sometimes = |feature| plan.has(feature) && run.entropy.chance(0.4);
+        if sometimes(Feature::Sloppy) {
+            Self { level: pick(run.entropy, &[Level::Quorum, Level::Any]), is_sloppy: true, reach: Reach::Few }
+        } else if sometimes(Feature::WeakWrites) {
+            Self::strict(Level::One, Reach::Few)
+        } else if plan.kind == Kind::Cache && run.entropy.chance(0.7) {
+            Self::ALL
+        } else {
+            Self::for_read(bucket, machine)
+        }
+    }
+}
+
+pub(super) async fn run(bucket: &BucketRun<'_>) {
+    let run = bucket.run;
+    let longest_wait_ms = match bucket.plan.start {
+        Start::Racing => run.entropy.below(20 + 6 * run.plan.distance.as_millis() as u64),
+        Start::OnceVisible => 8_000,
+    };
+    for _ in (0..longest_wait_ms / 10).take_while(|_| !bucket.is_visible()) {
+        run.cluster.time().sleep(10 * MS).await;
+    }
+    let writers = async {
+        join_all((0..WRITERS).map(|_| write_repeatedly(bucket))).await;
+        bucket.has_writers.set(false);
+    };
+    tokio::join!(writers, Box::pin(read_repeatedly(bucket)));
+}
+
+async fn write_repeatedly(bucket: &BucketRun<'_>) {
+    let run = bucket.run;
+    let until = run.cluster.time().now() + 5_000_000;
+    let mut key = pick(run.entropy, &KEYS);
+    for _ in (0..MAX_ITEMS / WRITERS).take_while(|_| run.cluster.time().now() < until) {
+        run.pause().await;
+        // The next write of the same key may reach a replica that lacks this one.
+        if run.entropy.chance(0.5) {
+            key = pick(run.entropy, &KEYS);
+        }
+        let mut context = None;
+        if run.entropy.chance(0.3) {
+            let machine = run.any_machine();
+            let read = get(bucket, machine, key, Consistency::for_read(bucket, machine)).await;
+            context = read.ok().map(|(read, answer)| (read, answer.context));
+        }
+        write(bucket, key, context).await;
+    }
+}
+
+async fn write(bucket: &BucketRun<'_>, key: &'static str, context: Option<(Read, ContextToken)>) {
+    let BucketRun { run, plan, history, .. } = bucket;
+    let mut call = bucket.begin(run.any_machine());
+    let Consistency { level, is_sloppy, reach } = Consistency::for_write(bucket, call.machine);
+    let item = history.borrow_mut().key(key).writes.len();
+    let is_delete = item > 0 && run.entropy.chance(0.25);
+    // An update that removes nothing has no use for a context.
+    let (context, token) = context.filter(|_| is_delete || !plan.kind.is_mergeable()).unzip();
+    let ttl = (!is_delete && plan.has(Feature::Ttl) && run.entropy.chance(0.2)).then_some(2 * SECOND);
+    let options = WriteOptions {
+        w: level,
+        sloppy: is_sloppy,
+        context: token,
+        ttl: ttl.map_or(Lifetime::Unsaid, Lifetime::For),
+        ..WriteOptions::default()
+    };
+    let request =
+        if is_delete { WriteRequest::delete(bucket.id(key)) } else { adding(call.kind, bucket.id(key), item) };
+    history.borrow_mut().key(key).writes.push(Write { call, reach, is_delete, context, ttl, is_cached: false });
+
+    let result = bucket.send(&mut call, async |kv, _| kv.submit(request.with_options(options)).await).await;
+    run.coverage.count(Event::WriteBegan(call.timing));
+    match result {
+        Ok(_) => run.coverage.count(Event::Acknowledged(call.kind)),
+        Err(error) if error.outcome == Outcome::Unknown => run.coverage.count(Event::UnknownOutcome),
+        Err(error) if is_limit(&error) => run.coverage.count(Event::RefusedByLimit),
+        Err(_) => {}
+    }
+    let mut history = history.borrow_mut();
+    let write = &mut history.key(key).writes[item];
+    write.call = call;
+    write.is_cached = plan.kind == Kind::Cache && bucket.view(call.machine).is_none_or(|view| view.configured);
+}
+
+fn is_limit(error: &Error) -> bool {
+    error.code == ErrorCode::TooManySiblings
+        || matches!(error.reason(), Some(ErrorReason::RateLimited | ErrorReason::BucketFull))
+}
+
+async fn read_repeatedly(bucket: &BucketRun<'_>) {
+    let run = bucket.run;
+    while bucket.has_writers.get() {
+        run.pause().await;
+        let machine = run.any_machine();
+        let consistency = Consistency::for_read(bucket, machine);
+        // A read may fail during a fault.
+        match run.entropy.below(4) {
+            0 => drop(list(bucket, machine, 0..KEYS.len(), consistency).await),
+            1 => drop(list(bucket, machine, GROUP, consistency).await),
+            _ => drop(get(bucket, machine, pick(run.entropy, &KEYS), consistency).await),
+        }
+    }
+}
+
+pub(super) fn record(
+    bucket: &BucketRun<'_>,
+    key: &'static str,
+    call: Call,
+    reach: Reach,
+    source: Source,
+    siblings: &[SiblingView],
+) -> Read {
+    let read = Read { call, reach, source, items: items_in(siblings) };
+    bucket.history.borrow_mut().key(key).reads.push(read.clone());
+    read
+}
+
+pub(super) async fn get(
+    bucket: &BucketRun<'_>,
+    machine: usize,
+    key: &'static str,
+    consistency: Consistency,
+) -> Result<(Read, ReadAnswer), Error> {
+    let options = ReadOptions { r: consistency.level, ..ReadOptions::default() };
+    let mut call = bucket.begin(machine);
+    let answer = bucket.send(&mut call, async |kv, _| kv.get(bucket.id(key), options).await).await?;
+    Ok((record(bucket, key, call, consistency.reach, Source::Get, &answer.siblings), answer))
+}
+
+/// Lists the whole bucket, and then its first group. Returns the values of the keys in each.
+pub(super) async fn list_all_and_group(bucket: &BucketRun<'_>, machine: usize) -> Result<[Listed; 2], Error> {
+    let all = list(bucket, machine, 0..KEYS.len(), Consistency::AT_REST).await?;
+    Ok([all, list(bucket, machine, GROUP, Consistency::AT_REST).await?])
+}
+
+/// The values of a leading part of [`KEYS`].
+pub(super) type Listed = Vec<Vec<SiblingView>>;
+
+/// Lists in a random direction and with a random page size. A gap is an error.
+async fn list(
+    bucket: &BucketRun<'_>,
+    machine: usize,
+    keys: Range<usize>,
+    consistency: Consistency,
+) -> Result<Listed, Error> {
+    let BucketRun { run, plan, .. } = bucket;
+    let is_group = keys == GROUP;
+    let range = if run.entropy.chance(0.3) { ListRange::default().reversed() } else { ListRange::default() };
+    let mut options = ListOptions {
+        prefix: if is_group { "a/" } else { "" }.into(),
+        limit: pick(run.entropy, &[2, 100]),
+        values: true,
+        r: consistency.level,
+        timeout: SECOND,
+        ..ListOptions::default()
+    };
+    let mut call = bucket.begin(machine);
+    let pages = bucket.send(&mut call, async |kv, _| {
+        let mut listed = Vec::new();
+        loop {
+            let page = kv.list_range(plan.name.clone(), range.clone(), options.clone()).await?;
+            if !page.gaps.is_empty() {
+                return Err(Error::refused(ErrorCode::QuorumUnavailable, format!("gaps: {:?}", page.gaps)));
+            }
+            listed.extend(page.keys.into_iter().map(|key| key.view));
+            options.cursor = page.cursor;
+            if options.cursor.is_none() {
+                return Ok(listed);
+            }
+        }
+    });
+    let mut listed = pages.await?;
+    if range.reverse {
+        listed.reverse();
+    }
+    let source = if is_group && plan.has(Feature::Groups) { Source::Range } else { Source::Listing };
+    let mut remaining = listed.iter().peekable();
+    let mut values = Listed::new();
+    for &key in &KEYS[keys] {
+        let view = remaining.next_if(|view| *view.key.as_bytes() == key);
+        let siblings = view.and_then(|view| view.values.clone()).unwrap_or_default();
+        record(bucket, key, call, consistency.reach, source, &siblings);
+        values.push(siblings);
+    }
+    assert!(remaining.next().is_none(), "a key is repeated, out of order or out of range: {listed:?}");
+    Ok(values)
+}

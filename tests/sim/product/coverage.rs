@@ -1,0 +1,88 @@
+//! Counts what the runs have exercised, so that no check passes only because its case never occurs.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::check::Rule;
+use super::history::{Source, Timing};
+use super::plan::Kind;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Event {
+    Acknowledged(Kind),
+    WriteBegan(Timing),
+    UnknownOutcome,
+    RefusedByLimit,
+    /// A read had to show an item, and did.
+    Kept(Source),
+    /// A read had to lack an item, and did.
+    Removed(Source),
+    ReplacedBlindly,
+    ReplacedByContext,
+    Purged,
+    Expired,
+    Created,
+    CreationRefused,
+    SettingsChanged,
+    MirrorCompared,
+    Stranded,
+    LayoutChanged,
+    HintOnFallback,
+    TombstoneCollected,
+    DiskWiped,
+}
+
+#[derive(Default)]
+pub(super) struct Coverage(RefCell<BTreeMap<Event, u64>>);
+
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.0.borrow())
+    }
+}
+
+impl Coverage {
+    pub(super) fn count(&self, event: Event) {
+        self.add(event, 1);
+    }
+
+    pub(super) fn add(&self, event: Event, count: u64) {
+        *self.0.borrow_mut().entry(event).or_default() += count;
+    }
+
+    /// Counts an item whose presence would have broken the rule.
+    pub(super) fn count_absence(&self, rule: Rule, source: Source) {
+        self.count(Event::Removed(source));
+        self.count(match rule {
+            Rule::SurvivedBlindWrite => Event::ReplacedBlindly,
+            Rule::SurvivedContext => Event::ReplacedByContext,
+            Rule::SurvivedPurge => Event::Purged,
+            Rule::SurvivedTtl => Event::Expired,
+            Rule::NeverWritten | Rule::AppliedTwice | Rule::Lost(_) => unreachable!("{rule:?} requires no absence"),
+        });
+    }
+
+    /// Returns the events that this many seeds should have had, but did not.
+    pub(super) fn missing(&self, seeds: u64) -> Vec<Event> {
+        let mut expected = Vec::new();
+        if seeds >= 4 {
+            let sources = [Source::Get, Source::Listing, Source::Range, Source::Feed];
+            expected.extend(sources.map(Event::Kept));
+            expected.extend(sources.map(Event::Removed));
+            expected.extend([Timing::BeforeCreation, Timing::CreatedElsewhere, Timing::Created].map(Event::WriteBegan));
+            expected.extend([Event::ReplacedBlindly, Event::ReplacedByContext, Event::UnknownOutcome]);
+            expected.extend([Event::Created, Event::CreationRefused, Event::SettingsChanged, Event::MirrorCompared]);
+        }
+        if seeds >= 50 {
+            expected.extend(Kind::ALL.map(Event::Acknowledged));
+            expected.extend([Event::Purged, Event::Expired, Event::RefusedByLimit, Event::LayoutChanged]);
+            expected.extend([Event::HintOnFallback, Event::TombstoneCollected, Event::DiskWiped]);
+        }
+        if seeds >= 300 {
+            expected.push(Event::Stranded);
+        }
+        expected.retain(|event| self.0.borrow().get(event).is_none_or(|count| *count == 0));
+        expected
+    }
+}

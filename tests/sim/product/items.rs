@@ -1,0 +1,51 @@
+//! The values that carry numbered items. An item is a whole value, a member, a field, or a counter's digit in base 4.
+
+use quorate::kv::Update;
+use quorate::{ObjectId, SiblingView, WriteRequest};
+use serde_json::Value;
+
+use super::plan::Kind;
+
+/// Items per key. Their digits fit in 64 bits.
+pub(super) const MAX_ITEMS: usize = 30;
+
+pub(super) fn adding(kind: Kind, id: ObjectId, item: usize) -> WriteRequest {
+    assert!(item < MAX_ITEMS);
+    let digit = 1 << (2 * item);
+    let update = match kind {
+        Kind::Counter => Update::new().increment(digit),
+        Kind::Set => Update::new().insert(item.to_string()),
+        Kind::Map if item.is_multiple_of(2) => Update::new().set(item.to_string(), &true).unwrap(),
+        Kind::Map => Update::new().increment_field("sum", digit),
+        _ => return WriteRequest::put(id, format!("[\"{item}\"]")),
+    };
+    WriteRequest::update(id, update)
+}
+
+pub(super) fn items_in<'a>(siblings: impl IntoIterator<Item = &'a SiblingView>) -> Vec<usize> {
+    let values = siblings.into_iter().filter_map(|sibling| sibling.value.as_ref());
+    let mut items: Vec<_> = values.flat_map(|value| decode(&serde_json::from_slice(&value.bytes).unwrap())).collect();
+    items.sort_unstable();
+    items
+}
+
+/// Returns the items that never expire. A feed does not report the end of the others.
+pub(super) fn lasting_items_in(siblings: &[SiblingView]) -> Vec<usize> {
+    items_in(siblings.iter().filter(|sibling| sibling.expires_at.is_none()))
+}
+
+fn decode(value: &Value) -> Vec<usize> {
+    match value {
+        Value::Number(sum) => {
+            let sum = sum.as_i64().unwrap();
+            (0..32).flat_map(|item| std::iter::repeat_n(item, (sum >> (2 * item) & 3) as usize)).collect()
+        }
+        Value::String(item) => vec![item.parse().unwrap()],
+        Value::Array(members) => members.iter().flat_map(decode).collect(),
+        Value::Object(fields) => fields
+            .iter()
+            .flat_map(|(name, value)| name.parse().map_or_else(|_| decode(value), |item| vec![item]))
+            .collect(),
+        _ => panic!("no client writes {value}"),
+    }
+}

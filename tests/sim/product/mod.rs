@@ -1,0 +1,72 @@
+//! The whole product in one simulation, to find the faults that lie between features.
+//!
+//! A seed gives a [`plan`]. An [`operator`] creates, changes and purges its buckets while [`clients`] and a [`feed`]
+//! consumer use them and [`faults`] run. Afterwards the cluster must come to [`rest`], and each bucket's [`history`] must
+//! pass the [`check`].
+
+mod check;
+mod clients;
+mod coverage;
+mod faults;
+mod feed;
+mod history;
+mod items;
+mod operator;
+mod plan;
+mod rest;
+mod run;
+
+use quorate::env::unstable::{IGNORE_FENCE, KEEP_UNSEEN_VERSIONS};
+
+use self::check::Rule;
+use self::coverage::Coverage;
+use self::history::Timing;
+use self::plan::Plan;
+use self::run::{Failure, simulate};
+use crate::sweep::{quick_or_full, search_seeds};
+
+#[test]
+fn no_seed_disagrees_with_what_was_acknowledged() {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let first = number("QUORATE_SEED").unwrap_or(1);
+    let count = number("QUORATE_SEEDS").unwrap_or(quick_or_full(4, 500));
+    let coverage = Coverage::default();
+    let mut failed = Vec::new();
+    for seed in first..first + count {
+        if let Err(failure) = simulate(seed, None, &coverage) {
+            eprintln!("{}", Plan::of(seed));
+            eprintln!("{failure}\nreplay: QUORATE_SEED={seed} QUORATE_SEEDS=1 scripts/test sim product::no_seed\n");
+            failed.push(seed);
+        }
+    }
+    eprintln!("{coverage}");
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+    assert_eq!(coverage.missing(count), [], "the runs never exercised these");
+}
+
+/// Searches for a seed that breaks the `wanted` rule when `bug` is injected.
+fn search(first: u64, bug: &'static str, wanted: Rule) {
+    for seed in search_seeds(first, 200) {
+        let Err(Failure::Violations(found)) = simulate(seed, Some(bug), &Coverage::default()) else { continue };
+        if let Some(violation) = found.iter().find(|violation| violation.rule == wanted) {
+            eprintln!("{bug} is detected with seed {seed}: {violation}");
+            return;
+        }
+    }
+    panic!("{bug} is not detected as {wanted:?}");
+}
+
+#[test]
+fn without_fences_a_write_that_races_with_a_creation_is_lost() {
+    search(2, IGNORE_FENCE, Rule::Lost(Timing::BeforeCreation));
+}
+
+#[test]
+fn without_fences_a_write_through_a_node_that_lacks_the_new_bucket_is_lost() {
+    search(22, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
+}
+
+#[test]
+fn without_a_second_round_a_blind_write_leaves_an_earlier_value() {
+    search(5, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
+}

@@ -1,0 +1,201 @@
+//! The choices of a seed. Each seed enables only some features, because a run with all of them explores none in depth.
+
+use std::fmt;
+use std::time::Duration;
+
+use quorate::Bucket;
+use quorate::env::Entropy;
+use quorate::sim::faults::{Profile, Schedule, SimFaultKind};
+
+use crate::sloppy::SECOND;
+
+/// Duration of the faults.
+pub(super) const LENGTH: Duration = Duration::from_secs(12);
+pub(super) const MS: Duration = Duration::from_millis(1);
+/// The region of the machines in [`REMOTE_MACHINES`]. The others, and those that join, are in the default region.
+pub(super) const REMOTE_REGION: &str = "us";
+pub(super) const REMOTE_MACHINES: [usize; 2] = [3, 4];
+const BUCKETS: usize = 8;
+
+pub(super) fn pick<T: Copy>(entropy: &Entropy, choices: &[T]) -> T {
+    choices[entropy.below(choices.len() as u64) as usize]
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Kind {
+    Siblings,
+    Overwrite,
+    Lww,
+    Counter,
+    Set,
+    Map,
+    Linearizable,
+    Cache,
+}
+
+impl Kind {
+    pub(super) const ALL: [Self; 8] = [
+        Self::Siblings,
+        Self::Overwrite,
+        Self::Lww,
+        Self::Counter,
+        Self::Set,
+        Self::Map,
+        Self::Linearizable,
+        Self::Cache,
+    ];
+
+    pub(super) fn is_mergeable(self) -> bool {
+        matches!(self, Self::Counter | Self::Set | Self::Map)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Feature {
+    /// Some writes have a TTL.
+    Ttl,
+    /// The bucket has a default TTL.
+    BucketTtl,
+    Groups,
+    Sloppy,
+    /// Some writes ask for one replica only.
+    WeakWrites,
+    /// Requests use `local_quorum`, and the bucket may exclude a region.
+    LocalLevels,
+    Feed,
+    Limits,
+    ReplicaCounts,
+    Purges,
+}
+
+impl Feature {
+    const ALL: [Self; 10] = [
+        Self::Ttl,
+        Self::BucketTtl,
+        Self::Groups,
+        Self::Sloppy,
+        Self::WeakWrites,
+        Self::LocalLevels,
+        Self::Feed,
+        Self::Limits,
+        Self::ReplicaCounts,
+        Self::Purges,
+    ];
+
+    fn suits(self, kind: Kind) -> bool {
+        match self {
+            Self::Sloppy | Self::WeakWrites | Self::LocalLevels => !matches!(kind, Kind::Linearizable | Kind::Cache),
+            Self::Groups | Self::Feed => kind != Kind::Cache,
+            _ => true,
+        }
+    }
+}
+
+/// The moment at which a bucket's clients start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Start {
+    /// While the first request to create the bucket is in flight.
+    Racing,
+    /// As soon as any node shows the bucket.
+    OnceVisible,
+}
+
+#[derive(Debug)]
+pub(super) struct BucketPlan {
+    pub(super) name: Bucket,
+    pub(super) kind: Kind,
+    features: Vec<Feature>,
+    pub(super) created_after: Duration,
+    pub(super) start: Start,
+}
+
+impl BucketPlan {
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) nodes: usize,
+    pub(super) has_regions: bool,
+    /// The latency to the remote region, or else to the last machine.
+    pub(super) distance: Duration,
+    pub(super) has_churn: bool,
+    pub(super) has_gc: bool,
+    pub(super) schedule: Schedule,
+    pub(super) buckets: Vec<BucketPlan>,
+}
+
+impl Plan {
+    pub(super) fn of(seed: u64) -> Self {
+        let entropy = &Entropy::seeded(seed ^ 0x0070_726f_6475_6374);
+        let has_regions = entropy.chance(0.25);
+        let has_churn = entropy.chance(0.3);
+        let nodes = match (has_regions, has_churn) {
+            (true, _) => 5,
+            (false, true) => 4,
+            (false, false) => pick(entropy, &[3, 4]),
+        };
+        let mut kinds: Vec<_> = Kind::ALL.into_iter().filter(|_| entropy.chance(0.5)).collect();
+        kinds.push(pick(entropy, &Kind::ALL));
+        let features: Vec<_> = Feature::ALL.into_iter().filter(|_| entropy.chance(0.6)).collect();
+        let bucket = |number| {
+            let kind = pick(entropy, &kinds);
+            BucketPlan {
+                name: Bucket::new(&format!("b{number}")).unwrap(),
+                kind,
+                features: features
+                    .iter()
+                    .copied()
+                    .filter(|feature| feature.suits(kind) && entropy.chance(0.5))
+                    .collect(),
+                created_after: MS * entropy.below((LENGTH - 4 * SECOND).as_millis() as u64) as u32,
+                start: pick(entropy, &[Start::Racing, Start::OnceVisible, Start::OnceVisible]),
+            }
+        };
+        Self {
+            nodes,
+            has_regions,
+            distance: MS * pick(entropy, &[0, 10, 40, 150]),
+            has_churn,
+            has_gc: entropy.chance(0.5),
+            schedule: Schedule::generate(seed, &fault_profile(entropy, nodes, has_churn)),
+            buckets: (0..BUCKETS).map(bucket).collect(),
+        }
+    }
+
+    pub(super) fn has_fault(&self, kinds: &[SimFaultKind]) -> bool {
+        kinds.iter().any(|kind| self.schedule.options.kinds.contains(kind))
+    }
+}
+
+fn fault_profile(entropy: &Entropy, nodes: usize, has_churn: bool) -> Profile {
+    use SimFaultKind::{ClockDrift, ClockJump, Copy, DiskDamage, DiskError, DiskFull, RollBack, Wipe};
+    // These can go undetected for a moment, which is a stated limit of I-ACK.
+    let mut excluded = vec![RollBack, Copy];
+    // Churn loses one copy at a time by itself. Recovery from a failed commit needs every other owner.
+    match has_churn || entropy.chance(0.6) {
+        true => excluded.extend([Wipe, DiskDamage]),
+        false => excluded.extend([DiskError, DiskFull]),
+    }
+    // The checks of expiry and of last write wins need true clocks.
+    if entropy.chance(0.6) {
+        excluded.extend([ClockJump, ClockDrift]);
+    }
+    let mut profile = Profile::quorum(nodes, 3, LENGTH);
+    profile.kinds.retain(|kind| !excluded.contains(kind));
+    if !excluded.contains(&Wipe) && entropy.chance(0.4) {
+        profile.always.insert(Wipe);
+    }
+    profile.every = MS * pick(entropy, &[500, 1000, 2000]);
+    profile
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { nodes, has_regions, distance, has_churn, has_gc, schedule, .. } = self;
+        writeln!(f, "{}", schedule.options)?;
+        write!(f, "{nodes} nodes, regions: {has_regions}, distance: {distance:?}, churn: {has_churn}, GC: {has_gc}")
+    }
+}

@@ -1,0 +1,144 @@
+//! The end of a run. Without faults, the cluster must settle and serve again, and all ways to read a key must agree.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use quorate::kv::admin::BucketAdmin as _;
+use quorate::sim::layouts::settled;
+use quorate::{Bucket, Error, Level, WriteOptions};
+use serde_json::json;
+
+use super::clients::{self, Consistency, KEYS};
+use super::coverage::Event;
+use super::items::{adding, items_in, lasting_items_in};
+use super::plan::{Feature, Kind, pick};
+use super::run::{BucketRun, Run};
+use super::{faults, feed, operator};
+use crate::sloppy::SECOND;
+
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(super) async fn check(run: &Run<'_>, buckets: &[BucketRun<'_>]) -> Result<(), String> {
+    let cluster = &run.cluster;
+    cluster.disable_rare_paths();
+    faults::set_distant_links(run, None);
+    // Churn may have left a machine down. The others keep their processes, because a restart could hide a stuck state.
+    cluster.start_all().await;
+    let outside = settled(cluster, RECOVERY_TIMEOUT).await?;
+    let members: Vec<_> = (0..cluster.len()).filter(|machine| !outside.contains(machine)).collect();
+    let any_member = || pick(run.entropy, &members);
+
+    for bucket in buckets {
+        eventually(run, "lift the limits", async || lift_limits(bucket, any_member()).await).await?;
+    }
+    let check_health = |allows_stranded_keys: bool| {
+        let mut problems = cluster.health_problems_excluding(&outside);
+        problems.retain(|problem| !(allows_stranded_keys && problem.contains("before it was created")));
+        let has_hints = |machine: &&usize| cluster.node(**machine).unwrap().replica().hints().total() != (0, 0);
+        problems.extend(members.iter().filter(has_hints).map(|machine| format!("n{machine} has hints")));
+        if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
+    };
+    eventually(run, "recover", async || check_health(true)).await?;
+    for bucket in buckets {
+        eventually(run, "export stranded keys", async || export_stranded_keys(bucket, any_member()).await).await?;
+    }
+    eventually(run, "become healthy", async || check_health(false)).await?;
+
+    let finish = async |bucket| {
+        eventually(run, "read the same everywhere", async || compare_reads(bucket, any_member()).await).await?;
+        for &machine in &members {
+            eventually(run, "write", async || write(bucket, machine).await).await?;
+        }
+        Ok::<_, String>(())
+    };
+    try_join_all(buckets.iter().map(finish)).await?;
+    let create = async || {
+        let kv = cluster.kv(any_member()).unwrap();
+        kv.ensure_bucket(Bucket::new("last").unwrap(), json!({"group_by": "/"})).await
+    };
+    eventually(run, "create a bucket", create).await
+}
+
+async fn eventually<E: ToString>(
+    run: &Run<'_>,
+    goal: &str,
+    attempt: impl AsyncFn() -> Result<(), E>,
+) -> Result<(), String> {
+    let time = run.cluster.time();
+    let deadline = time.now() + RECOVERY_TIMEOUT.as_micros() as u64;
+    loop {
+        match Box::pin(attempt()).await {
+            Ok(()) => return Ok(()),
+            Err(error) if time.now() > deadline => return Err(format!("cannot {goal}: {}", error.to_string())),
+            Err(_) => time.sleep(SECOND / 2).await,
+        }
+    }
+}
+
+async fn lift_limits(bucket: &BucketRun<'_>, machine: usize) -> Result<(), Error> {
+    if !bucket.plan.has(Feature::Limits) || !bucket.is_visible() {
+        return Ok(());
+    }
+    let mut settings = operator::fixed_settings(bucket);
+    for limit in ["max_rate", "max_bytes", "max_siblings"] {
+        settings[limit] = json!(null);
+    }
+    bucket.run.cluster.kv(machine).unwrap().ensure_bucket(bucket.plan.name.clone(), settings).await
+}
+
+/// Records the bucket's stranded keys, and discards them.
+async fn export_stranded_keys(bucket: &BucketRun<'_>, machine: usize) -> Result<(), Error> {
+    let node = bucket.run.cluster.node(machine).unwrap();
+    let name = &bucket.plan.name;
+    let mut cursor = None;
+    loop {
+        let page = node.stranded_keys(name.clone(), cursor, 5 * SECOND).await?;
+        for view in page.keys.into_iter().map(|key| key.view().unwrap()) {
+            let key = KEYS.into_iter().find(|key| view.key.as_bytes() == key).unwrap();
+            bucket.history.borrow_mut().key(key).stranded.extend(items_in(view.values.iter().flatten()));
+            bucket.run.coverage.count(Event::Stranded);
+        }
+        cursor = page.cursor;
+        if cursor.is_none() {
+            // An empty export can leave a warning, if its keys have expired.
+            return node.discard_stranded_keys(name.clone(), 5 * SECOND).await;
+        }
+    }
+}
+
+/// Compares GETs with the listings and the mirror. Every attempt's reads are also checked against the history.
+async fn compare_reads(bucket: &BucketRun<'_>, machine: usize) -> Result<(), String> {
+    let BucketRun { run, plan, .. } = bucket;
+    let failed = |error: Error| format!("{plan:?}: {error}");
+    let mut values = Vec::new();
+    for key in KEYS {
+        let (_, answer) = clients::get(bucket, machine, key, Consistency::AT_REST).await.map_err(failed)?;
+        values.push(lasting_items_in(&answer.siblings));
+    }
+    let compare = |name: &str, other: Vec<Vec<usize>>| match values.starts_with(&other) {
+        true => Ok(()),
+        false => Err(format!("{plan:?}: GETs have {values:?}, but {name} has {other:?}")),
+    };
+    if bucket.begin(machine).kind == Kind::Cache {
+        return Ok(());
+    }
+    for listed in clients::list_all_and_group(bucket, machine).await.map_err(failed)? {
+        compare("a listing", listed.iter().map(|siblings| lasting_items_in(siblings)).collect())?;
+    }
+    if run.cluster.node(machine).unwrap().has_change_feed(&plan.name) {
+        let mut pages = 0..100;
+        while feed::step(bucket, machine, Duration::ZERO).await.map_err(failed)? {
+            pages.next().ok_or_else(|| format!("{plan:?}: the feed does not end"))?;
+        }
+        let mirror = bucket.mirror.borrow();
+        compare("the mirror", KEYS.iter().map(|key| mirror.copy.get(key).cloned().unwrap_or_default()).collect())?;
+        run.coverage.count(Event::MirrorCompared);
+    }
+    Ok(())
+}
+
+async fn write(bucket: &BucketRun<'_>, machine: usize) -> Result<(), Error> {
+    let request = adding(bucket.begin(machine).kind, bucket.id(&format!("last/{machine}")), 0);
+    let options = WriteOptions { w: Level::All, ..WriteOptions::default() };
+    bucket.run.cluster.kv(machine).unwrap().submit(request.with_options(options)).await.map(drop)
+}
