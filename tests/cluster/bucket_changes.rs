@@ -10,10 +10,9 @@ use quorate::kv::admin::{FaultKind, FaultRequest, Precondition, WorkerCommand};
 use quorate::{Bucket, Error, ErrorCode, Kv as _, Level, ReadOptions, WriteOptions, WriteRequest};
 use serde_json::{Value, json};
 
-use crate::linearizable::{TIMEOUT, configure_bucket, id};
+use crate::linearizable::{TIMEOUT, configure_bucket, id, wait_until};
 use crate::support::cpu;
 use crate::support::server::{Server, pause, start_all};
-use crate::support::wait::until;
 
 const ONE_REGION: [&str; 3] = ["eu"; 3];
 
@@ -55,6 +54,13 @@ async fn set_bucket(server: &Server, name: &str, settings: &Value, guard: &Preco
 
 async fn create(server: &Server, name: &str) -> Result<(), Error> {
     set_bucket(server, name, &json!({"group_by": "/"}), &Precondition::default()).await
+}
+
+/// Returns as soon as the node shows the bucket.
+async fn until_shown(server: &Server, name: &str) {
+    let client = server.client();
+    let bucket = Bucket::new(name).unwrap();
+    wait_until("the node shows the bucket", async || client.bucket(&bucket, TIMEOUT).await.unwrap().configured).await;
 }
 
 async fn submit(server: &Server, request: WriteRequest, w: Level) -> Result<(), Error> {
@@ -105,19 +111,12 @@ async fn write_through_a_node_that_lacks_the_new_bucket_is_kept() {
     let root = tempfile::tempdir().unwrap();
     let servers = start_cluster(root.path(), &ONE_REGION).await;
     fault(&servers[0], FaultKind::Slow, Some(150)).await;
-    let creator = servers[0].client();
     for name in ["a", "b"] {
-        let bucket = Bucket::new(name).unwrap();
         let write = async {
-            while !creator.bucket(&bucket, TIMEOUT).await.unwrap().configured {
-                pause(Duration::from_millis(5)).await;
-            }
+            until_shown(&servers[0], name).await;
             put(&servers[2], name, "k", Level::Quorum).await
         };
-        tokio::time::timeout(3 * TIMEOUT, async { tokio::try_join!(create(&servers[0], name), write) })
-            .await
-            .unwrap()
-            .unwrap();
+        tokio::try_join!(create(&servers[0], name), write).unwrap();
         assert_eq!(values(&servers[0], name, "k").await, ["v"]);
     }
 }
@@ -142,13 +141,18 @@ async fn processes_that_ensure_one_bucket_and_write_all_succeed() {
     let _cpu = cpu::shared().await;
     let root = tempfile::tempdir().unwrap();
     let servers = &start_cluster(root.path(), &ONE_REGION).await;
-    // The processes on this node check for keys after the others have written theirs.
-    fault(&servers[2], FaultKind::Slow, Some(60)).await;
+    fault(&servers[0], FaultKind::Slow, Some(150)).await;
     for (bucket, settings) in [("a", json!({"mode": "linearizable"})), ("b", json!({"group_by": "/"}))] {
-        let process = async |process: usize| {
-            let server = &servers[process % 3];
-            server.client().ensure_bucket(Bucket::new(bucket).unwrap(), settings.clone()).await?;
-            put(server, bucket, &process.to_string(), Level::Quorum).await
+        // Three processes find the bucket on its creator and write elsewhere, where the other three then ask for it.
+        let process = async |process: u32| {
+            if process > 0 {
+                until_shown(&servers[0], bucket).await;
+                pause(Duration::from_millis(15) * process).await;
+            }
+            let other = &servers[1 + process as usize % 2];
+            let first = if process < 3 { &servers[0] } else { other };
+            first.client().ensure_bucket(Bucket::new(bucket).unwrap(), settings.clone()).await?;
+            put(other, bucket, &process.to_string(), Level::Quorum).await
         };
         assert_eq!(join_all((0..6).map(process)).await, vec![Ok(()); 6], "{settings}");
         for key in 0..6 {
@@ -167,7 +171,7 @@ async fn blind_write_through_a_node_that_missed_a_write_replaces_it() {
     let lagging = servers[2].client();
     let has_settings =
         async || lagging.bucket(&bucket, TIMEOUT).await.is_ok_and(|view| view.blind_writes == "overwrite");
-    until("the node has the settings", has_settings).await;
+    wait_until("the node has the settings", has_settings).await;
     for server in &servers {
         server.client().control_worker("anti-entropy", WorkerCommand::Pause).await.unwrap();
     }
