@@ -320,7 +320,7 @@ impl WriteTask {
                 pending.push(self.send(from, &[], core, coordinated));
                 Vec::new()
             }
-            Event::LayoutMismatch { from } if core.is_decided() => {
+            Event::LayoutMismatch { from } if core.is_decided() || self.has_generation_ended() => {
                 core.on_failed(now, from, NoVote::Refused).into_iter().collect()
             }
             Event::LayoutMismatch { from } => {
@@ -338,6 +338,11 @@ impl WriteTask {
                 core.on_failed(now, from, NoVote::Refused).into_iter().collect()
             }
         }
+    }
+
+    /// Returns whether a creation or purge has ended the write's generation, so that retries would only use up its time.
+    fn has_generation_ended(&self) -> bool {
+        self.coordinator.locate(&self.located.id).is_ok_and(|now| now.generation != self.located.generation)
     }
 
     /// Switches the write to the current layouts. Returns `None` if they are unchanged or the write cannot switch.
