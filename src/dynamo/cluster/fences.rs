@@ -17,7 +17,7 @@ use tracing::debug;
 use super::LayoutManager;
 use super::layout_manager::POLL_INTERVAL;
 use crate::dynamo::replica::ReplicaError;
-use crate::kv::{Error, ErrorCode};
+use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::Bug;
 use crate::platform::storage::Keyspace;
 use crate::protocol::ring::Layout;
@@ -61,6 +61,34 @@ pub(crate) enum Fenced {
 impl From<Fenced> for Error {
     fn from(fenced: Fenced) -> Self {
         Self { retry_after: Some(POLL_INTERVAL), ..Self::refused(ErrorCode::NotServing, fenced.to_string()) }
+    }
+}
+
+/// A write that was stored just before the bucket's creation hid it. The new bucket lacks it, so it may be sent again. It
+/// is never `not_applied`, because a read may have returned it and it may be stranded (I-HONEST).
+pub(crate) struct HiddenWrite;
+
+impl HiddenWrite {
+    /// Returns the coordinator's error. No other write has its code, which survives forwarding.
+    pub(crate) fn error() -> Error {
+        Error::new(ErrorCode::LayoutConflict, Outcome::Unknown, Fenced::Created.to_string())
+    }
+
+    pub(crate) fn is_cause_of(error: &Error) -> bool {
+        error.code == ErrorCode::LayoutConflict
+    }
+
+    /// Returns the client's error, given that of the last attempt.
+    pub(crate) fn client_error(last: Error) -> Error {
+        match last.outcome {
+            _ if Self::is_cause_of(&last) => Error { outcome: Outcome::Unknown, ..Fenced::Created.into() },
+            Outcome::NotApplied => {
+                let detail =
+                    format!("the write was stored before the bucket was created, but not after: {}", last.detail);
+                Error { outcome: Outcome::Unknown, detail, ..last }
+            }
+            _ => last,
+        }
     }
 }
 

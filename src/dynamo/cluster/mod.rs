@@ -40,7 +40,7 @@ pub use buckets::{BucketSettingsManager, SettingsUpdateError};
 pub use checkpoints::resume_key;
 pub use consensus::{ProposalOutcome, ProposeError};
 pub(crate) use context::NodeContext;
-pub(crate) use fences::{FENCE_TIMEOUT, Fenced, WriteFences};
+pub(crate) use fences::{FENCE_TIMEOUT, Fenced, HiddenWrite, WriteFences};
 pub(crate) use gossiper::MAX_STRANDED_BUCKETS;
 pub use gossiper::{GossipSnapshot, Gossiper, VersionedMetadata};
 pub use in_flight::{InFlightGuard, InFlightOps, QuorumGuard};

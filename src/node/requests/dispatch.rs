@@ -14,7 +14,7 @@ use super::observation::{Metric, observe};
 use super::retry;
 use super::store::{PlainWrite, StoreRequests};
 use crate::datatypes::atomic::Applied;
-use crate::dynamo::cluster::WriteFences;
+use crate::dynamo::cluster::{HiddenWrite, WriteFences};
 use crate::features::cache::CacheBucket;
 use crate::features::cache::Source;
 use crate::features::feed::FeedHost;
@@ -112,10 +112,14 @@ impl Requests {
         let fences = WriteFences(&self.node.layout_manager);
         let clock = &self.node.env.clock;
         let deadline = clock.now() + request.options.timeout;
+        let mut was_hidden = false;
         loop {
             let bucket = &request.id.bucket;
             if fences.is_fenced(bucket) {
-                fences.wait(bucket, || deadline).await?;
+                match fences.wait(bucket, || deadline).await {
+                    Err(fenced) if was_hidden => return Err(HiddenWrite::client_error(fenced.into())),
+                    waited => waited?,
+                }
                 request.options.timeout = deadline.since(clock.now());
             }
             // If the bucket is created meanwhile, the write may need another service.
@@ -124,8 +128,15 @@ impl Requests {
             let retry = unconfigured_in.map(|layout| (layout, request.clone()));
             let result = self.write_by_kind(request, first_attempt).await;
             let was_refused = result.as_ref().is_err_and(|error| error.outcome == Outcome::NotApplied);
-            match retry.filter(|_| was_refused && clock.now() < deadline) {
+            let is_hidden = result.as_ref().is_err_and(HiddenWrite::is_cause_of);
+            was_hidden |= is_hidden;
+            if let Some((_, copy)) = retry.as_ref().filter(|_| is_hidden) {
+                // The coordinator may have learned of the creation first. If this node does not in time, it gives up.
+                let _ = fences.wait(&copy.id.bucket, || deadline).await;
+            }
+            match retry.filter(|_| (was_refused || is_hidden) && clock.now() < deadline) {
                 Some((layout, copy)) if fences.was_created_since(&copy.id.bucket, &layout) => request = copy,
+                _ if was_hidden => return result.map_err(HiddenWrite::client_error),
                 _ => return result,
             }
             request.options.timeout = deadline.since(clock.now());

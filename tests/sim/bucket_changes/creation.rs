@@ -5,12 +5,12 @@ use quorate::env::unstable::{FORGET_FENCE, IGNORE_FENCE};
 use quorate::kv::admin::BucketAdmin as _;
 use quorate::sim::time::SimTime;
 use quorate::transport::messages::RequestBody;
-use quorate::{Bucket, ErrorCode, Kv as _, Level};
+use quorate::{Bucket, ErrorCode, Kv as _, Level, Outcome};
 use serde_json::{Value, json};
 
 use super::{Bug, MS, bucket, create, has_key, hiding_settings, put, start};
 use crate::sloppy::{SECOND, kill_and_wait, sim};
-use crate::world::World;
+use crate::world::{World, is_message};
 
 async fn until_created(world: &World) {
     while !world.cluster.node(0).unwrap().bucket(&bucket()).unwrap().configured {
@@ -85,6 +85,34 @@ async fn write_after_a_restart(time: SimTime, bug: Bug) -> bool {
 fn fence_survives_a_restart() {
     assert!(sim(1, |time| write_after_a_restart(time, None)));
     assert!(!sim(1, |time| write_after_a_restart(time, Some(FORGET_FENCE))));
+}
+
+/// Returns the result of a PUT that an unfenced node stores before it learns of the creation.
+async fn hidden_write(time: SimTime, settings: Value) -> Result<bool, Outcome> {
+    let world = start(time, 3, None).await;
+    world.lose(|from, to, body| {
+        (from == 2 || to == 2) && matches!(body, RequestBody::Layouts(_) | RequestBody::Decide(_))
+            || to == 2 && is_message(body, "buckets.fence")
+    });
+    let write = async {
+        until_created(&world).await;
+        assert!(!world.cluster.node(2).unwrap().bucket(&bucket()).unwrap().configured);
+        world.heal();
+        put(&world, 2, "k", Level::Quorum).await
+    };
+    let (created, written) = tokio::join!(create(&world, 0, &settings), write);
+    created.unwrap();
+    written.map_err(|error| error.outcome)?;
+    Ok(has_key(&world, "k").await)
+}
+
+#[test]
+fn write_that_a_creation_hides_applies_to_the_new_bucket_or_is_unknown() {
+    for settings in hiding_settings() {
+        assert_eq!(sim(1, |time| hidden_write(time, settings.clone())), Ok(true), "{settings}");
+    }
+    // A counter refuses a PUT, but the first attempt was readable.
+    assert_eq!(sim(1, |time| hidden_write(time, json!({"mode": "counter"}))), Err(Outcome::Unknown));
 }
 
 #[test]

@@ -23,7 +23,7 @@ use super::replies::not_applied_error;
 use super::state::Coordinator;
 use super::withdrawal::{self, Interrupted, Withdrawal, forward_to_healthy_owner, is_withdrawn};
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::dynamo::cluster::{Fenced, WriteFences};
+use crate::dynamo::cluster::{Fenced, HiddenWrite, WriteFences};
 use crate::dynamo::peers::Rank;
 use crate::dynamo::replica::{Claim, ClientWriteRequest, ReplicaError, WriteConditions};
 use crate::kv::{Error, ErrorCode, Outcome};
@@ -291,8 +291,10 @@ impl Coordinator {
         });
         match fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await {
             Ok(()) => answered,
-            // The new bucket does not have the write, so a retry applies it once.
-            Err(Fenced::Created) => Err(Fenced::Created.into()),
+            Err(Fenced::Created) if answered.as_ref().is_err_and(|error| error.outcome == Outcome::NotApplied) => {
+                Err(Fenced::Created.into())
+            }
+            Err(Fenced::Created) => Err(HiddenWrite::error()),
             Err(undecided) => {
                 answered.and(Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, undecided.to_string())))
             }
