@@ -189,6 +189,14 @@ impl FormatTime for SimulatedTimer {
     }
 }
 
+/// Prints the node logs that `QUORATE_LOG` selects, until the result is dropped.
+pub(crate) fn log_if_requested() -> Option<tracing::subscriber::DefaultGuard> {
+    std::env::var("QUORATE_LOG").ok().map(|filter| {
+        let log = tracing_subscriber::fmt().with_env_filter(filter).with_timer(SimulatedTimer(OnceLock::new()));
+        tracing::subscriber::set_default(log.with_writer(std::io::stderr).with_ansi(false).finish())
+    })
+}
+
 /// Replays `QUORATE_SEED`. `QUORATE_HISTORY` names a file for the history, and `QUORATE_LOG` sets a log filter such as
 /// `info`.
 #[test]
@@ -196,10 +204,7 @@ fn replay() {
     let Some(seed) = number("QUORATE_SEED") else {
         return crate::skip::skip("set QUORATE_SEED to the seed to replay");
     };
-    let _logs = std::env::var("QUORATE_LOG").ok().map(|filter| {
-        let log = tracing_subscriber::fmt().with_env_filter(filter).with_timer(SimulatedTimer(OnceLock::new()));
-        tracing::subscriber::set_default(log.with_writer(std::io::stderr).with_ansi(false).finish())
-    });
+    let _logs = log_if_requested();
     let variety = match std::env::var("QUORATE_VARIETY").as_deref() {
         Ok("Wiped") => RunScenario::Wiped,
         Ok("Copied") => RunScenario::Copied,

@@ -23,6 +23,7 @@ use self::coverage::Coverage;
 use self::history::Timing;
 use self::plan::Plan;
 use self::run::{Failure, simulate};
+use crate::random_faults::log_if_requested;
 use crate::sweep::{quick_or_full, search_seeds};
 
 #[test]
@@ -33,6 +34,7 @@ fn no_seed_disagrees_with_what_was_acknowledged() {
     let coverage = Coverage::default();
     let mut failed = Vec::new();
     for seed in first..first + count {
+        let _logs = log_if_requested();
         if let Err(failure) = simulate(seed, None, &coverage) {
             eprintln!("{}", Plan::of(seed));
             eprintln!("{failure}\nreplay: QUORATE_SEED={seed} QUORATE_SEEDS=1 scripts/test sim product::no_seed\n");

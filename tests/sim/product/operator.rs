@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate::kv::admin::BucketAdmin as _;
+use quorate::sim::faults::SimFaultKind;
 use quorate::{Error, ErrorCode};
 use serde_json::{Value, json};
 
@@ -43,10 +44,12 @@ fn random_settings(bucket: &BucketRun<'_>) -> Value {
     if sometimes(Feature::BucketTtl) {
         settings["ttl"] = json!(format!("{}s", BUCKET_TTL.as_secs()));
     }
-    if sometimes(Feature::ReplicaCounts) {
+    // A former owner keeps a damaged record that no owner has in the same version, so the cluster would never settle.
+    let may_move_data = !run.plan.has_fault(&[SimFaultKind::DiskDamage]);
+    if may_move_data && sometimes(Feature::ReplicaCounts) {
         settings["n"] = json!(pick(run.entropy, &[2, 4]));
     }
-    if run.plan.has_regions && sometimes(Feature::LocalLevels) && run.entropy.chance(0.5) {
+    if may_move_data && run.plan.has_regions && sometimes(Feature::LocalLevels) && run.entropy.chance(0.5) {
         settings["regions"] = json!({REMOTE_REGION: 0});
     }
     if plan.has(Feature::Limits) {
