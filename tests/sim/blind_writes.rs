@@ -63,6 +63,26 @@ fn write_through_a_lagging_node_replaces_what_that_node_missed() {
 }
 
 #[test]
+fn lww_write_wins_against_an_earlier_one_from_a_restarted_node() {
+    for value in [None, Some("new")] {
+        sim(1, |time| async move {
+            let world = World::of(time, Setup { hints: false, ..Setup::new(1, 3) }).await;
+            world.configure("b", json!({"mode": "lww"})).await;
+            // This write moves the node's timestamp lease ahead.
+            write(&world, 0, Some("first"), at(Level::All)).await.unwrap();
+            world.kill(0);
+            world.revive(0).await;
+            assert!(world.cluster.wait_until_healthy(4 * SECOND).await);
+            world.lose(|_, to, body| to == LAGGING && matches!(body, RequestBody::Write(_)));
+            write(&world, 0, Some("old"), at(Level::Quorum)).await.unwrap();
+            time.sleep(SECOND / 2).await;
+            write(&world, LAGGING, value, at(Level::Quorum)).await.unwrap();
+            assert_eq!(world.read(0, id("b", "k")).await.unwrap(), value.unwrap_or_default());
+        });
+    }
+}
+
+#[test]
 fn write_to_agreeing_replicas_sends_each_one_message() {
     sim(1, |time| async move {
         let world = after_missed_write(time, Some("old")).await;

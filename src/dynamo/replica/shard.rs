@@ -800,6 +800,10 @@ impl Shard {
             // A collected dot would look like an unseen write and stop the object from ever expiring.
             self.gc_states.strip_context(place, context);
         }
+        // After a restart the node's clock leads the wall clock, which would let this write win against later ones. An
+        // owner needs no lead, because its earlier dots for the key are in the object or below the watermark (I-MINT).
+        let avoids_lead = rules.last_write_wins && on_hint.is_none() && reading.wall() > wall;
+        let reading = if avoids_lead { Stamp::at(wall) } else { reading };
         let minted = causality::write(base, write, actor, reading, floor, rules);
         if minted.dot.stamp == Stamp(u64::MAX) {
             return Err(ReplicaError::EndOfTime.into());

@@ -22,7 +22,7 @@ const TIMESTAMP_MARGIN: u64 = 2_000;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Assumptions {
     pub(super) has_true_clocks: bool,
-    /// Also needs a run without restarts, after which a node's timestamps lead its clock.
+    /// Also needs a run without restarts, after which a fallback's timestamps, or those before the creation, lead the clock.
     pub(super) has_true_timestamps: bool,
     /// No disk has lost data, so one copy is enough.
     pub(super) keeps_every_copy: bool,
