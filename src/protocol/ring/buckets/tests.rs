@@ -124,7 +124,7 @@ fn invalid_bucket_settings_give_actionable_errors() {
 fn bucket_limit_blocks_new_names_but_not_updates() {
     let mut spec = founded(&[1, 2, 3]).newest().spec().clone();
     for index in 1..=BUCKETS_MAX as u64 {
-        spec.buckets.insert(name(&format!("b{index}")), BucketSettings { id: index, ..BucketSettings::default() });
+        spec.buckets.insert(name(&format!("b{index}")), BucketSettings { id: index + 10, ..BucketSettings::default() });
     }
     let full = Layout::new(spec).unwrap();
     assert_eq!(set(&full, &name("one-more"), &wanted(3)), Err(BucketError::TooMany));
