@@ -271,6 +271,12 @@ impl BucketChanges {
         self.node.ensure_serving()?;
         let deadline = self.node.env.clock.now() + timeout;
         guard_rails::check_unprotected(&self.node, &bucket, timeout).await?;
+        // A settings change with the same ETag must come wholly before or after this one.
+        let mut lease = None;
+        if guard.matches.as_deref().is_some_and(|tag| tag != "*") {
+            lease = Some(self.leases.take(&self.node.newest_layout()?, &bucket, deadline).await?);
+            guard_rails::check_unprotected(&self.node, &bucket, deadline.since(self.node.env.clock.now())).await?;
+        }
         let make = |newest: &Layout| {
             // The change may have waited for another one.
             guard_rails::check_known_unprotected(&self.node, &bucket)?;
@@ -279,6 +285,7 @@ impl BucketChanges {
         };
         self.propose_bucket_change(deadline, None, make).await?;
         self.wait_for_layout_acks(deadline).await;
+        drop(lease);
         self.catalog.bucket_view(&bucket)
     }
 }

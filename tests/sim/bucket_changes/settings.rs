@@ -39,6 +39,26 @@ fn one_of_two_changes_with_the_same_etag_fails_its_precondition() {
 }
 
 #[test]
+fn delete_and_change_with_the_same_etag_do_not_both_succeed() {
+    for delay_ms in [0, 2, 10, 30] {
+        sim(1, |time| async move {
+            let world = start(time, 3, None).await;
+            world.configure(BUCKET, json!({})).await;
+            world.delay(0, 1, 20 * MS);
+            world.delay(0, 2, 20 * MS);
+            let guard = current(&world);
+            let node = world.cluster.node(0).unwrap();
+            let change = async {
+                time.sleep(delay_ms * MS).await;
+                set(&world, 1, &guard, 3).await
+            };
+            let (deleted, changed) = tokio::join!(node.delete_bucket(bucket(), guard.clone(), 20 * SECOND), change);
+            assert_ne!(deleted.is_ok(), changed.is_ok(), "{delay_ms} ms: {deleted:?}, {changed:?}");
+        });
+    }
+}
+
+#[test]
 fn one_of_two_creations_fails_its_precondition() {
     for delay_ms in [0, 10, 20, 40] {
         sim(1, |time| async move {
