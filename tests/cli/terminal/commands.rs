@@ -213,7 +213,7 @@ const HEALTHY: &[Case] = &[
     expect_exit(0, "bucket delete orders --yes").before(&["bucket set orders w=all"]).without(&["waiting for"]),
     expect_exit(3, "bucket delete nothing --yes"),
     expect_exit(0, "bucket stranded orders"),
-    expect_exit(0, "bucket stranded orders --discard"),
+    expect_exit(0, "bucket stranded orders --discard --yes"),
     expect_exit(2, "bucket stranded or/ders"),
     expect_exit(0, "layout show"),
     expect_exit(0, "layout history").first(4),

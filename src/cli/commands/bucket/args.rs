@@ -166,6 +166,9 @@ pub(super) struct StrandedArgs {
     /// Permanently delete the stranded keys that have been exported.
     #[arg(long)]
     pub(super) discard: bool,
+    /// Skip the confirmation prompt.
+    #[arg(long, requires = "discard")]
+    pub(super) yes: bool,
     #[command(flatten)]
     pub(super) reach: ConnectionArgs,
 }

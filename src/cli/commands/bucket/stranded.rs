@@ -8,7 +8,7 @@ use super::{MIN_LIST_TIMEOUT, parse_bucket};
 use crate::cli::commands::export::LineWriter;
 use crate::cli::export_format::{ExportedKey, ExportedSettings};
 use crate::cli::support::connect::client;
-use crate::cli::support::output::{Exit, Failure, note, warn};
+use crate::cli::support::output::{Exit, Failure, confirm, note, warn};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
 use crate::protocol::types::Bucket;
@@ -18,6 +18,9 @@ pub(super) async fn run(args: StrandedArgs) -> Result<(), Failure> {
     let client = client(&args.reach, |_| {})?;
     let timeout = args.reach.timeout.max(MIN_LIST_TIMEOUT);
     if args.discard {
+        // A node knows that it has sent the keys, but not that the export has reached a file.
+        let question = format!("the stranded keys of {bucket} will remain only in your export. Is that complete?");
+        confirm(&question, args.yes)?;
         let next = format!("`quorate bucket stranded {}` exports the keys that remain", quoted(&args.bucket));
         let discarded = client.discard_stranded_keys(&bucket, timeout).await;
         discarded.map_err(|error| Failure { next, ..Failure::from_write_error(&error) })?;
