@@ -208,9 +208,11 @@ const HEALTHY: &[Case] = &[
     expect_exit(2, "bucket show or/ders"),
     expect_exit(2, "bucket set orders mode=lww"),
     expect_exit(2, "bucket set orders n=many"),
-    expect_exit(0, "bucket purge orders").typing("[y/N]", "y\n").without(&["waiting for"]),
+    expect_exit(0, "bucket purge orders").typing("[y/N]", "y\n").without(&["waiting for", "has missed this"]),
     expect_exit(1, "bucket purge orders").typing("[y/N]", "n\n"),
-    expect_exit(0, "bucket delete orders --yes").before(&["bucket set orders w=all"]).without(&["waiting for"]),
+    expect_exit(0, "bucket delete orders --yes")
+        .before(&["bucket set orders w=all"])
+        .without(&["waiting for", "has missed this"]),
     expect_exit(3, "bucket delete nothing --yes"),
     expect_exit(0, "bucket stranded orders"),
     expect_exit(0, "bucket stranded orders --discard --yes"),

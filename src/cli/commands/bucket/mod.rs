@@ -35,6 +35,9 @@ use render::{exclusion_note, render_bucket, render_bucket_table};
 /// Delay between retries and between progress polls. Also the minimum timeout of a retry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Time for which a purge or delete waits for its layout change to complete.
+const COMPLETION_WAIT: Duration = Duration::from_secs(2);
+
 /// Minimum timeout of `bucket list`, for which every member scans its index.
 const MIN_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -242,12 +245,18 @@ async fn purge_or_delete(args: PurgeOrDeleteArgs, purge: bool) -> Result<(), Fai
         true => client.purge_bucket(&bucket, left).await,
         false => client.delete_bucket(&bucket, &Precondition::default(), left).await,
     });
-    let after = with_progress(&client, &bucket, ended).await.map_err(|error| change_failure(&error))?;
+    let mut after = with_progress(&client, &bucket, ended).await.map_err(|error| change_failure(&error))?;
+    // Members that have the change are listed too, until it is complete.
+    let clock = Env::real().clock;
+    let until = clock.now() + COMPLETION_WAIT;
+    while !after.waits_for.is_empty() && clock.now() < until {
+        clock.sleep(COMPLETION_WAIT / 20).await;
+        let Ok(current) = client.bucket(&bucket, RETRY_INTERVAL).await else { break };
+        after.waits_for.retain(|member| current.waits_for.contains(member));
+    }
     report_change(&after, if purge { "emptied" } else { "deleted" });
     if !after.waits_for.is_empty() {
-        let text =
-            "a member that has not learned of this may still acknowledge writes to the bucket, which it then discards";
-        warn("warning:", text);
+        warn("warning:", "writes through a member that has missed this will be discarded");
     }
     match args.reach.output {
         Some(Format::Json) => print(&json(&after)?),
