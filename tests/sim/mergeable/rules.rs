@@ -107,6 +107,27 @@ needs! {
     fallback_removes_a_member_that_it_holds_for_another_owner: FALLBACK_REMOVES_FROM_ONE_HINT;
 }
 
+#[test]
+fn restarted_replica_does_not_revive_a_key_that_expired_while_it_was_down() {
+    sim(1, |time| async move {
+        let (world, [first, _, third, _]) = start(time, "counter", None).await;
+        world.count(first, 100, at(Level::All)).await.unwrap();
+        kill_and_wait(&world.cluster, &[third]).await;
+        world.count(first, 10, WriteOptions { ttl: Lifetime::For(SECOND), ..at(Level::Quorum) }).await.unwrap();
+        time.sleep(3 * SECOND).await;
+        // Keep the hint from arriving first.
+        world.lose(move |_, to, request| to == third && is_replication(request));
+        world.revive(third).await;
+        for _ in 0..500 {
+            match world.count(third, 1, at(Level::Quorum)).await {
+                Err(error) if error.outcome == Outcome::NotApplied => time.sleep(SECOND / 100).await,
+                result => return assert_eq!(result.unwrap(), json!(1)),
+            }
+        }
+        panic!("the update was never applied");
+    });
+}
+
 /// Returns the value after an update through a replica that missed a `ttl`, once that has passed.
 #[cfg(feature = "unstable")]
 async fn value_after_missed_ttl(time: SimTime, bug: Bug) -> Value {

@@ -31,7 +31,9 @@ impl Coordinator {
     ) -> Result<(), Error> {
         let needs_expiry =
             located.kind().data_type().is_some() && !self.inner.env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY);
-        let is_missing = needs_expiry && self.local_copy(located).await != LocalCopy::Live;
+        // A copy that looks live may have missed a `ttl` that has already passed.
+        let is_missing = needs_expiry
+            && (self.inner.peers.has_incoming_hints() || self.local_copy(located).await != LocalCopy::Live);
         if !is_missing && plan.request.is_none() {
             return Ok(());
         }
