@@ -109,7 +109,7 @@ fn has_keys_error(bucket: &Bucket, wanted: &BucketSettings, member: &str) -> Err
              purge this one first"
         ),
     };
-    Error::refused(ErrorCode::BadParameter, detail)
+    Error::refused(ErrorCode::BadParameter, format!("{detail}; if its keys were just deleted, retry after repair"))
 }
 
 fn unchecked_error(snapshot: &LayoutSnapshot, bucket: &Bucket, region: &str, absent: &BTreeSet<StoreId>) -> Error {

@@ -23,8 +23,9 @@ use crate::datatypes::redis::{Reply, Scope, is_cancelled};
 const MAX_WATCHED_BYTES: usize = 2 << 20;
 const BYTES_PER_WATCH: usize = 64;
 const ONE_DATABASE: &str = "the watched keys and the transaction must be in one database";
-const NOT_ISOLATED: &str = "a command on all keys cannot be atomic with other commands; send it outside MULTI";
-const SEND_LESS: &str = "send smaller transactions, or a pipeline without MULTI (transaction=False in redis-py)";
+const NOT_ISOLATED: &str =
+    "a command on all keys, such as SCAN or DBSIZE, cannot be atomic with others; send it outside MULTI";
+const SEND_LESS: &str = "a bulk load needs no MULTI (transaction=False in redis-py)";
 
 #[derive(Default)]
 pub(super) struct Transaction {
