@@ -90,17 +90,17 @@ async fn no_client_sees_a_later_command_of_a_pipeline_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_beyond_the_limits_of_a_transaction_run_in_parts() {
+async fn commands_beyond_the_limits_of_a_transaction_run_in_parts() {
     let _cpu = cpu::exclusive().await;
     let nodes = cluster(1, |_| {}).await;
     let mut client = connect(&nodes[0]).await;
     let keys: Vec<_> = (0..66).map(|index| format!("k{index}")).collect();
-    for keys in keys.chunks(22) {
+    for keys in keys.chunks(11) {
         client.expect(&[MULTI]).await;
         for key in keys {
             assert_eq!(client.set_long(key, 1 << 20).await, "QUEUED");
         }
-        assert_eq!(client.call("EXEC").await.matches("OK").count(), 22);
+        assert_eq!(client.call("EXEC").await.matches("OK").count(), 11);
     }
     let names = keys.join(" ");
     for (script, error) in [

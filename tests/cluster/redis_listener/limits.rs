@@ -69,7 +69,9 @@ async fn unread_replies_delay_only_large_reads_of_other_clients() {
 async fn replies_of_transactions_and_scripts_wait_for_the_budget_and_change_nothing_without_it() {
     let _cpu = cpu::shared().await;
     let dir = tempfile::tempdir().unwrap();
-    let (_server, address) = start(dir.path(), SMALL_BUDGET).await;
+    // The replies of `big` exceed a transaction's limit, so that block runs in parts.
+    let settings = [SMALL_BUDGET, &[("node.redis.refuse_cross_key", "false")]].concat();
+    let (_server, address) = start(dir.path(), &settings).await;
     let (mut slow, mut other) = (Connection::open(&address).await.unwrap(), Connection::open(&address).await.unwrap());
     for (key, bytes) in [("big", 1 << 20), ("medium", 60 << 10)] {
         assert_eq!(other.set_long(key, bytes).await, "OK");
