@@ -58,6 +58,35 @@ impl RecordPage {
         }
         Ok(page)
     }
+
+    /// Reads a page of an old generation. A damaged record is returned empty, because no other replica can restore it.
+    fn read_objects(storage: &dyn Storage, after: &[u8], end: &[u8]) -> Result<Self, StorageError> {
+        match Self::read(storage, Keyspace::Objects, after, end) {
+            Err(StorageError::Corrupt { .. }) => {}
+            result => return result,
+        }
+        let mut page = Self::read(storage, Keyspace::Index, after, end)?;
+        let mut bytes = 0;
+        let mut count = 0;
+        for (stored, record) in &mut page.records {
+            if bytes >= PAGE_BYTES {
+                page.has_more = true;
+                break;
+            }
+            *record = match storage.get(Keyspace::Objects, stored) {
+                Err(StorageError::Corrupt { .. }) => {
+                    let id = name_of(stored).map(|(id, _)| id);
+                    warn!(key = ?id, "cannot keep a key that its bucket's creation or purge hid, because it is damaged");
+                    Bytes::new()
+                }
+                found => found?.unwrap_or_default(),
+            };
+            bytes += record.len();
+            count += 1;
+        }
+        page.records.truncate(count);
+        Ok(page)
+    }
 }
 
 fn key_of(bucket: &Bucket, key: &[u8]) -> Vec<u8> {
@@ -115,7 +144,7 @@ impl StrandedKeys<'_> {
             let mut next = Some(start_of(generation));
             while let Some(after) = next.take() {
                 let end = start_of(generation + 1);
-                let read = move |storage: &dyn Storage| RecordPage::read(storage, Keyspace::Objects, &after, &end);
+                let read = move |storage: &dyn Storage| RecordPage::read_objects(storage, &after, &end);
                 let page = self.0.run_read(partition, read).await??;
                 for (stored, record) in page.records {
                     let Some((id, _)) = name_of(&stored) else { continue };

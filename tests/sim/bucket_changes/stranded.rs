@@ -2,6 +2,7 @@
 
 use quorate::kv::admin::layouts::PlanRequest;
 use quorate::kv::admin::{BucketAdmin as _, LayoutAdmin as _, NodeView as _};
+use quorate::sim::faults::SimFault;
 use quorate::{ErrorCode, Level};
 use serde_json::json;
 
@@ -27,6 +28,24 @@ async fn export(world: &World) -> Vec<String> {
             return keys;
         }
     }
+}
+
+#[test]
+fn damaged_key_stops_neither_the_stranding_of_the_others_nor_the_purge() {
+    sim(1, |time| async move {
+        let world = start(time, 3, None).await;
+        world.isolate(&[2]).await;
+        time.sleep(10 * SECOND).await;
+        for key in 0..40 {
+            put(&world, 2, &key.to_string(), Level::One).await.unwrap();
+        }
+        world.cluster.apply(&SimFault::DiskDamage { node: 2, pick: 7 }).await;
+        create(&world, 0, &json!({"mode": "linearizable"})).await.unwrap();
+        world.heal();
+        let is_purged = || world.cluster.node(2).unwrap().metrics().replica.purged.get() == 40;
+        assert!(world.cluster.until(60 * SECOND, is_purged).await);
+        assert_eq!(export(&world).await.len(), 39);
+    });
 }
 
 #[test]
