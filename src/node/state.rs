@@ -37,6 +37,9 @@ use crate::protocol::types::Setting;
 use crate::protocol::types::sync::Mutex;
 
 pub(super) const MISSES_LAYOUT: &str = "its disk is slow or hung, and has not stored the newest layout";
+/// The reason that a node which cannot fetch the newest layout is not ready.
+pub(super) const LACKS_LAYOUT: &str =
+    "other members have a newer layout that this node has failed to fetch; check that it can connect to them";
 
 /// The components and flags that all services of a node share.
 pub(crate) struct NodeState {

@@ -3,6 +3,8 @@
 //! Every member runs this task, with a delay staggered by store id to avoid competing proposals. If two still compete,
 //! Paxos picks one and the other node finds nothing left to do. A change is proposed only after a short delay, so nodes
 //! that start together join in one layout.
+//!
+//! A node's own observations only make it ask the others. It proposes what follows from their agreed view, if anything.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,11 +14,15 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use super::member_watch::{MemberStatus, MemberWatch};
-use super::{JoinState, Joiners, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError};
+use super::join_wait::{JoinWait, MissingMajority};
+use super::member_watch::MemberWatch;
+use super::{JoinState, Joiners, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError, prepare_layout};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
-use crate::platform::env::Env;
+use crate::platform::env::{Bug, Env};
+use crate::platform::transport::Hello;
+use crate::platform::transport::messages::addresses::{QueryReachability, Reachability};
+use crate::protocol::ring::auto::agreement::Observations;
 use crate::protocol::ring::auto::rescue::{self, Rescue};
 use crate::protocol::ring::auto::{
     AutoChange, AutoChangeInputs, AutoChangeReason, GIVE_UP_AFTER, JoinDeclined, find_auto_change,
@@ -37,8 +43,6 @@ const UNDECIDED_GRACE: Duration = Duration::from_secs(15);
 const STAGGER: Duration = Duration::from_millis(500);
 const MAX_STAGGERS: usize = 10;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for which a member that has returned must be available before the load is evened out.
-const REBALANCE_AFTER: Duration = Duration::from_secs(30);
 
 /// The reason for a layout that this task proposes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -67,12 +71,13 @@ impl fmt::Display for Reason {
     }
 }
 
-/// State that the task keeps between polls.
-#[derive(Default)]
-struct PollState {
-    members: MemberWatch,
-    /// The last inputs, and the change that follows from them. Planning is too slow to repeat at every poll.
-    planned: Option<(Situation, Option<(Reason, Layout)>)>,
+/// The change that follows from a situation. Planning is too slow to repeat at every poll.
+struct Plan {
+    situation: Situation,
+    change: Option<(Reason, Layout)>,
+    declined: Vec<JoinDeclined>,
+    /// The unavailable members for which joiners wait.
+    needed: BTreeSet<StoreId>,
 }
 
 /// Everything on which the needed change depends.
@@ -89,10 +94,38 @@ struct Situation {
     /// The unavailable members, and how many of the rules' time limits each has passed.
     down: Vec<(StoreId, usize)>,
     stalled: BTreeSet<StoreId>,
-    /// The members that can take part in evening out the load. Only the first member that is up plans that.
-    steady: Option<BTreeSet<StoreId>>,
+    /// The members that cannot take part in evening out the load. Only the first available member plans that.
+    unsteady: Option<BTreeSet<StoreId>>,
     /// The members that the running change waits for. Empty unless some member is unavailable.
     awaited: Vec<(StoreId, PendingStep)>,
+}
+
+impl Plan {
+    fn new(snapshot: &LayoutSnapshot, situation: Situation, down_for: &dyn Fn(StoreId) -> Option<Duration>) -> Self {
+        let view = snapshot.view();
+        let seen = AutoChangeInputs {
+            joiners: &situation.applicants,
+            auto_join: situation.auto_join,
+            in_doubt: &situation.recovering,
+            pledged: situation.pledged,
+            down_for,
+        };
+        let AutoChange { proposal, declined, postponed } = find_auto_change(view, &seen);
+        let rescue = || {
+            if !situation.is_complete {
+                return rescue::replan(view, &seen);
+            }
+            let unsteady = situation.unsteady.as_ref().filter(|_| situation.auto_join)?;
+            let down_for = |store| unsteady.contains(&store).then_some(Duration::ZERO);
+            rescue::rebalance(view, &AutoChangeInputs { down_for: &down_for, ..seen })
+        };
+        let as_rescue = |(reason, layout)| (Reason::Rescue(reason), layout);
+        let change = rescue::abort_if_harmful(view, &seen, &situation.stalled)
+            .map(as_rescue)
+            .or(proposal.map(|(reason, layout)| (Reason::Routine(reason), layout)))
+            .or_else(|| rescue().map(as_rescue));
+        Self { situation, change, declined, needed: postponed.map(|needs| needs.0).unwrap_or_default() }
+    }
 }
 
 /// Handle to the task that proposes automatic layout changes. Clones share state.
@@ -108,9 +141,11 @@ struct Inner {
     peers: Peers,
     joiners: Joiners,
     auto_join: Setting<bool>,
-    declined: Mutex<Vec<JoinDeclined>>,
-    /// The unavailable members for which joiners wait.
-    needed: Mutex<BTreeSet<StoreId>>,
+    members: MemberWatch,
+    /// The plan for this node's own observations, which `status` reports.
+    own_plan: Mutex<Option<Plan>>,
+    /// The broken links that keep members from getting partitions, as of the last poll.
+    broken_links: Mutex<Vec<(StoreId, StoreId)>>,
 }
 
 impl std::fmt::Debug for AutoLayout {
@@ -126,15 +161,20 @@ impl AutoLayout {
         let replica = manager.inner.replica.clone();
         let inner = Inner {
             env: env.clone(),
+            members: MemberWatch::start(&manager),
             manager,
             replica,
             peers,
             joiners,
             auto_join,
-            declined: Mutex::default(),
-            needed: Mutex::default(),
+            own_plan: Mutex::default(),
+            broken_links: Mutex::default(),
         };
         let this = Self { inner: Arc::new(inner) };
+        this.inner.peers.register(this.clone(), |this, caller, _: QueryReachability| async move {
+            let waits_for = this.join_wait(&caller.hello).map(|wait| wait.to_string());
+            Reachability { problem: this.inner.joiners.problem_of(caller.hello.store), waits_for }
+        });
         env.tasks.spawn(this.clone().run());
         this
     }
@@ -142,23 +182,50 @@ impl AutoLayout {
     /// Returns the nodes that cannot be admitted automatically, with reasons.
     #[must_use]
     pub fn declined_joins(&self) -> Vec<JoinDeclined> {
-        self.inner.declined.lock().clone()
+        self.inner.own_plan.lock().iter().flat_map(|plan| plan.declined.clone()).collect()
     }
 
     /// Returns the unavailable members without which no waiting node can get its share.
     pub(crate) fn members_needed_for_join(&self) -> BTreeSet<StoreId> {
-        self.inner.needed.lock().clone()
+        self.inner.own_plan.lock().iter().flat_map(|plan| plan.needed.clone()).collect()
+    }
+
+    /// Returns the pairs of members of which the first cannot use the second, if that holds up a change.
+    pub(crate) fn broken_links(&self) -> Vec<(StoreId, StoreId)> {
+        self.inner.broken_links.lock().clone()
+    }
+
+    fn join_wait(&self, joiner: &Hello) -> Option<JoinWait> {
+        let Inner { manager, peers, joiners, auto_join, .. } = &*self.inner;
+        let snapshot = manager.snapshot()?;
+        let needed: Vec<String> =
+            self.members_needed_for_join().into_iter().map(|it| snapshot.chain.name(it)).collect();
+        let declined = self.declined_joins().into_iter().find(|declined| declined.joiner() == joiner.name);
+        Some(if let Some(missing) = MissingMajority::find(&snapshot, &peers.up()) {
+            JoinWait::NoMajority(missing)
+        } else if !auto_join.get() || joiners.waits_for_plan(joiner.store) {
+            JoinWait::needs_plan(&snapshot, &joiner.name)
+        } else if let Some(declined) = declined {
+            JoinWait::Declined(declined)
+        } else if !snapshot.view().is_complete() {
+            JoinWait::ChangeInProgress(snapshot.newest().version())
+        } else if !needed.is_empty() {
+            JoinWait::NeedsMembers(needed.join(", "))
+        } else {
+            JoinWait::Nothing
+        })
     }
 
     async fn run(self) {
         let clock = Arc::clone(&self.inner.env.clock);
         let mut pending: Option<(Reason, Mono)> = None;
-        let mut state = PollState::default();
+        let mut agreed_plan = None;
         loop {
             clock.sleep(POLL_INTERVAL).await;
             let now = clock.now();
-            let Some((reason, layout)) = self.needed_change(now, &mut state) else {
+            let Some((snapshot, own, reason)) = self.change_needed_from_here() else {
                 pending = None;
+                self.inner.broken_links.lock().clear();
                 self.propose_new_addresses().await;
                 continue;
             };
@@ -171,13 +238,24 @@ impl AutoLayout {
                 continue;
             }
             pending = None;
+            let Some(agreed) = self.agreed_observations(&snapshot, own).await else { continue };
+            let Some((reason, layout)) = self.plan(&snapshot, &agreed, &mut agreed_plan) else { continue };
+            let Ok(layout) = prepare_layout(&self.inner.manager, &self.inner.joiners, &snapshot, layout) else {
+                continue;
+            };
+            // The poll took time, in which the layout may have changed or completed.
+            if self.inner.manager.snapshot().is_none_or(|current| !current.routes_like(&snapshot)) {
+                continue;
+            }
             let names = self.removed_names(&layout);
             let is_checked =
                 !matches!(reason, Reason::Routine(AutoChangeReason::Replace(_) | AutoChangeReason::Leave(_)));
             if is_checked && !names.is_empty() && !self.can_remove_without_data_loss(&reason, &layout).await {
-                let mut declined = self.inner.declined.lock();
-                declined.retain(|declined| !matches!(declined, JoinDeclined::MayLose(name) if names.contains(name)));
-                declined.extend(names.iter().cloned().map(JoinDeclined::MayLose));
+                if let Some(Plan { declined, .. }) = &mut *self.inner.own_plan.lock() {
+                    declined
+                        .retain(|declined| !matches!(declined, JoinDeclined::MayLose(name) if names.contains(name)));
+                    declined.extend(names.iter().cloned().map(JoinDeclined::MayLose));
+                }
                 continue;
             }
             match self.inner.manager.propose(layout, PROPOSAL_TIMEOUT).await {
@@ -226,14 +304,44 @@ impl AutoLayout {
         change::readdress(snapshot.newest(), members).ok()
     }
 
-    /// Returns the automatic change needed now, if any.
-    fn needed_change(&self, now: Mono, state: &mut PollState) -> Option<(Reason, Layout)> {
-        let Inner { manager, joiners, auto_join, .. } = &*self.inner;
+    /// Returns this node's observations, and the reason for the change that follows from them, if any does.
+    fn change_needed_from_here(&self) -> Option<(Arc<LayoutSnapshot>, Observations, Reason)> {
+        let Inner { manager, members, own_plan, .. } = &*self.inner;
         let snapshot =
             manager.snapshot().filter(|snapshot| snapshot.is_member() && manager.join_state() == JoinState::Serving)?;
-        self.observe_members(&snapshot, now, &mut state.members);
+        let Some(own) = members.observe(&snapshot) else {
+            *own_plan.lock() = None;
+            return None;
+        };
+        let (reason, _) = self.plan(&snapshot, &own, &mut own_plan.lock())?;
+        Some((snapshot, own, reason))
+    }
+
+    /// Asks the members what they see. Returns `None` if no majority of voters answers.
+    async fn agreed_observations(&self, snapshot: &LayoutSnapshot, own: Observations) -> Option<Observations> {
+        let buggify = &self.inner.env.buggify;
+        if buggify.injects(Bug::DecideOnOwnView) {
+            return Some(own);
+        }
+        let reports = self.inner.members.poll(snapshot, &own).await;
+        let majority = Observations::of_majority(&snapshot.chain, &reports)?;
+        *self.inner.broken_links.lock() = majority.broken_links(&reports).collect();
+        if buggify.injects(Bug::GiveDespiteBrokenLink) {
+            return Some(majority);
+        }
+        Some(majority.with_vetoes(&snapshot.chain, &reports))
+    }
+
+    /// Returns the change that follows from `seen`. It plans only if the situation differs from that of `last`.
+    fn plan(
+        &self,
+        snapshot: &LayoutSnapshot,
+        seen: &Observations,
+        last: &mut Option<Plan>,
+    ) -> Option<(Reason, Layout)> {
+        let Inner { manager, joiners, auto_join, .. } = &*self.inner;
         let view = snapshot.view();
-        let down_for = |store| state.members.down_for(store, now);
+        let down_for = |store| seen.down_for(&snapshot.chain, store);
         let limits_passed =
             |time| [rescue::ABORT_AFTER, GIVE_UP_AFTER].into_iter().filter(|limit| time >= *limit).count();
         let stores = snapshot.newest().members().iter().map(|member| member.store);
@@ -250,77 +358,18 @@ impl AutoLayout {
             pledged: manager.sync_ack_fence(),
             awaited: if down.is_empty() { Vec::new() } else { view.pending_steps() },
             down,
-            stalled: state.members.stalled(now),
-            steady: self.stagger_delay().is_zero().then(|| state.members.steady(REBALANCE_AFTER, now)),
+            stalled: seen.stalled.clone(),
+            unsteady: self.stagger_delay().is_zero().then(|| seen.unsteady.clone()),
         };
-        if state.planned.as_ref().is_none_or(|(planned_for, _)| *planned_for != situation) {
-            let change = self.plan_change(&snapshot, &situation, &down_for);
-            state.planned = Some((situation, change));
+        if last.as_ref().is_none_or(|last| last.situation != situation) {
+            let mut plan = Plan::new(snapshot, situation, &down_for);
+            let removed = plan.change.as_ref().map(|(_, layout)| self.removed_names(layout)).unwrap_or_default();
+            let still_holds =
+                |declined: &JoinDeclined| matches!(declined, JoinDeclined::MayLose(name) if removed.contains(name));
+            plan.declined.extend(last.take().into_iter().flat_map(|last| last.declined).filter(still_holds));
+            *last = Some(plan);
         }
-        state.planned.as_ref()?.1.clone()
-    }
-
-    fn observe_members(&self, snapshot: &LayoutSnapshot, now: Mono, members: &mut MemberWatch) {
-        let Inner { manager, peers, replica, .. } = &*self.inner;
-        let up = peers.up();
-        let voters = snapshot.chain.voters();
-        let reached = voters.iter().filter(|(_, store)| *store == snapshot.me || up.is_up(*store)).count();
-        if reached <= voters.len() / 2 {
-            members.restart_timers();
-        }
-        let health = replica.health();
-        let own = MemberStatus {
-            is_writable: !health.is_read_only() && !health.disk_space().is_below_reserve(),
-            has_slow_disk: false,
-            pages: None,
-        };
-        members.observe(snapshot, now, |store| match store == snapshot.me {
-            true => own,
-            false => MemberStatus {
-                is_writable: up.accepts_writes(store, true),
-                has_slow_disk: !up.has_working_disk(store),
-                pages: manager.transfer_activity().of(store),
-            },
-        });
-    }
-
-    /// Computes the change that a situation needs, and records why joiners are not admitted.
-    fn plan_change(
-        &self,
-        snapshot: &LayoutSnapshot,
-        situation: &Situation,
-        down_for: &dyn Fn(StoreId) -> Option<Duration>,
-    ) -> Option<(Reason, Layout)> {
-        let view = snapshot.view();
-        let seen = AutoChangeInputs {
-            joiners: &situation.applicants,
-            auto_join: situation.auto_join,
-            in_doubt: &situation.recovering,
-            pledged: situation.pledged,
-            down_for,
-        };
-        let AutoChange { proposal, mut declined, postponed } = find_auto_change(view, &seen);
-        let rescue = || {
-            if !situation.is_complete {
-                return rescue::replan(view, &seen);
-            }
-            let steady = situation.steady.as_ref().filter(|_| situation.auto_join)?;
-            let unsteady = |store| (!steady.contains(&store)).then_some(Duration::ZERO);
-            rescue::rebalance(view, &AutoChangeInputs { down_for: &unsteady, ..seen })
-        };
-        let as_rescue = |(reason, layout)| (Reason::Rescue(reason), layout);
-        let change = rescue::abort_if_harmful(view, &seen, &situation.stalled)
-            .map(as_rescue)
-            .or(proposal.map(|(reason, layout)| (Reason::Routine(reason), layout)))
-            .or_else(|| rescue().map(as_rescue));
-        let removed = change.as_ref().map(|(_, layout)| self.removed_names(layout)).unwrap_or_default();
-        let mut reported = self.inner.declined.lock();
-        let still_holds =
-            |declined: &JoinDeclined| matches!(declined, JoinDeclined::MayLose(name) if removed.contains(name));
-        declined.extend(reported.drain(..).filter(still_holds));
-        *reported = declined;
-        *self.inner.needed.lock() = postponed.map(|needs| needs.0).unwrap_or_default();
-        change
+        last.as_ref()?.change.clone()
     }
 
     /// Returns the names of the members that `next` removes.
@@ -384,7 +433,9 @@ impl AutoLayout {
         let Some(snapshot) = self.inner.manager.snapshot() else { return Duration::ZERO };
         let up = self.inner.peers.up();
         let before =
-            snapshot.newest().members().iter().filter(|member| member.store < snapshot.me && up.is_up(member.store));
+            snapshot.newest().members().iter().filter(|member| {
+                member.store < snapshot.me && up.is_up(member.store) && !up.lacks_layout(member.store)
+            });
         STAGGER * u32::try_from(before.count().min(MAX_STAGGERS)).unwrap_or(0)
     }
 }

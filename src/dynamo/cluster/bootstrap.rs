@@ -14,16 +14,15 @@ use super::{JoinState, LayoutManager, joiner_space, reachability};
 use crate::dynamo::peers::{Peers, Service};
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::env::{BoxFuture, Env};
-use crate::platform::transport::messages::addresses::QueryReachability;
+use crate::platform::transport::messages::addresses::{QueryReachability, Reachability};
 use crate::platform::transport::messages::layouts::{Layouts, WirePaxosReply};
-use crate::platform::transport::messages::probes::ExclusionProbe;
-use crate::platform::transport::messages::probes::QueryFreeSpace;
+use crate::platform::transport::messages::probes::{ExclusionProbe, QueryFreeSpace, QueryRelease};
 use crate::platform::transport::messages::{Probe, ProbeReply, RefusalCode, Reply, ReplyBody, Request, RequestBody};
 use crate::platform::transport::{ForeignNode, Hello};
 use crate::protocol::ring::bootstrap::{
     Bootstrap, BootstrapParams, BootstrapStep, ProbeAnswer, ProbeResult, bootstrapped_by_mistake,
 };
-use crate::protocol::ring::{Chain, Layout, Member};
+use crate::protocol::ring::{Chain, Layout, Member, Release};
 use crate::protocol::types::Setting;
 use crate::protocol::types::sync::Mutex;
 
@@ -73,13 +72,11 @@ impl ClusterService {
     pub fn new(env: &Env, peers: Peers, manager: LayoutManager, options: BootstrapOptions) -> Self {
         let (bootstrap, joiners) = (Mutex::new(None), Joiners::new(env));
         let seeds = Mutex::new(Seeds::new(&options.terms.seeds, &options.me.peer_address));
-        peers.register(peers.clone(), reachability::serve);
+        peers.register(manager.clone(), reachability::serve);
+        peers.register((), |(), _, _: QueryRelease| async { Release::current().to_string() });
         peers.register((), |(), _, _: ExclusionProbe| async {});
         peers.register(manager.inner.replica.clone(), |replica, _, _: QueryFreeSpace| async move {
             joiner_space::free_space(&replica)
-        });
-        peers.register(joiners.clone(), |joiners, caller, _: QueryReachability| async move {
-            joiners.reachability(caller.hello.store)
         });
         let (env, has_found_cluster) = (env.clone(), AtomicBool::new(false));
         Self { inner: Arc::new(Inner { env, peers, manager, bootstrap, joiners, seeds, has_found_cluster, options }) }
@@ -206,9 +203,14 @@ impl ClusterService {
         let Some(member) = members.iter().min() else { return next };
         self.inner.has_found_cluster.store(true, Ordering::Release);
         let reply = self.inner.peers.send_to_address(member, &QueryReachability {}, PROBE_TIMEOUT).await;
-        match reply.ok().and_then(|reply| reply.problem) {
-            Some(problem) => BootstrapStep::Wait { why: format!("this node cannot join: {problem}") },
-            None => next,
+        let Reachability { problem, waits_for } = reply.unwrap_or_default();
+        match (problem, next) {
+            (Some(problem), _) => BootstrapStep::Wait { why: format!("this node cannot join: {problem}") },
+            (None, BootstrapStep::Wait { why }) => {
+                let remedy = waits_for.as_deref().unwrap_or("`quorate status` on a member shows what that waits for");
+                BootstrapStep::Wait { why: format!("{why}; {remedy}") }
+            }
+            (None, next) => next,
         }
     }
 
@@ -288,12 +290,14 @@ impl ClusterService {
             let (inner, joiner) = (Arc::clone(&self.inner), from.clone());
             let weight = probe.weight;
             self.inner.env.tasks.spawn(async move {
-                let mut result = reachability::check(&inner.peers, &layout, &joiner).await;
-                if result.problem.is_none() {
-                    let replica = &inner.manager.inner.replica;
-                    result.problem = joiner_space::check(&inner.peers, replica, &layout, &joiner, weight).await;
-                }
-                inner.joiners.record_check(&joiner, result);
+                let replica = &inner.manager.inner.replica;
+                let (problem, release) = match reachability::check(&inner.peers, &layout, &joiner).await {
+                    Ok(release) => {
+                        (joiner_space::check(&inner.peers, replica, &layout, &joiner, weight).await, release)
+                    }
+                    Err(problem) => (Some(problem), None),
+                };
+                inner.joiners.record_check(&joiner, problem, release);
             });
         }
     }

@@ -273,7 +273,9 @@ impl BucketSettingsManager {
         let snapshot =
             inner.manager.snapshot().filter(|snapshot| snapshot.is_member()).ok_or(SettingsUpdateError::NotServing)?;
         let stores: Vec<StoreId> = snapshot.newest().members().iter().map(|member| member.store).collect();
-        let (members, needed) = (stores.len(), stores.len() / 2 + 1);
+        let counts = |store| !snapshot.newest().awaits_partitions(store);
+        let members = snapshot.newest().active_members().count();
+        let needed = members / 2 + 1;
         let mut requests: FuturesUnordered<BoxFuture<'static, bool>> = FuturesUnordered::new();
         for store in stores.into_iter().filter(|store| *store != snapshot.me) {
             let (answer, answered) = tokio::sync::oneshot::channel();
@@ -296,9 +298,11 @@ impl BucketSettingsManager {
                 // The caller may have stopped waiting.
                 let _ = answer.send(acked);
             });
-            requests.push(Box::pin(async move { answered.await.unwrap_or(false) }));
+            if counts(store) {
+                requests.push(Box::pin(async move { answered.await.unwrap_or(false) }));
+            }
         }
-        let mut answered = 1;
+        let mut answered = usize::from(counts(snapshot.me));
         let left = deadline.since(inner.env.clock.now());
         let counted = inner.env.timeout(left, async {
             while answered < needed {

@@ -1,6 +1,6 @@
 //! Stores this node's layout confirmations (`ring::confirmation`), and chooses the members that a change may pass over.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,11 +8,11 @@ use prost::Message;
 
 use super::LayoutSnapshot;
 use super::layout_manager::{LayoutManager, LocalProgress};
+use super::releases::MemberReleases;
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::storage::{Keyspace, Storage};
-use crate::protocol::ring::auto::without_partitions;
 use crate::protocol::ring::confirmation::{Confirmations, decide, set_optional_members};
-use crate::protocol::ring::{Chain, Tracker};
+use crate::protocol::ring::{Chain, Release, Tracker};
 use crate::protocol::types::StoreId;
 
 const RECORD: &[u8] = b"layout/confirmations";
@@ -27,8 +27,8 @@ pub(super) struct ConfirmationState {
     pub(super) own: Confirmations,
     /// The newest version on which this store may have decided without a record of it.
     undecided_after: u64,
-    /// The members known to run a release that catches up after being passed over.
-    upgraded: BTreeSet<StoreId>,
+    /// The release that each member has last reported.
+    pub(super) releases: BTreeMap<StoreId, Release>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -39,8 +39,19 @@ struct Record {
     declined: Vec<u64>,
     #[prost(uint64, tag = "3")]
     undecided_after: u64,
+    /// The members with confirmations, which is all that release 0.5.0 keeps of `releases`.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     upgraded: Vec<Bytes>,
+    #[prost(message, repeated, tag = "5")]
+    releases: Vec<ReleaseRecord>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ReleaseRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    store: Bytes,
+    #[prost(string, tag = "2")]
+    release: String,
 }
 
 impl ConfirmationState {
@@ -60,23 +71,32 @@ impl ConfirmationState {
             declined: record.declined.into_iter().collect(),
             ..Confirmations::default()
         };
-        let upgraded = record.upgraded.iter().filter_map(|store| StoreId::from_slice(store)).collect();
-        Ok(Self { own, undecided_after: record.undecided_after, upgraded })
+        let upgraded = record.upgraded.iter().map(|store| (store, Some(Release::CONFIRMATIONS)));
+        let releases = upgraded.chain(record.releases.iter().map(|it| (&it.store, Release::parse(&it.release))));
+        let releases = releases.filter_map(|(store, release)| StoreId::from_slice(store).zip(release)).collect();
+        Ok(Self { own, undecided_after: record.undecided_after, releases })
     }
 
     /// Encodes the state as a metadata key and value.
     fn entry(&self) -> (Bytes, Bytes) {
+        let bytes = |store: &StoreId| Bytes::copy_from_slice(store.as_bytes());
+        let upgraded = self.releases.iter().filter(|(_, release)| **release >= Release::CONFIRMATIONS);
         let record = Record {
             confirmed: self.own.confirmed.iter().copied().collect(),
             declined: self.own.declined.iter().copied().collect(),
             undecided_after: self.undecided_after,
-            upgraded: self.upgraded.iter().map(|store| Bytes::copy_from_slice(store.as_bytes())).collect(),
+            upgraded: upgraded.map(|(store, _)| bytes(store)).collect(),
+            releases: self
+                .releases
+                .iter()
+                .map(|(store, release)| ReleaseRecord { store: bytes(store), release: release.to_string() })
+                .collect(),
         };
         (Bytes::from_static(RECORD), record.encode_to_vec().into())
     }
 
     /// Returns the state to flush next, if it differs. A store that `was_rolled_back` decides nothing.
-    fn next(&self, snapshot: &LayoutSnapshot, was_rolled_back: bool) -> Option<Self> {
+    fn next(&self, snapshot: &LayoutSnapshot, releases: &MemberReleases, was_rolled_back: bool) -> Option<Self> {
         let view = snapshot.view();
         let mut next = self.clone();
         if was_rolled_back {
@@ -86,42 +106,42 @@ impl ConfirmationState {
             next.own.confirmed.extend(decided.confirmed);
             next.own.declined.extend(decided.declined);
         }
-        let is_upgraded =
-            |store: &StoreId| view.confirmations_of(*store).map_or(self.upgraded.contains(store), |its| !its.is_legacy);
-        next.upgraded = snapshot.newest().members().iter().map(|member| member.store).filter(is_upgraded).collect();
+        next.releases = releases.retain_members(snapshot.newest());
         if next == *self {
             return None;
         }
         next.own.forget_before(snapshot.chain.live_from());
         Some(next)
     }
+}
 
-    /// Returns the members that the running change waits for only if they move data. This node has known its newest
-    /// layout for `age`.
-    fn optional_members(
-        &self,
-        snapshot: &LayoutSnapshot,
-        age: Duration,
-        can_report: impl Fn(StoreId) -> bool,
-    ) -> BTreeSet<StoreId> {
-        let voters = snapshot.chain.voters();
-        let has_majority = || 2 * voters.iter().filter(|(_, store)| can_report(*store)).count() > voters.len();
-        // Without a majority, the status should name the members that are missing.
-        if snapshot.chain.live().len() == 1 || !has_majority() {
-            return BTreeSet::new();
-        }
-        // A joiner can fail before it has gossiped anything.
-        let silent = without_partitions(snapshot.newest()).map(|member| member.store);
-        let silent: BTreeSet<StoreId> =
-            silent.filter(|store| !snapshot.view().is_legacy(*store) && !can_report(*store)).collect();
-        // An older release switches its reads only once every member is synced, and the others would refuse them.
-        let mut members = snapshot.newest().members().iter();
-        if !members.all(|member| self.upgraded.contains(&member.store) || silent.contains(&member.store)) {
-            return BTreeSet::new();
-        }
-        let upgraded = self.upgraded.iter().copied().filter(|store| age >= BYSTANDER_WAIT || !can_report(*store));
-        upgraded.chain(silent).chain(snapshot.chain.removed_stores().iter().copied()).collect()
+/// Returns the members that the running change waits for only if they move data. This node has known its newest layout
+/// for `age`.
+fn optional_members(
+    snapshot: &LayoutSnapshot,
+    releases: &MemberReleases,
+    age: Duration,
+    can_report: impl Fn(StoreId) -> bool,
+) -> BTreeSet<StoreId> {
+    let newest = snapshot.newest();
+    let voters = snapshot.chain.voters();
+    let has_majority = || 2 * voters.iter().filter(|(_, store)| can_report(*store)).count() > voters.len();
+    // Without a majority, the status should name the members that are missing.
+    if snapshot.chain.live().len() == 1 || !has_majority() {
+        return BTreeSet::new();
     }
+    let may_pass_over = |store| match releases.of(newest, store) {
+        Some(release) => release >= Release::CONFIRMATIONS,
+        // A joiner can fail before it has gossiped anything.
+        None => !newest.is_owner(store) && !can_report(store),
+    };
+    // An older release switches its reads only once every member is synced, and the others would refuse them.
+    let members = newest.members().iter().map(|member| member.store);
+    if !members.clone().all(may_pass_over) {
+        return BTreeSet::new();
+    }
+    let optional = members.filter(|store| age >= BYSTANDER_WAIT || !can_report(*store));
+    optional.chain(snapshot.chain.removed_stores().iter().copied()).collect()
 }
 
 impl LayoutManager {
@@ -134,8 +154,7 @@ impl LayoutManager {
         }
         let up = inner.peers.up();
         let can_report = |store| store == inner.me || up.has_working_disk(store) && up.accepts_writes(store, false);
-        let optional =
-            progress.confirmations.optional_members(snapshot, now.since(progress.newest_since.1), can_report);
+        let optional = optional_members(snapshot, self.releases(), now.since(progress.newest_since.1), can_report);
         if optional == snapshot.trackers.optional {
             return false;
         }
@@ -159,7 +178,7 @@ impl LayoutManager {
         if inner.replica.health().is_read_only() || !was_rolled_back && !self.may_vote()? {
             return Ok(false);
         }
-        let Some(next) = progress.confirmations.next(snapshot, was_rolled_back) else {
+        let Some(next) = progress.confirmations.next(snapshot, self.releases(), was_rolled_back) else {
             return Ok(false);
         };
         inner.replica.persist_meta(vec![next.entry()]).await?;

@@ -393,6 +393,7 @@ impl Gossiper {
         if answer.from.cluster != peers.hello().cluster {
             return Err(ExchangeError::ForeignCluster);
         }
+        peers.record_peer_layout_version(&answer.from, answer.reply.head);
         match answer.reply.tell {
             Some(ReplyBody::Gossiped(gossiped)) => {
                 metrics.gossip.bytes_received.inc_by(gossiped.encoded_len() as u64);
@@ -457,6 +458,7 @@ impl Gossiper {
         let mut trackers: Vec<(StoreId, Tracker)> = Vec::new();
         let mut decisions = Vec::new();
         for (node, metadata) in nodes.filter_map(|node| Some((node, gossip.of(node)?))) {
+            self.record_release(metadata);
             let Some((store, tracker)) = metadata.store.zip(metadata.tracker.clone()) else { continue };
             let decided = match self.attribute(node, CONFIRMATIONS) {
                 Some(text) => confirmations::from_text(&text),
@@ -472,6 +474,11 @@ impl Gossiper {
             let manager = self.inner.manager.clone();
             self.inner.env.tasks.spawn(async move { manager.merge_trackers(trackers).await });
         }
+    }
+
+    fn record_release(&self, metadata: &NodeMetadata) {
+        let peer = metadata.store.filter(|store| *store != self.inner.replica.identity().store());
+        self.inner.manager.releases().record(peer.zip(metadata.release()));
     }
 
     /// Handles gossip about this node that is newer than its own state, which proves that its data directory was rolled

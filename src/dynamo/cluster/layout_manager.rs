@@ -21,6 +21,7 @@ use super::confirmations::ConfirmationState;
 use super::fences::{FenceTable, WriteFences};
 use super::in_flight::InFlightOps;
 use super::layout_snapshot::LayoutSnapshot;
+use super::releases::MemberReleases;
 use super::transfer_activity::TransferActivity;
 use super::{DirectoryContents, JoinState};
 use crate::dynamo::peers::Peers;
@@ -35,7 +36,7 @@ use crate::protocol::paxos::Proposals;
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::{FinishedTransfers, must_clear_partition, placements};
 use crate::protocol::ring::trackers::{OwnTracker, TrackerUpdate};
-use crate::protocol::ring::{Chain, ChainError, Layout, Tracker, Trackers};
+use crate::protocol::ring::{Chain, ChainError, Layout, Release, Tracker, Trackers};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
 
@@ -89,6 +90,7 @@ pub(super) struct Inner {
     /// This node's running layout proposals.
     pub(super) proposals: Mutex<Proposals>,
     transfer_activity: TransferActivity,
+    releases: MemberReleases,
     join_state: watch::Sender<JoinState>,
     changes: watch::Sender<u64>,
     history_observer: OnceLock<HistoryObserver>,
@@ -146,6 +148,7 @@ impl LayoutManager {
             voting_suspended: AtomicBool::new(false),
             proposals: Mutex::default(),
             transfer_activity: TransferActivity::default(),
+            releases: MemberReleases::default(),
             join_state: watch::channel(JoinState::Starting).0,
             changes: watch::channel(0).0,
             history_observer: OnceLock::new(),
@@ -202,6 +205,8 @@ impl LayoutManager {
         trackers.set_own(inner.me, &own);
         let confirmations = ConfirmationState::load(&**storage, &chain, &own)?;
         confirmations.own.merge_into(&mut trackers, inner.me, chain.live_from());
+        inner.releases.record(confirmations.releases.clone());
+        inner.releases.record([(inner.me, Release::current())]);
         let newest_since = (chain.newest().version(), inner.env.clock.now());
         *progress =
             LocalProgress { own: OwnTracker::stored(own), sync_ack_fence: pledged, confirmations, newest_since };
@@ -242,6 +247,10 @@ impl LayoutManager {
 
     pub(crate) fn transfer_activity(&self) -> &TransferActivity {
         &self.inner.transfer_activity
+    }
+
+    pub(crate) fn releases(&self) -> &MemberReleases {
+        &self.inner.releases
     }
 
     /// Sets the join state. `Refused` is final until the process restarts.
@@ -706,8 +715,12 @@ impl LayoutManager {
         last_fetch.retain(|_, at| since.since(*at) < FORGET_AFTER);
         last_fetch.insert(from, self.inner.env.clock.now());
         self.inner.metrics.layout.catch_ups.inc();
-        let reply =
-            self.inner.peers.call(from, RequestBody::Layouts(Layouts { since: newest }), 0, FETCH_TIMEOUT).await;
+        let peers = &self.inner.peers;
+        let request = RequestBody::Layouts(Layouts { since: newest });
+        let reply = match peers.address_of_unknown_member(from) {
+            Some(address) => peers.call_store_at(&address, Some(from), request, FETCH_TIMEOUT).await.map(|it| it.reply),
+            None => peers.call(from, request, 0, FETCH_TIMEOUT).await,
+        };
         match reply.map(|reply| reply.tell) {
             Ok(Some(ReplyBody::Layouts(reply))) => self.apply_layouts_reply(&reply).await,
             Ok(Some(ReplyBody::Refused(refused))) => Err(AdoptChainError::Unheard(refused.detail)),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::dynamo::peers::UpSet;
 use crate::protocol::ring::sync::FinishedTransfers;
 use crate::protocol::ring::validation::{LayoutRejection, LayoutRejectionReason, RequestLayouts};
 use crate::protocol::ring::{BucketSettings, Chain, ChainView, Layout, Trackers};
@@ -57,6 +58,12 @@ impl LayoutSnapshot {
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.newest().member_by_store(self.me).is_some()
+    }
+
+    /// Returns whether a majority of voters is up, counting this node.
+    pub(crate) fn reaches_majority(&self, up: &UpSet) -> bool {
+        let voters = self.chain.voters();
+        2 * voters.iter().filter(|(_, store)| *store == self.me || up.is_up(*store)).count() > voters.len()
     }
 
     /// Returns the only live layout if the request uses just that one and comes from a member. This is the fast path of

@@ -1,28 +1,40 @@
-//! Follows how long each member has been unable to take part in a layout change.
+//! Follows how long each member has been unable to take part in a layout change, and exchanges that with the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::LayoutSnapshot;
-use crate::protocol::ring::auto::{GIVE_UP_AFTER, without_partitions};
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::{LayoutManager, LayoutSnapshot};
+use crate::dynamo::peers::ExtensionError;
+use crate::platform::transport::messages::observations::{MemberObservation, ObservationsReply, QueryObservations};
+use crate::protocol::ring::auto::agreement::{Observations, Reports};
+use crate::protocol::ring::change::has_same_owners;
+use crate::protocol::ring::{Layout, Release};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId};
 
 /// Time after which a member whose disk is slow, and that copies nothing, counts as unavailable.
 const HUNG_AFTER: Duration = Duration::from_secs(2);
 /// Time after which a joiner that copies nothing counts as stalled. It outlasts the replanning around a down source.
 const STALLED_AFTER: Duration = Duration::from_secs(120);
-/// Time for which a failed joiner must be available before it gets partitions again. It doubles with each failure.
+/// Time for which an owner must be available before the load is evened out, besides the backoff.
+const REBALANCE_AFTER: Duration = Duration::from_secs(30);
+/// Time for which a member must be available before it gets partitions. It doubles with each change that is undone.
 const FIRST_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_BACKOFF: Duration = Duration::from_secs(3600);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What this node sees of a member now.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct MemberStatus {
-    /// Whether the member is up and accepts new values.
-    pub(super) is_writable: bool,
-    pub(super) has_slow_disk: bool,
+struct MemberStatus {
+    /// Whether the member is up, follows the layout and accepts new values.
+    is_writable: bool,
+    has_slow_disk: bool,
     /// The member's count of copied pages, unless its operator holds the transfers back.
-    pub(super) pages: Option<u64>,
+    pages: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -30,107 +42,174 @@ struct Record {
     unavailable_since: Option<Mono>,
     /// The count of pages, and since when it has been the same.
     pages: (Option<u64>, Mono),
-    /// Whether the member is copying its first partitions.
-    is_joining: bool,
-    is_idle: bool,
-    /// Number of its joins that were aborted after it had become unavailable or stalled.
-    failures: u32,
-    /// Whether it has been unavailable ever since its join was aborted.
-    has_failed_join: bool,
     last_trouble: Option<Mono>,
     first_seen: Mono,
 }
 
-/// This node's observations of the members of the newest layout.
 #[derive(Debug, Default)]
-pub(super) struct MemberWatch {
-    layout: u64,
+struct State {
     members: BTreeMap<StoreId, Record>,
+    /// The newest layout at the last observation, and whether it was complete.
+    previous: Option<(Layout, bool)>,
+    /// Number of changes that were aborted or planned again beside a fault, since one last succeeded.
+    undone: u32,
+    /// Whether the newest owners result from undoing a change.
+    is_undoing: bool,
+    /// Whether some member was unavailable or stalled at the last observation.
+    has_trouble: bool,
+}
+
+/// This node's observations of the members of the newest layout. Clones share state.
+#[derive(Clone)]
+pub(super) struct MemberWatch {
+    manager: LayoutManager,
+    state: Arc<Mutex<State>>,
 }
 
 impl MemberWatch {
-    pub(super) fn observe(
+    /// Creates the watch, and answers other members' queries from it.
+    pub(super) fn start(manager: &LayoutManager) -> Self {
+        let this = Self { manager: manager.clone(), state: Arc::default() };
+        manager.inner.peers.register(this.clone(), |this, _, _: QueryObservations| async move {
+            encode(this.manager.snapshot().and_then(|snapshot| this.observe(&snapshot)))
+        });
+        this
+    }
+
+    /// Updates and returns the observations. Returns `None` while this node reaches no majority of voters, because the
+    /// fault may then be its own.
+    pub(super) fn observe(&self, snapshot: &LayoutSnapshot) -> Option<Observations> {
+        let node = &self.manager.inner;
+        let up = node.peers.up();
+        let health = node.replica.health();
+        let own = MemberStatus {
+            is_writable: !health.is_read_only() && !health.disk_space().is_below_reserve(),
+            has_slow_disk: false,
+            pages: None,
+        };
+        let status_of = |store| match store == snapshot.me {
+            true => own,
+            false => MemberStatus {
+                is_writable: up.accepts_writes(store, true) && !up.lacks_layout(store),
+                has_slow_disk: !up.has_working_disk(store),
+                pages: self.manager.transfer_activity().of(store),
+            },
+        };
+        let mut state = self.state.lock();
+        let observations = state.observe(snapshot, node.env.clock.now(), status_of);
+        if snapshot.reaches_majority(&up) {
+            return Some(observations);
+        }
+        for record in state.members.values_mut() {
+            record.unavailable_since = None;
+            record.pages.0 = None;
+        }
+        None
+    }
+
+    /// Collects the observations of the members that are up. One of an older release counts as agreeing with `own`.
+    pub(super) async fn poll(&self, snapshot: &LayoutSnapshot, own: &Observations) -> Reports {
+        let peers = &self.manager.inner.peers;
+        let newest = snapshot.newest();
+        let up = peers.up();
+        let query = |store| async move {
+            if store == snapshot.me {
+                return Some((store, own.clone()));
+            }
+            let is_older = || self.manager.releases().of(newest, store) < Some(Release::TRAILERS);
+            match peers.send(store, &QueryObservations {}, QUERY_TIMEOUT).await {
+                Ok(reply) => Some((store, decode(&reply)?)),
+                Err(ExtensionError::Unsupported) if is_older() => Some((store, own.clone())),
+                Err(_) => None,
+            }
+        };
+        let stores = newest.members().iter().map(|member| member.store);
+        let queries: Vec<_> = stores.filter(|store| *store == snapshot.me || up.is_up(*store)).map(query).collect();
+        join_all(queries).await.into_iter().flatten().collect()
+    }
+}
+
+impl State {
+    fn observe(
         &mut self,
         snapshot: &LayoutSnapshot,
         now: Mono,
         status_of: impl Fn(StoreId) -> MemberStatus,
-    ) {
+    ) -> Observations {
         let newest = snapshot.newest();
         let base = &snapshot.chain.live()[0];
-        let idle_now: BTreeSet<StoreId> = without_partitions(newest).map(|member| member.store).collect();
-        let idle_before: BTreeSet<StoreId> = without_partitions(base).map(|member| member.store).collect();
-        // Bucket changes must not hide a stall, but another placement brings other transfers.
-        let layout = snapshot.chain.distinct_live().last().map_or(0, |layout| layout.version());
-        let has_new_work = std::mem::replace(&mut self.layout, layout) != layout;
+        let has_new_owners = self.follow_layout(snapshot);
+        let backoff = FIRST_BACKOFF.saturating_mul(1 << self.undone.saturating_sub(1).min(16)).min(MAX_BACKOFF);
+        let mut seen = Observations::default();
         self.members.retain(|store, _| newest.member_by_store(*store).is_some());
         for store in newest.members().iter().map(|member| member.store) {
             let status = status_of(store);
-            let record = self.members.entry(store).or_insert(Record {
-                unavailable_since: None,
-                pages: (None, now),
-                is_joining: false,
-                is_idle: false,
-                failures: 0,
-                has_failed_join: false,
-                last_trouble: None,
-                first_seen: now,
-            });
-            let is_idle = idle_now.contains(&store);
-            let has_failed = is_idle && !record.is_idle && record.last_trouble.is_some();
-            record.failures += u32::from(has_failed);
-            record.has_failed_join = (has_failed || record.has_failed_join) && !status.is_writable;
-            record.is_idle = is_idle;
-            let is_new = base.member_by_store(store).is_none() || idle_before.contains(&store);
-            let is_synced = snapshot.trackers.of(store).synced.contains(&newest.version());
-            record.is_joining = is_new && !is_idle && !is_synced;
-            if has_new_work || status.pages != record.pages.0 {
+            let first = Record { unavailable_since: None, pages: (None, now), last_trouble: None, first_seen: now };
+            let record = self.members.entry(store).or_insert(first);
+            // Bucket changes must not hide a stall, but other owners bring other transfers.
+            if has_new_owners || status.pages != record.pages.0 {
                 record.pages = (status.pages, now);
             }
-            let is_hung = status.has_slow_disk && now.since(record.pages.1) >= HUNG_AFTER;
+            let without_progress = now.since(record.pages.1);
+            let is_hung = status.has_slow_disk && without_progress >= HUNG_AFTER;
             let is_available = status.is_writable && !is_hung;
             record.unavailable_since = (!is_available).then(|| record.unavailable_since.unwrap_or(now));
-            if !is_available || record.is_stalled(now) {
+            let is_owner = newest.is_owner(store);
+            let is_synced = snapshot.trackers.of(store).synced.contains(&newest.version());
+            let is_joining = is_owner && !is_synced && !base.is_owner(store);
+            let is_stalled = is_joining && is_available && status.pages.is_some() && without_progress >= STALLED_AFTER;
+            if !is_available || is_stalled || has_new_owners && self.is_undoing && !is_owner {
                 record.last_trouble = Some(now);
             }
+            let is_unsteady = match is_owner {
+                true => {
+                    now.since(record.last_trouble.unwrap_or(record.first_seen))
+                        < REBALANCE_AFTER + backoff - FIRST_BACKOFF
+                }
+                false => record.last_trouble.is_some_and(|at| now.since(at) < backoff),
+            };
+            seen.down.extend(record.unavailable_since.map(|since| (store, now.since(since))));
+            seen.stalled.extend(is_stalled.then_some(store));
+            seen.unsteady.extend(is_unsteady.then_some(store));
         }
+        self.has_trouble = !seen.down.is_empty() || !seen.stalled.is_empty();
+        seen
     }
 
-    /// Forgets how long members have been unavailable, because this node may be the isolated one.
-    pub(super) fn restart_timers(&mut self) {
-        for record in self.members.values_mut() {
-            record.unavailable_since = None;
-            record.pages.0 = None;
+    /// Counts the changes that are undone, and returns whether the newest layout has other owners than before.
+    fn follow_layout(&mut self, snapshot: &LayoutSnapshot) -> bool {
+        let is_complete = snapshot.chain.live().len() == 1;
+        let previous = self.previous.replace((snapshot.newest().clone(), is_complete));
+        let Some((previous, was_complete)) = previous else { return true };
+        let has_new_owners = !has_same_owners(&previous, snapshot.newest());
+        if has_new_owners {
+            self.is_undoing = !was_complete && self.has_trouble;
+            self.undone += u32::from(self.is_undoing);
         }
-    }
-
-    /// Returns how long a member has been unavailable. A failed joiner counts as unavailable during its backoff.
-    pub(super) fn down_for(&self, store: StoreId, now: Mono) -> Option<Duration> {
-        let record = self.members.get(&store)?;
-        let backoff = FIRST_BACKOFF.saturating_mul(1 << record.failures.saturating_sub(1).min(16)).min(MAX_BACKOFF);
-        let backs_off = record.is_idle && record.last_trouble.is_some_and(|at| now.since(at) < backoff);
-        let down_for = record.unavailable_since.map(|since| now.since(since));
-        // A member without partitions may store hints. It is removed only if this node has seen its join fail.
-        let is_kept = record.is_idle && !record.has_failed_join;
-        down_for
-            .map(|time| if is_kept { time.min(GIVE_UP_AFTER / 2) } else { time })
-            .or(backs_off.then_some(Duration::ZERO))
-    }
-
-    /// Returns the joiners that are available, but have copied nothing for long.
-    pub(super) fn stalled(&self, now: Mono) -> BTreeSet<StoreId> {
-        self.members.iter().filter(|(_, record)| record.is_stalled(now)).map(|(store, _)| *store).collect()
-    }
-
-    /// Returns the members that this node has seen available for at least `time`.
-    pub(super) fn steady(&self, time: Duration, now: Mono) -> BTreeSet<StoreId> {
-        let is_steady = |record: &Record| now.since(record.last_trouble.unwrap_or(record.first_seen)) >= time;
-        self.members.iter().filter(|(_, record)| is_steady(record)).map(|(store, _)| *store).collect()
+        if is_complete && !self.is_undoing {
+            self.undone = 0;
+        }
+        has_new_owners
     }
 }
 
-impl Record {
-    fn is_stalled(&self, now: Mono) -> bool {
-        let (pages, since) = self.pages;
-        self.is_joining && self.unavailable_since.is_none() && pages.is_some() && now.since(since) >= STALLED_AFTER
+fn encode(observations: Option<Observations>) -> ObservationsReply {
+    let Some(seen) = observations else { return ObservationsReply::default() };
+    let describe = |store: &StoreId| MemberObservation {
+        store: Bytes::copy_from_slice(store.as_bytes()),
+        down_ms: seen.down.get(store).map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+        is_stalled: seen.stalled.contains(store),
+    };
+    ObservationsReply { reaches_majority: true, unsteady: seen.unsteady.iter().map(describe).collect() }
+}
+
+fn decode(reply: &ObservationsReply) -> Option<Observations> {
+    let mut seen = Observations::default();
+    for member in &reply.unsteady {
+        let store = StoreId::from_slice(&member.store)?;
+        seen.down.extend(member.down_ms.map(|time| (store, Duration::from_millis(time))));
+        seen.stalled.extend(member.is_stalled.then_some(store));
+        seen.unsteady.insert(store);
     }
+    reply.reaches_majority.then_some(seen)
 }

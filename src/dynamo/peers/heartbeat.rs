@@ -161,7 +161,8 @@ async fn on_heartbeat_reply(
         explain_unreached(peers, store, &refused.detail);
     }
     let Some(ReplyBody::Alive(beat)) = &answer.reply.tell else { return };
-    peers.record_peer_layout_version(store, answer.reply.head);
+    peers.record_peer_layout_version(&answer.from, answer.reply.head);
+    peers.record_member_lag(store, answer.reply.head);
     peers.inner.distances.record(&peers.hello(), &answer.from, now.since(sent));
     peers.inner.seen.record_heartbeat(store, answer.from.boot, now);
     {

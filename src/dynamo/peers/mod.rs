@@ -18,6 +18,7 @@ mod distances;
 mod extensions;
 mod heartbeat;
 mod identity_check;
+mod layout_lag;
 mod observed_stores;
 mod recognition;
 mod relocation;
@@ -151,6 +152,8 @@ pub struct UpSet {
     peers: BTreeMap<StoreId, PeerStatus>,
     /// The members that are not healthy, which may include this node.
     verdicts: BTreeMap<StoreId, Verdict>,
+    /// The members that have failed to fetch the newest layout.
+    lagging: BTreeSet<StoreId>,
 }
 
 impl UpSet {
@@ -214,6 +217,7 @@ struct Inner {
     watching: AtomicBool,
     /// The member that knows the newest layout, where that is newer than this node's.
     ahead: watch::Sender<Option<PeerWithNewerLayout>>,
+    layout_lag: Mutex<layout_lag::LayoutLag>,
     up: ArcSwap<UpSet>,
     changes: watch::Sender<u64>,
     /// Held while its results are applied to `up`, to keep the two consistent.
@@ -284,6 +288,7 @@ impl Peers {
             heartbeat_targets: Mutex::default(),
             watching: AtomicBool::new(false),
             ahead: watch::channel(None).0,
+            layout_lag: Mutex::default(),
             up: ArcSwap::default(),
             changes: watch::channel(0).0,
             detector: Mutex::new(FailureDetector::new(PhiRules { every: HEARTBEAT_EVERY, ..PhiRules::default() })),
@@ -422,21 +427,6 @@ impl Peers {
     #[must_use]
     pub fn ahead(&self) -> watch::Receiver<Option<PeerWithNewerLayout>> {
         self.inner.ahead.subscribe()
-    }
-
-    /// Notifies subscribers if a peer reports a layout version newer than the local one.
-    fn record_peer_layout_version(&self, from: StoreId, head: u64) {
-        if head <= self.newest_layout_version() {
-            return;
-        }
-        self.inner.ahead.send_if_modified(|candidate| {
-            let news = candidate
-                .is_none_or(|candidate| candidate.head < head || candidate.head == head && candidate.store != from);
-            if news {
-                *candidate = Some(PeerWithNewerLayout { store: from, head });
-            }
-            news
-        });
     }
 
     /// Returns the current snapshot of member liveness.
@@ -643,7 +633,7 @@ impl Peers {
                 if !waits {
                     this.record_latency(store, now.since(sent));
                 }
-                this.record_peer_layout_version(store, answer.reply.head);
+                this.record_peer_layout_version(&answer.from, answer.reply.head);
                 answer.reply
             })
         }
@@ -715,12 +705,12 @@ impl Handler for Peers {
 
 impl Peers {
     fn dispatch(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
-        if let Some(member) = self.inner.chain.load().as_ref().and_then(|chain| member_of(chain, from.store)) {
-            if let Some(refusal) = self.refuse_unrecorded_address(member, &from, &request) {
-                return Box::pin(std::future::ready(refusal));
-            }
-            self.record_peer_layout_version(from.store, request.head);
+        if let Some(member) = self.inner.chain.load().as_ref().and_then(|chain| member_of(chain, from.store))
+            && let Some(refusal) = self.refuse_unrecorded_address(member, &from, &request)
+        {
+            return Box::pin(std::future::ready(refusal));
         }
+        self.record_peer_layout_version(&from, request.head);
         let Some(services) = self.inner.services.load_full() else {
             return Box::pin(async { Reply::refused(RefusalCode::Stopping, "this node is stopping") });
         };

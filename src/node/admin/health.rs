@@ -14,7 +14,7 @@ use crate::kv::admin::{FaultsView, HealthWarning};
 use crate::kv::date;
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::stranded;
-use crate::node::state::NodeState;
+use crate::node::state::{LACKS_LAYOUT, NodeState};
 use crate::protocol::ring::bootstrap::{seedless, single_node_warning};
 use crate::protocol::ring::risk::unavailable_partitions;
 use crate::protocol::ring::{BucketSettings, Layout, Member, MemberIndex};
@@ -141,6 +141,7 @@ impl HealthCheck<'_> {
         for declined in self.node.auto_layout().map(|auto_layout| auto_layout.declined_joins()).unwrap_or_default() {
             list.add_with_command("not_taken_in", declined.to_string(), "quorate layout show");
         }
+        self.check_aborted_joins(snapshot, list);
         if view.is_complete() && !self.node.current_config.load().node.auto_join {
             let owned: BTreeSet<MemberIndex> =
                 newest.spec().regions.iter().flat_map(|table| table.owners.iter().copied()).collect();
@@ -155,7 +156,11 @@ impl HealthCheck<'_> {
         // Heartbeats do not report which partitions a peer is recovering, so exclude it from all.
         let counts = |store| match store == snapshot.me {
             true => mine,
-            false => up.accepts_writes(store, true) && up.get(store).is_some_and(|peer| !peer.mood.in_doubt),
+            false => {
+                up.accepts_writes(store, true)
+                    && !up.lacks_layout(store)
+                    && up.get(store).is_some_and(|peer| !peer.mood.in_doubt)
+            }
         };
         for layout in snapshot.chain.live() {
             let short = unavailable_partitions(layout, counts);
@@ -164,6 +169,29 @@ impl HealthCheck<'_> {
                 let condition = if down.contains(&short) { "are up" } else { "are up, writable and fully synced" };
                 let next = if short.n == 0 { "quorate bucket set --help" } else { "quorate members" };
                 list.add_with_command("too_few_live", short.to_string().replace("would be left", condition), next);
+            }
+        }
+    }
+
+    /// Warns about members whose join was aborted, and cannot begin again.
+    fn check_aborted_joins(&self, snapshot: &LayoutSnapshot, list: &mut Warnings) {
+        let newest = snapshot.newest();
+        let up = self.node.peers.up();
+        let broken = self.node.auto_layout().map(|auto_layout| auto_layout.broken_links()).unwrap_or_default();
+        for Member { name, store, .. } in newest.members().iter().filter(|it| newest.awaits_partitions(it.store)) {
+            if *store != snapshot.me && !up.is_up(*store) {
+                let text = format!(
+                    "the join of {name} was aborted, and begins again when it returns; if it is permanently lost, skip \
+                     it, because tombstone GC waits for it"
+                );
+                list.add_with_command("not_taken_in", text, &format!("quorate layout skip {}", quoted(name)));
+            } else if let Some((from, to)) = broken.iter().find(|(from, to)| from == store || to == store) {
+                let text = format!(
+                    "the join of {name} was aborted, and begins again when {} can reach {}; check the network between them",
+                    snapshot.chain.name(*from),
+                    snapshot.chain.name(*to)
+                );
+                list.add_with_command("not_taken_in", text, "quorate members");
             }
         }
     }
@@ -236,6 +264,9 @@ impl HealthCheck<'_> {
             let text = "this node is drained or shutting down; it rejects client requests until the drain is undone or \
                  it restarts";
             list.add_with_command("draining", text, &undrain_command(&self.node.config.node.name));
+        }
+        if self.node.peers.lacks_layout() {
+            list.add("lacks_layout", LACKS_LAYOUT);
         }
         let health = self.node.replica.health();
         let damage = self.node.replica.file_damage();
@@ -377,6 +408,13 @@ impl HealthCheck<'_> {
             let reason = status.map_or("this node sends no heartbeats until it serves", |status| &status.why);
             let text = format!("{} at {} is down: {reason}", member.name, self.node.peers.address_of(member));
             list.add_with_command("member_down", text, "quorate members");
+        }
+        if up.lacks_layout(member.store) {
+            let text = format!(
+                "{} serves no requests until it has fetched the newest layout; if this lasts, check its disk, and that it can connect to the other members",
+                member.name
+            );
+            list.add_with_command("lacks_layout", text, "quorate layout show");
         }
         let ours = self.node.peers.hello();
         let theirs = status.and_then(|status| status.hello.as_ref());

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use crate::dynamo::cluster::{JoinState, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError};
+use crate::dynamo::cluster::{JoinState, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError, prepare_layout};
 use crate::dynamo::replica::range_of;
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutSummary, LayoutView, OperationView,
@@ -398,7 +398,10 @@ impl LayoutOperations {
         let snapshot = self.serving_layouts()?;
         let changes = request.into();
         let plan = self.with_facts(&snapshot, |view, facts| operations::plan(view, facts, &changes));
-        let plan = plan.map_err(|reason| refused(&reason))?;
+        let mut plan = plan.map_err(|reason| refused(&reason))?;
+        plan.next =
+            prepare_layout(&self.node.layout_manager, self.node.cluster_service.joiners(), &snapshot, plan.next)
+                .map_err(|reason| refused(&reason.into()))?;
         stranded::check_none_leave(&self.node, snapshot.newest(), &plan.next)?;
         Ok(plan)
     }

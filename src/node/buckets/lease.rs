@@ -131,7 +131,7 @@ impl SettingsLeases {
             LeaseRequest { bucket: bucket.to_string(), holder: self.context.env.entropy.u64(), release: false };
         let mut lease = Lease { leases: self.clone(), request, calls: Vec::new(), grants: Vec::new() };
         let mut replies = FuturesUnordered::new();
-        for store in layout.members().iter().map(|member| member.store) {
+        for store in layout.active_members().map(|member| member.store) {
             let call = self.call(store, lease.request.clone()).shared();
             lease.calls.push((store, call.clone()));
             replies.push(async move { (store, call.await) });

@@ -5,12 +5,8 @@ use std::time::Duration;
 use crate::kv::admin::BucketSpec;
 use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
-use crate::protocol::ring::Layout;
+use crate::protocol::ring::{Layout, Release};
 use crate::protocol::types::Bucket;
-
-/// A major and minor version.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Release(u64, u64);
 
 /// Linearizable, counter, set and map buckets, and change feeds.
 pub(super) const SPECIAL_MODES: Release = Release(0, 3);
@@ -60,22 +56,20 @@ pub(super) async fn wait_for_support(
     }
 }
 
-/// Checks the release that each member last gossiped. An older node cannot decode a layout with such a bucket.
+/// Checks the release of each member. An older node cannot decode a layout with such a bucket.
 pub(super) fn check_members_support(
     node: &NodeState,
     setting: &str,
     first: Release,
     layout: &Layout,
 ) -> Result<(), Error> {
-    let (gossip, me) = (node.gossiper.snapshot(), node.replica.identity().store());
-    for member in layout.members().iter().filter(|member| member.store != me) {
+    for member in layout.members() {
         let name = &member.name;
-        let Some(release) = gossip.of(member.node).and_then(|metadata| metadata.software.as_deref()) else {
+        let Some(release) = node.layout_manager.releases().of(layout, member.store) else {
             let detail = format!("cannot check that {name} supports {setting}; retry when it is up");
             return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
         };
-        let mut numbers = release.split('.').map(|number| number.parse().unwrap_or(0));
-        if Release(numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < first {
+        if release < first {
             let detail = format!("{name} runs a release without {setting}; upgrade every member first");
             return Err(Error::refused(ErrorCode::LayoutRefused, detail));
         }

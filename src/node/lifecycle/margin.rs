@@ -19,6 +19,7 @@ use crate::protocol::types::{Bucket, PartitionId, StoreId};
 pub(super) enum Impairment {
     Removed,
     Down,
+    LacksLayout,
     DiskFailed,
     DiskFull,
     Draining,
@@ -39,6 +40,7 @@ impl Impairment {
         let flagged = [
             (flags.read_only, Self::DiskFailed),
             (flags.deletes_only, Self::DiskFull),
+            (up.lacks_layout(store), Self::LacksLayout),
             (flags.draining, Self::Draining),
             (flags.in_doubt, Self::Syncing),
             (flags.mints_not, Self::CannotCoordinate),
@@ -62,6 +64,7 @@ impl fmt::Display for ImpairedMember<'_> {
                 write!(f, "a removed copy of {name} counts in quorums until the layout change is complete")
             }
             Impairment::Down => write!(f, "{name} is down"),
+            Impairment::LacksLayout => write!(f, "{name} serves no requests until it has fetched the newest layout"),
             Impairment::DiskFailed => write!(f, "{name} stores no writes, because its disk is full or has failed"),
             Impairment::DiskFull => write!(f, "{name} stores no new values, because its disk is full"),
             Impairment::Draining => write!(f, "{name} is drained or shutting down"),

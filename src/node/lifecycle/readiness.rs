@@ -14,11 +14,11 @@ use std::time::Duration;
 use tracing::info;
 
 use super::margin::{Stopping, describe_buckets_without_margin, impaired_members};
-use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
+use crate::dynamo::cluster::{JoinState, LayoutSnapshot, MissingMajority};
 use crate::dynamo::replica::WriteBlockReason;
 use crate::kv::{Error, ErrorCode};
 use crate::node::buckets::catalog::Catalog;
-use crate::node::state::{MISSES_LAYOUT, NodeState};
+use crate::node::state::{LACKS_LAYOUT, MISSES_LAYOUT, NodeState};
 use crate::platform::env::bugs;
 use crate::protocol::membership::degradation::Cause;
 use crate::protocol::ring::Member;
@@ -56,6 +56,11 @@ enum Obstacle {
     Rebuilding(u64),
     #[error("this node is waiting until it can vote on layout changes; see `quorate layout show`")]
     NotVoting,
+    #[error(
+        "this node's join was aborted; it gets partitions again once it and all members that are up reach each other, \
+         or with node.membership.auto_join off, from `quorate layout plan --rebalance`"
+    )]
+    AwaitsPartitions,
     #[error("layout {0} is not complete yet; see `quorate layout show`")]
     ChangePending(u64),
     #[error(
@@ -63,6 +68,8 @@ enum Obstacle {
          `quorate layout skip` if it is permanently lost"
     )]
     Stalled { cause: Box<Self>, missing: String },
+    #[error("{cause}; {missing}")]
+    NoMajority { cause: Box<Self>, missing: MissingMajority },
 }
 
 /// The readiness of a serving node.
@@ -115,6 +122,9 @@ impl ReadinessMonitor {
                 Err("this node cannot write, because its disk is full or has failed, and too few other replicas are \
                      available"
                     .into())
+            }
+            JoinState::Serving if self.node.peers.lacks_layout() && !self.node.replica.health().is_read_only() => {
+                Err(LACKS_LAYOUT.into())
             }
             JoinState::Serving => match &*self.readiness.lock() {
                 Readiness::Waiting(obstacle) => Err(obstacle.to_string()),
@@ -183,7 +193,13 @@ impl ReadinessMonitor {
         while let Some(snapshot) = self.node.layout_manager.snapshot() {
             let readiness = self.assess_readiness(&snapshot, serving_since);
             *self.readiness.lock() = readiness.clone();
-            let is_stalled = matches!(readiness, Readiness::Provisional | Readiness::Waiting(Obstacle::Stalled { .. }));
+            let is_stalled = matches!(
+                readiness,
+                Readiness::Provisional
+                    | Readiness::Waiting(
+                        Obstacle::Stalled { .. } | Obstacle::NoMajority { .. } | Obstacle::AwaitsPartitions
+                    )
+            );
             match readiness {
                 Readiness::Ready => return info!(gaps = ?self.gaps(), "ready"),
                 Readiness::Waiting(obstacle) if clock.now().since(logged_at) >= LOG_INTERVAL => {
@@ -216,7 +232,10 @@ impl ReadinessMonitor {
             // The node's replicas count, so it does not wait for what cannot happen.
             Obstacle::NotVoting | Obstacle::ChangePending(_) => Readiness::Ready,
             _ if self.can_serve_from_other_replicas(snapshot) => Readiness::Provisional,
-            cause => Readiness::Waiting(Obstacle::Stalled { cause: cause.into(), missing: needed.join(", ") }),
+            cause => Readiness::Waiting(match MissingMajority::find(snapshot, &self.node.peers.up()) {
+                Some(missing) => Obstacle::NoMajority { cause: cause.into(), missing },
+                None => Obstacle::Stalled { cause: cause.into(), missing: needed.join(", ") },
+            }),
         }
     }
 
@@ -299,7 +318,10 @@ impl ReadinessMonitor {
         if unsynced > 0 && !self.breaks(bugs::READY_WHILE_UNSYNCED) {
             return Err(Obstacle::Unsynced(unsynced));
         }
-        let is_newcomer = snapshot.chain.live()[0].member_by_store(snapshot.me).is_none();
+        if snapshot.newest().awaits_partitions(snapshot.me) {
+            return Err(Obstacle::AwaitsPartitions);
+        }
+        let is_newcomer = snapshot.chain.live()[0].active_members().all(|member| member.store != snapshot.me);
         if is_newcomer && !self.breaks(bugs::READY_WHILE_REBUILDING) {
             return Err(Obstacle::Rebuilding(snapshot.newest().version()));
         }

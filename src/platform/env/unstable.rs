@@ -35,6 +35,14 @@ macro_rules! bugs {
 }
 
 bugs! {
+    // Automatic layout changes
+    /// A member proposes a change without asking what the others see.
+    DecideOnOwnView = DECIDE_ON_OWN_VIEW,
+    /// A member gets partitions although a minority cannot reach it.
+    GiveDespiteBrokenLink = GIVE_DESPITE_BROKEN_LINK,
+    /// A joiner votes from its second layout on, so that an abort removes it.
+    JoinersVote = JOINERS_VOTE,
+
     // Bucket changes
     /// A member acknowledges writes to a bucket after it has reported that bucket empty.
     IgnoreFence = IGNORE_FENCE,

@@ -20,6 +20,7 @@ pub mod layouts;
 pub mod lists;
 pub mod merkle;
 pub(crate) mod merkle_slices;
+pub(crate) mod observations;
 pub(crate) mod probes;
 pub(crate) mod relay;
 pub(crate) mod retried_write;

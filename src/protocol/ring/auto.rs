@@ -1,8 +1,8 @@
 //! Layout changes that need no operator: admitting joiners, replacing wiped nodes, abandoning failed joins, making new
 //! members voters, and removing members that have finished leaving.
 //!
-//! [`next_auto_change`] computes the change from this node's state; Paxos resolves concurrent proposals. All other
-//! changes need an operator command, which `status` suggests.
+//! [`next_auto_change`] computes the change from the observations that the members agree on (see `agreement`); Paxos
+//! resolves concurrent proposals. All other changes need an operator command, which `status` suggests.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,14 +13,15 @@ use super::movers::Movers;
 use super::{Layout, LayoutError, Member, change, planner, risk};
 use crate::protocol::types::StoreId;
 
+pub(crate) mod agreement;
 pub(crate) mod rescue;
 
 pub use crate::protocol::ring::compat::auto_aliases::*;
 
-/// Downtime after which a joiner that never finished syncing is removed.
+/// Downtime after which the change of a joiner that never finished syncing is aborted.
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 
-/// This node's observations, from which automatic layout changes are computed.
+/// The observations from which automatic layout changes are computed.
 pub struct AutoChangeInputs<'a> {
     /// The nodes waiting to join.
     pub joiners: &'a [Member],
@@ -44,19 +45,19 @@ impl AutoChangeInputs<'_> {
         members.filter(|store| (self.down_for)(*store).is_some_and(|down| down >= time)).collect()
     }
 
-    fn hold_down_members(&self, view: ChainView<'_>, planned: Layout) -> Result<Layout, LayoutError> {
+    /// Plans the successor with these members, in which those that are down keep their positions if possible.
+    fn plan(&self, view: ChainView<'_>, members: Vec<Member>) -> Result<Layout, LayoutError> {
         let down = self.down_for_at_least(view.chain.newest(), Duration::ZERO);
-        hold_positions(view.last_complete(), planned, &down)
+        hold_positions(view.last_complete(), planner::plan_without(view.chain.newest(), members, &down)?, &down)
     }
 
-    /// Adapts an optional change of the complete newest layout, so that it needs no member that is down.
-    fn without_down_members(&self, view: ChainView<'_>, planned: Layout) -> Result<Layout, NeedsDownMembers> {
+    /// Checks that an optional change of the complete newest layout needs no member that is down.
+    fn without_down_members(&self, view: ChainView<'_>, layout: Layout) -> Result<Layout, NeedsDownMembers> {
         let newest = view.chain.newest();
         let down = self.down_for_at_least(newest, Duration::ZERO);
         if down.is_empty() {
-            return Ok(planned);
+            return Ok(layout);
         }
-        let layout = hold_positions(newest, planned, &down).map_err(|_| NeedsDownMembers(down.clone()))?;
         let needed = &Movers::between(newest, &layout, view.chain.removed_stores()).all & &down;
         if needed.is_empty() { Ok(layout) } else { Err(NeedsDownMembers(needed)) }
     }
@@ -110,6 +111,15 @@ pub enum JoinDeclined {
     OldIsUp(String),
     /// The old store may have the only copy of some writes, so an operator must accept the loss.
     MayLose(String),
+}
+
+impl JoinDeclined {
+    /// Returns the name of the node that cannot be admitted.
+    pub(crate) fn joiner(&self) -> &str {
+        match self {
+            Self::Clash { name, .. } | Self::OldIsUp(name) | Self::MayLose(name) => name,
+        }
+    }
 }
 
 impl std::fmt::Display for JoinDeclined {
@@ -200,8 +210,7 @@ pub(crate) fn find_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>)
     }
     let mut postponed = None;
     let proposal = if !replacing.is_empty() {
-        let layout = planner::plan(newest, members).and_then(|planned| seen.hold_down_members(view, planned));
-        layout.ok().map(|layout| (AutoChangeReason::Replace(replacing), layout))
+        seen.plan(view, members).ok().map(|layout| (AutoChangeReason::Replace(replacing), layout))
     } else {
         let join = plan_join(view, seen, joining, members).map_err(|needs| postponed = Some(needs));
         join.ok().flatten().or_else(|| tidy_up(view, seen))
@@ -228,7 +237,7 @@ fn plan_join(
     if joining.is_empty() && waiting.is_empty() {
         return Ok(None);
     }
-    let Ok(planned) = planner::plan(newest, members) else { return Ok(None) };
+    let Ok(planned) = seen.plan(view, members) else { return Ok(None) };
     let layout = seen.without_down_members(view, planned)?;
     if !joining.is_empty() {
         return Ok(Some((AutoChangeReason::Join(joining), layout)));
@@ -245,15 +254,6 @@ fn tidy_up(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(AutoChan
         let reason = if leaving.is_empty() { AutoChangeReason::Same } else { AutoChangeReason::Leave(leaving) };
         return Some((reason, layout));
     }
-    // A joiner that took part in its abort may have become a fallback, and store hints.
-    let down = seen.down_for_at_least(newest, GIVE_UP_AFTER);
-    let has_failed = |member: &&Member| down.contains(&member.store) && view.trackers.of(member.store).sync_ack == 0;
-    let failed: Vec<&Member> = without_partitions(newest).filter(has_failed).collect();
-    if !failed.is_empty() {
-        let stays = |member: &Member| !failed.contains(&member);
-        let names = failed.iter().map(|member| member.name.clone()).collect();
-        return Some((AutoChangeReason::GiveUp(names), change::retain_members(newest, stays).ok()?));
-    }
     // Resolve an open proposal now, so that it does not surface during a later, unrelated change.
     let is_open = seen.pledged > newest.version();
     Some((AutoChangeReason::Undecided, is_open.then(|| change::repeat_newest(view.chain))?.ok()?))
@@ -267,7 +267,7 @@ pub fn idle_members(layout: &Layout) -> Vec<String> {
 }
 
 /// Iterates over the non-leaving members without partitions.
-pub(crate) fn without_partitions(layout: &Layout) -> impl Iterator<Item = &Member> {
+fn without_partitions(layout: &Layout) -> impl Iterator<Item = &Member> {
     let mut is_owner = vec![false; layout.members().len()];
     layout.spec().regions.iter().flat_map(|table| &table.owners).for_each(|owner| is_owner[owner.get()] = true);
     let members = layout.members().iter().zip(is_owner);
@@ -287,16 +287,22 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
         seen.joiners.iter().find(is_successor).filter(|_| seen.auto_join && (seen.down_for)(member.store).is_some())
     };
     let wiped = |member: &Member| new_store(member).is_some();
-    let joined = |member: &Member| base.member_by_store(member.store).is_none();
+    let joins = |store| match newest.is_non_voter(store) {
+        true => newest.is_owner(store) && !base.is_owner(store),
+        false => base.member_by_store(store).is_none(),
+    };
     let gone = |member: &Member| {
         let down_long = (seen.down_for)(member.store).is_some_and(|down| down >= GIVE_UP_AFTER);
-        joined(member) && !synced(member.store) && (down_long || wiped(member))
+        joins(member.store) && !synced(member.store) && (down_long || wiped(member))
     };
     let names = |members: &[&Member]| members.iter().map(|member| member.name.clone()).collect();
     let stores = |members: &[&Member]| members.iter().map(|member| member.store).collect::<BTreeSet<_>>();
     let dead: Vec<&Member> = newest.members().iter().filter(|member| gone(member)).collect();
-    if !dead.is_empty() {
-        let layout = rescue::restore_owners(view, seen, &stores(&dead))?;
+    let removed: Vec<&Member> =
+        dead.iter().copied().filter(|member| wiped(member) || !newest.is_non_voter(member.store)).collect();
+    if !dead.is_empty()
+        && let Some(layout) = rescue::restore_owners(view, seen, &stores(&removed))
+    {
         return Some((AutoChangeReason::GiveUp(names(&dead)), layout));
     }
     if seen.pledged > newest.version() && view.all_synced(newest) {
@@ -306,8 +312,7 @@ fn unblock_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Option<(A
     let first = newest.members().iter().find(|member| wiped(member))?;
     let others = newest.members().iter().filter(|member| member.store != first.store);
     let replacement = new_store(first).filter(|_| first.weight > 0);
-    let planned = planner::plan(newest, others.chain(replacement).cloned().collect()).ok()?;
-    let layout = seen.hold_down_members(view, planned).ok()?;
+    let layout = seen.plan(view, others.chain(replacement).cloned().collect()).ok()?;
     Some((AutoChangeReason::Skip(stores(&[first]), names(&[first])), layout))
 }
 

@@ -341,19 +341,14 @@ impl Bootstrap {
             Some(known) => format!(
                 "cluster {name} ({}) lists {} at {} with store {}, but this directory is store {}: it was \
                  wiped, restored or replaced. The node cannot serve until a layout change replaces the old \
-                 store, which is automatic once that store is down and membership.auto_join is on",
+                 store",
                 layout.cluster(),
                 known.name,
                 known.peer_address,
                 known.store,
                 self.me.store
             ),
-            None => format!(
-                "not a member of cluster {name} ({}) yet; this node joins automatically if membership.auto_join \
-                 is on both here and in the cluster; otherwise run `quorate layout plan --add {}`",
-                layout.cluster(),
-                self.me.name
-            ),
+            None => format!("not a member of cluster {name} ({}) yet", layout.cluster()),
         }
     }
 }
@@ -532,7 +527,7 @@ mod tests {
         let (mut non_member, _) = Bootstrap::start(member(9), terms(ALL), DirectoryContents::Fresh);
         assert_reason(
             &non_member.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::bootstrapped(layout))),
-            "this node joins automatically",
+            "not a member of cluster",
         );
     }
 

@@ -301,7 +301,7 @@ pub(super) fn successor_with_bucket(
     {
         return Err(BucketError::TooMany);
     }
-    Ok(super::feed::restart_affected_feeds(std::slice::from_ref(newest), Layout::new(spec)?, &[])?)
+    Ok(super::feed::restart_affected_feeds(std::slice::from_ref(newest), newest.with_spec(spec)?, &[])?)
 }
 
 #[cfg(test)]

@@ -177,9 +177,9 @@ impl Chain {
         &self.removed_stores
     }
 
-    /// Returns the Paxos voters on the next layout: the members of both the newest layout and its parent. A new store
-    /// is excluded because it is not yet known to be reliable or synced. All members vote if there is no parent or no
-    /// overlap.
+    /// Returns the Paxos voters on the next layout: the members of both the newest layout and its parent, without those
+    /// that the layout lists as still joining. A new store is not yet known to be reliable or synced. All members vote if
+    /// that leaves none.
     #[must_use]
     pub fn voters(&self) -> Vec<(NodeId, StoreId)> {
         self.voters_of(self.newest().version())
@@ -189,15 +189,18 @@ impl Chain {
     pub(super) fn voters_of(&self, version: u64) -> Vec<(NodeId, StoreId)> {
         let parent = self.get(version - 1);
         let all = || self.get(version).into_iter().flat_map(Layout::members).map(|member| (member.node, member.store));
-        let old: Vec<_> =
-            all().filter(|(_, store)| parent.is_none_or(|p| p.member_by_store(*store).is_some())).collect();
+        let votes = |store| {
+            parent.is_none_or(|parent| parent.member_by_store(store).is_some())
+                && !self.get(version).is_some_and(|layout| layout.is_non_voter(store))
+        };
+        let old: Vec<_> = all().filter(|(_, store)| votes(*store)).collect();
         if old.is_empty() { all().collect() } else { old }
     }
 
-    /// Returns whether some members are not voters yet. Repeating the layout once it is complete makes them voters.
+    /// Returns whether some members become voters with the [`follow_up`](super::change::follow_up) of the newest layout.
     #[must_use]
     pub fn has_non_voters(&self) -> bool {
-        self.voters().len() < self.newest().members().len()
+        self.voters().len() < self.newest().active_members().count()
     }
 
     /// Checks that `next` is a structurally valid successor. [`classify_successor`](super::change::classify_successor)

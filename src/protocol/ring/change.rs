@@ -63,7 +63,10 @@ pub enum SuccessorError {
         unfinished: u64,
     },
     /// An abort would not change any owner.
-    #[error("nothing to abort: layout {unfinished} already has the owners of the last complete layout")]
+    #[error(
+        "nothing to abort: layout {unfinished} already has the owners of the last complete layout; an abort keeps a \
+         bucket out of a region that it has left, so undo that with `quorate bucket set`"
+    )]
     NothingToAbort {
         /// The unfinished layout.
         unfinished: u64,
@@ -107,8 +110,9 @@ pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Resul
     let base = &chain.live()[0];
     let reverts_n = has_same_placement(base, next) && !has_same_placement(base, newest);
     if is_bucket_change(newest, next) && !reverts_n {
-        // The successor makes the joiners voters, and their failure must leave a majority that can abort the join.
-        let joiners = newest.members().iter().filter(|member| base.member_by_store(member.store).is_none());
+        // Without a trailer the successor makes the joiners voters. Their failure must leave a majority to abort the join.
+        let stores = newest.members().iter().map(|member| member.store);
+        let joiners = stores.filter(|store| base.member_by_store(*store).is_none() && !next.is_non_voter(*store));
         if 2 * joiners.count() >= newest.members().len() || chain.live().len() > MAX_UNFINISHED {
             return Err(SuccessorError::Unfinished { unfinished });
         }
@@ -151,13 +155,11 @@ pub fn check_buckets_keep_owners(newest: &Layout, next: &Layout) -> Result<(), S
 
 /// Builds the layout that aborts the current change and removes `skipped`.
 ///
-/// It restores the owners and replica counts of the last complete layout. Joiners stay members without partitions,
-/// unless their region exists only in the aborted layout. The planner reassigns the partitions of removed owners.
+/// It restores the owners and replica counts of the last complete layout, but gives no bucket back a region that it has
+/// left. Joiners stay members without partitions. Only those of a new region are removed, if they would become voters.
+/// The planner reassigns the partitions of removed owners.
 pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, SuccessorError> {
     let (base, newest) = (&chain.live()[0], chain.newest());
-    if has_same_placement(base, newest) && skipped.is_empty() {
-        return Err(SuccessorError::NothingToAbort { unfinished: newest.version() });
-    }
     let mut spec = successor(newest);
     let labels: BTreeSet<&str> = base.regions().collect();
     let mut members = newest.members().to_vec();
@@ -166,8 +168,9 @@ pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, Succe
             (member.region, member.zone, member.weight) = (before.region.clone(), before.zone.clone(), before.weight);
         }
     }
-    let placed =
-        |member: &Member, labels: &BTreeSet<&str>| member.weight == 0 || labels.contains(member.region.as_str());
+    let placed = |member: &Member, labels: &BTreeSet<&str>| {
+        member.weight == 0 || labels.contains(member.region.as_str()) || newest.is_non_voter(member.store)
+    };
     members.retain(|member| !skipped.contains(&member.store) && placed(member, &labels));
     let stays = |store: StoreId| members.iter().any(|member| member.store == store);
     let owners = base.spec().regions.iter().flat_map(|table| &table.owners).map(|owner| base.member(*owner).store);
@@ -175,14 +178,21 @@ pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, Succe
         base.clone()
     } else {
         let old = members.iter().filter(|member| base.member_by_store(member.store).is_some());
-        planner::plan(base, old.cloned().collect())?
+        planner::plan_without(base, old.cloned().collect(), &members.iter().map(|member| member.store).collect())?
     };
     members.retain(|member| placed(member, &filled.regions().collect()));
     spec.regions = filled.spec().regions.iter().map(|table| reindex_owners(&filled, table, &members)).collect();
     spec.members = members;
     spec.default_bucket = with_n_of(&spec.default_bucket, &base.spec().default_bucket);
+    let mut keeps_exclusion = false;
     for (name, settings) in &mut spec.buckets {
         let before = base.settings(name);
+        if settings.is_configured()
+            && base.regions().any(|region| settings.n_in(region) == 0 && before.n_in(region) > 0)
+        {
+            keeps_exclusion = true;
+            continue;
+        }
         // Counts that differ only for regions yet to join, as with `only_listed_regions`, have moved nothing.
         let has_moved = base.regions().any(|region| settings.n_in(region) != before.n_in(region));
         // Also restore n for buckets created or deleted by the change, since their objects are on the old replicas.
@@ -190,7 +200,14 @@ pub fn abort(chain: &Chain, skipped: &BTreeSet<StoreId>) -> Result<Layout, Succe
             *settings = with_n_of(settings, before);
         }
     }
-    Ok(Layout::new(spec)?)
+    let next = newest.with_spec(spec)?;
+    if has_same_placement(newest, &next) && skipped.is_empty() {
+        return Err(SuccessorError::NothingToAbort { unfinished: newest.version() });
+    }
+    if keeps_exclusion {
+        check_buckets_keep_owners(newest, &next)?;
+    }
+    Ok(next)
 }
 
 /// Builds the successor layout without `skipped`, reassigning their partitions.
@@ -224,16 +241,11 @@ pub fn is_follow_up(layout: &Layout, next: &Layout) -> bool {
     next.spec().parent == layout.hash() && without_leaving(layout).is_ok_and(|expected| expected == *next)
 }
 
-/// Builds the successor without the leaving members. No partition moves.
+/// Builds the successor without the leaving members, in which all owners vote. No partition moves.
 fn without_leaving(layout: &Layout) -> Result<Layout, LayoutError> {
-    retain_members(layout, |member| member.weight > 0)
-}
-
-/// Builds the successor with only the members that `stays` selects, which must include every owner.
-pub(super) fn retain_members(layout: &Layout, stays: impl Fn(&Member) -> bool) -> Result<Layout, LayoutError> {
-    let members: Vec<Member> = layout.members().iter().filter(|member| stays(member)).cloned().collect();
+    let members: Vec<Member> = layout.members().iter().filter(|member| member.weight > 0).cloned().collect();
     let regions = layout.spec().regions.iter().map(|table| reindex_owners(layout, table, &members)).collect();
-    Layout::new(LayoutSpec { regions, members, ..successor(layout) })
+    layout.with_spec(LayoutSpec { regions, members, ..successor(layout) })?.promote_owners_of(layout)
 }
 
 impl ChainView<'_> {
@@ -250,18 +262,18 @@ impl ChainView<'_> {
             ..newest.spec().clone()
         };
         spec.buckets.iter_mut().for_each(|(name, settings)| *settings = with_n_of(settings, read.settings(name)));
-        Layout::new(spec)
+        read.with_spec(spec)
     }
 }
 
 /// Builds the successor in which the same members, in the same order, have other names or addresses.
 pub(crate) fn readdress(newest: &Layout, members: Vec<Member>) -> Result<Layout, LayoutError> {
-    Layout::new(LayoutSpec { members, ..successor(newest) })
+    newest.with_spec(LayoutSpec { members, ..successor(newest) })
 }
 
-/// Builds an identical successor of the newest layout; see [`Chain::has_non_voters`].
+/// Builds an identical successor of the newest layout.
 pub fn repeat_newest(chain: &Chain) -> Result<Layout, SuccessorError> {
-    Ok(Layout::new(successor(chain.newest()))?)
+    Ok(chain.newest().with_spec(successor(chain.newest()))?)
 }
 
 /// Returns whether `next` changes buckets, but no member or owner list.

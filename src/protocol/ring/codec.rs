@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::layout::{MEMBERS_MAX, TEXT_MAX};
-use super::{BucketSettings, Grid, LayoutError, LayoutHash, LayoutSpec, Member, MemberIndex, Mode, RegionOwners, Role};
+use super::trailer::Trailer;
+use super::{
+    BucketSettings, Grid, LayoutError, LayoutHash, LayoutSpec, Member, MemberIndex, Mode, RegionOwners, Release, Role,
+};
 use crate::protocol::types::{Bucket, ClusterId, NodeId, StoreId};
 
 const FORMAT: u8 = 1;
@@ -19,6 +22,8 @@ const FORMAT_WITH_KINDS: u8 = 2;
 const FORMAT_WITH_TRANSACTIONS: u8 = 3;
 /// The same encoding, for a layout with a bucket that has only listed regions, or left a region while it was empty.
 const FORMAT_WITH_EXCLUSIONS: u8 = 4;
+/// The same encoding, followed by a [`Trailer`]: major and minor release | count, store IDs of the non-voters.
+const FORMAT_WITH_TRAILER: u8 = 5;
 
 fn format_of(buckets: &BTreeMap<Bucket, BucketSettings>) -> u8 {
     if buckets.values().any(BucketSettings::needs_format_4) {
@@ -31,10 +36,10 @@ fn format_of(buckets: &BTreeMap<Bucket, BucketSettings>) -> u8 {
 }
 
 /// Encodes a layout. An invalid `spec` may produce undecodable bytes.
-pub(super) fn encode(spec: &LayoutSpec) -> Bytes {
+pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
     let owners: usize = spec.regions.iter().map(|table| table.owners.len()).sum();
     let mut out = BytesMut::with_capacity(128 + 128 * spec.members.len() + 2 * owners + 64 * spec.buckets.len());
-    out.put_u8(format_of(&spec.buckets));
+    out.put_u8(if trailer.is_some() { FORMAT_WITH_TRAILER } else { format_of(&spec.buckets) });
     out.put_u64(spec.version);
     out.put_slice(&spec.parent.0);
     out.put_u8(u8::from(spec.cluster.is_some()));
@@ -62,6 +67,12 @@ pub(super) fn encode(spec: &LayoutSpec) -> Bytes {
     for (bucket, settings) in &spec.buckets {
         put_text(&mut out, bucket.as_str());
         put_settings(&mut out, settings);
+    }
+    if let Some(Trailer { lowest_release: Release(major, minor), non_voters }) = trailer {
+        out.put_u16(*major);
+        out.put_u16(*minor);
+        put_count(&mut out, non_voters.len());
+        non_voters.iter().for_each(|store| out.put_slice(store.as_bytes()));
     }
     out.freeze()
 }
@@ -125,10 +136,10 @@ fn put_settings(out: &mut BytesMut, settings: &BucketSettings) {
 }
 
 /// Parses a layout, leaving validation to `Layout::new`. Allocation is proportional to the input size.
-pub(super) fn decode(bytes: &[u8]) -> Result<LayoutSpec, LayoutError> {
+pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), LayoutError> {
     let mut from = Reader(bytes);
     let format = from.u8()?;
-    if !(FORMAT..=FORMAT_WITH_EXCLUSIONS).contains(&format) {
+    if !(FORMAT..=FORMAT_WITH_TRAILER).contains(&format) {
         return Err(LayoutError::Format(format));
     }
     let version = from.u64()?;
@@ -160,13 +171,14 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LayoutSpec, LayoutError> {
         let settings = from.settings()?;
         buckets.insert(bucket, settings);
     }
-    if format != format_of(&buckets) || !buckets.values().all(BucketSettings::has_known_kind) {
+    let trailer = (format == FORMAT_WITH_TRAILER).then(|| from.trailer()).transpose()?;
+    if trailer.is_none() && format != format_of(&buckets) || !buckets.values().all(BucketSettings::has_known_kind) {
         return Err(LayoutError::Unreadable("bucket's mode"));
     }
     if !from.0.is_empty() {
         return Err(LayoutError::Trailing(from.0.len()));
     }
-    Ok(LayoutSpec {
+    let spec = LayoutSpec {
         version,
         parent,
         cluster,
@@ -177,7 +189,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LayoutSpec, LayoutError> {
         regions,
         default_bucket,
         buckets,
-    })
+    };
+    Ok((spec, trailer))
 }
 
 /// Cursor that decodes fields from the front of a byte slice.
@@ -230,6 +243,22 @@ impl<'a> Reader<'a> {
             peer_address: self.text("member's peer address")?,
             client_address: self.text("member's client address")?,
         })
+    }
+
+    fn trailer(&mut self) -> Result<Trailer, LayoutError> {
+        let lowest_release = Release(u16::from_be_bytes(self.array()?), u16::from_be_bytes(self.array()?));
+        if lowest_release > Release::current() {
+            let detail = format!("the cluster needs release {lowest_release} or later; upgrade this node");
+            return Err(LayoutError::Unsound(detail));
+        }
+        let mut non_voters = Vec::new();
+        for _ in 0..self.count(MEMBERS_MAX, "non-voters")? {
+            non_voters.push(StoreId::from_bits(u128::from_be_bytes(self.array()?)));
+        }
+        if !non_voters.is_sorted_by(|one, other| one < other) {
+            return Err(LayoutError::Unreadable("non-voters"));
+        }
+        Ok(Trailer { lowest_release, non_voters: non_voters.into_iter().collect() })
     }
 
     fn settings(&mut self) -> Result<BucketSettings, LayoutError> {

@@ -74,7 +74,7 @@ pub fn decide(view: ChainView<'_>, undecided_after: u64) -> Confirmations {
         }
         if version < newest.version() {
             own.declined.extend((version > undecided_after).then_some(version));
-        } else if view.are_gainers_synced(layout) {
+        } else if view.are_gainers_synced(layout) || view.may_second(layout) {
             own.confirmed.insert(version);
         }
     }
@@ -106,6 +106,16 @@ impl<'a> ChainView<'a> {
         let unsynced: BTreeSet<StoreId> = members.filter(|store| !is_synced(store)).collect();
         unsynced.iter().all(|store| self.is_optional(*store))
             && (unsynced.is_empty() || self.movers(layout).gainers.is_disjoint(&unsynced))
+    }
+
+    /// Returns whether the gainers are synced and another member has confirmed `layout`. That member knows which others
+    /// are optional, which a joiner cannot learn of one that is down.
+    fn may_second(&self, layout: &Layout) -> bool {
+        let version = layout.version();
+        let mut members = self.trackers.confirmations.values();
+        members.clone().all(|member| !member.is_legacy)
+            && members.any(|member| member.confirmed.contains(&version))
+            && self.movers(layout).gainers.iter().all(|store| self.trackers.of(*store).synced.contains(&version))
     }
 
     /// Returns whether reads may use `layout`, which must be live.

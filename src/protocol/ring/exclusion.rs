@@ -136,6 +136,17 @@ mod tests {
     }
 
     #[test]
+    fn abort_gives_no_bucket_back_a_region_that_it_has_left() {
+        let [left, raised] = ["a", "b"].map(|name| Bucket::new(name).unwrap());
+        let mut chain = Chain::bootstrapped(two_regions());
+        chain.push(with_counts(chain.newest(), &left, 3, ("us", 0))).unwrap();
+        assert!(abort(&chain, &BTreeSet::new()).unwrap_err().to_string().contains("quorate bucket set"));
+        chain.push(with_counts(chain.newest(), &raised, 3, ("us", 2))).unwrap();
+        let aborted = abort(&chain, &BTreeSet::new()).unwrap();
+        assert_eq!([&left, &raised].map(|bucket| aborted.settings(bucket).n_in("us")), [0, 3]);
+    }
+
+    #[test]
     fn region_that_joins_later_gets_no_replicas_of_a_bucket_with_only_listed_regions() {
         let bucket = Bucket::new("a").unwrap();
         let listed = with_counts(&two_regions(), &bucket, 0, ("eu", 3));

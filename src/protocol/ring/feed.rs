@@ -68,7 +68,7 @@ pub(super) fn restart_affected_feeds(
             settings.set_changes(true);
         }
     }
-    Layout::new(spec)
+    next.with_spec(spec)
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ pub(crate) fn with_delimiter(
     }
     let mut spec = next.spec().clone();
     spec.buckets.entry(bucket.clone()).and_modify(|settings| settings.generation = settings.next_generation(delimiter));
-    Layout::new(spec)
+    next.with_spec(spec)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ pub(crate) fn hold_positions(
     }
     let hold = |table: &RegionOwners| Region::new(&planned, table, down).hold(current, table);
     let regions = planned.spec().regions.iter().map(hold).collect();
-    Layout::new(LayoutSpec { regions, ..planned.spec().clone() })
+    planned.with_spec(LayoutSpec { regions, ..planned.spec().clone() })
 }
 
 /// Returns the number of partitions by which the members' loads miss their targets, summed over every n.
@@ -56,7 +56,9 @@ struct Region<'a> {
 
 impl<'a> Region<'a> {
     fn new(planned: &'a Layout, table: &RegionOwners, down: &BTreeSet<StoreId>) -> Self {
-        let can_own = |member: &Member| member.region == table.region && member.weight > 0;
+        let can_own = |member: &Member| {
+            member.region == table.region && member.weight > 0 && !planned.awaits_partitions(member.store)
+        };
         let all = (0..).map(MemberIndex).take(planned.members().len());
         let members: Vec<MemberIndex> = all.filter(|index| can_own(planned.member(*index))).collect();
         let held = members.iter().copied().filter(|index| down.contains(&planned.member(*index).store)).collect();

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::trailer::Trailer;
 use super::{Grid, InvalidGrid, codec};
 use crate::protocol::types::{Bucket, ClusterId, NodeId, PartitionId, StoreId, Token};
 
@@ -155,7 +156,8 @@ pub struct LayoutSpec {
     pub replicas_max: u8,
     /// The members, sorted by node id.
     pub members: Vec<Member>,
-    /// One owner table for each region with a non-leaving member, sorted by label.
+    /// One owner table for each region with a non-leaving member, sorted by label. A region whose join was aborted may
+    /// have none.
     pub regions: Vec<RegionOwners>,
     /// Settings of unconfigured buckets.
     pub default_bucket: BucketSettings,
@@ -190,6 +192,7 @@ pub enum LayoutError {
 #[derive(Clone)]
 pub struct Layout {
     spec: Arc<LayoutSpec>,
+    trailer: Option<Arc<Trailer>>,
     grid: Grid,
     hash: LayoutHash,
     by_store: Arc<[(StoreId, MemberIndex)]>,
@@ -221,26 +224,36 @@ impl fmt::Debug for Layout {
 impl Layout {
     /// Validates `spec` and computes its hash.
     pub fn new(spec: LayoutSpec) -> Result<Self, LayoutError> {
+        Self::with_trailer(spec, None)
+    }
+
+    pub(super) fn with_trailer(spec: LayoutSpec, trailer: Option<Trailer>) -> Result<Self, LayoutError> {
         let grid = Grid::new(spec.q)?;
-        validate_spec(&spec)?;
-        let hash = LayoutHash(*blake3::hash(&codec::encode(&spec)).as_bytes());
+        validate_spec(&spec, trailer.as_ref().map_or(&BTreeSet::new(), |trailer| &trailer.non_voters))?;
+        let hash = LayoutHash(*blake3::hash(&codec::encode(&spec, trailer.as_ref())).as_bytes());
         let mut by_store: Vec<_> =
             spec.members.iter().zip(0..).map(|(member, index)| (member.store, MemberIndex(index))).collect();
         by_store.sort_unstable();
         let owners_digest = codec::digest_owners(&spec);
         let counts_digest = codec::digest_replica_counts(&spec);
-        Ok(Self { spec: Arc::new(spec), grid, hash, by_store: by_store.into(), owners_digest, counts_digest })
+        let trailer = trailer.map(Arc::new);
+        Ok(Self { spec: Arc::new(spec), trailer, grid, hash, by_store: by_store.into(), owners_digest, counts_digest })
     }
 
     /// Decodes and validates a layout. Accepts only what [`Layout::encode`] can produce.
     pub fn decode(bytes: &[u8]) -> Result<Self, LayoutError> {
-        Self::new(codec::decode(bytes)?)
+        let (spec, trailer) = codec::decode(bytes)?;
+        Self::with_trailer(spec, trailer)
     }
 
     /// Returns the canonical encoding.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        codec::encode(&self.spec)
+        codec::encode(&self.spec, self.trailer())
+    }
+
+    pub(super) fn trailer(&self) -> Option<&Trailer> {
+        self.trailer.as_deref()
     }
 
     /// Returns the hash of the encoding.
@@ -380,6 +393,12 @@ impl Layout {
         self.owner_stores(bucket, partition).eq(other.owner_stores(bucket, partition))
     }
 
+    /// Returns whether some owner list contains `store`.
+    pub(crate) fn is_owner(&self, store: StoreId) -> bool {
+        let is_listed = |index| self.spec.regions.iter().any(|table| table.owners.contains(&index));
+        self.member_by_store(store).is_some_and(is_listed)
+    }
+
     /// Returns the partitions whose owner list contains `store` at any position, in order.
     #[must_use]
     pub fn partitions_of(&self, store: StoreId) -> Vec<PartitionId> {
@@ -401,7 +420,7 @@ impl RegionOwners {
 }
 
 /// Checks the layout invariants that the encoding does not enforce.
-fn validate_spec(spec: &LayoutSpec) -> Result<(), LayoutError> {
+fn validate_spec(spec: &LayoutSpec, non_voters: &BTreeSet<StoreId>) -> Result<(), LayoutError> {
     let rule = |kept: bool, broken: &dyn Fn() -> String| {
         if kept { Ok(()) } else { Err(LayoutError::Unsound(broken())) }
     };
@@ -432,7 +451,11 @@ fn validate_spec(spec: &LayoutSpec) -> Result<(), LayoutError> {
             format!("{}: a name, label or address exceeds {TEXT_MAX} bytes", named())
         })?;
     }
-    let stay = members.iter().filter(|member| member.weight > 0);
+    rule(non_voters.is_subset(&stores), &|| "a non-voter is not a member".into())?;
+    // A region whose join was aborted has no owners.
+    let has_table = |member: &Member| spec.regions.iter().any(|table| table.region == member.region);
+    let is_placed = |member: &Member| !non_voters.contains(&member.store) || has_table(member);
+    let stay = members.iter().filter(|member| member.weight > 0 && is_placed(member));
     let labels: BTreeSet<&str> = stay.map(|member| member.region.as_str()).collect();
     rule(!labels.is_empty(), &|| "every member is leaving (weight 0); at least one must stay".into())?;
     let tables = spec.regions.iter().map(|table| table.region.as_str());

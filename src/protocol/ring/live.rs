@@ -197,7 +197,8 @@ impl<'a> ChainView<'a> {
     }
 
     /// Returns the members and steps that the current change is waiting for, as shown by `status`. A down member
-    /// that moves data is listed until it returns or is skipped.
+    /// that moves data is listed until it returns or is skipped. If only confirmations are missing, lists the voters that
+    /// could give them.
     #[must_use]
     pub fn pending_steps(&self) -> Vec<(StoreId, PendingStep)> {
         if self.is_complete() {
@@ -214,7 +215,15 @@ impl<'a> ChainView<'a> {
                 () => None,
             }
         };
-        self.awaited_members(newest).into_iter().filter_map(|store| Some((store, awaited(store)?))).collect()
+        let steps: Vec<_> =
+            self.awaited_members(newest).into_iter().filter_map(|store| Some((store, awaited(store)?))).collect();
+        if !steps.is_empty() {
+            return steps;
+        }
+        let has_confirmed =
+            |store| self.confirmations_of(store).is_some_and(|its| its.confirmed.contains(&newest.version()));
+        let silent = self.chain.voters().into_iter().map(|(_, store)| store).filter(|store| !has_confirmed(*store));
+        silent.map(|store| (store, awaited(store).unwrap_or(PendingStep::SyncAck))).collect()
     }
 }
 

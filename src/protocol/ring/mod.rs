@@ -18,6 +18,7 @@
 //! | [`change`], [`risk`] | which layout may come next, and what it may lose |
 //! | [`operations`], [`buckets`] | turn operator requests into layouts |
 //! | `bucket_id` | the encodings of a bucket's ID and generation |
+//! | `trailer` | the lowest release of the members, and those that do not vote yet |
 //! | [`auto`] | changes that need no operator |
 //!
 //! The model in `tests/models/chain` checks the change rules exhaustively. Consensus, failure detection and I/O are in
@@ -52,12 +53,14 @@ pub mod operations;
 mod placement;
 pub mod planner;
 mod preference;
+mod release;
 pub mod report;
 pub mod restored;
 pub mod risk;
 pub mod sync;
 mod targets;
 pub mod trackers;
+pub(crate) mod trailer;
 pub(crate) mod transactions;
 pub mod validation;
 
@@ -71,6 +74,7 @@ pub use layout::{
 };
 pub use live::ChainView;
 pub(crate) use majority::NoMajority;
+pub(crate) use release::Release;
 pub use trackers::{Tracker, Trackers};
 
 pub use compat::*;

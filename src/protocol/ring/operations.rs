@@ -293,11 +293,13 @@ pub fn plan(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> R
     if *changes == Changes::default() {
         return Err(PlanError::Nothing);
     }
+    let stores = newest.members().iter().map(|member| member.store);
+    let down = stores.filter(|store| !is_up(view, facts, *store)).collect();
     let (next, replaced) = if changes.abort {
         (abort(view, facts, changes)?, BTreeMap::new())
     } else {
         let (members, replaced) = apply_member_changes(view, facts, changes)?;
-        let next = planner::plan(newest, members)?;
+        let next = planner::plan_without(newest, members, &down)?;
         if !view.is_complete() && !only_replaces(changes) {
             if let Some(joiner) = next.members().iter().find(|member| newest.member_by_store(member.store).is_none()) {
                 return Err(SuccessorError::Joins { unfinished: newest.version(), store: joiner.store }.into());
@@ -306,8 +308,7 @@ pub fn plan(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> R
         }
         (next, replaced)
     };
-    let down = newest.members().iter().map(|member| member.store).filter(|store| !is_up(view, facts, *store));
-    let next = hold_positions(view.last_complete(), next, &down.collect())?;
+    let next = hold_positions(view.last_complete(), next, &down)?;
     if next.members() == newest.members() && next.spec().regions == newest.spec().regions && !changes.abort {
         return Err(PlanError::Nothing);
     }
@@ -402,7 +403,7 @@ fn abort(view: ChainView<'_>, facts: &PlanInputs<'_>, changes: &Changes) -> Resu
         return Err(PlanError::Complete { newest: newest.version() });
     }
     let mut skipped = resolve_dead_members(view, facts, &changes.remove)?;
-    // A joiner that is down would become a voter.
+    // The operator gives up on the joiners that are down.
     let base = &view.chain.live()[0];
     let joiners = newest.members().iter().map(|m| m.store).filter(|store| base.member_by_store(*store).is_none());
     let kept = change::abort(view.chain, &skipped);

@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::placement::{FREE, Placement};
 use super::targets::RegionTopology;
 use super::{BucketSettings, Grid, Layout, LayoutError, LayoutHash, LayoutSpec, Member, MemberIndex, RegionOwners};
+use crate::protocol::types::StoreId;
 
 pub use crate::protocol::ring::compat::planner_aliases::*;
 
@@ -46,28 +47,39 @@ pub fn initial_layout(
         default_bucket,
         buckets: BTreeMap::new(),
     };
-    assign_owners(None, spec, members)
+    Layout::new(assign_owners(None, spec, members, &BTreeSet::new()))
 }
 
 /// Plans the successor of `current` with these members, in any order. A node with a new store inherits its old
 /// partitions, and a member with weight 0 gives up all of them.
 pub fn plan(current: &Layout, members: Vec<Member>) -> Result<Layout, LayoutError> {
+    plan_without(current, members, &BTreeSet::new())
+}
+
+/// Like [`plan`], but the `down` members that await partitions get none.
+pub(super) fn plan_without(
+    current: &Layout,
+    members: Vec<Member>,
+    down: &BTreeSet<StoreId>,
+) -> Result<Layout, LayoutError> {
+    let left_out = down.iter().copied().filter(|store| current.awaits_partitions(*store)).collect();
     let spec = LayoutSpec {
         version: current.version() + 1,
         parent: current.hash(),
         cluster: Some(current.cluster()),
         ..current.spec().clone()
     };
-    assign_owners(Some(current), spec, members)
+    current.with_spec(assign_owners(Some(current), spec, members, &left_out))
 }
 
 fn assign_owners(
     current: Option<&Layout>,
     mut spec: LayoutSpec,
     mut members: Vec<Member>,
-) -> Result<Layout, LayoutError> {
+    left_out: &BTreeSet<StoreId>,
+) -> LayoutSpec {
     members.sort_by_key(|member| member.node);
-    let stay = |member: &&Member| member.weight > 0;
+    let stay = |member: &&Member| member.weight > 0 && !left_out.contains(&member.store);
     let regions: BTreeSet<&str> = members.iter().filter(stay).map(|member| member.region.as_str()).collect();
     spec.regions = regions
         .into_iter()
@@ -87,7 +99,7 @@ fn assign_owners(
         })
         .collect();
     spec.members = members;
-    Layout::new(spec)
+    spec
 }
 
 /// Returns the owner lists of `current` as indexes into `local`, with [`FREE`] for vacant slots.

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::trailer::Trailer;
 use super::{Chain, ChainError, Layout, LayoutHash, LayoutSpec, Member};
 use crate::protocol::types::{ClusterId, StoreId};
 
@@ -84,8 +85,10 @@ pub fn restored(
         members,
         ..before.clone()
     };
-    let first = Layout::new(first)?;
-    let second = Layout::new(LayoutSpec { version: newest + 2, parent: first.hash(), ..first.spec().clone() })?;
+    let non_voters = stores.iter().filter(|(old, _)| layout.awaits_partitions(**old)).map(|(_, new)| *new).collect();
+    let trailer = layout.lowest_release().map(|lowest_release| Trailer { lowest_release, non_voters });
+    let first = Layout::with_trailer(first, trailer)?;
+    let second = first.with_spec(LayoutSpec { version: newest + 2, parent: first.hash(), ..first.spec().clone() })?;
     let version = second.version();
     let ended: BTreeSet<StoreId> = before.members.iter().map(|member| member.store).collect();
     Ok(RestoredLayouts { chain: Chain::new(vec![first, second], version, ended)?, stores })

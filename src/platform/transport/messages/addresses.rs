@@ -43,6 +43,9 @@ pub(crate) struct Reachability {
     /// Description of the failure, for the operator.
     #[prost(string, optional, tag = "1")]
     pub(crate) problem: Option<String>,
+    /// What the admission waits for, in the reply to a joiner.
+    #[prost(string, optional, tag = "2")]
+    pub(crate) waits_for: Option<String>,
 }
 
 /// A member's announcement that it now runs at the address in its handshake.

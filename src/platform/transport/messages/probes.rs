@@ -34,6 +34,16 @@ impl Extension for ExclusionProbe {
     type Reply = ();
 }
 
+/// Asks a joiner for its release. One before 0.6.0 reports the message as unsupported.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct QueryRelease {}
+
+impl Extension for QueryRelease {
+    const NAME: &'static str = "join.release";
+    const MEMBERS_ONLY: bool = false;
+    type Reply = String;
+}
+
 /// Asks a joiner how much data it can store.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct QueryFreeSpace {}

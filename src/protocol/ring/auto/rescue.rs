@@ -9,7 +9,7 @@ use crate::protocol::ring::change::{self, has_same_owners};
 use crate::protocol::ring::hold::{hold_positions, imbalance};
 use crate::protocol::ring::live::{LayoutReplicaSet, RegionReplicaSet, replicas_with, settings_of};
 use crate::protocol::ring::movers::{Movers, stored_placements};
-use crate::protocol::ring::{ChainView, Layout, LayoutSpec, planner};
+use crate::protocol::ring::{ChainView, Layout, LayoutSpec};
 use crate::protocol::types::StoreId;
 
 /// Downtime after which a member no longer counts toward the quorums that a change must preserve.
@@ -61,9 +61,9 @@ pub(crate) fn abort_if_harmful(
     } else {
         return None;
     };
-    // Joiners that stay members can be admitted again, but they become voters.
+    // In a layout without a trailer, joiners that stay members become voters.
     let leaves_majority = 2 * down.len() < newest.members().len();
-    let is_joiner = |store: &StoreId| base.member_by_store(*store).is_none();
+    let is_joiner = |store: &StoreId| base.member_by_store(*store).is_none() && !newest.is_non_voter(*store);
     let removed = down.iter().copied().filter(|store| !leaves_majority && is_joiner(store)).collect();
     let layout = restore_owners(view, seen, &removed)?;
     let helps = reason != Rescue::NoQuorum || !loses_quorum(base, &layout, is_available);
@@ -78,9 +78,7 @@ pub(super) fn restore_owners(
 ) -> Option<Layout> {
     let newest = view.chain.newest();
     let abort = change::abort(view.chain, removed).ok()?;
-    let layout = Layout::new(LayoutSpec { buckets: newest.spec().buckets.clone(), ..abort.spec().clone() }).ok()?;
-    // A bucket may have been placed only in a region that the abort removes.
-    let layout = if change::check_buckets_keep_owners(newest, &layout).is_ok() { layout } else { abort };
+    let layout = abort.with_spec(LayoutSpec { buckets: newest.spec().buckets.clone(), ..abort.spec().clone() }).ok()?;
     hold_positions(&view.chain.live()[0], layout, &seen.down_for_at_least(newest, Duration::ZERO)).ok()
 }
 
@@ -130,7 +128,7 @@ pub(crate) fn rebalance(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> Opt
     let newest = view.chain.newest();
     let tolerated = newest.grid().q() as usize / 128;
     let excess = imbalance(newest).checked_sub(tolerated).filter(|excess| *excess > 0)?;
-    let planned = planner::plan(newest, newest.members().to_vec()).ok()?;
+    let planned = seen.plan(view, newest.members().to_vec()).ok()?;
     let layout = seen.without_down_members(view, planned).ok()?;
     (imbalance(&layout) < excess).then_some((Rescue::Rebalance, layout))
 }

@@ -1,6 +1,7 @@
 use super::*;
 use crate::protocol::ring::chain::tests::{chain, changed, founded, members, store};
-use crate::protocol::ring::{Chain, Tracker, Trackers};
+use crate::protocol::ring::trailer::tests::admitting;
+use crate::protocol::ring::{Chain, Release, Tracker, Trackers};
 
 /// Returns trackers in which every member has completed all of `chain`.
 fn complete(chain: &Chain) -> Trackers {
@@ -101,6 +102,21 @@ fn during_a_change_only_a_dead_joiner_is_removed() {
     let mut synced = trackers.clone();
     synced.set_own(store(4), &Tracker { ack: 2, synced: [2].into(), sync_ack: 1 });
     assert_eq!(auto_change(&chain, &synced, &[], true, &[(4, 600)]).0, None, "a synced joiner is not removed");
+}
+
+#[test]
+fn dead_joiner_without_a_vote_stays_and_holds_up_no_other_change() {
+    let mut chain = admitting(&[4], Some("far"), Release::TRAILERS);
+    let (proposal, _) = auto_change(&chain, &complete(&founded(&[1, 2, 3])), &[], true, &[(4, 60)]);
+    assert_eq!(proposal, Some((AutoChangeReason::GiveUp(vec!["n4".into()]), stores(&[1, 2, 3, 4]))));
+    chain.push(change::abort(&chain, &BTreeSet::new()).unwrap()).unwrap();
+    assert_eq!(auto_change(&chain, &complete(&founded(&[1, 2, 3])), &[], true, &[(4, 9999)]).0, None);
+    let trackers = complete(&chain);
+    assert_eq!(auto_change(&chain, &trackers, &[], true, &[(4, 9999)]).0, None);
+    let (proposal, _) = auto_change(&chain, &trackers, &[5], true, &[(4, 9999)]);
+    assert_eq!(proposal, Some((AutoChangeReason::Join(vec!["n5".into()]), stores(&[1, 2, 3, 4, 5]))));
+    let (proposal, _) = auto_change(&chain, &trackers, &[], true, &[]);
+    assert_eq!(proposal, Some((AutoChangeReason::Join(vec!["n4".into()]), stores(&[1, 2, 3, 4]))));
 }
 
 #[test]

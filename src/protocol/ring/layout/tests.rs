@@ -105,7 +105,7 @@ fn invalid_layouts_are_rejected() {
     let refused = |change: &dyn Fn(&mut LayoutSpec), reason: &str| {
         let mut spec = sound.spec().clone();
         change(&mut spec);
-        let error = Layout::decode(&codec::encode(&spec)).expect_err(reason).to_string();
+        let error = Layout::decode(&codec::encode(&spec, None)).expect_err(reason).to_string();
         assert!(error.contains(reason), "{error:?} does not say {reason:?}");
     };
     refused(&|s| s.version = 0, "versions count from 1");

@@ -1,7 +1,8 @@
 use super::*;
 use crate::protocol::ring::auto::idle_members;
 use crate::protocol::ring::chain::tests::{members, store};
-use crate::protocol::ring::{BucketSettings, Chain, Grid, Trackers};
+use crate::protocol::ring::trailer::tests::admitting;
+use crate::protocol::ring::{BucketSettings, Chain, Grid, Release, Trackers, planner};
 
 type Rule = fn(ChainView<'_>, &AutoChangeInputs<'_>) -> Option<(Rescue, Layout)>;
 
@@ -39,10 +40,18 @@ fn a_join_is_aborted_only_if_it_takes_a_quorum_away() {
 }
 
 #[test]
-fn a_failed_joiner_is_removed_if_the_voters_need_that() {
+fn a_failed_joiner_that_would_vote_is_removed_if_the_voters_need_that() {
     let (_, layout) = apply(ABORT, &joining(3, 4), &[2, 4], ABORT_AFTER).unwrap();
     assert_eq!(layout.member_by_store(store(4)), None);
     assert!(layout.member_by_store(store(2)).is_some());
+}
+
+#[test]
+fn joiners_without_a_vote_stay_members() {
+    for (joiners, region, down) in [(&[4][..], None, &[2, 4][..]), (&[4, 5, 6], Some("far"), &[4, 5, 6])] {
+        let (_, layout) = apply(ABORT, &admitting(joiners, region, Release::TRAILERS), down, ABORT_AFTER).unwrap();
+        assert!(joiners.iter().all(|number| layout.awaits_partitions(store(*number))));
+    }
 }
 
 #[test]

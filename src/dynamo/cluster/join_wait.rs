@@ -1,0 +1,58 @@
+//! Tells a waiting node what its admission waits for, and what an operator can do about it.
+
+use std::fmt;
+
+use super::LayoutSnapshot;
+use crate::dynamo::peers::UpSet;
+use crate::kv::admin::plans::quoted;
+use crate::protocol::ring::auto::JoinDeclined;
+
+/// The reason that a reachable node is not a member yet.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum JoinWait {
+    #[error("{0}")]
+    NoMajority(MissingMajority),
+    #[error("node.membership.auto_join is off on it or on a member, so run `quorate layout plan {0}`")]
+    NeedsPlan(String),
+    #[error("{0}")]
+    Declined(JoinDeclined),
+    #[error("layout {0} must complete first; `quorate layout show` on a member names what it waits for")]
+    ChangeInProgress(u64),
+    #[error("that needs {0}, which is down or cannot store data; start or repair it")]
+    NeedsMembers(String),
+    #[error("the members admit it automatically; if this lasts, run `quorate status` on one of them")]
+    Nothing,
+}
+
+impl JoinWait {
+    pub(super) fn needs_plan(snapshot: &LayoutSnapshot, name: &str) -> Self {
+        let is_taken = snapshot.newest().members().iter().any(|member| member.name == name);
+        let name = quoted(name);
+        Self::NeedsPlan(if is_taken { format!("--replace {name}={name}") } else { format!("--add {name}") })
+    }
+}
+
+/// The members that are down while too few voters are up to change the layout.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct MissingMajority(Vec<String>);
+
+impl MissingMajority {
+    pub(crate) fn find(snapshot: &LayoutSnapshot, up: &UpSet) -> Option<Self> {
+        let members = snapshot.newest().members().iter();
+        let down = members.filter(|member| member.store != snapshot.me && !up.is_up(member.store));
+        (!snapshot.reaches_majority(up)).then(|| Self(down.map(|member| member.name.clone()).collect()))
+    }
+}
+
+impl fmt::Display for MissingMajority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let gone: Vec<String> = self.0.iter().map(|name| format!("--gone {}", quoted(name))).collect();
+        write!(
+            f,
+            "the layout cannot change, because no majority of the voting members is up; start {} with the old data, \
+             or if that is permanently lost, run `quorate layout force {} --accept-data-loss` on a member that is up",
+            self.0.join(", "),
+            gone.join(" ")
+        )
+    }
+}

@@ -1,0 +1,84 @@
+//! The lowest release that all members run, and the members that do not vote yet.
+//!
+//! Both follow the [`LayoutSpec`] in format version 5. A cluster starts it when it admits a node and every member can read
+//! it. All later layouts inherit it.
+//!
+//! Without a trailer, a joiner votes from its second layout on. An abort must then remove joiners that are unreachable,
+//! or they could cost the voters their majority. With one, a joiner votes only once its partitions are complete. An abort
+//! keeps it as a member that *awaits partitions*, and it can try again with the same store.
+
+use std::collections::BTreeSet;
+
+use super::{ChainView, Layout, LayoutError, LayoutSpec, Member, Release};
+use crate::protocol::types::StoreId;
+
+/// The part of a layout that is not in its [`LayoutSpec`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Trailer {
+    /// No node of an older release can decode the layout.
+    pub(super) lowest_release: Release,
+    /// The members that have not finished joining.
+    pub(super) non_voters: BTreeSet<StoreId>,
+}
+
+impl Layout {
+    /// Returns the release that every member runs at least, if the layout records it.
+    pub(crate) fn lowest_release(&self) -> Option<Release> {
+        self.trailer().map(|trailer| trailer.lowest_release)
+    }
+
+    /// Returns whether the layout keeps this member from voting.
+    pub(crate) fn is_non_voter(&self, store: StoreId) -> bool {
+        self.trailer().is_some_and(|trailer| trailer.non_voters.contains(&store))
+    }
+
+    /// Returns whether this member's join was aborted, and has not begun again.
+    pub(crate) fn awaits_partitions(&self, store: StoreId) -> bool {
+        self.is_non_voter(store) && !self.is_owner(store)
+    }
+
+    /// Iterates over the members that count toward a majority for bucket settings.
+    pub(crate) fn active_members(&self) -> impl Iterator<Item = &Member> {
+        self.members().iter().filter(|member| !self.awaits_partitions(member.store))
+    }
+
+    /// Builds a layout that derives from this one, and inherits its trailer.
+    pub(crate) fn with_spec(&self, spec: LayoutSpec) -> Result<Self, LayoutError> {
+        let trailer = self
+            .lowest_release()
+            .map(|lowest_release| Trailer { lowest_release, non_voters: self.non_voters_among(&spec).collect() });
+        Self::with_trailer(spec, trailer)
+    }
+
+    /// Returns this layout with a vote for the members that own partitions in `complete`.
+    pub(super) fn promote_owners_of(&self, complete: &Self) -> Result<Self, LayoutError> {
+        let mut trailer = self.trailer().cloned();
+        trailer.iter_mut().for_each(|trailer| trailer.non_voters.retain(|store| !complete.is_owner(*store)));
+        Self::with_trailer(self.spec().clone(), trailer)
+    }
+
+    /// Iterates over the members of `spec` that do not vote here, or that join with partitions to copy.
+    fn non_voters_among<'a>(&'a self, spec: &'a LayoutSpec) -> impl Iterator<Item = StoreId> {
+        let is_new_owner = |index: usize, store| {
+            let mut owners = spec.regions.iter().flat_map(|table| &table.owners);
+            self.member_by_store(store).is_none() && owners.any(|owner| owner.get() == index)
+        };
+        let stores = spec.members.iter().map(|member| member.store).enumerate();
+        stores.filter(move |(index, store)| self.is_non_voter(*store) || is_new_owner(*index, *store)).map(|it| it.1)
+    }
+}
+
+/// Completes a change of members before it is proposed. If `next` admits a node, it records `lowest`, the lowest release
+/// of its members. Earlier joiners get their vote if their change is complete.
+pub(crate) fn prepare(view: ChainView<'_>, next: Layout, lowest: Option<Release>) -> Result<Layout, LayoutError> {
+    let newest = view.chain.newest();
+    let admits = next.members().iter().any(|member| newest.member_by_store(member.store).is_none());
+    let known = lowest.filter(|lowest| admits && *lowest >= Release::TRAILERS);
+    let Some(lowest_release) = known.max(next.lowest_release()) else { return Ok(next) };
+    let non_voters = newest.non_voters_among(next.spec()).collect();
+    let next = Layout::with_trailer(next.spec().clone(), Some(Trailer { lowest_release, non_voters }))?;
+    if view.is_complete() { next.promote_owners_of(newest) } else { Ok(next) }
+}
+
+#[cfg(test)]
+pub(super) mod tests;
