@@ -606,7 +606,9 @@ impl Cluster {
             let missed = |text: &str| out.iter().any(|gone| text.starts_with(&format!("n{gone} at ")));
             let status = node.status();
             // A bucket whose N exceeds the member count is already as replicated as it can be.
-            let wants = status.attention.iter().filter(|warning| warning.code != "fewer_than_n");
+            // A relabelled node follows the layout, whatever its configuration is.
+            let wants =
+                status.attention.iter().filter(|warning| !["fewer_than_n", "labels_differ"].contains(&&*warning.code));
             let warnings = wants.filter(|warning| warning.code != "member_down" || !missed(&warning.text));
             problems.extend(warnings.map(|warning| format!("n{machine}: {}", warning.text)));
         }

@@ -1,13 +1,16 @@
 //! Region-local consistency levels (I-OVERLAP). They refer to the region of the node that received the request,
 //! whichever node coordinates.
 
-use quorate::kv::admin::NodeView as _;
+use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, LabelsRequest, LayoutAdmin as _, PlanRequest};
+use quorate::kv::admin::{NodeView as _, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{Error, ErrorCode, Outcome, WriteAnswer, WriteOptions};
 use quorate::node::Config;
 use quorate::quorum::Level;
 use quorate::replica::WriteBlockReason;
 use quorate::sim::cluster::{Cluster, Setup};
+use quorate::sim::layouts::settled;
 use quorate::sim::net::Link;
+use quorate::sim::time::SimTime;
 
 use crate::sloppy::{SECOND, id, kill_and_wait, owners_and_fallbacks, read, sim, start_cluster, values};
 use crate::sweep::scenario_seeds;
@@ -126,10 +129,13 @@ fn idempotent_local_quorum_write_does_not_wait_for_other_region() {
     });
 }
 
-/// A coordinator counts local levels in its configured region. If the layout places it elsewhere, it must not serve
-/// local requests from the layout's region.
+/// Returns the region that a node reports as its own.
+fn region(cluster: &Cluster, machine: usize) -> String {
+    cluster.node(machine).unwrap().regions_view().region
+}
+
 #[test]
-fn node_with_mismatched_region_rejects_local_requests() {
+fn node_with_another_configured_region_follows_the_layout() {
     sim(1, |time| async move {
         let cluster = start_cluster(time, Setup::new(1, 9), place).await;
         let (coordinator, near, rest) = eu_roles(&cluster);
@@ -140,14 +146,111 @@ fn node_with_mismatched_region_rejects_local_requests() {
         });
         cluster.start(near).await.unwrap();
         assert!(cluster.wait_until_healthy(60 * SECOND).await, "{:?}", cluster.health_problems());
-        kill_and_wait(&cluster, &rest).await;
-        let away = || {
-            let members = cluster.node(coordinator).unwrap().status().members;
-            members.iter().filter(|member| member.state != "up").count()
+        assert_eq!(region(&cluster, near), "eu");
+        for machine in [near, coordinator] {
+            let warnings = cluster.node(machine).unwrap().status().attention;
+            let warning = warnings.iter().find(|warning| warning.code == "labels_differ").unwrap();
+            assert!(warning.text.contains(r#"set node.region = "eu""#), "{warning:?}");
+        }
+        kill_and_wait(&cluster, &[rest[0], rest[1], 6, 7, 8]).await;
+        put(&cluster, coordinator, Level::LocalOne).await.unwrap();
+        cluster.end();
+    });
+}
+
+/// The machine that moves from `eu` to `us`.
+const MOVED: usize = 0;
+
+/// Checks that the moved node and `neighbour` see each other's `local_quorum` writes, while the other region is too far
+/// away to have received them.
+async fn assert_shares_region_with(cluster: &Cluster, neighbour: usize, stage: &str) {
+    assert_eq!(region(cluster, MOVED), region(cluster, neighbour), "{stage}");
+    for (writer, reader) in [(neighbour, MOVED), (MOVED, neighbour)] {
+        for number in 0..8 {
+            let key = format!("{stage} {writer} {number}");
+            let options = WriteOptions { w: Level::LocalQuorum, ..WriteOptions::default() };
+            cluster.kv(writer).unwrap().put(id(&key), "v".into(), options).await.unwrap();
+            let found = read(cluster, reader, &key, Level::LocalQuorum, false).await.unwrap();
+            assert_eq!(values(&found), ["v"], "{key}");
+        }
+    }
+}
+
+/// Starts to move a node to `us`. Paused transfers keep the change from completing.
+async fn start_move(time: SimTime, seed: u64) -> Cluster {
+    let cluster = start_cluster(time, Setup::new(seed, 9), place).await;
+    cluster.disable_rare_paths();
+    let ocean = Link { delay_min: SECOND / 10, delay_max: SECOND / 8, ..Link::default() };
+    for (eu, us) in (MOVED + 1..EU).flat_map(|eu| (EU..9).map(move |us| (eu, us))) {
+        cluster.net().set_link(&cluster.address(eu), &cluster.address(us), Some(ocean.clone()));
+        cluster.net().set_link(&cluster.address(us), &cluster.address(eu), Some(ocean.clone()));
+    }
+    control_transfers(&cluster, WorkerCommand::Pause);
+    let node = cluster.node(1).unwrap();
+    let labels = LabelsRequest { region: Some("us".into()), zone: None };
+    let request = PlanRequest { labels: [(format!("n{MOVED}"), labels)].into(), ..PlanRequest::default() };
+    let plan = node.plan(request).await.unwrap();
+    node.commit(plan.id, CommitRequest { version: plan.version, ..CommitRequest::default() }).await.unwrap();
+    await_layout_of(&cluster, 1).await;
+    cluster
+}
+
+fn control_transfers(cluster: &Cluster, command: WorkerCommand) {
+    for machine in 0..cluster.len() {
+        cluster.node(machine).unwrap().steer("transfers", command).unwrap();
+    }
+}
+
+/// Waits until every node has the newest layout of `machine`.
+async fn await_layout_of(cluster: &Cluster, machine: usize) {
+    let version = |at| cluster.node(at).unwrap().layouts().newest().unwrap().version();
+    assert!(cluster.until(30 * SECOND, || (0..cluster.len()).all(|at| version(at) >= version(machine))).await);
+}
+
+/// Restarts the moved node with its old configuration, and waits only until it and its peers are in contact.
+async fn restart_moved_node(cluster: &Cluster) {
+    cluster.stop(MOVED).await.unwrap();
+    cluster.start(MOVED).await.unwrap();
+    let node = cluster.node(MOVED).unwrap();
+    let is_ready = || {
+        assert!(node.layouts().newest().is_none() || region(cluster, MOVED) == "us");
+        node.ready().is_ok()
+    };
+    assert!(cluster.until(60 * SECOND, is_ready).await);
+}
+
+#[test]
+fn moved_node_uses_its_new_region_during_the_change_and_after_restarts() {
+    for seed in scenario_seeds(2) {
+        sim(seed, |time| async move {
+            let cluster = start_move(time, seed).await;
+            assert_shares_region_with(&cluster, EU, "moving").await;
+            restart_moved_node(&cluster).await;
+            assert_shares_region_with(&cluster, EU, "restarted while moving").await;
+            assert!(cluster.node(EU).unwrap().layouts().snapshot().unwrap().live().len() > 1, "seed {seed}");
+            control_transfers(&cluster, WorkerCommand::Resume);
+            settled(&cluster, 600 * SECOND).await.unwrap();
+            assert_shares_region_with(&cluster, EU, "moved").await;
+            restart_moved_node(&cluster).await;
+            assert_shares_region_with(&cluster, EU, "restarted").await;
+            cluster.end();
+        });
+    }
+}
+
+#[test]
+fn abort_returns_a_moving_node_to_its_region() {
+    sim(1, |time| async move {
+        let cluster = start_move(time, 1).await;
+        let routes_to_moved_node = || {
+            let table = cluster.node(1).unwrap().routing().unwrap().routing_table().unwrap();
+            table.members.iter().any(|member| member.name == format!("n{MOVED}"))
         };
-        assert!(cluster.until(20 * SECOND, || away() == rest.len()).await, "only they are down");
-        let refused = put(&cluster, coordinator, Level::LocalOne).await.unwrap_err();
-        assert_eq!((refused.code, refused.outcome), (ErrorCode::ReplicasFailed, Outcome::NotApplied), "{refused:?}");
+        assert!(!routes_to_moved_node(), "the clients of eu must not use a node that counts in us");
+        cluster.node(1).unwrap().abort(AbortRequest::default()).await.unwrap();
+        await_layout_of(&cluster, 1).await;
+        assert_shares_region_with(&cluster, 1, "aborted").await;
+        assert!(routes_to_moved_node());
         cluster.end();
     });
 }

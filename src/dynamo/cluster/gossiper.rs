@@ -288,10 +288,11 @@ impl Gossiper {
             () if health.disk_space().is_below_reserve() => DiskState::DeletesOnly,
             () => DiskState::Ok,
         };
+        let member = snapshot.as_ref().and_then(|snapshot| snapshot.chain.member(snapshot.me));
         NodeMetadata {
             name: Some(hello.name.clone()),
-            region: Some(hello.region.clone()),
-            zone: Some(hello.zone.clone()),
+            region: Some(member.map_or(&hello.region, |member| &member.region).clone()),
+            zone: Some(member.map_or(&hello.zone, |member| &member.zone).clone()),
             peer_address: Some(hello.peer_address.clone()),
             client_address: Some(hello.client_address.clone()),
             store: Some(hello.store),

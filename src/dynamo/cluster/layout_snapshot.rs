@@ -41,6 +41,14 @@ impl LayoutSnapshot {
         self.chain.newest()
     }
 
+    /// Returns this node's region, or an empty name once no live layout lists the node.
+    ///
+    /// It is that of the newest layout, so it changes when a move or its abort is committed. That is safe before any data
+    /// has moved: a `local_` level counts the owners that each live layout has in the region, whoever coordinates.
+    pub(crate) fn region(&self) -> &str {
+        self.chain.member(self.me).map_or("", |member| &member.region)
+    }
+
     /// Returns the version of the layout that reads use.
     #[must_use]
     pub const fn read_version(&self) -> u64 {

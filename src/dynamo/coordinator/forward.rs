@@ -49,12 +49,6 @@ struct Preference {
 }
 
 impl Coordinator {
-    /// Returns whether `level` means the same on `store` as on this node. `local_` levels differ between regions.
-    pub(crate) fn level_means_same_on(&self, located: &ObjectRoute, level: Level, store: StoreId) -> bool {
-        let member = located.snapshot.chain.member(store);
-        member.is_some_and(|member| level.selects_same_replicas(&self.inner.region, &member.region))
-    }
-
     /// Returns the owners to forward to, by rank and then by distance. For a write, owners whose last heartbeat shows that they can
     /// assign versions and have disk space come before the rest.
     pub(super) fn forwarding_targets(
@@ -67,7 +61,7 @@ impl Coordinator {
         let distances = self.inner.peers.distances();
         let mut hosts: Vec<_> = located
             .stores()
-            .filter(|store| self.level_means_same_on(located, level, *store))
+            .filter(|store| located.level_means_same_on(level, *store))
             .filter_map(|store| located.snapshot.chain.member(store))
             .filter(|member| member.store != self.inner.me && up.is_up(member.store))
             .map(|member| {
@@ -266,13 +260,13 @@ impl Coordinator {
         {
             return self.with_retry_after(not_applied_error(&ReplicaError::Barred(block_reason)));
         }
-        let detail = if located.stores().all(|store| self.level_means_same_on(located, level, store)) {
+        let detail = if located.stores().all(|store| located.level_means_same_on(level, store)) {
             format!("cannot coordinate the {what}: no owner of the key is available; check `quorate status`")
         } else {
             format!(
                 "cannot coordinate the {what}: no owner in region {:?} is available, and level {level} cannot \
                  be served from another region",
-                self.inner.region
+                located.route.home
             )
         };
         self.with_retry_after(Error::refused(ErrorCode::QuorumUnavailable, detail))

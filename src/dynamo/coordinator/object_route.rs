@@ -12,7 +12,7 @@ use crate::kv::{Error, ErrorCode, ReplicaReport};
 use crate::platform::transport::messages::{StoreHintRequest, Target};
 use crate::protocol::causality::MergeRules;
 use crate::protocol::gc::Epoch;
-use crate::protocol::quorum::{Fallbacks, RegionOwners, ReplicaDescription, Role};
+use crate::protocol::quorum::{Fallbacks, Level, RegionOwners, ReplicaDescription, Role};
 use crate::protocol::ring::{BucketKind, Layout};
 use crate::protocol::types::{ObjectId, StoreId, TraceId};
 
@@ -78,23 +78,24 @@ impl ObjectRoute {
         ReplicaDescription { node: self.name(store), zone: zone.unwrap_or_default(), role }
     }
 
+    /// Returns whether `level` means the same on `store` as on this node. `local_` levels differ between regions.
+    pub(crate) fn level_means_same_on(&self, level: Level, store: StoreId) -> bool {
+        let member = self.snapshot.chain.member(store);
+        member.is_some_and(|member| level.selects_same_replicas(&self.route.home, &member.region))
+    }
+
     /// Returns the owners by region in the newest layout.
     pub(super) fn regions(&self) -> &[RegionOwners] {
         self.route.live.first().map_or(&[], |layout| &layout.regions)
     }
 
-    /// Adds each replica's state to a quorum error raised in region `home`, and names the regions that lack replicas.
-    pub(crate) fn report_replicas(
-        &self,
-        error: &mut Error,
-        home: &str,
-        states: impl Iterator<Item = (StoreId, &'static str)>,
-    ) {
+    /// Adds each replica's state to a quorum error, and names the regions that lack replicas.
+    pub(crate) fn report_replicas(&self, error: &mut Error, states: impl Iterator<Item = (StoreId, &'static str)>) {
         let states: Vec<_> = states.collect();
         // Another level does not help a session whose version is unreachable.
         if error.code != ErrorCode::SessionUnmet {
             let failed = |owner| states.iter().any(|(store, state)| *store == owner && !HEALTHY_STATES.contains(state));
-            error.detail += &missing_regions::describe(self.regions(), home, failed);
+            error.detail += &missing_regions::describe(self.regions(), &self.route.home, failed);
         }
         let report =
             |(store, state): (StoreId, &str)| ReplicaReport { node: self.name(store), state: state.to_owned() };

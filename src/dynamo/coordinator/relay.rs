@@ -56,7 +56,7 @@ impl Coordinator {
         // Leave most of the time for a direct send.
         let fetch_timeout = MAX_FETCH_WAIT.min(time_left / 4);
         let step = |owner, role| RelayStep { owner, role, digest: write.digest, fetch_timeout };
-        for region in located.regions().iter().filter(|owners| *owners.region != *self.inner.region) {
+        for region in located.regions().iter().filter(|owners| *owners.region != *located.route.home) {
             // Owners are in preference order, which spreads the relay's work over the region.
             let mut owners: Vec<StoreId> =
                 region.owners.iter().copied().filter(|owner| self.can_relay(*owner)).collect();

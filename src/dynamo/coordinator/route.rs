@@ -32,6 +32,8 @@ pub(crate) struct Route {
     pub(crate) stores: Vec<StoreId>,
     /// The owners by live layout and region, the newest first.
     pub(crate) live: Vec<OwnersIn>,
+    /// This node's region, to which `local_` levels refer.
+    pub(super) home: Box<str>,
     /// The layout that reads use.
     read: u64,
     requirements: [OnceLock<Result<Requirement, LevelError>>; CACHED_LEVELS.len()],
@@ -61,23 +63,23 @@ impl Route {
             OwnersIn { layout: layout.version(), regions: regions.collect() }
         };
         let live = both().rev().map(in_layout).collect();
-        Self { stores, live, read, requirements: Default::default(), reads: Default::default() }
+        Self { stores, live, home: home.into(), read, requirements: Default::default(), reads: Default::default() }
     }
 
-    /// Returns the acks that a write at `level` from region `home` needs: a quorum in every live layout.
-    pub(super) fn write_requirement(&self, level: Level, home: &str) -> Result<Requirement, LevelError> {
-        let make = || requirement(level, &self.live, home);
+    /// Returns the acks that a write at `level` needs: a quorum in every live layout.
+    pub(super) fn write_requirement(&self, level: Level) -> Result<Requirement, LevelError> {
+        let make = || requirement(level, &self.live, &self.home);
         cached_requirement(&self.requirements, level, make)
     }
 
     /// Returns the responses that a read at `level` needs in the read layout. The level is validated against the newest
     /// layout.
-    pub(super) fn read_requirement(&self, level: Level, home: &str) -> Result<Requirement, LevelError> {
+    pub(super) fn read_requirement(&self, level: Level) -> Result<Requirement, LevelError> {
         if self.live.len() == 1 {
-            return self.write_requirement(level, home);
+            return self.write_requirement(level);
         }
         let make = || {
-            let all = self.write_requirement(level, home)?;
+            let all = self.write_requirement(level)?;
             all.in_layout(self.read).ok_or(LevelError::NoOwners)
         };
         cached_requirement(&self.reads, level, make)
@@ -134,15 +136,14 @@ impl ReplicationClass {
 /// The route cache for one set of live layouts.
 pub(super) struct Routes {
     snapshot: Arc<LayoutSnapshot>,
-    home: String,
     classes: Vec<ReplicationClass>,
     /// The class of each bucket with its own replica counts; all others are in the first.
     of_bucket: BTreeMap<Bucket, usize>,
 }
 
 impl Routes {
-    /// Creates an empty cache. `home` is this node's region.
-    pub(super) fn new(known: Arc<LayoutSnapshot>, home: &str) -> Self {
+    /// Creates an empty cache.
+    pub(super) fn new(known: Arc<LayoutSnapshot>) -> Self {
         let (mut classes, mut of_bucket): (Vec<ReplicationClass>, BTreeMap<Bucket, usize>) =
             (Vec::new(), BTreeMap::new());
         let live = known.chain.live();
@@ -162,7 +163,7 @@ impl Routes {
                 of_bucket.insert(bucket.hidden(), class);
             }
         }
-        Self { snapshot: known, home: home.to_owned(), classes, of_bucket }
+        Self { snapshot: known, classes, of_bucket }
     }
 
     /// Returns the layout snapshot that the routes are computed from.
@@ -176,7 +177,7 @@ impl Routes {
             &self.classes[if self.of_bucket.is_empty() { 0 } else { self.of_bucket.get(bucket).copied().unwrap_or(0) }];
         let make = || {
             let (live, read) = (self.snapshot.chain.live(), self.snapshot.read_version());
-            class.intern(Route::new(live, read, &self.home, partition, &class.settings))
+            class.intern(Route::new(live, read, self.snapshot.region(), partition, &class.settings))
         };
         class.partitions[partition.0 as usize].get_or_init(make).clone()
     }

@@ -120,7 +120,7 @@ impl Coordinator {
             *store != self.inner.me
                 && up.can_coordinate_writes(*store)
                 && up.can_be_fallback(*store, plan.adds_value())
-                && self.level_means_same_on(&located, plan.w, *store)
+                && located.level_means_same_on(plan.w, *store)
         };
         let mut hosts: Vec<StoreId> = fallbacks.stores().filter(accepts).collect();
         let distances = self.inner.peers.distances();

@@ -58,7 +58,6 @@ pub(super) struct Inner {
     pub(super) layout_manager: LayoutManager,
     pub(super) routes: ArcSwapOption<Routes>,
     pub(super) me: StoreId,
-    pub(super) region: String,
     pub(super) max_in_flight: AtomicUsize,
     pub(super) idempotency_window: Duration,
     slow_threshold_ns: AtomicU64,
@@ -114,8 +113,6 @@ impl Coordinator {
         metrics: Arc<Metrics>,
         limits: CoordinatorLimits,
     ) -> Self {
-        let hello = peers.hello();
-        let region = hello.region.clone();
         let inner = Inner {
             env: env.clone(),
             me: replica.identity().store(),
@@ -124,7 +121,6 @@ impl Coordinator {
             peers,
             layout_manager,
             routes: ArcSwapOption::empty(),
-            region,
             max_in_flight: limits.operations.into(),
             idempotency_window: limits.idempotency_window,
             slow_threshold_ns: AtomicU64::new(nanoseconds(limits.slow)),
@@ -261,7 +257,7 @@ impl Coordinator {
         {
             return Some((Arc::clone(current), Arc::clone(kept)));
         }
-        let routes = Arc::new(Routes::new(Arc::clone(current), &self.inner.region));
+        let routes = Arc::new(Routes::new(Arc::clone(current)));
         self.inner.routes.store(Some(Arc::clone(&routes)));
         Some((Arc::clone(current), routes))
     }
@@ -297,8 +293,8 @@ impl Coordinator {
     pub(crate) fn write_requirement(&self, located: &ObjectRoute, level: Level) -> Result<Requirement, Error> {
         let to_error = |error: LevelError| Error::refused(ErrorCode::BadParameter, error.to_string());
         match injected_bugs::wrong_replica_sets(&self.inner.env.buggify, located) {
-            None => located.route.write_requirement(level, &self.inner.region).map_err(to_error),
-            Some(live) => requirement(level, &live, &self.inner.region).map_err(to_error),
+            None => located.route.write_requirement(level).map_err(to_error),
+            Some(live) => requirement(level, &live, &located.route.home).map_err(to_error),
         }
     }
 
@@ -307,7 +303,7 @@ impl Coordinator {
         if level == Level::Any {
             return Err(to_error(LevelError::AnyReads));
         }
-        located.route.read_requirement(level, &self.inner.region).map_err(to_error)
+        located.route.read_requirement(level).map_err(to_error)
     }
 
     /// Returns the live layouts in which this node may accept the write now, or `None` if it is not an owner.
@@ -334,7 +330,7 @@ impl Coordinator {
         error.answered = Some(0);
         error.n = u32::try_from(*n).ok();
         error.layout = Some(short_in);
-        located.report_replicas(&mut error, &self.inner.region, states);
+        located.report_replicas(&mut error, states);
         error
     }
 

@@ -56,7 +56,7 @@ impl Withdrawal<'_> {
                 && up.accepts_writes(owner, true)
                 && up.get(owner).is_some_and(|peer| !peer.mood.in_doubt)
                 && located.route.reads_from(owner)
-                && coordinator.level_means_same_on(located, level, owner)
+                && located.level_means_same_on(level, owner)
                 && inner.peers.degradation().lock().has_quicker_disk(owner, age)
         };
         if !located.stores().any(|owner| owner != inner.me && can_take_over(owner)) {

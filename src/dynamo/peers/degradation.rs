@@ -97,8 +97,10 @@ impl Degradation {
     pub(super) fn sample(&self, peers: &Peers, stall: Duration) {
         let (me, up, mut monitor) = (peers.hello(), peers.up(), self.lock());
         let others = up.peers.iter().filter(|(store, peer)| peer.up && **store != me.store);
-        let regions = others.filter_map(|(store, peer)| Some((*store, peer.hello.as_ref()?.region.as_str())));
-        let locality = Locality { home: &me.region, peers: regions.collect() };
+        let chain = peers.inner.chain.load_full();
+        let region_of = |store| Some(chain.as_ref()?.member(store)?.region.as_str());
+        let regions = others.filter_map(|(store, _)| Some((*store, region_of(*store)?)));
+        let locality = Locality { home: region_of(me.store).unwrap_or_default(), peers: regions.collect() };
         monitor.sample(peers.inner.env.clock.now(), stall, peers.inner.replica.take_longest_operation(), &locality);
         publish(peers, &monitor);
     }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 
 use super::Peers;
-use crate::platform::transport::Hello;
 use crate::protocol::membership::proximity::{Distances, Neighbourhood, RoundTrips};
 use crate::protocol::types::StoreId;
 use crate::protocol::types::sync::Mutex;
@@ -18,7 +17,9 @@ pub(super) struct DistanceTracker {
 }
 
 impl DistanceTracker {
-    pub(super) fn record(&self, me: &Hello, member: &Hello, round_trip: Duration) {
+    pub(super) fn record(&self, peers: &Peers, store: StoreId, round_trip: Duration) {
+        let Some(chain) = peers.inner.chain.load_full() else { return };
+        let Some((me, member)) = chain.member(peers.hello().store).zip(chain.member(store)) else { return };
         let neighbourhood = match (member.region == me.region, member.zone == me.zone) {
             (true, true) => Neighbourhood::SameZone,
             (true, false) => Neighbourhood::SameRegion,

@@ -163,7 +163,7 @@ async fn on_heartbeat_reply(
     let Some(ReplyBody::Alive(beat)) = &answer.reply.tell else { return };
     peers.record_peer_layout_version(&answer.from, answer.reply.head);
     peers.record_member_lag(store, answer.reply.head);
-    peers.inner.distances.record(&peers.hello(), &answer.from, now.since(sent));
+    peers.inner.distances.record(peers, store, now.since(sent));
     peers.inner.seen.record_heartbeat(store, answer.from.boot, now);
     {
         let reading = ClockSample::new(sent_wall, now.since(sent), Wall(beat.wall_ms));

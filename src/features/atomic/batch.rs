@@ -335,11 +335,7 @@ impl<'a> Batch<'a> {
                 let mut error = Error::refused(ErrorCode::WriteTimeout, detail);
                 (error.required, error.answered, error.n, error.layout) =
                     (Some(needed), Some(answered), Some(n), Some(layout));
-                located.report_replicas(
-                    &mut error,
-                    &self.proposer.inner.peers.hello().region,
-                    votes.states().into_iter(),
-                );
+                located.report_replicas(&mut error, votes.states().into_iter());
                 error.explain = votes.explain().map(Box::new);
                 Err(RoundError::Retry(error))
             }

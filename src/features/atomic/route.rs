@@ -175,11 +175,7 @@ impl Proposer {
     ) -> Result<AtomicResult, Error> {
         self.inner.metrics.quorum.handovers.inc();
         // The proposer would evaluate a regional level in its own region. Such a level is at least a majority here.
-        let level = if self.coordinator().level_means_same_on(located, plan.level, proposer) {
-            plan.level
-        } else {
-            Level::Quorum
-        };
+        let level = if located.level_means_same_on(plan.level, proposer) { plan.level } else { Level::Quorum };
         let budget = time_left(deadline, self.inner.env.clock.now());
         let message = ForwardedOperation {
             target: located.target(),

@@ -49,14 +49,15 @@ impl CommitObserver for Announcer {
 }
 
 impl Cache {
-    /// Announces each change in this region, and in the regions that have no replica to do so.
+    /// Announces each change in this node's regions, and in the regions that have no replica to do so.
     pub(super) async fn run_announcements(self: Arc<Self>, mut changes: mpsc::Receiver<Change>) {
         while let Some(change) = changes.recv().await {
             let marker = announcement(self.host.get().and_then(|host| host.floor_of(&change)));
             for target in self.targets_backed_by(&change.id) {
                 let layout = target.bucket.layout();
                 let replicas = layout.settings(&change.id.bucket);
-                let regions = layout.regions().filter(|region| *region == self.region || replicas.n_in(region) == 0);
+                let regions =
+                    layout.regions().filter(|region| target.bucket.is_member_of(region) || replicas.n_in(region) == 0);
                 let owners = regions.flat_map(|region| target.bucket.owners(region, target.partition));
                 self.deliver(&target, &marker, owners, PEER_TIMEOUT);
             }
@@ -102,7 +103,7 @@ impl WriteGuard {
         let deadlines = (optional_deadline, self.deadline.max(optional_deadline));
         for (target, mut delivery) in self.start(Some(floor)) {
             let required = match self.level {
-                Level::All | Level::EachQuorum => Required::new(&target, &cache.region, self.level)?,
+                Level::All | Level::EachQuorum => Required::new(&target, self.level)?,
                 _ => Required::default(),
             };
             if self.through.as_ref() == Some(&target.bucket.name) {

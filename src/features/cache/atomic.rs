@@ -142,7 +142,7 @@ impl Cache {
         if operation.step().is_some_and(Step::is_on_slot) {
             return Ok(self.transactions.apply_to_slot(id_of(target), operation, self.env.clock.wall()));
         }
-        let required = Required::new(target, &self.region, level)?;
+        let required = Required::new(target, level)?;
         // A blind write needs only a higher version than the other owners' copies of a key that is missing here.
         let skips_owners = matches!(&operation.action, Action::Redis(program) if program.only_overwrites())
             && self.table.peek(target).is_none()

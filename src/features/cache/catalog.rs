@@ -35,8 +35,8 @@ pub(crate) struct CacheBucket {
     /// Prefix of the bucket's keys in memory. A purge or a new source changes it, which hides all earlier entries.
     pub(super) namespace: u64,
     pub(super) ttl: Duration,
-    /// This node's region.
-    pub(super) region: String,
+    /// This node's region in the newest layout.
+    pub(crate) region: String,
     pub(super) moves: Moves,
     /// The moves of the backing bucket, if there is one.
     pub(super) backing_moves: Moves,
@@ -45,7 +45,7 @@ pub(crate) struct CacheBucket {
 }
 
 impl CacheBucket {
-    fn new(name: &Bucket, snapshot: &Arc<LayoutSnapshot>, manager: &BucketSettingsManager, region: &str) -> Self {
+    fn new(name: &Bucket, snapshot: &Arc<LayoutSnapshot>, manager: &BucketSettingsManager) -> Self {
         let placement = snapshot.newest().settings(name).clone();
         let gossiped = manager.settings(name, placement.gossip_id());
         let settings = gossiped.as_ref().and_then(|gossiped| gossiped.cache());
@@ -68,7 +68,7 @@ impl CacheBucket {
             source,
             placement,
             snapshot: Arc::clone(snapshot),
-            region: region.to_owned(),
+            region: snapshot.region().to_owned(),
         }
     }
 
@@ -108,6 +108,11 @@ impl CacheBucket {
 
     pub(super) fn all_owners(&self, partition: PartitionId) -> impl Iterator<Item = StoreId> {
         self.layout().regions().flat_map(move |region| self.owners(region, partition))
+    }
+
+    /// Returns whether any live layout has this node in `region`, so that loads there may read its replicas.
+    pub(super) fn is_member_of(&self, region: &str) -> bool {
+        self.live_layouts().iter().any(|layout| layout.region_of(self.snapshot.me) == Some(region))
     }
 
     /// Iterates over the replicas of a key in the backing bucket.
@@ -195,15 +200,10 @@ pub(super) struct CatalogVersion {
 }
 
 impl Catalog {
-    pub(super) fn new(
-        snapshot: &Arc<LayoutSnapshot>,
-        manager: &BucketSettingsManager,
-        region: &str,
-        earlier: &Self,
-    ) -> Self {
+    pub(super) fn new(snapshot: &Arc<LayoutSnapshot>, manager: &BucketSettingsManager, earlier: &Self) -> Self {
         let mut catalog = Self { version: Self::version_of(snapshot, manager), ..Self::default() };
         for (name, _) in snapshot.newest().spec().buckets.iter().filter(|(_, settings)| settings.kind().is_cache()) {
-            let mut bucket = CacheBucket::new(name, snapshot, manager, region);
+            let mut bucket = CacheBucket::new(name, snapshot, manager);
             if let Some(earlier) = earlier.buckets.get(name).filter(|earlier| earlier.namespace == bucket.namespace) {
                 bucket.inherit_moves(earlier);
             }

@@ -45,10 +45,11 @@ struct Group {
 
 impl Required {
     /// Translates a level. `quorum`, the default, requires nothing, so that a cache stays writable when owners are down.
-    pub(super) fn new(target: &Target, home: &str, level: Level) -> Result<Self, Error> {
+    pub(super) fn new(target: &Target, level: Level) -> Result<Self, Error> {
         if level == Level::Quorum {
             return Ok(Self::default());
         }
+        let home = target.bucket.region.as_str();
         let group = |region: &str| {
             let owners: Vec<_> = target.bucket.owners(region, target.partition).collect();
             let needed = match level {

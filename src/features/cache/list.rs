@@ -39,7 +39,7 @@ impl Cache {
             range: Some(bounds.into()),
         };
         let members = bucket.layout().members().iter();
-        let members = members.filter(|member| member.region == self.region);
+        let members = members.filter(|member| member.region == bucket.region);
         let replies = members.filter(|member| !self.contacts.is_unreachable(member.store)).map(|member| async move {
             if member.store == self.me {
                 return Ok(self.list_here(request).await);

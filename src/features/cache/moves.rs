@@ -1,4 +1,4 @@
-//! The layout version in which each partition of a bucket last changed its owners.
+//! The layout version in which each partition of a bucket last changed its owners, or their regions.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ impl Moves {
         for version in known.version() + 1..=chain.newest().version() {
             // A layout that this node has skipped may have had any owners.
             let Some(after) = chain.get(version) else { return Self::unknown(chain.newest()) };
-            let moved_in = |partition| match before.has_same_owners(after, bucket, partition) {
+            let moved_in = |partition| match has_same_owners_by_region(before, after, bucket, partition) {
                 true => moves.of(partition),
                 false => version,
             };
@@ -39,4 +39,9 @@ impl Moves {
     pub(super) fn latest(&self) -> u64 {
         self.0.iter().copied().max().unwrap_or(0)
     }
+}
+
+fn has_same_owners_by_region(before: &Layout, after: &Layout, bucket: &Bucket, partition: PartitionId) -> bool {
+    before.has_same_owners(after, bucket, partition)
+        && after.owner_stores(bucket, partition).all(|owner| before.region_of(owner) == after.region_of(owner))
 }

@@ -135,7 +135,8 @@ impl Cache {
             let _ = self.confirm(&target, &mut delivery, &Required::default(), (deadline, deadline)).await;
             return u32::try_from(delivery.confirmed.len()).unwrap_or(u32::MAX);
         }
-        let from = if caller.hello.region == self.region { ChangeFrom::ThisRegion } else { ChangeFrom::OtherRegion };
+        let is_local = target.bucket.layout().region_of(caller.hello.store) == Some(&target.bucket.region);
+        let from = if is_local { ChangeFrom::ThisRegion } else { ChangeFrom::OtherRegion };
         let is_kept = self.receive(&target, change.clone(), &message.missed_by, from) && is_same_bucket;
         // The sender may have new owners, to which this node must pass on the changes of senders that are behind.
         self.layouts.catch_up_with_sender(&caller.hello, caller.newest_layout).await;

@@ -82,7 +82,7 @@ async fn run_batch(cache: &Arc<Cache>, batch: Vec<Waiting>) {
             Ok((change, Bytes::new()))
         })
     };
-    let ran = match Required::new(target, &cache.region, level) {
+    let ran = match Required::new(target, level) {
         Ok(required) => compute(true, execute).await.map(|ran| (required, ran)),
         Err(error) => Err(error),
     };

@@ -32,7 +32,7 @@ impl Cache {
             }
             let value = entry.record.value.as_ref().filter(|_| entry.is_fresh(now));
             let Some(((bucket, size), value)) = sizes.get_mut(&key.0).zip(value) else { continue };
-            let first_owner = bucket.owners(&self.region, entry.partition).find(|owner| !unreachable.contains(owner));
+            let first_owner = bucket.owners(&bucket.region, entry.partition).find(|owner| !unreachable.contains(owner));
             let is_first_owner = first_owner == Some(self.me);
             for size in
                 [Some(&mut size.local), is_first_owner.then_some(&mut size.as_first_owner)].into_iter().flatten()

@@ -41,7 +41,6 @@ pub(crate) struct Cache {
     pub(super) peers: Peers,
     pub(super) metrics: Arc<Metrics>,
     pub(super) me: StoreId,
-    pub(super) region: String,
     pub(super) boot: u64,
     pub(super) table: Table,
     pub(super) contacts: Arc<Contacts>,
@@ -82,7 +81,6 @@ impl Cache {
             peers: peers.clone(),
             metrics: Arc::clone(metrics),
             me: hello.store,
-            region: hello.region.clone(),
             boot: hello.boot,
             table: Table::new(env, suspicion, metrics, options.size),
             contacts,
@@ -107,7 +105,7 @@ impl Cache {
         let catalog = self.catalog.load();
         match self.layouts.borrow_snapshot().as_ref() {
             Some(snapshot) if catalog.version != Catalog::version_of(snapshot, &self.settings) => {
-                let rebuilt = Arc::new(Catalog::new(snapshot, &self.settings, &self.region, &catalog));
+                let rebuilt = Arc::new(Catalog::new(snapshot, &self.settings, &catalog));
                 self.record_layout_gaps(catalog.version, rebuilt.version);
                 self.catalog.store(Arc::clone(&rebuilt));
                 if !(catalog.buckets.is_empty() && rebuilt.buckets.is_empty()) {
@@ -168,7 +166,7 @@ impl Cache {
     }
 
     pub(super) fn local_owners<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = StoreId> + 'a {
-        target.bucket.owners(&self.region, target.partition)
+        target.bucket.owners(&target.bucket.region, target.partition)
     }
 
     /// Returns the region's owners in the order in which requests use them. A slow disk does not matter to a cache.

@@ -42,7 +42,7 @@ impl Cache {
         let request = options.idempotency_key.as_ref().map(|key| request_hash(&target, key, value.as_ref()));
         let record = value.map(|value| bucket.with_lifetimes(record_of(Some(value), wall), ttl)).unwrap_or_default();
         self.table.check_size(&target, &record)?;
-        let required = Required::new(&target, &self.region, options.w)?;
+        let required = Required::new(&target, options.w)?;
         if let Some(shortfall) = required.shortfall(|owner| !self.contacts.is_unreachable(owner))
             && !self.env.buggify.breaks(bugs::CACHE_IGNORES_WRITE_LEVEL)
         {
@@ -55,7 +55,7 @@ impl Cache {
         let current = self.bucket(&bucket.name).filter(|current| current.namespace == bucket.namespace);
         let bucket = current.as_ref().unwrap_or(bucket);
         let target = Target::new(bucket, key);
-        let required = Required::new(&target, &self.region, options.w)?;
+        let required = Required::new(&target, options.w)?;
         let mut delivery = self.deliver(&target, &change, bucket.all_owners(target.partition), options.timeout);
         // An owner that used up the wait during the probe gets only as long as the others need.
         let wait = owner_wait(options.timeout);
@@ -67,7 +67,7 @@ impl Cache {
 
         let confirmed = self.local_owners(&target).filter(|owner| delivery.confirmed.contains(owner)).count();
         let mut counted = bucket.counted(target.partition, u32::try_from(confirmed).unwrap_or(u32::MAX));
-        counted.needed = required.in_region(&self.region);
+        counted.needed = required.in_region(&target.bucket.region);
         let read = answer_of(&record, wall + ttl, counted);
         Ok(WriteAnswer {
             context: Some(read.context),

@@ -28,8 +28,8 @@ impl RegionCut {
                     "a region cut needs nodes built with `link_faults`",
                 ));
             }
-            let is_inside = node.config().node.region == region;
             let layout = node.inner.state.newest_layout()?;
+            let is_inside = layout.region_of(node.inner.state.replica.identity().store()) == Some(region);
             for peer in layout.members().iter().filter(|member| (member.region == region) != is_inside) {
                 node.set_fault(request(FaultKind::Cut, &peer.name))?;
                 cut.links.push((node.clone(), peer.name.clone()));

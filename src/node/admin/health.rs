@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::faults::active_faults;
+use super::labels;
 use super::layout::LayoutOperations;
 use super::workers::scrub_view;
 use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
@@ -427,6 +428,7 @@ impl HealthCheck<'_> {
             list.add("settings_differ", text);
         }
         if let Some(status) = status.filter(|status| status.up) {
+            list.0.extend(theirs.and_then(|theirs| labels::warning(member, theirs)));
             self.check_peer_flags(&member.name, status, list);
         }
         if status.is_some_and(|status| status.mood.seedless) {
@@ -479,6 +481,7 @@ impl HealthCheck<'_> {
         if let Some(me) = me.filter(|_| layout.members().len() > 1 && seedless(seeds, address)) {
             list.add("no_seeds", no_seeds_message(me));
         }
+        list.0.extend(me.and_then(|me| labels::warning(me, &self.node.peers.hello())));
         let n = layout.spec().default_bucket.n;
         let stay: Vec<&str> = layout.members().iter().filter(|m| m.weight > 0).map(|m| m.region.as_str()).collect();
         let members = stay.len();

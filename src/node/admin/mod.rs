@@ -6,6 +6,7 @@ pub(crate) mod diagnostics;
 pub(super) mod faults;
 mod health;
 mod hints;
+mod labels;
 pub(super) mod layout;
 mod metrics;
 mod regions;

@@ -15,7 +15,8 @@ pub(super) fn summarize_regions(node: &NodeState) -> RegionsView {
     }
     let regions = regions.iter().map(|(name, members)| summarize_region(node, name, members)).collect();
     let config = &node.config.node;
-    RegionsView { node: config.name.clone(), region: config.region.clone(), regions }
+    let region = layout.as_ref().and_then(|layout| layout.region_of(node.replica.identity().store()));
+    RegionsView { node: config.name.clone(), region: region.unwrap_or(&config.region).to_owned(), regions }
 }
 
 fn summarize_region(node: &NodeState, name: &str, members: &[StoreId]) -> RegionView {

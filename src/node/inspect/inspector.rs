@@ -16,12 +16,10 @@ pub(crate) struct Inspector {
     pub(super) layout_manager: LayoutManager,
     pub(super) gossiper: Gossiper,
     pub(super) cache: Arc<Cache>,
-    /// This node's region.
-    pub(super) region: String,
 }
 
 impl Inspector {
-    pub(crate) fn new(context: &NodeContext, gossiper: &Gossiper, cache: &Arc<Cache>, region: &str) -> Self {
+    pub(crate) fn new(context: &NodeContext, gossiper: &Gossiper, cache: &Arc<Cache>) -> Self {
         Self {
             env: context.env.clone(),
             replica: context.replica.clone(),
@@ -29,7 +27,6 @@ impl Inspector {
             layout_manager: context.layout_manager.clone(),
             gossiper: gossiper.clone(),
             cache: Arc::clone(cache),
-            region: region.to_owned(),
         }
     }
 }

@@ -16,7 +16,7 @@ impl Inspector {
         let settings = layout.settings(&id.bucket);
         let token = layout.group_token(&id.bucket, &id.key);
         let partition = layout.partition(token);
-        let region = &self.region;
+        let region = snapshot.region();
         let view = |index| {
             let member: &Member = layout.member(index);
             OwnerView {
@@ -46,7 +46,7 @@ impl Inspector {
     pub(crate) fn ring(&self) -> RingView {
         let Some(snapshot) = self.layout_manager.snapshot() else { return RingView::default() };
         let layout = snapshot.newest();
-        let region = &self.region;
+        let region = snapshot.region();
         let partitions = |layout: &Layout| -> Vec<PartitionView> {
             let settings = &layout.spec().default_bucket;
             let owners = |partition| {

@@ -29,7 +29,8 @@ impl Inspector {
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         }
         let (partition, settings) = (layout.partition_of(&id.bucket, &id.key), layout.settings(&id.bucket));
-        let owners = layout.preference_list(&self.region, partition, settings);
+        let home = layout.region_of(self.replica.identity().store()).unwrap_or_default();
+        let owners = layout.preference_list(home, partition, settings);
         let copies = owners.into_iter().map(|owner| self.copy_of(layout.member(owner), &layout, &id, timeout));
         Ok(ReplicasView { replicas: join_all(copies).await })
     }

@@ -26,7 +26,7 @@ impl Availability for Node {
         if members_up == layout.members().len() || level == Level::Any {
             return true;
         }
-        let home = self.inner.state.config.node.region.as_str();
+        let home = snapshot.region();
         let owners = |partition: &PartitionId| [owners_in_placement(layout, *partition, Some(bucket))];
         let is_met = |partition: &PartitionId| match requirement(level, &owners(partition), home) {
             // Any member can be a fallback.

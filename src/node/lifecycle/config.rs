@@ -73,9 +73,9 @@ pub struct NodeConfig {
     pub peer_address: String,
     /// The `host:port` advertised for clients. This setting does not open a listener.
     pub client_address: String,
-    /// Region label.
+    /// The region in which the node joins. From then on, the layout determines its region.
     pub region: String,
-    /// Zone label.
+    /// The zone in which the node joins. From then on, the layout determines its zone.
     pub zone: String,
     /// This node's share of the partitions, relative to the other nodes' weights.
     pub weight: u32,

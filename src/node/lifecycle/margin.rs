@@ -135,7 +135,7 @@ fn level_without_margin(
     bucket: Option<&Bucket>,
     stopping: Stopping,
 ) -> Option<(&'static str, Level)> {
-    let home = node.config.node.region.as_str();
+    let home = layout.region_of(node.replica.identity().store()).unwrap_or_default();
     let settings = settings_of(layout, bucket);
     let BucketRules { r, w, sloppy, .. } =
         bucket.map_or_else(|| catalog.default_rules(), |bucket| catalog.rules_of(bucket));

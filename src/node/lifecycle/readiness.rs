@@ -348,7 +348,7 @@ impl ReadinessMonitor {
     fn can_serve_from_other_replicas(&self, snapshot: &LayoutSnapshot) -> bool {
         let (up, oldest) = (self.node.peers.up(), &snapshot.chain.live()[0]);
         let counts = |store| store != snapshot.me && up.get(store).is_some_and(|peer| peer.up && !peer.mood.in_doubt);
-        let home = self.node.config.node.region.as_str();
+        let home = snapshot.region();
         let shortfalls = unavailable_partitions(oldest, counts);
         oldest.regions().any(|region| region == home)
             && !shortfalls.iter().any(|shortfall| shortfall.region.as_deref() == Some(home))

@@ -171,7 +171,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let feeds = Feeds::start(&context, &proposer, drift);
     let transactor = Transactor::start(&context, &proposer, &cache);
     let collections = Collections::start(&context, &proposer, &transactor);
-    let inspector = Inspector::new(&context, &gossiper, &cache, &node.region);
+    let inspector = Inspector::new(&context, &gossiper, &cache);
     let timing = coordinator.clone();
     let meter = Meter::new(&env, &metrics, peers.hello(), move || timing.slow_threshold());
     let usage = Usage::start(&context, &buckets, &cache, meter);

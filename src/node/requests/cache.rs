@@ -113,7 +113,7 @@ impl CacheRequests {
             let detail = format!("cache bucket {} is no longer backed by a store bucket; create it again", id.bucket);
             return Err(Error::refused(ErrorCode::BadParameter, detail));
         };
-        let level = match (level, layout.settings(backing).n_in(&self.node.config.node.region)) {
+        let level = match (level, layout.settings(backing).n_in(&bucket.region)) {
             (Level::LocalOne, 0) => Level::One,
             (Level::LocalQuorum, 0) => Level::Quorum,
             _ => level,

@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
 use crate::protocol::membership::degradation::Cause;
-use crate::protocol::ring::{Layout, MemberIndex};
+use crate::protocol::ring::{Layout, Member, MemberIndex};
 use crate::protocol::types::StoreId;
 
 /// Time after a pause in which a routed write may be one that waited in a socket during the pause.
@@ -24,14 +24,21 @@ fn member_id(layout: &Layout, store: StoreId) -> String {
     blake3::hash(&input).to_hex()[..32].to_owned()
 }
 
+/// Iterates over the members of the read layout that count `local_` levels in this node's region. One that is moving
+/// does so in its new region, although the read layout still has it in the old one.
+fn members_in_region(snapshot: &LayoutSnapshot) -> impl Iterator<Item = (MemberIndex, &Member)> {
+    let members = (0..).map(MemberIndex).zip(snapshot.view().read_layout().members());
+    members.filter(|(_, member)| snapshot.chain.member(member.store).is_some_and(|now| now.region == snapshot.region()))
+}
+
 impl RoutingSource for Node {
     fn routing_table(&self) -> Result<RoutingTable, Error> {
         let snapshot = serving_snapshot(&self.inner.state)?;
         // The owners in a newer layout forward requests until they have their data.
         let layout = snapshot.view().read_layout();
-        let (region, up) = (&self.inner.state.config.node.region, self.inner.state.peers.up());
-        let (indexes, members): (Vec<_>, Vec<_>) =
-            (0..).map(MemberIndex).zip(layout.members()).filter(|(_, member)| member.region == *region).unzip();
+        let region = snapshot.region();
+        let up = self.inner.state.peers.up();
+        let (indexes, members): (Vec<_>, Vec<_>) = members_in_region(&snapshot).unzip();
         let members = members.into_iter().map(|member| RoutingMember {
             id: member_id(layout, member.store),
             name: member.name.clone(),
@@ -51,7 +58,7 @@ impl RoutingSource for Node {
         Ok(RoutingTable {
             group_by: delimiters.collect(),
             cluster: layout.cluster().to_string(),
-            region: region.clone(),
+            region: region.to_owned(),
             member: member_id(layout, snapshot.me),
             layout: snapshot.newest().version(),
             changing: layout.version() != snapshot.newest().version(),
@@ -87,9 +94,7 @@ impl RoutingSource for Node {
             return 0;
         }
         let Some(snapshot) = self.inner.state.layout_manager.snapshot() else { return 0 };
-        let (layout, region) = (snapshot.view().read_layout(), &self.inner.state.config.node.region);
-        let members = layout.members().iter();
-        members.filter(|member| member.region == *region && up.degradation(member.store).is_some()).count()
+        members_in_region(&snapshot).filter(|(_, member)| up.degradation(member.store).is_some()).count()
     }
 
     fn is_stalling(&self) -> bool {

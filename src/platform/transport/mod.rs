@@ -45,9 +45,9 @@ pub struct Hello {
     pub boot: u64,
     /// Human-readable node name, unique in the cluster.
     pub name: String,
-    /// Region label.
+    /// The configured region, in which the node joins. A member's region is in the layout.
     pub region: String,
-    /// Zone label.
+    /// The configured zone, in which the node joins. A member's zone is in the layout.
     pub zone: String,
     /// Address for peer connections, as `host:port`.
     pub peer_address: String,

@@ -45,6 +45,7 @@ pub(crate) mod grouping;
 pub(crate) mod hold;
 pub(crate) mod holders;
 mod kind;
+mod labels;
 mod layout;
 pub mod live;
 mod majority;

@@ -432,7 +432,7 @@ impl ReadAttempt {
         };
         let mut error = Error::new(code, Outcome::Unknown, detail);
         (error.required, error.answered, error.n, error.layout) = (Some(needed), Some(answered), Some(n), Some(layout));
-        self.located.report_replicas(&mut error, &self.coordinator.inner.region, self.core.states());
+        self.located.report_replicas(&mut error, self.core.states());
         if code == ErrorCode::ReplicasFailed { self.coordinator.with_retry_after(error) } else { error }
     }
 }

@@ -294,7 +294,7 @@ impl<'a> GroupRead<'a> {
         error.answered = u32::try_from(answered).ok();
         error.layout = Some(self.located.snapshot.read_version());
         let states = self.failed.iter().map(|(store, reason)| (*store, reason.as_str()));
-        self.located.report_replicas(&mut error, &self.coordinator.inner.region, states);
+        self.located.report_replicas(&mut error, states);
         error
     }
 }

@@ -343,10 +343,8 @@ impl Coordinator {
         }
         let layout = snapshot.newest();
         let (grid, settings) = (layout.grid(), layout.settings(&plan.bucket));
-        let requirements: Result<Vec<_>, LevelError> = grid
-            .partitions()
-            .map(|partition| routes.get(partition, &plan.bucket).read_requirement(plan.r, &self.inner.region))
-            .collect();
+        let requirements: Result<Vec<_>, LevelError> =
+            grid.partitions().map(|partition| routes.get(partition, &plan.bucket).read_requirement(plan.r)).collect();
         let requirements = requirements.map_err(to_error)?;
         let votes = |groups: &[crate::protocol::quorum::Group]| groups.iter().map(|group| group.need).sum::<usize>();
         rules.replies = requirements.iter().map(|requirement| votes(requirement.groups())).max().unwrap_or(1);

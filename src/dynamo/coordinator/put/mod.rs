@@ -148,7 +148,7 @@ impl Coordinator {
             store != self.inner.me
                 && up.can_coordinate_writes(store)
                 && up.accepts_writes(store, true)
-                && self.level_means_same_on(located, plan.w, store)
+                && located.level_means_same_on(plan.w, store)
         };
         plan.is_blind_delete() && !self.accepts_write(self.inner.me, true) && located.stores().any(is_informed)
     }

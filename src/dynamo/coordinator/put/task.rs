@@ -123,7 +123,7 @@ impl WriteTask {
                 let mut error = Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail);
                 (error.required, error.answered, error.n, error.layout) =
                     (Some(needed), Some(answered), Some(n), Some(layout));
-                self.located.report_replicas(&mut error, &inner.region, core.states());
+                self.located.report_replicas(&mut error, core.states());
                 error.explain = explain.map(Box::new);
                 Err(error)
             }

@@ -1,18 +1,19 @@
 //! Coordinates client operations that another node has forwarded.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::validation::{malformed, refusal_reply, replica_error_reply};
+use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{ClientWrite, SessionFloor, WritePlan};
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
-use crate::kv::{Counted, Error, ReadOptions, RepairMode};
+use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::platform::env::Bug;
-use crate::platform::transport::Hello;
 use crate::platform::transport::messages::expiring_write::ExpiringWrite;
 use crate::platform::transport::messages::retried_write::RetriedWrite;
 use crate::platform::transport::messages::{
@@ -24,7 +25,7 @@ use crate::protocol::causality::{
 };
 use crate::protocol::quorum::Level;
 use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{Trace, TraceId, Wall};
+use crate::protocol::types::{StoreId, Trace, TraceId, Wall};
 
 /// The options of a forwarded write that only extension messages have.
 #[derive(Clone, Copy, Default)]
@@ -33,16 +34,64 @@ pub(super) struct WriteExtras {
     first_attempt: Option<FirstAttempt>,
 }
 
+const CHANGED_REGION: &str = "the coordinator has moved to another region";
+
+/// The node that forwarded an operation.
+#[derive(Clone, Copy)]
+pub(super) struct Sender {
+    pub(super) store: StoreId,
+    /// The sender's newest layout version, which determines the region that its `local_` levels refer to.
+    pub(super) layout: u64,
+}
+
+impl Sender {
+    /// Parses an operation's level and rejects it if it would mean another region here. The sender's own check is not
+    /// enough: its layout may be outdated, and older releases do not check.
+    fn parse_level(self, coordinator: &Coordinator, level: &str) -> Result<Level, RefusalReply> {
+        let level: Level =
+            level.parse().map_err(|_| RefusalReply::new(RefusalCode::Malformed, "unknown consistency level"))?;
+        if !is_local(level) {
+            return Ok(level);
+        }
+        let unknown = || RefusalReply::new(RefusalCode::Layout, format!("this node lacks layout {}", self.layout));
+        let snapshot = coordinator.inner.layout_manager.snapshot().ok_or_else(unknown)?;
+        let layout = snapshot.chain.layouts().iter().find(|layout| layout.version() == self.layout);
+        let remote = layout.and_then(|layout| layout.region_of(self.store)).ok_or_else(unknown)?;
+        let local = snapshot.region();
+        if remote != local {
+            let detail =
+                format!("level {level} was requested in region {remote:?} and cannot be served from region {local:?}");
+            return Err(RefusalReply::new(RefusalCode::NotOwner, detail));
+        }
+        if self.has_lost_coordinator(coordinator, level) {
+            return Err(RefusalReply::new(RefusalCode::NotOwner, CHANGED_REGION));
+        }
+        Ok(level)
+    }
+
+    /// Returns whether `level` may have been counted in another region than the sender's. An operation that is retried
+    /// in a newer layout uses the coordinator's region in that layout.
+    fn has_lost_coordinator(self, coordinator: &Coordinator, level: Level) -> bool {
+        let has_moved =
+            |snapshot: Arc<LayoutSnapshot>| snapshot.chain.has_changed_region_since(snapshot.me, self.layout);
+        is_local(level) && coordinator.inner.layout_manager.snapshot().is_some_and(has_moved)
+    }
+}
+
+const fn is_local(level: Level) -> bool {
+    matches!(level, Level::LocalOne | Level::LocalQuorum)
+}
+
 impl Coordinator {
     pub(super) async fn serve_forwarded_read(
         &self,
-        from: &Hello,
+        sender: Sender,
         read: ForwardedRead,
         budget: Duration,
         trace: Option<TraceId>,
     ) -> Reply {
         let began = self.inner.env.clock.now();
-        let r = match self.parse_forwarded_level(from, &read.level) {
+        let r = match sender.parse_level(self, &read.level) {
             Ok(level) => level,
             Err(refused) => return refusal_reply(refused),
         };
@@ -71,6 +120,7 @@ impl Coordinator {
             Err(refused) => return refusal_reply(refused),
         };
         match self.coordinate_read(located, &options, floor.as_ref(), began, began + budget).await {
+            Ok(_) if sender.has_lost_coordinator(self, r) => Reply::refused(RefusalCode::NotOwner, CHANGED_REGION),
             Ok(found) => Reply::new(ReplyBody::ReadDone(ReadDone {
                 record: found.object.map(|object| encode_object(&object)),
                 counted: counted_message(found.counted),
@@ -98,12 +148,13 @@ impl Coordinator {
         if let Err(refused) = self.check_sender(&caller.hello) {
             return refusal_reply(refused);
         }
-        self.serve_forwarded_write(&caller.hello, write, extras, caller.budget, caller.trace).await
+        let sender = Sender { store: caller.hello.store, layout: caller.newest_layout };
+        self.serve_forwarded_write(sender, write, extras, caller.budget, caller.trace).await
     }
 
     pub(super) async fn serve_forwarded_write(
         &self,
-        from: &Hello,
+        sender: Sender,
         write: ForwardedWrite,
         WriteExtras { expires_at, first_attempt }: WriteExtras,
         budget: Duration,
@@ -126,7 +177,7 @@ impl Coordinator {
         let (Ok(id), Ok(fingerprint)) = (half(&write.request_id), half(&write.fingerprint)) else {
             return malformed("a request ID must be 16 bytes");
         };
-        let w = match self.parse_forwarded_level(from, &write.level) {
+        let w = match sender.parse_level(self, &write.level) {
             Ok(level) => level,
             Err(refused) => return refusal_reply(refused),
         };
@@ -186,6 +237,10 @@ impl Coordinator {
         let delayed_since = if first_attempt.is_none() { self.delayed_since(&plan) } else { None };
         let write = ClientWrite { plan, first_attempt: first_attempt.or(delayed_since) };
         match self.coordinate_write(located, write, fallback_for, began, began + budget, (admitted, guard)).await {
+            Ok(_) if sender.has_lost_coordinator(self, w) => {
+                let detail = format!("{CHANGED_REGION}; the write may still have been applied");
+                client_error_reply(&Error::new(ErrorCode::ReplicasFailed, Outcome::Unknown, detail))
+            }
             Ok(wrote) => Reply::new(ReplyBody::WriteDone(WriteDone {
                 record: wrote.object.as_ref().map(encode_object),
                 digest: Bytes::copy_from_slice(&wrote.digest.0),
@@ -209,21 +264,6 @@ impl Coordinator {
         let env = &self.inner.env;
         let is_late = received + plan.timeout < env.clock.wall() && !env.buggify.injects(Bug::IgnoreRetryAge);
         is_late.then(|| FirstAttempt::of_age(Duration::ZERO, received, self.inner.replica.max_clock_drift()))
-    }
-
-    /// Parses a forwarded operation's level and rejects it if it would mean another region here. The sender's own check
-    /// is not enough: the layout and this node's configuration may disagree on the region, and older versions do not
-    /// check.
-    fn parse_forwarded_level(&self, from: &Hello, level: &str) -> Result<Level, RefusalReply> {
-        let level: Level =
-            level.parse().map_err(|_| RefusalReply::new(RefusalCode::Malformed, "unknown consistency level"))?;
-        let (remote, local) = (&from.region, &self.inner.region);
-        if level.selects_same_replicas(remote, local) {
-            return Ok(level);
-        }
-        let detail =
-            format!("level {level} was requested in region {remote:?} and cannot be served from region {local:?}");
-        Err(RefusalReply::new(RefusalCode::NotOwner, detail))
     }
 
     fn locate_target(&self, target: Target) -> Result<ObjectRoute, RefusalReply> {

@@ -58,7 +58,7 @@ impl Service for DataService {
                 // Boxed, because every read and write would otherwise allocate and copy the state of these requests.
                 other => {
                     let budget = Duration::from_micros(header.budget_us);
-                    Box::pin(this.serve_other(&from, &snapshot, named, other, budget, header.trace)).await
+                    Box::pin(this.serve_other(&snapshot, named, other, budget, header.trace)).await
                 }
             }
         })
@@ -69,13 +69,13 @@ impl Coordinator {
     /// Serves any request but a single replica read or write.
     async fn serve_other(
         &self,
-        from: &Hello,
         snapshot: &LayoutSnapshot,
         named: RequestLayouts<'_>,
         body: Option<RequestBody>,
         budget: Duration,
         trace: Option<TraceId>,
     ) -> Reply {
+        let sender = forwarded::Sender { store: named.sender, layout: named.newest };
         match body {
             Some(RequestBody::Writes(several)) if several.writes.len() > MAX_WRITES_PER_REQUEST => malformed(format!(
                 "the request has {} writes; the limit is {MAX_WRITES_PER_REQUEST}",
@@ -117,9 +117,9 @@ impl Coordinator {
             Some(RequestBody::List(request)) => {
                 self.serve_list(snapshot, named, &request, &ListRange::default(), budget).await
             }
-            Some(RequestBody::HandedRead(read)) => self.serve_forwarded_read(from, read, budget, trace).await,
+            Some(RequestBody::HandedRead(read)) => self.serve_forwarded_read(sender, read, budget, trace).await,
             Some(RequestBody::HandedWrite(write)) => {
-                self.serve_forwarded_write(from, write, forwarded::WriteExtras::default(), budget, trace).await
+                self.serve_forwarded_write(sender, write, forwarded::WriteExtras::default(), budget, trace).await
             }
             _ => Reply::refused(RefusalCode::Unknown, "this node does not support the request type"),
         }
