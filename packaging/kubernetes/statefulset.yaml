@@ -10,6 +10,9 @@ spec:
   # Replace one pod at a time, each when the previous one is ready. Start only while all pods are ready.
   updateStrategy:
     type: RollingUpdate
+    rollingUpdate:
+      # A pod that you delete returns with the new template, even while another pod holds up the rollout.
+      partition: 0
   minReadySeconds: 10
   # Keep volumes when the StatefulSet is deleted or scaled down.
   persistentVolumeClaimRetentionPolicy:
@@ -101,10 +104,11 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           # A pod is ready when its peers count it and its replicas are complete, so rollouts and evictions wait for a
-          # rebuild. Readiness needs no quorum: an isolated node still serves the requests it can.
+          # rebuild. Readiness needs no quorum: an isolated node still serves the requests it can. With `strict`, a pod
+          # whose disk is full uses up the disruption budget too, unless no other pod could take its clients.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /readyz?strict=true
               port: admin
             periodSeconds: 2
             timeoutSeconds: 2

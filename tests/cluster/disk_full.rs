@@ -8,8 +8,9 @@ use quorate::quorum::Level;
 use quorate::types::{Bucket, Key, ObjectId};
 
 use crate::support::cpu;
-use crate::support::server::Server;
+use crate::support::server::{Server, start_all};
 use crate::support::tmpfs::Tmpfs;
+use crate::support::wait::until;
 
 const MIB: usize = 1 << 20;
 
@@ -152,4 +153,48 @@ async fn node_recovers_by_itself_after_another_program_has_filled_its_disk() {
             assert!(has(&client, *key).await, "{key} is lost");
         }
     }
+}
+
+/// Waits until the readiness probe of the shipped Kubernetes manifest gets this status, with `text` in the body.
+async fn until_pod_probe(server: &Server, status: u16, text: &str) {
+    let manifest = include_str!("../../packaging/kubernetes/statefulset.yaml");
+    let mut probe = manifest.lines().map(str::trim).skip_while(|line| *line != "readinessProbe:");
+    let path = probe.find_map(|line| line.strip_prefix("path: ")).unwrap();
+    let url = format!("{}{path}", server.admin_address());
+    let http = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
+    until(&format!("{path} returns {status} with {text:?}"), async || {
+        let Ok(response) = http.get(&url).send().await else { return false };
+        response.status() == status && response.text().await.is_ok_and(|body| body.contains(text))
+    })
+    .await;
+}
+
+/// A reserve that exceeds the disk makes it full without a tmpfs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pod_with_a_full_disk_is_not_ready_unless_all_are_full() {
+    const FULL: &str = "this node stores no new values";
+    let _cpu = cpu::exclusive().await;
+    let root = tempfile::tempdir().unwrap();
+    let mut servers = Server::cluster(3, root.path());
+    start_all(&mut servers).await;
+    for server in &servers {
+        until_pod_probe(server, 200, "ok").await;
+    }
+    until("a value is stored", async || put(&servers[0].client(), 0, 10).await.is_ok()).await;
+    for full in 0..servers.len() {
+        servers[full].terminate();
+        servers[full].set("node.disk_reserve", "1000000GiB");
+        servers[full].start();
+        servers[full].wait_until_ready().await;
+        if let Some(healthy) = servers.get(full + 1) {
+            until_pod_probe(&servers[full], 503, FULL).await;
+            until_pod_probe(healthy, 200, "its disk is full").await;
+            servers[full].wait_until_ready().await;
+        }
+    }
+    // The service needs endpoints for the deletes that free the disks.
+    for server in &servers {
+        until_pod_probe(server, 200, FULL).await;
+    }
+    until("a delete succeeds", async || servers[0].client().delete(id(0), one()).await.is_ok()).await;
 }

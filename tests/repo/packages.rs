@@ -34,7 +34,12 @@ fn listen_ports(node: &toml::Value) -> [u16; 4] {
 /// Asserts that the admin listener serves `path` without a token.
 fn assert_health_route(path: &str) {
     let document: Value = serde_json::from_slice(&quorate::http::openapi::admin()).unwrap();
-    let operation = &document["paths"][path]["get"];
+    let (route, query) = path.split_once('?').unwrap_or((path, ""));
+    let operation = &document["paths"][route]["get"];
+    // Probes ignore unknown parameters, so a misspelled one would go unnoticed.
+    for (name, _) in query.split('&').filter_map(|pair| pair.split_once('=')) {
+        assert!(operation["parameters"].to_string().contains(name), "{route} has no parameter {name}");
+    }
     assert!(operation.is_object() && operation["security"].is_null(), "{path} is not answered without a token");
 }
 
@@ -274,7 +279,9 @@ fn pod_probes_mounts_and_grace_period_match_the_server() {
     let objects = objects();
     let pod = &objects["StatefulSet/quorate"]["spec"]["template"]["spec"];
     let node = &pod["containers"][0];
-    for (probe, path) in [("startupProbe", "/livez"), ("livenessProbe", "/livez"), ("readinessProbe", "/readyz")] {
+    for (probe, path) in
+        [("startupProbe", "/livez"), ("livenessProbe", "/livez"), ("readinessProbe", "/readyz?strict=true")]
+    {
         let target = &node[probe]["httpGet"];
         assert_eq!((&target["path"], &target["port"]), (&path.into(), &"admin".into()), "{probe}");
         assert_health_route(path);

@@ -30,6 +30,11 @@ pub trait NodeView:
     /// consider it up, and its replicas count toward quorums. Needs no quorum, since an isolated node still accepts
     /// writes at W = 1.
     fn ready(&self) -> Result<(), String>;
+    /// Checks that the node is ready and counts fully toward quorums, or that no other member could take its clients.
+    #[doc(hidden)]
+    fn strictly_ready(&self) -> Result<(), String> {
+        self.ready()
+    }
     /// Lists what would make requests fail if another node stopped, such as members that are down or have a full disk.
     /// Stop another node only if the list is empty.
     fn readiness_gaps(&self) -> Vec<String> {

@@ -65,6 +65,10 @@ impl NodeView for Node {
         self.inner.readiness.check()
     }
 
+    fn strictly_ready(&self) -> Result<(), String> {
+        self.inner.readiness.check_strictly()
+    }
+
     fn readiness_gaps(&self) -> Vec<String> {
         self.inner.readiness.gaps()
     }

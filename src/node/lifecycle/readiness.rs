@@ -7,6 +7,8 @@
 //! A rebuild cannot finish while a member that it needs is down. The node is then ready only provisionally, if the other
 //! replicas can serve its requests, and waits for the rebuild again when the member returns.
 
+mod strict;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

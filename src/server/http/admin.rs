@@ -83,6 +83,7 @@ pub(super) const TABLE: &[Endpoint] = &[
             replicas count toward quorums. Needs no quorum. Returns 503 with the reason until then, and while the \
             node drains. Lines after `ok` list what would make requests fail if another node stopped, such as \
             members that are down or have a full disk",
+        parameters: &["strict"],
         answers: &[ok(&[TEXT])],
         problems: &[&[of(ErrorCode::NotServing)]],
         serve: Some(|call| immediate(ready(&call))),
@@ -473,7 +474,9 @@ fn metrics(call: &Call<'_>) -> Reply {
 }
 
 fn ready(call: &Call<'_>) -> Result<Reply, Problem> {
-    match call.api.node.ready() {
+    let is_strict = call.query.boolean("strict")?.unwrap_or(false);
+    let readiness = if is_strict { call.api.node.strictly_ready() } else { call.api.node.ready() };
+    match readiness {
         Ok(()) => {
             let lines =
                 call.api.node.readiness_gaps().into_iter().fold("ok\n".to_owned(), |text, gap| text + &gap + "\n");

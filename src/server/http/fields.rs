@@ -138,6 +138,12 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
         ValueFormat::Number(0, MAX_READ_BYTES),
         "bytes to read from a snapshot's file; default and at most 8 MiB",
     ),
+    field(
+        "strict",
+        BOOLEAN,
+        "also fail while this node does not count fully toward quorums, as with a full disk, unless no other member of \
+         its region could take its clients",
+    ),
 ];
 
 /// Parameters of reads.

@@ -76,6 +76,7 @@ impl<'a> Query<'a> {
             (fields::CHANGES, "change feeds"),
             (&["all"][..], "lists of buckets"),
             (&["until"][..], "waiting for hints"),
+            (&["strict"][..], "readiness probes"),
         ];
         let used: Vec<&str> = uses.iter().filter(|(names, _)| names.contains(name)).map(|(_, what)| *what).collect();
         let detail = format!("the parameter {name} does not apply to this request; it is for {}", used.join(" and "));

@@ -281,9 +281,11 @@ impl RouteTable {
         let taken = endpoints()
             .find_map(|endpoint| Some((endpoint, endpoint.serve.filter(|_| endpoint.method.matches(&parts.method))?)));
         let (endpoint, serve) = taken.ok_or_else(|| Problem::method_not_allowed(&allow_header(endpoints())))?;
-        // Health probes and metric scrapers may add arbitrary query parameters.
+        // Health probes and metric scrapers may add arbitrary query parameters. None of these routes has more than one.
         let is_probe = matches!(path, "/livez" | "/readyz" | "/metrics");
-        let query = Query::of_request(parts.uri.query().filter(|_| !is_probe), &parts.headers, endpoint.parameters)?;
+        let is_known = |pair: &&str| pair.split('=').next().is_some_and(|name| endpoint.parameters.contains(&name));
+        let raw = parts.uri.query().and_then(|raw| if is_probe { raw.split('&').find(is_known) } else { Some(raw) });
+        let query = Query::of_request(raw, &parts.headers, endpoint.parameters)?;
         // Validate `timeout` even if the handler does not use it.
         query.timeout(Duration::ZERO)?;
         start.waits = query.get("wait").is_some();
