@@ -4,14 +4,15 @@
 //! owners have been skipped *since the last complete layout*, counting unsynced owners as skipped. This must hold in
 //! that layout and in every later one that may have replaced it on some node, since writes may then have bypassed the
 //! older one.
+//!
+//! Caches are never at risk: they store no primary data, and need no quorum.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use super::change::has_same_placement;
 use super::live::{RegionReplicaSet, replicas_of};
-use super::movers::Movers;
-use super::sync::placements;
+use super::movers::{Movers, stored_placements};
 use super::{Chain, Layout};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
@@ -112,7 +113,7 @@ fn find_shortfalls(
     left: &impl Fn(StoreId) -> bool,
 ) -> Vec<ReplicaShortfall> {
     let mut found: Vec<ReplicaShortfall> = Vec::new();
-    for bucket in placements(std::slice::from_ref(layout)) {
+    for bucket in stored_placements(std::slice::from_ref(layout)) {
         for partition in layout.grid().partitions() {
             let lists = replicas_of(layout, partition, bucket.as_ref());
             let count = |sets: &[&RegionReplicaSet<'_>]| {

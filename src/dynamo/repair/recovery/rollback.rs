@@ -14,6 +14,7 @@ use crate::platform::transport::messages::gc::{GcReply, GcRequest};
 use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::gc::{Epoch, GcStateTransfer};
 use crate::protocol::ring::live::replicas_of;
+use crate::protocol::ring::movers::stored_placements;
 use crate::protocol::ring::sync::placements;
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
@@ -154,7 +155,7 @@ impl RecoveryWorker {
                 needs_resync.insert(store);
             }
         }
-        let majority_affected = placements(snapshot.chain.live()).into_iter().any(|bucket| {
+        let majority_affected = stored_placements(snapshot.chain.live()).into_iter().any(|bucket| {
             snapshot.chain.live().iter().any(|layout| {
                 let list = replicas_of(layout, partition, bucket.as_ref());
                 // Also check each region with several replicas: a local quorum alone may have acknowledged a write.

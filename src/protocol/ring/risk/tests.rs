@@ -1,8 +1,10 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::protocol::ring::buckets::{BucketLayoutSpec, set};
 use crate::protocol::ring::chain::tests::{chain, founded, store};
 use crate::protocol::ring::change::skip;
+use crate::protocol::ring::{Mode, Role};
 
 fn stores(numbers: &[u128]) -> BTreeSet<StoreId> {
     numbers.iter().map(|number| store(*number)).collect()
@@ -22,6 +24,22 @@ fn partitions_without_a_live_quorum_are_reported() {
     assert_eq!(region.as_deref(), Some("home"));
     let text = "layout 1: partition 0 and 3 more in region home: 1 of 3 replicas would be left, a quorum needs 2";
     assert_eq!(short[0].to_string(), text);
+}
+
+#[test]
+fn single_replica_is_a_risk_for_a_store_but_not_for_a_cache() {
+    let mut chain = founded(&[1, 2, 3]);
+    // The cache sorts first, so it must not stand for the store either.
+    for (name, role, expected) in [("a", Role::Cache, None), ("b", Role::Store, Some("b"))] {
+        let wanted = BucketLayoutSpec { n: 1, n_in_region: Vec::new(), mode: Mode::Siblings, role };
+        let layout = set(chain.newest(), &Bucket::new(name).unwrap(), &wanted).unwrap().unwrap();
+        chain.push(layout.clone()).unwrap();
+        chain.drop_before(layout.version());
+        let gone = replicas_of(&layout, PartitionId(0), None).stores().next().unwrap();
+        let unavailable = unavailable_partitions(&layout, |owner| owner != gone);
+        assert_eq!(unavailable.first().map(|short| short.bucket.as_ref().unwrap().as_str()), expected);
+        assert_eq!(data_loss_risks(&chain, &BTreeSet::from([gone]), &NONE, &[]), unavailable);
+    }
 }
 
 #[test]
