@@ -217,6 +217,8 @@ fn metadata_changes_need_only_a_majority() {
 fn bucket_changes_behind_an_unfinished_move_are_limited() {
     sim(1, |time| async move {
         let cluster = Cluster::bootstrapped(time, Setup::new(1, 3)).await;
+        let all = WriteOptions { w: Level::All, ..WriteOptions::default() };
+        cluster.kv(0).unwrap().put(id("k"), "v".into(), all).await.unwrap();
         cluster.crash(2, CrashKind::Killed);
         set(&cluster, 0, json!({"n": 2})).await.unwrap();
         let node = cluster.node(0).unwrap();

@@ -64,6 +64,7 @@ mod readiness;
 mod redis;
 mod regions;
 mod relay;
+mod replica_counts;
 mod reply_rewriting;
 #[cfg(feature = "unstable")]
 mod retries;

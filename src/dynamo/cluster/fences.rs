@@ -56,6 +56,8 @@ pub(crate) enum Fenced {
     Undecided,
     #[error("the bucket was created during the request; retry")]
     Created,
+    #[error("the bucket got other replicas during the request; retry")]
+    Moved,
 }
 
 impl From<Fenced> for Error {
@@ -179,15 +181,23 @@ impl WriteFences<'_> {
         deadline: impl Fn() -> Mono,
     ) -> Result<(), Fenced> {
         self.wait(bucket, deadline).await?;
-        if self.was_created_since(bucket, routed) { Err(Fenced::Created) } else { Ok(()) }
+        self.check_routing(bucket, routed)
     }
 
-    /// Returns whether the bucket's creation has hidden the keys that it had under the layout `earlier`.
-    pub(crate) fn was_created_since(self, bucket: &Bucket, earlier: &Layout) -> bool {
-        self.0.borrow_snapshot().as_ref().is_some_and(|snapshot| {
-            let newest = snapshot.newest();
-            newest.version() != earlier.version() && newest.settings(bucket).hides(earlier.settings(bucket))
-        })
+    /// Fails if a later layout relies on the bucket having had no keys under the layout `routed`.
+    pub(crate) fn check_routing(self, bucket: &Bucket, routed: &Layout) -> Result<(), Fenced> {
+        let snapshot = self.0.borrow_snapshot();
+        let newest = snapshot.as_ref().map(|snapshot| snapshot.newest());
+        let Some(newest) = newest.filter(|newest| newest.version() != routed.version()) else { return Ok(()) };
+        let settings = newest.settings(bucket);
+        let before = routed.settings(bucket);
+        if settings.hides(before) {
+            Err(Fenced::Created)
+        } else if settings.has_moved_without_copying(before) {
+            Err(Fenced::Moved)
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Searches the local objects and value hints for a live value of one bucket.
+//! Searches the local objects and value hints for data of one bucket.
 
 use std::ops::Bound::{Excluded, Included};
 
@@ -35,8 +35,14 @@ enum Search {
 }
 
 impl Replica {
-    /// Returns whether this node stores a value of the bucket that is neither deleted nor expired at `now`.
-    pub(crate) async fn has_values(&self, layout: &Layout, bucket: &Bucket, now: Wall) -> Result<bool, ReplicaError> {
+    /// Returns whether this node stores a value of the bucket that is neither deleted nor expired at `live_at`. Without
+    /// that time, deleted and expired values count too.
+    pub(crate) async fn has_values(
+        &self,
+        layout: &Layout,
+        bucket: &Bucket,
+        live_at: Option<Wall>,
+    ) -> Result<bool, ReplicaError> {
         self.wait_for_prepared_commits().await?;
         let generation = layout.settings(bucket).generation.to_be_bytes();
         let hint_targets = self.hints().known_owners();
@@ -48,7 +54,7 @@ impl Replica {
             ranges.extend(Range::of_prefix(Keyspace::Index, prefix.into()));
         }
         while !ranges.is_empty() {
-            match self.run_read(PartitionId(0), move |storage| search(storage, ranges, now)).await?? {
+            match self.run_read(PartitionId(0), move |storage| search(storage, ranges, live_at)).await?? {
                 Search::Found => return Ok(true),
                 Search::Remaining(remaining) => ranges = remaining,
             }
@@ -57,7 +63,7 @@ impl Replica {
     }
 }
 
-fn search(storage: &dyn Storage, mut ranges: Vec<Range>, now: Wall) -> Result<Search, ReplicaError> {
+fn search(storage: &dyn Storage, mut ranges: Vec<Range>, live_at: Option<Wall>) -> Result<Search, ReplicaError> {
     let mut steps = 0;
     while steps < STEPS_PER_JOB
         && let Some(Range { keyspace, from, to }) = ranges.pop()
@@ -74,12 +80,13 @@ fn search(storage: &dyn Storage, mut ranges: Vec<Range>, now: Wall) -> Result<Se
                 Keyspace::Hints => {
                     Hint::decode(&entry).ok_or(ReplicaError::HintUnreadable)?.kept.map(|kept| kept.record)
                 }
+                _ if live_at.is_none() => return Ok(Search::Found),
                 _ if matches!(index_visibility(&entry), Some((_, ListVisibility::Dead))) => None,
                 _ => storage.get(Keyspace::Objects, &key)?,
             };
             let Some(record) = record else { continue };
             let head = decode_head(&record).map_err(|_| ReplicaError::Damaged)?;
-            if head.siblings.iter().any(|sibling| sibling.is_live(now)) {
+            if live_at.is_none_or(|now| head.siblings.iter().any(|sibling| sibling.is_live(now))) {
                 return Ok(Search::Found);
             }
         }

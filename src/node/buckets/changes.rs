@@ -67,7 +67,7 @@ impl BucketChanges {
                 clock.sleep(POLL_INTERVAL).await;
                 continue;
             }
-            let check = check.filter(|check| check.is_needed(snapshot.newest(), &next));
+            let check = check.filter(|check| check.is_needed(&snapshot, &next));
             let proposed = match (classify_successor(&snapshot.chain, snapshot.view().is_complete(), &next), check) {
                 (Err(reason), _) => Err(ProposeError::NotNow(reason)),
                 (Ok(_), None) => layout_manager.propose(next, left()).await,
@@ -77,8 +77,8 @@ impl BucketChanges {
                 }
                 (Ok(_), Some(check)) => match Box::pin(check.run(&snapshot, next)).await? {
                     Checked::Passed(next) => layout_manager.propose(next, left()).await,
-                    Checked::Again if left() <= RECHECK_DELAY => return Err(busy_error()),
-                    Checked::Again => {
+                    Checked::Again(error) if left() <= RECHECK_DELAY => return Err(error),
+                    Checked::Again(_) => {
                         turn = None;
                         clock.sleep(RECHECK_DELAY).await;
                         continue;
@@ -283,7 +283,8 @@ impl BucketChanges {
             guard.check(&bucket, self.catalog.bucket_etag(&bucket, newest.settings(&bucket)).as_deref(), false)?;
             change(newest, &bucket).map(Some).map_err(|error| bucket_error(&error))
         };
-        self.propose_bucket_change(deadline, None, make).await?;
+        let emptiness = EmptinessCheck::new(&self.node, &bucket, false, deadline);
+        self.propose_bucket_change(deadline, Some(&emptiness), make).await?;
         self.wait_for_layout_acks(deadline).await;
         drop(lease);
         self.catalog.bucket_view(&bucket)

@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 
 use super::changes::busy_error;
-use super::exclusion;
+use super::exclusion::Shortcut;
 use super::survey::{self, Finding, Survey};
 use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
 use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
-use crate::protocol::ring::exclusion::mark_empty;
+use crate::protocol::ring::exclusion::{mark_empty, only_excludes};
 use crate::protocol::ring::{BucketSettings, Layout};
 use crate::protocol::types::{Bucket, Mono, StoreId};
 
@@ -18,7 +18,8 @@ use crate::protocol::types::{Bucket, Mono, StoreId};
 pub(super) enum Checked {
     /// This layout must be proposed next.
     Passed(Layout),
-    Again,
+    /// The check must be repeated. The request fails with this error if it has no time left.
+    Again(Error),
 }
 
 /// The checks of one request to change a bucket.
@@ -38,8 +39,9 @@ impl<'a> EmptinessCheck<'a> {
         Self { node, bucket, ignores_unreachable, retry_until, deadline }
     }
 
-    pub(super) fn is_needed(&self, newest: &Layout, next: &Layout) -> bool {
-        self.hides_keys(newest, next) || exclusion::may_skip_copying(newest, next, self.bucket)
+    pub(super) fn is_needed(&self, snapshot: &LayoutSnapshot, next: &Layout) -> bool {
+        self.hides_keys(snapshot.newest(), next)
+            || !matches!(Shortcut::of(self.node, snapshot, next, self.bucket), Shortcut::None)
     }
 
     fn hides_keys(&self, newest: &Layout, next: &Layout) -> bool {
@@ -52,22 +54,29 @@ impl<'a> EmptinessCheck<'a> {
         let newest = snapshot.newest();
         let may_retry = || node.env.clock.now() < self.retry_until;
         let hides_keys = self.hides_keys(newest, &next);
-        let excludes = exclusion::may_skip_copying(newest, &next, bucket);
-        let can_mark = excludes && exclusion::can_mark(node, snapshot, bucket);
-        if excludes && !can_mark && may_retry() {
-            return Ok(Checked::Again);
-        }
+        let can_mark = match Shortcut::of(node, snapshot, &next, bucket) {
+            Shortcut::Blocked(error) => return Ok(Checked::Again(error)),
+            Shortcut::MarkLater if may_retry() => return Ok(Checked::Again(busy_error())),
+            Shortcut::None | Shortcut::MarkLater => false,
+            Shortcut::Mark => true,
+        };
         if !hides_keys && !can_mark {
             return Ok(Checked::Passed(next));
         }
-        let needs_quorums = hides_keys && !self.ignores_unreachable;
+        let is_deleted = !next.settings(bucket).is_configured();
+        if is_deleted {
+            return self.marked(&next).map(Checked::Passed);
+        }
+        let excludes = only_excludes(newest, &next, bucket);
+        let is_created = !newest.settings(bucket).is_configured();
+        let needs_quorums = (hides_keys || is_created && !excludes) && !self.ignores_unreachable;
         let unchecked_region =
             |absent: &BTreeSet<StoreId>| snapshot.chain.region_with_quorum_of(absent, bucket).filter(|_| needs_quorums);
         let timeout = (self.deadline.since(node.env.clock.now()) / 2).min(survey::MAX_WAIT);
-        let survey = Survey::new(NodeContext::of(&node.layout_manager), snapshot, bucket);
+        let survey = Survey::new(NodeContext::of(&node.layout_manager), snapshot, bucket, !hides_keys);
         let absent = match survey.run(timeout, |absent| unchecked_region(absent).is_none()).await {
             Finding::EmptyExcept(absent) => absent,
-            Finding::Outdated => return Ok(Checked::Again),
+            Finding::Outdated => return Ok(Checked::Again(busy_error())),
             Finding::ValuesOn(store) if hides_keys => {
                 return Err(has_keys_error(bucket, next.settings(bucket), &snapshot.chain.name(store)));
             }
@@ -75,20 +84,26 @@ impl<'a> EmptinessCheck<'a> {
         };
         if let Some(region) = unchecked_region(&absent) {
             if may_retry() {
-                return Ok(Checked::Again);
+                return Ok(Checked::Again(busy_error()));
             }
             let was_hurried =
                 timeout < survey::MAX_WAIT && absent.iter().all(|store| node.peers.up().has_working_disk(*store));
             return Err(if was_hurried { busy_error() } else { unchecked_error(snapshot, bucket, region, &absent) });
         }
-        let next = match can_mark && newest.check_bucket_without(bucket, &absent).is_ok() {
-            true => {
-                mark_empty(&next, bucket).map_err(|error| Error::refused(ErrorCode::Internal, error.to_string()))?
-            }
-            false => next,
+        let is_empty = if hides_keys {
+            true
+        } else if excludes {
+            newest.check_bucket_without(bucket, &absent).is_ok()
+        } else {
+            self.ignores_unreachable || snapshot.chain.region_with_quorum_of(&absent, bucket).is_none()
         };
+        let next = if can_mark && is_empty { self.marked(&next)? } else { next };
         survey.keep_fences();
         Ok(Checked::Passed(next))
+    }
+
+    fn marked(&self, next: &Layout) -> Result<Layout, Error> {
+        mark_empty(next, self.bucket).map_err(|error| Error::refused(ErrorCode::Internal, error.to_string()))
     }
 }
 
@@ -119,7 +134,7 @@ fn unchecked_error(snapshot: &LayoutSnapshot, bucket: &Bucket, region: &str, abs
     let detail = format!(
         "cannot check that {bucket} has no stored data: {} in region {region:?} did not confirm that, and could have \
          acknowledged writes alone; retry when `quorate status` shows no problem there, or add the setting \
-         ignore_unreachable=true to strand any such writes",
+         ignore_unreachable=true to create it without any such writes",
         names.join(", ")
     );
     Error::refused(ErrorCode::QuorumUnavailable, detail)

@@ -14,6 +14,8 @@ pub(super) const TRANSACTIONS: Release = Release(0, 4);
 pub(super) const GROUPS: Release = Release(0, 5);
 pub(super) const EXCLUDED_REGIONS: Release = Release(0, 5);
 pub(super) const GUARD_RAILS: Release = Release(0, 5);
+/// Write fences, and gaining an empty bucket's partitions while down.
+pub(super) const EMPTY_BUCKET_MOVES: Release = Release(0, 6);
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 

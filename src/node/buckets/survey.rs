@@ -28,6 +28,10 @@ struct RaiseFence {
     /// The version of the layout whose successor the sender will propose.
     #[prost(uint64, tag = "3")]
     layout: u64,
+    /// Whether deleted and expired values count. They do if the generation stays, since an absent member may have what they
+    /// replaced.
+    #[prost(bool, tag = "4")]
+    counts_tombstones: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -80,22 +84,23 @@ async fn local_report(context: &NodeContext, request: &RaiseFence, timeout: Dura
     if layout.version() != request.layout {
         return if layout.version() > request.layout { Report::HasNewerLayout } else { Report::Unknown };
     }
-    let report = context.env.timeout(timeout, fence_if_empty(context, request.id, &bucket, &layout)).await;
+    let report = context.env.timeout(timeout, fence_if_empty(context, request, &bucket, &layout)).await;
     report.ok().and_then(Result::ok).unwrap_or(Report::Unknown)
 }
 
 async fn fence_if_empty(
     context: &NodeContext,
-    id: u64,
+    request: &RaiseFence,
     bucket: &Bucket,
     layout: &Layout,
 ) -> Result<Report, ReplicaError> {
-    let has_values = || context.replica.has_values(layout, bucket, context.peers.corrected_wall_time());
+    let live_at = || (!request.counts_tombstones).then(|| context.peers.corrected_wall_time());
+    let has_values = || context.replica.has_values(layout, bucket, live_at());
     // The first search spares a bucket in use the fence.
     if has_values().await? {
         return Ok(Report::HasValues);
     }
-    WriteFences(&context.layout_manager).raise(id, bucket, layout.version()).await?;
+    WriteFences(&context.layout_manager).raise(request.id, bucket, layout.version()).await?;
     let is_synced = context.replica.health().unsynced().is_empty();
     Ok(match has_values().await? {
         true => Report::HasValues,
@@ -122,9 +127,15 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub(super) fn new(context: NodeContext, snapshot: &LayoutSnapshot, bucket: &Bucket) -> Self {
+    pub(super) fn new(
+        context: NodeContext,
+        snapshot: &LayoutSnapshot,
+        bucket: &Bucket,
+        counts_tombstones: bool,
+    ) -> Self {
         let id = context.env.entropy.u64();
-        let request = RaiseFence { id, bucket: bucket.to_string(), layout: snapshot.newest().version() };
+        let request =
+            RaiseFence { id, bucket: bucket.to_string(), layout: snapshot.newest().version(), counts_tombstones };
         let members = snapshot.chain.live().iter().flat_map(Layout::members).map(|member| member.store).collect();
         Self { context, request, members }
     }

@@ -135,7 +135,7 @@ impl Requests {
                 let _ = fences.wait(&copy.id.bucket, || deadline).await;
             }
             match retry.filter(|_| (was_refused || is_hidden) && clock.now() < deadline) {
-                Some((layout, copy)) if fences.was_created_since(&copy.id.bucket, &layout) => request = copy,
+                Some((layout, copy)) if fences.check_routing(&copy.id.bucket, &layout).is_err() => request = copy,
                 _ if was_hidden => return result.map_err(HiddenWrite::client_error),
                 _ => return result,
             }

@@ -210,7 +210,7 @@ pub(crate) fn set_with_kind(
             return Err(BucketError::Role { bucket, is: current.role.as_str() });
         }
     }
-    let id = if before.is_configured() { before.id } else { new_id(newest, kind) };
+    let id = if before.is_configured() { before.id } else { new_id(newest, before, kind) };
     let starts_generation = !before.is_configured() && kind.starts_generation();
     let generation = if starts_generation { before.next_generation(before.delimiter()) } else { before.generation };
     let mut after = BucketSettings { id, generation, mode: wanted.mode, role: wanted.role, ..before.clone() };
@@ -222,7 +222,7 @@ pub(crate) fn set_with_kind(
 /// Builds the successor layout that makes all existing data in `bucket` unreachable.
 pub fn purge(newest: &Layout, bucket: &Bucket) -> Result<Layout, BucketError> {
     let before = newest.settings(bucket);
-    let id = if before.is_configured() { before.id } else { placeholder_id(newest) };
+    let id = if before.is_configured() { before.id } else { placeholder_id(newest, before.was_empty()) };
     let generation = before.next_generation(before.delimiter());
     successor_with_bucket(newest, bucket, BucketSettings { id, generation, ..before.clone() })
 }
@@ -233,19 +233,21 @@ pub fn delete(newest: &Layout, bucket: &Bucket) -> Result<Layout, BucketError> {
     if !before.is_configured() {
         return Err(BucketError::NotConfigured(bucket.clone()));
     }
-    let id = placeholder_id(newest);
+    let id = placeholder_id(newest, before.was_empty() && before.has_same_counts(&newest.spec().default_bucket));
     let generation = before.next_generation(None);
     successor_with_bucket(newest, bucket, BucketSettings { id, generation, ..newest.spec().default_bucket.clone() })
 }
 
-/// Returns the ID of a bucket that the successor of `newest` creates.
-fn new_id(newest: &Layout, kind: BucketKind) -> u64 {
-    BucketId { created_in: newest.version() + 1, kind: KindCode::of(kind), ..BucketId::default() }.encode()
+/// Returns the ID of a bucket that the successor of `newest` creates. It keeps the mark of the name's settings `before`,
+/// whose change may be unfinished.
+fn new_id(newest: &Layout, before: &BucketSettings, kind: BucketKind) -> u64 {
+    let was_empty = before.was_empty();
+    BucketId { created_in: newest.version() + 1, kind: KindCode::of(kind), was_empty, ..BucketId::default() }.encode()
 }
 
 /// Returns the ID of a placeholder that the successor of `newest` creates.
-fn placeholder_id(newest: &Layout) -> u64 {
-    BucketId { created_in: newest.version() + 1, is_placeholder: true, ..BucketId::default() }.encode()
+fn placeholder_id(newest: &Layout, was_empty: bool) -> u64 {
+    BucketId { created_in: newest.version() + 1, is_placeholder: true, was_empty, ..BucketId::default() }.encode()
 }
 
 /// Validates the replica counts and returns them sorted by region. An already configured region may have no members,

@@ -1,10 +1,10 @@
-//! Keeps a bucket out of a region.
+//! Keeps a bucket out of a region, and changes the replica counts of an empty bucket without copying.
 //!
 //! A bucket with `only_listed_regions` has `n = 0`, so that a region which joins later gets no replicas.
 //!
-//! Lowering a bucket's replica counts normally makes the remaining owners copy from all others, and waits for each. A
-//! bucket without data is marked instead, and its change then has no movers. A write that races with that change is not
-//! lost, because a former owner hands its objects over before it deletes them, but a read can miss it until then.
+//! A change of replica counts normally copies from all old owners, and waits for each. A bucket without data can be
+//! marked instead, and its change then has no movers. A write that was routed before the mark is not acknowledged after
+//! it.
 //!
 //! The mark is part of the bucket's ID. The next change of counts clears it.
 
@@ -22,6 +22,15 @@ impl BucketSettings {
     /// Returns whether the bucket had no data when it got its replica counts.
     pub(crate) const fn was_empty(&self) -> bool {
         self.decoded_id().was_empty
+    }
+
+    pub(crate) fn has_same_counts(&self, other: &Self) -> bool {
+        self.n == other.n && self.n_in_region == other.n_in_region
+    }
+
+    /// Returns whether the keys that the bucket had with the settings `before` got other replicas without being copied.
+    pub(crate) fn has_moved_without_copying(&self, before: &Self) -> bool {
+        self.was_empty() && self.generation == before.generation && !self.has_same_counts(before)
     }
 
     /// Returns whether releases before 0.5.0 would misread these settings.
@@ -51,7 +60,8 @@ pub(crate) fn only_excludes(before: &Layout, after: &Layout, bucket: &Bucket) ->
     counts().all(|(old, new)| new <= old) && counts().any(|(old, new)| new == 0 && old > 0)
 }
 
-/// Marks the bucket in a layout that [`only_excludes`] a region for it. No other change may be in progress.
+/// Marks the bucket in a layout that changes its replica counts. The bucket must be empty in every live layout, or start a
+/// generation.
 pub(crate) fn mark_empty(next: &Layout, bucket: &Bucket) -> Result<Layout, LayoutError> {
     let mut spec = next.spec().clone();
     spec.buckets.entry(bucket.clone()).and_modify(|settings| settings.update_id(|id| id.was_empty = true));
@@ -67,10 +77,11 @@ pub(super) fn has_nothing_to_move(older: &Layout, newer: &Layout, bucket: Option
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::buckets::{BucketLayoutSpec, set};
+    use super::super::buckets::{BucketLayoutSpec, delete, purge, set};
     use super::super::change::{SuccessorKind, abort, classify_successor};
     use super::super::movers::Movers;
-    use super::super::{Chain, Grid, Member, Mode, Role, planner};
+    use super::super::sync::FinishedTransfers;
+    use super::super::{Chain, ChainView, Grid, Member, Mode, Role, Trackers, planner};
     use super::*;
     use crate::protocol::types::{NodeId, StoreId};
 
@@ -117,6 +128,54 @@ mod tests {
 
         assert_eq!(movers(&first, &with_counts(&marked, &full, 3, ("us", 0))), 6);
         assert_eq!(movers(&marked, &with_counts(&marked, &empty, 2, ("us", 0))), 3);
+    }
+
+    #[test]
+    fn mark_of_a_deleted_bucket_outlasts_successors_with_the_same_counts() {
+        let bucket = Bucket::new("a").unwrap();
+        let single = with_counts(&two_regions(), &bucket, 1, ("us", 1));
+        let unmarked = delete(&single, &bucket).unwrap();
+        let deleted = mark_empty(&unmarked, &bucket).unwrap();
+        assert_eq!(movers(&single, &unmarked), 6);
+        let wanted = BucketLayoutSpec { n: 3, n_in_region: Vec::new(), mode: Mode::Lww, role: Role::Store };
+        assert_eq!(movers(&single, &set(&deleted, &bucket, &wanted).unwrap().unwrap()), 0);
+        assert_eq!(movers(&single, &purge(&deleted, &bucket).unwrap()), 0);
+        assert_eq!(movers(&deleted, &with_counts(&deleted, &bucket, 2, ("us", 2))), 6);
+    }
+
+    #[test]
+    fn only_a_mark_within_one_generation_leaves_writes_behind() {
+        let bucket = Bucket::new("a").unwrap();
+        let first = two_regions();
+        let unmarked = with_counts(&first, &bucket, 1, ("us", 1));
+        let marked = mark_empty(&unmarked, &bucket).unwrap();
+        let deleted = mark_empty(&delete(&marked, &bucket).unwrap(), &bucket).unwrap();
+        let has_moved =
+            |older: &Layout, newer: &Layout| newer.settings(&bucket).has_moved_without_copying(older.settings(&bucket));
+        assert!(has_moved(&first, &marked));
+        assert!(!has_moved(&first, &unmarked));
+        assert!(!has_moved(&marked, &marked));
+        assert!(!has_moved(&marked, &deleted));
+    }
+
+    #[test]
+    fn gain_by_a_change_of_counts_is_no_missed_transfer() {
+        let bucket = Bucket::new("a").unwrap();
+        let five = members(&["eu", "eu"])[..5].to_vec();
+        let first =
+            planner::initial_layout("test", Grid::new(16).unwrap(), 5, BucketSettings::default(), five).unwrap();
+        let unmarked = with_counts(&first, &bucket, 5, ("eu", 5));
+        let marked = mark_empty(&unmarked, &bucket).unwrap();
+        let shrunk = planner::plan(&marked, marked.members()[..3].to_vec()).unwrap();
+        let view = ChainView {
+            chain: &Chain::bootstrapped(first.clone()),
+            trackers: &Trackers::default(),
+            me: first.members()[0].store,
+        };
+        let merged = FinishedTransfers::default();
+        assert!(!view.has_missed_transfers(&merged, &marked));
+        assert!(!view.has_missed_transfers(&merged, &unmarked), "an aborted change clears the mark");
+        assert!(view.has_missed_transfers(&merged, &shrunk));
     }
 
     #[test]

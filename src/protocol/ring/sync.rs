@@ -179,10 +179,17 @@ impl ChainView<'_> {
 
     /// Returns whether this node lacks data that it owns in `complete`, a later layout that the cluster has completed.
     /// The change would have waited for this node, so its data directory was rolled back.
+    ///
+    /// A bucket whose settings have changed proves nothing. It may have got its replicas while it was empty, even if it no
+    /// longer has the mark.
     pub(crate) fn has_missed_transfers(&self, merged: &FinishedTransfers, complete: &Layout) -> bool {
         let mut layouts = self.chain.distinct_live();
         layouts.push(complete.clone());
-        super::movers::stored_placements(&layouts).iter().map(Option::as_ref).any(|bucket| {
+        let is_unchanged = |bucket: &Option<&Bucket>| {
+            let settings = settings_of(complete, *bucket);
+            bucket.is_none() || self.chain.live().iter().all(|layout| settings_of(layout, *bucket) == settings)
+        };
+        super::movers::stored_placements(&layouts).iter().map(Option::as_ref).filter(is_unchanged).any(|bucket| {
             complete.grid().partitions().any(|partition| {
                 let has_data = |layout: &Layout| self.is_synced_owner(merged, layout.version(), partition, bucket);
                 replicas_of(complete, partition, bucket).contains(self.me) && !self.chain.live().iter().any(has_data)

@@ -8,6 +8,7 @@ mod data;
 mod failed_joins;
 #[cfg(target_os = "linux")]
 mod large_group;
+mod replica_counts;
 mod slow_join;
 mod twelve_nodes;
 mod upkeep;

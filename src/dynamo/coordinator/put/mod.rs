@@ -295,8 +295,8 @@ impl Coordinator {
                 Err(Fenced::Created.into())
             }
             Err(Fenced::Created) => Err(HiddenWrite::error()),
-            Err(undecided) => {
-                answered.and(Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, undecided.to_string())))
+            Err(fenced @ (Fenced::Undecided | Fenced::Moved)) => {
+                answered.and(Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, fenced.to_string())))
             }
         }
     }
