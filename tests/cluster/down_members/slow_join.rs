@@ -72,7 +72,9 @@ async fn slow_join_blocks_no_bucket_change_replacement_backup_repair_or_gc() {
     assert_purged(&restored, Level::Quorum).await;
     drop(restored);
 
-    let staying: BTreeSet<u32> = &owned_by(&ring, "n1") - &owned_by(&ring, "n6");
+    // The planner can also move a partition between old members, to balance them.
+    let moving: BTreeSet<u32> = ring.older.iter().flat_map(|older| &older.partitions).map(|it| it.id).collect();
+    let staying = &owned_by(&ring, "n1") - &moving;
     deleted.delete(cluster.first(), Level::Quorum).await;
     missed.repair(&cluster, &staying).await;
     deleted.only(&staying).wait_until_collected(&cluster).await;
