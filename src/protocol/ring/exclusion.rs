@@ -65,7 +65,7 @@ pub(crate) fn only_excludes(before: &Layout, after: &Layout, bucket: &Bucket) ->
 pub(crate) fn mark_empty(next: &Layout, bucket: &Bucket) -> Result<Layout, LayoutError> {
     let mut spec = next.spec().clone();
     spec.buckets.entry(bucket.clone()).and_modify(|settings| settings.update_id(|id| id.was_empty = true));
-    Layout::new(spec)
+    next.with_spec(spec)
 }
 
 /// Returns whether the bucket's replicas differ between the layouts only because of a change that it was empty for.
