@@ -42,6 +42,7 @@ mod layout_bugs;
 mod layout_rules;
 mod layouts;
 mod linearizable;
+mod link_faults;
 mod lists;
 #[cfg(feature = "unstable")]
 mod lww_expiry;

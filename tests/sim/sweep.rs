@@ -1,8 +1,11 @@
-//! Sweep sizes: a few seeds by default, all of them with `QUORATE_FULL=1`.
+//! Random choices, and sweep sizes: a few seeds by default, all of them with `QUORATE_FULL=1`.
 //!
 //! Searches for an injected bug are not shortened, because they could then miss it. They stop at the first catch.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use quorate::env::Entropy;
 
 /// Returns whether `QUORATE_FULL=1` is set.
 pub(crate) fn is_full() -> bool {
@@ -26,4 +29,14 @@ pub(crate) fn search_seeds(first: u64, count: u64) -> impl Iterator<Item = u64> 
 /// A scenario that picks its case from the seed uses [`quick_or_full`] instead, so that every case always runs.
 pub(crate) fn scenario_seeds(count: u64) -> RangeInclusive<u64> {
     1..=quick_or_full((count / 5).max(1), count)
+}
+
+/// Returns one of the choices at random.
+pub(crate) fn pick<T: Copy>(entropy: &Entropy, choices: &[T]) -> T {
+    choices[entropy.below(choices.len() as u64) as usize]
+}
+
+/// Returns a random number of milliseconds below `longest`.
+pub(crate) fn up_to(entropy: &Entropy, longest: Duration) -> Duration {
+    Duration::from_millis(entropy.below(longest.as_millis() as u64))
 }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use quorate::cluster::LayoutSnapshot;
 use quorate::env::BoxFuture;
 use quorate::kv::admin::NodeView as _;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
@@ -14,19 +15,39 @@ use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
 use quorate::types::StoreId;
 use quorate::{Bucket, Error, Key, ObjectId, ReadOptions};
 
+use crate::link_faults::LinkFault;
 use crate::sloppy::{SECOND, start_cluster};
 
 /// Decides from the sender, receiver and request whether a call is lost.
 type Loses = Arc<dyn Fn(usize, usize, &RequestBody) -> bool + Send + Sync>;
 
+#[derive(Default)]
+struct Firewall {
+    fault: Option<LinkFault>,
+    blocked_calls: u64,
+}
+
 struct LossyTransport {
     inner: Arc<dyn Transport>,
+    time: SimTime,
     machine: OnceLock<usize>,
     loses: Arc<Mutex<Option<Loses>>>,
+    firewall: Arc<Mutex<Firewall>>,
 }
 
 fn machine_of(name: &str) -> usize {
     name[1..].split(':').next().unwrap().parse().unwrap()
+}
+
+impl LossyTransport {
+    /// Returns the time after which a call fails, if the firewall blocks it.
+    fn blocked_for(&self, address: &str, deadline: Duration) -> Option<Duration> {
+        let from = *self.machine.get()?;
+        let mut firewall = self.firewall.lock().unwrap();
+        let fault = firewall.fault.filter(|fault| fault.blocks(from, machine_of(address)))?;
+        firewall.blocked_calls += 1;
+        Some(if fault.is_silent { deadline } else { Duration::from_millis(1) })
+    }
 }
 
 impl Transport for LossyTransport {
@@ -42,6 +63,13 @@ impl Transport for LossyTransport {
         request: Request,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
+        if let Some(wait) = self.blocked_for(address, deadline) {
+            let time = self.time;
+            return Box::pin(async move {
+                time.sleep(wait).await;
+                Err(CallError::NotSent("blocked by a firewall".to_owned()))
+            });
+        }
         let loses = self.loses.lock().unwrap().clone();
         if loses.is_some_and(|loses| {
             loses(*self.machine.get().unwrap(), machine_of(address), request.ask.as_ref().unwrap())
@@ -65,10 +93,17 @@ pub(crate) fn is_message(body: &RequestBody, name: &str) -> bool {
     matches!(body, RequestBody::ReadKept(read) if read.target.bucket.strip_prefix('/') == Some(name))
 }
 
+/// Returns the layout state of a running node that knows the newest layout.
+pub(crate) fn newest_layouts(cluster: &Cluster) -> Arc<LayoutSnapshot> {
+    let known = (0..cluster.len()).filter_map(|machine| cluster.node(machine)?.layouts().snapshot());
+    known.max_by_key(|layouts| layouts.newest().version()).unwrap()
+}
+
 pub(crate) struct World {
     pub(crate) cluster: Cluster,
     pub(crate) time: SimTime,
     loses: Arc<Mutex<Option<Loses>>>,
+    firewall: Arc<Mutex<Firewall>>,
 }
 
 impl World {
@@ -84,13 +119,20 @@ impl World {
     ) -> Self {
         let loses = Arc::<Mutex<Option<Loses>>>::default();
         let shared = Arc::clone(&loses);
+        let firewall = Arc::<Mutex<Firewall>>::default();
+        let shared_firewall = Arc::clone(&firewall);
         let below = wraps.transport.clone();
         let wrap = move |inner: Arc<dyn Transport>| {
             let inner = below.as_ref().map_or_else(|| Arc::clone(&inner), |wrap| wrap(Arc::clone(&inner)));
-            Arc::new(LossyTransport { inner, machine: OnceLock::new(), loses: Arc::clone(&shared) })
-                as Arc<dyn Transport>
+            Arc::new(LossyTransport {
+                inner,
+                time,
+                machine: OnceLock::new(),
+                loses: Arc::clone(&shared),
+                firewall: Arc::clone(&shared_firewall),
+            }) as Arc<dyn Transport>
         };
-        Self { cluster: build(NodeWrappers { transport: Some(Arc::new(wrap)), ..wraps }).await, time, loses }
+        Self { cluster: build(NodeWrappers { transport: Some(Arc::new(wrap)), ..wraps }).await, time, loses, firewall }
     }
 
     pub(crate) async fn configure(&self, bucket: &str, settings: serde_json::Value) {
@@ -135,7 +177,13 @@ impl World {
         *self.loses.lock().unwrap() = Some(Arc::new(loses));
     }
 
+    /// Sets or removes the firewall's rule, and returns the number of calls that the previous one blocked.
+    pub(crate) fn block(&self, fault: Option<LinkFault>) -> u64 {
+        std::mem::replace(&mut *self.firewall.lock().unwrap(), Firewall { fault, blocked_calls: 0 }).blocked_calls
+    }
+
     pub(crate) fn heal(&self) {
+        self.block(None);
         self.loses.lock().unwrap().take();
         self.cluster.net().heal();
     }

@@ -11,9 +11,10 @@ use quorate::{Error, ErrorCode, Level, Lifetime, Outcome, ReadAnswer, ReadOption
 use super::coverage::Event;
 use super::history::{Call, Reach, Read, Source, Write};
 use super::items::{MAX_ITEMS, adding, items_in};
-use super::plan::{Feature, Kind, MS, REMOTE_MACHINES, Start, pick};
+use super::plan::{Feature, Kind, MS, Start};
 use super::run::BucketRun;
 use crate::sloppy::SECOND;
+use crate::sweep::pick;
 
 /// In order. The first three are one group.
 pub(super) const KEYS: [&str; 5] = ["a/0", "a/1", "a/2", "b/0", "b/1"];
@@ -40,7 +41,7 @@ impl Consistency {
     fn for_read(bucket: &BucketRun<'_>, machine: usize) -> Self {
         let BucketRun { run, plan, .. } = bucket;
         if plan.has(Feature::LocalLevels) && run.plan.has_regions && run.entropy.chance(0.7) {
-            return Self::strict(Level::LocalQuorum, Reach::Region { is_remote: REMOTE_MACHINES.contains(&machine) });
+            return Self::strict(Level::LocalQuorum, Reach::Region { is_remote: run.plan.is_remote(machine) });
         }
         if run.entropy.chance(0.15) { Self::ALL } else { Self::QUORUM }
     }

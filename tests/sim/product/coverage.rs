@@ -6,7 +6,8 @@ use std::fmt;
 
 use super::check::Rule;
 use super::history::{Source, Timing};
-use super::plan::Kind;
+use super::plan::{Kind, Reshaping};
+use crate::link_faults::LinkFaultKind;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Event {
@@ -31,6 +32,9 @@ pub(super) enum Event {
     HintOnFallback,
     TombstoneCollected,
     DiskWiped,
+    CallBlocked(LinkFaultKind),
+    AllRestarted,
+    Reshaped(Reshaping),
 }
 
 #[derive(Default)]
@@ -78,9 +82,12 @@ impl Coverage {
             expected.extend(Kind::ALL.map(Event::Acknowledged));
             expected.extend([Event::Purged, Event::Expired, Event::RefusedByLimit, Event::LayoutChanged]);
             expected.extend([Event::HintOnFallback, Event::TombstoneCollected, Event::DiskWiped]);
+            expected.extend(LinkFaultKind::ALL.map(Event::CallBlocked));
+            expected.push(Event::AllRestarted);
         }
         if seeds >= 300 {
             expected.push(Event::Stranded);
+            expected.extend(Reshaping::ALL.map(Event::Reshaped));
         }
         expected.retain(|event| self.0.borrow().get(event).is_none_or(|count| *count == 0));
         expected

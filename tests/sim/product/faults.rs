@@ -3,35 +3,38 @@
 use std::time::Duration;
 
 use quorate::env::{Entropy, Tasks};
-use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
+use quorate::node::Config;
+use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::faults::{SimFault, SimFaultKind};
 use quorate::sim::layouts::{ChurnFocus, churn};
-use quorate::sim::net::Link;
+use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::rare;
 use quorate::sim::rollbacks::RollbackLog;
 use quorate::sim::time::SimTime;
 
 use super::check::Assumptions;
 use super::coverage::Event;
-use super::plan::{LENGTH, MS, Plan, REMOTE_MACHINES, REMOTE_REGION};
+use super::plan::{LENGTH, Plan, REMOTE_MACHINES, REMOTE_REGION};
 use super::run::Run;
 use crate::sloppy::{SECOND, start_cluster};
+use crate::sweep::{pick, up_to};
+use crate::world::World;
 
-pub(super) async fn start(time: SimTime, seed: u64, plan: &Plan, broken: Option<&'static str>) -> Cluster {
+pub(super) async fn start(time: SimTime, seed: u64, plan: &Plan, broken: Option<&'static str>) -> World {
     let setup = Setup {
         partitions: 8,
         linger: plan.has_gc.then_some(3 * SECOND),
         rare: rare::choose(&Entropy::seeded(seed)),
-        wraps: NodeWrappers { broken, ..NodeWrappers::default() },
         ..Setup::new(seed, plan.nodes)
     };
     let has_regions = plan.has_regions;
-    start_cluster(time, setup, move |machine, config| {
+    let place = move |machine, config: &mut Config| {
         if has_regions && REMOTE_MACHINES.contains(&machine) {
             config.node.region = REMOTE_REGION.into();
         }
-    })
-    .await
+    };
+    let build = async |wraps| start_cluster(time, Setup { wraps, ..setup }, place).await;
+    World::built_by(time, NodeWrappers { broken, ..NodeWrappers::default() }, build).await
 }
 
 /// Sets the behaviour of the links to the distant machines.
@@ -55,9 +58,32 @@ fn lengthen_distant_links(run: &Run<'_>, mut link: Link) {
 /// Lets a node join while the buckets are in use. In so short a run, churn alone often changes nothing.
 async fn add_node(run: &Run<'_>) {
     if run.plan.has_churn {
-        run.cluster.time().sleep(MS * run.entropy.below(LENGTH.as_millis() as u64 / 2) as u32).await;
+        run.cluster.time().sleep(up_to(run.entropy, LENGTH / 2)).await;
         run.cluster.start(run.cluster.add_machine(None)).await.unwrap();
     }
+}
+
+async fn block_links(run: &Run<'_>) {
+    let time = run.cluster.time();
+    for outage in &run.plan.link_outages {
+        time.sleep(outage.after).await;
+        run.world.block(Some(outage.fault));
+        time.sleep(outage.length).await;
+        run.coverage.add(Event::CallBlocked(outage.fault.kind), run.world.block(None));
+    }
+}
+
+/// Crashes all running nodes at once, and restarts them one by one.
+async fn restart_all(run: &Run<'_>) {
+    let cluster = &run.cluster;
+    let death = pick(run.entropy, &[CrashKind::Killed, CrashKind::PowerCut]);
+    let running: Vec<_> = (0..cluster.len()).filter(|machine| cluster.node(*machine).is_some()).collect();
+    running.iter().for_each(|machine| cluster.crash(*machine, death));
+    for node in running {
+        cluster.time().sleep(up_to(run.entropy, SECOND / 4)).await;
+        cluster.apply(&SimFault::Restart { node }).await;
+    }
+    run.coverage.count(Event::AllRestarted);
 }
 
 /// Runs the faults to their end, and returns the guarantees that still hold.
@@ -67,7 +93,13 @@ pub(super) async fn inject(run: &Run<'_>) -> Assumptions {
     let start = time.now();
     lengthen_distant_links(run, Link::default());
     let scheduled = async {
+        let mut full_restart = plan.full_restart;
         for event in &plan.schedule.events {
+            // The schedule waits meanwhile, or it could wipe the disk of a node that is about to restart.
+            if let Some(at) = full_restart.take_if(|at| *at < event.at) {
+                time.until(start + at.as_micros() as u64).await;
+                restart_all(run).await;
+            }
             time.until(start + event.at.as_micros() as u64).await;
             cluster.apply(&event.fault).await;
             if let SimFault::Links(link) = &event.fault {
@@ -79,17 +111,19 @@ pub(super) async fn inject(run: &Run<'_>) -> Assumptions {
     let rollbacks = RollbackLog::new(cluster, &tasks);
     let length = if plan.has_churn { LENGTH } else { Duration::ZERO };
     let changes = churn(cluster, (run.seed, ChurnFocus::Layouts), length, &[], &rollbacks);
-    let ((), churned, ()) = tokio::join!(Box::pin(scheduled), Box::pin(changes), Box::pin(add_node(run)));
+    let (_, churned, ..) =
+        tokio::join!(Box::pin(scheduled), Box::pin(changes), Box::pin(add_node(run)), block_links(run));
     tasks.cancel();
     run.coverage.add(Event::LayoutChanged, churned.layouts);
 
     let has_true_clocks = !plan.has_fault(&[SimFaultKind::ClockJump, SimFaultKind::ClockDrift]);
-    let has_restarts = plan.schedule.events.iter().any(|event| matches!(event.fault, SimFault::Restart { .. }));
+    let has_restarts = plan.full_restart.is_some()
+        || plan.schedule.events.iter().any(|event| matches!(event.fault, SimFault::Restart { .. }));
     Assumptions {
         has_true_clocks,
-        has_true_timestamps: has_true_clocks && !has_restarts && !plan.has_churn,
-        keeps_every_copy: !plan.has_churn && !plan.has_fault(&[SimFaultKind::Wipe, SimFaultKind::DiskDamage]),
+        has_true_timestamps: has_true_clocks && !has_restarts && !plan.changes_members(),
+        keeps_every_copy: !plan.changes_members() && !plan.has_fault(&[SimFaultKind::Wipe, SimFaultKind::DiskDamage]),
         has_overlapping_quorums: churned.rolled_back == 0,
-        has_fixed_regions: !plan.has_churn,
+        has_fixed_regions: !plan.changes_members(),
     }
 }

@@ -9,9 +9,10 @@ use quorate::kv::{ChangeCursor, ChangeOptions, ErrorReason};
 use super::clients::{KEYS, record};
 use super::history::{Reach, Source};
 use super::items::lasting_items_in;
-use super::plan::{Feature, pick};
+use super::plan::Feature;
 use super::run::BucketRun;
 use crate::sloppy::SECOND;
+use crate::sweep::pick;
 
 #[derive(Default)]
 pub(super) struct Mirror {

@@ -1,8 +1,8 @@
 //! The whole product in one simulation, to find the faults that lie between features.
 //!
 //! A seed gives a [`plan`]. An [`operator`] creates, changes and purges its buckets while [`clients`] and a [`feed`]
-//! consumer use them and [`faults`] run. Afterwards the cluster must come to [`rest`], and each bucket's [`history`] must
-//! pass the [`check`].
+//! consumer use them, and [`faults`] and a [`reshaping`] of the members run. Afterwards the cluster must come to [`rest`],
+//! and each bucket's [`history`] must pass the [`check`].
 
 mod check;
 mod clients;
@@ -13,6 +13,7 @@ mod history;
 mod items;
 mod operator;
 mod plan;
+mod reshaping;
 mod rest;
 mod run;
 
@@ -60,15 +61,15 @@ fn search(first: u64, bug: &'static str, wanted: Rule) {
 
 #[test]
 fn without_fences_a_write_that_races_with_a_creation_is_lost() {
-    search(2, IGNORE_FENCE, Rule::Lost(Timing::BeforeCreation));
+    search(18, IGNORE_FENCE, Rule::Lost(Timing::BeforeCreation));
 }
 
 #[test]
 fn without_fences_a_write_through_a_node_that_lacks_the_new_bucket_is_lost() {
-    search(22, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
+    search(23, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
 }
 
 #[test]
 fn without_a_second_round_a_blind_write_leaves_an_earlier_value() {
-    search(5, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
+    search(15, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
 }

@@ -9,9 +9,10 @@ use serde_json::{Value, json};
 
 use super::coverage::Event;
 use super::history::Purge;
-use super::plan::{Feature, Kind, REMOTE_REGION, pick};
+use super::plan::{Feature, Kind, REMOTE_REGION};
 use super::run::BucketRun;
 use crate::sloppy::SECOND;
+use crate::sweep::pick;
 
 pub(super) const BUCKET_TTL: Duration = Duration::from_secs(4);
 const STEPS: usize = 5;

@@ -7,7 +7,9 @@ use quorate::Bucket;
 use quorate::env::Entropy;
 use quorate::sim::faults::{Profile, Schedule, SimFaultKind};
 
+use crate::link_faults::{LinkFault, LinkFaultKind};
 use crate::sloppy::SECOND;
+use crate::sweep::{pick, up_to};
 
 /// Duration of the faults.
 pub(super) const LENGTH: Duration = Duration::from_secs(12);
@@ -15,11 +17,11 @@ pub(super) const MS: Duration = Duration::from_millis(1);
 /// The region of the machines in [`REMOTE_MACHINES`]. The others, and those that join, are in the default region.
 pub(super) const REMOTE_REGION: &str = "us";
 pub(super) const REMOTE_MACHINES: [usize; 2] = [3, 4];
+/// The machine that a plan moves to the remote region. Its configuration keeps the default region.
+pub(super) const RELABELLED_MACHINE: usize = 2;
+/// The member that is down during a turnover.
+pub(super) const ABSENT_MACHINE: usize = 0;
 const BUCKETS: usize = 8;
-
-pub(super) fn pick<T: Copy>(entropy: &Entropy, choices: &[T]) -> T {
-    choices[entropy.below(choices.len() as u64) as usize]
-}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Kind {
@@ -115,6 +117,34 @@ impl BucketPlan {
     }
 }
 
+/// A planned change to the members.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Reshaping {
+    /// Every member gets a new zone.
+    Zones,
+    /// A member moves to the remote region.
+    Region,
+    /// The same before the clients start, so that the guarantees of local levels hold throughout.
+    RegionBeforehand,
+    /// New nodes join, and all founders leave.
+    Turnover,
+    /// The same, except for one founder that is down meanwhile.
+    TurnoverBesideDownMember,
+}
+
+impl Reshaping {
+    pub(super) const ALL: [Self; 5] =
+        [Self::Zones, Self::Region, Self::RegionBeforehand, Self::Turnover, Self::TurnoverBesideDownMember];
+}
+
+/// A link fault, which begins `after` the previous one has ended.
+#[derive(Debug)]
+pub(super) struct LinkOutage {
+    pub(super) fault: LinkFault,
+    pub(super) after: Duration,
+    pub(super) length: Duration,
+}
+
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) nodes: usize,
@@ -125,6 +155,10 @@ pub(super) struct Plan {
     pub(super) has_gc: bool,
     pub(super) schedule: Schedule,
     pub(super) buckets: Vec<BucketPlan>,
+    pub(super) link_outages: Vec<LinkOutage>,
+    /// The time at which all nodes crash and restart.
+    pub(super) full_restart: Option<Duration>,
+    pub(super) reshaping: Option<Reshaping>,
 }
 
 impl Plan {
@@ -150,11 +184,11 @@ impl Plan {
                     .copied()
                     .filter(|feature| feature.suits(kind) && entropy.chance(0.5))
                     .collect(),
-                created_after: MS * entropy.below((LENGTH - 4 * SECOND).as_millis() as u64) as u32,
+                created_after: up_to(entropy, LENGTH - 4 * SECOND),
                 start: pick(entropy, &[Start::Racing, Start::OnceVisible, Start::OnceVisible]),
             }
         };
-        Self {
+        let mut plan = Self {
             nodes,
             has_regions,
             distance: MS * pick(entropy, &[0, 10, 40, 150]),
@@ -162,12 +196,63 @@ impl Plan {
             has_gc: entropy.chance(0.5),
             schedule: Schedule::generate(seed, &fault_profile(entropy, nodes, has_churn)),
             buckets: (0..BUCKETS).map(bucket).collect(),
+            link_outages: if entropy.chance(0.4) { link_outages(entropy, nodes) } else { Vec::new() },
+            full_restart: entropy.chance(0.2).then(|| up_to(entropy, LENGTH - 2 * SECOND)),
+            reshaping: None,
+        };
+        // The faults that lose a copy are safe only while the other owners stay.
+        let may_reshape = !has_churn && !plan.has_fault(&[SimFaultKind::Wipe, SimFaultKind::DiskDamage]);
+        if may_reshape && entropy.chance(0.7) {
+            plan.choose_reshaping(entropy);
         }
+        plan
+    }
+
+    fn choose_reshaping(&mut self, entropy: &Entropy) {
+        use Reshaping::{Region, RegionBeforehand, Turnover, TurnoverBesideDownMember, Zones};
+        let reshaping = match self.has_regions {
+            true => pick(entropy, &[Region, RegionBeforehand, RegionBeforehand]),
+            false => pick(entropy, &[Zones, Turnover, TurnoverBesideDownMember]),
+        };
+        if reshaping == TurnoverBesideDownMember {
+            // The schedule would restart it.
+            self.schedule.events.retain(|event| event.fault.machine() != Some(ABSENT_MACHINE));
+        }
+        if reshaping == RegionBeforehand {
+            // A quorum in the wrong region shows only while a write is on its way between the regions.
+            self.distance = 150 * MS;
+            let suited = self.buckets.iter_mut().filter(|bucket| Feature::LocalLevels.suits(bucket.kind));
+            suited.for_each(|bucket| bucket.features.push(Feature::LocalLevels));
+        }
+        self.reshaping = Some(reshaping);
+    }
+
+    /// Returns whether the layout has the machine in the remote region when the clients start.
+    pub(super) fn is_remote(&self, machine: usize) -> bool {
+        let is_relabelled = machine == RELABELLED_MACHINE && self.reshaping == Some(Reshaping::RegionBeforehand);
+        is_relabelled || REMOTE_MACHINES.contains(&machine)
+    }
+
+    /// Returns whether members or their labels change while the clients run.
+    pub(super) fn changes_members(&self) -> bool {
+        self.has_churn || self.reshaping.is_some_and(|reshaping| reshaping != Reshaping::RegionBeforehand)
     }
 
     pub(super) fn has_fault(&self, kinds: &[SimFaultKind]) -> bool {
         kinds.iter().any(|kind| self.schedule.options.kinds.contains(kind))
     }
+}
+
+/// Returns one or two outages that end within [`LENGTH`].
+fn link_outages(entropy: &Entropy, nodes: usize) -> Vec<LinkOutage> {
+    let count = pick(entropy, &[1, 2]);
+    let outage = |_| {
+        let kind = pick(entropy, &LinkFaultKind::ALL);
+        let machine = entropy.below(nodes as u64) as usize;
+        let after = up_to(entropy, LENGTH / count / 2);
+        LinkOutage { fault: LinkFault::random(entropy, kind, machine, nodes), after, length: LENGTH / count - after }
+    };
+    (0..count).map(outage).collect()
 }
 
 fn fault_profile(entropy: &Entropy, nodes: usize, has_churn: bool) -> Profile {
@@ -196,6 +281,7 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { nodes, has_regions, distance, has_churn, has_gc, schedule, .. } = self;
         writeln!(f, "{}", schedule.options)?;
+        writeln!(f, "{:?}, full restart: {:?}, reshaping: {:?}", self.link_outages, self.full_restart, self.reshaping)?;
         write!(f, "{nodes} nodes, regions: {has_regions}, distance: {distance:?}, churn: {has_churn}, GC: {has_gc}")
     }
 }

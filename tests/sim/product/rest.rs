@@ -11,10 +11,11 @@ use serde_json::json;
 use super::clients::{self, Consistency, KEYS};
 use super::coverage::Event;
 use super::items::{adding, items_in, lasting_items_in};
-use super::plan::{Feature, Kind, pick};
+use super::plan::{Feature, Kind};
 use super::run::{BucketRun, Run};
 use super::{faults, feed, operator};
 use crate::sloppy::SECOND;
+use crate::sweep::pick;
 
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -16,9 +16,9 @@ use super::coverage::{Coverage, Event};
 use super::feed::Mirror;
 use super::history::{Call, History, Timing};
 use super::plan::{BucketPlan, Kind, MS, Plan};
-use super::{clients, faults, feed, operator, rest};
+use super::{clients, faults, feed, operator, reshaping, rest};
 use crate::sloppy::{SECOND, sim};
-use crate::world::id;
+use crate::world::{World, id};
 
 /// Time after which a client abandons a request to a node that has crashed or is paused.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(12);
@@ -41,6 +41,7 @@ impl fmt::Display for Failure {
 pub(super) struct Run<'a> {
     pub(super) seed: u64,
     pub(super) plan: &'a Plan,
+    pub(super) world: &'a World,
     pub(super) cluster: Cluster,
     pub(super) entropy: &'a Entropy,
     pub(super) coverage: &'a Coverage,
@@ -53,10 +54,10 @@ impl Run<'_> {
         self.cluster.time().sleep(MS * self.entropy.below(longest) as u32).await;
     }
 
-    /// Returns a machine whose node is running.
+    /// Returns a machine whose node is running, if there is one.
     pub(super) fn any_machine(&self) -> usize {
         let random = std::iter::repeat_with(|| self.entropy.below(self.cluster.len() as u64) as usize);
-        random.take(1000).find(|machine| self.cluster.node(*machine).is_some()).expect("faults leave a node running")
+        random.take(1000).find(|machine| self.cluster.node(*machine).is_some()).unwrap_or(0)
     }
 }
 
@@ -146,13 +147,18 @@ pub(super) fn simulate(seed: u64, bug: Option<&'static str>, coverage: &Coverage
     let entropy = &Entropy::seeded(!seed);
     let plan = &Plan::of(seed);
     sim(seed, |time| async move {
-        let cluster = Box::pin(faults::start(time, seed, plan, bug)).await;
+        let world = &Box::pin(faults::start(time, seed, plan, bug)).await;
         time.sleep(SECOND).await;
-        let run = Run { seed, plan, cluster, entropy, coverage };
+        let run = Run { seed, plan, world, cluster: world.cluster.clone(), entropy, coverage };
+        Box::pin(reshaping::prepare(&run)).await.map_err(Failure::NoRest)?;
         let buckets: Vec<_> = plan.buckets.iter().map(|bucket| BucketRun::new(&run, bucket)).collect();
         let workload = join_all(buckets.iter().map(BucketRun::exercise));
-        let (assumed, _) = tokio::join!(Box::pin(faults::inject(&run)), workload);
-        let at_rest = Box::pin(rest::check(&run, &buckets)).await;
+        let (assumed, reshaped, _) =
+            tokio::join!(Box::pin(faults::inject(&run)), Box::pin(reshaping::perform(&run)), workload);
+        let at_rest = match reshaped {
+            Ok(()) => Box::pin(rest::check(&run, &buckets)).await,
+            Err(reason) => Err(reason),
+        };
 
         let tally = run.cluster.tally();
         coverage.add(Event::HintOnFallback, tally.stand_ins);
