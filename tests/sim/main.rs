@@ -77,6 +77,7 @@ mod skip;
 mod sloppy;
 mod sloppy_layouts;
 mod snapshots;
+mod steady_faults;
 mod sweep;
 mod transactions;
 mod watch;
