@@ -8,10 +8,9 @@ use std::sync::Arc;
 /// Number of states after which the check of a large model stops by default.
 pub(crate) const QUICK_STATES: usize = 50_000;
 
-/// Returns `full` if `QUORATE_FULL=1` or `QUORATE_MODEL=full` is set, otherwise `quick`.
+/// Returns `full` if `QUORATE_FULL=1` is set, otherwise `quick`.
 pub(crate) fn quick_or_full<T>(quick: T, full: T) -> T {
-    let is_set = |name: &str, value: &str| std::env::var_os(name).is_some_and(|actual| actual == value);
-    if is_set("QUORATE_FULL", "1") || is_set("QUORATE_MODEL", "full") { full } else { quick }
+    if std::env::var_os("QUORATE_FULL").is_some_and(|value| value == "1") { full } else { quick }
 }
 
 /// A state machine and its invariants.

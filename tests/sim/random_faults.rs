@@ -28,6 +28,9 @@ fn run_variety(variety: RunScenario, seed: u64, length: Duration) -> Report {
 /// Number of seeds in a full run, and the minimum at which rare-event coverage is checked.
 const FULL_SEEDS: u64 = 40;
 
+/// Number of seeds with layout changes in a full run. From this many on, the rare churn events must occur too.
+const FULL_LAYOUT_SEEDS: u64 = 200;
+
 /// Maximum factor by which a sweep is extended to cover missing events.
 const MAX_EXTENSION: u64 = 4;
 
@@ -120,7 +123,7 @@ fn no_seed_with_a_copied_directory_violates_invariants() {
 /// are monotonic, replicas converge and every change completes.
 #[test]
 fn no_seed_with_layout_changes_violates_invariants() {
-    let count = seed_count().div_ceil(2);
+    let count = number("QUORATE_SEEDS").map_or(quick_or_full(1, FULL_LAYOUT_SEEDS), |seeds| seeds.div_ceil(2));
     run_sweep(RunScenario::Layouts, count, |total| total.missing_churn_events(count));
 }
 

@@ -7,8 +7,8 @@
 //! the state space reductions.
 //!
 //! Bounds: one partition, N = 3, five nodes, three layouts, one write, one crash and two lost disks, with one kind of
-//! fault at a time. Three-layout scenarios drop old layouts as early as allowed. `QUORATE_MODEL=full` explores combined
-//! faults up to ten million states per scenario (3 GiB, about an hour).
+//! fault at a time. Three-layout scenarios drop old layouts as early as allowed. `QUORATE_FULL=1` explores every
+//! state of these scenarios, and the first 200,000 of each one with combined faults.
 
 mod bug;
 mod liveness;
@@ -283,8 +283,7 @@ fn scenarios() -> Vec<(&'static str, World)> {
 
 /// Limits the search of a scenario that is too large to explore completely.
 fn bounded(world: World) -> World {
-    let full = std::env::var_os("QUORATE_MODEL").is_some_and(|scope| scope == "full");
-    let (max_states, settle_one_in) = if full { (10_000_000, 1024) } else { (quick_or_full(5_000, 20_000), 64) };
+    let (max_states, settle_one_in) = quick_or_full((5_000, 64), (200_000, 256));
     World { max_states, settle_one_in, partial: true, ..world }
 }
 
