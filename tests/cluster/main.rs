@@ -38,6 +38,8 @@ mod membership;
 mod mergeable;
 #[cfg(feature = "cli")]
 mod operations;
+#[cfg(feature = "backup")]
+mod partial_faults;
 #[cfg(feature = "redis")]
 mod redis_listener;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]

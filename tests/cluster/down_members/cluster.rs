@@ -19,7 +19,7 @@ const SETTINGS: [(&str, &str); 3] =
 impl Cluster {
     /// Starts a node in each of `zones`, and waits until they know each other's releases. Only then can a change pass
     /// over one that is down.
-    pub(super) async fn in_zones(zones: &str) -> Self {
+    pub(crate) async fn in_zones(zones: &str) -> Self {
         Self::in_zones_with(zones, &[]).await
     }
 
@@ -35,21 +35,21 @@ impl Cluster {
         cluster
     }
 
-    pub(super) fn get(&self, name: &str) -> &Server {
+    pub(crate) fn get(&self, name: &str) -> &Server {
         &self.nodes.iter().find(|(found, _)| *found == name).unwrap().1
     }
 
     /// Returns n1, which takes the admin commands and is never down.
-    pub(super) fn first(&self) -> &Server {
+    pub(crate) fn first(&self) -> &Server {
         self.get("n1")
     }
 
-    pub(super) async fn ring(&self) -> RingView {
+    pub(crate) async fn ring(&self) -> RingView {
         self.first().client().ring().await.unwrap()
     }
 
     /// Polls `attempt` until it succeeds, and prints how long that took.
-    pub(super) async fn eventually<T>(&self, what: &str, mut attempt: impl AsyncFnMut() -> Result<T, String>) -> T {
+    pub(crate) async fn eventually<T>(&self, what: &str, mut attempt: impl AsyncFnMut() -> Result<T, String>) -> T {
         let began = Instant::now();
         loop {
             match attempt().await {
@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     /// Prints every node's log and view of the layouts, and panics.
-    pub(super) async fn fail(&self, why: impl Display) -> ! {
+    pub(crate) async fn fail(&self, why: impl Display) -> ! {
         for (name, server) in &self.nodes {
             println!("-- {name}\n{}", server.log());
             if server.is_running() {
@@ -77,12 +77,12 @@ impl Cluster {
     }
 
     /// Kills a member, and waits until the others have noticed.
-    pub(super) async fn kill(&mut self, name: &str) {
+    pub(crate) async fn kill(&mut self, name: &str) {
         self.node(name).kill();
         self.wait_until_down(name).await;
     }
 
-    pub(super) async fn wait_until_down(&self, name: &str) {
+    pub(crate) async fn wait_until_down(&self, name: &str) {
         for server in self.running() {
             let what = format!("{name} is down");
             server
@@ -92,14 +92,14 @@ impl Cluster {
     }
 
     /// Adds a node that joins automatically, without starting it.
-    pub(super) fn joiner(&mut self, name: &'static str, zone: &str) -> &mut Server {
+    pub(crate) fn joiner(&mut self, name: &'static str, zone: &str) -> &mut Server {
         let server = self.fresh(name);
         server.set("node.zone", zone);
         server
     }
 
     /// Adds a node that waits for a plan, without starting it.
-    pub(super) fn candidate(&mut self, name: &'static str, zone: &str) -> &mut Server {
+    pub(crate) fn candidate(&mut self, name: &'static str, zone: &str) -> &mut Server {
         let server = self.joiner(name, zone);
         server.set("node.membership.auto_join", "false");
         server
@@ -107,7 +107,7 @@ impl Cluster {
 
     /// Plans and commits a change, without waiting for it. Retries, since a candidate may not be known yet or an
     /// automatic change may intervene.
-    pub(super) async fn commit(&self, plan: &str) {
+    pub(crate) async fn commit(&self, plan: &str) {
         let words: Vec<&str> = ["layout", "plan"].into_iter().chain(plan.split(' ')).collect();
         self.eventually(&format!("{plan} is committed"), async || {
             let planned = quorate(self.first(), &words)?;
@@ -118,7 +118,7 @@ impl Cluster {
     }
 
     /// Waits until the running nodes among `owners` have one complete layout, in which exactly these own partitions.
-    pub(super) async fn wait_for_owners(&self, owners: &[&str]) {
+    pub(crate) async fn wait_for_owners(&self, owners: &[&str]) {
         let wanted: BTreeSet<&str> = owners.iter().copied().collect();
         self.eventually(&format!("{} own the data", owners.join(" ")), async || {
             let mut versions = BTreeSet::new();
@@ -138,7 +138,7 @@ impl Cluster {
     }
 
     /// Waits until a joiner has copied some of its data, and all running nodes write to it.
-    pub(super) async fn wait_until_copying(&self, name: &str) {
+    pub(crate) async fn wait_until_copying(&self, name: &str) {
         self.eventually(&format!("{name} is copying"), async || {
             require(metric(self.get(name), "transfer_objects_total").await? > 0, "it has copied nothing")?;
             for server in self.running() {
@@ -205,7 +205,7 @@ impl Cluster {
 }
 
 /// Limits a node's transfers from its next start on. They begin with a burst of 1 MiB, so a slow join needs ballast.
-pub(super) fn throttle(server: &mut Server) -> &mut Server {
+pub(crate) fn throttle(server: &mut Server) -> &mut Server {
     server.set_transfer_rate("4KiB");
     server
 }

@@ -19,15 +19,15 @@ use crate::support::server::Server;
 /// Timeout of the requests that detect a recovery. A long one would delay the detection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) type Records = Vec<(String, String)>;
+pub(crate) type Records = Vec<(String, String)>;
 
 /// Returns 8 MiB of records, which take a throttled joiner minutes to copy.
-pub(super) fn ballast() -> Records {
+pub(crate) fn ballast() -> Records {
     (0..512).map(|number| (format!("ballast/{number}"), format!("{number:016384}"))).collect()
 }
 
 /// Asserts that a node reads every record at this level.
-pub(super) async fn assert_stored(server: &Server, records: &[(String, String)], r: Level) {
+pub(crate) async fn assert_stored(server: &Server, records: &[(String, String)], r: Level) {
     let client = &server.client();
     for_each_concurrent(records, |(key, wanted)| async move {
         assert!(value(client, key, r).await.as_ref() == Some(wanted), "{key} is missing or wrong");
@@ -36,10 +36,10 @@ pub(super) async fn assert_stored(server: &Server, records: &[(String, String)],
 }
 
 /// One key in each partition. Its value is the key.
-pub(super) struct Keys(pub(super) BTreeMap<u32, String>);
+pub(crate) struct Keys(pub(super) BTreeMap<u32, String>);
 
 impl Keys {
-    pub(super) async fn new(cluster: &Cluster, prefix: &str) -> Self {
+    pub(crate) async fn new(cluster: &Cluster, prefix: &str) -> Self {
         let partitions = cluster.ring().await.q;
         let grid = Grid::new(partitions).unwrap();
         let mut keys = BTreeMap::new();
@@ -58,11 +58,11 @@ impl Keys {
         Self(partitions.iter().map(|partition| (*partition, self.0[partition].clone())).collect())
     }
 
-    pub(super) fn records(&self) -> Records {
+    pub(crate) fn records(&self) -> Records {
         self.0.values().map(|key| (key.clone(), key.clone())).collect()
     }
 
-    pub(super) async fn put(&self, server: &Server, w: Level) {
+    pub(crate) async fn put(&self, server: &Server, w: Level) {
         let client = &server.client();
         for_each_concurrent(self.0.values(), |key| async move {
             client.put(id(key), key.clone().into(), write(w)).await.unwrap();
@@ -161,9 +161,9 @@ async fn control_anti_entropy(cluster: &Cluster, command: WorkerCommand) {
 
 /// Quorum requests to every partition through every running node.
 #[derive(Default)]
-pub(super) struct Probe {
+pub(crate) struct Probe {
     rounds: usize,
-    pub(super) acknowledged: Records,
+    pub(crate) acknowledged: Records,
 }
 
 impl Probe {
@@ -197,13 +197,13 @@ impl Probe {
         )
     }
 
-    pub(super) async fn assert_available(&mut self, cluster: &Cluster) {
+    pub(crate) async fn assert_available(&mut self, cluster: &Cluster) {
         if let Err(failures) = self.round(cluster, Duration::from_secs(20)).await {
             cluster.fail(failures).await;
         }
     }
 
-    pub(super) async fn wait_until_available(&mut self, cluster: &Cluster) {
+    pub(crate) async fn wait_until_available(&mut self, cluster: &Cluster) {
         cluster.eventually("all quorum requests succeed", async || self.round(cluster, PROBE_TIMEOUT).await).await;
     }
 }

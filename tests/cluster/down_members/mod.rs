@@ -3,8 +3,8 @@
 //! The tests poll for each outcome and print how long it took (`--nocapture`). To see them fail on a release, set
 //! `QUORATE_SERVER_BINARY` to its executable.
 
-mod cluster;
-mod data;
+pub(crate) mod cluster;
+pub(crate) mod data;
 mod failed_joins;
 #[cfg(target_os = "linux")]
 mod large_group;
