@@ -3,6 +3,8 @@
 //! Nodes join while one fault lasts for minutes. The fault may cause only a few layouts. Once it ends, every node must
 //! become a ready owner that serves all acknowledged writes, without an operator.
 
+mod rules;
+
 use std::ops::Range;
 use std::time::Duration;
 
@@ -151,8 +153,7 @@ struct Run {
 }
 
 impl Run {
-    async fn start(time: SimTime, seed: u64, broken: Option<&'static str>) -> Self {
-        let plan = Plan::of(seed);
+    async fn start(time: SimTime, seed: u64, plan: Plan, broken: Option<&'static str>) -> Self {
         let build = async |wraps| {
             let setup = Setup { wraps, ..Setup::new(seed, plan.founders) };
             start_cluster(time, setup, move |machine, config| plan.place(machine, config)).await
@@ -367,10 +368,10 @@ impl Run {
     }
 }
 
-/// Runs a seed, with `bug` injected into every node, and returns the rules that it breaks.
-fn simulate(seed: u64, bug: Option<&'static str>) -> Vec<Violation> {
+/// Runs a seed, and returns the rules that it breaks.
+fn simulate(seed: u64) -> Vec<Violation> {
     sim(seed, |time| async move {
-        let mut run = Box::pin(Run::start(time, seed, bug)).await;
+        let mut run = Box::pin(Run::start(time, seed, Plan::of(seed), None)).await;
         for _ in 0..INITIAL_KEYS {
             assert!(run.write(0..run.plan.founders).await, "seed {seed}: a write failed before the fault");
         }
@@ -392,7 +393,7 @@ fn no_seed_keeps_changing_the_layout_or_needs_an_operator() {
     let mut failed = Vec::new();
     for seed in first..first + count {
         let _logs = log_if_requested();
-        let violations = simulate(seed, None);
+        let violations = simulate(seed);
         if !violations.is_empty() {
             eprintln!("seed {seed}: {:?}", Plan::of(seed));
             violations.iter().for_each(|Violation { rule, detail }| eprintln!("{rule:?}: {detail}"));
