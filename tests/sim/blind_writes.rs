@@ -2,13 +2,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::sim::cluster::Setup;
+use quorate::env::BoxFuture;
+use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
+use quorate::transport::messages::{Request, RequestBody};
+use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
+use quorate::types::StoreId;
 use quorate::{Error, Level, Outcome, ReadOptions, WriteAnswer, WriteOptions, WriteRequest};
 use serde_json::json;
+use tokio::sync::Mutex;
 
 use crate::sloppy::{SECOND, sim};
 use crate::world::{World, id};
@@ -36,11 +41,15 @@ fn at(w: Level) -> WriteOptions {
 async fn after_missed_write(time: SimTime, value: Option<&'static str>) -> World {
     let world = World::of(time, Setup { hints: false, partitions: 16, ..Setup::new(1, 3) }).await;
     world.configure("b", json!({"blind_writes": "overwrite"})).await;
-    world.lose(|_, to, body| to == LAGGING && matches!(body, RequestBody::Write(_)));
-    write(&world, 0, value, at(Level::Quorum)).await.unwrap();
-    time.sleep(SECOND / 20).await;
-    world.heal();
+    miss_write(&world, value).await;
     world
+}
+
+async fn miss_write(world: &World, value: Option<&'static str>) {
+    world.lose(|_, to, body| to == LAGGING && matches!(body, RequestBody::Write(_)));
+    write(world, 0, value, at(Level::Quorum)).await.unwrap();
+    world.time.sleep(SECOND / 20).await;
+    world.heal();
 }
 
 async fn assert_only(world: &World, value: Option<&'static str>) {
@@ -134,6 +143,73 @@ fn second_round_spares_a_write_that_has_replaced_the_first() {
         world.heal();
         assert_only(&world, Some("later")).await;
     });
+}
+
+/// Holds back the replication of client writes that begins while `gate` is locked.
+struct GatedTransport {
+    inner: Arc<dyn Transport>,
+    gate: Arc<Mutex<()>>,
+}
+
+impl Transport for GatedTransport {
+    fn serve(&self, hello: Hello, handler: Arc<dyn Handler>) {
+        self.inner.serve(hello, handler);
+    }
+
+    fn call(
+        &self,
+        address: &str,
+        expect: Option<StoreId>,
+        request: Request,
+        deadline: Duration,
+    ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
+        if !matches!(&request.ask, Some(RequestBody::Write(write)) if !write.repair && write.target.key == "k") {
+            return self.inner.call(address, expect, request, deadline);
+        }
+        let inner = Arc::clone(&self.inner);
+        let gate = Arc::clone(&self.gate);
+        let address = address.to_owned();
+        Box::pin(async move {
+            drop(gate.lock().await);
+            inner.call(&address, expect, request, deadline).await
+        })
+    }
+
+    fn shutdown(&self) -> BoxFuture<'static, ()> {
+        self.inner.shutdown()
+    }
+}
+
+#[test]
+fn write_resent_after_a_gc_seal_replaces_what_its_coordinator_has_since_received() {
+    for value in [None, Some("new")] {
+        sim(1, |time| async move {
+            let gate = Arc::new(Mutex::new(()));
+            let shared = Arc::clone(&gate);
+            let wrap = move |inner| Arc::new(GatedTransport { inner, gate: Arc::clone(&shared) }) as Arc<dyn Transport>;
+            let wraps = NodeWrappers { transport: Some(Arc::new(wrap)), ..NodeWrappers::default() };
+            let setup = Setup { hints: false, partitions: 1, linger: Some(SECOND), wraps, ..Setup::new(1, 3) };
+            let world = World::of(time, setup).await;
+            world.configure("b", json!({"blind_writes": "overwrite"})).await;
+            miss_write(&world, Some("old")).await;
+
+            let closed = gate.lock().await;
+            let repair_and_collect = async {
+                time.sleep(SECOND / 20).await;
+                let kv = world.cluster.kv(0).unwrap();
+                kv.get(id("b", "k"), ReadOptions { r: Level::All, ..ReadOptions::default() }).await.unwrap();
+                kv.submit(WriteRequest::delete(id("b", "other"))).await.unwrap();
+                time.sleep(15 * SECOND).await;
+                drop(closed);
+            };
+            let options = WriteOptions { timeout: 20 * SECOND, ..at(Level::Quorum) };
+            let (wrote, ()) = tokio::join!(write(&world, LAGGING, value, options), repair_and_collect);
+            wrote.unwrap();
+            let refusals = |machine| world.cluster.node(machine).unwrap().metrics().collect.refused.get();
+            assert!(refusals(0) + refusals(1) > 0, "the write must arrive after the seal");
+            assert_only(&world, value).await;
+        });
+    }
 }
 
 #[test]

@@ -659,9 +659,7 @@ impl Shard {
             self.health.disk_space().charge(record.len());
             entry.set_dirty(digest_of_record(&record), record, place, request.class);
         }
-        let has_unseen = entry.object.siblings().iter().any(|sibling| !incoming.context().covers(sibling.dot));
-        // Concurrent updates are normal in a counter, set or map.
-        Ok(has_unseen && (!entry.object.is_mergeable() || entry.object.outlives_its_expiry(self.env.clock.wall())))
+        Ok(entry.object.has_unseen(|dot| incoming.context().covers(dot), || self.env.clock.wall()))
     }
 
     /// Counts and logs dots that appeared with two different values.

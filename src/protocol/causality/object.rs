@@ -190,6 +190,13 @@ impl Object {
         self.siblings.iter().any(|sibling| sibling.is_live(now))
     }
 
+    /// Returns whether a sibling that a write had not seen may call for a second round of that write (I-REPLACE).
+    pub(crate) fn has_unseen(&self, is_seen: impl Fn(Dot) -> bool, now: impl FnOnce() -> Wall) -> bool {
+        let has_unseen = self.siblings.iter().any(|sibling| !is_seen(sibling.dot));
+        // Concurrent updates are normal in a counter, set or map.
+        has_unseen && (!self.is_mergeable() || self.outlives_its_expiry(now()))
+    }
+
     /// Returns the newest timestamp in the context.
     #[must_use]
     pub fn greatest_stamp(&self) -> Option<Stamp> {

@@ -23,7 +23,7 @@ use crate::platform::transport::CallError;
 use crate::platform::transport::messages::{
     RefusalCode, Reply, ReplyBody, RequestBody, StoreHintRequest, Write, WriteAck,
 };
-use crate::protocol::causality::{Dot, decode_head};
+use crate::protocol::causality::{Dot, decode_head, decode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::quorum::{NoVote, PutAction, PutCore};
@@ -64,7 +64,7 @@ impl WriteTask {
         }
         Box::pin(async move {
             match call.send(record, epoch).await {
-                Ok(Reply { tell: Some(ReplyBody::Written(ack)), .. }) => call.acked(ack),
+                Ok(Reply { tell: Some(ReplyBody::Written(ack)), .. }) => call.acked(ack, false),
                 // Boxed, so that the usual write does not allocate and copy the state for failures.
                 reply => Box::pin(call.handle_reply(reply, dot)).await,
             }
@@ -84,16 +84,23 @@ impl WriteTask {
             let Some(layouts) = validation else { return Event::Failed { from, why: NoVote::Refused } };
             let merge = |record, epoch| {
                 let place = place.clone();
-                inner.replica.merge(MergeRequest { place, record, rules, class, flush, cause, epoch })
+                inner.replica.merge_and_compare(MergeRequest { place, record, rules, class, flush, cause, epoch })
             };
             let mut merged = merge(minted, epoch).await;
+            let mut resent_unseen = false;
             if let Err(ReplicaError::TooOld(_)) = merged
                 && let Some((record, epoch)) = coordinator.reread_for_resend(&place, dot).await
             {
+                resent_unseen = coordinator.carries_unseen(&record, dot);
                 merged = merge(record, epoch).await;
             }
             match merged {
-                Ok(flushed) => Event::Acked { from, layouts, flushed, has_unseen: false },
+                Ok(stored) => Event::Acked {
+                    from,
+                    layouts,
+                    flushed: stored.flushed,
+                    has_unseen: resent_unseen || stored.has_unseen,
+                },
                 Err(error) => Event::Failed { from, why: classify_replica_error(&error) },
             }
         })
@@ -227,12 +234,14 @@ impl OwnerCall {
         peers.call_in(self.to, body, self.located.version(), self.located.older_versions(), self.budget)
     }
 
-    fn acked(&self, ack: WriteAck) -> Event {
-        Event::Acked { from: self.to, has_unseen: ack.has_unseen(), layouts: ack.layouts, flushed: ack.flushed }
+    fn acked(&self, ack: WriteAck, resent_unseen: bool) -> Event {
+        let has_unseen = resent_unseen || ack.has_unseen();
+        Event::Acked { from: self.to, has_unseen, layouts: ack.layouts, flushed: ack.flushed }
     }
 
     /// Converts the owner's reply to the write with `dot`, after any resends or layout fetch that it calls for.
     async fn handle_reply(&self, mut reply: Result<Reply, CallError>, dot: Dot) -> Event {
+        let mut resent_unseen = false;
         for _ in 0..MAX_GC_RESENDS {
             if !is_rejected_by_gc_seal(&reply) {
                 break;
@@ -241,11 +250,12 @@ impl OwnerCall {
             let Some((record, epoch)) = self.coordinator.reread_for_resend(&self.located.place, dot).await else {
                 break;
             };
+            resent_unseen = self.coordinator.carries_unseen(&record, dot);
             reply = self.send(record, epoch).await;
         }
         let from = self.to;
         match reply.map(|reply| reply.tell) {
-            Ok(Some(ReplyBody::Written(ack))) => self.acked(ack),
+            Ok(Some(ReplyBody::Written(ack))) => self.acked(ack, resent_unseen),
             Ok(Some(ReplyBody::Refused(refused))) if is_layout_mismatch(refused.why()) => {
                 self.coordinator.sync_layouts_with(from).await;
                 Event::LayoutMismatch { from }
@@ -269,6 +279,13 @@ impl Coordinator {
         let record = replica.read_for_recovery(place.clone()).await.ok()??;
         let covers = decode_head(&record).is_ok_and(|head| head.context.covers(dot));
         covers.then_some((record, epoch))
+    }
+
+    /// Returns whether a reread record has a sibling that the write with `dot` may not have seen. An owner compares its
+    /// copy with the record that it receives, so its ack does not report that sibling.
+    fn carries_unseen(&self, record: &Bytes, dot: Dot) -> bool {
+        let now = || self.inner.env.clock.wall();
+        decode_object(record.clone()).is_ok_and(|object| object.has_unseen(|other| other == dot, now))
     }
 
     /// Stores hints for owners that missed a write, retrying while the storage queue is full. The write keeps its

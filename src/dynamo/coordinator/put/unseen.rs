@@ -155,6 +155,10 @@ impl Unseen {
         let inner = &self.coordinator.inner;
         let failed =
             || Error::refused(ErrorCode::ReplicasFailed, format!("{} did not send its copy", located.name(owner)));
+        if owner == inner.me {
+            let record = inner.replica.read(located.place.clone()).await.ok().flatten();
+            return record.and_then(|record| decode_object(record).ok()).ok_or_else(failed);
+        }
         let read = RequestBody::Read(Read { target: located.target(), have: None, to_mend: true });
         let budget = self.deadline.since(inner.env.clock.now());
         let reply = inner.peers.traced(located.trace).call(owner, read, located.version(), budget).await;
