@@ -92,6 +92,28 @@ fn lww_write_wins_against_an_earlier_one_from_a_restarted_node() {
 }
 
 #[test]
+fn replaced_delete_is_not_acknowledged_beside_an_earlier_value_from_a_restarted_node() {
+    sim(1, |time| async move {
+        let world = World::of(time, Setup { hints: false, ..Setup::new(1, 3) }).await;
+        // This write moves the node's timestamp lease ahead.
+        world.cluster.kv(0).unwrap().put(id("b", "other"), "v".into(), at(Level::All)).await.unwrap();
+        world.kill(0);
+        world.revive(0).await;
+        assert!(world.cluster.wait_until_healthy(4 * SECOND).await);
+        miss_write(&world, Some("old")).await;
+        (0..LAGGING).for_each(|to| world.delay(LAGGING, to, SECOND / 10));
+        let follow = async {
+            time.sleep(SECOND / 50).await;
+            write(&world, LAGGING, Some("put"), at(Level::Quorum)).await
+        };
+        let (deleted, put) = tokio::join!(write(&world, LAGGING, None, at(Level::Quorum)), follow);
+        put.unwrap();
+        assert!(world.read(0, id("b", "k")).await.unwrap().contains("old"));
+        assert_eq!(deleted.unwrap_err().outcome, Outcome::Unknown);
+    });
+}
+
+#[test]
 fn write_to_agreeing_replicas_sends_each_one_message() {
     sim(1, |time| async move {
         let world = after_missed_write(time, Some("old")).await;

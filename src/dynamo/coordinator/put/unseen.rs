@@ -9,7 +9,7 @@
 //! An update of a counter, set or map takes a second round if an ack shows that it or a concurrent one has missed a new
 //! expiry. That round is an empty update, which adopts the expiry.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -25,7 +25,7 @@ use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, bugs};
 use crate::platform::transport::messages::{Read, ReplyBody, RequestBody};
 use crate::protocol::causality::mergeable::Command;
-use crate::protocol::causality::{Object, Sibling, decode_object};
+use crate::protocol::causality::{Dot, Object, Sibling, decode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::types::{Mono, StoreId};
@@ -39,6 +39,8 @@ pub(super) struct Unseen {
     plan: WritePlan,
     first: VersionedWrite,
     differing: Vec<StoreId>,
+    /// The siblings at the first sign that the write was replaced. They include every earlier write that is left.
+    possibly_earlier: OnceLock<Vec<Dot>>,
     began: Mono,
     deadline: Mono,
 }
@@ -71,6 +73,7 @@ impl Unseen {
             plan: task.plan.clone(),
             first: first.clone(),
             differing: task.differing.clone(),
+            possibly_earlier: OnceLock::new(),
             began: task.began,
             deadline: task.deadline,
         }))
@@ -138,14 +141,22 @@ impl Unseen {
         let others = || merged.siblings().iter().filter(is_visible).filter(|sibling| sibling.dot != dot);
         let has_older = others().any(|other| other.dot.stamp < dot.stamp);
         let has_newer = others().any(|other| other.dot.stamp >= dot.stamp);
+        let has_possibly_earlier = || {
+            let from_elsewhere = || others().map(|other| other.dot).filter(|other| other.actor != dot.actor);
+            let first_seen = self.possibly_earlier.get_or_init(|| from_elsewhere().collect());
+            from_elsewhere().any(|other| first_seen.contains(&other))
+        };
         let conflict =
             |outcome| Error::new(ErrorCode::WriteTimeout, outcome, "another client has also written the key");
         match merged.siblings().iter().any(|sibling| sibling.dot == dot) {
             // The first attempt may have succeeded long ago.
             true if replayed && has_newer => Err(conflict(Outcome::Unknown)),
             true => Ok(has_older || has_newer),
-            // A version that has replaced this write has a later timestamp.
-            false if has_older => Err(conflict(Outcome::NotApplied)),
+            // A version that has replaced this write has a later timestamp. So may an earlier write from a node whose
+            // timestamps lead, but not as the only sibling.
+            false if has_older || merged.siblings().len() > 1 && has_possibly_earlier() => {
+                Err(conflict(Outcome::NotApplied))
+            }
             false => Ok(false),
         }
     }
