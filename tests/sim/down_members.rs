@@ -139,7 +139,7 @@ fn a_joiner_and_a_member_that_are_cut_off_serve_no_stale_read() {
             time.sleep(Duration::from_millis(100 * step)).await;
             world.isolate(&[2, joiner]).await;
             time.sleep(10 * SECOND).await;
-            let is_aborted = snapshot(&world, 0).newest().member_by_store(store(&world, joiner)).is_none();
+            let is_aborted = snapshot(&world, 0).newest().partitions_of(store(&world, joiner)).is_empty();
             *aborts += u32::from(is_aborted);
             for key in keys() {
                 let written = world.cluster.kv(0).unwrap().put(id(&key), "new".into(), WriteOptions::default()).await;

@@ -229,7 +229,7 @@ async fn put_with_retries(cluster: &Cluster, node: usize, keys: std::ops::Range<
 }
 
 #[test]
-fn dead_joiner_is_removed_while_writes_continue() {
+fn join_of_a_dead_node_is_aborted_while_writes_continue() {
     for seed in scenario_seeds(5) {
         sim(seed, |time| async move {
             let cluster = Cluster::bootstrapped(time, Setup::new(seed, 3)).await;
@@ -240,10 +240,11 @@ fn dead_joiner_is_removed_while_writes_continue() {
             assert!(cluster.until(30 * SECOND, || members(4)).await);
             cluster.crash(machine, CrashKind::PowerCut);
             put_with_retries(&cluster, 0, 30..50).await;
-            // A joiner that finished syncing before the crash stays a member.
+            // A joiner that finished syncing before the crash keeps its partitions.
             let synced =
                 newest(&cluster, 0).version() == cluster.node(0).unwrap().layouts().snapshot().unwrap().live()[0];
-            assert!(synced || cluster.until(120 * SECOND, || members(3)).await, "given up after a minute");
+            let is_aborted = || !quorate::ring::auto::idle_members(&newest(&cluster, 0)).is_empty();
+            assert!(synced || cluster.until(120 * SECOND, is_aborted).await, "given up after a minute");
             put_with_retries(&cluster, 1, 50..60).await;
             cluster.disk(machine, |disk| disk.wipe());
             cluster.start(machine).await.unwrap();

@@ -1,10 +1,11 @@
 //! An empty bucket gets other replica counts without a member that is down, and no write is lost or missed.
 
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition, WorkerAdmin as _, WorkerCommand};
+use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition};
 use quorate::kv::{Error, ErrorCode, ReadOptions, WriteOptions};
 use quorate::quorum::Level;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
+use quorate::transport::messages::RequestBody;
 use quorate::types::Bucket;
 use serde_json::{Value, json};
 
@@ -209,14 +210,13 @@ fn creation_during_a_join_fails_instead_of_blocking_it() {
         kill_and_wait(&world.cluster, &[DOWN]).await;
         let joiner = world.cluster.add_machine(None);
         world.cluster.start(joiner).await.unwrap();
-        let steer = |command| world.cluster.node(joiner).unwrap().steer("transfers", command).unwrap();
-        steer(WorkerCommand::Pause);
+        world.lose(|_, _, request| matches!(request, RequestBody::Fetch(_)));
         assert!(world.cluster.until(30 * SECOND, || is_changing(&world)).await);
         time.sleep(5 * SECOND).await;
         let error = set(&world, &json!({"n": 5})).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::LayoutRefused);
         assert!(error.detail.contains("partitions are moving") && error.detail.contains("n5"), "{error}");
-        steer(WorkerCommand::Resume);
+        world.heal();
         complete(&world, MEMBERS + 1).await;
         set(&world, &json!({"n": 5})).await.unwrap();
         complete(&world, MEMBERS + 1).await;

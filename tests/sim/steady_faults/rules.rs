@@ -53,8 +53,8 @@ fn layouts_beside_a_cut_link(length: Duration, bug: Option<&'static str>) -> u64
         time.sleep(length).await;
         let chosen = run.version() - before;
         if !run.is_owner(3) && bug.is_none() {
-            assert!(run.obstacle(3).contains("join was aborted"), "{}", run.obstacle(3));
-            assert!(run.warnings(1, "not_taken_in").concat().contains("begins again when n0 can reach n3"));
+            let warning = run.warnings(1, "not_taken_in").concat();
+            assert!(["n0 can reach n3", "n3 can reach n0"].iter().any(|link| warning.contains(link)), "{warning}");
         }
         run.world.heal();
         assert_eq!(run.await_rest().await, Ok(()));
@@ -120,7 +120,8 @@ fn join_ends_beside_a_member_that_has_been_down_since_all_restarted() {
         sim(1, |time| async move {
             let run = Box::pin(Run::start(time, 1, plan(3, 1, 4), bug)).await;
             (0..3).for_each(|machine| run.world.kill(machine));
-            run.start_nodes([0, 1, 3].into_iter()).await;
+            run.world.revive(0).await;
+            run.start_nodes([1, 3].into_iter()).await;
             let is_ready_owner = |machine| run.check_node(machine, run.version()).is_ok();
             let has_ended = || [0, 1, 3].into_iter().all(is_ready_owner);
             assert!(run.world.cluster.until(60 * SECOND, has_ended).await, "{:?}", run.check_node(3, run.version()));
@@ -132,7 +133,7 @@ fn join_ends_beside_a_member_that_has_been_down_since_all_restarted() {
 fn member_that_cannot_fetch_the_layout_is_reported_by_itself_and_the_others() {
     sim(1, |time| async move {
         let run = Box::pin(Run::start(time, 1, plan(3, 0, 3), None)).await;
-        run.world.lose(|from, _, request| from == 2 && matches!(request, RequestBody::Layouts(_)));
+        run.world.lose(|from, _, _| from == 2);
         run.world.configure("settings", json!({"mode": "lww"})).await;
         time.sleep(6 * SECOND).await;
         assert!(run.obstacle(2).contains("newer layout"), "{}", run.obstacle(2));
