@@ -110,7 +110,8 @@ impl Unseen {
         let guard = coordinator.inner.layout_manager.in_flight().take();
         let located = coordinator.locate(&self.located.id)?.with_trace(self.plan.trace);
         if located.generation != self.located.generation {
-            return Ok(None);
+            // A node that has not learned of that yet still returns the earlier value.
+            return Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, "the bucket was emptied meanwhile"));
         }
         if !coordinator.is_synced_owner(&located) {
             return Err(Error::refused(ErrorCode::NotServing, "the coordinator no longer has the key"));
