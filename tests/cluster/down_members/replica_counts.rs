@@ -58,7 +58,7 @@ async fn change_of_n_for_a_bucket_with_data_names_the_down_member_and_the_remedy
     let set = run(&["bucket", "set", id("kept").bucket.as_str(), "n=2", "--endpoint", &endpoint]);
     let message = String::from_utf8_lossy(&set.stderr);
     assert!(set.status.success(), "{message}");
-    assert!(message.contains("n3") && message.contains("quorate layout abort"), "{message}");
+    assert!(message.contains("n3") && message.contains("quorate layout skip"), "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

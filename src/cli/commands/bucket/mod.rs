@@ -154,8 +154,12 @@ async fn set(args: SetArgs) -> Result<(), Failure> {
     let after = with_progress(&client, &bucket, set_until_done(&client, &bucket, &args, before.clone())).await?;
     report_change(&after.view, done);
     exclusion_note(&before, &after).inspect(|text| note(text));
-    if before.view.n != after.view.n || before.view.regions != after.view.regions {
-        warn_of_down_members(&client, &after.view).await;
+    let has_other_counts = before.view.n != after.view.n || before.view.regions != after.view.regions;
+    if has_other_counts && !after.view.waits_for.is_empty() {
+        note(
+            "joins and tombstone GC wait for that too; if one of those members is down, start it, remove it with \
+             `quorate layout skip`, or set the previous replica counts again",
+        );
     }
     print_bucket(&after, args.reach.output)
 }
@@ -265,28 +269,6 @@ async fn purge_or_delete(args: PurgeOrDeleteArgs, purge: bool) -> Result<(), Fai
         Some(Format::Json) => print(&json(&after)?),
         _ => Ok(()),
     }
-}
-
-/// Warns if a change of replica counts cannot complete without a member that is down.
-async fn warn_of_down_members(client: &Client, view: &BucketView) {
-    if view.waits_for.is_empty() {
-        return;
-    }
-    let cause = match client.layout().await {
-        Ok(layout) => {
-            let down = layout.waits_for.iter().filter(|wait| wait.state == "down");
-            let names: Vec<&str> = down.map(|wait| wait.member.as_str()).collect();
-            if names.is_empty() {
-                return;
-            }
-            format!("the change cannot complete while a member is down ({})", names.join(", "))
-        }
-        // The client may have no access to the admin API.
-        Err(_) => "if `quorate layout show` lists a down member, the change cannot complete".to_owned(),
-    };
-    let remedy =
-        "start the member, remove it with `quorate layout skip`, or undo the change with `quorate layout abort`";
-    warn("warning:", &format!("{cause}, and joins and tombstone GC wait for it; {remedy}"));
 }
 
 /// Prints the result of a change and the nodes that have not applied it yet.
