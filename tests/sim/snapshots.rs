@@ -231,7 +231,7 @@ fn restored_cluster_has_all_previously_acknowledged_writes() {
                     "leaving" => {
                         let node = cluster.node(0).unwrap();
                         let layouts = node.layouts().snapshot().unwrap();
-                        let store = cluster.node(3).unwrap().replica().identity().store();
+                        let store = cluster.node(cluster.len() - 1).unwrap().replica().identity().store();
                         let leaves = change::leave(&layouts.chain, &[store].into());
                         // The leave is refused if the join is still in progress; the snapshot then waits for the join.
                         if let Ok(leaves) = leaves {

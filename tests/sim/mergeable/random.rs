@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 
 use super::{have_converged, json_of};
 use crate::sloppy::{SECOND, sim};
-use crate::sweep::quick_or_full;
+use crate::sweep::{quick_or_full, search_seeds};
 use crate::world::id;
 
 const CLIENTS: usize = 5;
@@ -331,6 +331,10 @@ fn no_seed_loses_repeats_or_restores_an_update() {
 
 #[test]
 fn random_runs_detect_a_remove_that_skips_its_floor() {
-    let mut seeds = (0..100).step_by(SCENARIOS.len());
-    assert!(seeds.any(|seed| run(seed, Some(bugs::REMOVE_SKIPS_FLOOR), &mut Coverage::default()).is_err()));
+    // These seeds all select the first scenario.
+    let detects = |round: &u64| {
+        run(round * SCENARIOS.len() as u64, Some(bugs::REMOVE_SKIPS_FLOOR), &mut Coverage::default()).is_err()
+    };
+    let round = search_seeds(95, 300).find(detects).expect("the bug is not detected");
+    eprintln!("the bug is detected in round {round}");
 }

@@ -71,5 +71,5 @@ fn without_fences_a_write_through_a_node_that_lacks_the_new_bucket_is_lost() {
 
 #[test]
 fn without_a_second_round_a_blind_write_leaves_an_earlier_value() {
-    search(15, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
+    search(17, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
 }

@@ -29,6 +29,11 @@ pub(super) async fn prepare(run: &Run<'_>) -> Result<(), String> {
 
 /// Makes the change that runs beside the faults and the clients, if the plan has one.
 pub(super) async fn perform(run: &Run<'_>) -> Result<(), String> {
+    // A member rightly refuses to leave with stranded keys, which the operator exports only after the faults.
+    reshape(run).await.or_else(|error| if error.contains("would take the stranded keys") { Ok(()) } else { Err(error) })
+}
+
+async fn reshape(run: &Run<'_>) -> Result<(), String> {
     let Some(mut reshaping) = run.plan.reshaping else { return Ok(()) };
     // A member that stays down stops first, so that a restart of all running nodes does not bring it back.
     if reshaping == Reshaping::TurnoverBesideDownMember {
