@@ -309,7 +309,8 @@ impl AutoLayout {
         let Inner { manager, members, own_plan, .. } = &*self.inner;
         let snapshot =
             manager.snapshot().filter(|snapshot| snapshot.is_member() && manager.join_state() == JoinState::Serving)?;
-        let Some(own) = members.observe(&snapshot) else {
+        // A joiner must not give itself partitions against the members' settings.
+        let Some(own) = members.observe(&snapshot).filter(|_| !snapshot.newest().awaits_partitions(snapshot.me)) else {
             *own_plan.lock() = None;
             return None;
         };
@@ -432,10 +433,10 @@ impl AutoLayout {
     fn stagger_delay(&self) -> Duration {
         let Some(snapshot) = self.inner.manager.snapshot() else { return Duration::ZERO };
         let up = self.inner.peers.up();
-        let before =
-            snapshot.newest().members().iter().filter(|member| {
-                member.store < snapshot.me && up.is_up(member.store) && !up.lacks_layout(member.store)
-            });
+        let before = snapshot
+            .newest()
+            .active_members()
+            .filter(|member| member.store < snapshot.me && up.is_up(member.store) && !up.lacks_layout(member.store));
         STAGGER * u32::try_from(before.count().min(MAX_STAGGERS)).unwrap_or(0)
     }
 }

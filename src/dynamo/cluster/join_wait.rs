@@ -32,26 +32,40 @@ impl JoinWait {
     }
 }
 
-/// The members that are down while too few voters are up to change the layout.
+/// The reason that this node cannot change the layout: it reaches too few voters.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct MissingMajority(Vec<String>);
+pub(crate) struct MissingMajority {
+    unreachable: Vec<String>,
+    /// Whether this node votes. A joiner that is cut off must not be told to force out the cluster that it joins.
+    is_voter: bool,
+}
 
 impl MissingMajority {
     pub(crate) fn find(snapshot: &LayoutSnapshot, up: &UpSet) -> Option<Self> {
         let members = snapshot.newest().members().iter();
         let down = members.filter(|member| member.store != snapshot.me && !up.is_up(member.store));
-        (!snapshot.reaches_majority(up)).then(|| Self(down.map(|member| member.name.clone()).collect()))
+        (!snapshot.reaches_majority(up)).then(|| Self {
+            unreachable: down.map(|member| member.name.clone()).collect(),
+            is_voter: snapshot.is_voter(),
+        })
     }
 }
 
 impl fmt::Display for MissingMajority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let gone: Vec<String> = self.0.iter().map(|name| format!("--gone {}", quoted(name))).collect();
         write!(
             f,
-            "the layout cannot change, because no majority of the voting members is up; start {} with the old data, \
-             or if that is permanently lost, run `quorate layout force {} --accept-data-loss` on a member that is up",
-            self.0.join(", "),
+            "the layout cannot change while no majority of the voting members is reachable; check the network, or start \
+             {} with the old data",
+            self.unreachable.join(", ")
+        )?;
+        if !self.is_voter {
+            return Ok(());
+        }
+        let gone: Vec<String> = self.unreachable.iter().map(|name| format!("--gone {}", quoted(name))).collect();
+        write!(
+            f,
+            "; only if that is permanently lost, run `quorate layout force {} --accept-data-loss` on a surviving member",
             gone.join(" ")
         )
     }

@@ -68,6 +68,10 @@ impl LayoutSnapshot {
         self.newest().member_by_store(self.me).is_some()
     }
 
+    pub(crate) fn is_voter(&self) -> bool {
+        self.chain.voters().iter().any(|(_, store)| *store == self.me)
+    }
+
     /// Returns whether a majority of voters is up, counting this node.
     pub(crate) fn reaches_majority(&self, up: &UpSet) -> bool {
         let voters = self.chain.voters();

@@ -18,7 +18,7 @@ use crate::node::buckets::stranded;
 use crate::node::state::{LACKS_LAYOUT, NodeState};
 use crate::protocol::ring::bootstrap::{seedless, single_node_warning};
 use crate::protocol::ring::risk::unavailable_partitions;
-use crate::protocol::ring::{BucketSettings, Layout, Member, MemberIndex};
+use crate::protocol::ring::{BucketSettings, Layout, Member};
 use crate::protocol::types::{Bucket, StoreId};
 
 /// Time that a layout change may wait for running members before it is reported as slow.
@@ -95,7 +95,9 @@ impl HealthCheck<'_> {
             }
             let joins = snapshot.chain.live()[0].member_by_store(store).is_none();
             let name = &member.name;
-            let (advice, command) = if joins {
+            let (advice, command) = if !snapshot.reaches_majority(&up) {
+                ("start it, or check the network", "quorate members".to_owned())
+            } else if joins {
                 ("if it will not come back, abort the change", "quorate layout abort".to_owned())
             } else {
                 ("if it is permanently lost, skip it", format!("quorate layout skip {}", quoted(name)))
@@ -143,11 +145,9 @@ impl HealthCheck<'_> {
             list.add_with_command("not_taken_in", declined.to_string(), "quorate layout show");
         }
         self.check_aborted_joins(snapshot, list);
-        if view.is_complete() && !self.node.current_config.load().node.auto_join {
-            let owned: BTreeSet<MemberIndex> =
-                newest.spec().regions.iter().flat_map(|table| table.owners.iter().copied()).collect();
-            let idle = (0..).map(MemberIndex).zip(newest.members());
-            for (_, member) in idle.filter(|(index, member)| member.weight > 0 && !owned.contains(index)) {
+        if view.is_complete() && !self.node.auto_join.get() {
+            let is_idle = |member: &&Member| member.weight > 0 && is_up(member.store) && !newest.is_owner(member.store);
+            for member in newest.members().iter().filter(is_idle) {
                 let text = format!("{} is a member but owns no partitions; rebalance to give it a share", member.name);
                 list.add_with_command("owns_nothing", text, "quorate layout plan --rebalance");
             }
@@ -174,26 +174,28 @@ impl HealthCheck<'_> {
         }
     }
 
-    /// Warns about members whose join was aborted, and cannot begin again.
+    /// Warns about members whose join was aborted, with what the next attempt waits for.
     fn check_aborted_joins(&self, snapshot: &LayoutSnapshot, list: &mut Warnings) {
         let newest = snapshot.newest();
         let up = self.node.peers.up();
         let broken = self.node.auto_layout().map(|auto_layout| auto_layout.broken_links()).unwrap_or_default();
         for Member { name, store, .. } in newest.members().iter().filter(|it| newest.awaits_partitions(it.store)) {
-            if *store != snapshot.me && !up.is_up(*store) {
-                let text = format!(
-                    "the join of {name} was aborted, and begins again when it returns; if it is permanently lost, skip \
-                     it, because tombstone GC waits for it"
-                );
-                list.add_with_command("not_taken_in", text, &format!("quorate layout skip {}", quoted(name)));
+            let mut command = "quorate members".to_owned();
+            let next = if *store != snapshot.me && !up.is_up(*store) {
+                command = format!("quorate layout skip {}", quoted(name));
+                "it is down; start it, or skip it if it is permanently lost, because snapshots and tombstone GC wait for it".to_owned()
             } else if let Some((from, to)) = broken.iter().find(|(from, to)| from == store || to == store) {
-                let text = format!(
-                    "the join of {name} was aborted, and begins again when {} can reach {}; check the network between them",
-                    snapshot.chain.name(*from),
-                    snapshot.chain.name(*to)
-                );
-                list.add_with_command("not_taken_in", text, "quorate members");
-            }
+                let [from, to] = [from, to].map(|store| snapshot.chain.name(*store));
+                format!("it begins again when {from} can reach {to}; check the network between them")
+            } else if self.node.auto_join.get() {
+                format!(
+                    "it begins again once {name} has been available to all members for five seconds, or twice as long \
+                     after each further abort"
+                )
+            } else {
+                continue;
+            };
+            list.add_with_command("not_taken_in", format!("the join of {name} was aborted, and {next}"), &command);
         }
     }
 
@@ -483,7 +485,7 @@ impl HealthCheck<'_> {
         }
         list.0.extend(me.and_then(|me| labels::warning(me, &self.node.peers.hello())));
         let n = layout.spec().default_bucket.n;
-        let stay: Vec<&str> = layout.members().iter().filter(|m| m.weight > 0).map(|m| m.region.as_str()).collect();
+        let stay: Vec<&str> = layout.active_members().filter(|m| m.weight > 0).map(|m| m.region.as_str()).collect();
         let members = stay.len();
         if config.cluster.n != n {
             let text = format!(

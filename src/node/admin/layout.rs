@@ -396,12 +396,16 @@ impl LayoutOperations {
 
     fn make_plan(&self, request: PlanRequest) -> Result<Plan, Error> {
         let snapshot = self.serving_layouts()?;
+        let is_abort = request.abort;
         let changes = request.into();
         let plan = self.with_facts(&snapshot, |view, facts| operations::plan(view, facts, &changes));
         let mut plan = plan.map_err(|reason| refused(&reason))?;
         plan.next =
             prepare_layout(&self.node.layout_manager, self.node.cluster_service.joiners(), &snapshot, plan.next)
                 .map_err(|reason| refused(&reason.into()))?;
+        if !is_abort {
+            super::labels::check_moves(&self.node, snapshot.newest(), &plan.next)?;
+        }
         stranded::check_none_leave(&self.node, snapshot.newest(), &plan.next)?;
         Ok(plan)
     }

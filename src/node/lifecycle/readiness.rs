@@ -59,8 +59,7 @@ enum Obstacle {
     #[error("this node is waiting until it can vote on layout changes; see `quorate layout show`")]
     NotVoting,
     #[error(
-        "this node's join was aborted; it gets partitions again once it and all members that are up reach each other, \
-         or with node.membership.auto_join off, from `quorate layout plan --rebalance`"
+        "this node's join was aborted, so it owns no partitions; `quorate status` on a member shows when it gets some"
     )]
     AwaitsPartitions,
     #[error("layout {0} is not complete yet; see `quorate layout show`")]
@@ -251,6 +250,7 @@ impl ReadinessMonitor {
         let stores: BTreeSet<StoreId> = missing.iter().map(|member| member.store).collect();
         let needed = match obstacle {
             _ if stores.is_empty() => stores,
+            Obstacle::AwaitsPartitions => BTreeSet::new(),
             Obstacle::Unsynced(_) => self.members_needed_for_resync(snapshot, &stores),
             Obstacle::Rebuilding(_) | Obstacle::ChangePending(_) => {
                 snapshot.view().pending_steps().into_iter().map(|(store, _)| store).collect()
@@ -334,10 +334,9 @@ impl ReadinessMonitor {
     /// layouts that lack this node are then dropped. A change that moves data is not awaited, because it can take hours.
     fn check_voting(&self, snapshot: &LayoutSnapshot) -> Result<(), Obstacle> {
         let (live, newest) = (snapshot.chain.live(), snapshot.newest());
-        let is_voter = snapshot.chain.voters().iter().any(|(_, store)| *store == snapshot.me);
         if self.breaks(bugs::READY_BEFORE_VOTING) || self.breaks(bugs::READY_WHILE_REBUILDING) {
             Ok(())
-        } else if !is_voter || self.node.layout_manager.is_voting_suspended() {
+        } else if !snapshot.is_voter() || self.node.layout_manager.is_voting_suspended() {
             Err(Obstacle::NotVoting)
         } else if live.len() > 1 && has_same_placement(&live[0], newest) && !self.breaks(bugs::READY_DURING_FOLLOW_UP) {
             Err(Obstacle::ChangePending(newest.version()))

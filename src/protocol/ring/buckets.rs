@@ -270,7 +270,9 @@ fn validate_replica_counts(
     for (index, (region, n)) in regions.iter().enumerate() {
         number(&format!("regions: {region}"), 0, *n)?;
         let existed = || now.n_in_region.iter().any(|(candidate, _)| candidate == region);
-        if !newest.regions().any(|candidate| candidate == region) && !existed() {
+        // A region whose join was aborted has members, but no owners.
+        let has_members = newest.members().iter().any(|member| member.region == *region && member.weight > 0);
+        if !has_members && !existed() {
             let known = newest.regions().collect::<Vec<_>>().join(", ");
             return Err(BucketError::Region { region: region.clone(), known });
         }

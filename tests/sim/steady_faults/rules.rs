@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::env::unstable::{DECIDE_ON_OWN_VIEW, GIVE_DESPITE_BROKEN_LINK, JOINERS_VOTE};
 use quorate::kv::admin::NodeView as _;
-use quorate::kv::admin::layouts::{ForceRequest, LayoutAdmin as _};
+use quorate::kv::admin::layouts::{AbortRequest, ForceRequest, LayoutAdmin as _, SkipRequest};
 use quorate::transport::messages::RequestBody;
 use serde_json::json;
 
@@ -53,6 +53,7 @@ fn layouts_beside_a_cut_link(length: Duration, bug: Option<&'static str>) -> u64
         time.sleep(length).await;
         let chosen = run.version() - before;
         if !run.is_owner(3) && bug.is_none() {
+            assert!(run.obstacle(3).contains("join was aborted"), "{}", run.obstacle(3));
             let warning = run.warnings(1, "not_taken_in").concat();
             assert!(["n0 can reach n3", "n3 can reach n0"].iter().any(|link| warning.contains(link)), "{warning}");
         }
@@ -83,7 +84,11 @@ fn joiners_of_a_region_that_is_cut_off_stay_members() {
             run.world.isolate(&[3, 4, 5]).await;
             time.sleep(80 * SECOND).await;
             assert!(run.write(0..3).await);
-            run.world.configure("settings", json!({"mode": "lww"})).await;
+            assert!(!run.obstacle(3).contains("force"), "{}", run.obstacle(3));
+            if bug.is_none() {
+                assert!(run.obstacle(3).contains("check the network"), "{}", run.obstacle(3));
+                run.world.configure("settings", json!({"regions": {"us": 0}})).await;
+            }
             let members = newest_layouts(&run.world.cluster).newest().members().len();
             if bug.is_none() {
                 run.world.heal();
@@ -110,6 +115,36 @@ fn wait_doubles_with_each_join_that_is_undone() {
             assert!(!cluster.until(wait * SECOND, || run.is_owner(3)).await, "admitted within {wait} s");
             assert!(cluster.until(15 * SECOND, || (3..6).all(|joiner| run.is_owner(joiner))).await);
         }
+    });
+}
+
+#[test]
+fn aborted_joiner_does_not_count_and_does_not_admit_itself() {
+    sim(1, |time| async move {
+        let run = Box::pin(Run::start(time, 1, plan(3, 1, 4), None)).await;
+        let cluster = &run.world.cluster;
+        run.admit_joiners().await;
+        for machine in 0..3 {
+            cluster.configure(machine, |config| {
+                config.node.region = "eu".into();
+                config.node.auto_join = false;
+            });
+            run.world.kill(machine);
+            run.world.revive(machine).await;
+            time.sleep(3 * SECOND).await;
+        }
+        let node = cluster.node(0).unwrap();
+        node.abort(AbortRequest::default()).await.unwrap();
+        run.world.heal();
+        time.sleep(20 * SECOND).await;
+        assert!(!run.is_owner(3));
+        assert_eq!(run.warnings(0, "owns_nothing").len(), 1);
+
+        (2..4).for_each(|machine| run.world.kill(machine));
+        time.sleep(3 * SECOND).await;
+        assert!(run.warnings(0, "not_taken_in").concat().contains("it is down"));
+        node.skip(SkipRequest { members: vec!["n2".into()], ..SkipRequest::default() }).await.unwrap();
+        assert_eq!(run.warnings(0, "fewer_than_n").len(), 1);
     });
 }
 

@@ -98,8 +98,8 @@ pub(super) fn show(view: &LayoutView, paint: OutputStyle) -> String {
         view.reads_in
     );
     if view.deciders.len() < view.trackers.len() {
-        text +=
-            &format!("until this change completes, only {} can vote on the next layout\n", view.deciders.join(", "));
+        let until = if view.complete { "until the others have joined" } else { "until this change completes" };
+        text += &format!("{until}, only {} can vote on the next layout\n", view.deciders.join(", "));
     }
     if !view.leaving.is_empty() {
         text += &format!("leaving: {}\n", view.leaving.join(", "));

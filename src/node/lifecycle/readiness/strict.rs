@@ -41,9 +41,10 @@ impl ReadinessMonitor {
     fn lowest_substitute(&self, snapshot: &LayoutSnapshot) -> Option<StoreId> {
         let up = self.node.peers.up();
         let oldest = &snapshot.chain.live()[0];
-        let neighbours = snapshot.newest().members().iter().filter(|member| member.region == snapshot.region());
+        let neighbours = snapshot.newest().active_members().filter(|member| member.region == snapshot.region());
         let others = neighbours.map(|member| member.store).filter(|store| *store != snapshot.me);
-        let rebuilt = others.filter(|store| oldest.member_by_store(*store).is_some());
+        let rebuilt =
+            others.filter(|store| oldest.member_by_store(*store).is_some() && !oldest.awaits_partitions(*store));
         rebuilt.filter(|store| Impairment::of(*store, snapshot, &up).is_none()).min()
     }
 
