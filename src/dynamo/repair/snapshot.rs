@@ -145,9 +145,13 @@ impl Snapshots {
         let mut attendance = Attendance::new(required);
         let began = date::rfc3339(self.env.clock.wall());
         let (until, mut tries) = (self.env.clock.now() + START_TIMEOUT, 0);
-        let version = || self.layout_manager.newest().map(|layout| layout.version());
         let made = loop {
-            let version_before = version();
+            let before = self.layout_manager.newest();
+            // A snapshot that a purge has overtaken must fail, because it lacks the data that it was meant to keep.
+            let have_only_members_changed = || {
+                let layouts = before.as_ref().zip(self.layout_manager.newest());
+                layouts.is_some_and(|(before, after)| *before != after && before.spec().buckets == after.spec().buckets)
+            };
             match self.round(name, began.clone(), &attendance, cancel, report_progress).await {
                 Ok(manifest) => break Ok(manifest),
                 Err(AttemptError::Busy { .. }) if self.env.clock.now() < until => {
@@ -159,8 +163,7 @@ impl Snapshots {
                     self.env.clock.sleep(CONFLICT_BACKOFF.delay(tries, self.env.entropy.u64())).await;
                     tries += 1;
                 }
-                // Members refuse a round that a layout change has overtaken.
-                Err(AttemptError::StepFailed { .. }) if version() != version_before && self.env.clock.now() < until => {
+                Err(AttemptError::StepFailed { .. }) if have_only_members_changed() && self.env.clock.now() < until => {
                 }
                 Err(error) if attendance.retries_after(&error) => {
                     warn!(name, why = %error, "an attempt at a snapshot failed; will retry");
