@@ -8,7 +8,7 @@
 //!
 //! Bounds: one partition, N = 3, five nodes, three layouts, one write, one crash and two lost disks, with one kind of
 //! fault at a time. Three-layout scenarios drop old layouts as early as allowed. `QUORATE_FULL=1` explores every
-//! state of these scenarios, and the first 200,000 of each one with combined faults.
+//! state of these scenarios but three, and the first 200,000 of each one with combined faults.
 
 mod bug;
 mod liveness;
@@ -272,13 +272,18 @@ fn scenarios() -> Vec<(&'static str, World)> {
         ("a dead joiner skipped, a bystander frozen", dead_joiner_and_bystander()),
         ("a running joiner removed", running_joiner_removed()),
         ("a running owner removed", World { symmetric: A_AND_B, ..majority(dead_replaced()) }),
-        ("a change planned again", replanned()),
-        ("a bucket created midway", bucket_created_midway()),
+        ("a change planned again", first_million(replanned())),
+        ("a bucket created midway", first_million(bucket_created_midway())),
         ("one of three replaced, an older release departs", with_legacy(C, replace_one())),
-        ("a running joiner removed beside an older release", with_legacy(B, running_joiner_removed())),
+        ("a running joiner removed beside an older release", first_million(with_legacy(B, running_joiner_removed()))),
         ("one leaves, continuing owner coordinates", World { coordinators: 1 << A | 1 << B, ..leaves() }),
         ("one leaves, and coordinates", World { coordinators: 1 << C, ..leaves() }),
     ]
+}
+
+/// Limits the search of one of the largest scenarios with one kind of fault.
+fn first_million(world: World) -> World {
+    World { max_states: 1_000_000, partial: true, ..world }
 }
 
 /// Limits the search of a scenario that is too large to explore completely.
