@@ -44,7 +44,7 @@ impl LayoutSnapshot {
     /// Returns this node's region, or an empty name once no live layout lists the node.
     ///
     /// It is that of the newest layout, so it changes when a move or its abort is committed. That is safe before any data
-    /// has moved: a `local_` level counts the owners that each live layout has in the region, whoever coordinates.
+    /// has moved: a `local_` level counts the owners that each live layout has in the region, on any coordinator.
     pub(crate) fn region(&self) -> &str {
         self.chain.member(self.me).map_or("", |member| &member.region)
     }

@@ -43,7 +43,7 @@ pub(crate) struct Reachability {
     /// Description of the failure, for the operator.
     #[prost(string, optional, tag = "1")]
     pub(crate) problem: Option<String>,
-    /// What the admission waits for, in the reply to a joiner.
+    /// The reason that the joiner is not admitted yet. Only the reply to a joiner has it.
     #[prost(string, optional, tag = "2")]
     pub(crate) waits_for: Option<String>,
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::protocol::ring::Chain;
 use crate::protocol::types::StoreId;
 
-/// What a node has seen of the members of the newest layout.
+/// One node's observations of the members of the newest layout.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Observations {
     /// The unavailable members, and for how long they have been.
