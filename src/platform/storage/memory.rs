@@ -76,6 +76,8 @@ struct State {
     copies: BTreeMap<String, copies::StoredCopy>,
     /// If set, only `live` is maintained and nothing survives a crash.
     ephemeral: bool,
+    /// The memory that the contents and their copies should stay within.
+    memory_limit: Option<u64>,
 }
 
 impl Drive {
@@ -99,6 +101,14 @@ impl Drive {
 }
 
 impl State {
+    /// Returns the space under the memory limit, if there is one. A copy counts in full, because it keeps replaced
+    /// values allocated.
+    fn memory_space(&self) -> Option<Space> {
+        let total = self.memory_limit?;
+        let used = self.live.memory() + self.copies.values().map(copies::StoredCopy::memory).sum::<u64>();
+        Some(Space { free: total.saturating_sub(used), total })
+    }
+
     fn apply_event(&mut self, event: Event) {
         if let Event::Batch(batch) = &event {
             self.snapshots.save_old_values(batch, &self.live);
@@ -302,6 +312,18 @@ impl MemoryStorage {
         Self { drive, opening: 1 }
     }
 
+    /// Sets the memory limit of a new ephemeral store. Commits never fail for it: the replica reads [`Storage::space`]
+    /// and rejects new values, so that deletes and node state are always stored.
+    #[must_use]
+    pub(crate) fn with_limit(self, bytes: Option<usize>) -> Self {
+        if let Some(bytes) = bytes {
+            let mut state = self.drive.write();
+            state.memory_limit = Some(bytes as u64);
+            state.live = Image::compact();
+        }
+        self
+    }
+
     fn is_open(&self, state: &State) -> Result<(), StorageError> {
         if state.opener == Some(self.opening) {
             Ok(())
@@ -419,8 +441,12 @@ impl Storage for MemoryStorage {
 
     fn space(&self) -> Option<Space> {
         let state = self.drive.read();
-        let total = state.faults.capacity?;
+        let Some(total) = state.faults.capacity else { return state.memory_space() };
         Some(Space { free: total.saturating_sub(state.live.bytes()), total })
+    }
+
+    fn has_memory_limit(&self) -> bool {
+        self.drive.read().memory_limit.is_some()
     }
 
     fn sizes(&self, keyspace: Keyspace, ranges: &[(Bytes, Bytes)]) -> Option<Vec<u64>> {

@@ -223,9 +223,15 @@ pub trait Storage: Send + Sync + 'static {
     /// Makes every commit so far as durable as [`Durability::Flush`].
     fn flush(&self) -> Result<Committed, StorageError>;
 
-    /// Returns the free and total disk space, if the store is on a disk.
+    /// Returns the free and total space, if the store is on a disk or has a memory limit.
     fn space(&self) -> Option<Space> {
         None
+    }
+
+    /// Returns whether [`Storage::space`] describes a memory limit. That call then never blocks on I/O.
+    #[doc(hidden)]
+    fn has_memory_limit(&self) -> bool {
+        false
     }
 
     /// Estimates the on-disk size of each half-open key range, if supported. May read from disk.

@@ -173,6 +173,10 @@ impl Storage for RecordCache {
         self.store.space()
     }
 
+    fn has_memory_limit(&self) -> bool {
+        self.store.has_memory_limit()
+    }
+
     fn sizes(&self, keyspace: Keyspace, ranges: &[(Bytes, Bytes)]) -> Option<Vec<u64>> {
         self.store.sizes(keyspace, ranges)
     }

@@ -16,6 +16,10 @@ impl StoredCopy {
     pub(super) fn take(&self) -> (DiskImage, Option<Bytes>) {
         (DiskImage::new(self.image.clone()), self.note.clone())
     }
+
+    pub(super) fn memory(&self) -> u64 {
+        self.image.memory()
+    }
 }
 
 fn copy_not_found(name: &str) -> StorageError {
@@ -33,6 +37,9 @@ impl Copies for MemoryStorage {
         }
         if state.faults.capacity.is_some_and(|capacity| state.live.bytes() >= capacity) {
             return Err(StorageError::Full("no space for a store copy on the simulated disk".to_owned()));
+        }
+        if state.memory_space().is_some_and(|space| space.free < state.live.memory()) {
+            return Err(StorageError::Io("the in-memory store has no space for a copy; raise node.memory".to_owned()));
         }
         let image = state.live.clone();
         state.copies.insert(name.to_owned(), StoredCopy { image, note: None });

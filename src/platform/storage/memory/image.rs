@@ -7,6 +7,10 @@ use bytes::Bytes;
 use super::{Batch, Entries, Keyspace, StorageError};
 use crate::platform::storage::{Change, sum};
 
+/// Memory that an entry takes besides its key and value: about 100 bytes of a B-tree node that is two thirds full, and
+/// for both key and value a reference count and the allocator's header and padding.
+const ENTRY_OVERHEAD: u64 = 200;
+
 /// An image of a simulated disk, used to roll it back or clone it.
 #[derive(Clone, Debug)]
 pub struct DiskImage(Image);
@@ -34,9 +38,22 @@ pub(super) struct Image {
     keyspaces: [Entries; Keyspace::ALL.len()],
     damaged: BTreeSet<(Keyspace, Bytes)>,
     bytes: u64,
+    /// See [`Image::compact`].
+    is_compact: bool,
 }
 
 impl Image {
+    /// Creates an image that uses no more memory than [`Image::memory`] reports, and none for deleted data. It copies
+    /// keys and values, because a slice would keep its whole message buffer allocated, and it removes sums of zero.
+    pub(super) fn compact() -> Self {
+        Self { is_compact: true, ..Self::default() }
+    }
+
+    /// Estimates the memory that the entries take.
+    pub(super) fn memory(&self) -> u64 {
+        self.bytes + ENTRY_OVERHEAD * self.keyspaces.iter().map(|entries| entries.len() as u64).sum::<u64>()
+    }
+
     pub(super) const fn entries(&self, keyspace: Keyspace) -> &Entries {
         &self.keyspaces[keyspace as usize]
     }
@@ -82,7 +99,7 @@ impl Image {
         match change {
             Change::Put(keyspace, key, value) => {
                 self.clear_corruption(*keyspace, key);
-                self.store(*keyspace, key, Some(value.clone()));
+                self.store(*keyspace, key, Some(self.retain(value)));
             }
             Change::Delete(keyspace, key) => {
                 self.clear_corruption(*keyspace, key);
@@ -90,9 +107,14 @@ impl Image {
             }
             Change::Add(keyspace, key, delta) => {
                 let sum = sum(self.get(*keyspace, key).map(Bytes::as_ref)).wrapping_add(*delta);
-                self.store(*keyspace, key, Some(Bytes::copy_from_slice(&sum.to_le_bytes())));
+                let is_kept = sum != 0 || !self.is_compact;
+                self.store(*keyspace, key, is_kept.then(|| Bytes::copy_from_slice(&sum.to_le_bytes())));
             }
         }
+    }
+
+    fn retain(&self, bytes: &Bytes) -> Bytes {
+        if self.is_compact { Bytes::copy_from_slice(bytes) } else { bytes.clone() }
     }
 
     fn clear_corruption(&mut self, keyspace: Keyspace, key: &Bytes) {
@@ -102,11 +124,13 @@ impl Image {
     }
 
     fn store(&mut self, keyspace: Keyspace, key: &Bytes, value: Option<Bytes>) {
-        let entries = &mut self.keyspaces[keyspace as usize];
         let added = value.as_ref().map_or(0, |value| size(key, value));
         let replaced = match value {
-            Some(value) => entries.insert(key.clone(), value),
-            None => entries.remove(key),
+            Some(value) => {
+                let key = self.retain(key);
+                self.keyspaces[keyspace as usize].insert(key, value)
+            }
+            None => self.keyspaces[keyspace as usize].remove(key),
         };
         self.bytes = (self.bytes + added).saturating_sub(replaced.map_or(0, |value| size(key, &value)));
     }
