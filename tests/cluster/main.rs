@@ -34,6 +34,7 @@ mod library;
 mod linearizable;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod membership;
+mod memory_budget;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod mergeable;
 #[cfg(feature = "cli")]

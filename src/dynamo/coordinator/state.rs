@@ -334,7 +334,7 @@ impl Coordinator {
         error
     }
 
-    /// Builds the error for a write when enough owners are up but too few have disk space.
+    /// Builds the error for a write when enough owners are up but too few have space.
     pub(crate) fn disk_full_error(&self, located: &ObjectRoute, short: &Unavailable) -> Error {
         let up = self.inner.peers.up();
         let full: Vec<String> = located
@@ -343,8 +343,8 @@ impl Coordinator {
             .map(|store| located.name(store))
             .collect();
         let detail = format!(
-            "only {} of the {} required replicas have disk space for a new value: the remaining space on {} is \
-             reserved for deletes; delete data or add capacity; nothing was sent",
+            "only {} of the {} required replicas have space for a new value: the remaining space on {} is reserved \
+             for deletes; delete data, or add disk space, or raise node.memory for an in-memory store; nothing was sent",
             short.live,
             short.required,
             full.join(", ")

@@ -7,6 +7,9 @@
 //!
 //! Free space is measured periodically. Between measurements, writes are charged to a conservative budget so that a
 //! fast writer cannot exhaust the reserve.
+//!
+//! An in-memory store with a limit is treated like a small disk. It can fill between two periodic measurements, so it is
+//! also measured after every batch, and writes are charged only until they are committed.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,7 +17,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tracing::{info, warn};
 
 use super::MergeCause;
-use crate::platform::storage::Space;
+use super::shard::Shard;
+use crate::platform::storage::{Space, Storage};
 use crate::protocol::causality::Object;
 use crate::protocol::types::Setting;
 use crate::protocol::types::sync::Mutex;
@@ -63,55 +67,88 @@ pub struct DiskSpaceTracker {
     below_half_reserve: AtomicBool,
     /// Record bytes that may be written before the next measurement.
     left: AtomicU64,
+    /// Whether the space is an in-memory store's limit.
+    is_memory: bool,
+    /// Record bytes that repairs may add to an in-memory store before the next measurement.
+    left_for_repairs: AtomicU64,
+    /// Record bytes that all shards have accepted for an in-memory store, but not yet committed.
+    uncommitted: AtomicU64,
 }
+
+/// The reserve of an in-memory store. The configured one is meant for a disk, and can exceed the whole store.
+const MEMORY_RESERVE: Reserve = Reserve::Percent(10);
 
 /// Initial disk bytes per record byte: one in the write-ahead log and one in an SST file.
 const WRITE_AMPLIFICATION: u64 = 2;
 
 impl DiskSpaceTracker {
     pub(super) fn new(reserve: Reserve) -> Self {
-        let (last, left) = (Mutex::default(), AtomicU64::new(u64::MAX));
-        let (short, scarce) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { reserve: reserve.into(), last, short, below_half_reserve: scarce, left }
+        Self {
+            reserve: reserve.into(),
+            last: Mutex::default(),
+            short: AtomicBool::new(false),
+            below_half_reserve: AtomicBool::new(false),
+            left: AtomicU64::new(u64::MAX),
+            is_memory: false,
+            left_for_repairs: AtomicU64::new(u64::MAX),
+            uncommitted: AtomicU64::new(0),
+        }
     }
 
-    /// Sets the reserve, effective from the next measurement.
+    /// Creates a tracker with a first measurement of `storage`.
+    pub(super) fn open(storage: &dyn Storage, disk_reserve: Reserve) -> Self {
+        let is_memory = storage.has_memory_limit();
+        let tracker = Self { is_memory, ..Self::new(if is_memory { MEMORY_RESERVE } else { disk_reserve }) };
+        tracker.record_measurement(storage.space());
+        tracker
+    }
+
+    /// Sets the reserve of a disk, effective from the next measurement.
     pub fn set_reserve(&self, reserve: Reserve) {
-        self.reserve.set(reserve);
+        if !self.is_memory {
+            self.reserve.set(reserve);
+        }
+    }
+
+    /// Returns whether the space is an in-memory store's limit.
+    pub(crate) const fn is_memory(&self) -> bool {
+        self.is_memory
     }
 
     /// Records a free-space measurement. `None` disables the reserve.
     pub(super) fn record_measurement(&self, space: Option<Space>) {
         *self.last.lock() = space;
         // Hysteresis of 5% of the reserve prevents flapping.
-        let was_short = self.is_below_reserve();
+        let was_short = self.short.load(Ordering::Acquire);
         let kept = |space: Space| self.reserve.get().of(space.total);
         let edge = |space: Space| if was_short { kept(space) + kept(space) / 20 } else { kept(space) };
         let short = space.is_some_and(|space| space.free < edge(space));
         self.below_half_reserve.store(space.is_some_and(|space| space.free < kept(space) / 2), Ordering::Release);
-        let left = space.map_or(u64::MAX, |space| {
-            space.free.saturating_sub(self.reserve.get().of(space.total)) / WRITE_AMPLIFICATION
-        });
+        let amplification = if self.is_memory { 1 } else { WRITE_AMPLIFICATION };
+        let left = space.map_or(u64::MAX, |space| space.free.saturating_sub(kept(space)) / amplification);
         self.left.store(left, Ordering::Release);
+        let left_for_repairs = space.map_or(u64::MAX, |space| space.free.saturating_sub(kept(space) / 2));
+        self.left_for_repairs.store(left_for_repairs, Ordering::Release);
         self.short.store(short, Ordering::Release);
         let Space { free, total } = space.unwrap_or(Space { free: 0, total: 0 });
         let reserve = self.reserve.get().of(total);
+        let resource = if self.is_memory { "space in the in-memory store" } else { "disk space" };
         match (was_short, short) {
             (false, true) => {
                 warn!(
                     free,
-                    total, reserve, "free disk space is below the reserve; rejecting new values until space is freed"
+                    total, reserve, "free {resource} is below the reserve; rejecting new values until space is freed"
                 );
             }
             (true, false) => {
-                info!(free, total, reserve, "free disk space is above the reserve again; accepting new values")
+                info!(free, total, reserve, "free {resource} is above the reserve again; accepting new values")
             }
             _ => {}
         }
     }
 
-    /// Charges a written record to the budget that lasts until the next measurement.
-    pub(super) fn charge(&self, bytes: usize) {
+    /// Charges a record written to a disk to the budget that lasts until the next measurement.
+    fn charge(&self, bytes: usize) {
         let bytes = bytes as u64;
         let before =
             self.left.fetch_update(Ordering::AcqRel, Ordering::Acquire, |left| Some(left.saturating_sub(bytes)));
@@ -129,7 +166,15 @@ impl DiskSpaceTracker {
     /// Returns whether free space is below the reserve, so that new values are rejected.
     #[must_use]
     pub fn is_below_reserve(&self) -> bool {
-        self.short.load(Ordering::Acquire)
+        self.short.load(Ordering::Acquire) || self.uncommitted_exceeds(&self.left)
+    }
+
+    fn is_below_half_reserve(&self) -> bool {
+        self.below_half_reserve.load(Ordering::Acquire) || self.uncommitted_exceeds(&self.left_for_repairs)
+    }
+
+    fn uncommitted_exceeds(&self, left: &AtomicU64) -> bool {
+        self.uncommitted.load(Ordering::Acquire) > left.load(Ordering::Acquire)
     }
 
     /// Returns the last measurement and the reserve in bytes, if the store can measure its space.
@@ -143,7 +188,7 @@ impl DiskSpaceTracker {
     pub(super) fn admits(&self, local: &Object, incoming: &Object, cause: MergeCause) -> bool {
         let free = match cause {
             MergeCause::Written => !self.is_below_reserve(),
-            MergeCause::Repair | MergeCause::Anew => !self.below_half_reserve.load(Ordering::Acquire),
+            MergeCause::Repair | MergeCause::Anew => !self.is_below_half_reserve(),
             MergeCause::Mend => true,
         };
         free || incoming.siblings().iter().all(|sibling| {
@@ -152,6 +197,28 @@ impl DiskSpaceTracker {
                 || local.context().covers(sibling.dot)
                 || sibling.payloads.iter().all(|payload| local.admits_on_full_disk(payload))
         })
+    }
+}
+
+impl Shard {
+    /// Charges a record of the current batch to the free space.
+    pub(super) fn charge_space(&self, bytes: usize) {
+        let tracker = self.health.disk_space();
+        if tracker.is_memory {
+            self.uncommitted_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+            tracker.uncommitted.fetch_add(bytes as u64, Ordering::AcqRel);
+        } else {
+            tracker.charge(bytes);
+        }
+    }
+
+    /// Replaces the charges of a finished batch with a measurement, if the store is in memory.
+    pub(super) fn measure_memory(&self) {
+        let tracker = self.health.disk_space();
+        if tracker.is_memory {
+            tracker.record_measurement(self.storage.space());
+            tracker.uncommitted.fetch_sub(self.uncommitted_bytes.swap(0, Ordering::Relaxed), Ordering::AcqRel);
+        }
     }
 }
 

@@ -20,8 +20,11 @@ pub enum ReplicaError {
     /// after the restart.
     #[error("this node is read-only after a disk failure; check the disk and restart the node: {0}")]
     ReadOnly(String),
-    /// Free disk space is below the reserve, so a new value was rejected. Nothing was written.
-    #[error("this node's disk is full or below its reserve, so it accepts no new values; free up or add disk space")]
+    /// Free space is below the reserve, so a new value was rejected. Nothing was written.
+    #[error(
+        "this node's disk or in-memory store is full or below its reserve, so it accepts no new values; delete data, \
+         or add disk space, or raise node.memory for an in-memory store"
+    )]
     NoRoom,
     /// Hint storage is full, so a quorum-counted hint was rejected. Nothing was written.
     #[error(

@@ -775,7 +775,7 @@ impl Shard {
                 false => retired += (entry.object.context().len() - left.context().len()) as u64,
             }
             let class = self.classes.of(&bucket_prefix_of(stored));
-            self.health.disk_space().charge(entry.put(left, &place, class));
+            self.charge_space(entry.put(left, &place, class));
         }
         if gc_state == *before {
             return Ok(Ok(0));

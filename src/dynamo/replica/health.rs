@@ -74,8 +74,7 @@ impl Health {
         let count = AtomicUsize::new(unsynced.len());
         let problems = Mutex::new(HealthProblems { unsynced, rolled_back: forgetful, ..HealthProblems::default() });
         let (marking, read_only, changes) = (Mutex::new(()), AtomicBool::new(false), watch::channel(0).0);
-        let tracker = DiskSpaceTracker::new(reserve);
-        tracker.record_measurement(storage.space());
+        let tracker = DiskSpaceTracker::open(storage, reserve);
         Ok(Self { problems, count, marking, read_only, space_waiters: Arc::default(), disk_space: tracker, changes })
     }
 

@@ -233,7 +233,7 @@ impl Shard {
         self.metrics.hints.left.inc();
         if new {
             work.added_bytes += bytes;
-            self.health.disk_space().charge(usize::try_from(bytes).unwrap_or(usize::MAX));
+            self.charge_space(usize::try_from(bytes).unwrap_or(usize::MAX));
         }
     }
 

@@ -96,6 +96,7 @@ pub(super) fn run_on_thread(
             let bytes = batch.iter().map(Op::bytes).sum();
             let prepared = shard.prepare(batch);
             let (_, finished) = shard.commit(prepared);
+            shard.measure_memory();
             memory.release(bytes);
             shard.send_commit_replies(finished);
         }
@@ -140,6 +141,7 @@ pub(super) async fn run_inline(
             if !stall.is_zero() {
                 shard.env.clock.sleep(stall).await;
             }
+            shard.measure_memory();
             memory.release(bytes);
             shard.send_commit_replies(finished);
         }

@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -262,6 +263,8 @@ pub(super) struct Shard {
     pub(super) change_logs: Arc<ChangeLogs>,
     pub(super) next_keys: Arc<super::list::NextKeys>,
     pub(super) recent: Arc<Mutex<RecentWrites>>,
+    /// Record bytes that the current batch has charged to an in-memory store.
+    pub(super) uncommitted_bytes: AtomicU64,
     clock: NodeClock,
     era: u64,
 }
@@ -299,6 +302,7 @@ impl Shard {
             change_logs: Arc::default(),
             next_keys: Arc::default(),
             recent: Arc::default(),
+            uncommitted_bytes: AtomicU64::new(0),
             clock,
             era: u64::MAX,
         }
@@ -656,7 +660,7 @@ impl Shard {
         } else if merged.changed || (is_recovery && entry.dirty.is_none()) {
             let record =
                 if whole && entry.object == incoming { request.record.clone() } else { encode_object(&entry.object) };
-            self.health.disk_space().charge(record.len());
+            self.charge_space(record.len());
             entry.set_dirty(digest_of_record(&record), record, place, request.class);
         }
         Ok(entry.object.has_unseen(|dot| incoming.context().covers(dot), || self.env.clock.wall()))
@@ -726,7 +730,7 @@ impl Shard {
     pub(super) fn store_write(&self, entry: &mut Loaded, write: &VersionedWrite, request: &ClientWriteRequest) {
         entry.object = write.object.clone();
         entry.set_dirty(write.digest, write.record.clone(), &request.place, request.class);
-        self.health.disk_space().charge(write.record.len());
+        self.charge_space(write.record.len());
     }
 
     /// Assigns a dot with a timestamp above `above` to a write, and applies it to `local`. `on_hint` is the hint's

@@ -292,13 +292,21 @@ impl HealthCheck<'_> {
         }
         if let Some((space, reserve)) = health.disk_space().space().filter(|_| health.disk_space().is_below_reserve()) {
             let mib = |bytes: u64| bytes >> 20;
-            let text = format!(
-                "the disk has {} MiB free of {} MiB, and {} MiB are reserved (node.disk_reserve), so this node \
-                 accepts deletes but no new values; free some space or enlarge the disk",
-                mib(space.free),
-                mib(space.total),
-                mib(reserve)
-            );
+            let text = if health.disk_space().is_memory() {
+                format!(
+                    "the in-memory store of {} MiB is full, so this node accepts deletes but no new values; delete \
+                     data or raise node.memory",
+                    mib(space.total)
+                )
+            } else {
+                format!(
+                    "the disk has {} MiB free of {} MiB, and {} MiB are reserved (node.disk_reserve), so this node \
+                     accepts deletes but no new values; free some space or enlarge the disk",
+                    mib(space.free),
+                    mib(space.total),
+                    mib(reserve)
+                )
+            };
             list.add("deletes_only", text);
         }
         if let Some(block_reason) =

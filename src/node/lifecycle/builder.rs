@@ -76,6 +76,10 @@ impl Builder {
     /// Divides a memory budget of at least 64 MiB among the caches and write buffers that still have their default
     /// sizes: 128 MiB in all for storage, and 256 MiB for cache buckets. Call it once, after [`Builder::config`] and
     /// [`Builder::options`]. [`Builder::cache_size`] always wins.
+    ///
+    /// Without a [`Builder::data_dir`], the budget also limits the stored data, to 70% of what exceeds 40 MiB. A full
+    /// store rejects new values with [`ErrorCode::DiskFull`](crate::kv::ErrorCode::DiskFull), while reads and deletes
+    /// continue. Without a budget, the in-memory store has no limit.
     #[must_use]
     pub fn memory(mut self, bytes: usize) -> Self {
         let (shares, node, options) = (MemoryShares::of(bytes), Config::default().node, NodeOptions::default());
@@ -367,8 +371,15 @@ impl Builder {
                 let node = &self.config.node;
                 open_storage(&path, node.block_cache, &self.options.resources, node.disk_reserve, self.snapshots_dir)?
             }
-            (None, None) => Arc::new(MemoryStorage::ephemeral(Arc::clone(&env.entropy))),
+            (None, None) => Arc::new(
+                MemoryStorage::ephemeral(Arc::clone(&env.entropy))
+                    .with_limit(self.options.resources.memory_store_limit()),
+            ),
         };
+        if storage.has_memory_limit() {
+            // The store has the record cache's share of the budget.
+            self.config.node.record_cache = 0;
+        }
         let storage: Arc<dyn Storage> = match self.flush_delay.clone() {
             Some(delay) => Arc::new(DelayedStorage { store: storage, delay, clock: Arc::clone(&env.clock) }),
             None => storage,

@@ -38,6 +38,11 @@ impl ResourceOptions {
         self.memory.map_or(MemoryShares::MAX_IN_FLIGHT, |budget| MemoryShares::of(budget).bodies)
     }
 
+    /// Returns the limit of an in-memory store, which gets the shares of the buffers and caches that a disk needs.
+    pub(super) fn memory_store_limit(&self) -> Option<usize> {
+        self.memory.map(MemoryShares::of).map(|shares| shares.write_buffers + shares.blocks + shares.records)
+    }
+
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
         let invalid = |setting, problem| Err(ConfigError::new(setting, problem));
         let Self { memory, write_buffers, background_jobs, open_files, responses: _ } = *self;

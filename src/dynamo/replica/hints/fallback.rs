@@ -136,7 +136,7 @@ impl Shard {
         });
         work.added_bytes += more;
         self.metrics.hints.kept.inc();
-        self.health.disk_space().charge(usize::try_from(more).unwrap_or(usize::MAX));
+        self.charge_space(usize::try_from(more).unwrap_or(usize::MAX));
         Ok(())
     }
 
