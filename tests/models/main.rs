@@ -17,6 +17,7 @@ mod contexts;
 mod dot_uniqueness;
 mod expiry;
 mod explore;
+mod fleet;
 mod gc;
 mod generations;
 mod handoff;
